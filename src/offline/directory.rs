@@ -49,6 +49,10 @@ impl<'a> Unfinished<'a> {
     /// Checks that the data directory is missing or empty, and that the separate directory for the log does not
     /// exist. Changes nothing.
     pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error> {
+        if obstacle(data_dir, None).is_some() {
+            // The text of etcdutl, which scripts look for.
+            return Err(Error::Refused(format!("data-dir {:?} not empty or could not be read", data_dir.display())));
+        }
         Unfinished::check_named(["data-dir", "wal-dir"], data_dir, wal_dir)
     }
 
@@ -68,8 +72,8 @@ impl<'a> Unfinished<'a> {
         wal_dir: Option<&Path>,
         beside: Option<&str>,
     ) -> Result<(), Error> {
-        if !is_empty(data_dir, beside) {
-            return Err(Error::Refused(format!("{data_flag} {:?} not empty or could not be read", data_dir.display())));
+        if let Some(why) = obstacle(data_dir, beside) {
+            return Err(Error::Refused(format!("{data_flag} {:?} {why}: name a new directory", data_dir.display())));
         }
         // `Path::exists` returns false for a dangling symbolic link, although its name is in use.
         let has_name = |dir: &&Path| dir.symlink_metadata().is_ok();
@@ -196,13 +200,16 @@ fn unfinished(wal_dir: &Path) -> PathBuf {
     name.into()
 }
 
-/// Whether `dir` is missing or an empty directory. An entry with the name `beside` does not count.
-fn is_empty(dir: &Path, beside: Option<&str>) -> bool {
-    match fs::read_dir(dir) {
-        Ok(mut names) => {
-            names.all(|name| beside.is_some_and(|beside| name.is_ok_and(|name| name.file_name() == beside)))
-        }
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
+/// Why a directory cannot be filled. `None` if it is missing, or has nothing but an entry with the name `beside`.
+fn obstacle(dir: &Path, beside: Option<&str>) -> Option<String> {
+    let other = fs::read_dir(dir).and_then(|entries| {
+        let mut names = entries.map(|entry| entry.map(|entry| entry.file_name()));
+        names.find(|name| !matches!((name, beside), (Ok(name), Some(beside)) if name == beside)).transpose()
+    });
+    match other {
+        Ok(other) => other.map(|name| format!("is not empty (it contains {name:?})")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => Some(format!("cannot be read ({error})")),
     }
 }
 

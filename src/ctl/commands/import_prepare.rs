@@ -5,7 +5,7 @@ use std::path::Path;
 
 use lockstep_proto::etcdserverpb::ResponseHeader;
 
-use super::import_check::{Room, SAFE_TO_KILL, room};
+use super::import_check::{Room, SAFE_TO_KILL, explain_denial, room};
 use super::snapshot::{Arriving, failed, path_of};
 use crate::ctl::client::{Client, Settings, never, runtime, stream_error};
 use crate::ctl::progress::Flow;
@@ -41,7 +41,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         let all = client.settings.endpoints.join(" ");
         return Err(refused(format!("--prepare takes the data of one member: name only its endpoint, not [{all}]")));
     };
-    let status = client.status(endpoint).map_err(failed)?;
+    let status = client.status(endpoint).map_err(explain_denial).map_err(failed)?;
     let release = Release::of(&status.version);
     // A snapshot of 3.5.0 to 3.5.2 can lack the last change. In the log of 3.4, new passwords are not hashed.
     if release < SAFE_TO_KILL {
@@ -57,7 +57,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         let limited = tokio::time::timeout_at(limit, download(&client, &preparation)).await;
         limited.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
     });
-    downloaded.map_err(failed)?;
+    downloaded.map_err(explain_denial).map_err(failed)?;
     let mut shown: Option<Flow> = None;
     let ResponseHeader { member_id, cluster_id, .. } = status.header.unwrap_or_default();
     let converting = &mut |bytes, of| shown.get_or_insert_with(|| Flow::new(of)).at(bytes);
@@ -72,7 +72,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
 /// Refuses to fill a disk that etcd may need. The snapshot and the store exist at the same time.
 fn check_room(data_dir: &Path, db_size: i64) -> Result<(), Failure> {
     let needed = db_size.max(0) as u64 / 2 * 5;
-    let Room { dir, free_bytes } = room(data_dir.to_owned())?;
+    let Room { dir, free_bytes, .. } = room(data_dir.to_owned())?;
     if free_bytes >= needed {
         return Ok(());
     }

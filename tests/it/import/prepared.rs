@@ -196,7 +196,7 @@ fn a_prepared_directory_is_no_member() {
     let both = format!("{url},{url}");
     let full = cluster.members[0].data_dir.clone();
     for (endpoints, more, expected) in [
-        (&*url, &["--data-dir", text(&full)][..], "not empty or could not be read"),
+        (&*url, &["--data-dir", text(&full)][..], "is not empty (it contains \"member\"): name a new directory"),
         (&url, &[], "requires --data-dir"),
         (&url, &["--data-dir", text(&other), "--from-etcd", "x"], "use --from-etcd for the import afterwards"),
         (&url, &["--data-dir", text(&other), "--check"], "use it without --prepare"),
@@ -215,6 +215,19 @@ fn a_prepared_directory_is_no_member() {
     let log = cluster.members[0].log();
     assert!(log.contains(next), "{log}");
     assert!(!made.join("member").exists(), "it would stand in the way of the import");
+}
+
+#[test]
+fn a_preparation_without_a_login_names_the_flag() {
+    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let (url, made) = (cluster.members[0].client_url(), cluster.dir().join("made"));
+    for words in [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
+        let words = [&["--endpoints", &url], words].concat();
+        lockstepctl(&words.iter().map(AsRef::as_ref).collect::<Vec<_>>()).expect("a change");
+    }
+    let refused = prepare(&url, &made).expect_err("nobody has logged in");
+    assert!(refused.contains("user name is empty: use --user with a user who has the role root"), "{refused}");
+    assert!(!made.exists());
 }
 
 /// Its log has the passwords of users as they were typed, and each member hashes them by itself.

@@ -118,6 +118,12 @@ fn the_check_finds_what_stands_in_the_way() {
         FINE,
         Case { name: "with room for the import", with: &["--data-dir=made/data"], ..FINE },
         Case {
+            name: "a directory that is in use",
+            with: &["--data-dir=/"],
+            says: &["warning: an import on this machine would be refused: data-dir \"/\" is not empty"],
+            ..FINE
+        },
+        Case {
             name: "a release that can lose data",
             says: &["warning: m0, m1, m2: etcd 3.5.1 can lose data when it is killed"],
             ..FINE

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use self::survey::Users;
+pub use self::survey::explain_denial;
 pub use self::verdict::SAFE_TO_KILL;
 use self::verdict::judge;
 use super::snapshot::path_of;
@@ -25,6 +26,7 @@ use crate::ctl::client::{Settings, runtime};
 use crate::ctl::flags::Flags;
 use crate::ctl::progress::waiting;
 use crate::ctl::{Context, Failure, code};
+use crate::offline::prepared;
 use crate::os::disk::free_bytes;
 
 /// The flags of `import` that `--check` does not accept.
@@ -79,13 +81,15 @@ fn shell_word(text: &str) -> String {
 pub struct Room {
     pub dir: PathBuf,
     pub free_bytes: u64,
+    /// Why an import would refuse the directory, if it would.
+    pub usable: Result<(), String>,
 }
 
 pub fn room(dir: PathBuf) -> Result<Room, Failure> {
     let exists = |dir: &&Path| !dir.as_os_str().is_empty() && dir.exists();
     let existing = dir.ancestors().find(exists).unwrap_or(Path::new("."));
     match free_bytes(existing) {
-        Ok(free_bytes) => Ok(Room { free_bytes, dir }),
+        Ok(free_bytes) => Ok(Room { free_bytes, usable: prepared::check(&dir).map_err(|why| why.to_string()), dir }),
         Err(error) => Err(Failure::new(code::ERROR, format!("the free space of {}: {error}", existing.display()))),
     }
 }

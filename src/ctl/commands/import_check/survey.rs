@@ -169,6 +169,11 @@ pub fn is_denied(why: &str) -> bool {
     DENIALS.iter().any(|denial| why.contains(denial))
 }
 
+/// Adds the way out to an error if the user has too few rights.
+pub fn explain_denial(why: String) -> String {
+    if is_denied(&why) { format!("{why}: use --user with a user who has the role root") } else { why }
+}
+
 /// The members as this member knows them. It asks the leader before, if there is one.
 async fn list(settings: &Settings, of: &State) -> Result<MemberListResponse, String> {
     let client = Client::new(settings, vec![of.endpoint.clone()], Log::Command)?;

@@ -94,7 +94,10 @@ pub fn judge(cluster: &Cluster, compared: Option<&Compared>, room: Option<&Room>
                 let text = format!("has never started at {urls}: start it, or remove it with `member remove {id:x}`");
                 of_members.add(member, Finding::error(text));
             }
-            Err(why) => of_members.add(member, Finding::error(format!("no answer ({why}): start it"))),
+            Err(why) => {
+                let text = format!("no answer ({why}): start it, with the program and the directory that it used last");
+                of_members.add(member, Finding::error(text));
+            }
         }
     }
     if let Some(target) = downgrade(cluster) {
@@ -241,6 +244,12 @@ fn short(version: &str) -> String {
 fn space(cluster: &Cluster, room: &Room, findings: &mut Vec<Finding>) {
     let etcds = cluster.members.iter().filter(|member| !member.is_lockstep()).filter_map(Member::state);
     let needed = etcds.map(|state| state.status.db_size.max(0) as u64).max().unwrap_or(0);
+    // Only a warning, because the check is repeated on a machine whose member has been exchanged.
+    if let Err(why) = &room.usable
+        && needed > 0
+    {
+        findings.push(Finding::warning(format!("an import on this machine would be refused: {why}")));
+    }
     if room.free_bytes < needed {
         findings.push(Finding::error(format!(
             "{} has {} free, and an import takes about {}: free space, or choose another --data-dir",
