@@ -80,7 +80,7 @@ impl Alarms {
         if self.raised.is_empty() {
             return None;
         }
-        // In etcd, alarms do not concern the v2 API.
+        // In etcd, alarms concern neither users nor the v2 API. Without a login, nobody could disarm an alarm.
         let is_exempt = matches!(
             command,
             Command::LeaseCheckpoint(_)
@@ -88,6 +88,8 @@ impl Alarms {
                 | Command::SetAttributes(..)
                 | Command::SetVersion(_)
                 | Command::SetDowngrade(_)
+                | Command::ChangeAuth(_)
+                | Command::LogIn(_)
                 | Command::V2(_)
         );
         if self.is_raised(AlarmType::Corrupt) && !is_exempt {

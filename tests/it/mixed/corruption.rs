@@ -7,7 +7,8 @@ use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep::proto::etcdserverpb::*;
 use tonic::Status;
 
-use super::start::{clients, lead, member_id, mixed, replace, restart};
+use super::start::{agree, clients, lead, member_id, mixed, replace, restart};
+use crate::membership::retry;
 use crate::util::client::Client;
 use crate::util::load::wait_until;
 use crate::util::oracle::Etcd;
@@ -165,4 +166,28 @@ fn a_corrupt_member_does_not_start_beside_the_other_kind() {
         cluster.members[0].switch_to(crate::util::process::Kind::Lockstepd, &made);
         super::refuses(&mut cluster, 0, "found data inconsistency with peers");
     }
+}
+
+/// `lockstepd` once refused logins and changes of users during this alarm, which the etcds carried out.
+#[test]
+fn users_log_in_and_are_changed_while_the_alarm_is_raised() {
+    let Some(cluster) = mixed(Etcd::V37, &[2], &["--bcrypt-cost=4"], |_| ()) else { return };
+    let mut clients = clients(&cluster);
+    lead(&clients, 0);
+    super::with_users(&cluster, 0);
+    let log_in = |clients: &mut [Client]| {
+        clients.iter_mut().for_each(|client| retry("a login", || client.log_in("root", "secret")));
+    };
+    log_in(&mut clients);
+    let (member_id, alarm) = (member_id(&clients[0]).expect("a status"), AlarmType::Corrupt as i32);
+    let alarm = |action: AlarmAction| AlarmRequest { action: action as i32, member_id, alarm };
+    clients[0].alarm(alarm(AlarmAction::Activate)).expect("an alarm");
+    for i in [0, 2] {
+        log_in(&mut clients);
+        clients[i].role_add(AuthRoleAddRequest { name: format!("added through {i}") }).expect("a role");
+    }
+    log_in(&mut clients);
+    assert_eq!(work(&clients[2]).expect_err("keys are locked").message(), "etcdserver: corrupt cluster");
+    clients[2].alarm(alarm(AlarmAction::Deactivate)).expect("no alarm");
+    agree(&clients, "after the alarm");
 }
