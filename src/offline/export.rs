@@ -286,10 +286,14 @@ fn check_release(release: Version, oldest: Version) -> Result<(), Error> {
     }
     // etcd lowers the version of a cluster by one release at a time.
     let next = oldest.previous().short();
+    let further = match release < oldest.previous() {
+        true => format!(" for an etcd {next}; when all members run that, they can be downgraded further"),
+        false => String::new(),
+    };
     Err(Error::Refused(format!(
         "the cluster version is {}, so an etcd {} does not start: start this member again, run `lockstepctl downgrade \
          enable {next}`, wait until `lockstepctl endpoint status -w table` shows the storage version {next}.0 at all \
-         members, then stop this one and export it",
+         members, then stop this one and export it{further}",
         oldest.short(),
         release.short()
     )))

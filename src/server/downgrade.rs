@@ -7,6 +7,7 @@ use lockstep_proto::etcdserverpb::{DowngradeInfoSetRequest, DowngradeRequest, In
 use tracing::warn;
 
 use super::caller::Caller;
+use super::jobs::cluster_version::ask_members;
 use super::node::Node;
 use crate::member::error::EtcdError;
 use crate::member::membership::version::Version;
@@ -27,14 +28,18 @@ impl Node {
                 let enabled = async {
                     let target = target()?;
                     self.validate_downgrade(target).await?;
-                    self.set_downgrade(caller, true, target).await
+                    self.set_downgrade(caller, true, Some(target)).await
                 };
                 enabled.await.inspect_err(|error| warn!(%error, "reject downgrade request"))?;
             }
             DowngradeAction::Cancel => {
-                // As in etcd, the client does not learn of a failure.
                 if let Err(error) = self.cancel_downgrade(caller).await {
                     warn!(%error, "failed to cancel downgrade");
+                    // As in etcd, the client does not learn of a failure. But during a move, an operator would take a
+                    // success for its end.
+                    if self.membership().keeps_version() {
+                        return Err(error);
+                    }
                 }
             }
         }
@@ -54,14 +59,20 @@ impl Node {
     async fn cancel_downgrade(&self, caller: &Caller) -> Result<(), EtcdError> {
         self.confirm().await?;
         let membership = self.membership();
-        if !membership.downgrade().enabled && !membership.keeps_version() {
+        // While an etcd of the cluster's version is a member, the version could not rise now. It must not rise
+        // unasked when that etcd is exchanged.
+        let raises = membership.keeps_version() && !membership.is_held_by_etcd(&ask_members(self).await);
+        if !membership.downgrade().enabled && !raises {
             return Err(EtcdError::NoInflightDowngrade);
         }
-        self.set_downgrade(caller, false, Version::OWN).await
+        // The leader may be about to lower the version. It raises it again afterwards.
+        let raises = raises || membership.cluster_version() == Some(Version::OWN);
+        self.set_downgrade(caller, false, raises.then_some(Version::OWN)).await
     }
 
-    async fn set_downgrade(&self, caller: &Caller, enabled: bool, version: Version) -> Result<(), EtcdError> {
-        let downgrade_info_set = Some(DowngradeInfoSetRequest { enabled, ver: version.to_string() });
+    async fn set_downgrade(&self, caller: &Caller, enabled: bool, version: Option<Version>) -> Result<(), EtcdError> {
+        let ver = version.map(|version| version.to_string()).unwrap_or_default();
+        let downgrade_info_set = Some(DowngradeInfoSetRequest { enabled, ver });
         let request = InternalRaftRequest { downgrade_info_set, ..Default::default() };
         self.propose(caller, request).await.map(drop)
     }

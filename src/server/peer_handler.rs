@@ -339,6 +339,10 @@ impl peer::Handler for PeerHandler {
         version_json(&self.membership())
     }
 
+    fn is_downgrade_enabled(&self) -> bool {
+        self.membership().downgrade().enabled
+    }
+
     fn lease(&self, question: peer::LeaseQuestion) -> peer::LeaseFuture<'_> {
         Box::pin(async move {
             let Some(node) = self.node.get() else { return LeaseAnswer::NotReady };

@@ -80,7 +80,7 @@ pub struct Downgrade {
     #[serde(rename = "target-version")]
     pub target: String,
     pub enabled: bool,
-    /// Whether the operator has cancelled through a Lockstep member. The leader may then raise every cluster version.
+    /// Whether the operator has cancelled through a Lockstep member. The leader may then raise the cluster version once.
     #[serde(rename = "lockstepRaises", skip_serializing_if = "std::ops::Not::not")]
     raises: bool,
     /// The index of the last log entry that has lowered the cluster version. Earlier entries may set a version that
@@ -162,6 +162,9 @@ impl Membership {
             sometimes!("cluster version lowered");
             self.downgrade.lowered_at = index;
             self.save_downgrade(store);
+        } else if self.cluster_version() != Some(new) && std::mem::take(&mut self.downgrade.raises) {
+            // If etcds have limited this step, the new version is kept for them.
+            self.save_downgrade(store);
         }
         store.bucket_put(Bucket::Cluster, CLUSTER_VERSION.as_bytes(), version.as_bytes());
         self.version = Some(version.to_owned());
@@ -206,6 +209,14 @@ impl Membership {
     pub fn keeps_version(&self) -> bool {
         let is_of_etcd = |version| version > Version::LOWEST && version < Version::OWN;
         !self.downgrade.raises && self.cluster_version().is_some_and(is_of_etcd)
+    }
+
+    /// Whether a member may be an etcd that supports no higher cluster version, although Lockstep does. The move to
+    /// Lockstep cannot be ended then. `reports` are those of [`Membership::decide_version`].
+    pub fn is_held_by_etcd(&self, reports: &[Option<Report>]) -> bool {
+        let Some(version) = self.cluster_version().filter(|version| *version < Version::OWN) else { return false };
+        let has_etcds = self.members().any(|member| !self.has_announced(member.id));
+        reports.iter().any(|report| report.map_or(has_etcds, |report| report.release <= version))
     }
 
     /// Decides on the next cluster version. `reports` has an element for every member; `None` for a member that has not

@@ -100,7 +100,7 @@ pub async fn end_downgrades(node: Arc<Node>, interval: Duration) {
 }
 
 /// What all members report, including this one.
-async fn ask_members(node: &Node) -> Vec<Option<Report>> {
+pub async fn ask_members(node: &Node) -> Vec<Option<Report>> {
     let membership = node.membership();
     let ask = |member: &Member| {
         let (id, peer_urls, is_lockstep) = (member.id, member.peer_urls.clone(), membership.has_announced(member.id));

@@ -144,7 +144,10 @@ async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) ->
         },
         DOWNGRADE_PATH => match only(Method::GET, request.method()) {
             Err(answer) => *answer,
-            Ok(()) => with_cluster_id(&shared, Answer::ok("text/plain", b"false".to_vec())),
+            Ok(()) => {
+                let enabled = shared.handler.is_downgrade_enabled().to_string();
+                with_cluster_id(&shared, Answer::ok("text/plain", enabled.into_bytes()))
+            }
         },
         "/version" => match only(Method::GET, request.method()) {
             Err(answer) => *answer,

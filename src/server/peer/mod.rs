@@ -151,6 +151,10 @@ pub trait Handler: Send + Sync + 'static {
     fn members_json(&self) -> Vec<u8>;
     /// The body of GET /version.
     fn version_json(&self) -> Vec<u8>;
+    /// The answer to GET /downgrade/enabled.
+    fn is_downgrade_enabled(&self) -> bool {
+        false
+    }
     /// Answers a peer's question about a lease. A member that does not lead answers `NotPrimary`.
     fn lease(&self, _question: LeaseQuestion) -> LeaseFuture<'_> {
         Box::pin(std::future::ready(LeaseAnswer::NotPrimary))

@@ -1,7 +1,6 @@
 //! Moves a live cluster from etcd to Lockstep and back, one member at a time. Clients write, watch and hold a lease all
 //! the time. They lose no acknowledged write and no event, and only the streams of the exchanged member end.
 
-use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -151,8 +150,8 @@ impl Move {
         }
         let change = |cluster: &mut Cluster| {
             match kind {
-                Kind::Lockstepd => convert(&["import", "--from-etcd"], &old, "--data-dir", &new),
-                Kind::Etcd(_) => convert(&["export", "--data-dir"], &old, "--to-etcd", &new),
+                Kind::Lockstepd => super::import(&old, &new),
+                Kind::Etcd(_) => super::export(&old, &new),
             }
             cluster.members[i].switch_to(kind, &new);
         };
@@ -297,12 +296,6 @@ async fn enable_users(client: &Client) {
     let grant = AuthUserGrantRoleRequest { user: "root".to_owned(), role: "root".to_owned() };
     auth.user_grant_role(grant).await.expect("a role");
     auth.auth_enable(AuthEnableRequest {}).await.expect("users are on");
-}
-
-fn convert(command: &[&str], from: &Path, flag: &str, to: &Path) {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
-    let done = program.args(command).arg(from).arg(flag).arg(to).output().expect("the program runs");
-    assert!(done.status.success(), "{command:?}: {}", String::from_utf8_lossy(&done.stderr));
 }
 
 /// Exchanges all members for Lockstep and back.

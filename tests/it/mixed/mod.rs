@@ -68,10 +68,17 @@ fn a_cluster_with_an_etcd_below_3_5_is_not_joined() {
 }
 
 fn import(from: &Path, to: &Path) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
-    let done = command.arg("import").arg("--from-etcd").arg(from).arg("--data-dir").arg(to).output();
-    let done = done.expect("the program runs");
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    convert(&["import", "--from-etcd"], from, "--data-dir", to);
+}
+
+fn export(from: &Path, to: &Path) {
+    convert(&["export", "--data-dir"], from, "--to-etcd", to);
+}
+
+fn convert(command: &[&str], from: &Path, flag: &str, to: &Path) {
+    let mut program = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
+    let done = program.args(command).arg(from).arg(flag).arg(to).output().expect("the program runs");
+    assert!(done.status.success(), "{command:?}: {}", String::from_utf8_lossy(&done.stderr));
 }
 
 #[test]

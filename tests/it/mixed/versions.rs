@@ -10,7 +10,7 @@ use lockstep::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use lockstep::proto::etcdserverpb::*;
 use lockstep_sim::disk::MemDisk;
 
-use super::{check_agreement, etcdctl, import, newcomer, put, with_users};
+use super::{check_agreement, export, import, newcomer, put, refuses, with_users};
 use crate::membership::retry;
 use crate::util::client::Client;
 use crate::util::oracle::Etcd;
@@ -63,8 +63,9 @@ fn answers(kind: Kind) -> Option<Vec<String>> {
         for i in 0..3 {
             let status = cluster.client(i).status(StatusRequest {}).expect("a status");
             let peer = http_get(&cluster.members[i].peer_url(), "/version").expect("a page").1;
+            let enabled = http_get(&cluster.members[i].peer_url(), "/downgrade/enabled").expect("a page").1;
             let (storage, downgrade) = (status.storage_version, status.downgrade_info);
-            answers.push(format!("{} {peer} {storage} {downgrade:?}", versions(cluster, i)));
+            answers.push(format!("{} {peer} {enabled} {storage} {downgrade:?}", versions(cluster, i)));
         }
     };
 
@@ -185,6 +186,9 @@ fn the_version_stays_that_of_the_etcds_until_the_operator_ends_the_move() {
     let old = cluster.members[2].data_dir.clone();
     exchange(&mut cluster, 0);
     is_kept(&cluster, 0..3);
+    // This is too early. If it counted, the version would rise with the last exchange.
+    let answer = ask(&cluster.client(0), DowngradeAction::Cancel as i32, "");
+    assert!(answer.ends_with("no inflight downgrade job"), "{answer}");
     // A lockstepd takes the lead while an etcd is down, and decides at least twice.
     cluster.members[2].terminate();
     make_leader(&cluster, 0);
@@ -217,24 +221,28 @@ fn the_version_stays_that_of_the_etcds_until_the_operator_ends_the_move() {
 }
 
 #[test]
-fn an_etcd_3_6_joins_after_a_downgrade() {
+fn members_return_to_etcd_3_6_during_a_downgrade() {
     let Some(program) = Etcd::V36.program("etcd") else { return };
     let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("it is there");
     (0..3).for_each(|i| wait_for_version(&cluster, i, "3.7.0"));
     put(&cluster, 0, "before");
-    if Etcd::V37.program("etcdctl").is_some() {
-        let said = etcdctl(&cluster, 0, &["downgrade", "enable", "3.6"]).expect("a downgrade");
-        assert!(said.contains("Downgrade enable success, cluster version 3.7"), "{said}");
-    }
+    let answer = ask(&cluster.client(0), DowngradeAction::Enable as i32, "3.6");
+    assert!(answer.starts_with("3.7 at"), "{answer}");
     (0..3).for_each(|i| wait_for_version(&cluster, i, "3.6.0"));
-    let i = newcomer(&mut cluster, &[0, 1, 2], false);
+    cluster.members[2].terminate();
+    let exported = cluster.dir().join("exported");
+    export(&cluster.members[2].data_dir, &exported);
+    cluster.members[2].switch_to(Kind::Etcd(Etcd::V36), &exported);
+    for when in ["returned", "restarted"] {
+        cluster.members[2].restart();
+        wait_for_version(&cluster, 2, "3.6.0");
+        put(&cluster, 2, when);
+        check_agreement(&cluster, when);
+    }
+    // As among etcds, a new etcd does not join before the downgrade has ended.
+    let i = newcomer(&mut cluster, &[0, 1, 2], true);
     cluster.members[i].run_as(&program);
-    cluster.members[i].spawn();
-    cluster.members[i].wait_ready();
-    wait_for_version(&cluster, i, "3.6.0");
-    check_agreement(&cluster, "joined");
-    cluster.members[i].restart();
-    check_agreement(&cluster, "restarted");
+    refuses(&mut cluster, i, "incompatible with current running cluster");
 }
 
 /// The log from before a downgrade has an entry with the higher version. It would stop an older etcd, so no other
@@ -281,6 +289,17 @@ fn a_downgrade_ends_when_all_members_run_its_target() {
         let is_over = membership(Some("3.7.0"), Some(&set)).is_downgraded(&reports);
         assert_eq!(is_over, expected, "{enabled} {target} {reports:?}");
     }
+}
+
+#[test]
+fn a_cancelled_downgrade_lets_the_version_rise_once() {
+    let (mut store, _backend) = Store::open(Arc::new(MemDisk::new()), "db", Options::default()).expect("a store");
+    let mut membership = Membership::default();
+    assert!(membership.apply_version(&mut store, "3.5.0", 1));
+    membership.apply_downgrade(&mut store, &DowngradeInfoSetRequest { enabled: false, ver: "3.7.0".to_owned() });
+    assert!(!membership.keeps_version());
+    assert!(membership.apply_version(&mut store, "3.6.0", 2));
+    assert!(membership.keeps_version(), "etcds of 3.6 can return");
 }
 
 #[test]
