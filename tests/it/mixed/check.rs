@@ -120,7 +120,8 @@ fn the_check_finds_what_stands_in_the_way() {
         Case {
             name: "a directory that is in use",
             with: &["--data-dir=/"],
-            says: &["warning: an import on this machine would be refused: data-dir \"/\" is not empty"],
+            code: 1,
+            says: &["error: an import on this machine would be refused: data-dir \"/\" is not empty"],
             ..FINE
         },
         Case {
@@ -238,6 +239,17 @@ fn the_check_knows_users() {
             ..FINE
         },
         Case { name: "a login", release: Etcd::V35Newest, arrange: users, with: &["--user=root:secret"], ..FINE },
+        Case {
+            name: "no login, and a member that needs one",
+            release: Etcd::V35Newest,
+            arrange: |cluster| {
+                with_users(cluster, 0);
+                super::start::replace(cluster, 1, |_| ());
+            },
+            code: 1,
+            says: &["use --user with a user who has the role root\nnext: solve"],
+            ..FINE
+        },
         Case {
             name: "no login, newer release",
             release: Etcd::V37,

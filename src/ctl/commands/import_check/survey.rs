@@ -17,12 +17,16 @@ use crate::interop::release::Release;
 /// The header by which a Lockstep server tells its version in the response to `Status`.
 const VERSION_HEADER: &str = "lockstep-version";
 /// The errors of requests for which the user has too few rights.
-const DENIALS: [&str; 5] = [
+const DENIALS: [&str; 8] = [
     "etcdserver: user name is empty",
     "etcdserver: user name not found",
     "etcdserver: permission denied",
     "etcdserver: invalid auth token",
     "etcdserver: revision of auth store is old",
+    // The stream of a snapshot has these texts.
+    "auth: user name is empty",
+    "auth: user not found",
+    "auth: permission denied",
 ];
 
 /// What is known about a cluster.
@@ -146,6 +150,10 @@ pub async fn survey(settings: &mut Settings, flags: &Flags) -> Result<Cluster, F
     let urls = list.members.iter().flat_map(|member| member.client_ur_ls.clone());
     settings.dialing.secure(flags, security::OWN, &urls.chain(given).collect::<Vec<_>>())?;
     let mut members = join_all(list.members.into_iter().map(|member| find(settings, &states, member))).await;
+    // An etcd 3.5 tells its state to everybody, but the other members may not.
+    if let Some(why) = members.iter().filter_map(|member| member.state.as_ref().err()).find(|why| is_denied(why)) {
+        return Ok(Cluster { members: Vec::new(), users: Users::Denied(why.clone()) });
+    }
     // Members without a name come last.
     members.sort_by_key(|member| (member.name.is_empty(), member.name.clone(), member.id));
     let users = users(settings, &members).await;

@@ -192,8 +192,7 @@ fn state_of(member: &Member, state: &State, cluster: &Cluster, findings: &mut Of
     }
     let mut warning = |text: String| findings.add(member, Finding::warning(text));
     if member.is_learner {
-        let text =
-            "the data of a learner cannot be compared: promote it, or start lockstepd with etcd's --max-learners";
+        let text = "the data of a learner cannot be compared: promote it; if it stays a learner, keep --max-learners";
         warning(text.to_owned());
     }
     let (used, quota) = (status.db_size.max(0) as u64, state.quota_bytes.unwrap_or(0));
@@ -244,11 +243,10 @@ fn short(version: &str) -> String {
 fn space(cluster: &Cluster, room: &Room, findings: &mut Vec<Finding>) {
     let etcds = cluster.members.iter().filter(|member| !member.is_lockstep()).filter_map(Member::state);
     let needed = etcds.map(|state| state.status.db_size.max(0) as u64).max().unwrap_or(0);
-    // Only a warning, because the check is repeated on a machine whose member has been exchanged.
     if let Err(why) = &room.usable
         && needed > 0
     {
-        findings.push(Finding::warning(format!("an import on this machine would be refused: {why}")));
+        findings.push(Finding::error(format!("an import on this machine would be refused: {why}")));
     }
     if room.free_bytes < needed {
         findings.push(Finding::error(format!(
