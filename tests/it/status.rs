@@ -142,6 +142,7 @@ fn page_and_json_tell_the_same_and_text_stays_text() {
     }
     let table = printed(top(&["--endpoints", &member.client_url()]));
     assert!(table.contains("<i>m0") && table.contains("leader") && table.contains(SCRIPT), "{table}");
+    assert!(table.contains("leader   NOSPACE") && table.contains("\nlast backup: "), "{table}");
 }
 
 #[test]
@@ -174,6 +175,8 @@ fn users_need_the_role_root_and_wrong_passwords_are_limited() {
     let endpoint = format!("--endpoints={}", member.client_url());
     let table = printed(top(&[&endpoint, "--user=root:root"]));
     assert!(table.contains("m0") && table.contains("FSYNC"), "{table}");
+    let table = printed(top(&[&endpoint, "--user=alice:alice"]));
+    assert!(table.contains("not shown: use --user with a user that has the role root"), "{table}");
     assert!(!top(&[&endpoint]).status.success(), "nobody gets a status");
 
     let wrong = (0..20).map(|_| open(member, "/status", &basic("root:wrong")).0).find(|code| *code != 401);
@@ -260,6 +263,8 @@ fn requests_whose_client_gives_up_are_among_the_slow_ones() {
     assert!(!command.output().expect("it runs").status.success(), "there is no quorum");
     let given_up = |slow: &Value| slow["method"] == "Put" && slow["error"] == "the client has given up";
     let status = wait_for(member, |status| status["slow_requests"].as_array().expect("a list").iter().any(given_up));
+    let table = printed(top(&["--endpoints", &member.client_url()]));
+    assert!(table.contains("Put (the client has given up)"), "{table}");
     assert!(!status.to_string().contains(SECRET), "{status:#}");
 }
 

@@ -44,7 +44,7 @@ pub fn problems(report: &Report, backup_interval: Option<Duration>) -> Vec<Probl
     }
     for alarm in &report.alarms {
         let advice = match alarm.alarm {
-            "NOSPACE" => "the quota is used up, and writes fail until you compact and disarm the alarm",
+            "NOSPACE" => "the quota is used up, and writes fail until you delete or compact keys and disarm the alarm",
             "CORRUPT" => "its data differs from that of other members, and requests fail until you replace it",
             _ => "see the log",
         };

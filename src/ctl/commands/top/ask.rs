@@ -72,8 +72,7 @@ impl Members<'_> {
 
     /// Removes members that have not answered, and that the others do not name any more.
     fn forget_removed(&mut self, answers: &mut Vec<Answer>) {
-        let statuses = answers.iter().filter_map(|answer| answer.status.as_ref().ok());
-        let urls = statuses.flat_map(members).flat_map(|member| texts(&member["client_urls"]));
+        let urls = statuses(answers).flat_map(members).flat_map(|member| texts(&member["client_urls"]));
         let named: BTreeSet<String> = urls.map(|url| url.trim_end_matches('/').to_owned()).collect();
         if !named.is_empty() {
             self.found.retain(|url| named.contains(url));
@@ -103,7 +102,7 @@ fn others(answers: &[Answer]) -> Vec<String> {
     let mut known: BTreeSet<&str> = answers.iter().filter_map(Answer::member_id).collect();
     let asked: BTreeSet<&str> = answers.iter().map(|answer| answer.endpoint.trim_end_matches('/')).collect();
     let mut others = Vec::new();
-    for member in answers.iter().filter_map(|answer| answer.status.as_ref().ok()).flat_map(members) {
+    for member in statuses(answers).flat_map(members) {
         let mut urls = texts(&member["client_urls"]).map(|url| url.trim_end_matches('/'));
         if let (Some(id), Some(first)) = (member["id"].as_str(), urls.clone().next())
             && known.insert(id)
@@ -113,6 +112,11 @@ fn others(answers: &[Answer]) -> Vec<String> {
         }
     }
     others
+}
+
+/// What the members have answered.
+pub fn statuses(answers: &[Answer]) -> impl Iterator<Item = &Value> {
+    answers.iter().filter_map(|answer| answer.status.as_ref().ok())
 }
 
 /// The members in a status.
@@ -138,6 +142,7 @@ async fn status(settings: &Settings, endpoint: &str, deadline: Instant) -> Resul
         None => settings.identity.http_header(),
     };
     let page = settings.dialing.dialer.request_with(&address, "GET", "/status.json", &authorization).await;
+    let is_denied = matches!(page, Ok((401 | 403, _)));
     let hint = match page {
         Ok((200, body)) if body.starts_with('{') => return serde_json::from_str(&body).map_err(|why| why.to_string()),
         Err(why) if why.starts_with("dial ") => return Err(why),
@@ -147,7 +152,12 @@ async fn status(settings: &Settings, endpoint: &str, deadline: Instant) -> Resul
     };
     // The call must fail before the caller stops waiting, or the hint would be lost.
     let deadline = deadline - (deadline - Instant::now()) / 10;
-    status_call(settings, endpoint, deadline).await.map_err(|why| format!("{why}: {hint}"))
+    let mut status = status_call(settings, endpoint, deadline).await.map_err(|why| format!("{why}: {hint}"))?;
+    if let Some(problems) = status["problems"].as_array_mut().filter(|_| is_denied) {
+        let text = format!("Lag, latencies, backups and slow requests are not shown: {hint}.");
+        problems.push(json!({ "severity": "warning", "text": text }));
+    }
+    Ok(status)
 }
 
 /// The status of a member without the page, or whose page the user may not open.

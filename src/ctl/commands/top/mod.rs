@@ -27,7 +27,7 @@ use crate::ctl::{Context, Failure, code, emit, say_error};
 pub static FLAGS: &[Flag] = &[flag("once", Kind::Bool, "false", "print one table and end")];
 pub static LONG: &str =
     "Shows role, state, lag, size and latencies of the members at the endpoints, or with --cluster of all
-members, and their last slow requests. Refreshes every two seconds; 'q' or Ctrl-C ends it.
+members, the last backup, and the last slow requests. Refreshes every two seconds; 'q' or Ctrl-C ends it.
 
 With --once, or if the output is no terminal, prints one table and ends; --write-out=json prints all data.
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::ask::{Answer, members, texts, without_scheme};
+use super::ask::{Answer, members, statuses, texts, without_scheme};
 use crate::ctl::printer::{Rows, columns};
 use crate::golang::{human_bytes, quote};
 
@@ -23,6 +23,7 @@ const UNKNOWN: &str = "-";
 /// The whole display, with lines of at most `width` columns.
 pub fn lines(answers: &[Answer], width: usize) -> Vec<String> {
     let mut lines = vec![summary(answers)];
+    lines.extend(backup(answers));
     lines.extend(problems(answers).iter().take(MOST_PROBLEMS).flat_map(|problem| wrap(&format!("! {problem}"), width)));
     lines.push(String::new());
     lines.push(line(&HEAD.map(str::to_uppercase), &WIDTHS));
@@ -41,9 +42,8 @@ pub fn rows(answers: &[Answer]) -> Rows {
     let mut rows: Rows = answers.iter().map(|answer| row(answer, answers)).collect();
     // Members of which no endpoint is known.
     let shown: BTreeSet<String> = rows.iter().map(|row| row[0].clone()).collect();
-    let statuses = || answers.iter().filter_map(|answer| answer.status.as_ref().ok());
     let mut others = BTreeSet::new();
-    for member in statuses().flat_map(members).filter(|member| texts(&member["client_urls"]).next().is_none()) {
+    for member in statuses(answers).flat_map(members).filter(|member| texts(&member["client_urls"]).next().is_none()) {
         let name = name_of(member);
         if !shown.contains(&name) && others.insert(name.clone()) {
             let mut row = vec![UNKNOWN.to_owned(); HEAD.len()];
@@ -63,8 +63,8 @@ fn row(answer: &Answer, answers: &[Answer]) -> Vec<String> {
             // Other members may know which one is at this endpoint.
             let at = without_scheme(&answer.endpoint).trim_end_matches('/');
             let is_here = |member: &&Value| texts(&member["client_urls"]).any(|url| without_scheme(url) == at);
-            let mut known = answers.iter().filter_map(|answer| answer.status.as_ref().ok()).flat_map(members);
-            let member = known.find(is_here);
+            let known = || statuses(answers).flat_map(members);
+            let member = known().find(is_here);
             let state = match why.split_once(' ') {
                 Some(("dial", _)) => "unreachable",
                 Some(("etcdserver:", _)) => "refuses",
@@ -74,6 +74,9 @@ fn row(answer: &Answer, answers: &[Answer]) -> Vec<String> {
             row[0] = member.map_or_else(|| plain(at), name_of);
             row[1] = member.and_then(|member| member["role"].as_str()).map_or_else(unknown, plain);
             row[2] = state.to_owned();
+            // Only the leader knows how far another member is.
+            let lag = known().filter(is_here).find_map(|member| member["lag_entries"].as_u64());
+            row[3] = lag.map_or_else(unknown, |lag| lag.to_string());
             return row;
         }
     };
@@ -89,13 +92,35 @@ fn row(answer: &Answer, answers: &[Answer]) -> Vec<String> {
     vec![
         if status["member_name"] == "" { plain(id) } else { text(&status["member_name"]) },
         plain(role),
-        if status["leader_id"].is_null() { "no leader" } else { "ok" }.to_owned(),
+        state(status),
         lag.map_or_else(unknown, |lag| lag.to_string()),
         size.map_or_else(unknown, human_bytes),
         percent.unwrap_or_else(unknown),
         latency(status, "fsync_p99_ms"),
         latency(status, "apply_p99_ms"),
     ]
+}
+
+/// The worst that a member says about itself.
+fn state(status: &Value) -> String {
+    let mut alarms = status["alarms"].as_array().into_iter().flatten();
+    match alarms.find(|alarm| alarm["member_id"] == status["member_id"]) {
+        _ if status["leader_id"].is_null() => "no leader".to_owned(),
+        Some(alarm) => text(&alarm["alarm"]),
+        None if !status["full_disk"].is_null() => "disk full".to_owned(),
+        None => "ok".to_owned(),
+    }
+}
+
+/// The newest scheduled backup of all members. `None` if no member takes any.
+fn backup(answers: &[Answer]) -> Option<String> {
+    let scheduled = statuses(answers).filter(|status| status["backups"].is_object());
+    let status = scheduled.max_by_key(|&status| status["backups"]["last_time"].as_str())?;
+    let backups = &status["backups"];
+    let Some(time) = backups["last_time"].as_str() else { return Some("last backup: none yet".to_owned()) };
+    let time = plain(time.replace('T', " ").trim_end_matches('Z'));
+    let size = human_bytes(backups["last_size_bytes"].as_u64().unwrap_or(0));
+    Some(format!("last backup: {time} UTC, {size}, at {}", text_of_name(status)))
 }
 
 /// The newest latency of this name.
@@ -115,7 +140,7 @@ fn ms(value: f64) -> String {
 }
 
 fn summary(answers: &[Answer]) -> String {
-    let statuses: Vec<&Value> = answers.iter().filter_map(|answer| answer.status.as_ref().ok()).collect();
+    let statuses: Vec<&Value> = statuses(answers).collect();
     let count = format!("{} of {} members answer", statuses.len(), rows(answers).len());
     let led = statuses.iter().find(|status| !status["leader_id"].is_null());
     let leader = led.and_then(|status| members(status).find(|member| member["id"] == status["leader_id"]));
@@ -133,10 +158,9 @@ fn summary(answers: &[Answer]) -> String {
 fn problems(answers: &[Answer]) -> Vec<String> {
     let mut found = Vec::new();
     let mut known = BTreeSet::new();
-    let statuses = answers.iter().filter_map(|answer| answer.status.as_ref().ok());
     // The leader comes first.
     let (leaders, others): (Vec<&Value>, Vec<&Value>) =
-        statuses.partition(|status| status["leader_id"] == status["member_id"]);
+        statuses(answers).partition(|status| status["leader_id"] == status["member_id"]);
     for status in leaders.into_iter().chain(others) {
         for problem in status["problems"].as_array().into_iter().flatten() {
             let text = text(&problem["text"]);
@@ -158,10 +182,13 @@ fn text_of_name(status: &Value) -> String {
 /// The newest slow requests of all members.
 fn slow_requests(answers: &[Answer]) -> Rows {
     let mut found = Vec::new();
-    for status in answers.iter().filter_map(|answer| answer.status.as_ref().ok()) {
+    for status in statuses(answers) {
         for slow in status["slow_requests"].as_array().into_iter().flatten() {
             let time = slow["time"].as_str().unwrap_or_default();
-            let request = format!("{} {}", text(&slow["method"]), text(&slow["request"]));
+            let mut request = format!("{} {}", text(&slow["method"]), text(&slow["request"])).trim_end().to_owned();
+            if let Some(error) = slow["error"].as_str() {
+                request += &format!(" ({})", plain(error));
+            }
             let took = slow["took_ms"].as_f64().map_or_else(String::new, ms);
             let row = vec![plain(clock(time)), text_of_name(status), took, text(&slow["stage"]), request];
             found.push((time, row));
