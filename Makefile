@@ -104,13 +104,14 @@ chaos: sim-build ## simulate many seeds: make chaos SEEDS=1..500 (ARGS="--save f
 mutants: sim-build ## check that the simulator finds every deliberate bug, about 15 minutes (ARGS="--id ack-before-fsync")
 	$(SIM) mutants $(ARGS)
 
-install: build ## install into PREFIX (/usr/local); ETCD_NAMES=1 also links etcd, etcdctl and etcdutl
-	dist/install $(BUILT)/release "$(DESTDIR)$(PREFIX)" lockstep $(if $(filter 1,$(ETCD_NAMES)),etcd)
+install: programs ## install into PREFIX (/usr/local); ETCD_NAMES=1 also links etcd, etcdctl and etcdutl
+	dist/install $(BUILT)/dist "$(DESTDIR)$(PREFIX)" lockstep $(if $(filter 1,$(ETCD_NAMES)),etcd)
 
-# For packages and images: 22 and 14 MB instead of 28 and 19, and a tenth less CPU time for a request. Takes three times
-# as long as `make build`.
+# The programs that are installed: see the profile in Cargo.toml. The TLS library leaves out its AES for AVX-512, which
+# has 0.7 MB, and uses that for AVX on all processors.
 programs:
-	$(CARGO) build --profile dist --bin lockstepd --bin lockstepctl
+	AWS_LC_SYS_CFLAGS="$(CFLAGS) -DMY_ASSEMBLER_IS_TOO_OLD_FOR_512AVX" \
+		$(CARGO) build --profile dist --bin lockstepd --bin lockstepctl
 
 image: programs ## write a container image to target/lockstep-image.tar (ARGS="--tag registry.example.com/lockstep:1.0")
 	dist/image/build --programs $(BUILT)/dist $(ARGS)
