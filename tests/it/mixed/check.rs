@@ -150,6 +150,16 @@ fn the_check_finds_what_stands_in_the_way() {
             ..FINE
         },
         Case {
+            name: "an alarm without a member",
+            arrange: |cluster| {
+                let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Corrupt.into());
+                retry("an alarm", || cluster.client(1).alarm(AlarmRequest { action, member_id: 0, alarm }));
+            },
+            code: 1,
+            says: &["error: the alarm CORRUPT names no present member"],
+            ..FINE
+        },
+        Case {
             name: "little quota is left",
             flags: &["--quota-backend-bytes=2000000"],
             arrange: |cluster| fill(cluster, 1_850_000),

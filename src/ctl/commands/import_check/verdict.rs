@@ -23,6 +23,12 @@ const QUOTA_PERCENT_MAX: u64 = 90;
 /// The import of a larger database takes so long that it should be prepared.
 const UNPREPARED_BYTES_MAX: i64 = 200_000_000;
 
+/// The alarms, each with its way out.
+const ALARMS: [(&str, &str); 2] = [
+    ("NOSPACE", "compact and defragment, then run `alarm disarm`"),
+    ("CORRUPT", "remove the member and add it again with an empty directory, then run `alarm disarm`"),
+];
+
 /// The step that the operator takes next.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next {
@@ -81,6 +87,7 @@ pub fn judge(cluster: &Cluster, compared: Option<&Compared>, room: Option<&Room>
     let (mut findings, mut of_members) = (Vec::new(), OfMembers::default());
     users(cluster, &mut findings);
     quorum(cluster, &mut findings);
+    ownerless_alarms(cluster, &mut findings);
     for member in &cluster.members {
         match &member.state {
             Ok(state) => {
@@ -163,6 +170,26 @@ fn quorum(cluster: &Cluster, findings: &mut Vec<Finding>) {
     }
 }
 
+/// The texts of the raised alarms of a kind. Every member reports those of all members.
+fn alarms<'a>(cluster: &'a Cluster, kind: &'a str) -> impl Iterator<Item = &'a String> {
+    let errors = cluster.members.iter().filter_map(Member::state).flat_map(|state| &state.status.errors);
+    errors.filter(move |text| text.contains(kind))
+}
+
+fn is_about(alarm: &str, member: &Member) -> bool {
+    alarm.contains(&format!("memberID:{} ", member.id))
+}
+
+/// The member of an alarm may have been removed. A corruption check names none if it cannot tell which one differs.
+fn ownerless_alarms(cluster: &Cluster, findings: &mut Vec<Finding>) {
+    for (kind, _) in ALARMS {
+        if alarms(cluster, kind).any(|text| !cluster.members.iter().any(|member| is_about(text, member))) {
+            let text = format!("the alarm {kind} names no present member: when its cause is gone, run `alarm disarm`");
+            findings.push(Finding::error(text));
+        }
+    }
+}
+
 /// Checks what matters for members of both kinds.
 fn state_of(member: &Member, state: &State, cluster: &Cluster, findings: &mut OfMembers) {
     let status = &state.status;
@@ -175,13 +202,8 @@ fn state_of(member: &Member, state: &State, cluster: &Cluster, findings: &mut Of
         }
     }
     let states = || cluster.members.iter().filter_map(Member::state);
-    // Every member reports the alarms of all members.
-    for (kind, way_out) in [
-        ("NOSPACE", "compact and defragment, then run `alarm disarm`"),
-        ("CORRUPT", "remove the member and add it again with an empty directory, then run `alarm disarm`"),
-    ] {
-        let is_own = |text: &String| text.contains(&format!("memberID:{} ", member.id)) && text.contains(kind);
-        if states().flat_map(|state| &state.status.errors).any(is_own) {
+    for (kind, way_out) in ALARMS {
+        if alarms(cluster, kind).any(|text| is_about(text, member)) {
             error(format!("the alarm {kind} is raised: {way_out}"));
         }
     }
