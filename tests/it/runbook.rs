@@ -233,7 +233,7 @@ fn names_of_blocks_with(sections: &[Section], command: &str) -> Vec<String> {
 
 /// The commands that operators of an etcd use. Each row has the name of a block in the pages, and a part of a
 /// command that this block must run.
-const COMMANDS: [(&str, &str); 97] = [
+const COMMANDS: [(&str, &str); 98] = [
     ("install", "install -m 0755 lockstepd lockstepctl"),
     ("install", "EnvironmentFile=-/etc/lockstep/lockstepd.conf"),
     ("install", "Type=notify"),
@@ -316,6 +316,7 @@ const COMMANDS: [(&str, &str); 97] = [
     ("migrate-leader", "move-leader $ID"),
     ("migrate-leader", "import --check"),
     ("migrate-back", "export --data-dir /var/lib/lockstep/data --to-etcd"),
+    ("migrate-again", "import --from-etcd /var/lib/etcd/exported"),
     ("migrate-end", "downgrade cancel"),
     ("v2-commands", "v2 set /config/name"),
     ("v2-commands", "v2 mk "),

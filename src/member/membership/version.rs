@@ -80,7 +80,7 @@ pub struct Downgrade {
     #[serde(rename = "target-version")]
     pub target: String,
     pub enabled: bool,
-    /// Whether the operator has cancelled through a Lockstep member. The leader may then raise the cluster version once.
+    /// Whether the operator has cancelled through a Lockstep member. The leader may then raise the version once.
     #[serde(rename = "lockstepRaises", skip_serializing_if = "std::ops::Not::not")]
     raises: bool,
     /// The index of the last log entry that has lowered the cluster version. Earlier entries may set a version that
