@@ -32,8 +32,6 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         return Err(refused("import --prepare requires --data-dir".to_owned()));
     }
     prepared::check(&data_dir).map_err(failed)?;
-    // Before other threads start, which get the same priority.
-    lower_priority();
     let mut settings = Settings::read(context)?;
     settings.dialing.window_bytes = Some(WINDOW_BYTES);
     let client = Client::open_with(&settings)?;
@@ -87,6 +85,9 @@ fn check_room(data_dir: &Path, db_size: i64) -> Result<(), Failure> {
 
 async fn download(client: &Client, preparation: &Preparation) -> Result<(), String> {
     let mut stream = client.snapshot_until(client.deadline()).await?;
+    // Not earlier: on a busy machine, the connection and the login would miss their deadlines. Threads that start from
+    // now on get the same priority.
+    lower_priority();
     let file = preparation.snapshot().map_err(|error| error.to_string())?;
     let (mut arriving, mut shown) = (Arriving::default(), None::<Flow>);
     while let Some(chunk) = stream.message().await.map_err(|status| stream_error(&status))? {
