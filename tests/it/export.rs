@@ -177,6 +177,7 @@ fn what_etcd_could_not_continue_is_refused() {
         (&nowhere, &made, &[], "is not a data directory"),
         (&etcd, &made, &[], "is not a store of lockstepd"),
         (&dir, &made, &["--etcd-version=3.6"], "`lockstepctl downgrade enable 3.6`"),
+        (&dir, &made, &["--etcd-version=3.5.36"], "`lockstepctl downgrade enable 3.6`"),
         (&dir, &made, &["--etcd-version=3.5.36"], "export it for an etcd 3.6; when all members run that"),
         (&dir, &made, &["--etcd-version=3.4"], "use 3.5 or later"),
         (&dir, &made, &["--etcd-version=new"], "is not a version such as 3.6"),

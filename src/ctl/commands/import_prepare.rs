@@ -5,7 +5,7 @@ use std::path::Path;
 
 use lockstep_proto::etcdserverpb::ResponseHeader;
 
-use super::import_check::{Room, SAFE_TO_KILL, explain_denial, room};
+use super::import_check::{SAFE_TO_KILL, explain_denial, free_for};
 use super::snapshot::{Arriving, failed, path_of};
 use crate::ctl::client::{Client, Settings, never, runtime, stream_error};
 use crate::ctl::progress::Flow;
@@ -70,14 +70,14 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
 /// Refuses to fill a disk that etcd may need. The snapshot and the store exist at the same time.
 fn check_room(data_dir: &Path, db_size: i64) -> Result<(), Failure> {
     let needed = db_size.max(0) as u64 / 2 * 5;
-    let Room { dir, free_bytes, .. } = room(data_dir.to_owned())?;
+    let free_bytes = free_for(data_dir)?;
     if free_bytes >= needed {
         return Ok(());
     }
     Err(failed(format!(
         "{} has {} free, and a preparation takes up to {} meanwhile: free space, choose another --data-dir, or import \
          without --prepare",
-        dir.display(),
+        data_dir.display(),
         human_bytes(free_bytes),
         human_bytes(needed)
     )))

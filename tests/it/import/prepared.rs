@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::{copied, copy_dir, lockstepctl, put, run};
 use crate::membership::settle;
 use crate::snapshot::{State, fill};
+use crate::users::with_alice;
 use crate::util::client::Client;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind};
@@ -219,15 +220,14 @@ fn a_prepared_directory_is_no_member() {
 
 #[test]
 fn a_preparation_without_a_login_names_the_flag() {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
-    let (url, made) = (cluster.members[0].client_url(), cluster.dir().join("made"));
-    for words in [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
-        let words = [&["--endpoints", &url], words].concat();
-        lockstepctl(&words.iter().map(AsRef::as_ref).collect::<Vec<_>>()).expect("a change");
+    for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V35Newest), Kind::Etcd(Etcd::V37)] {
+        let Some(cluster) = Cluster::start(kind, 1) else { continue };
+        let (url, made) = (cluster.members[0].client_url(), cluster.dir().join("made"));
+        with_alice(&cluster);
+        let refused = prepare(&url, &made).expect_err("nobody has logged in");
+        assert!(refused.contains("user name is empty: use --user with a user who has the role root"), "{refused}");
+        assert!(!made.exists());
     }
-    let refused = prepare(&url, &made).expect_err("nobody has logged in");
-    assert!(refused.contains("user name is empty: use --user with a user who has the role root"), "{refused}");
-    assert!(!made.exists());
 }
 
 /// Its log has the passwords of users as they were typed, and each member hashes them by itself.

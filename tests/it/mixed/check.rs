@@ -61,8 +61,12 @@ fn play(case: &Case) {
 fn raise(cluster: &mut Cluster, alarm: AlarmType) {
     let client = cluster.client(1);
     let member_id = client.status(StatusRequest {}).expect("a status").header.expect("a header").member_id;
+    raise_for(cluster, member_id, alarm);
+}
+
+fn raise_for(cluster: &Cluster, member_id: u64, alarm: AlarmType) {
     let raised = AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: alarm.into() };
-    retry("an alarm", || client.alarm(raised));
+    retry("an alarm", || cluster.client(1).alarm(raised));
 }
 
 /// Writes until the databases have this size.
@@ -151,10 +155,7 @@ fn the_check_finds_what_stands_in_the_way() {
         },
         Case {
             name: "an alarm without a member",
-            arrange: |cluster| {
-                let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Corrupt.into());
-                retry("an alarm", || cluster.client(1).alarm(AlarmRequest { action, member_id: 0, alarm }));
-            },
+            arrange: |cluster| raise_for(cluster, 0, AlarmType::Corrupt),
             code: 1,
             says: &["error: the alarm CORRUPT names no present member"],
             ..FINE

@@ -85,11 +85,14 @@ pub struct Room {
     pub usable: Result<(), String>,
 }
 
-pub fn room(dir: PathBuf) -> Result<Room, Failure> {
+fn room(dir: PathBuf) -> Result<Room, Failure> {
+    Ok(Room { free_bytes: free_for(&dir)?, usable: prepared::check(&dir).map_err(|why| why.to_string()), dir })
+}
+
+/// The free bytes for a directory that may not exist yet.
+pub fn free_for(dir: &Path) -> Result<u64, Failure> {
     let exists = |dir: &&Path| !dir.as_os_str().is_empty() && dir.exists();
     let existing = dir.ancestors().find(exists).unwrap_or(Path::new("."));
-    match free_bytes(existing) {
-        Ok(free_bytes) => Ok(Room { free_bytes, usable: prepared::check(&dir).map_err(|why| why.to_string()), dir }),
-        Err(error) => Err(Failure::new(code::ERROR, format!("the free space of {}: {error}", existing.display()))),
-    }
+    free_bytes(existing)
+        .map_err(|error| Failure::new(code::ERROR, format!("the free space of {}: {error}", existing.display())))
 }
