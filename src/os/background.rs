@@ -16,7 +16,7 @@ use crate::ports::disk::{Disk, DiskFile, Open};
 /// A step of work ends after this many written bytes.
 const STEP_BYTES: usize = 64 << 10;
 /// A file is deleted in parts of this size. A disk can need a millisecond to take back two MiB.
-const DELETED_BYTES: u64 = 4 << 20;
+const DELETED_BYTES: u64 = 1 << 20;
 /// A rest takes this many times as long as the work before it.
 const REST: u32 = 2;
 /// The longest rest, in case the process was suspended while it worked.
