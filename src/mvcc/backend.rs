@@ -23,7 +23,7 @@ use super::defrag::{self, Copy, Old};
 use super::lost::Lost;
 use super::overlay::{Bucket, BucketEntry, Overlay, Seq};
 use super::read::{Error, Revision};
-use super::row::{ROW_KEY_LEN, Row, Rows, is_tombstone, parse_row_key, row_key};
+use super::row::{ROW_KEY_LEN, Row, RowKey, Rows, is_tombstone, parse_row_key, row_key};
 use super::store::Options;
 use crate::ports::disk::{Disk, DiskFile, Open, read_with_retry};
 
@@ -57,6 +57,9 @@ const MIN_FILE_BYTES: u64 = 4096;
 /// side. Removing these neighbours could make redb merge their pages with the damaged one. If the next attempt fails
 /// too, it leaves four times as many rows, and so on.
 const LEFT_AROUND: usize = 64;
+/// Rows are added to the tree in runs of this size. redb's cursor would collect a megabyte in buffers that grow, and
+/// the allocator would keep 10 MiB for them.
+const APPENDED_BYTES: usize = 32 << 10;
 /// The size of redb's cache while an empty store is created.
 const NEW_CACHE_BYTES: usize = 1 << 20;
 
@@ -359,21 +362,18 @@ impl Backend {
         }
         // The number of new rows that this batch also compacts. They are never written.
         let mut unwritten = 0;
-        {
-            let mut rows = txn.open_table(ROWS)?;
-            batch.overlay.with_rows(|new| -> Result<(), redb::Error> {
-                for row in new {
-                    if deletes.binary_search(&row.revision).is_ok() && !self.keeps(&row.value) {
-                        sometimes!("row compacted before it was ever stored");
-                        unwritten += 1;
-                        continue;
-                    }
-                    rows.insert(&row_key(row.revision), &*row.value)?;
-                    live.add(ROW_KEY_LEN, row.value.len());
+        batch.overlay.with_rows(|new| {
+            let stored = new.iter().filter(|row| {
+                if deletes.binary_search(&row.revision).is_ok() && !self.keeps(&row.value) {
+                    sometimes!("row compacted before it was ever stored");
+                    unwritten += 1;
+                    return false;
                 }
-                Ok(())
-            })?;
-        }
+                live.add(ROW_KEY_LEN, row.value.len());
+                true
+            });
+            append_rows(&txn, stored.map(|row| (row_key(row.revision), &*row.value)))
+        })?;
         let mut at = 0;
         let removed = damage::removing(|| -> Result<(), redb::Error> {
             let mut rows = txn.open_table(ROWS)?;
@@ -654,6 +654,26 @@ pub(super) fn begin(txn: &WriteTransaction) -> Result<(), redb::Error> {
     Ok(())
 }
 
+/// Adds rows after the newest row of the store. They must arrive in the order of their revisions. Unlike single
+/// insertions, this searches the tree only once for many rows, and fills each page at once.
+pub(super) fn append_rows<'a>(
+    txn: &WriteTransaction,
+    rows: impl Iterator<Item = (RowKey, &'a [u8])>,
+) -> Result<(), redb::Error> {
+    let (mut rows, mut table) = (rows.peekable(), txn.open_table(ROWS)?);
+    while rows.peek().is_some() {
+        let (mut end, mut bytes) = (table.upper_bound_mut(Bound::<&RowKey>::Unbounded)?, 0);
+        while bytes < APPENDED_BYTES
+            && let Some((key, value)) = rows.next()
+        {
+            end.insert_before(&key, value)?;
+            bytes += value.len();
+        }
+        end.close()?;
+    }
+    Ok(())
+}
+
 /// Opens a bucket for writing. The first write to [`Bucket::V2`] creates the table, and raises the version of the
 /// format: an older release would open the store without this table, and would lose it.
 pub(super) fn write_bucket(txn: &WriteTransaction, bucket: Bucket) -> Result<BucketWriter<'_>, redb::Error> {
@@ -705,7 +725,7 @@ fn open_blocks(
     let io = |source| OpenError::Io { path: path.to_string(), doing: "opening", source };
     let backend = DiskBackend(blocks.clone());
     let mut builder = Database::builder();
-    builder.set_cache_size(options.cache_bytes);
+    builder.set_cache_size(options.cache_bytes_for(blocks.len().map_err(io)?));
     // redb checks all pages now, so that a corrupt page is found before it is served. This takes 0.5 s for a
     // million rows. The member must read all rows at its start anyway.
     builder.set_check_integrity_on_open(pages == Pages::Check && !mutation!(CorruptPageAccepted));

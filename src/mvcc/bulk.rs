@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use redb::{Database, Durability, WriteTransaction};
 
-use super::backend::{DiskBackend, ROWS, begin, write_bucket};
+use super::backend::{DiskBackend, append_rows, begin, write_bucket};
 use super::blocks::{Blocks, directory};
 use super::overlay::Bucket;
 use super::read::{Error, Revision};
@@ -59,16 +59,10 @@ impl Loader {
     /// Adds rows, which must arrive in the order of their revisions.
     pub fn rows<'a>(&mut self, rows: impl IntoIterator<Item = (Revision, &'a [u8])>) -> Result<(), Error> {
         self.guarded(|loader| {
-            {
-                let mut table = loader.txn().open_table(ROWS)?;
-                let mut bytes = 0;
-                for (revision, value) in rows {
-                    bytes += value.len();
-                    table.insert(&row_key(revision), value)?;
-                }
-                drop(table);
-                loader.uncommitted_bytes += bytes;
-            }
+            let mut bytes = 0;
+            let rows = rows.into_iter().inspect(|(_, value)| bytes += value.len());
+            append_rows(loader.txn(), rows.map(|(revision, value)| (row_key(revision), value)))?;
+            loader.uncommitted_bytes += bytes;
             if loader.uncommitted_bytes >= COMMIT_BYTES {
                 // This commit is durable, because redb computes checksums only in durable commits. If only the last
                 // commit were durable, that commit would have to read and write all pages again.

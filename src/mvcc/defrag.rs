@@ -24,8 +24,8 @@ use std::sync::Arc;
 use redb::{Database, Durability, ReadableDatabase};
 
 use super::backend::{
-    Backend, Batch, META_CONSISTENT_INDEX, META_TERM, ROWS, Reader, Trouble, create_tables, guarded, read_bucket,
-    read_guarded, table, write_bucket,
+    Backend, Batch, META_CONSISTENT_INDEX, META_TERM, ROWS, Reader, Trouble, append_rows, create_tables, guarded,
+    read_bucket, read_guarded, table, write_bucket,
 };
 use super::blocks::{Blocks, Poison, directory};
 use super::lost::{Lost, span};
@@ -156,7 +156,7 @@ impl Backend {
             let file = file.map_err(redb::Error::Io)?;
             // A copy that does not fit on the disk fails here, before it fills the disk.
             file.check_space(self.live.size_bytes()).map_err(redb::Error::Io)?;
-            let db = create_tables(&file, self.options.cache_bytes)?;
+            let db = create_tables(&file, self.options.cache_bytes_for(self.live.size_bytes()))?;
             Ok(Copy { db, file, progress: Progress::default(), unsynced_bytes: 0 })
         });
         match begun {
@@ -356,10 +356,8 @@ impl Copy {
                 let entries = source.range::<&[u8; ROW_KEY_LEN]>((start, Bound::Unbounded))?;
                 budget.fill(entries.map(|entry| entry.map(|(key, value)| (*key.value(), value.value().to_vec()))))
             });
-            let mut target = txn.open_table(ROWS)?;
-            for (key, value) in self.progress.follow(chunk).map_err(Trouble::Ours)? {
-                target.insert(&key, &*value)?;
-            }
+            let rows = self.progress.follow(chunk).map_err(Trouble::Ours)?;
+            append_rows(&txn, rows.iter().map(|(key, value)| (*key, &**value)))?;
             is_done = budget.is_left();
         }
         self.unsynced_bytes += bytes.saturating_sub(budget.bytes);

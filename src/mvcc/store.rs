@@ -32,7 +32,7 @@ use crate::ports::disk::Disk;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The size of redb's cache.
+    /// The maximum size of redb's cache.
     pub cache_bytes: usize,
     /// The maximum number of bytes that one step of a defragmentation copies.
     pub copy_step_bytes: usize,
@@ -43,6 +43,16 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Options {
         Options { cache_bytes: 16 << 20, copy_step_bytes: 64 << 10, copy_headroom_bytes: 16 << 20 }
+    }
+}
+
+impl Options {
+    /// The size of redb's cache for a file that is opened with this length. redb fills the cache with the pages that it
+    /// writes, whether or not anybody reads them. What must fit are the pages of a commit, and the inner pages of the
+    /// tree, which are about a hundredth of the file. The kernel's page cache has the others.
+    pub(super) fn cache_bytes_for(&self, file_bytes: u64) -> usize {
+        const LEAST_BYTES: u64 = 4 << 20;
+        (file_bytes / 32).max(LEAST_BYTES).min(self.cache_bytes as u64) as usize
     }
 }
 
