@@ -7,8 +7,10 @@
 
 use crate::args::Args;
 use crate::load::{self, Load, Op};
+use crate::moving::move_leader;
 use crate::report;
 use crate::servers::{Cluster, Echo};
+use crate::streams::on_this_thread;
 use crate::usage;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -63,6 +65,8 @@ pub struct Plan {
     pub value_size: usize,
     pub keys: u64,
     pub leader: bool,
+    /// Whether only the fsyncs of the leader are delayed.
+    pub slow_leader: bool,
     dir: PathBuf,
 }
 
@@ -137,6 +141,7 @@ fn plan(mut args: Args) -> Result<(Plan, Option<String>), String> {
         value_size: args.value("--value-size", 256)?,
         keys: args.value("--keys", 10_000)?,
         leader: args.flag("--leader"),
+        slow_leader: args.flag("--slow-leader"),
         dir: args.text("--dir")?.map_or_else(|| PathBuf::from("target/bench"), PathBuf::from),
     };
     if args.flag("--tls") {
@@ -202,8 +207,12 @@ fn serve(plan: &Plan, side: usize, round: usize, group: &[Cell], results: &mut R
     let dir = plan.dir.join(format!("run-{}-{side}", std::process::id()));
     let title = format!("round {round} of {}, {name}, members {members}, fsync +{fsync_ms} ms", plan.rounds);
     usage::progress(&format!("{title}: starting"));
-    let mut cluster = Cluster::start(program, members, fsync_ms, &dir)?;
+    let delay = |member| if member == 0 || !plan.slow_leader { fsync_ms } else { 0 };
+    let mut cluster = Cluster::start(program, &(0..members).map(delay).collect::<Vec<_>>(), &dir, &[])?;
     let mut endpoints = cluster.endpoints();
+    if plan.slow_leader {
+        on_this_thread(move_leader(&load::find_leader(&endpoints)?, &endpoints[0]))?;
+    }
     if plan.leader {
         endpoints = vec![load::find_leader(&endpoints)?];
     }

@@ -60,6 +60,7 @@ compare: starts A and B in turn on the same disk, round after round; prints Mark
   --only OP,CLIENTS,MEMBERS[,FSYNC]   one cell
   --warm-up S --seconds S (1, 3)   --value-size B --keys N   (256, 10000)
   --leader             send everything to the leader (else all members, round robin)
+  --slow-leader        --fsync delays only the leader's fsyncs
   --tls                certificates for clients and members, verified by both sides
   --users              B against itself: without users, and with authentication enabled and clients that send a token
   --dir DIR            data directories (target/bench)

@@ -64,7 +64,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
     std::fs::create_dir_all(&dir).map_err(|why| format!("create {}: {why}", dir.display()))?;
     let dir = dir.canonicalize().map_err(|why| format!("find {}: {why}", dir.display()))?;
     let mut cluster =
-        Cluster::start_with(&from.program, MEMBERS, 0, &dir.join(format!("move-{}", std::process::id())), FLAGS)?;
+        Cluster::start(&from.program, &[0; MEMBERS], &dir.join(format!("move-{}", std::process::id())), FLAGS)?;
     let endpoints = cluster.endpoints();
     on_this_thread(fill(&endpoints[0], megabytes))?;
     settle(&endpoints)?;
@@ -157,7 +157,7 @@ fn exchange_all(
     Ok(steps)
 }
 
-async fn move_leader(from: &str, to: &str) -> Result<(), String> {
+pub async fn move_leader(from: &str, to: &str) -> Result<(), String> {
     let status: StatusResponse = client::unary(to, client::STATUS, &StatusRequest {}).await?;
     let target_id = status.header.unwrap_or_default().member_id;
     client::unary::<MoveLeaderResponse>(from, client::MOVE_LEADER, &MoveLeaderRequest { target_id }).await.map(drop)

@@ -97,7 +97,7 @@ fn floors(lines: &[Line]) -> bool {
 
 fn turn(plan: &Plan, name: &str, side: &Side) -> Result<Figures, String> {
     let quota = if name == LARGE { large::QUOTA } else { QUOTA };
-    let mut cluster = Cluster::start_with(&side.program, 1, 0, &plan.dir, quota)?;
+    let mut cluster = Cluster::start(&side.program, &[0], &plan.dir, quota)?;
     let endpoint = cluster.endpoints().remove(0);
     let figures = match name {
         "snapshot" => snapshot(plan, side, &endpoint, &cluster),

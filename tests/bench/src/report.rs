@@ -84,7 +84,8 @@ fn table(out: &mut String, plan: &Plan, results: &Results, group: &[Cell]) {
     let [a, b] = [&plan.sides[0].name, &plan.sides[1].name];
     let (members, fsync) = (group[0].members, group[0].fsync_ms);
     let plural = if members == 1 { "member" } else { "members" };
-    let speed = if fsync == 0 { "the disk's own fsync".into() } else { format!("fsync +{fsync} ms") };
+    let whose = if plan.slow_leader { " on the leader" } else { "" };
+    let speed = if fsync == 0 { "the disk's own fsync".into() } else { format!("fsync +{fsync} ms{whose}") };
     let _ = writeln!(out, "## {members} {plural}, {speed}\n");
     let _ = writeln!(
         out,

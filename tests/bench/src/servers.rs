@@ -32,20 +32,10 @@ struct Member {
 }
 
 impl Cluster {
-    /// Starts `count` members of `program` in `dir`, which is emptied first. Each fsync of a member is delayed by
-    /// `fsync_ms`. Waits until every member answers a linearizable read.
-    pub fn start(program: &Path, count: usize, fsync_ms: u64, dir: &Path) -> Result<Cluster, String> {
-        Cluster::start_with(program, count, fsync_ms, dir, &[])
-    }
-
-    /// Like [`Cluster::start`], with additional flags.
-    pub fn start_with(
-        program: &Path,
-        count: usize,
-        fsync_ms: u64,
-        dir: &Path,
-        flags: &[&str],
-    ) -> Result<Cluster, String> {
+    /// Starts members of `program` in `dir`, which is emptied first: one for each element of `fsync_ms`, by which each
+    /// fsync of that member is delayed. Waits until every member answers a linearizable read.
+    pub fn start(program: &Path, fsync_ms: &[u64], dir: &Path, flags: &[&str]) -> Result<Cluster, String> {
+        let count = fsync_ms.len();
         let _ = std::fs::remove_dir_all(dir);
         std::fs::create_dir_all(dir).map_err(|why| format!("create {}: {why}", dir.display()))?;
         let ports = free_ports(2 * count).map_err(|why| format!("find free ports: {why}"))?;
@@ -55,7 +45,7 @@ impl Cluster {
         for number in 0..count {
             let (client, peer) = (url(ports[2 * number]), url(ports[2 * number + 1]));
             let log = dir.join(format!("m{number}.log"));
-            let mut command = with_fsync(program, fsync_ms);
+            let mut command = with_fsync(program, fsync_ms[number]);
             command
                 .args(["--name", &format!("m{number}"), "--data-dir"])
                 .arg(dir.join(format!("m{number}.etcd")))

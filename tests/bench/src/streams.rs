@@ -130,7 +130,7 @@ pub fn in_turns(
 }
 
 fn turn(scenario: &Scenario, side: &Side, dir: &Path, seconds: Duration) -> Result<Figures, String> {
-    let cluster = Cluster::start(&side.program, 1, 0, &dir.join(format!("streams-{}", std::process::id())))?;
+    let cluster = Cluster::start(&side.program, &[0], &dir.join(format!("streams-{}", std::process::id())), &[])?;
     let endpoint = cluster.endpoints().remove(0);
     let mut run = Run { cluster, endpoint, seconds };
     let figures = (scenario.run)(&mut run)?;
