@@ -121,14 +121,13 @@ impl ApplyThread {
     }
 
     /// Adds an input to `inputs`, to be applied in the next step. But while a snapshot is being installed, the input
-    /// is parked until the new store is in place. The only exceptions are reports that the backend has committed or
-    /// defragmented the old store.
+    /// is parked until the new store is in place. Reports about the old store's file are dropped: they could make
+    /// the apply machine commit another batch of the old store, which the backend would write into the new one.
     fn sort(&mut self, input: apply::Input, inputs: &mut Vec<apply::Input>) {
         match &mut self.parked {
-            Some(parked) if !matches!(input, apply::Input::Committed(_) | apply::Input::Defragmented(_)) => {
-                parked.push(input)
-            }
-            _ => inputs.push(input),
+            Some(_) if matches!(input, apply::Input::Committed(_) | apply::Input::Defragmented(_)) => {}
+            Some(parked) => parked.push(input),
+            None => inputs.push(input),
         }
     }
 
