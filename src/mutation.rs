@@ -303,6 +303,16 @@ mutations! {
         knobs: [("log_slack_entries", 0), ("segment_bytes", 4_096), ("store_commit_ms", 5_000)],
     }
 
+    /// A member that applies entries before its own fsync also commits them to its store before that. After a crash,
+    /// the log ends before the store's applied index, and the member does not start.
+    StoreAheadOfLog "store-ahead-of-log" {
+        about: "the store commits entries that are not durable in the member's log",
+        source: "raft-rs 0.7 prevents it by applying only persisted entries",
+        checkers: &["process", "durability"],
+        trigger: RESTARTS,
+        knobs: [("store_commit_ms", 100), ("slow_fsync_permille", 100), ("slow_fsync_most_us", 500_000)],
+    }
+
     /// A received snapshot replaces the store before the log has durably recorded that it continues after the
     /// snapshot. After a crash in between, the log ends before the store's applied index.
     InstalledBeforeLog "installed-before-log" {

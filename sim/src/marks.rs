@@ -37,6 +37,8 @@ pub const REQUIRED: &[&str] = &[
     "append refused because of a gap or a conflict",
     "follower truncated a conflicting suffix",
     "leader's append left before its own fsync",
+    "entry applied before it was durable here",
+    "commit of the store waited for the log",
     "three writes of a member were in flight at once",
     "entry evicted from memory",
     "lagging follower's entries fetched from the log",

@@ -3,7 +3,7 @@
 //! The order of the steps matters. The new boot epoch is made durable before the member can send its first message,
 //! so no [`Stamp`](super::raft::Stamp) is ever used twice. The store's applied index says where applying continues,
 //! and the write-ahead log must reach at least to this index. If the log ends earlier, the cause cannot be a torn
-//! tail, because entries are applied only after they are durable in the log. So the log was lost or belongs to
+//! tail, because the store commits entries only after they are durable in the log. So the log was lost or belongs to
 //! another member, and the member refuses to start.
 
 use std::collections::BTreeMap;

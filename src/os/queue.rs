@@ -94,6 +94,36 @@ impl<T> Drop for Sender<T> {
 impl<T> Receiver<T> {
     /// Appends all messages to `into`. If there are none, sleeps until one arrives, or until this time.
     pub fn take(&self, into: &mut Vec<T>, until: Option<Instant>) -> Result<(), Closed> {
+        self.sleep(until)?.move_to(into);
+        Ok(())
+    }
+
+    /// Like [`Receiver::take`], but leaves the messages in the queue. Only one thread may wait at a time, but others
+    /// may call [`Receiver::take_arrived`].
+    pub fn wait(&self, until: Instant) -> Result<(), Closed> {
+        self.sleep(Some(until)).map(drop)
+    }
+
+    /// Appends the messages that have arrived, and does not sleep.
+    pub fn take_arrived(&self, into: &mut Vec<T>) {
+        self.0.lock().move_to(into);
+    }
+
+    /// Wakes the thread for the messages that were sent for later.
+    pub fn wake(&self) {
+        self.0.change(true, |_| ());
+    }
+
+    /// Drops all messages, and those that are sent from now on. A thread that waits gets [`Closed`].
+    pub fn close(&self) {
+        let mut left = Vec::new();
+        self.0.change(true, |state| {
+            state.is_closed = true;
+            state.move_to(&mut left);
+        });
+    }
+
+    fn sleep(&self, until: Option<Instant>) -> Result<MutexGuard<'_, State<T>>, Closed> {
         let mut state = self.0.lock();
         while state.messages.is_empty() {
             if state.is_closed {
@@ -110,27 +140,22 @@ impl<T> Receiver<T> {
             };
             state.sleeps = false;
         }
-        match into.is_empty() {
-            // The two buffers change places, so that neither grows anew for each batch.
-            true => std::mem::swap(into, &mut state.messages),
-            false => into.append(&mut state.messages),
-        }
-        Ok(())
-    }
-
-    /// Appends the messages that have arrived, and does not sleep.
-    pub fn take_arrived(&self, into: &mut Vec<T>) {
-        into.append(&mut self.0.lock().messages);
+        Ok(state)
     }
 }
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        let left = {
-            let mut state = self.0.lock();
-            state.is_closed = true;
-            std::mem::take(&mut state.messages)
-        };
-        drop(left);
+        self.close();
+    }
+}
+
+impl<T> State<T> {
+    fn move_to(&mut self, into: &mut Vec<T>) {
+        match into.is_empty() {
+            // The two buffers change places, so that neither grows anew for each batch.
+            true => std::mem::swap(into, &mut self.messages),
+            false => into.append(&mut self.messages),
+        }
     }
 }

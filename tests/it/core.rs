@@ -79,6 +79,7 @@ macro_rules! scripts {
 }
 
 scripts! {
+    applied_early
     batch_append
     check_quorum
     commit_lazily

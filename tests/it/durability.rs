@@ -9,6 +9,7 @@ mod defragmented;
 mod full_disk;
 mod large_requests;
 mod process;
+mod slow_disk;
 
 use lockstep::member::boot::WAL_DIR;
 use lockstep::os::disk::RealDisk;

@@ -109,7 +109,7 @@ impl Member {
                     }
                     Effect::Stop(reason) => self.stopped = Some(reason),
                     Effect::Fetch(_) | Effect::Release { .. } | Effect::SnapshotRefused { .. } => {}
-                    Effect::TakeSnapshot | Effect::DropSnapshot => {}
+                    Effect::TakeSnapshot | Effect::DropSnapshot | Effect::LogDurable(_) => {}
                     Effect::Install { index } => inputs.push(Input::Applied(index)),
                 }
             }

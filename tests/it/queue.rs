@@ -4,7 +4,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use lockstep::os::queue::queue;
+use lockstep::os::queue::{Closed, queue};
 
 #[test]
 fn the_messages_of_each_sender_arrive_in_order_and_then_the_end() {
@@ -56,4 +56,25 @@ fn without_messages_the_time_limit_ends_the_sleep() {
     assert_eq!(taken, [0, 1]);
     drop(sender);
     assert!(receiver.take(&mut taken, None).is_err());
+}
+
+#[test]
+fn a_thread_waits_while_others_take_the_messages_until_the_queue_is_closed() {
+    let (sender, receiver) = queue();
+    let never = Instant::now() + Duration::from_secs(3_600);
+    let mut taken = Vec::new();
+    thread::scope(|scope| {
+        let waiting = scope.spawn(|| receiver.wait(never));
+        sender.send_later(1);
+        receiver.wake();
+        assert_eq!(waiting.join().expect("the receiver"), Ok(()));
+        receiver.take_arrived(&mut taken);
+
+        let waiting = scope.spawn(|| receiver.wait(never));
+        receiver.close();
+        assert_eq!(waiting.join().expect("the receiver"), Err(Closed));
+    });
+    sender.send(2);
+    receiver.take_arrived(&mut taken);
+    assert_eq!(taken, [1]);
 }

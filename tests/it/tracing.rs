@@ -312,7 +312,8 @@ fn spans_show_where_the_time_went() {
         let spans = spans_of(&received, &written);
         check_order(&spans, "etcdserverpb.KV/Put", &["put", "answer"]);
         check_order(&spans, "put", &["log", "apply"]);
-        check_order(&spans, "log", &["fsync", "quorum"]);
+        // The other two members can commit the put before this one has synced it.
+        check_order(&spans, "log", if spans.contains_key("fsync") { &["fsync", "quorum"] } else { &["quorum"] });
         let spans = spans_of(&received, &read);
         check_order(&spans, "etcdserverpb.KV/Range", &["range", "answer"]);
         check_order(&spans, "range", &["confirm", "read"]);

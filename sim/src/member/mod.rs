@@ -690,6 +690,7 @@ impl SimMember {
                 self.events.push(Event::Committed(entries.clone()));
                 process.apply.push_back(ApplyWork::Input(apply::Input::Entries(entries)));
             }
+            Effect::LogDurable(index) => process.apply.push_back(ApplyWork::Input(apply::Input::LogDurable(index))),
             Effect::TakeSnapshot => process.apply.push_back(ApplyWork::Input(apply::Input::Snapshot)),
             Effect::DropSnapshot => process.kept = None,
             Effect::Install { index } => process.apply.push_back(ApplyWork::Install(index)),

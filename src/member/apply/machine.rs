@@ -29,6 +29,9 @@ use crate::mvcc::{Batch, Bucket, Committed, CompactProgress, Pass, Reopened, Sto
 pub enum Input {
     /// Committed entries, in order, without gaps.
     Entries(Vec<raftpb::Entry>),
+    /// `Some`: this member's log is durable only up to this index, so a batch with later entries must wait. `None`: the
+    /// log has all entries that are applied, as after boot.
+    LogDurable(Option<u64>),
     /// Make the changes since the last commit durable.
     Commit,
     /// The backend has committed the batch of the last [`Effect::Commit`].
@@ -213,6 +216,10 @@ pub struct Applier {
     defragment_due: bool,
     applied: u64,
     applied_term: u64,
+    /// See [`Input::LogDurable`].
+    log_durable: Option<u64>,
+    /// A sealed batch that waits until its entries are durable in the log.
+    held: Option<Arc<Batch>>,
     /// Physical compactions that have not deleted all superseded rows yet. Each has its revision, and the answer
     /// that is sent after the deletions.
     compacting: Vec<(i64, Reply)>,
@@ -250,6 +257,8 @@ impl Applier {
             defragment_due: false,
             applied,
             applied_term: 0,
+            log_durable: None,
+            held: None,
             compacting: Vec::new(),
             compact_step_due: false,
             stopped: false,
@@ -379,6 +388,10 @@ impl Applier {
                     sometimes!("batch committed because of its size");
                     self.commit(step);
                 }
+            }
+            Input::LogDurable(index) => {
+                self.log_durable = index;
+                self.commit_held(step);
             }
             Input::Commit => {
                 sometimes!(self.store.is_committing(), "commit skipped because one was under way");
@@ -722,8 +735,15 @@ impl Applier {
         if !self.store.is_committing()
             && let Some(batch) = self.store.seal()
         {
-            step.after.push(Effect::Commit(batch));
+            self.held = Some(batch);
+            self.commit_held(step);
+            sometimes!(self.held.is_some(), "commit of the store waited for the log");
         }
+    }
+
+    fn commit_held(&mut self, step: &mut Step) {
+        let limit = self.log_durable.filter(|_| !mutation!(StoreAheadOfLog)).unwrap_or(u64::MAX);
+        step.after.extend(self.held.take_if(|batch| batch.consistent_index() <= limit).map(Effect::Commit));
     }
 
     fn finish(&mut self, step: Step) -> Vec<Effect> {

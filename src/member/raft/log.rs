@@ -238,10 +238,10 @@ impl Log {
         self.fetching.get_mut().fetched = Vec::new();
     }
 
-    fn cached(&self, low: u64, high: u64, max_bytes: u64) -> Vec<Entry> {
+    /// The entries `[low, high)`, which must not have been evicted.
+    pub fn in_memory(&self, low: u64, high: u64) -> impl Iterator<Item = &Entry> {
         let first = self.cache.front().expect("not empty").index;
-        let from = (low - first) as usize;
-        limit(self.cache.range(from..(high - first) as usize), max_bytes)
+        self.cache.range((low - first) as usize..(high - first) as usize)
     }
 }
 
@@ -266,7 +266,7 @@ impl Storage for Log {
             return Ok(Vec::new());
         }
         if self.cache.front().is_some_and(|e| e.index <= low) {
-            return Ok(self.cached(low, high, max_bytes));
+            return Ok(limit(self.in_memory(low, high), max_bytes));
         }
         let mut fetching = self.fetching.borrow_mut();
         if fetching.fetched.first().is_some_and(|e| e.index <= low)
@@ -318,8 +318,8 @@ impl Storage for Log {
     }
 }
 
-fn cost(entry: &Entry) -> u64 {
-    // An entry takes the memory of its data, and 128 bytes for its struct in the deque.
+/// The memory of an entry: its data, and 128 bytes for its struct in the deque.
+pub fn cost(entry: &Entry) -> u64 {
     entry.data.len() as u64 + 128
 }
 

@@ -1,7 +1,7 @@
 //! A registry passes the requests of one thread to the member's threads, and the answers back to the tasks that
 //! wait for them. Each thread that serves clients has its own registry.
 //!
-//! Each request must be handed to the consensus thread, and its answer must be handed back. If this were done
+//! Each request must be handed to consensus, and its answer must be handed back. If this were done
 //! separately for each request, it would be most of a request's cost. So both directions use batches. The task
 //! [`Registry::run`] runs after the tasks that have submitted requests, and sends all these requests in one message.
 //! The member sends its answers in batches too, and [`Registry::run`] gives them to the waiting tasks. All these
@@ -128,7 +128,7 @@ impl Registry {
                 biased;
                 _ = self.submitted.notified() => {
                     let inputs = std::mem::take(&mut *self.out.lock());
-                    self.mailbox.inputs(inputs);
+                    self.mailbox.step(inputs);
                 }
                 answers = inbox.0.recv() => match answers {
                     Some(answers) => self.complete(answers),

@@ -4,7 +4,7 @@
 //! ```text
 //! put
 //! ├─ log         from the proposal until a majority of the members has it durably
-//! │  ├─ fsync    until it is durable on this member
+//! │  ├─ fsync    until it is durable on this member; missing if a majority of others was faster
 //! │  └─ quorum   from then on
 //! └─ apply       the batch of entries with which it was applied
 //! ```
@@ -86,9 +86,11 @@ impl Drop for Proposal {
         let passage = put.trace.tracer.passages.0.lock().remove(&self.id).unwrap_or_default();
         let committed = passage.committed.unwrap_or(now);
         let log = put.add("log", self.sent, committed);
-        if let Some((began, ended)) = passage.fsync {
+        if let Some((began, ended)) = passage.fsync.filter(|(_, ended)| *ended <= committed) {
             log.add("fsync", began, ended);
-            log.add("quorum", ended, committed.max(ended));
+            log.add("quorum", ended, committed);
+        } else if passage.committed.is_some() {
+            log.add("quorum", self.sent, committed);
         }
         if let Some((began, ended)) = passage.applied {
             put.add("apply", began, ended);

@@ -8,6 +8,7 @@
 //! Persists are numbered and completed in order, and many may be in flight. `RawNode::advance` and `advance_append`
 //! are never called, because they would mark every persist in flight as durable.
 
+mod early;
 mod release;
 mod status;
 
@@ -19,6 +20,7 @@ use lockstep_proto::raftpb;
 use raft::eraftpb::{self, MessageType};
 use raft::{RawNode, ReadOnlyOption, StateRole};
 
+use self::early::Early;
 pub use self::status::{Role, Status};
 use super::changes::Changes;
 use super::followers::Followers;
@@ -136,6 +138,9 @@ pub enum Effect {
     Persist(Persist),
     /// Committed entries, for the apply machine.
     Apply(Vec<raftpb::Entry>),
+    /// For the apply machine. `Some`: this member's log is durable up to this index, but later entries are applied.
+    /// `None`: all entries to apply are durable here, as after boot.
+    LogDurable(Option<u64>),
     /// These reads may be answered from a view that contains all entries up to `index`. `led` is the current term if
     /// this member leads it. The read-index round that confirmed the leadership began after the reads had arrived.
     ReadReady {
@@ -234,6 +239,7 @@ pub struct Consensus {
     /// lost.
     leader_is_lost: bool,
     applied: u64,
+    early: Early,
     store_durable: u64,
     /// See [`Input::ObsoleteLog`].
     obsolete: u64,
@@ -324,6 +330,7 @@ impl Consensus {
             led: 0,
             leader_is_lost: false,
             applied: recovered.applied,
+            early: Early::at(recovered.applied),
             store_durable: recovered.applied,
             obsolete: 0,
             installing: None,
@@ -363,6 +370,8 @@ impl Consensus {
         self.propose_changes(now);
         self.start_read_round();
         self.handle_readies(&mut effects);
+        self.pass_early(&mut effects);
+        self.report_applied();
         effects
     }
 
@@ -419,9 +428,7 @@ impl Consensus {
                 assert!(index >= self.applied, "applied goes back from {} to {index}", self.applied);
                 self.applied = index;
                 self.installing = self.installing.filter(|installing| *installing > index);
-                self.node.advance_apply_to(index);
-                let received = self.received_by_followers();
-                self.node.mut_store().evict(index, received);
+                self.report_applied();
             }
             Input::StoreDurable(index) => {
                 self.store_durable = index;
@@ -841,6 +848,7 @@ impl Consensus {
                     sometimes!("snapshot accepted from the leader");
                     self.drop_snapshot(effects);
                     self.installing = Some(mark.index);
+                    self.early = Early::at(mark.index);
                     self.node.mut_store().restart_after(mark);
                 }
                 let entries = ready.entries();
@@ -850,10 +858,7 @@ impl Consensus {
                 effects.push(Effect::Persist(Persist { number, snapshot, hard_state, entries }));
             }
             let install = snapshot.map(|mark| mark.index);
-            let committed = ready.take_committed_entries();
-            if !committed.is_empty() {
-                effects.push(Effect::Apply(committed.iter().map(tr::entry_out).collect()));
-            }
+            self.early.pass_durable(&ready.take_committed_entries(), effects);
             self.node.advance_append_async(ready);
             let waits = writes || !self.unpersisted.is_empty();
             // The mutation `AckBeforeFsync` does not wait until entries are durable, but still waits for a new term

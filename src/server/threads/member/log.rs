@@ -101,7 +101,7 @@ impl LogThread {
             METRICS.wal_fsync_seconds.observe(self.last_sync.as_secs_f64());
             METRICS.wal_written_bytes.set(self.wal.written_bytes() as i64);
             self.synced_entries = entries;
-            self.consensus.consensus(Input::Persisted(number));
+            self.consensus.step(vec![Input::Persisted(number)]);
             self.wal.mark_durable()?;
             self.order_spare();
         }

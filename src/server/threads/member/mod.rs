@@ -11,7 +11,7 @@
 //! The consensus, log and apply threads take everything that is in their [`queue`] at once. So if one step is slow, the
 //! next batch is larger; the size of a batch has no limit. The channels between the threads are unbounded, but they
 //! do not grow without limit, because the services refuse proposals while too many committed entries are not
-//! applied.
+//! applied. A step of consensus is short, so the thread that has its input usually does it; see [`consensus`].
 //!
 //! If a thread meets an error that it cannot handle, the thread ends the process through [`Fatal`]. Otherwise, the
 //! member could acknowledge data that is not durable.
@@ -32,7 +32,7 @@ use lockstep_proto::raftpb;
 
 use self::apply::ApplyThread;
 use self::backend::BackendThread;
-use self::consensus::ConsensusThread;
+use self::consensus::{Machine, Steps};
 pub use self::hashing::CompactionHashes;
 use self::hashing::Hashing;
 use self::log::LogThread;
@@ -79,19 +79,19 @@ pub struct Pace {
     pub compact: Duration,
 }
 
-/// Sends inputs to the consensus thread and the apply thread. Sending never blocks, and clones are cheap.
+/// Sends inputs to consensus and to the apply thread. Sending never blocks, and clones are cheap.
 #[derive(Clone)]
 pub struct Mailbox {
     consensus: Sender<ToConsensus>,
+    steps: Arc<Steps>,
     apply: Sender<ToApply>,
 }
 
 enum ToConsensus {
     Input(Input),
     Inputs(Vec<Input>),
-    /// Raft messages that arrived together. They are sent as one item, so that they wake the thread only once.
+    /// Raft messages that arrived together. They are sent as one item, so that they need only one step.
     Messages(Vec<raftpb::Message>),
-    Stop,
 }
 
 enum ToLog {
@@ -118,16 +118,13 @@ enum ToBackend {
     Discard(u64),
 }
 
-/// The receiving ends of the channels of a [`Mailbox`]. [`MemberThreads::start`] gives them to the threads.
-pub struct Inbox {
-    consensus: Receiver<ToConsensus>,
-    apply: Receiver<ToApply>,
-}
+/// The receiving end of a [`Mailbox`]'s channel to the apply thread. [`MemberThreads::start`] gives it to that thread.
+pub struct Inbox(Receiver<ToApply>);
 
 pub fn mailbox() -> (Mailbox, Inbox) {
     let (to_consensus, consensus) = queue();
     let (to_apply, apply) = queue();
-    (Mailbox { consensus: to_consensus, apply: to_apply }, Inbox { consensus, apply })
+    (Mailbox { consensus: to_consensus, steps: Arc::new(Steps::new(consensus)), apply: to_apply }, Inbox(apply))
 }
 
 impl Mailbox {
@@ -145,8 +142,17 @@ impl Mailbox {
         self.consensus.send(ToConsensus::Inputs(inputs));
     }
 
+    /// Like [`Mailbox::inputs`], but the calling thread may do the step. So it must not hold a lock of the node or of
+    /// the transport.
+    pub fn step(&self, inputs: Vec<Input>) {
+        self.consensus.send_later(ToConsensus::Inputs(inputs));
+        self.steps.try_here();
+    }
+
+    /// Like [`Mailbox::step`], for messages of other members.
     pub fn messages(&self, messages: Vec<raftpb::Message>) {
-        self.consensus.send(ToConsensus::Messages(messages));
+        self.consensus.send_later(ToConsensus::Messages(messages));
+        self.steps.try_here();
     }
 
     /// Sends the apply thread an input that does not come from the log, for example a request to defragment the
@@ -221,8 +227,9 @@ impl MemberThreads {
             compacting_since: None,
             hashing: Hashing::default(),
         };
-        let consensus = ConsensusThread {
+        mailbox.steps.start(Machine {
             consensus,
+            waiting: Vec::new(),
             log: to_log,
             apply: to_apply,
             backend: to_backend,
@@ -230,13 +237,13 @@ impl MemberThreads {
             network,
             snapshots,
             clock,
-            pace,
             fatal: fatal.clone(),
-        };
+        });
+        let steps = mailbox.steps.clone();
         let threads = vec![
-            spawn("consensus", &fatal, move || consensus.run(inbox.consensus)),
+            spawn("consensus", &fatal, move || steps.run(pace.tick)),
             spawn("log", &fatal, move || log.run(log_inbox)),
-            spawn("apply", &fatal, move || apply.run(inbox.apply, first)),
+            spawn("apply", &fatal, move || apply.run(inbox.0, first)),
             spawn("backend", &fatal, move || backend.run(backend_inbox)),
             spawn("leases", &fatal, move || leases::run(keeper)),
             // An error is ignored here. The log thread then creates the segment itself, and reports the error if it
@@ -246,10 +253,10 @@ impl MemberThreads {
         MemberThreads { mailbox, threads }
     }
 
-    /// Stops the threads, and waits until all have ended. The consensus thread stops first. The log, apply and
-    /// backend threads stop when they have finished the work that is in their queues.
+    /// Stops the threads, and waits until all have ended. Consensus stops first. The log, apply and backend
+    /// threads stop when they have finished the work that is in their queues.
     pub fn stop(self) {
-        self.mailbox.consensus.send(ToConsensus::Stop);
+        self.mailbox.steps.stop();
         for thread in self.threads {
             let _ = thread.join();
         }
