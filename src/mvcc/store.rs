@@ -48,8 +48,8 @@ impl Default for Options {
 
 impl Options {
     /// The size of redb's cache for a file that is opened with this length. redb fills the cache with the pages that it
-    /// writes, whether or not anybody reads them. What must fit are the pages of a commit, and the inner pages of the
-    /// tree, which are about a hundredth of the file. The kernel's page cache has the others.
+    /// writes, whether or not anybody reads them. The cache should hold the pages of a commit, and the inner pages of
+    /// the tree, which are about a hundredth of the file. The kernel's page cache has the others.
     pub(super) fn cache_bytes_for(&self, file_bytes: u64) -> usize {
         const LEAST_BYTES: u64 = 4 << 20;
         (file_bytes / 32).max(LEAST_BYTES).min(self.cache_bytes as u64) as usize

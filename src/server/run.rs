@@ -705,7 +705,7 @@ impl Running {
         let threads = self.threads;
         let threads = tokio::task::spawn_blocking(move || threads.stop());
         if tokio::time::timeout(STOP_LIMIT, threads).await.is_err() {
-            warn!("the member's threads did not stop in time; acknowledged data is in the write-ahead log");
+            warn!("the member's threads did not stop in time; acknowledged data is in the log of a majority");
         }
         self.transport.stop();
     }

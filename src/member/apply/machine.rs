@@ -29,8 +29,8 @@ use crate::mvcc::{Batch, Bucket, Committed, CompactProgress, Pass, Reopened, Sto
 pub enum Input {
     /// Committed entries, in order, without gaps.
     Entries(Vec<raftpb::Entry>),
-    /// `Some`: this member's log is durable only up to this index, so a batch with later entries must wait. `None`: the
-    /// log has all entries that are applied, as after boot.
+    /// The index up to which this member's log is durable. A batch with later entries must wait. `None` if the log has
+    /// all entries that are applied, as after boot.
     LogDurable(Option<u64>),
     /// Make the changes since the last commit durable.
     Commit,
@@ -218,14 +218,20 @@ pub struct Applier {
     applied_term: u64,
     /// See [`Input::LogDurable`].
     log_durable: Option<u64>,
-    /// A sealed batch that waits until its entries are durable in the log.
-    held: Option<Arc<Batch>>,
+    held: Option<Held>,
     /// Physical compactions that have not deleted all superseded rows yet. Each has its revision, and the answer
     /// that is sent after the deletions.
     compacting: Vec<(i64, Reply)>,
     /// Whether a compaction step has been requested with [`Effect::Compacting`], but has not run yet.
     compact_step_due: bool,
     stopped: bool,
+}
+
+/// A sealed batch that waits until its entries are durable in the log.
+struct Held {
+    batch: Arc<Batch>,
+    /// Whether a defragmentation must start after the batch.
+    defragments: bool,
 }
 
 impl Applier {
@@ -727,7 +733,10 @@ impl Applier {
         self.defragment_due = self.store.is_committing();
         if !self.defragment_due {
             self.commit(step);
-            step.after.push(Effect::Defragment);
+            match &mut self.held {
+                Some(held) => held.defragments = true,
+                None => step.after.push(Effect::Defragment),
+            }
         }
     }
 
@@ -735,7 +744,7 @@ impl Applier {
         if !self.store.is_committing()
             && let Some(batch) = self.store.seal()
         {
-            self.held = Some(batch);
+            self.held = Some(Held { batch, defragments: false });
             self.commit_held(step);
             sometimes!(self.held.is_some(), "commit of the store waited for the log");
         }
@@ -743,7 +752,10 @@ impl Applier {
 
     fn commit_held(&mut self, step: &mut Step) {
         let limit = self.log_durable.filter(|_| !mutation!(StoreAheadOfLog)).unwrap_or(u64::MAX);
-        step.after.extend(self.held.take_if(|batch| batch.consistent_index() <= limit).map(Effect::Commit));
+        if let Some(Held { batch, defragments }) = self.held.take_if(|held| held.batch.consistent_index() <= limit) {
+            step.after.push(Effect::Commit(batch));
+            step.after.extend(defragments.then_some(Effect::Defragment));
+        }
     }
 
     fn finish(&mut self, step: Step) -> Vec<Effect> {

@@ -8,8 +8,8 @@
 //!
 //! Later entries see an applied change at once. Readers see the change once a view that contains it is published.
 //! The change is durable in the store once the backend has committed the batch that contains it. If the member
-//! crashes before that, the next boot reads the entry from the write-ahead log and applies it again. The machine
-//! returns [`Effect`]s in the order in which the caller must carry them out. For example, a view is published
+//! crashes before that, the next boot gets the entry from its log or from the leader, and applies it again. The
+//! machine returns [`Effect`]s in the order in which the caller must carry them out. For example, a view is published
 //! first, and then the answers that depend on the view are sent.
 
 pub mod alarm;

@@ -22,8 +22,8 @@
 //!   leadership, and only then tells raft-rs of the removal ([`changes`]).
 //! * raft-rs reads the log synchronously, but consensus must not wait for the disk. So entries that are no longer in
 //!   memory are fetched from the write-ahead log, asynchronously ([`log`]).
-//! * raft-rs returns committed entries only once they are durable on this member. So that a slow disk does not delay
-//!   clients, they are applied before that ([`consensus`]).
+//! * raft-rs returns committed entries, and a follower's forwarded requests, only after this member's fsync. So that a
+//!   slow disk does not delay clients, both are passed on before that ([`consensus`]).
 //! * raft-rs panics if it campaigns while a snapshot is being installed. So the member does not campaign during
 //!   that time ([`consensus`]).
 //! * raft-rs asks for a snapshot again with every response of a follower that needs one, even if the last transfer

@@ -138,8 +138,8 @@ pub enum Effect {
     Persist(Persist),
     /// Committed entries, for the apply machine.
     Apply(Vec<raftpb::Entry>),
-    /// For the apply machine. `Some`: this member's log is durable up to this index, but later entries are applied.
-    /// `None`: all entries to apply are durable here, as after boot.
+    /// For the apply machine: the index up to which this member's log is durable, while later entries are applied.
+    /// `None` if all entries to apply are durable here, as after boot.
     LogDurable(Option<u64>),
     /// These reads may be answered from a view that contains all entries up to `index`. `led` is the current term if
     /// this member leads it. The read-index round that confirmed the leadership began after the reads had arrived.
@@ -818,7 +818,10 @@ impl Consensus {
             sometimes!(!vote_is_durable && !at_once.is_empty(), "new leader's messages waited for its term's fsync");
             let is_early = vote_is_durable && writes && !at_once.is_empty();
             sometimes!(is_early, "leader's append left before its own fsync");
-            if !vote_is_durable {
+            if vote_is_durable {
+                // raft-rs holds back all messages of a follower, but requests say nothing about the follower's log.
+                at_once.extend(held.extract_if(.., |message| is_request(message)));
+            } else {
                 held.splice(0..0, std::mem::take(&mut at_once));
             }
             if !at_once.is_empty() {
@@ -925,6 +928,11 @@ impl Consensus {
         self.stopped = true;
         effects.push(Effect::Stop(reason));
     }
+}
+
+/// Whether a message forwards proposals or reads to the leader.
+fn is_request(message: &raftpb::Message) -> bool {
+    matches!(message.r#type(), raftpb::MessageType::MsgProp | raftpb::MessageType::MsgReadIndex)
 }
 
 fn mark_answer(message: &eraftpb::Message) {

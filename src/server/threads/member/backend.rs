@@ -85,7 +85,7 @@ impl BackendThread {
             };
             if let Err(error) = done {
                 (self.fatal)(format!(
-                    "committing the store: {error}; acknowledged data is in the write-ahead log: free disk space \
+                    "committing the store: {error}; acknowledged data is in the log of a majority: free disk space \
                      or repair the disk, then start the member again"
                 ));
                 return;

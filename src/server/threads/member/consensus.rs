@@ -1,8 +1,8 @@
 //! Steps the raft state machine, and sends its effects to the other threads.
 //!
-//! A step takes a few microseconds and never waits, so waking a thread for it would cost more than the step. A thread
-//! that has requests, messages or a completed fsync therefore does the step itself ([`Steps::try_here`]). The consensus
-//! thread does the ticks, and the steps for all other inputs, including those that arrive during another thread's step.
+//! A step usually takes a few microseconds, so waking a thread for it would cost more than the step. A thread that has
+//! requests, messages or a completed fsync therefore does the step itself ([`Steps::try_here`]). The consensus thread
+//! does the ticks, and the steps for all other inputs, including those that arrive during another thread's step.
 //!
 //! Every input passes through one queue, and only the holder of the machine takes inputs from it. So the machine gets
 //! its inputs in the order in which they were sent, whichever thread does the step.
