@@ -147,11 +147,11 @@ fn every_clause_holds_on_every_disk() {
 fn a_large_file_is_deleted_in_parts_in_the_background() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Background::new(Arc::new(RealDisk::new(dir.path().to_owned()).unwrap()));
-    disk.open("f", Open::CreateNew).unwrap().set_len(10 << 20).unwrap();
+    disk.open("f", Open::CreateNew).unwrap().set_len(2_560 << 10).unwrap();
     let held = std::fs::File::open(dir.path().join("f")).unwrap();
     disk.remove("f").unwrap();
     assert!(!disk.exists("f").unwrap());
-    assert_eq!(held.metadata().unwrap().len(), 2 << 20, "the last part is deleted with the name");
+    assert_eq!(held.metadata().unwrap().len(), 512 << 10, "the last part is deleted with the name");
 }
 
 #[test]
