@@ -5,7 +5,7 @@
 //! This is a drill, not a fault, and it does not affect the simulated cluster. The member's disk is copied as a
 //! power failure at this moment would leave it, without any unsynced data. Then a second process is started on the
 //! copy with `--force-new-cluster`. It must become leader of a cluster of its own, have every revision that was
-//! readable on the original member, and accept a write.
+//! readable and durable on the original member, and accept a write.
 
 use std::fmt;
 

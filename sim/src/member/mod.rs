@@ -225,6 +225,10 @@ struct Process {
     auth: Arc<Auth>,
     compaction_waits: bool,
     view: Arc<View>,
+    /// See [`Effect::LogDurable`].
+    log_durable: Option<u64>,
+    /// The newest published revision that is known to be durable in this member's log or store.
+    durable_rev: i64,
     /// The ids of the requests to which a client of this member still expects a response.
     requests: BTreeSet<u64>,
     /// Reads that wait for apply, by read index: each with its id, and `led` as in [`Event::ReadView`].
@@ -337,6 +341,8 @@ impl SimMember {
             alarms: Vec::new(),
             auth: Arc::default(),
             compaction_waits: false,
+            log_durable: None,
+            durable_rev: view.rev(),
             view,
             requests: BTreeSet::new(),
             reads: BTreeMap::new(),
@@ -520,6 +526,7 @@ impl SimMember {
         let former = std::mem::replace(&mut process.backend, backend);
         process.backend.succeed(former);
         process.receiving = None;
+        process.log_durable = None;
         let effects = process.applier.replace(store).map_err(|e| e.to_string())?;
         self.events.push(Event::Installed(index));
         self.apply_effects(effects);
@@ -649,6 +656,11 @@ impl SimMember {
         self.process.as_ref().map(|process| process.view.clone())
     }
 
+    /// The newest revision that this member has shown, and has durably itself. Later ones are durable on others.
+    pub fn durable_rev(&self) -> i64 {
+        self.process.as_ref().map_or(0, |process| process.durable_rev)
+    }
+
     /// The voters in the configuration that raft uses.
     pub fn voters(&self) -> Vec<u64> {
         self.process.as_ref().map_or(Vec::new(), |process| process.consensus.voters())
@@ -690,7 +702,11 @@ impl SimMember {
                 self.events.push(Event::Committed(entries.clone()));
                 process.apply.push_back(ApplyWork::Input(apply::Input::Entries(entries)));
             }
-            Effect::LogDurable(index) => process.apply.push_back(ApplyWork::Input(apply::Input::LogDurable(index))),
+            Effect::LogDurable(index) => {
+                process.log_durable = index;
+                process.note_durable_rev();
+                process.apply.push_back(ApplyWork::Input(apply::Input::LogDurable(index)));
+            }
             Effect::TakeSnapshot => process.apply.push_back(ApplyWork::Input(apply::Input::Snapshot)),
             Effect::DropSnapshot => process.kept = None,
             Effect::Install { index } => process.apply.push_back(ApplyWork::Install(index)),
@@ -724,6 +740,7 @@ impl SimMember {
         match effect {
             apply::Effect::Publish { view, changes } => {
                 process.view = view.clone();
+                process.note_durable_rev();
                 process.watching.publish(&view, &changes);
                 self.events.push(Event::Published(view));
                 process.serve_reads(&mut self.events);
@@ -809,6 +826,12 @@ pub fn header(id: u64, by: Identity<'_>) -> RequestHeader {
 }
 
 impl Process {
+    fn note_durable_rev(&mut self) {
+        if self.log_durable.is_none_or(|index| self.view.applied_index() <= index) {
+            self.durable_rev = self.view.rev();
+        }
+    }
+
     fn next_id(&mut self, member: u64) -> u64 {
         self.sequence += 1;
         ids::first_request_id(member, self.epoch).wrapping_add(self.sequence)

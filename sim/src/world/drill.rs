@@ -2,7 +2,8 @@
 //! would leave it, and a second member is started on the copy, with `--force-new-cluster`.
 //!
 //! The second member must start, become the leader, be the only member of its cluster, contain every revision that
-//! was visible on the original member, and accept a write. The simulated cluster is not affected.
+//! was visible and durable on the original member, and accept a write. A revision that is visible before the member's
+//! own fsync depends on the other members. The simulated cluster is not affected.
 
 use lockstep::member::apply::Response;
 use lockstep::mvcc::View;
@@ -66,14 +67,15 @@ fn forced(member: &SimMember, shown: &View) -> Result<(), (&'static str, String)
         return Err(("a forced cluster has other members", format!("its members are {members:?}")));
     }
     let view = alone.member(id).view().expect("it leads");
+    let (durable_rev, kept_rev) = (member.durable_rev(), view.rev());
     let from = shown.compact_rev().max(view.compact_rev()).max(1) + 1;
     let rows = |view: &View| {
         let rows = view.rows(Revision { main: from, sub: 0 }, usize::MAX).ok()?;
-        let shown = rows.into_iter().filter(|row| row.revision.main <= shown.rev());
+        let shown = rows.into_iter().filter(|row| row.revision.main <= shown.rev().min(kept_rev));
         Some(shown.map(|row| (row.revision, row.value)).collect::<Vec<_>>())
     };
-    if view.rev() < shown.rev() || rows(&view).zip(rows(shown)).is_some_and(|(has, had)| has != had) {
-        let story = format!("it is at revision {}, but the original has shown {}", view.rev(), shown.rev());
+    if kept_rev < durable_rev || rows(&view).zip(rows(shown)).is_some_and(|(has, had)| has != had) {
+        let story = format!("it is at revision {kept_rev}, but the original has shown {durable_rev}");
         return Err(("a forced cluster has lost something", story));
     }
     let request = alone.propose(id, put("forced", "1"));
