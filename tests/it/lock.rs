@@ -235,6 +235,7 @@ impl Stage {
         let lease = words.get(2).map_or(0, |lease| lease.parse().unwrap());
         let channel = self.channel.clone();
         let about = words[1].clone().into_bytes();
+        let before = self.revision().await;
         let call = match words[0].as_str() {
             "lock" => tokio::spawn(async move {
                 let answer = LockClient::new(channel).lock(LockRequest { name: about, lease }).await;
@@ -275,9 +276,24 @@ impl Stage {
             }
             other => panic!("no call {other}"),
         };
+        // Most calls write their key first. A call whose key exists writes nothing, and may still block.
+        self.wait_for_write(before, 10 * SOON, || call.is_finished()).await;
         self.calls.insert(name.into(), call);
         tokio::time::sleep(SOON / 3).await;
         "begun".into()
+    }
+
+    async fn revision(&self) -> i64 {
+        let request = RangeRequest { key: "any".into(), ..Default::default() };
+        KvClient::new(self.channel.clone()).range(request).await.unwrap().into_inner().header.unwrap().revision
+    }
+
+    /// Waits until the store is beyond this revision, so that a slow disk does not change the order of a script.
+    async fn wait_for_write(&self, revision: i64, limit: Duration, is_over: impl Fn() -> bool) {
+        let deadline = Instant::now() + limit;
+        while self.revision().await == revision && !is_over() && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     async fn look(&mut self, name: &str, what: &str) -> String {
@@ -296,8 +312,9 @@ impl Stage {
         }
         match what {
             "-" => {
+                let before = self.revision().await;
                 self.calls.remove(name).unwrap().abort();
-                tokio::time::sleep(SOON).await;
+                self.wait_for_write(before, LONG, || false).await;
                 "hung up".into()
             }
             "?" => {
