@@ -330,6 +330,11 @@ fn a_proposal_without_quorum_shows_where_it_waits() {
     let rate = "--distributed-tracing-sampling-rate=1000000";
     let mut cluster = start(Kind::Lockstepd, 2, &collector.address, &[rate]).expect("this build");
     let caller = Caller::of(&cluster, 0);
+    // Of two members, each is part of every majority.
+    caller.put(put("synced")).expect("a put");
+    let has_call = |received: &[Received]| spans_of(received, "synced").values().any(|span| span.kind == SERVER);
+    let received = collector.wait_for("the spans of the put", has_call);
+    check_order(&spans_of(&received, "synced"), "log", &["fsync", "quorum"]);
     cluster.members[1].kill();
     let limit = Duration::from_millis(300);
     assert!(caller.call_for(limit, PATH, put("stuck"), &[]).is_none(), "there is no quorum");

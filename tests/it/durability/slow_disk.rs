@@ -1,4 +1,4 @@
-//! One slow disk does not delay the clients of a cluster, and two do.
+//! A slow disk of the leader delays clients only while it is part of every majority.
 
 use std::time::{Duration, Instant};
 

@@ -221,7 +221,10 @@ fn a_prepared_directory_is_no_member() {
 #[test]
 fn a_preparation_without_a_login_names_the_flag() {
     for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V35Newest), Kind::Etcd(Etcd::V37)] {
-        let Some(cluster) = Cluster::start(kind, 1) else { continue };
+        let Some(cluster) = Cluster::start(kind, 1) else {
+            assert!(matches!(kind, Kind::Etcd(_)), "only an etcd may be missing");
+            continue;
+        };
         let (url, made) = (cluster.members[0].client_url(), cluster.dir().join("made"));
         with_alice(&cluster);
         let refused = prepare(&url, &made).expect_err("nobody has logged in");
