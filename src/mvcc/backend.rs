@@ -363,16 +363,17 @@ impl Backend {
         // The number of new rows that this batch also compacts. They are never written.
         let mut unwritten = 0;
         batch.overlay.with_rows(|new| {
-            let stored = new.iter().filter(|row| {
+            let mut stored = Vec::new();
+            for row in new.iter() {
                 if deletes.binary_search(&row.revision).is_ok() && !self.keeps(&row.value) {
                     sometimes!("row compacted before it was ever stored");
                     unwritten += 1;
-                    return false;
+                } else {
+                    live.add(ROW_KEY_LEN, row.value.len());
+                    stored.push(row);
                 }
-                live.add(ROW_KEY_LEN, row.value.len());
-                true
-            });
-            append_rows(&txn, stored.map(|row| (row_key(row.revision), &*row.value)))
+            }
+            append_rows(&txn, stored.into_iter().map(|row| (row_key(row.revision), &*row.value)))
         })?;
         let mut at = 0;
         let removed = damage::removing(|| -> Result<(), redb::Error> {

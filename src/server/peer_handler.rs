@@ -281,12 +281,12 @@ impl peer::Handler for PeerHandler {
         self.mailbox.consensus(Input::Message(Box::new(message)));
     }
 
-    fn messages(&self, mut messages: Vec<raftpb::Message>) {
+    fn messages(&self, messages: Vec<raftpb::Message>) {
         if messages.first().is_some_and(|first| !self.admits(first.from())) {
             return;
         }
-        messages.retain(fits_into_log);
-        self.mailbox.messages(messages);
+        let fitting = messages.into_iter().filter(fits_into_log);
+        self.mailbox.step(fitting.map(|message| Input::Message(Box::new(message))).collect());
     }
 
     fn unreachable(&self, peer: u64) {

@@ -113,9 +113,6 @@ impl Machine {
                 ToConsensus::Input(input) => inputs.push(input),
                 ToConsensus::Inputs(more) if inputs.is_empty() => inputs = more,
                 ToConsensus::Inputs(more) => inputs.extend(more),
-                ToConsensus::Messages(messages) => {
-                    inputs.extend(messages.into_iter().map(|m| Input::Message(Box::new(m))));
-                }
             }
         }
         inputs.extend(tick);

@@ -28,8 +28,6 @@ use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant as StdInstant};
 
-use lockstep_proto::raftpb;
-
 use self::apply::ApplyThread;
 use self::backend::BackendThread;
 use self::consensus::{Machine, Steps};
@@ -90,8 +88,6 @@ pub struct Mailbox {
 enum ToConsensus {
     Input(Input),
     Inputs(Vec<Input>),
-    /// Raft messages that arrived together. They are sent as one item, so that they need only one step.
-    Messages(Vec<raftpb::Message>),
 }
 
 enum ToLog {
@@ -146,12 +142,6 @@ impl Mailbox {
     /// the transport.
     pub fn step(&self, inputs: Vec<Input>) {
         self.consensus.send_later(ToConsensus::Inputs(inputs));
-        self.steps.try_here();
-    }
-
-    /// Like [`Mailbox::step`], for messages of other members.
-    pub fn messages(&self, messages: Vec<raftpb::Message>) {
-        self.consensus.send_later(ToConsensus::Messages(messages));
         self.steps.try_here();
     }
 
