@@ -75,7 +75,7 @@ bench-ops: build ## compare snapshots, restarts, defragmentation, disk space, ab
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench ops $(ARGS)
 
-bench-move: build ## move a cluster of 2 GB from etcd to lockstepd under load, about 20 minutes (ARGS="--megabytes 100")
+bench-move: build ## move a cluster of 2 GB from etcd to lockstepd under load, about 35 minutes (ARGS="--megabytes 100")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench move $(ARGS)
 

@@ -14,6 +14,7 @@ use crate::compare::{Side, sides};
 use crate::load::{self, Load, find_leader};
 use crate::servers::Cluster;
 use crate::streams::on_this_thread;
+use crate::usage::Processors;
 use lockstep_proto::etcdserverpb::request_op::Request as Op;
 use lockstep_proto::etcdserverpb::*;
 use std::cell::RefCell;
@@ -37,6 +38,9 @@ const FLAGS: &[&str] = &["--quota-backend-bytes", "17179869184", "--snapshot-cou
 /// within half a minute. That delays all fsyncs of the disk for seconds, whether a member moves or not.
 const SETTLING_PUTS: u64 = 12_000;
 const SETTLING: Duration = Duration::from_secs(40);
+/// The etcds also hold all entries of the fill in memory, and return it to the system over minutes. After that, the
+/// disk of a virtual machine can stall for half a minute, also without a move: four minutes after a fill of 2 GB.
+const SETTLING_FOR_MEGABYTE: Duration = Duration::from_millis(160);
 /// How long the return of a member is still a part of its exchange.
 const RETURN: Duration = Duration::from_secs(5);
 
@@ -67,7 +71,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
         Cluster::start(&from.program, &[0; MEMBERS], &dir.join(format!("move-{}", std::process::id())), FLAGS)?;
     let endpoints = cluster.endpoints();
     on_this_thread(fill(&endpoints[0], megabytes))?;
-    settle(&endpoints)?;
+    settle(&endpoints, megabytes)?;
     println!("{MEMBERS} members with {megabytes} MB move from {} to {}.\n", from.name, to.name);
 
     let (avoided, is_over) = (Arc::new(AtomicUsize::new(NOBODY)), Arc::new(AtomicBool::new(false)));
@@ -92,6 +96,9 @@ struct Step {
     /// How long the conversion took, and when it was complete.
     conversion: (Duration, Instant),
     ended: Instant,
+    /// The part of the processor time that the host withheld from this machine, during the exchange and in the rest
+    /// before.
+    stolen: [f64; 2],
 }
 
 /// What happens while a put waits.
@@ -130,7 +137,9 @@ fn exchange_all(
 ) -> Result<Vec<Step>, String> {
     let mut steps: Vec<Step> = Vec::new();
     for _ in 0..MEMBERS {
+        let before_rest = Processors::now();
         std::thread::sleep(rest);
+        let after_rest = Processors::now();
         let leader = find_leader(endpoints)?;
         let left = (0..MEMBERS).filter(|member| steps.iter().all(|step| step.member != *member));
         let member = left.min_by_key(|member| endpoints[*member] == leader).expect("there are members left");
@@ -151,7 +160,8 @@ fn exchange_all(
             Ok(())
         })?;
         avoided.store(NOBODY, Ordering::Relaxed);
-        steps.push(Step { member, preparation, began, conversion, ended: Instant::now() });
+        let stolen = [Processors::now().stolen_since(after_rest), after_rest.stolen_since(before_rest)];
+        steps.push(Step { member, preparation, began, conversion, ended: Instant::now(), stolen });
         std::thread::sleep(RETURN);
     }
     Ok(steps)
@@ -189,11 +199,11 @@ async fn fill(endpoint: &str, megabytes: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until the members have deleted the log files that only the fill needed.
-fn settle(endpoints: &[String]) -> Result<(), String> {
+/// Waits until the members have given up the log files and the memory that only the fill needed.
+fn settle(endpoints: &[String], megabytes: usize) -> Result<(), String> {
     let puts = Load { keys: SETTLING_PUTS, ..Load::new(load::Op::Put, endpoints.to_vec(), 100) };
     load::run(&puts.fill(), || ())?;
-    std::thread::sleep(SETTLING);
+    std::thread::sleep(SETTLING + SETTLING_FOR_MEGABYTE.mul_f64(megabytes as f64));
     Ok(())
 }
 
@@ -276,8 +286,8 @@ fn report(noticed: &Noticed, steps: &[Step]) -> bool {
     let calm: Vec<&Put> = noticed.puts.iter().filter(|put| !in_election(put)).collect();
     let of =
         |phase: Phase| -> Vec<&Put> { calm.iter().copied().filter(|put| Phase::of(put, steps) == phase).collect() };
-    println!("| member | preparation s | import s | away s | elections | p99 ms | p99 at rest before, ms |");
-    println!("| --- | --- | --- | --- | --- | --- | --- |");
+    println!("| member | preparation s | import s | away s | elections | p99 ms | p99 at rest before, ms | steal % |");
+    println!("| --- | --- | --- | --- | --- | --- | --- | --- |");
     let (mut is_calm, mut slowdown) = (true, 0.0_f64);
     for (nth, step) in steps.iter().enumerate() {
         let until = steps.get(nth + 1).map(|next| next.preparation);
@@ -294,7 +304,9 @@ fn report(noticed: &Noticed, steps: &[Step]) -> bool {
         let [moving, resting] = [moving, resting].map(|puts| percentile_ms(&puts, 0.99));
         slowdown = slowdown.max(moving / resting);
         let member = step.member;
-        println!("| {member} | {preparation:.1} | {import:.2} | {away:.2} | {count} | {moving:.1} | {resting:.1} |");
+        let [stolen, at_rest] = step.stolen.map(|part| part * 100.0);
+        print!("| {member} | {preparation:.1} | {import:.2} | {away:.2} | {count} | {moving:.1} | {resting:.1} ");
+        println!("| {stolen:.1}, at rest {at_rest:.1} |");
     }
     let rest = of(Phase::Rest);
     let moving: Vec<&Put> = calm.iter().copied().filter(|put| Phase::of(put, steps) != Phase::Rest).collect();

@@ -23,6 +23,28 @@ pub fn own_cpu_seconds() -> f64 {
     cpu_seconds(std::process::id()).unwrap_or(0.0)
 }
 
+/// The time of all processors since boot, in clock ticks.
+#[derive(Clone, Copy)]
+pub struct Processors {
+    all: u64,
+    /// The time in which a virtual machine had work, and its host ran something else.
+    stolen: u64,
+}
+
+impl Processors {
+    pub fn now() -> Processors {
+        let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+        // The eighth number is the stolen time. The later ones are parts of the first two.
+        let ticks: Vec<u64> = stat.split_whitespace().skip(1).take(8).filter_map(|word| word.parse().ok()).collect();
+        Processors { all: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or(0) }
+    }
+
+    /// The stolen part of the time since `earlier`, from 0 to 1.
+    pub fn stolen_since(self, earlier: Processors) -> f64 {
+        self.stolen.saturating_sub(earlier.stolen) as f64 / self.all.saturating_sub(earlier.all).max(1) as f64
+    }
+}
+
 /// Returns the current and the peak resident memory of a process, in MiB.
 pub fn memory_mib(pid: u32) -> Option<(f64, f64)> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
