@@ -542,6 +542,17 @@ mutations! {
         faults: ["duplicate", "repeat", "isolate"],
     }
 
+    /// A leader answers every follower's read-index request at once, although the two are no majority. If both are cut
+    /// off from the others, the follower serves stale reads.
+    PairIsNoMajority "pair-is-no-majority" {
+        about: "a leader and the reading member confirm a read without a majority",
+        source: "thesis 6.4",
+        checkers: STALE,
+        trigger: ABSENCES,
+        knobs: [("clients", 8), ("think_most_ms", 50), ("fault_every_ms", 500)],
+        faults: ["split"],
+    }
+
     /// Reads rely on the leader's lease instead of a round of heartbeats. A leader that was paused or cut off, or
     /// whose clock is slow, serves values that its successor has overwritten.
     LeaseReads "lease-reads" {

@@ -67,6 +67,7 @@ pub const REQUIRED: &[&str] = &[
     "proposal expired before there was a leader",
     // Reads.
     "read did not join the round under way",
+    "read index confirmed by the leader and the reader alone",
     "read waited for apply",
     "read index dropped as a repeat",
     "read index retried after leader change",

@@ -112,6 +112,8 @@ scripts! {
     read_index_joined
     read_index_late
     read_index_new_leader
+    read_index_no_pair
+    read_index_pair
     read_index_retry
     rejection_late
     release

@@ -11,6 +11,8 @@
 //!   ([`stamp`]).
 //! * raft-rs silently drops a read-index request that it cannot serve. So a read-index round that takes too long is
 //!   issued again, with a new stamp ([`reads`]).
+//! * raft-rs confirms each read of a follower with a round of heartbeats. The round is left out if the leader and that
+//!   follower are a majority ([`consensus`]).
 //! * With the option `batch_append`, raft-rs may add entries to an empty append that is still queued, although this
 //!   append names another log position. The receiver then acknowledges an entry that it does not have. So the option
 //!   stays off, and appends whose entries are not consecutive are refused ([`inbound`]).

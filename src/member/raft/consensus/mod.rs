@@ -9,6 +9,7 @@
 //! are never called, because they would mark every persist in flight as durable.
 
 mod early;
+mod pair;
 mod release;
 mod status;
 
@@ -371,6 +372,7 @@ impl Consensus {
         self.start_read_round();
         self.handle_readies(&mut effects);
         self.pass_early(&mut effects);
+        // Entries that were applied early may have become durable in this step.
         self.report_applied();
         effects
     }
@@ -428,6 +430,7 @@ impl Consensus {
                 assert!(index >= self.applied, "applied goes back from {} to {index}", self.applied);
                 self.applied = index;
                 self.installing = self.installing.filter(|installing| *installing > index);
+                // Not only after the step: a queued membership change may be proposed in this one.
                 self.report_applied();
             }
             Input::StoreDurable(index) => {
@@ -561,6 +564,10 @@ impl Consensus {
             MessageType::MsgReadIndex if mutation!(ReadIndexBeforeOwnCommit) => {
                 wrong::read_index_at_once(&mut self.node.raft, inbound);
                 return;
+            }
+            // The mutation is a bug of the rounds of heartbeats, so it needs them.
+            MessageType::MsgReadIndex if self.is_majority_with_reader(&inbound) && !mutation!(StockReadIndex) => {
+                return self.answer_read_index(inbound);
             }
             MessageType::MsgTimeoutNow if self.is_installing() => {
                 sometimes!("leadership refused while a snapshot was installed");
