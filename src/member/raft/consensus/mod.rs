@@ -430,7 +430,7 @@ impl Consensus {
                 assert!(index >= self.applied, "applied goes back from {} to {index}", self.applied);
                 self.applied = index;
                 self.installing = self.installing.filter(|installing| *installing > index);
-                // Not only after the step: a queued membership change may be proposed in this one.
+                // Report at once, so that a queued membership change can be proposed in this step.
                 self.report_applied();
             }
             Input::StoreDurable(index) => {
@@ -565,7 +565,7 @@ impl Consensus {
                 wrong::read_index_at_once(&mut self.node.raft, inbound);
                 return;
             }
-            // The mutation is a bug of the rounds of heartbeats, so it needs them.
+            // `StockReadIndex` only shows in a round of heartbeats, so it switches this shortcut off.
             MessageType::MsgReadIndex if self.is_majority_with_reader(&inbound) && !mutation!(StockReadIndex) => {
                 return self.answer_read_index(inbound);
             }

@@ -3,7 +3,8 @@
 //! A read index is valid if no leader of a later term was elected before the read began. Usually, the leader proves
 //! this with a round of heartbeats: a majority still has its term. But the follower that asks is a witness, too. The
 //! answer has the leader's term, and a follower with a later term ignores it. So if the follower accepts the answer,
-//! neither of the two had a later term when the read began. With two or three voters, no election succeeds without them.
+//! neither of the two had a later term when the read began. If they are two of at most three voters, no election
+//! succeeds without one of them.
 //!
 //! The read then takes one round trip instead of two, and two messages instead of six. No clock is involved.
 
