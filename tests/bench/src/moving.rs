@@ -39,8 +39,8 @@ const FLAGS: &[&str] = &["--quota-backend-bytes", "17179869184", "--snapshot-cou
 const SETTLING_PUTS: u64 = 12_000;
 const SETTLING: Duration = Duration::from_secs(40);
 /// The etcds also hold all entries of the fill in memory, and return it to the system over minutes. After that, the
-/// disk of a virtual machine can stall for half a minute, also without a move: four minutes after a fill of 2 GB.
-const SETTLING_FOR_MEGABYTE: Duration = Duration::from_millis(160);
+/// disk of a virtual machine can stall for half a minute, also without a move: up to six minutes after a fill of 2 GB.
+const SETTLING_FOR_MEGABYTE: Duration = Duration::from_millis(220);
 /// How long the return of a member is still a part of its exchange.
 const RETURN: Duration = Duration::from_secs(5);
 
