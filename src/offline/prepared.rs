@@ -33,6 +33,8 @@ use crate::ports::disk::{Disk, DiskFile, Open};
 const SNAPSHOT: &str = "snapshot";
 const STORE: &str = "db";
 const ABOUT: &str = "about.json";
+/// The snapshot is dropped from the page cache whenever this much of it has been converted.
+const CACHED_BYTES: u64 = 16 << 20;
 
 /// What a prepared store contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,7 +114,15 @@ impl Preparation {
         let of = file.database_bytes();
         let progress = file.etcd()?.progress()?;
         let (index, term) = progress.consistent_index.zip(progress.term).ok_or(Error::NoPosition)?;
-        let mut report = |bytes| loading(bytes, of);
+        let snapshot = self.disk.open(SNAPSHOT, Open::Existing).map_err(self.failed("opening", SNAPSHOT))?;
+        let mut uncached_at = 0;
+        let mut report = |bytes| {
+            if bytes >= uncached_at + CACHED_BYTES {
+                snapshot.uncache();
+                uncached_at = bytes;
+            }
+            loading(bytes, of);
+        };
         let database = Db::open(Watched::new(&file, &mut report), of).map_err(etcd::Error::from)?;
         let loaded = store::load_etcd(&self.disk, STORE, &Etcd::new(database)?, &mut AllButPosition)?;
         self.disk.remove(SNAPSHOT).map_err(self.failed("removing", SNAPSHOT))?;

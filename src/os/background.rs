@@ -3,6 +3,8 @@
 //! An fsync waits for data that other processes write to the same disk, and for the blocks of deleted files that the
 //! file system gives back to the disk. So the server's log would be delayed if its neighbour wrote or deleted much at
 //! once. [`Background`] does little, waits until that is on the disk, and then rests for twice as long.
+//!
+//! It also keeps its files out of the page cache, where they would displace the server's own.
 
 use std::io;
 use std::sync::Arc;
@@ -123,7 +125,9 @@ impl BackgroundFile {
     fn write_out(&self) -> io::Result<()> {
         // The second call waits for what the first one has started to write.
         self.file.write_back()?;
-        self.file.write_back()
+        self.file.write_back()?;
+        self.file.uncache();
+        Ok(())
     }
 }
 
@@ -166,5 +170,9 @@ impl DiskFile for BackgroundFile {
 
     fn write_back(&self) -> io::Result<()> {
         self.file.write_back()
+    }
+
+    fn uncache(&self) {
+        self.file.uncache();
     }
 }

@@ -202,6 +202,13 @@ impl DiskFile for RealFile {
         }
         Ok(())
     }
+
+    #[cfg(target_os = "linux")]
+    fn uncache(&self) {
+        // The call is only advice, so its result does not matter.
+        // SAFETY: the descriptor belongs to `self.file`, which is open; the call touches no memory.
+        unsafe { libc::posix_fadvise(self.file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+    }
 }
 
 /// A lock that keeps other processes out of a data directory until it is dropped.

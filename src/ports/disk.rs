@@ -55,6 +55,9 @@ pub trait DiskFile: Send + Sync + Debug {
     fn write_back(&self) -> io::Result<()> {
         Ok(())
     }
+
+    /// Asks the system to drop the file from its page cache, except for data that is not on the disk yet.
+    fn uncache(&self) {}
 }
 
 /// Reads like [`DiskFile::read_at`], but retries once after an error, which may be transient. This is safe because

@@ -155,6 +155,30 @@ fn a_large_file_is_deleted_in_parts_in_the_background() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_file_that_is_written_in_the_background_leaves_the_page_cache() {
+    const BYTES: usize = 1 << 20;
+    // The usual folder for temporary files may be in memory.
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let disk = Background::new(Arc::new(RealDisk::new(dir.path().to_owned()).unwrap()));
+    let file = disk.open("f", Open::CreateNew).unwrap();
+    file.write_at(0, &vec![7; BYTES]).unwrap();
+    // On some file systems, only a sync writes the data. The next step of work drops it then.
+    file.sync_data().unwrap();
+    file.sync_data().unwrap();
+    let opened = std::fs::File::open(dir.path().join("f")).unwrap();
+    let (descriptor, mut pages) = (std::os::fd::AsRawFd::as_raw_fd(&opened), [0; BYTES / 4096]);
+    // SAFETY: the mapping is never read, and `pages` has a byte for each of its pages.
+    unsafe {
+        let mapped = libc::mmap(std::ptr::null_mut(), BYTES, libc::PROT_READ, libc::MAP_SHARED, descriptor, 0);
+        assert_eq!(libc::mincore(mapped, BYTES, pages.as_mut_ptr()), 0);
+        libc::munmap(mapped, BYTES);
+    }
+    assert_eq!(pages.iter().filter(|page| *page & 1 == 1).count(), 0, "pages in the cache");
+    assert_eq!(std::fs::read(dir.path().join("f")).unwrap(), vec![7; BYTES]);
+}
+
+#[test]
 fn the_real_disk_is_private_and_locked() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("data");
