@@ -215,9 +215,14 @@ pub async fn check_compactions(node: Arc<Node>, interval: Duration) {
         let mut count = 0;
         for ours in node.compaction_hashes.newest_after(checked) {
             count += 1;
-            match check_compaction(&node, ours).await {
+            let mut compared = check_compaction(&node, ours, Attempt::First).await;
+            if matches!(compared, Ok(Compared::Undecided)) {
+                tokio::time::sleep(HASHING_PAUSE).await;
+                compared = check_compaction(&node, ours, Attempt::Last).await;
+            }
+            match compared {
                 Ok(Compared::Equal) => checked = ours.hash_revision,
-                Ok(Compared::Different) => {}
+                Ok(Compared::Different | Compared::Undecided) => {}
                 // A member that has not hashed its newest compaction yet may have the hash of the one before.
                 Ok(Compared::Incomplete) => continue,
                 Err(error) => warn!(revision = ours.hash_revision, error, "failed to check the hash of a compaction"),
@@ -233,13 +238,24 @@ enum Compared {
     Equal,
     /// Equal as far as they are comparable, but some members have no comparable hash.
     Incomplete,
+    /// Different, and the members without a comparable hash would decide which one is corrupt. No alarm is raised yet.
+    Undecided,
     /// The alarm is raised.
     Different,
 }
 
+#[derive(PartialEq)]
+enum Attempt {
+    First,
+    Last,
+}
+
+/// How long the other members get to hash a compaction, before an alarm is raised that names no member.
+const HASHING_PAUSE: Duration = Duration::from_secs(1);
+
 /// Compares the hashes that the members have kept of a compaction. The members without a majority get the alarm
 /// `CORRUPT`.
-async fn check_compaction(node: &Arc<Node>, ours: HashKv) -> Result<Compared, String> {
+async fn check_compaction(node: &Arc<Node>, ours: HashKv, attempt: Attempt) -> Result<Compared, String> {
     let revision = ours.hash_revision;
     let asked = ask_peers(&node.dialer, &node.membership(), node.member_id, revision, node.request_timeout).await;
     let members = asked.len() + 1;
@@ -277,6 +293,7 @@ async fn check_compaction(node: &Arc<Node>, ours: HashKv) -> Result<Compared, St
     let majority = by_hash.iter().find(|(_, ids)| ids.len() > members / 2).map(|(hash, _)| *hash);
     let corrupt: Vec<u64> = match majority {
         Some(hash) => by_hash.into_iter().filter(|(other, _)| *other != hash).flat_map(|(_, ids)| ids).collect(),
+        None if attempt == Attempt::First && checked + 1 < members => return Ok(Compared::Undecided),
         // Any member may be the corrupt one. As in etcd, the alarm then names none.
         None => vec![0],
     };
