@@ -7,13 +7,14 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep::net::tls::Settings;
+use tokio::net::TcpSocket;
 
 use super::client::Client;
 use super::oracle::Etcd;
@@ -350,6 +351,7 @@ pub fn http_get(url: &str, path: &str) -> Option<(u16, String)> {
 pub struct Port {
     number: u16,
     _lock: File,
+    _bound: Option<TcpSocket>,
 }
 
 impl Port {
@@ -372,7 +374,7 @@ impl Port {
                 Err(e) => panic!("opening the port lock {}: {e}", path.display()),
             };
             if lock.try_lock().is_ok() && TcpListener::bind(("127.0.0.1", number)).is_ok() {
-                return Port { number, _lock: lock };
+                return Port { number, _lock: lock, _bound: None };
             }
         }
         panic!("no free port from {FIRST} on");
@@ -380,6 +382,9 @@ impl Port {
 
     /// Reserves the port `number`. If another test uses it, waits until it is free. The operating system may have given
     /// it to a client, whose test can take minutes.
+    ///
+    /// A socket stays bound to the port, so that no client gets it from now on. That socket does not listen, so a
+    /// server can still bind the port.
     pub fn wait_for(number: u16) -> Port {
         let dir = std::env::temp_dir().join("lockstep-ports");
         std::fs::create_dir_all(&dir).expect("the folder of port locks");
@@ -387,11 +392,14 @@ impl Port {
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path).expect("the port's lock");
         lock.lock().expect("the lock is taken");
         let deadline = Instant::now() + Duration::from_secs(600);
-        while let Err(error) = TcpListener::bind(("127.0.0.1", number)) {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.set_reuseaddr(true).expect("SO_REUSEADDR");
+        let address = SocketAddr::from(([127, 0, 0, 1], number));
+        while let Err(error) = socket.bind(address) {
             assert!(Instant::now() < deadline, "port {number} is taken: {error}");
             std::thread::sleep(Duration::from_millis(100));
         }
-        Port { number, _lock: lock }
+        Port { number, _lock: lock, _bound: Some(socket) }
     }
 
     pub fn number(&self) -> u16 {
