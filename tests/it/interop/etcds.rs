@@ -20,9 +20,8 @@ use std::io::Write;
 
 use super::{Buckets, read, write};
 use crate::util::client::Client;
-use crate::util::load::wait_until;
 use crate::util::oracle;
-use crate::util::process::{Cluster, Kind, http_get};
+use crate::util::process::{Cluster, Kind};
 
 const EVERY_KEY: Bytes = Bytes::from_static(b"\0");
 
@@ -51,9 +50,6 @@ fn etcd_3_4_reads_ours_and_we_read_its() {
 
 fn both_ways(release: oracle::Etcd) {
     let Some(cluster) = Cluster::start(Kind::Etcd(release), 1) else { return };
-    // etcd serves clients before it has stored the cluster version.
-    let url = cluster.members[0].client_url();
-    wait_until("a cluster version", || http_get(&url, "/version").is_some_and(|(_, it)| !it.contains("not_decided")));
     let client = cluster.client(0);
     let (compacted, states) = fill(&client);
     let hash = hash(&client);

@@ -76,6 +76,10 @@ impl Cluster {
         for member in &mut cluster.members {
             member.wait_ready();
         }
+        // Several etcds can take seconds for it, so their tests wait only if they need it.
+        if let (Kind::Etcd(_), [only]) = (kind, &cluster.members[..]) {
+            only.wait_for_version();
+        }
         Some(cluster)
     }
 
@@ -233,6 +237,13 @@ impl Member {
             assert!(Instant::now() < deadline, "{} is not ready after 60 s:\n{}", self.name, self.log_tail());
             std::thread::sleep(Duration::from_millis(20));
         }
+    }
+
+    /// Waits until the member has stored a cluster version. An etcd serves clients before that.
+    pub fn wait_for_version(&self) {
+        let url = self.client_url();
+        let is_decided = || http_get(&url, "/version").is_some_and(|(_, text)| !text.contains("not_decided"));
+        super::load::wait_until("a cluster version", is_decided);
     }
 
     /// Sends SIGKILL. Does nothing when the member does not run.

@@ -67,7 +67,11 @@ impl Pair {
         let member = &mut theirs.members[0];
         member.spawn();
         match keys {
-            Keys::Tree => member.wait_ready(),
+            Keys::Tree => {
+                member.wait_ready();
+                // Storing the version raises the index of etcd's tree.
+                member.wait_for_version();
+            }
             // In this mode, etcd does not answer health checks.
             Keys::Store => {
                 let (url, deadline) = (member.client_url(), Instant::now() + Duration::from_secs(60));
