@@ -215,14 +215,9 @@ pub async fn check_compactions(node: Arc<Node>, interval: Duration) {
         let mut count = 0;
         for ours in node.compaction_hashes.newest_after(checked) {
             count += 1;
-            let mut compared = check_compaction(&node, ours, Attempt::First).await;
-            if matches!(compared, Ok(Compared::Undecided)) {
-                tokio::time::sleep(HASHING_PAUSE).await;
-                compared = check_compaction(&node, ours, Attempt::Last).await;
-            }
-            match compared {
+            match check_compaction(&node, ours).await {
                 Ok(Compared::Equal) => checked = ours.hash_revision,
-                Ok(Compared::Different | Compared::Undecided) => {}
+                Ok(Compared::Different) => {}
                 // A member that has not hashed its newest compaction yet may have the hash of the one before.
                 Ok(Compared::Incomplete) => continue,
                 Err(error) => warn!(revision = ours.hash_revision, error, "failed to check the hash of a compaction"),
@@ -238,62 +233,83 @@ enum Compared {
     Equal,
     /// Equal as far as they are comparable, but some members have no comparable hash.
     Incomplete,
-    /// Different, and the members without a comparable hash would decide which one is corrupt. No alarm is raised yet.
-    Undecided,
     /// The alarm is raised.
     Different,
-}
-
-#[derive(PartialEq)]
-enum Attempt {
-    First,
-    Last,
 }
 
 /// How long the other members get to hash a compaction, before an alarm is raised that names no member.
 const HASHING_PAUSE: Duration = Duration::from_secs(1);
 
+/// The members' comparable hashes of one compaction.
+struct Hashes {
+    by_hash: BTreeMap<u32, Vec<u64>>,
+    /// The number of peers that were asked, and of those that have a comparable hash.
+    peers: usize,
+    checked: usize,
+}
+
+impl Hashes {
+    async fn collect(node: &Node, ours: HashKv) -> Hashes {
+        let (revision, limit) = (ours.hash_revision, node.request_timeout);
+        let asked = ask_peers(&node.dialer, &node.membership(), node.member_id, revision, limit).await;
+        let by_hash = BTreeMap::from([(ours.hash, vec![node.member_id])]);
+        let mut hashes = Hashes { by_hash, peers: asked.len(), checked: 0 };
+        for PeerAnswer { id, answer, .. } in asked {
+            let reason = match answer {
+                Ok(theirs) if theirs.compact_revision == ours.compact_revision => {
+                    hashes.by_hash.entry(theirs.hash).or_default().push(id);
+                    hashes.checked += 1;
+                    continue;
+                }
+                Ok(theirs) => format!(
+                    "the peer's CompactRevision {} doesn't match leader's CompactRevision {}",
+                    theirs.compact_revision, ours.compact_revision
+                ),
+                Err(error) => error.to_string(),
+            };
+            let (local, peer) = (format!("{:x}", node.member_id), format!("{id:x}"));
+            warn!("local-member-id" = local, "peer-id" = peer, reason, "Skipped peer's hash");
+        }
+        hashes
+    }
+
+    /// The hash that most of all members have.
+    fn majority(&self) -> Option<u32> {
+        self.by_hash.iter().find(|(_, ids)| 2 * ids.len() > self.peers + 1).map(|(hash, _)| *hash)
+    }
+
+    /// Whether the hashes differ, and the missing ones could tell which member is corrupt.
+    fn is_undecided(&self) -> bool {
+        self.by_hash.len() > 1 && self.majority().is_none() && self.checked < self.peers
+    }
+}
+
 /// Compares the hashes that the members have kept of a compaction. The members without a majority get the alarm
 /// `CORRUPT`.
-async fn check_compaction(node: &Arc<Node>, ours: HashKv, attempt: Attempt) -> Result<Compared, String> {
+async fn check_compaction(node: &Arc<Node>, ours: HashKv) -> Result<Compared, String> {
     let revision = ours.hash_revision;
-    let asked = ask_peers(&node.dialer, &node.membership(), node.member_id, revision, node.request_timeout).await;
-    let members = asked.len() + 1;
-    let mut by_hash = BTreeMap::from([(ours.hash, vec![node.member_id])]);
-    let mut checked = 0;
-    for PeerAnswer { id, answer, .. } in asked {
-        let reason = match answer {
-            Ok(theirs) if theirs.compact_revision == ours.compact_revision => {
-                by_hash.entry(theirs.hash).or_default().push(id);
-                checked += 1;
-                continue;
-            }
-            Ok(theirs) => format!(
-                "the peer's CompactRevision {} doesn't match leader's CompactRevision {}",
-                theirs.compact_revision, ours.compact_revision
-            ),
-            Err(error) => error.to_string(),
-        };
-        let (local, peer) = (format!("{:x}", node.member_id), format!("{id:x}"));
-        warn!("local-member-id" = local, "peer-id" = peer, reason, "Skipped peer's hash");
+    let mut hashes = Hashes::collect(node, ours).await;
+    if hashes.is_undecided() {
+        tokio::time::sleep(HASHING_PAUSE).await;
+        hashes = Hashes::collect(node, ours).await;
     }
+    let majority = hashes.majority();
+    let Hashes { by_hash, peers, checked } = hashes;
     if by_hash.len() == 1 {
-        let is_complete = checked + 1 == members;
+        let is_complete = checked == peers;
         match is_complete {
             true => info!("number-of-peers-checked" = checked, revision, "successfully checked hash on whole cluster"),
             false => warn!(
                 "number-of-peers-checked" = checked,
-                "number-of-peers" = members - 1,
+                "number-of-peers" = peers,
                 revision,
                 "successfully checked hash, but some peers' hash are skipped"
             ),
         }
         return Ok(if is_complete { Compared::Equal } else { Compared::Incomplete });
     }
-    let majority = by_hash.iter().find(|(_, ids)| ids.len() > members / 2).map(|(hash, _)| *hash);
     let corrupt: Vec<u64> = match majority {
         Some(hash) => by_hash.into_iter().filter(|(other, _)| *other != hash).flat_map(|(_, ids)| ids).collect(),
-        None if attempt == Attempt::First && checked + 1 < members => return Ok(Compared::Undecided),
         // Any member may be the corrupt one. As in etcd, the alarm then names none.
         None => vec![0],
     };
