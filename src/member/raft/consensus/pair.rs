@@ -20,12 +20,12 @@ impl Consensus {
         let raft = &self.node.raft;
         // The witness must be the member that serves the read. An etcd's request does not say which one that is.
         let is_readers_own = Stamp::decode(&request.entries[0].data).is_some_and(|stamp| stamp.member == request.from);
-        let is_majority = raft.prs().has_quorum(&[raft.id, request.from].into_iter().collect());
+        let is_majority = || raft.prs().has_quorum(&[raft.id, request.from].into_iter().collect());
         raft.state == StateRole::Leader
             && raft.commit_to_current_term()
             && request.from != raft.id
             && is_readers_own
-            && (is_majority || mutation!(PairIsNoMajority))
+            && (is_majority() || mutation!(PairIsNoMajority))
     }
 
     pub(super) fn answer_read_index(&mut self, request: Message) {
