@@ -124,8 +124,8 @@ pub enum Error {
     )]
     OtherInitialMembers { member: u64, cluster: u64 },
     #[error(
-        "the data directory has {RESTORING_DIR}: restoring a snapshot into it was cut short; empty the directory and \
-         restore again"
+        "the data directory has {RESTORING_DIR}: restoring a snapshot into it was cut short, or an import is not \
+         complete; empty the directory and restore again, or repeat the import"
     )]
     Restoring,
     #[error(

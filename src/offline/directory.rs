@@ -5,10 +5,12 @@
 //! data directory may be a mount point. If the write-ahead log has a separate directory (`--wal-dir`), that
 //! directory is also built under a temporary name, and is renamed just before the last step.
 //!
-//! After a crash, `member.restoring` is still there, and a server that finds it refuses to start. After an error,
-//! everything that was created is removed.
+//! After a crash, `member.restoring` is still there, and a server that finds it refuses to start. The command that
+//! builds it holds a lock on it, so the next import or export can tell that it is left over, and starts again. After an
+//! error, everything that was created is removed.
 
-use std::fs::{self, File};
+use std::ffi::OsStr;
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use lockstep_proto::raftpb::HardState;
 
 use super::file::reason;
 use crate::member::boot;
-use crate::os::disk::RealDisk;
+use crate::os::disk::{DirLock, RealDisk};
 use crate::ports::disk::Disk;
 use crate::wal::{self, Metadata, SnapshotMark, Wal};
 
@@ -43,25 +45,27 @@ pub struct Unfinished<'a> {
     /// Whether the data directory existed before. If so, the clean-up leaves it in place.
     did_exist: bool,
     is_finished: bool,
+    _lock: File,
 }
 
 impl<'a> Unfinished<'a> {
     /// Checks that the data directory is missing or empty, and that the separate directory for the log does not
     /// exist. Changes nothing.
     pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error> {
-        if obstacle(data_dir, None).is_some() {
+        if obstacle(data_dir, |_| false).is_some() {
             // The text of etcdutl, which scripts look for.
             return Err(Error::Refused(format!("data-dir {:?} not empty or could not be read", data_dir.display())));
         }
         Unfinished::check_named(["data-dir", "wal-dir"], data_dir, wal_dir)
     }
 
-    /// Like [`Unfinished::check`], but accepts a data directory that has an entry with this name.
+    /// Like [`Unfinished::check_named`], but also accepts a data directory that has an entry with this name.
     pub fn check_beside(name: &str, data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error> {
         Unfinished::check_all(["data-dir", "wal-dir"], data_dir, wal_dir, Some(name))
     }
 
-    /// Like [`Unfinished::check`], for directories that come from the flags with these names.
+    /// Like [`Unfinished::check`], for directories that come from the flags with these names. Accepts what an
+    /// interrupted command or a failed start of the server has left, because [`Unfinished::begin`] removes that.
     pub fn check_named(flags: [&str; 2], data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error> {
         Unfinished::check_all(flags, data_dir, wal_dir, None)
     }
@@ -72,7 +76,12 @@ impl<'a> Unfinished<'a> {
         wal_dir: Option<&Path>,
         beside: Option<&str>,
     ) -> Result<(), Error> {
-        if let Some(why) = obstacle(data_dir, beside) {
+        let is_accepted = |name: &OsStr| {
+            name == boot::RESTORING_DIR
+                || beside.is_some_and(|beside| name == beside)
+                || name == MEMBER && has_unused_member(data_dir)
+        };
+        if let Some(why) = obstacle(data_dir, is_accepted) {
             return Err(Error::Refused(format!("{data_flag} {:?} {why}: name a new directory", data_dir.display())));
         }
         // `Path::exists` returns false for a dangling symbolic link, although its name is in use.
@@ -87,11 +96,27 @@ impl<'a> Unfinished<'a> {
     }
 
     pub fn begin(data_dir: &'a Path, wal_dir: Option<&'a Path>) -> Result<Unfinished<'a>, Error> {
-        let unfinished = Unfinished { data_dir, wal_dir, did_exist: data_dir.exists(), is_finished: false };
+        let did_exist = data_dir.exists();
+        let lock = claim(&data_dir.join(boot::RESTORING_DIR))?;
+        let unfinished = Unfinished { data_dir, wal_dir, did_exist, is_finished: false, _lock: lock };
+        unfinished.remove_leftovers()?;
+        remove_unused_member(data_dir)?;
         let snap = "snap";
         let created = unfinished.disk()?.create_dir_all(snap);
         created.map_err(|source| Error::Io { doing: "creating", path: unfinished.root().join(snap), source })?;
         Ok(unfinished)
+    }
+
+    /// Removes what an interrupted command has built. The root itself stays, because it has the lock.
+    fn remove_leftovers(&self) -> Result<(), Error> {
+        let root = self.root();
+        let inside = fs::read_dir(&root).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+        let mut left: Vec<PathBuf> = inside.map_err(|source| Error::Io { doing: "reading", path: root, source })?;
+        left.extend(self.wal_dir.map(unfinished).filter(|dir| dir.exists()));
+        left.into_iter().try_for_each(|path| {
+            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            removed.map_err(|source| Error::Io { doing: "removing", path, source })
+        })
     }
 
     /// The disk whose root is the directory that will be renamed to `member`.
@@ -166,6 +191,40 @@ impl Drop for Unfinished<'_> {
     }
 }
 
+/// Creates the directory if it is missing, and locks it. The lock is on the directory itself, so that no file of it
+/// ends up in the member's directory.
+fn claim(root: &Path) -> Result<File, Error> {
+    let refused = |why: &str| Err(Error::Refused(format!("{} {why}", root.display())));
+    if root.is_symlink() {
+        return refused("is a symbolic link: remove it, or name a new directory");
+    }
+    real_disk(root)?;
+    let failed = |source| Error::Io { doing: "locking", path: root.to_owned(), source };
+    let dir = File::open(root).map_err(failed)?;
+    match dir.try_lock() {
+        Ok(()) => Ok(dir),
+        Err(TryLockError::WouldBlock) => refused("is being written by another command: wait until that one has ended"),
+        Err(TryLockError::Error(source)) => Err(failed(source)),
+    }
+}
+
+/// Whether `member` has nothing but the lock. A server leaves it so if it was started too early, and was refused.
+fn has_unused_member(data_dir: &Path) -> bool {
+    let member = data_dir.join(MEMBER);
+    member.join(DirLock::FILE).is_file() && obstacle(&member, |name| name == DirLock::FILE).is_none()
+}
+
+/// Removes a `member` that has nothing but the lock. Fails while a server holds that lock.
+pub fn remove_unused_member(data_dir: &Path) -> Result<(), Error> {
+    if !has_unused_member(data_dir) {
+        return Ok(());
+    }
+    let path = data_dir.join(MEMBER);
+    let _lock = DirLock::acquire(&path).map_err(|error| Error::Refused(error.to_string()))?;
+    let removed = fs::remove_file(path.join(DirLock::FILE)).and_then(|()| fs::remove_dir(&path));
+    removed.map_err(|source| Error::Io { doing: "removing", path, source })
+}
+
 /// Refuses to create a directory inside one of the directories that are only read. `created` has the flags of the new
 /// directories, and `owner` is whose directories are read.
 pub fn check_apart(created: [(&str, Option<&Path>); 2], read: [Option<&Path>; 2], owner: &str) -> Result<(), Error> {
@@ -200,11 +259,11 @@ fn unfinished(wal_dir: &Path) -> PathBuf {
     name.into()
 }
 
-/// Why a directory cannot be filled. `None` if it is missing, or has nothing but an entry with the name `beside`.
-fn obstacle(dir: &Path, beside: Option<&str>) -> Option<String> {
+/// Why a directory cannot be filled. `None` if it is missing, or has only entries whose names are accepted.
+fn obstacle(dir: &Path, is_accepted: impl Fn(&OsStr) -> bool) -> Option<String> {
     let other = fs::read_dir(dir).and_then(|entries| {
         let mut names = entries.map(|entry| entry.map(|entry| entry.file_name()));
-        names.find(|name| !matches!((name, beside), (Ok(name), Some(beside)) if name == beside)).transpose()
+        names.find(|name| !name.as_ref().is_ok_and(|name| is_accepted(name))).transpose()
     });
     match other {
         Ok(other) => other.map(|name| format!("is not empty (it contains {name:?})")),

@@ -84,6 +84,7 @@ impl Preparation {
     /// Replaces an earlier preparation in the same data directory, which must have nothing else.
     pub fn begin(data_dir: &Path) -> Result<Preparation, Error> {
         check(data_dir)?;
+        directory::remove_unused_member(data_dir)?;
         let (did_exist, dir) = (data_dir.exists(), data_dir.join(PREPARED_DIR));
         let disk: Arc<dyn Disk> = Arc::new(Background::new(real_disk(&dir)?));
         let lock = DirLock::acquire(&dir).map_err(Error::Lock)?;
@@ -163,7 +164,7 @@ impl Drop for Preparation {
     }
 }
 
-/// Checks that a data directory has nothing but a preparation. Changes nothing.
+/// Checks that a data directory can take a preparation or an import. Changes nothing.
 pub fn check(data_dir: &Path) -> Result<(), directory::Error> {
     Unfinished::check_beside(PREPARED_DIR, data_dir, None)
 }

@@ -221,9 +221,11 @@ pub struct DirLock {
 }
 
 impl DirLock {
+    pub const FILE: &str = "lock";
+
     /// Locks `dir` by locking the file `lock` in it. Fails at once if another process holds the lock.
     pub fn acquire(dir: &Path) -> io::Result<DirLock> {
-        let path = dir.join("lock");
+        let path = dir.join(DirLock::FILE);
         let named = |error: io::Error| {
             let message = format!(
                 "cannot lock the data directory by {}: {error}; check its owner and permissions",

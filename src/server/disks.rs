@@ -26,6 +26,9 @@ pub fn open(config: &Config) -> Result<Disks, String> {
     };
     let disk = open(&config.data_dir)?;
     // The lock below creates the directory of the member, which would stand in the way of the import.
+    if config.data_dir.join(boot::RESTORING_DIR).exists() {
+        return Err(boot::Error::Restoring.to_string());
+    }
     if config.data_dir.join(boot::PREPARED_DIR).exists() && !config.member_dir().exists() {
         return Err(boot::Error::Prepared.to_string());
     }

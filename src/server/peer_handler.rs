@@ -184,7 +184,8 @@ pub async fn ask_peers<'a>(
         if known.is_some_and(|m| !m.client_urls.is_empty()) {
             return Err(format!(
                 "member {:x} has already been bootstrapped, but its data directory is empty: set --data-dir to the \
-                 directory that it had, restore the directory, or remove the member from the cluster and add it again",
+                 directory that it had, restore the directory, or remove the member from the cluster and add it again; \
+                 if the member was an etcd, first run `lockstepctl import --from-etcd DIR` with this --data-dir",
                 member_id
             ));
         }

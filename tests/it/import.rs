@@ -19,7 +19,7 @@ use std::time::Duration;
 use lockstep::member::auth::Auth;
 use lockstep::member::boot::STORE_PATH;
 use lockstep::mvcc::{Options, Store};
-use lockstep::os::disk::RealDisk;
+use lockstep::os::disk::{DirLock, RealDisk};
 use lockstep::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, Member, MemberAddRequest, MemberListRequest, MemberRemoveRequest,
     PutRequest, StatusRequest,
@@ -311,4 +311,47 @@ fn change(path: &Path, with: impl FnOnce(&mut Vec<u8>)) {
 
 fn truncate(path: &Path, bytes: u64) {
     fs::OpenOptions::new().write(true).open(path).expect("a file").set_len(bytes).expect("a shorter file");
+}
+
+#[test]
+fn an_import_removes_what_an_earlier_attempt_has_left() {
+    let Some(mut etcd) = Cluster::start(Kind::Etcd(Etcd::V35), 1) else { return };
+    fill(&etcd.client(0), 200);
+    let before = State::of(&etcd.client(0));
+    etcd.members[0].terminate();
+    let (from, made, log) = (etcd.members[0].data_dir.clone(), etcd.dir().join("made"), etcd.dir().join("log"));
+    let import = || run(&from, &made, &["--wal-dir", &log.display().to_string()]);
+    let (unfinished, unfinished_log) = (made.join("member.restoring"), etcd.dir().join("log.restoring"));
+    let left = [unfinished.join("snap/db"), unfinished.join("half"), unfinished_log.join("half")];
+    let interrupt = || {
+        for file in &left {
+            fs::create_dir_all(file.parent().expect("a folder")).expect("a folder");
+            fs::write(file, "half").expect("a file");
+        }
+    };
+    interrupt();
+
+    let other_import = fs::File::open(&unfinished).expect("it is there");
+    other_import.lock().expect("nobody has it");
+    assert!(import().expect_err("it is locked").contains("is being written by another command"));
+    assert!(left.iter().all(|file| file.exists()));
+    other_import.unlock().expect("it is locked");
+
+    // A server does not create the directory that the import is about to create.
+    etcd.members[0].switch_to(Kind::Lockstepd, &made);
+    etcd.members[0].spawn();
+    assert!(!etcd.members[0].wait_end().success());
+    assert!(etcd.members[0].log().contains("or repeat the import") && !made.join("member").exists());
+
+    // A server that was started before the import leaves only its lock.
+    let server = DirLock::acquire(&made.join("member")).expect("nobody has it");
+    assert!(import().expect_err("it is locked").contains("is in use by another process"));
+    drop(server);
+    interrupt();
+
+    import().expect("nothing stands in the way");
+    assert!(!unfinished.exists() && !made.join("member/half").exists() && !log.join("half").exists());
+    etcd.members[0].args_mut().push(format!("--wal-dir={}", log.display()));
+    etcd.members[0].restart();
+    assert!(State::of(&etcd.client(0)) == before);
 }
