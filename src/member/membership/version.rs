@@ -53,6 +53,10 @@ impl Version {
         Version { minor: self.minor - 1, ..self }
     }
 
+    pub fn next(self) -> Version {
+        Version { minor: self.minor.saturating_add(1), ..self }
+    }
+
     /// Without the patch level, as in responses.
     pub fn short(self) -> String {
         format!("{}.{}", self.major, self.minor)
@@ -83,6 +87,9 @@ pub struct Downgrade {
     /// Whether the operator has cancelled through a Lockstep member. The leader may then raise the version once.
     #[serde(rename = "lockstepRaises", skip_serializing_if = "std::ops::Not::not")]
     raises: bool,
+    /// The version from before a cancelled downgrade, beyond which it is not raised. Empty for [`Version::OWN`].
+    #[serde(rename = "lockstepRaisesTo", skip_serializing_if = "String::is_empty")]
+    raises_to: String,
     /// The index of the last log entry that has lowered the cluster version. Earlier entries may set a version that
     /// stops an older etcd.
     #[serde(rename = "lockstepLoweredAt", skip_serializing_if = "super::is_zero")]
@@ -90,7 +97,8 @@ pub struct Downgrade {
 }
 
 impl Downgrade {
-    fn to(&self) -> Option<Version> {
+    /// The target, while the downgrade is enabled.
+    pub fn to(&self) -> Option<Version> {
         if self.enabled { Version::parse(&self.target) } else { None }
     }
 }
@@ -164,6 +172,7 @@ impl Membership {
             self.save_downgrade(store);
         } else if self.cluster_version() != Some(new) && std::mem::take(&mut self.downgrade.raises) {
             // If etcds have limited this step, the new version is kept for them.
+            self.downgrade.raises_to.clear();
             self.save_downgrade(store);
         }
         store.bucket_put(Bucket::Cluster, CLUSTER_VERSION.as_bytes(), version.as_bytes());
@@ -176,7 +185,9 @@ impl Membership {
     pub fn apply_downgrade(&mut self, store: &mut Store, set: &DowngradeInfoSetRequest) {
         let target = if set.enabled { set.ver.clone() } else { String::new() };
         let raises = !set.enabled && !set.ver.is_empty();
-        self.downgrade = Downgrade { target, enabled: set.enabled, raises, lowered_at: self.downgrade.lowered_at };
+        let is_limited = raises && Version::parse(&set.ver).is_some_and(|version| version < Version::OWN);
+        let raises_to = if is_limited { set.ver.clone() } else { String::new() };
+        self.downgrade = Downgrade { target, enabled: set.enabled, raises, raises_to, ..self.downgrade };
         self.save_downgrade(store);
     }
 
@@ -207,8 +218,10 @@ impl Membership {
 
     /// Whether the cluster version is one that only etcds can have set, and that Lockstep does not raise by itself.
     pub fn keeps_version(&self) -> bool {
-        let is_of_etcd = |version| version > Version::LOWEST && version < Version::OWN;
-        !self.downgrade.raises && self.cluster_version().is_some_and(is_of_etcd)
+        let limit = Version::parse(&self.downgrade.raises_to).unwrap_or(Version::OWN);
+        let may_rise = |version| self.downgrade.raises && version < limit;
+        let is_kept = |version| version > Version::LOWEST && version < Version::OWN && !may_rise(version);
+        self.cluster_version().is_some_and(is_kept)
     }
 
     /// Whether a member may be an etcd that supports no higher cluster version, although Lockstep does. The move to
@@ -246,7 +259,7 @@ impl Membership {
         }
         match version < lowest && version.major == lowest.major {
             true if self.keeps_version() => Decision::Keep,
-            true => Decision::Set(lowest),
+            true => Decision::Set(Version::parse(&self.downgrade.raises_to).map_or(lowest, |limit| limit.min(lowest))),
             false => Decision::Stay,
         }
     }

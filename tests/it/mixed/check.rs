@@ -30,7 +30,7 @@ struct Case {
 }
 
 /// The first endpoint is enough to find all members.
-fn check(cluster: &Cluster, with: &[&str]) -> (Option<i32>, String) {
+pub(super) fn check(cluster: &Cluster, with: &[&str]) -> (Option<i32>, String) {
     run(&cluster.members[0].client_url(), with)
 }
 

@@ -10,9 +10,11 @@ use lockstep::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use lockstep::proto::etcdserverpb::*;
 use lockstep_sim::disk::MemDisk;
 
+use super::check::check;
 use super::{check_agreement, export, import, newcomer, put, refuses, with_users};
 use crate::membership::retry;
 use crate::util::client::Client;
+use crate::util::load::wait_until;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, http_get};
 
@@ -200,9 +202,14 @@ fn the_version_stays_that_of_the_etcds_until_the_operator_ends_the_move() {
     make_leader(&cluster, 1);
     wait_for_log(&cluster, 1, KEEPS, 1);
     is_kept(&cluster, 0..3);
-
+    // A stopped member may be on its way back to etcd. Then the version would rise with its next exchange.
+    cluster.members[2].terminate();
     let answer = ask(&cluster.client(0), DowngradeAction::Cancel as i32, "");
-    assert!(answer.starts_with("3.5 at"), "{answer}");
+    assert!(answer.ends_with("unhealthy cluster"), "{answer}");
+    cluster.members[2].restart();
+
+    let cancel = || DowngradeRequest { action: DowngradeAction::Cancel as i32, version: String::new() };
+    assert_eq!(retry("the end", || cluster.client(0).downgrade(cancel())).version, "3.5");
     (0..3).for_each(|i| wait_for_version(&cluster, i, "3.7.0"));
 
     // An etcd that now starts on the data from before would stop permanently at the entry with the new version.
@@ -229,6 +236,7 @@ fn members_return_to_etcd_3_6_during_a_downgrade() {
     let answer = ask(&cluster.client(0), DowngradeAction::Enable as i32, "3.6");
     assert!(answer.starts_with("3.7 at"), "{answer}");
     (0..3).for_each(|i| wait_for_version(&cluster, i, "3.6.0"));
+    wait_until("advice to go back", || check(&cluster, &[]).1.contains("export its directory, start etcd 3.6 on it"));
     cluster.members[2].terminate();
     let exported = cluster.dir().join("exported");
     export(&cluster.members[2].data_dir, &exported);
@@ -243,6 +251,21 @@ fn members_return_to_etcd_3_6_during_a_downgrade() {
     let i = newcomer(&mut cluster, &[0, 1, 2], true);
     cluster.members[i].run_as(&program);
     refuses(&mut cluster, i, "incompatible with current running cluster");
+}
+
+#[test]
+fn a_cancelled_downgrade_does_not_end_the_move() {
+    let Some(mut cluster) = Cluster::start(Kind::Etcd(Etcd::V36), 1) else { return };
+    exchange(&mut cluster, 0);
+    let answer = ask(&cluster.client(0), DowngradeAction::Enable as i32, "3.5");
+    assert!(answer.starts_with("3.6 at"), "{answer}");
+    wait_for_version(&cluster, 0, "3.5.0");
+    let kept = cluster.members[0].log().matches(KEEPS).count();
+    ask(&cluster.client(0), DowngradeAction::Cancel as i32, "");
+    wait_for_log(&cluster, 0, KEEPS, kept + 1);
+    wait_for_version(&cluster, 0, "3.6.0");
+    ask(&cluster.client(0), DowngradeAction::Cancel as i32, "");
+    wait_for_version(&cluster, 0, "3.7.0");
 }
 
 /// The log from before a downgrade has an entry with the higher version. It would stop an older etcd, so no other
@@ -330,6 +353,8 @@ fn the_leader_decides_on_the_version() {
         (Some("3.6.0"), ended("3.7.0"), vec![lockstep, lockstep], Set(v(7))),
         (Some("3.6.0"), ended("3.7.0"), vec![lockstep, None], Stay),
         (Some("3.5.0"), ended("3.7.0"), vec![lockstep, etcd(6)], Set(v(6))),
+        (Some("3.5.0"), ended("3.6.0"), vec![lockstep, lockstep], Set(v(6))),
+        (Some("3.6.0"), ended("3.6.0"), vec![lockstep, lockstep], Keep),
         (Some("3.7.0"), None, vec![lockstep, etcd(5)], Stay),
         (Some("3.7.0"), None, vec![lockstep, etcd(8)], Stay),
         (Some("3.7.0"), enabled("3.6.0"), vec![lockstep, etcd(7)], Set(v(6))),

@@ -111,6 +111,9 @@ fn next(next: &Next, access: &str) -> String {
             let command = format!("lockstepctl --endpoints={endpoint}{access} move-leader {successor:x}");
             format!("exchange {member}, which leads: first run `{command}`")
         }
+        Next::GoBack { release } => format!(
+            "once the cluster version is {release}, stop a lockstepd, export its directory, start etcd {release} on it"
+        ),
         Next::End { endpoint } => format!(
             "all members run Lockstep: `lockstepctl --endpoints={endpoint}{access} downgrade cancel` ends the migration"
         ),
@@ -147,6 +150,7 @@ fn json(cluster: &Cluster, compared: Option<&Compared>, verdict: &Verdict) -> Va
             "moveLeaderTo": leads.as_ref().map(|leads| format!("{:x}", leads.successor)),
             "prepareAt": prepare,
         }),
+        Next::GoBack { release } => json!({ "step": "goBack", "release": release }),
         Next::End { .. } => json!({ "step": "end" }),
         Next::Nothing => json!({ "step": "nothing" }),
     };

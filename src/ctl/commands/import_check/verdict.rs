@@ -36,6 +36,8 @@ pub enum Next {
     Repair,
     /// Exchange this member. `prepare` is its endpoint if the import should be prepared.
     Exchange { member: String, leads: Option<Leader>, prepare: Option<String> },
+    /// A downgrade is enabled: exchange the members that run Lockstep for etcds of this release.
+    GoBack { release: String },
     /// Every member runs Lockstep: raise the cluster version.
     End { endpoint: String },
     /// The migration is complete.
@@ -108,8 +110,15 @@ pub fn judge(cluster: &Cluster, compared: Option<&Compared>, room: Option<&Room>
         }
     }
     if let Some(target) = downgrade(cluster) {
-        let text = format!("a downgrade to {target} is enabled: `downgrade cancel` returns to the release before it");
-        findings.push(Finding::warning(text));
+        let enabled = format!("a downgrade to {target} is enabled");
+        findings.push(match Release::of(&target) < OLDEST {
+            true => {
+                Finding::error(format!("{enabled}, and that release cannot work with Lockstep: `downgrade cancel`"))
+            }
+            false => Finding::warning(format!(
+                "{enabled}: `downgrade cancel` ends it, and raises the version again if no etcd {target} is a member"
+            )),
+        });
     }
     findings.extend(of_members.lines());
     if let Some(room) = room {
@@ -309,6 +318,12 @@ fn difference(cluster: &Cluster, revision: i64, hashes: &[(u64, u32)], findings:
 
 /// The next step of a cluster without errors.
 fn next(cluster: &Cluster) -> Next {
+    let is_older = |version: &str| Release::of(version).minor() < Release::of(CLUSTER_VERSION).minor();
+    if let Some(release) = downgrade(cluster).filter(|target| is_older(target))
+        && cluster.members.iter().any(Member::is_lockstep)
+    {
+        return Next::GoBack { release };
+    }
     let etcds = cluster.members.iter().filter(|member| !member.is_lockstep());
     // The leader comes last, so that its leadership moves only once.
     if let Some(member) = etcds.min_by_key(|member| member.leads()) {
@@ -321,10 +336,7 @@ fn next(cluster: &Cluster) -> Next {
     }
     let endpoint = cluster.members.iter().find_map(Member::state).map(|state| state.endpoint.clone());
     match version(cluster) {
-        // A downgrade has this version as its goal.
-        Some(version) if Release::of(version) < Release::of(CLUSTER_VERSION) && downgrade(cluster).is_none() => {
-            Next::End { endpoint: endpoint.unwrap_or_default() }
-        }
+        Some(version) if is_older(version) => Next::End { endpoint: endpoint.unwrap_or_default() },
         _ => Next::Nothing,
     }
 }
