@@ -46,6 +46,8 @@ pub struct Unfinished<'a> {
     did_exist: bool,
     is_finished: bool,
     _lock: File,
+    /// The present path of the separate log that this command has created, and its lock.
+    own_log: Option<(PathBuf, File)>,
 }
 
 impl<'a> Unfinished<'a> {
@@ -76,8 +78,10 @@ impl<'a> Unfinished<'a> {
         wal_dir: Option<&Path>,
         beside: Option<&str>,
     ) -> Result<(), Error> {
+        let was_interrupted = data_dir.join(boot::RESTORING_DIR).exists();
         let is_accepted = |name: &OsStr| {
             name == boot::RESTORING_DIR
+                || was_interrupted && wal_dir.is_some_and(|dir| unfinished(dir) == data_dir.join(name))
                 || beside.is_some_and(|beside| name == beside)
                 || name == MEMBER && has_unused_member(data_dir)
         };
@@ -90,33 +94,33 @@ impl<'a> Unfinished<'a> {
             return Err(Error::Refused(format!("{data_flag} {:?} is a dangling symbolic link", dir.display())));
         }
         if let Some(dir) = wal_dir.filter(has_name) {
-            return Err(Error::Refused(format!("{wal_flag} {:?} exists", dir.display())));
+            let hint = if was_interrupted { ": if the interrupted command has created it, remove it" } else { "" };
+            return Err(Error::Refused(format!("{wal_flag} {:?} exists{hint}", dir.display())));
         }
         Ok(())
     }
 
     pub fn begin(data_dir: &'a Path, wal_dir: Option<&'a Path>) -> Result<Unfinished<'a>, Error> {
-        let did_exist = data_dir.exists();
-        let lock = claim(&data_dir.join(boot::RESTORING_DIR))?;
-        let unfinished = Unfinished { data_dir, wal_dir, did_exist, is_finished: false, _lock: lock };
-        unfinished.remove_leftovers()?;
+        let root = data_dir.join(boot::RESTORING_DIR);
+        let (did_exist, was_interrupted) = (data_dir.exists(), root.exists());
+        let lock = claim(&root)?;
+        let mut begun = Unfinished { data_dir, wal_dir, did_exist, is_finished: false, _lock: lock, own_log: None };
         remove_unused_member(data_dir)?;
+        // Another command may have completed since the check.
+        if let Some(dir) = [&*data_dir.join(MEMBER)].into_iter().chain(wal_dir).find(|dir| dir.exists()) {
+            return Err(Error::Refused(format!("{} exists by now: another command has created it", dir.display())));
+        }
+        if let Some(log) = wal_dir.map(unfinished) {
+            if log.exists() && !was_interrupted {
+                let log = log.display();
+                return Err(Error::Refused(format!("{log} exists: remove it, or name another directory for the log")));
+            }
+            begun.own_log = Some((log.clone(), claim(&log)?));
+        }
         let snap = "snap";
-        let created = unfinished.disk()?.create_dir_all(snap);
-        created.map_err(|source| Error::Io { doing: "creating", path: unfinished.root().join(snap), source })?;
-        Ok(unfinished)
-    }
-
-    /// Removes what an interrupted command has built. The root itself stays, because it has the lock.
-    fn remove_leftovers(&self) -> Result<(), Error> {
-        let root = self.root();
-        let inside = fs::read_dir(&root).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-        let mut left: Vec<PathBuf> = inside.map_err(|source| Error::Io { doing: "reading", path: root, source })?;
-        left.extend(self.wal_dir.map(unfinished).filter(|dir| dir.exists()));
-        left.into_iter().try_for_each(|path| {
-            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            removed.map_err(|source| Error::Io { doing: "removing", path, source })
-        })
+        let created = begun.disk()?.create_dir_all(snap);
+        created.map_err(|source| Error::Io { doing: "creating", path: root.join(snap), source })?;
+        Ok(begun)
     }
 
     /// The disk whose root is the directory that will be renamed to `member`.
@@ -159,8 +163,12 @@ impl<'a> Unfinished<'a> {
             path: self.root(),
             source,
         })?;
-        if let Some(dir) = self.wal_dir {
-            rename(&unfinished(dir), dir)?;
+        if let (Some(dir), Some((log, _))) = (self.wal_dir, &mut self.own_log) {
+            let renamed = rename(log, dir);
+            if !log.exists() {
+                *log = dir.to_owned();
+            }
+            renamed?;
         }
         rename(&self.root(), &self.data_dir.join(MEMBER))?;
         self.is_finished = true;
@@ -180,9 +188,8 @@ impl Drop for Unfinished<'_> {
         }
         // Errors of the clean-up are ignored, because the caller reports the error that made the clean-up
         // necessary.
-        if let Some(dir) = &self.wal_dir {
-            let _ = fs::remove_dir_all(unfinished(dir));
-            let _ = fs::remove_dir_all(dir);
+        if let Some((log, _)) = &self.own_log {
+            let _ = fs::remove_dir_all(log);
         }
         let _ = fs::remove_dir_all(self.root());
         if !self.did_exist {
@@ -191,21 +198,28 @@ impl Drop for Unfinished<'_> {
     }
 }
 
-/// Creates the directory if it is missing, and locks it. The lock is on the directory itself, so that no file of it
-/// ends up in the member's directory.
-fn claim(root: &Path) -> Result<File, Error> {
-    let refused = |why: &str| Err(Error::Refused(format!("{} {why}", root.display())));
-    if root.is_symlink() {
+/// Creates the directory if it is missing, locks it, and removes what an interrupted command has left in it. The lock
+/// is on the directory itself, so that no file of it ends up among the member's.
+fn claim(dir: &Path) -> Result<File, Error> {
+    let refused = |why: &str| Err(Error::Refused(format!("{} {why}", dir.display())));
+    if dir.is_symlink() {
         return refused("is a symbolic link: remove it, or name a new directory");
     }
-    real_disk(root)?;
-    let failed = |source| Error::Io { doing: "locking", path: root.to_owned(), source };
-    let dir = File::open(root).map_err(failed)?;
-    match dir.try_lock() {
-        Ok(()) => Ok(dir),
+    real_disk(dir)?;
+    let failed = |doing| move |source| Error::Io { doing, path: dir.to_owned(), source };
+    let lock = File::open(dir).map_err(failed("locking"))?;
+    match lock.try_lock() {
+        Ok(()) => empty(dir).map_err(failed("emptying")).map(|()| lock),
         Err(TryLockError::WouldBlock) => refused("is being written by another command: wait until that one has ended"),
-        Err(TryLockError::Error(source)) => Err(failed(source)),
+        Err(TryLockError::Error(source)) => Err(failed("locking")(source)),
     }
+}
+
+fn empty(dir: &Path) -> io::Result<()> {
+    fs::read_dir(dir)?.try_for_each(|entry| {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path()) } else { fs::remove_file(entry.path()) }
+    })
 }
 
 /// Whether `member` has nothing but the lock. A server leaves it so if it was started too early, and was refused.
@@ -254,7 +268,8 @@ pub fn real_disk(root: &Path) -> Result<Arc<dyn Disk>, Error> {
 }
 
 fn unfinished(wal_dir: &Path) -> PathBuf {
-    let mut name = wal_dir.as_os_str().to_owned();
+    // The components have no slash at their end.
+    let mut name = wal_dir.components().as_path().as_os_str().to_owned();
     name.push(".restoring");
     name.into()
 }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use lockstep::member::auth::Auth;
 use lockstep::member::boot::STORE_PATH;
 use lockstep::mvcc::{Options, Store};
+use lockstep::offline::directory::Unfinished;
 use lockstep::os::disk::{DirLock, RealDisk};
 use lockstep::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, Member, MemberAddRequest, MemberListRequest, MemberRemoveRequest,
@@ -320,7 +321,7 @@ fn an_import_removes_what_an_earlier_attempt_has_left() {
     let before = State::of(&etcd.client(0));
     etcd.members[0].terminate();
     let (from, made, log) = (etcd.members[0].data_dir.clone(), etcd.dir().join("made"), etcd.dir().join("log"));
-    let import = || run(&from, &made, &["--wal-dir", &log.display().to_string()]);
+    let import = || run(&from, &made, &["--wal-dir", &format!("{}/", log.display())]);
     let (unfinished, unfinished_log) = (made.join("member.restoring"), etcd.dir().join("log.restoring"));
     let left = [unfinished.join("snap/db"), unfinished.join("half"), unfinished_log.join("half")];
     let interrupt = || {
@@ -329,8 +330,12 @@ fn an_import_removes_what_an_earlier_attempt_has_left() {
             fs::write(file, "half").expect("a file");
         }
     };
-    interrupt();
+    // Without a sign of an earlier attempt, a directory with the log's temporary name is somebody else's.
+    fs::create_dir_all(unfinished_log.join("notes")).expect("a folder");
+    assert!(import().expect_err("it is taken").contains("log.restoring exists: remove it"));
+    assert!(unfinished_log.join("notes").exists() && !made.exists());
 
+    interrupt();
     let other_import = fs::File::open(&unfinished).expect("it is there");
     other_import.lock().expect("nobody has it");
     assert!(import().expect_err("it is locked").contains("is being written by another command"));
@@ -354,4 +359,17 @@ fn an_import_removes_what_an_earlier_attempt_has_left() {
     etcd.members[0].args_mut().push(format!("--wal-dir={}", log.display()));
     etcd.members[0].restart();
     assert!(State::of(&etcd.client(0)) == before);
+}
+
+#[test]
+fn a_command_that_is_overtaken_leaves_the_result_of_the_other_one() {
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let (made, log) = (dir.path().join("made"), dir.path().join("log"));
+    Unfinished::check(&made, Some(&log)).expect("they are new");
+    Unfinished::begin(&made, Some(&log)).and_then(Unfinished::finish).expect("the quicker command");
+    for data_dir in [&made, &dir.path().join("other")] {
+        let error = Unfinished::begin(data_dir, Some(&log)).err().expect("it comes too late").to_string();
+        assert!(error.contains("another command has created it"), "{error}");
+        assert!(log.exists() && made.join("member/snap").exists() && !data_dir.join("member.restoring").exists());
+    }
 }
