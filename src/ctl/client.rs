@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use lockstep_proto::etcdserverpb::auth_client::AuthClient;
+use lockstep_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use lockstep_proto::etcdserverpb::*;
 use lockstep_proto::method::Method;
 use prost::Message;
@@ -193,7 +194,9 @@ impl Client {
     }
 
     pub fn downgrade(&self, request: DowngradeRequest) -> Result<DowngradeResponse, Failure> {
-        self.run(Retry::Yes, request, async |channel, request| maintenance(channel).downgrade(request).await)
+        // A second cancel would end a migration, where the first one has only ended a downgrade.
+        let retry = if request.action() == DowngradeAction::Cancel { Retry::No } else { Retry::Yes };
+        self.run(retry, request, async |channel, request| maintenance(channel).downgrade(request).await)
     }
 
     pub fn move_leader(&self, target_id: u64) -> Result<MoveLeaderResponse, Failure> {

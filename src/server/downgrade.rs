@@ -59,17 +59,13 @@ impl Node {
     async fn cancel_downgrade(&self, caller: &Caller) -> Result<(), EtcdError> {
         self.confirm().await?;
         let membership = self.membership();
-        let is_enabled = membership.downgrade().enabled;
         let reports = if membership.keeps_version() { ask_members(self).await } else { Vec::new() };
         // While an etcd of the cluster's version is a member, the version could not rise now. It must not rise
-        // unasked when that etcd is exchanged.
-        let raises = membership.keeps_version() && !membership.is_held_by_etcd(&reports);
-        if !is_enabled && !raises {
-            return Err(EtcdError::NoInflightDowngrade);
-        }
-        // A stopped member may return as such an etcd.
-        if !is_enabled && reports.iter().any(Option::is_none) {
-            return Err(EtcdError::Unhealthy);
+        // unasked when that etcd is exchanged. A stopped member may return as such an etcd.
+        let is_free = membership.keeps_version() && !membership.is_held_by_etcd(&reports);
+        let raises = is_free && reports.iter().all(Option::is_some);
+        if !membership.downgrade().enabled && !raises {
+            return Err(if is_free { EtcdError::Unhealthy } else { EtcdError::NoInflightDowngrade });
         }
         let before = membership.downgrade().to().map_or(Version::OWN, |target| target.next().min(Version::OWN));
         // The leader may be about to lower the version. It raises it again afterwards.

@@ -1,5 +1,6 @@
 //! The cluster version while a cluster is moved between etcd and Lockstep, and downgrades.
 
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -204,8 +205,10 @@ fn the_version_stays_that_of_the_etcds_until_the_operator_ends_the_move() {
     is_kept(&cluster, 0..3);
     // A stopped member may be on its way back to etcd. Then the version would rise with its next exchange.
     cluster.members[2].terminate();
-    let answer = ask(&cluster.client(0), DowngradeAction::Cancel as i32, "");
-    assert!(answer.ends_with("unhealthy cluster"), "{answer}");
+    let endpoint = format!("--endpoints={}", cluster.members[0].client_url());
+    let mut cancel = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
+    let done = cancel.args([&endpoint, "--command-timeout=30s", "downgrade", "cancel"]).output().expect("it runs");
+    assert!(!done.status.success() && String::from_utf8_lossy(&done.stderr).contains("unhealthy cluster"), "{done:?}");
     cluster.members[2].restart();
 
     let cancel = || DowngradeRequest { action: DowngradeAction::Cancel as i32, version: String::new() };
@@ -266,6 +269,21 @@ fn a_cancelled_downgrade_does_not_end_the_move() {
     wait_for_version(&cluster, 0, "3.6.0");
     ask(&cluster.client(0), DowngradeAction::Cancel as i32, "");
     wait_for_version(&cluster, 0, "3.7.0");
+}
+
+#[test]
+fn a_downgrade_that_is_cancelled_beside_a_stopped_member_keeps_the_version() {
+    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("it is there");
+    (0..3).for_each(|i| wait_for_version(&cluster, i, "3.7.0"));
+    ask(&cluster.client(0), DowngradeAction::Enable as i32, "3.6");
+    (0..3).for_each(|i| wait_for_version(&cluster, i, "3.6.0"));
+    make_leader(&cluster, 0);
+    cluster.members[2].terminate();
+    let answer = ask(&cluster.client(0), DowngradeAction::Cancel as i32, "");
+    assert!(answer.starts_with("3.6 at"), "{answer}");
+    cluster.members[2].restart();
+    wait_until("a kept version", || cluster.members.iter().any(|member| member.log().contains(KEEPS)));
+    wait_for_version(&cluster, 0, "3.6.0");
 }
 
 /// The log from before a downgrade has an entry with the higher version. It would stop an older etcd, so no other

@@ -116,7 +116,7 @@ pub fn judge(cluster: &Cluster, compared: Option<&Compared>, room: Option<&Room>
                 Finding::error(format!("{enabled}, and that release cannot work with Lockstep: `downgrade cancel`"))
             }
             false => Finding::warning(format!(
-                "{enabled}: `downgrade cancel` ends it, and raises the version again if no etcd {target} is a member"
+                "{enabled}: `downgrade cancel` ends it; the version rises again if all members run a later release"
             )),
         });
     }
