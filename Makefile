@@ -35,8 +35,8 @@ build: ## build lockstepd and lockstepctl (release)
 test: ## formatting, clippy and every test: what CI runs
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	$(CARGO) test --workspace
 	$(MAKE) sim-test
+	$(CARGO) test --workspace
 
 # Uses the same build as `make test`. tests/clients/run.py installs the libraries; their tool chains must exist.
 conformance: ## compare lockstepd with etcd 3.7.4 through client libraries, and as Kubernetes uses it (ARGS="--only aetcd")
