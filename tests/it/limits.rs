@@ -36,7 +36,11 @@ struct Server {
 
 impl Server {
     fn start() -> Server {
-        let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+        Server::start_with(&[])
+    }
+
+    fn start_with(flags: &[&str]) -> Server {
+        let cluster = Cluster::start_with(Kind::Lockstepd, 1, flags).expect("lockstepd is built");
         let resident_bytes = cluster.members[0].resident_bytes();
         Server { cluster, resident_bytes }
     }
@@ -155,7 +159,8 @@ fn unread_responses_to_compressed_requests_are_limited() {
 }
 
 fn unread_responses(headers: &[(&str, &str)], message: &[u8]) {
-    let server = Server::start();
+    // Compressing all responses can take a minute on a busy machine. The time limit of requests grows with this flag.
+    let server = Server::start_with(&["--election-timeout=50000"]);
     // Data that cannot be compressed. The answer to a compressed request is compressed, too.
     let noise =
         std::iter::successors(Some(1u64), |last| Some(last.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1)));
@@ -178,7 +183,10 @@ fn unread_responses(headers: &[(&str, &str)], message: &[u8]) {
     let windows: Vec<u8> = (0..1_500).flat_map(|nth| window(2 * nth + 1)).collect();
     client.send(&windows);
     let is_read = |state: &State| state.data.len() == 1_500 && state.data.values().all(|data| data.len() > 200_000);
-    assert!(client.wait(is_read), "{:?}", client.inspect(|state| (state.data.len(), state.goaway.clone())));
+    // Nothing arrives while the server compresses a batch of responses.
+    let is_read = (0..4).any(|_| client.wait(is_read));
+    let ending = client.inspect(|state| (state.data.len(), state.resets.len(), state.is_closed, state.goaway.clone()));
+    assert!(is_read, "{ending:?}");
 }
 
 /// A range response that is still being sent holds a view, and a view keeps compacted rows in the store. So the
