@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use lockstep::proto::etcdserverpb::{MemberListRequest, PutRequest, StatusRequest, StatusResponse};
+use lockstep::proto::etcdserverpb::{CompactionRequest, MemberListRequest, PutRequest, StatusRequest, StatusResponse};
 
 use crate::membership::retry;
 use crate::mixed::start::{clients, lead};
@@ -202,6 +202,8 @@ fn an_export_needs_enough_space() {
         let put = PutRequest { key: format!("{n}").into(), value: vec![b'v'; 1 << 20].into(), ..Default::default() };
         cluster.client(0).put(put).expect("a put");
     }
+    // Afterwards the values are in the store, whose size the export checks, and not only in the log.
+    cluster.client(0).compact(CompactionRequest { revision: 17, physical: true }).expect("a compaction");
     cluster.members[0].terminate();
     let Some(volume) = Volume::tmpfs(&cluster.dir().join("small"), 8) else { return };
     let (from, made) = (&cluster.members[0].data_dir, volume.dir.join("made"));
