@@ -19,6 +19,8 @@ use crate::ports::disk::{DiskFile, read_with_retry};
 
 pub const SECTOR_BYTES: u64 = 512;
 const DATA_BYTES: u64 = SECTOR_BYTES - 4;
+/// The unit of the kernel's page cache on most machines.
+const PAGE_BYTES: u64 = 4096;
 const SECTOR: usize = SECTOR_BYTES as usize;
 const DATA: usize = DATA_BYTES as usize;
 
@@ -101,6 +103,20 @@ impl Sectors {
     /// Writes `data`, and fills the rest of the last sector with zeros. No data is lost, because nothing follows
     /// the newest write in a log.
     pub fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.write(offset, data, 0)
+    }
+
+    /// Like [`Sectors::write_at`], but a page that this write begins is filled with zeros, up to the logical length
+    /// `len` of the file. For a part of a page that is not cached, the kernel would first read the page from the disk.
+    pub fn append_at(&self, offset: u64, data: &[u8], len: u64) -> io::Result<()> {
+        let (start, end) = (offset / DATA_BYTES * SECTOR_BYTES, file_bytes(offset + data.len() as u64));
+        let begins_page = start.next_multiple_of(PAGE_BYTES) < end;
+        let padded = if begins_page { end.next_multiple_of(PAGE_BYTES).min(file_bytes(len)) } else { end };
+        self.write(offset, data, padded.saturating_sub(end) as usize)
+    }
+
+    /// Writes the sectors with `data`, and then `zeros` bytes of sectors that are all zeros.
+    fn write(&self, offset: u64, data: &[u8], zeros: usize) -> io::Result<()> {
         if data.is_empty() {
             return Ok(());
         }
@@ -112,7 +128,7 @@ impl Sectors {
             Some((sector, bytes)) if *sector == first => plain[..head].copy_from_slice(&bytes[..head]),
             _ => self.read_at(first * DATA_BYTES, &mut plain[..head])?,
         }
-        let mut raw = Vec::with_capacity(((head + data.len()) / DATA + 1) * SECTOR);
+        let mut raw = Vec::with_capacity(((head + data.len()) / DATA + 1) * SECTOR + zeros);
         let (mut sector, mut from, mut data) = (first, head, data);
         loop {
             let (now, later) = data.split_at(data.len().min(DATA - from));
@@ -125,6 +141,7 @@ impl Sectors {
             }
             (sector, from, data) = (sector + 1, 0, later);
         }
+        raw.resize(raw.len() + zeros, 0);
         // If the write fails, the contents of the sector are unknown. So `last` stays empty until the write has
         // succeeded.
         *last = None;

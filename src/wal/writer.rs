@@ -425,7 +425,8 @@ impl Wal {
 
     /// Writes the buffer at the end of the log. The log then ends at `end`.
     fn write(&mut self, end: Position) -> Result<(), Error> {
-        let result = self.file.write_at(self.at.offset, &self.buffer).map_err(Error::io("write", &self.path));
+        let result = self.file.append_at(self.at.offset, &self.buffer, self.size);
+        let result = result.map_err(Error::io("write", &self.path));
         self.keep(result)?;
         self.written += self.buffer.len() as u64;
         self.at = end;

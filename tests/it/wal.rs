@@ -612,6 +612,21 @@ fn a_batch_is_one_write_and_an_empty_sync_does_nothing() {
     );
 }
 
+/// For a part of a page that is not cached, the kernel would read the page before the write.
+#[test]
+fn a_write_that_begins_a_page_fills_it_but_does_not_grow_the_file() {
+    let disk = MemDisk::new();
+    let mut wal = create(&disk, Options { segment_bytes: 10 << 10, sync: true });
+    // The size of an entry, and the bytes that are written for it.
+    for (index, (size, written)) in (1..).zip([(500, 4096), (10, 512), (3500, 7680), (4000, 6144)]) {
+        let before = disk.counters().bytes_written;
+        wal.append(None, &[entry(index, 1, size)]).unwrap();
+        assert_eq!(disk.counters().bytes_written - before, written, "entry {index}");
+    }
+    wal.sync().unwrap();
+    assert_eq!(open(&disk).unwrap().0.read(4, 5, u64::MAX).unwrap(), [entry(4, 1, 4000)]);
+}
+
 #[test]
 fn old_entries_are_read_from_the_files() {
     let disk = MemDisk::new();
