@@ -462,8 +462,15 @@ impl Block {
             return Err(if key < shared { 0 } else { self.entries.len() });
         }
         let head = head(key, self.shared);
-        let from = self.heads.partition_point(|h| *h < head);
-        let equal = self.heads[from..].partition_point(|h| *h == head);
+        let from = count_below(&self.heads, head);
+        let equal = match self.heads.get(from + 1) {
+            Some(next) if *next == head => self.heads[from..].partition_point(|h| *h == head),
+            _ => usize::from(self.heads.get(from) == Some(&head)),
+        };
+        // If the head has the whole rest of the key, the other key need not be read.
+        if equal == 1 && key.len() <= self.shared + 8 && key.len() == self.entries[from].key.len() {
+            return Ok(from);
+        }
         let found = self.entries[from..from + equal].binary_search_by(|e| (*e.key).cmp(key));
         found.map(|at| from + at).map_err(|at| from + at)
     }
@@ -508,6 +515,14 @@ impl Block {
         right.measure();
         right
     }
+}
+
+/// The number of heads below `head`. The heads are seldom in the processor's cache, and each step of a binary search
+/// would wait for the one before. These reads, one for each line of the cache, do not depend on each other.
+fn count_below(heads: &[u64], head: u64) -> usize {
+    const LINE: usize = 8;
+    let from = heads.chunks_exact(LINE).filter(|line| line[LINE - 1] < head).count() * LINE;
+    from + heads[from..].iter().take(LINE).filter(|other| **other < head).count()
 }
 
 fn shared_len(a: &[u8], b: &[u8]) -> usize {

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
+use prost::encoding::encoded_len_varint;
 
 use super::read::{Error, Revision};
 
@@ -95,6 +96,17 @@ pub fn parse_row_key(key: &[u8]) -> Option<Revision> {
 
 pub fn encode(kv: &KeyValue) -> Bytes {
     kv.encode_to_vec().into()
+}
+
+/// Returns `kv` with a key and a value that are slices of `row`, its encoding. Those of a request may be slices of a
+/// buffer with many log entries, which they would keep in memory.
+pub fn sharing(row: &Bytes, kv: KeyValue) -> KeyValue {
+    let key_at = 1 + encoded_len_varint(kv.key.len() as u64);
+    let value_end = row.len() - if kv.lease == 0 { 0 } else { 1 + encoded_len_varint(kv.lease as u64) };
+    let key = if kv.key.is_empty() { Bytes::new() } else { row.slice(key_at..key_at + kv.key.len()) };
+    let value = row.slice(value_end - kv.value.len()..value_end);
+    debug_assert!(key == kv.key && value == kv.value, "fields are encoded in the order of their numbers");
+    KeyValue { key, value, ..kv }
 }
 
 pub fn decode(revision: Revision, value: Bytes) -> Result<KeyValue, Error> {

@@ -13,7 +13,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_proto::mvccpb::KeyValue;
 
 use super::backend::{
     Backend, Batch, Committed, Live, META_CONSISTENT_INDEX, META_FINISHED_COMPACT, META_SCHEDULED_COMPACT, META_TERM,
@@ -25,7 +24,7 @@ use super::index::Index;
 use super::key_index::Mark;
 use super::overlay::{Bucket, BucketEntry, Overlay, Seq};
 use super::read::{Error, Revision};
-use super::row::{ROW_KEY_LEN, Row, encode, header, parse_row_key};
+use super::row::{ROW_KEY_LEN, Row, header, parse_row_key};
 use super::txn::WriteTxn;
 use super::view::{Base, Buckets, Stamp, View};
 use crate::ports::disk::Disk;
@@ -311,8 +310,7 @@ impl Store {
         self.stamp.compact_rev = rev;
     }
 
-    pub(super) fn push_row(&mut self, revision: Revision, kv: &KeyValue) {
-        let value = encode(kv);
+    pub(super) fn push_row(&mut self, revision: Revision, value: Bytes) {
         self.pending.added.add(ROW_KEY_LEN, value.len());
         self.stamp.seq += 1;
         self.pending.ops += 1;

@@ -11,6 +11,7 @@ use lockstep_proto::mvccpb::KeyValue;
 
 use super::index::KeyRange;
 use super::read::{Error, RangeOptions, RangeResult, Read, Revision, Write};
+use super::row::{encode, sharing};
 use super::store::Store;
 
 #[derive(Debug)]
@@ -76,8 +77,11 @@ impl Write for WriteTxn<'_> {
         let revision = self.next();
         let (create_revision, version) = self.store.index.put(&key, revision);
         let kv = KeyValue { key, create_revision, mod_revision: self.main, version, value, lease };
-        self.store.push_row(revision, &kv);
-        self.changes.push(kv);
+        let row = encode(&kv);
+        // Most transactions have one change, and `push` would make room for four.
+        self.changes.reserve_exact(usize::from(self.changes.is_empty()));
+        self.changes.push(sharing(&row, kv));
+        self.store.push_row(revision, row);
         self.main
     }
 
@@ -89,7 +93,7 @@ impl Write for WriteTxn<'_> {
             let deleted = self.store.index.tombstone(key, revision);
             debug_assert!(deleted, "the key was just found");
             let mut kv = KeyValue { key: key.clone(), ..KeyValue::default() };
-            self.store.push_row(revision, &kv);
+            self.store.push_row(revision, encode(&kv));
             kv.mod_revision = self.main;
             self.changes.push(kv);
         }

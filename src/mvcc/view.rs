@@ -17,6 +17,9 @@ use super::overlay::{Bucket, BucketChange, BucketEntry, Overlay, Seq};
 use super::read::{Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
 use super::row::{Row, Rows, decode};
 
+/// The least number of consecutive rows for which a scan is faster than a search for each.
+const SCANNED_ROWS: usize = 4;
+
 /// The places from which values are read: redb as of one commit, and the batches after that commit, oldest first.
 #[derive(Clone, Debug)]
 pub struct Base {
@@ -135,6 +138,37 @@ impl View {
     /// Calls `f` with the stored row at a revision that [`View::locate`] has returned. The row is not copied.
     pub fn with_row<T>(&self, revision: Revision, f: impl FnOnce(&[u8]) -> T) -> Result<T, Error> {
         self.base.with_row(revision, f).map_err(|error| self.explain(revision, error))
+    }
+
+    /// Calls `f` with the rows at these revisions, as [`View::with_row`] does, until `f` returns `false`.
+    ///
+    /// Keys that were written in order have consecutive rows. These are read with one search of the tree.
+    pub fn with_rows(
+        &self,
+        revisions: &[Revision],
+        mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let (mut rest, mut goes_on) = (revisions, Ok(true));
+        while goes_on == Ok(true)
+            && let Some(&first) = rest.first()
+        {
+            let before = rest.len();
+            if are_consecutive(rest, SCANNED_ROWS) && self.base.pending_row(first).is_none() {
+                // After an error, the next row is read alone. The scan may have failed at a row that is not wanted.
+                let _ = self.base.reader.for_each_row(first, i64::MAX, |revision, row| {
+                    if revision != rest[0] {
+                        return Ok(false);
+                    }
+                    let has_next = are_consecutive(rest, 2);
+                    (rest, goes_on) = (&rest[1..], f(revision, row));
+                    Ok(has_next && goes_on == Ok(true))
+                });
+            }
+            if rest.len() == before {
+                (rest, goes_on) = (&rest[1..], self.with_row(first, |row| f(first, row))?);
+            }
+        }
+        goes_on.map(drop)
     }
 
     /// Describes the keys that are unreadable, as far as reads have found them.
@@ -327,6 +361,13 @@ fn at_revision<T>(stamp: &Stamp, rev: i64, ask: impl FnOnce(i64) -> Result<T, Pr
 
 fn missing(revision: Revision) -> Error {
     Error::Storage(format!("the row of revision {}.{} is missing", revision.main, revision.sub))
+}
+
+/// Whether each of the first `count` revisions is probably that of the row after the one before. This is not certain
+/// for the first row of a transaction, because the transaction before may have more rows.
+fn are_consecutive(revisions: &[Revision], count: usize) -> bool {
+    let follows = |pair: &[Revision]| [after(pair[0]), Revision { main: pair[0].main + 1, sub: 0 }].contains(&pair[1]);
+    revisions.get(..count).is_some_and(|first| first.windows(2).all(follows))
 }
 
 /// The lowest revision that is higher than `revision`.

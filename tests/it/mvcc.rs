@@ -406,6 +406,52 @@ fn counts_are_exact_over_many_keys() {
 /// retries with a fresh view. A compaction removes rows only after a view of its revision, or of a later one, has
 /// been published.
 #[test]
+fn rows_that_are_read_together_equal_those_read_alone() {
+    let (mut store, mut backend) = open(&Arc::default());
+    // The txns have one to five rows. Every seventh row is out of the range, and the last ones are only in memory.
+    let mut number = 0;
+    for nth in 0..300 {
+        let mut txn = store.write();
+        for _ in 0..=nth % 5 {
+            number += 1;
+            let key = format!("{}{number:04}", if number % 7 == 0 { "x" } else { "k" });
+            txn.put(b(&key), b(&key.repeat(20)), 0);
+        }
+        drop(txn);
+        if nth == 290 {
+            commit(&mut store, &mut backend);
+        }
+    }
+    let view = store.publish(1);
+    let (revisions, _) = view.locate(b"k", b"l", 0, usize::MAX).unwrap();
+    let alone: Vec<_> = revisions.iter().map(|at| (*at, view.with_row(*at, <[u8]>::to_vec).unwrap())).collect();
+    for wanted in [1, 2, 5, 500, revisions.len()] {
+        let mut together = Vec::new();
+        let read = view.with_rows(&revisions, |revision, row| {
+            together.push((revision, row.to_vec()));
+            Ok(together.len() < wanted)
+        });
+        assert_eq!((read, &together[..]), (Ok(()), &alone[..wanted]));
+    }
+    assert_eq!(view.with_rows(&revisions, |_, _| Err(Error::Overtaken)), Err(Error::Overtaken));
+}
+
+#[test]
+fn the_changes_of_a_txn_do_not_keep_the_buffer_of_its_request() {
+    let (mut store, _backend) = open(&Arc::default());
+    let buffer = Bytes::from((0..=255).cycle().take(1000).collect::<Vec<u8>>());
+    for (key, value, lease) in [(0..1, 1..1, 0), (0..0, 0..5, 7), (0..200, 200..900, -1), (5..9, 0..128, i64::MAX)] {
+        let (key, value) = (buffer.slice(key), buffer.slice(value));
+        let mut txn = store.write();
+        txn.put(key.clone(), value.clone(), lease);
+        let changes = txn.end();
+        assert_eq!((&changes[0].key, &changes[0].value, changes[0].lease), (&key, &value, lease));
+        drop((key, value));
+        assert!(buffer.is_unique());
+    }
+}
+
+#[test]
 fn an_overtaken_reader_takes_a_fresh_view() {
     let (mut store, _backend) = open(&Arc::default());
     put(&mut store, "a", "1");

@@ -56,7 +56,8 @@ pub(super) fn change(entry: &Entry) -> Result<ConfChange, Unsupported> {
 }
 
 pub(super) fn read(entry: &Entry) -> Result<Decoded, Unsupported> {
-    let data = entry.data.as_deref().unwrap_or_default();
+    // Keys and values of the request are slices of the entry, and no copies.
+    let data = entry.data.clone().unwrap_or_default();
     if data.is_empty() {
         return Ok(Decoded::Nothing);
     }

@@ -95,37 +95,41 @@ pub fn select(view: &View, req: &RangeRequest) -> Result<Selection, Error> {
 pub fn short(view: &View, req: &RangeRequest, limit_bytes: usize) -> Result<Option<RangeResponse>, Error> {
     let Selection { revisions, more, count, rev } = select(view, req)?;
     let mut kvs = Vec::with_capacity(revisions.len().min(limit_bytes));
-    let mut left = limit_bytes;
-    for revision in revisions {
-        let kv = with_selected(view, req, revision, |row| {
-            left = left.checked_sub(row.len())?;
-            Some(KeyValue::decode(row).map_err(|_| damaged(revision)))
-        })?;
-        match kv {
-            Some(kv) => kvs.push(kv?),
-            None => return Ok(None),
+    let mut bytes = 0;
+    with_selected(view, req, &revisions, |revision, row| {
+        bytes += row.len();
+        if bytes <= limit_bytes {
+            kvs.push(decoded(revision, row)?);
         }
-    }
-    Ok(Some(RangeResponse { header: Some(ResponseHeader { revision: rev, ..Default::default() }), kvs, more, count }))
+        Ok(bytes <= limit_bytes)
+    })?;
+    let header = Some(ResponseHeader { revision: rev, ..Default::default() });
+    Ok((bytes <= limit_bytes).then_some(RangeResponse { header, kvs, more, count }))
 }
 
-/// Reads a row of a [`Selection`] and calls `f` with the marshalled `KeyValue` that the answer must contain for
-/// this row.
-pub fn with_selected<T>(
+/// Reads rows of a [`Selection`]. Calls `f` with the marshalled `KeyValue` that the answer must contain for each row,
+/// until `f` returns `false`.
+pub fn with_selected(
     view: &View,
     req: &RangeRequest,
-    revision: Revision,
-    f: impl FnOnce(&[u8]) -> T,
-) -> Result<T, Error> {
-    if !req.keys_only {
-        return view.with_row(revision, f);
-    }
-    let stripped = view.with_row(revision, |row| without_value(row, revision))?;
-    let mut kv = stripped?;
-    if is_from_index(req) {
-        kv.lease = 0;
-    }
-    Ok(f(&kv.encode_to_vec()))
+    revisions: &[Revision],
+    mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
+) -> Result<(), Error> {
+    view.with_rows(revisions, |revision, row| {
+        if !req.keys_only {
+            return f(revision, row);
+        }
+        let mut kv = without_value(row, revision)?;
+        if is_from_index(req) {
+            kv.lease = 0;
+        }
+        f(revision, &kv.encode_to_vec())
+    })
+}
+
+/// Decodes the row of a revision.
+pub fn decoded(revision: Revision, row: &[u8]) -> Result<KeyValue, Error> {
+    KeyValue::decode(row).map_err(|_| damaged(revision))
 }
 
 /// Filters and sorts the rows at the revisions in `located`. Values are held in memory only if the rows are sorted
@@ -138,9 +142,13 @@ fn filtered_and_sorted(
 ) -> Result<Vec<Revision>, Error> {
     let mut kvs = Vec::with_capacity(located.len());
     for (nth, revision) in located.iter().enumerate() {
-        let mut kv = view.with_row(*revision, |row| {
-            if by_value { KeyValue::decode(row).map_err(|_| damaged(*revision)) } else { without_value(row, *revision) }
-        })??;
+        let mut kv =
+            view.with_row(
+                *revision,
+                |row| {
+                    if by_value { decoded(*revision, row) } else { without_value(row, *revision) }
+                },
+            )??;
         if passes(req, &kv) {
             // Replace the key by the row's position in `located`. `located` is in key order, so the positions sort
             // as the keys do. After sorting, each position leads back to the row's revision.

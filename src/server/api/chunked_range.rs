@@ -58,20 +58,17 @@ impl Rest {
     fn chunk(&mut self) -> Result<Bytes, Error> {
         let view = self.view.get();
         let mut chunk = BytesMut::new();
-        while chunk.len() < CHUNK_BYTES
-            && let Some(revision) = self.revisions.get(self.at)
-        {
-            range::with_selected(&view, &self.request, *revision, |row| {
-                if chunk.capacity() == 0 {
-                    let left = (self.revisions.len() - self.at).saturating_mul(row.len() + 8);
-                    chunk.reserve(left.min(CHUNK_BYTES) + row.len());
-                }
-                chunk.put_u8(KVS_TAG);
-                encode_varint(row.len() as u64, &mut chunk);
-                chunk.put_slice(row);
-            })?;
+        let rows = &self.revisions[self.at..];
+        range::with_selected(&view, &self.request, rows, |_, row| {
+            if chunk.capacity() == 0 {
+                chunk.reserve(rows.len().saturating_mul(row.len() + 8).min(CHUNK_BYTES) + row.len() + 8);
+            }
+            chunk.put_u8(KVS_TAG);
+            encode_varint(row.len() as u64, &mut chunk);
+            chunk.put_slice(row);
             self.at += 1;
-        }
+            Ok(chunk.len() < CHUNK_BYTES)
+        })?;
         Ok(chunk.freeze())
     }
 
@@ -79,11 +76,10 @@ impl Rest {
     fn len(&mut self) -> Result<u64, Error> {
         let view = self.view.get();
         let mut sum = 0;
-        for revision in &self.revisions[self.at..] {
-            sum += range::with_selected(&view, &self.request, *revision, |row| {
-                1 + (encoded_len_varint(row.len() as u64) + row.len()) as u64
-            })?;
-        }
+        range::with_selected(&view, &self.request, &self.revisions[self.at..], |_, row| {
+            sum += 1 + (encoded_len_varint(row.len() as u64) + row.len()) as u64;
+            Ok(true)
+        })?;
         Ok(sum)
     }
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use lockstep_proto::etcdserverpb as pb;
-use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 use tonic::Status;
 
@@ -67,12 +66,11 @@ impl Chunks {
         let view = self.view.get();
         let rows = &self.selection.revisions[self.at..];
         let rows = &rows[..rows.len().min(self.keys)];
-        let kvs = rows.iter().map(|revision| {
-            let damaged =
-                |e| Error::Storage(format!("the row of revision {} is not a valid KeyValue: {e}", revision.main));
-            range::with_selected(&view, &self.request, *revision, |row| KeyValue::decode(row).map_err(damaged))?
-        });
-        let mut chunk = pb::RangeResponse { kvs: kvs.collect::<Result<_, _>>()?, ..Default::default() };
+        let mut chunk = pb::RangeResponse { kvs: Vec::with_capacity(rows.len()), ..Default::default() };
+        range::with_selected(&view, &self.request, rows, |revision, row| {
+            chunk.kvs.push(range::decoded(revision, row)?);
+            Ok(true)
+        })?;
         self.at += chunk.kvs.len();
         if self.at == self.selection.revisions.len() {
             chunk.header = self.node.header(self.selection.rev);
