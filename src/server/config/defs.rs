@@ -83,7 +83,7 @@ pub const SECTIONS: &[Section] = &[
         flag("quota-auto-heal", Bool, "false", Works, "Lockstep only: on NOSPACE, compact to the latest revision and disarm the alarm automatically."),
         flag("backend-bbolt-freelist-type", Text, "map", SafeNoOp, "Type of bbolt's freelist; this store does not use bbolt."),
         flag("backend-batch-interval", Duration, "0s", Works, "Maximum time before the store commits a batch (0: 100ms)."),
-        flag("backend-batch-limit", Int, "0", Works, "Maximum number of operations before the store commits a batch (0: 10000)."),
+        flag("backend-batch-limit", Int, "0", Works, "Maximum number of operations before the store commits a batch (0: 2500)."),
         flag("max-txn-ops", Uint, "128", Works, "Maximum number of operations in a transaction."),
         flag("max-request-bytes", Uint, "1572864", Works, "Maximum size of a client request in bytes."),
         flag("max-concurrent-streams", Uint32, "4294967295", Works, "Maximum number of concurrent streams of a client connection."),
