@@ -7,7 +7,7 @@ use axum::Router;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::api::direct::DirectKv;
+use super::api::direct::Direct;
 use super::config::Config;
 use super::connection::app::App;
 use super::connection::early::Early;
@@ -34,7 +34,7 @@ impl Clients {
     pub fn start(
         config: &Config,
         node: &Arc<Node>,
-        ((services, mut kv), pages): ((Router, Option<DirectKv>), Router),
+        ((services, mut direct), pages): ((Router, Option<Direct>), Router),
         listeners: [Vec<Listener>; 2],
         max_connections: usize,
         workers: Workers,
@@ -55,7 +55,7 @@ impl Clients {
             let early = Early::new(routes.clone(), node.watch_leader(), is_serving.clone());
             let listeners: Vec<Listener> = listeners.into_iter().map(|listener| listener.answering(&early)).collect();
             ports.extend(listeners.iter().map(|listener| listener.announcement(traffic)));
-            let app = App::new(kv.take(), routes);
+            let app = App::new(direct.take(), routes);
             serve(listeners, app, options, workers.clone(), stopping.clone())
         });
         let serving_ports: Vec<_> = serving_ports.collect();

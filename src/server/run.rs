@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use tracing::{info, warn};
 
-use super::api::direct::DirectKv;
+use super::api::direct::Direct;
 use super::api::{self, Services};
 use super::certificates::Certificates;
 use super::clients::{self, Clients};
@@ -336,7 +336,7 @@ fn local_address(config: &Config) -> Option<IpAddr> {
 }
 
 /// The gRPC services, and the other pages for clients.
-fn client_routes(config: &Config, member: &Running) -> ((Router, Option<DirectKv>), Router) {
+fn client_routes(config: &Config, member: &Running) -> ((Router, Option<Direct>), Router) {
     let node = &member.node;
     let Services { router: services, direct, kv } =
         api::services(node.clone(), member.reconfigure.clone(), config.max_txn_ops as usize);

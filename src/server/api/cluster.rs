@@ -52,7 +52,7 @@ impl cluster_server::Cluster for Cluster {
     }
 
     async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Answer<pb::MemberListResponse> {
-        let caller = self.node.admit_user(&request).await?;
+        let caller = self.node.admit_user(&request, request.get_ref()).await?;
         if request.into_inner().linearizable {
             self.node.view(&caller, Consistency::Linearizable).await.map_err(status)?;
         }

@@ -1,5 +1,5 @@
-//! The KV service without the layers of HTTP: short calls are answered as they arrive, with the same metrics, limits
-//! and errors as all others.
+//! The most frequent calls without the layers of HTTP: those of the KV service, and grants and revocations of leases.
+//! Short calls are answered as they arrive, with the same metrics, limits and errors as all others.
 
 use std::sync::Arc;
 
@@ -14,23 +14,24 @@ use tonic::Status;
 use tower::Service;
 
 use super::chunked_range::{LongAnswer, encoded};
-use super::{counted, finish, gzip, kv};
+use super::{counted, finish, gzip, kv, lease};
 use crate::server::caller::Client;
 use crate::server::connection::limits::{self, Account};
 use crate::server::metrics::METRICS;
 use crate::server::metrics::calls::MethodMetrics;
 
-const SERVICE: &str = "/etcdserverpb.KV/";
+const KV_SERVICE: &str = "/etcdserverpb.KV/";
 const GRPC: &str = "application/grpc";
 /// The headers of a call that is answered here are no larger. Larger ones are charged to their connection.
 const HEAD_BYTES: usize = 1 << 10;
 /// A longer answer is charged to its connection until the client has read it.
 const MESSAGE_BYTES: usize = 4 << 10;
 
-/// The KV service without a router, and without traces.
-pub struct DirectKv {
+/// The services of these calls, without a router and without traces.
+pub struct Direct {
     pub(super) served: KvServer<kv::Kv>,
     pub(super) kv: Arc<kv::Kv>,
+    pub(super) lease: Arc<lease::Lease>,
     pub(super) max_request: usize,
 }
 
@@ -40,6 +41,7 @@ pub struct Call(Arc<Known>);
 
 struct Known {
     kv: Arc<kv::Kv>,
+    lease: Arc<lease::Lease>,
     method: Method,
     of: &'static MethodMetrics,
     head: Arc<Head>,
@@ -52,14 +54,17 @@ enum Method {
     DeleteRange,
     Txn,
     Compact,
+    LeaseGrant,
+    LeaseRevoke,
 }
 
-impl DirectKv {
+impl Direct {
     /// Whether a request for this path is a call of the KV service.
     pub fn serves(path: &str) -> bool {
-        path.starts_with(SERVICE)
+        path.starts_with(KV_SERVICE)
     }
 
+    /// Answers a call of the KV service that is not short.
     pub async fn answer(&self, request: axum::extract::Request) -> Response {
         let answer = async |request| {
             let Ok(response) = self.served.clone().call(request).await;
@@ -70,12 +75,14 @@ impl DirectKv {
 
     /// Whether this is the head of a short call.
     pub fn call(&self, head: &Arc<Head>) -> Option<Call> {
-        let method = match head.path.path().strip_prefix(SERVICE)? {
-            "Range" => Method::Range,
-            "Put" => Method::Put,
-            "DeleteRange" => Method::DeleteRange,
-            "Txn" => Method::Txn,
-            "Compact" => Method::Compact,
+        let method = match head.path.path().strip_prefix("/etcdserverpb.")? {
+            "KV/Range" => Method::Range,
+            "KV/Put" => Method::Put,
+            "KV/DeleteRange" => Method::DeleteRange,
+            "KV/Txn" => Method::Txn,
+            "KV/Compact" => Method::Compact,
+            "Lease/LeaseGrant" => Method::LeaseGrant,
+            "Lease/LeaseRevoke" => Method::LeaseRevoke,
             _ => return None,
         };
         let is_plain = head.method == http::Method::POST
@@ -83,7 +90,7 @@ impl DirectKv {
             && head.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == GRPC)
             && matches!(gzip::is_used(&head.headers), Ok(false));
         let of = METRICS.calls.method(head.path.path()).filter(|_| is_plain)?;
-        Some(Call(Arc::new(Known { kv: self.kv.clone(), method, of, head: head.clone() })))
+        Some(Call(Arc::new(Known { kv: self.kv.clone(), lease: self.lease.clone(), method, of, head: head.clone() })))
     }
 }
 
@@ -93,7 +100,7 @@ impl Call {
     pub fn answer(&self, account: &Account, message: Bytes) -> Answering<Answer<limits::Answer>> {
         let (known, account) = (self.0.clone(), account.clone());
         macro_rules! answer {
-            ($method:ident) => {
+            ($service:ident.$method:ident) => {
                 Box::pin(async move {
                     let Begun { stream, call } = match begin(&known, &account, &message).await {
                         Ok(begun) => begun,
@@ -101,7 +108,7 @@ impl Call {
                     };
                     let source = Client(&known.head.headers, Some(&account));
                     let answered = match Message::decode(message) {
-                        Ok(request) => known.kv.$method(&source, request).await,
+                        Ok(request) => known.$service.$method(&source, request).await,
                         Err(why) => Err(Status::internal(why.to_string())),
                     };
                     end(stream, call, answered)
@@ -109,11 +116,13 @@ impl Call {
             };
         }
         match known.method {
-            Method::Range => answer!(answer_range),
-            Method::Put => answer!(answer_put),
-            Method::DeleteRange => answer!(answer_delete_range),
-            Method::Txn => answer!(answer_txn),
-            Method::Compact => answer!(answer_compact),
+            Method::Range => answer!(kv.answer_range),
+            Method::Put => answer!(kv.answer_put),
+            Method::DeleteRange => answer!(kv.answer_delete_range),
+            Method::Txn => answer!(kv.answer_txn),
+            Method::Compact => answer!(kv.answer_compact),
+            Method::LeaseGrant => answer!(lease.answer_grant),
+            Method::LeaseRevoke => answer!(lease.answer_revoke),
         }
     }
 }

@@ -24,7 +24,7 @@ use super::status;
 use crate::member::apply::Response as Applied;
 use crate::member::auth::{Auth, Identity};
 use crate::member::error::EtcdError;
-use crate::server::caller::Caller;
+use crate::server::caller::{Caller, Source};
 use crate::server::connection::limits::Account;
 use crate::server::denied::deny_message;
 use crate::server::node::Node;
@@ -47,11 +47,14 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 type Answer<T> = Result<Response<T>, Status>;
 
-#[tonic::async_trait]
-impl lease_server::Lease for Lease {
-    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Answer<pb::LeaseGrantResponse> {
-        let caller = self.node.admit_user(&request).await?;
-        let mut grant = request.into_inner();
+/// The calls that may skip the layers of HTTP.
+impl Lease {
+    pub async fn answer_grant(
+        &self,
+        source: &(impl Source + Sync),
+        mut grant: pb::LeaseGrantRequest,
+    ) -> Answer<pb::LeaseGrantResponse> {
+        let caller = self.node.admit_user(source, &grant).await?;
         while grant.id == 0 {
             grant.id = (self.node.next_id() & i64::MAX as u64) as i64;
         }
@@ -69,9 +72,12 @@ impl lease_server::Lease for Lease {
         }
     }
 
-    async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Answer<pb::LeaseRevokeResponse> {
-        let caller = self.node.admit_user(&request).await?;
-        let revoke = request.into_inner();
+    pub async fn answer_revoke(
+        &self,
+        source: &(impl Source + Sync),
+        revoke: pb::LeaseRevokeRequest,
+    ) -> Answer<pb::LeaseRevokeResponse> {
+        let caller = self.node.admit_user(source, &revoke).await?;
         let request = InternalRaftRequest { lease_revoke: Some(revoke), ..Default::default() };
         let refused = |error| match error {
             EtcdError::PermissionDenied | EtcdError::UserEmpty => deny_message(&caller, None, &revoke, error),
@@ -84,6 +90,17 @@ impl lease_server::Lease for Lease {
             }
             other => Err(unexpected(other)),
         }
+    }
+}
+
+#[tonic::async_trait]
+impl lease_server::Lease for Lease {
+    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Answer<pb::LeaseGrantResponse> {
+        self.answer_grant(&request, *request.get_ref()).await
+    }
+
+    async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Answer<pb::LeaseRevokeResponse> {
+        self.answer_revoke(&request, *request.get_ref()).await
     }
 
     type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
@@ -105,14 +122,14 @@ impl lease_server::Lease for Lease {
             answers: VecDeque::new(),
             end: None,
         };
-        Ok(Response::new(Box::pin(stream::unfold(renewer, Renewer::next))))
+        Ok(Response::new(Box::pin(stream::unfold(Box::new(renewer), Renewer::next))))
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Answer<pb::LeaseTimeToLiveResponse> {
-        let caller = self.node.admit_user(&request).await?;
+        let caller = self.node.admit_user(&request, request.get_ref()).await?;
         let request = request.into_inner();
         let forwarder = Forwarder { node: self.node.clone(), leader: self.leader.clone() };
         let found = forwarder.time_to_live(request).await.map_err(status)?;
@@ -128,7 +145,7 @@ impl lease_server::Lease for Lease {
     }
 
     async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Answer<pb::LeaseLeasesResponse> {
-        let caller = self.node.admit_user(&request).await?;
+        let caller = self.node.admit_user(&request, request.get_ref()).await?;
         let node = self.node.clone();
         // The list is made on the blocking pool, because there may be a million leases.
         let ids = run_blocking(move || node.leases.list()).await;
@@ -189,7 +206,10 @@ struct Renewer {
 
 impl Renewer {
     /// Returns the next answer. Called only after the client has taken the previous one.
-    async fn next(mut self) -> Option<(Result<pb::LeaseKeepAliveResponse, Status>, Renewer)> {
+    ///
+    /// The renewer and this future are moved for each answer. So the renewer is boxed, as are the futures of all that
+    /// is seldom needed.
+    async fn next(mut self: Box<Self>) -> Option<(Result<pb::LeaseKeepAliveResponse, Status>, Box<Renewer>)> {
         let Some(mut leaderless) = self.leaderless.take() else {
             return self.answer().await.map(|answer| (answer, self));
         };
@@ -256,7 +276,7 @@ impl Renewer {
         self.rights.permit(&self.forwarder.node, &ids).await?;
         let mut header = None;
         self.forwarder.node.fill(&mut header);
-        let ttls = self.forwarder.renew(ids.clone()).await?;
+        let ttls = self.forwarder.renew(&ids).await?;
         let answers = ids.iter().zip(ttls).map(|(&id, ttl)| pb::LeaseKeepAliveResponse { header, id, ttl });
         self.answers.extend(answers);
         Ok(())
@@ -270,8 +290,8 @@ struct Forwarder {
 }
 
 /// A request that only the leader can answer.
-enum LeaseRequest {
-    Renew(Vec<i64>),
+enum LeaseRequest<'a> {
+    Renew(&'a [i64]),
     TimeToLive(pb::LeaseTimeToLiveRequest),
 }
 
@@ -282,7 +302,7 @@ enum LeaseReply {
 }
 
 impl Forwarder {
-    async fn renew(&self, ids: Vec<i64>) -> Result<Vec<i64>, EtcdError> {
+    async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>, EtcdError> {
         match self.send(LeaseRequest::Renew(ids)).await? {
             LeaseReply::Renewed(ttls) => Ok(ttls),
             LeaseReply::TimeToLive(_) => unreachable!("a renewal was asked for"),
@@ -300,7 +320,7 @@ impl Forwarder {
     }
 
     /// Retries until the leader answers or the request times out.
-    async fn send(&self, request: LeaseRequest) -> Result<LeaseReply, EtcdError> {
+    async fn send(&self, request: LeaseRequest<'_>) -> Result<LeaseReply, EtcdError> {
         let deadline = Instant::now() + self.node.request_timeout;
         match tokio::time::timeout_at(deadline, self.send_until(deadline, &request)).await {
             Ok(reply) => reply,
@@ -309,7 +329,7 @@ impl Forwarder {
         }
     }
 
-    async fn send_until(&self, deadline: Instant, request: &LeaseRequest) -> Result<LeaseReply, EtcdError> {
+    async fn send_until(&self, deadline: Instant, request: &LeaseRequest<'_>) -> Result<LeaseReply, EtcdError> {
         let mut leaders = self.node.watch_leader();
         loop {
             if self.node.is_stopping() {
@@ -325,7 +345,7 @@ impl Forwarder {
             } else if let Some(member) = self.node.membership().member(leader) {
                 let limit = deadline.saturating_duration_since(Instant::now());
                 let reply = tokio::select! {
-                    reply = self.forward(&member.peer_urls, limit, request) => reply,
+                    reply = Box::pin(self.forward(&member.peer_urls, limit, request)) => reply,
                     // A leader that is paused or partitioned may never answer. So this attempt ends when the leader
                     // changes, and the new leader is asked at once.
                     _ = leaders.changed() => continue,
@@ -335,15 +355,15 @@ impl Forwarder {
                     Err(error) => tracing::debug!(%error, "failed to forward a lease request to the leader"),
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            Box::pin(tokio::time::sleep(PAUSE)).await;
         }
     }
 
-    async fn serve_locally(&self, request: &LeaseRequest) -> Result<LeaseReply, Unable> {
+    async fn serve_locally(&self, request: &LeaseRequest<'_>) -> Result<LeaseReply, Unable> {
         match request {
             LeaseRequest::Renew(ids) => self.node.renew_leases(ids).await.map(LeaseReply::Renewed),
             LeaseRequest::TimeToLive(request) => {
-                self.node.lease_time_to_live(*request).await.map(LeaseReply::TimeToLive)
+                Box::pin(self.node.lease_time_to_live(*request)).await.map(LeaseReply::TimeToLive)
             }
         }
     }
@@ -352,7 +372,7 @@ impl Forwarder {
         &self,
         urls: &[String],
         limit: Duration,
-        request: &LeaseRequest,
+        request: &LeaseRequest<'_>,
     ) -> Result<LeaseReply, LeaseError> {
         match request {
             LeaseRequest::Renew(ids) => {

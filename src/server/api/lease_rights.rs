@@ -45,7 +45,7 @@ impl Rights {
             if self.is_identified {
                 self.caller = node.renewed(&self.caller);
             }
-            match self.check(node, &unknown).await {
+            match Box::pin(self.check(node, &unknown)).await {
                 Err(EtcdError::AuthOldRevision) if self.is_identified => {}
                 result => break result?,
             }

@@ -36,7 +36,7 @@ impl maintenance_server::Maintenance for Maintenance {
     /// As in etcd, listing the alarms waits for a quorum, and `endpoint health` relies on that. In etcd the request
     /// goes through the log; here it waits for a linearizable view.
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Answer<pb::AlarmResponse> {
-        let caller = self.node.admit_user(&request).await?;
+        let caller = self.node.admit_user(&request, request.get_ref()).await?;
         let request = request.into_inner();
         if request.action != AlarmAction::Get as i32 {
             self.node.require_root(&caller).map_err(|error| deny_message(&caller, None, &request, error))?;

@@ -42,9 +42,9 @@ use prost::Message;
 use tonic::{Code, Request, Status};
 
 pub use self::budget::{Permit, exhausted};
-use self::direct::DirectKv;
+use self::direct::Direct;
 use super::caller::{Caller, Source};
-use super::denied::deny;
+use super::denied::{deny, deny_message};
 use super::node::Node;
 use super::peer::LeaseClient;
 use super::reconfigure::Reconfigure;
@@ -69,8 +69,8 @@ pub fn too_many_requests() -> Status {
 /// The services for the client listeners.
 pub struct Services {
     pub router: Router,
-    /// For calls of the KV service that skip the router.
-    pub direct: Option<DirectKv>,
+    /// For the calls that skip the router.
+    pub direct: Option<Direct>,
     /// For calls in process.
     pub(in crate::server) kv: Arc<kv::Kv>,
 }
@@ -90,7 +90,7 @@ pub fn services(node: Arc<Node>, reconfigure: Arc<Reconfigure>, max_txn_ops: usi
     let queues = queue::Queues { node: node.clone(), kv: kv.clone(), lease: lease.clone() };
     let served = serve!(KvServer, kv.clone());
     let router = tonic::service::Routes::new(served.clone())
-        .add_service(serve!(LeaseServer, lease))
+        .add_service(serve!(LeaseServer, lease.clone()))
         .add_service(serve!(LockServer, Arc::new(lock::Lock { queues: queues.clone() })))
         .add_service(serve!(ElectionServer, Arc::new(election::Election { queues })))
         .add_service(serve!(
@@ -106,7 +106,7 @@ pub fn services(node: Arc<Node>, reconfigure: Arc<Reconfigure>, max_txn_ops: usi
     let router = layered(router, max_request);
     match traces::is_on() {
         true => Services { router: router.layer(axum::middleware::from_fn(traces::calls::record)), direct: None, kv },
-        false => Services { router, direct: Some(DirectKv { served, kv: kv.clone(), max_request }), kv },
+        false => Services { router, direct: Some(Direct { served, kv: kv.clone(), lease, max_request }), kv },
     }
 }
 
@@ -213,9 +213,13 @@ impl Node {
     }
 
     /// [`Node::admit`] for requests that any user may send.
-    async fn admit_user<T: Method + Message>(&self, request: &Request<T>) -> Result<Caller, EtcdError> {
-        let caller = self.admit(request).await?;
-        self.require_user(&caller).map_err(|error| deny(&caller, request, error))?;
+    async fn admit_user<T: Method + Message>(
+        &self,
+        source: &(impl Source + Sync),
+        request: &T,
+    ) -> Result<Caller, EtcdError> {
+        let caller = self.admit(source).await?;
+        self.require_user(&caller).map_err(|error| deny_message(&caller, source.account(), request, error))?;
         Ok(caller)
     }
 

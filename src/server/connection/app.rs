@@ -11,12 +11,12 @@ use hyper::Request;
 use lockstep_http2::Head;
 use tower::{BoxError, Service};
 
-use crate::server::api::direct::{Call, DirectKv};
+use crate::server::api::direct::{Call, Direct};
 
 /// The routes of a port. Most requests are calls of the KV service. They skip the router, which takes a tenth of the
 /// CPU time of a short call.
 #[derive(Clone)]
-pub struct App(Arc<(Option<DirectKv>, Router)>);
+pub struct App(Arc<(Option<Direct>, Router)>);
 
 impl fmt::Debug for App {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -31,9 +31,9 @@ impl From<Router> for App {
 }
 
 impl App {
-    /// `routes` must have the KV service, too.
-    pub fn new(kv: Option<DirectKv>, routes: Router) -> App {
-        App(Arc::new((kv, routes)))
+    /// `routes` must have the services of `direct`, too.
+    pub fn new(direct: Option<Direct>, routes: Router) -> App {
+        App(Arc::new((direct, routes)))
     }
 
     /// Whether requests with this head are calls that skip the router, and even the layers of HTTP.
@@ -47,9 +47,9 @@ impl App {
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
-        let (kv, routes) = &*self.0;
-        match kv.as_ref().filter(|_| DirectKv::serves(request.uri().path())) {
-            Some(kv) => kv.answer(request.map(Body::new)).await,
+        let (direct, routes) = &*self.0;
+        match direct.as_ref().filter(|_| Direct::serves(request.uri().path())) {
+            Some(direct) => direct.answer(request.map(Body::new)).await,
             None => {
                 let Ok::<_, Infallible>(response) = routes.clone().call(request).await;
                 response

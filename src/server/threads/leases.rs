@@ -68,7 +68,11 @@ impl Leases {
         for chunk in changes.chunks(LIST_LEASES) {
             self.keeper.lock().changed(now, chunk);
         }
-        self.notify();
+        self.news.send_modify(|count| *count += 1);
+        // A new lease lives much longer than a `TICK`, so the keeper's thread need not wake for it.
+        if !changes.iter().all(|change| matches!(change, Change::Granted { .. })) {
+            self.woken.notify_one();
+        }
     }
 
     /// The number of leases, and counters of grants, renewals, revocations and expiries since the process started.
@@ -92,11 +96,6 @@ impl Leases {
         }
         all.sort();
         all.into_iter().map(|(_, id)| id).collect()
-    }
-
-    fn notify(&self) {
-        self.news.send_modify(|count| *count += 1);
-        self.woken.notify_one();
     }
 }
 
