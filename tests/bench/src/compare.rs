@@ -43,8 +43,8 @@ pub struct Figure {
 #[derive(Default)]
 pub struct Results {
     pub cells: BTreeMap<Cell, [Vec<Figure>; 2]>,
-    /// By whether the echo server has a log, and by the number of clients.
-    pub echo: BTreeMap<(bool, usize), Vec<Figure>>,
+    /// By the number of logs that the echo servers have, and by the number of clients.
+    pub echo: BTreeMap<(usize, usize), Vec<Figure>>,
     pub fdatasync_per_second: Vec<f64>,
     pub failures: Vec<String>,
 }
@@ -181,9 +181,9 @@ fn measure(plan: &Plan) -> Result<Results, String> {
                 Ok(rate) => results.fdatasync_per_second.push(rate),
                 Err(why) => return Err(format!("fdatasync in {}: {why}", plan.dir.display())),
             }
-            // The echo server has no TLS.
-            if !crate::tls::is_enabled() {
-                echo(plan, group, &mut results);
+            // The echo server has no TLS, and its fsync is not delayed.
+            if !crate::tls::is_enabled() && group[0].fsync_ms == plan.cells[0].fsync_ms {
+                echo(plan, round, group, &mut results);
             }
             // The server that is measured later has a disadvantage of some percent, so the order alternates.
             for side in if round % 2 == 1 { [0, 1] } else { [1, 0] } {
@@ -213,9 +213,9 @@ fn serve(plan: &Plan, side: usize, round: usize, group: &[Cell], results: &mut R
     if plan.slow_leader {
         on_this_thread(move_leader(&load::find_leader(&endpoints)?, &endpoints[0]))?;
     }
-    if plan.leader {
-        endpoints = vec![load::find_leader(&endpoints)?];
-    }
+    let leader = load::find_leader(&endpoints)?;
+    endpoints.sort_by_key(|endpoint| *endpoint != leader);
+    let endpoints = arranged(plan, round, endpoints);
     let _logged_in = if *has_users { Some(crate::users::enable(&endpoints[0])?) } else { None };
     let (filled, ..) = load::run(&settings(plan, group[0], endpoints.clone()).fill(), || ())?;
     if filled.failed() > 0 {
@@ -237,28 +237,40 @@ fn serve(plan: &Plan, side: usize, round: usize, group: &[Cell], results: &mut R
     Ok(())
 }
 
-fn echo(plan: &Plan, group: &[Cell], results: &mut Results) {
+/// The endpoints that the clients of a round use. In `endpoints`, the leader's comes first. A lone client uses the first
+/// endpoint, and is faster at the leader. So the leader takes each place in turn, the same one for both servers.
+fn arranged(plan: &Plan, round: usize, mut endpoints: Vec<String>) -> Vec<String> {
+    if plan.leader {
+        endpoints.truncate(1);
+    }
+    let place = round % endpoints.len();
+    endpoints.rotate_right(place);
+    endpoints
+}
+
+/// Measures the echo servers that do the least that the members of a group have to do.
+fn echo(plan: &Plan, round: usize, group: &[Cell], results: &mut Results) {
     let mut clients: Vec<_> = group.iter().map(|cell| cell.clients).collect();
     clients.sort_unstable();
     clients.dedup();
-    let log = plan.dir.join("echo.log");
-    for (has_log, clients) in clients.iter().flat_map(|clients| [(false, *clients), (true, *clients)]) {
-        usage::progress(&format!("echo with {clients} clients"));
-        let run = || {
-            let server = Echo::start(has_log.then_some(&log))?;
-            let cell = Cell { members: 1, fsync_ms: 0, op: Op::Put, clients };
-            let mut load = settings(plan, cell, vec![server.endpoint.clone()]);
-            (load.warm_up, load.seconds) = (Duration::from_millis(200), Duration::from_secs(1));
-            let (outcome, before, after) = load::run(&load, || server.cpu_seconds())?;
-            Ok::<_, String>(figure(&outcome, after - before, (0.0, 0.0)))
+    let logs: &[usize] = if group[0].members == 3 { &[3] } else { &[0, 1] };
+    for &logs in logs {
+        let run = |results: &mut Results| {
+            let servers = Echo::start(logs, &plan.dir)?;
+            for &clients in &clients {
+                usage::progress(&format!("echo with {logs} logs and {clients} clients"));
+                let cell = Cell { op: Op::Put, clients, ..group[0] };
+                let mut load = settings(plan, cell, arranged(plan, round, servers.endpoints.clone()));
+                (load.warm_up, load.seconds) = (Duration::from_millis(200), Duration::from_secs(1));
+                let (outcome, before, after) = load::run(&load, || servers.cpu_seconds())?;
+                results.echo.entry((logs, clients)).or_default().push(figure(&outcome, after - before, (0.0, 0.0)));
+            }
+            Ok::<_, String>(())
         };
-        match run() {
-            Ok(figure) => results.echo.entry((has_log, clients)).or_default().push(figure),
-            Err(why) => results.failures.push(format!("echo with {clients} clients: {why}")),
+        if let Err(why) = run(results) {
+            results.failures.push(format!("echo with {logs} logs: {why}"));
         }
     }
-    // Without a log, there is nothing to remove.
-    let _ = std::fs::remove_file(log);
 }
 
 fn settings(plan: &Plan, cell: Cell, endpoints: Vec<String>) -> Load {

@@ -30,7 +30,7 @@ pub fn figures(gigabytes: u64, seconds: Duration, side: &Side, cluster: &mut Clu
         Load { keys, value_size: VALUE_BYTES as usize, seconds, ..Load::new(op, endpoints.clone(), 100) }
     };
     let mut all = Figures::new();
-    let filled = run(&Load { seconds: FILL_WITHIN, ..load(Op::Put).fill() })?;
+    let filled = run(&Load { seconds: FILL_WITHIN, clients: 1000, conns: 8, ..load(Op::Put).fill() })?;
     all.push(("fill MB/s", (filled.ops * VALUE_BYTES) as f64 / 1e6 / filled.seconds));
     all.push(("fill put p99 ms", filled.percentile_us(99.0) / 1000.0));
     let highest = cluster.memory_mib().1;

@@ -34,7 +34,7 @@ usage: lockstep-bench load    [--endpoints HOST:PORT,...] [--leader] [options]
        lockstep-bench streams [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench ops     [--a ETCD] [--b LOCKSTEPD] [--quick] [--only LIST]
        lockstep-bench move    [--a ETCD] [--b LOCKSTEPD] [--megabytes N]
-       lockstep-bench echo    [--listen HOST:PORT] [--log FILE]
+       lockstep-bench echo    [--listen HOST:PORT] [--log FILE [--lead | --follow HOST:PORT]]
 
 load: one run against servers that are up; prints JSON
   --endpoints LIST     client addresses (127.0.0.1:2379); connections go round robin over them

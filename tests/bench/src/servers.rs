@@ -16,7 +16,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// How long a server may take to start. The limit is generous, because loading ten million revisions takes time.
-const UP_WITHIN: Duration = Duration::from_secs(300);
+const UP_WITHIN: Duration = Duration::from_secs(900);
 const STOP_WITHIN: Duration = Duration::from_secs(20);
 
 pub struct Cluster {
@@ -174,39 +174,61 @@ fn stop(members: &mut [Member]) {
     }
 }
 
-/// This program's echo server, in a process of its own.
+/// This program's echo servers, each in a process of its own.
 pub struct Echo {
-    child: Child,
-    pub endpoint: String,
+    children: Vec<Child>,
+    /// The leader's comes first.
+    pub endpoints: Vec<String>,
+    logs: Vec<PathBuf>,
 }
 
 impl Echo {
-    /// With a log, the server syncs each request to that file before it answers.
-    pub fn start(log: Option<&PathBuf>) -> Result<Echo, String> {
+    /// The number of logs is 0, 1 or 3. Each server syncs a log in `dir` before a request is answered. Without logs,
+    /// there is one server.
+    pub fn start(logs: usize, dir: &Path) -> Result<Echo, String> {
         use std::io::BufRead;
         let program = std::env::current_exe().map_err(|why| format!("find this program: {why}"))?;
-        let mut command = Command::new(program);
-        command.arg("echo").stdout(Stdio::piped());
-        if let Some(log) = log {
-            command.arg("--log").arg(log);
+        let logs = (0..logs).map(|number| dir.join(format!("echo-{number}.log"))).collect();
+        let mut echo = Echo { children: Vec::new(), endpoints: Vec::new(), logs };
+        let mut leader = None;
+        for number in 0..echo.logs.len().max(1) {
+            let mut command = Command::new(&program);
+            command.arg("echo").stdout(Stdio::piped());
+            if let Some(log) = echo.logs.get(number) {
+                command.arg("--log").arg(log);
+            }
+            let leads = number == 0 && echo.logs.len() > 1;
+            command.args(leads.then_some("--lead"));
+            if let Some(leader) = &leader {
+                command.arg("--follow").arg(leader);
+            }
+            die_with_us(&mut command);
+            let mut child = command.spawn().map_err(|why| format!("start the echo server: {why}"))?;
+            let mut lines = io::BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines();
+            echo.children.push(child);
+            let mut address = || lines.next().and_then(Result::ok).ok_or("the echo server has printed no address");
+            echo.endpoints.push(address()?);
+            if leads {
+                leader = Some(address()?);
+            }
         }
-        die_with_us(&mut command);
-        let mut child = command.spawn().map_err(|why| format!("start the echo server: {why}"))?;
-        let mut endpoint = String::new();
-        let out = child.stdout.take().expect("stdout is a pipe");
-        io::BufReader::new(out).read_line(&mut endpoint).map_err(|why| format!("the echo server's address: {why}"))?;
-        Ok(Echo { child, endpoint: endpoint.trim().to_string() })
+        Ok(echo)
     }
 
     pub fn cpu_seconds(&self) -> f64 {
-        usage::cpu_seconds(self.child.id()).unwrap_or(0.0)
+        self.children.iter().filter_map(|child| usage::cpu_seconds(child.id())).sum()
     }
 }
 
 impl Drop for Echo {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        for child in &mut self.children {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        for log in &self.logs {
+            let _ = std::fs::remove_file(log);
+        }
     }
 }
 
