@@ -80,7 +80,9 @@ impl Lease {
         let caller = self.node.admit_user(source, &revoke).await?;
         let request = InternalRaftRequest { lease_revoke: Some(revoke), ..Default::default() };
         let refused = |error| match error {
-            EtcdError::PermissionDenied | EtcdError::UserEmpty => deny_message(&caller, None, &revoke, error),
+            EtcdError::PermissionDenied | EtcdError::UserEmpty => {
+                deny_message(&caller, source.account(), &revoke, error)
+            }
             error => error,
         };
         match self.node.propose(&caller, request).await.map_err(refused)? {
