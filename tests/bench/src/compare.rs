@@ -248,13 +248,12 @@ fn arranged(plan: &Plan, round: usize, mut endpoints: Vec<String>) -> Vec<String
     endpoints
 }
 
-/// Measures the echo servers that do the least that the members of a group have to do.
+/// Measures the plain echo server, and the one with a log. For a cluster, the log is replicated on three servers.
 fn echo(plan: &Plan, round: usize, group: &[Cell], results: &mut Results) {
     let mut clients: Vec<_> = group.iter().map(|cell| cell.clients).collect();
     clients.sort_unstable();
     clients.dedup();
-    let logs: &[usize] = if group[0].members == 3 { &[3] } else { &[0, 1] };
-    for &logs in logs {
+    for logs in [0, if group[0].members == 1 { 1 } else { 3 }] {
         let run = |results: &mut Results| {
             let servers = Echo::start(logs, &plan.dir)?;
             for &clients in &clients {

@@ -59,7 +59,8 @@ compare: starts A and B in turn on the same disk, round after round; prints Mark
   --fsync LIST         milliseconds added to each fsync, by strace, both alike: 0,1,10
   --only OP,CLIENTS,MEMBERS[,FSYNC]   one cell
   --warm-up S --seconds S (1, 3)   --value-size B --keys N   (256, 10000)
-  --leader             send everything to the leader (else all members, round robin)
+  --leader             send everything to the leader (else all members, round robin; a lone client then uses the
+                       leader of three members in every third round, so its median is that of a follower)
   --slow-leader        --fsync delays only the leader's fsyncs
   --tls                certificates for clients and members, verified by both sides
   --users              B against itself: without users, and with authentication enabled and clients that send a token
