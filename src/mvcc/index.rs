@@ -518,7 +518,7 @@ impl Block {
 }
 
 /// The number of heads below `head`. The heads are seldom in the processor's cache, and each step of a binary search
-/// would wait for the one before. These reads, one for each line of the cache, do not depend on each other.
+/// would wait for the one before. These reads, one for each cache line, do not depend on each other.
 fn count_below(heads: &[u64], head: u64) -> usize {
     const LINE: usize = 8;
     let from = heads.chunks_exact(LINE).filter(|line| line[LINE - 1] < head).count() * LINE;

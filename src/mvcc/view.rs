@@ -154,7 +154,7 @@ impl View {
         {
             let before = rest.len();
             if are_consecutive(rest, SCANNED_ROWS) && self.base.pending_row(first).is_none() {
-                // After an error, the next row is read alone. The scan may have failed at a row that is not wanted.
+                // A scan may fail at a row that is not wanted. If a wanted one is damaged, `with_row` reports it.
                 let _ = self.base.reader.for_each_row(first, i64::MAX, |revision, row| {
                     if revision != rest[0] {
                         return Ok(false);

@@ -402,9 +402,6 @@ fn counts_are_exact_over_many_keys() {
     assert_eq!(store.keys(), 1);
 }
 
-/// If a compaction has removed rows that a view needs, reads of this view fail with `Overtaken`, and `read_newest`
-/// retries with a fresh view. A compaction removes rows only after a view of its revision, or of a later one, has
-/// been published.
 #[test]
 fn rows_that_are_read_together_equal_those_read_alone() {
     let (mut store, mut backend) = open(&Arc::default());
@@ -451,6 +448,9 @@ fn the_changes_of_a_txn_do_not_keep_the_buffer_of_its_request() {
     }
 }
 
+/// If a compaction has removed rows that a view needs, reads of this view fail with `Overtaken`, and `read_newest`
+/// retries with a fresh view. A compaction removes rows only after a view of its revision, or of a later one, has
+/// been published.
 #[test]
 fn an_overtaken_reader_takes_a_fresh_view() {
     let (mut store, _backend) = open(&Arc::default());

@@ -356,7 +356,7 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         initial_corrupt_check: flags.bool("initial-corrupt-check") || feature_gates.is_on("InitialCorruptCheck"),
         work: Work {
             batch_interval: or_default(flags.duration("backend-batch-interval"), Duration::from_millis(100)),
-            // etcd has 10,000. A smaller batch takes less memory, and its commit delays the log for less long.
+            // etcd has 10,000. A smaller batch takes less memory, and its commit delays the log for less time.
             batch_operations: number_or("backend-batch-limit", 2_500),
             compaction_pause: or_default(flags.duration("compaction-sleep-interval"), Duration::from_millis(10)),
             compaction_revisions: number_or("compaction-batch-limit", 1_000),

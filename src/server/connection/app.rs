@@ -13,8 +13,8 @@ use tower::{BoxError, Service};
 
 use crate::server::api::direct::{Call, Direct};
 
-/// The routes of a port. Most requests are calls of the KV service. They skip the router, which takes a tenth of the
-/// CPU time of a short call.
+/// The routes of a port. The most frequent calls, those of [`Direct`], skip the router, which takes a tenth of the CPU
+/// time of a short call.
 #[derive(Clone)]
 pub struct App(Arc<(Option<Direct>, Router)>);
 
