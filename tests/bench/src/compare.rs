@@ -237,8 +237,8 @@ fn serve(plan: &Plan, side: usize, round: usize, group: &[Cell], results: &mut R
     Ok(())
 }
 
-/// The endpoints that the clients of a round use. In `endpoints`, the leader's comes first. A lone client uses the first
-/// endpoint, and is faster at the leader. So the leader takes each place in turn, the same one for both servers.
+/// The endpoints that the clients of a round use. In `endpoints`, the leader's comes first. A lone client uses the
+/// first endpoint, and is faster at the leader. So the leader takes each place in turn, the same one for both servers.
 fn arranged(plan: &Plan, round: usize, mut endpoints: Vec<String>) -> Vec<String> {
     if plan.leader {
         endpoints.truncate(1);
