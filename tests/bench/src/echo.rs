@@ -18,11 +18,11 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use http_body::{Body, Frame, SizeHint};
 use lockstep_http2::{Answer, Answering, Connection, Head, Options, PREFACE, Received, Service};
-use lockstep_proto::etcdserverpb::{PutResponse, ResponseHeader};
+use lockstep_proto::etcdserverpb::{LeaseKeepAliveResponse, PutResponse, ResponseHeader};
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -33,6 +33,10 @@ const OPTIONS: Options = Options {
     ping_timeout: Duration::from_secs(10),
     min_time_between_pings: Duration::ZERO,
 };
+
+const GRPC: &str = "application/grpc";
+const HEADER: ResponseHeader =
+    ResponseHeader { cluster_id: 1 << 63, member_id: 1 << 63, revision: 1 << 20, raft_term: 2 };
 
 pub fn main(mut args: Args) -> Result<bool, String> {
     let listen = args.value("--listen", "127.0.0.1:0".to_string())?;
@@ -78,8 +82,7 @@ async fn serve(listen: &str, log: Option<Log>, role: Role) -> std::io::Result<bo
         }
         (Some(log), Role::Follower(leader)) => Durability::Majority(Member::follow(log, &leader).await?),
     };
-    let header = ResponseHeader { cluster_id: 1 << 63, member_id: 1 << 63, revision: 1 << 20, raft_term: 2 };
-    let answer = client::frame(&PutResponse { header: Some(header), prev_kv: None }).freeze();
+    let answer = client::frame(&PutResponse { header: Some(HEADER), prev_kv: None }).freeze();
     loop {
         let (socket, _) = listener.accept().await?;
         socket.set_nodelay(true)?;
@@ -97,13 +100,14 @@ struct Echo(Bytes, Durability);
 
 impl Service for Echo {
     type Call = ();
-    type Body = Page;
+    type Body = Answers;
 
     fn call(&self, head: &Arc<Head>) -> Option<()> {
-        head.headers.get("content-type").is_some_and(|kind| kind == "application/grpc").then_some(())
+        let is_unary = head.path.path() != client::KEEP_ALIVE;
+        head.headers.get("content-type").is_some_and(|kind| is_unary && kind == GRPC).then_some(())
     }
 
-    fn answer(&self, (): &(), request: Bytes) -> Answering<Answer<Page>> {
+    fn answer(&self, (): &(), request: Bytes) -> Answering<Answer<Answers>> {
         let answer = self.0.clone();
         let written = match &self.1 {
             Durability::None => None,
@@ -118,29 +122,48 @@ impl Service for Echo {
         })
     }
 
-    /// Other requests get a page, so that a browser shows something.
-    fn respond(&self, _: Request<Received>) -> Answering<Response<Page>> {
-        let mut response = Response::new(Page(Some(Bytes::from_static(b"This server answers calls of gRPC.\n"))));
-        response.headers_mut().insert("content-type", HeaderValue::from_static("text/plain"));
+    /// Requests other than keep-alives get a page, so that a browser shows something.
+    fn respond(&self, request: Request<Received>) -> Answering<Response<Answers>> {
+        let (kind, answers) = if request.uri().path() == client::KEEP_ALIVE {
+            let renewed = LeaseKeepAliveResponse { header: Some(HEADER), id: 1 << 62, ttl: 600 };
+            (GRPC, Answers::Each(request.into_body(), client::frame(&renewed).freeze()))
+        } else {
+            ("text/plain", Answers::Page(Some(Bytes::from_static(b"This server answers calls of gRPC.\n"))))
+        };
+        let mut response = Response::new(answers);
+        response.headers_mut().insert("content-type", HeaderValue::from_static(kind));
         Box::pin(async move { response })
     }
 }
 
-struct Page(Option<Bytes>);
+enum Answers {
+    Page(Option<Bytes>),
+    /// This message for each frame of the request. The client waits for it before it sends the next.
+    Each(Received, Bytes),
+}
 
-impl Body for Page {
+impl Body for Answers {
     type Data = Bytes;
     type Error = Infallible;
 
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready(self.0.take().map(|text| Ok(Frame::data(text))))
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let data = match self.get_mut() {
+            Answers::Page(text) => text.take(),
+            Answers::Each(requests, answer) => {
+                ready!(Pin::new(requests).poll_frame(cx)).and_then(Result::ok).map(|_| answer.clone())
+            }
+        };
+        Poll::Ready(data.map(|data| Ok(Frame::data(data))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_none()
+        matches!(self, Answers::Page(None))
     }
 
     fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.0.as_ref().map_or(0, Bytes::len) as u64)
+        match self {
+            Answers::Page(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
+            Answers::Each(..) => SizeHint::default(),
+        }
     }
 }

@@ -8,7 +8,7 @@
 use crate::args::Args;
 use crate::client::{self, Calls, frame};
 use crate::compare::{Side, sides};
-use crate::servers::Cluster;
+use crate::servers::{Cluster, Echo};
 use crate::usage;
 use bytes::Bytes;
 use hdrhistogram::Histogram;
@@ -306,18 +306,26 @@ fn latency(run: &Run) -> Result<Figures, String> {
 }
 
 /// Measures keep-alives on 100 streams. Each stream has its own lease, and sends a keep-alive as soon as the
-/// previous one is answered.
+/// previous one is answered. The echo server then gets the same load: no server can need less than it does.
 fn keep_alive(run: &Run) -> Result<Figures, String> {
+    let (rate, cpu_us) = renew(&run.endpoint, run.seconds, || run.cluster.cpu_seconds())?;
+    let echo = Echo::start(0, run.cluster.dir())?;
+    let (_, echo_us) = renew(&echo.endpoints[0], run.seconds, || echo.cpu_seconds())?;
+    Ok(vec![("keep-alives/s", rate), ("server CPU us each", cpu_us), ("echo server CPU us each", echo_us)])
+}
+
+/// Returns the keep-alives per second, and the server's microseconds of CPU for each.
+fn renew(endpoint: &str, seconds: Duration, cpu_seconds: impl Fn() -> f64) -> Result<(f64, f64), String> {
     on_this_thread(async {
-        let calls = Calls::open(&run.endpoint).await?;
+        let calls = Calls::open(endpoint).await?;
         let mut streams = Vec::new();
         for _ in 0..100 {
             let granted: LeaseGrantResponse =
                 calls.unary(client::GRANT, &LeaseGrantRequest { ttl: 600, id: 0 }).await?;
             streams.push((granted.id, calls.stream(client::KEEP_ALIVE).await?));
         }
-        let (cpu, start) = (run.cluster.cpu_seconds(), Instant::now());
-        let end = start + run.seconds;
+        let (cpu, start) = (cpu_seconds(), Instant::now());
+        let end = start + seconds;
         let keeping = streams.into_iter().map(|(id, mut stream)| {
             tokio::task::spawn_local(async move {
                 let request = frame(&LeaseKeepAliveRequest { id }).freeze();
@@ -338,9 +346,7 @@ fn keep_alive(run: &Run) -> Result<Figures, String> {
         for stream in keeping.collect::<Vec<_>>() {
             count += stream.await.map_err(|why| why.to_string())??;
         }
-        let cpu = run.cluster.cpu_seconds() - cpu;
-        let seconds = start.elapsed().as_secs_f64();
-        Ok(vec![("keep-alives/s", count as f64 / seconds), ("server CPU us each", cpu * 1e6 / count as f64)])
+        Ok((count as f64 / start.elapsed().as_secs_f64(), (cpu_seconds() - cpu) * 1e6 / count as f64))
     })
 }
 
