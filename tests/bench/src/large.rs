@@ -15,7 +15,22 @@ pub const QUOTA: &[&str] = &["--quota-backend-bytes", "68719476736"];
 const VALUE_BYTES: u64 = 1800;
 const FILL_WITHIN: Duration = Duration::from_secs(2 * 60 * 60);
 
+/// A run takes long, so an error has the figures that were measured before it.
 pub fn figures(gigabytes: u64, seconds: Duration, side: &Side, cluster: &mut Cluster) -> Result<Figures, String> {
+    let mut all = Figures::new();
+    match measure(gigabytes, seconds, side, cluster, &mut all) {
+        Ok(()) => Ok(all),
+        Err(why) => Err(all.iter().fold(why, |text, (what, figure)| format!("{text}; {what}: {figure:.2}"))),
+    }
+}
+
+fn measure(
+    gigabytes: u64,
+    seconds: Duration,
+    side: &Side,
+    cluster: &mut Cluster,
+    all: &mut Figures,
+) -> Result<(), String> {
     let endpoints = cluster.endpoints();
     let endpoint = endpoints[0].clone();
     let run = |load: &Load| -> Result<Outcome, String> {
@@ -29,7 +44,6 @@ pub fn figures(gigabytes: u64, seconds: Duration, side: &Side, cluster: &mut Clu
         let keys = gigabytes * 1_000_000_000 / VALUE_BYTES;
         Load { keys, value_size: VALUE_BYTES as usize, seconds, ..Load::new(op, endpoints.clone(), 100) }
     };
-    let mut all = Figures::new();
     let filled = run(&Load { seconds: FILL_WITHIN, clients: 1000, conns: 8, ..load(Op::Put).fill() })?;
     all.push(("fill MB/s", (filled.ops * VALUE_BYTES) as f64 / 1e6 / filled.seconds));
     all.push(("fill put p99 ms", filled.percentile_us(99.0) / 1000.0));
@@ -60,5 +74,5 @@ pub fn figures(gigabytes: u64, seconds: Duration, side: &Side, cluster: &mut Clu
     all.push(("defragmentation s", took.as_secs_f64()));
     all.push(("file GB after it", after.db_size as f64 / 1e9));
     all.push(("RSS MiB, highest since the restart", cluster.memory_mib().1));
-    Ok(all)
+    Ok(())
 }

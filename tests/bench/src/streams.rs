@@ -114,12 +114,12 @@ pub fn in_turns(
         }
         usage::progress("");
         let [a, b] = &figures;
-        let (Some(first), false) = (a.first(), b.is_empty()) else { continue };
+        let Some(first) = b.first().or(a.first()) else { continue };
         for (nth, &(what, _)) in first.iter().enumerate() {
             let median = |all: &[Figures]| {
                 let mut values: Vec<f64> = all.iter().map(|figures| figures[nth].1).collect();
                 values.sort_by(f64::total_cmp);
-                values[values.len() / 2]
+                values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
             };
             let (a, b) = (median(a), median(b));
             println!("| {scenario} | {what} | {a:.2} | {b:.2} | {:.2} |", b / a);
