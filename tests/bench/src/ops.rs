@@ -61,7 +61,8 @@ pub fn main(mut args: Args) -> Result<bool, String> {
     let dir = dir.canonicalize().map_err(|why| format!("find {}: {why}", dir.display()))?;
     let plan = Plan { keys, gigabytes, seconds, dir: dir.join(format!("ops-{}", std::process::id())) };
     let names: Vec<&str> = known().filter(|name| only.iter().any(|wanted| wanted == name)).collect();
-    println!("{keys} keys of 256 B, medians of {rounds} rounds, interleaved.\n");
+    let large = if names.contains(&LARGE) { format!(" ({LARGE}: {gigabytes} GB)") } else { String::new() };
+    println!("{keys} keys of 256 B{large}, medians of {rounds} rounds, interleaved.\n");
     let (lines, good) = in_turns(&sides, &names, rounds, |name, side| turn(&plan, name, side));
     Ok(floors(&lines) && good)
 }
