@@ -14,6 +14,7 @@
 //! Rows that compare equal stay in key order. etcd does not promise this order, because Go's sort is stable only
 //! for short lists.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use bytes::Bytes;
@@ -96,7 +97,7 @@ pub fn short(view: &View, req: &RangeRequest, limit_bytes: usize) -> Result<Opti
     let Selection { revisions, more, count, rev } = select(view, req)?;
     let mut kvs = Vec::with_capacity(revisions.len().min(limit_bytes));
     let mut bytes = 0;
-    with_selected(view, req, &revisions, |revision, row| {
+    each_selected(view, req, &revisions, |revision, row| {
         bytes += row.len();
         if bytes <= limit_bytes {
             kvs.push(decoded(revision, row)?);
@@ -107,24 +108,36 @@ pub fn short(view: &View, req: &RangeRequest, limit_bytes: usize) -> Result<Opti
     Ok((bytes <= limit_bytes).then_some(RangeResponse { header, kvs, more, count }))
 }
 
-/// Reads rows of a [`Selection`]. Calls `f` with the marshalled `KeyValue` that the answer must contain for each row,
-/// until `f` returns `false`.
-pub fn with_selected(
+/// Reads a row of a [`Selection`] and calls `f` with the marshalled `KeyValue` that the answer must contain for
+/// this row.
+pub fn with_selected<T>(
+    view: &View,
+    req: &RangeRequest,
+    revision: Revision,
+    f: impl FnOnce(&[u8]) -> T,
+) -> Result<T, Error> {
+    view.with_row(revision, |row| Ok(f(&as_answered(req, revision, row)?)))?
+}
+
+/// Like [`with_selected`] for each of these rows, until `f` returns `false`. This is faster for consecutive rows.
+pub fn each_selected(
     view: &View,
     req: &RangeRequest,
     revisions: &[Revision],
     mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
 ) -> Result<(), Error> {
-    view.with_rows(revisions, |revision, row| {
-        if !req.keys_only {
-            return f(revision, row);
-        }
-        let mut kv = without_value(row, revision)?;
-        if is_from_index(req) {
-            kv.lease = 0;
-        }
-        f(revision, &kv.encode_to_vec())
-    })
+    view.with_rows(revisions, |revision, row| f(revision, &as_answered(req, revision, row)?))
+}
+
+fn as_answered<'a>(req: &RangeRequest, revision: Revision, row: &'a [u8]) -> Result<Cow<'a, [u8]>, Error> {
+    if !req.keys_only {
+        return Ok(row.into());
+    }
+    let mut kv = without_value(row, revision)?;
+    if is_from_index(req) {
+        kv.lease = 0;
+    }
+    Ok(kv.encode_to_vec().into())
 }
 
 /// Decodes the row of a revision.
@@ -142,13 +155,8 @@ fn filtered_and_sorted(
 ) -> Result<Vec<Revision>, Error> {
     let mut kvs = Vec::with_capacity(located.len());
     for (nth, revision) in located.iter().enumerate() {
-        let mut kv =
-            view.with_row(
-                *revision,
-                |row| {
-                    if by_value { decoded(*revision, row) } else { without_value(row, *revision) }
-                },
-            )??;
+        let read = |row: &[u8]| if by_value { decoded(*revision, row) } else { without_value(row, *revision) };
+        let mut kv = view.with_row(*revision, read)??;
         if passes(req, &kv) {
             // Replace the key by the row's position in `located`. `located` is in key order, so the positions sort
             // as the keys do. After sorting, each position leads back to the row's revision.

@@ -59,7 +59,7 @@ impl Rest {
         let view = self.view.get();
         let mut chunk = BytesMut::new();
         let rows = &self.revisions[self.at..];
-        range::with_selected(&view, &self.request, rows, |_, row| {
+        range::each_selected(&view, &self.request, rows, |_, row| {
             if chunk.capacity() == 0 {
                 chunk.reserve(rows.len().saturating_mul(row.len() + 8).min(CHUNK_BYTES) + row.len() + 8);
             }
@@ -76,7 +76,7 @@ impl Rest {
     fn len(&mut self) -> Result<u64, Error> {
         let view = self.view.get();
         let mut sum = 0;
-        range::with_selected(&view, &self.request, &self.revisions[self.at..], |_, row| {
+        range::each_selected(&view, &self.request, &self.revisions[self.at..], |_, row| {
             sum += 1 + (encoded_len_varint(row.len() as u64) + row.len()) as u64;
             Ok(true)
         })?;

@@ -67,7 +67,7 @@ impl Chunks {
         let rows = &self.selection.revisions[self.at..];
         let rows = &rows[..rows.len().min(self.keys)];
         let mut chunk = pb::RangeResponse { kvs: Vec::with_capacity(rows.len()), ..Default::default() };
-        range::with_selected(&view, &self.request, rows, |revision, row| {
+        range::each_selected(&view, &self.request, rows, |revision, row| {
             chunk.kvs.push(range::decoded(revision, row)?);
             Ok(true)
         })?;
