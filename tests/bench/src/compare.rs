@@ -9,7 +9,7 @@ use crate::args::Args;
 use crate::load::{self, Load, Op};
 use crate::moving::move_leader;
 use crate::report;
-use crate::servers::{Cluster, Echo};
+use crate::servers::{Bound, Cluster, Echo};
 use crate::streams::on_this_thread;
 use crate::usage;
 use serde_json::{Value, json};
@@ -43,8 +43,8 @@ pub struct Figure {
 #[derive(Default)]
 pub struct Results {
     pub cells: BTreeMap<Cell, [Vec<Figure>; 2]>,
-    /// By the number of logs that the echo servers have, and by the number of clients.
-    pub echo: BTreeMap<(usize, usize), Vec<Figure>>,
+    /// By the kind of the echo servers, and by the number of clients.
+    pub echo: BTreeMap<(Bound, usize), Vec<Figure>>,
     pub fdatasync_per_second: Vec<f64>,
     pub failures: Vec<String>,
 }
@@ -248,26 +248,37 @@ fn arranged(plan: &Plan, round: usize, mut endpoints: Vec<String>) -> Vec<String
     endpoints
 }
 
-/// Measures the plain echo server, and the one with a log. For a cluster, the log is replicated on three servers.
+/// Measures the echo servers that do the least of what so many members must do.
 fn echo(plan: &Plan, round: usize, group: &[Cell], results: &mut Results) {
     let mut clients: Vec<_> = group.iter().map(|cell| cell.clients).collect();
     clients.sort_unstable();
     clients.dedup();
-    for logs in [0, if group[0].members == 1 { 1 } else { 3 }] {
+    let bounds = match group[0].members {
+        1 => [Bound::Plain, Bound::Log],
+        _ => [Bound::ConfirmedRead, Bound::ReplicatedLog],
+    };
+    for bound in bounds {
+        let op = if bound == Bound::ConfirmedRead { Op::Linearizable } else { Op::Put };
         let run = |results: &mut Results| {
-            let servers = Echo::start(logs, &plan.dir)?;
+            let servers = Echo::start(bound, &plan.dir)?;
             for &clients in &clients {
-                usage::progress(&format!("echo with {logs} logs and {clients} clients"));
-                let cell = Cell { op: Op::Put, clients, ..group[0] };
+                usage::progress(&format!("{}, {clients} clients", bound.name()));
+                let cell = Cell { op, clients, ..group[0] };
                 let mut load = settings(plan, cell, arranged(plan, round, servers.endpoints.clone()));
                 (load.warm_up, load.seconds) = (Duration::from_millis(200), Duration::from_secs(1));
+                if op != Op::Put {
+                    load.value_size = crate::echo::VALUE_BYTES;
+                }
                 let (outcome, before, after) = load::run(&load, || servers.cpu_seconds())?;
-                results.echo.entry((logs, clients)).or_default().push(figure(&outcome, after - before, (0.0, 0.0)));
+                if outcome.failed() > 0 {
+                    return Err(format!("{:?}, no answer: {}", outcome.errors, outcome.unfinished));
+                }
+                results.echo.entry((bound, clients)).or_default().push(figure(&outcome, after - before, (0.0, 0.0)));
             }
             Ok::<_, String>(())
         };
         if let Err(why) = run(results) {
-            results.failures.push(format!("echo with {logs} logs: {why}"));
+            results.failures.push(format!("{}: {why}", bound.name()));
         }
     }
 }

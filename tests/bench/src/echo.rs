@@ -2,7 +2,8 @@
 //! results show how fast any server could be on this machine at the moment.
 //!
 //! With `--log FILE`, each request is in a file, and the file on the disk, before its answer leaves. That is the least
-//! that a single member has to do for a put. With `--lead` and `--follow`, three servers replicate this log.
+//! that a single member has to do for a put. With `--lead` and `--follow`, three servers replicate this log. A range
+//! goes into no log, but one of three servers answers it only after a round trip to another.
 //!
 //! The report of `compare` shows the results of the echo server next to those of the compared servers, so that a
 //! reader can distinguish a slow server from a busy machine.
@@ -18,7 +19,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use http_body::{Body, Frame, SizeHint};
 use lockstep_http2::{Answer, Answering, Connection, Head, Options, PREFACE, Received, Service};
-use lockstep_proto::etcdserverpb::{LeaseKeepAliveResponse, PutResponse, ResponseHeader};
+use lockstep_proto::etcdserverpb::{LeaseKeepAliveResponse, PutResponse, RangeResponse, ResponseHeader};
+use lockstep_proto::mvccpb::KeyValue;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,6 +35,9 @@ const OPTIONS: Options = Options {
     ping_timeout: Duration::from_secs(10),
     min_time_between_pings: Duration::ZERO,
 };
+
+/// The size of the value with which a range is answered.
+pub const VALUE_BYTES: usize = 256;
 
 const GRPC: &str = "application/grpc";
 const HEADER: ResponseHeader =
@@ -82,11 +87,16 @@ async fn serve(listen: &str, log: Option<Log>, role: Role) -> std::io::Result<bo
         }
         (Some(log), Role::Follower(leader)) => Durability::Majority(Member::follow(log, &leader).await?),
     };
-    let answer = client::frame(&PutResponse { header: Some(HEADER), prev_kv: None }).freeze();
+    let pair = KeyValue { key: "00000000".into(), value: vec![b'a'; VALUE_BYTES].into(), ..Default::default() };
+    let echo = Echo {
+        written: client::frame(&PutResponse { header: Some(HEADER), prev_kv: None }).freeze(),
+        read: client::frame(&RangeResponse { header: Some(HEADER), kvs: vec![pair], more: false, count: 1 }).freeze(),
+        durability,
+    };
     loop {
         let (socket, _) = listener.accept().await?;
         socket.set_nodelay(true)?;
-        tokio::spawn(tokio::task::unconstrained(connection(socket, Echo(answer.clone(), durability.clone()))));
+        tokio::spawn(tokio::task::unconstrained(connection(socket, echo.clone())));
     }
 }
 
@@ -96,27 +106,47 @@ async fn connection(mut socket: TcpStream, echo: Echo) -> std::io::Result<()> {
     Connection::new(socket, &[], OPTIONS, echo).await
 }
 
-struct Echo(Bytes, Durability);
+#[derive(Clone)]
+struct Echo {
+    /// The answers to a put and to a range.
+    written: Bytes,
+    read: Bytes,
+    durability: Durability,
+}
+
+#[derive(Clone, Copy)]
+enum Call {
+    Read,
+    Write,
+}
 
 impl Service for Echo {
-    type Call = ();
+    type Call = Call;
     type Body = Answers;
 
-    fn call(&self, head: &Arc<Head>) -> Option<()> {
-        let is_unary = head.path.path() != client::KEEP_ALIVE;
-        head.headers.get("content-type").is_some_and(|kind| is_unary && kind == GRPC).then_some(())
+    fn call(&self, head: &Arc<Head>) -> Option<Call> {
+        let call = match head.path.path() {
+            client::KEEP_ALIVE => return None,
+            client::RANGE => Call::Read,
+            _ => Call::Write,
+        };
+        head.headers.get("content-type").is_some_and(|kind| kind == GRPC).then_some(call)
     }
 
-    fn answer(&self, (): &(), request: Bytes) -> Answering<Answer<Answers>> {
-        let answer = self.0.clone();
-        let written = match &self.1 {
-            Durability::None => None,
-            Durability::Log(log) => Some(log.write(request)),
-            Durability::Majority(member) => Some(member.write(request)),
+    fn answer(&self, call: &Call, request: Bytes) -> Answering<Answer<Answers>> {
+        let answer = match call {
+            Call::Read => self.read.clone(),
+            Call::Write => self.written.clone(),
+        };
+        let done = match (&self.durability, call) {
+            (Durability::None, _) | (Durability::Log(_), Call::Read) => None,
+            (Durability::Log(log), Call::Write) => Some(log.write(request)),
+            (Durability::Majority(member), Call::Read) => Some(member.read()),
+            (Durability::Majority(member), Call::Write) => Some(member.write(request)),
         };
         Box::pin(async move {
-            if let Some(written) = written {
-                written.await.expect("the log is written until this process ends");
+            if let Some(done) = done {
+                done.await.expect("the log and the member work until this process ends");
             }
             Answer::Message(answer)
         })

@@ -50,7 +50,8 @@ pub fn json(plan: &Plan, results: &Results) -> Value {
     });
     let cells = cells.collect::<Vec<_>>();
     let echo = results.echo.iter();
-    let echo = echo.map(|((logs, clients), rounds)| json!({"logs": logs, "clients": clients, "rounds": raw(rounds)}));
+    let echo =
+        echo.map(|((bound, clients), rounds)| json!({"kind": bound.name(), "clients": clients, "rounds": raw(rounds)}));
     let echo: Vec<_> = echo.collect();
     json!({
         "a": plan.sides[0].name, "b": plan.sides[1].name, "rounds": plan.rounds,
@@ -64,17 +65,13 @@ pub fn json(plan: &Plan, results: &Results) -> Value {
 /// to the machine.
 fn machine(out: &mut String, results: &Results) {
     let disk = &results.fdatasync_per_second;
-    let _ = writeln!(out, "Disk: {} fdatasync/s on a growing file ({}).", whole(median(disk)), spread(disk));
-    for ((logs, clients), figures) in &results.echo {
+    let _ = writeln!(out, "Disk: {} fdatasync/s on a growing file ({}).\n", whole(median(disk)), spread(disk));
+    for ((bound, clients), figures) in &results.echo {
         let rates: Vec<_> = figures.iter().map(|figure| figure.ops_per_second).collect();
         let _ = writeln!(
             out,
-            "Echo server{}, {clients} clients: {} requests/s ({}), p99 {:.2} ms, {:.2} CPU s / 100k.",
-            match logs {
-                0 => "",
-                1 => " with a log",
-                _ => "s with a replicated log",
-            },
+            "* {}, {clients} clients: {} requests/s ({}), p99 {:.2} ms, {:.2} CPU s / 100k.",
+            bound.name(),
             whole(median(&rates)),
             spread(&rates),
             middle(figures, |f| f.p99_us) / 1000.0,

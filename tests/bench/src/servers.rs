@@ -174,6 +174,34 @@ fn stop(members: &mut [Member]) {
     }
 }
 
+/// What echo servers do before they answer a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Bound {
+    Plain,
+    Log,
+    ReplicatedLog,
+    ConfirmedRead,
+}
+
+impl Bound {
+    pub fn name(self) -> &'static str {
+        match self {
+            Bound::Plain => "echo",
+            Bound::Log => "echo with a log",
+            Bound::ReplicatedLog => "echo with a replicated log",
+            Bound::ConfirmedRead => "echo that asks a peer",
+        }
+    }
+
+    fn logs(self) -> usize {
+        match self {
+            Bound::Plain => 0,
+            Bound::Log => 1,
+            Bound::ReplicatedLog | Bound::ConfirmedRead => 3,
+        }
+    }
+}
+
 /// This program's echo servers, each in a process of its own.
 pub struct Echo {
     children: Vec<Child>,
@@ -183,12 +211,11 @@ pub struct Echo {
 }
 
 impl Echo {
-    /// The number of logs is 0, 1 or 3. Each server syncs a log in `dir` before a request is answered. Without logs,
-    /// there is one server.
-    pub fn start(logs: usize, dir: &Path) -> Result<Echo, String> {
+    /// Starts a server for each log, or one without a log. The logs are in `dir`.
+    pub fn start(bound: Bound, dir: &Path) -> Result<Echo, String> {
         use std::io::BufRead;
         let program = std::env::current_exe().map_err(|why| format!("find this program: {why}"))?;
-        let logs = (0..logs).map(|number| dir.join(format!("echo-{number}.log"))).collect();
+        let logs = (0..bound.logs()).map(|number| dir.join(format!("echo-{number}.log"))).collect();
         let mut echo = Echo { children: Vec::new(), endpoints: Vec::new(), logs };
         let mut leader = None;
         for number in 0..echo.logs.len().max(1) {

@@ -8,7 +8,7 @@
 use crate::args::Args;
 use crate::client::{self, Calls, frame};
 use crate::compare::{Side, sides};
-use crate::servers::{Cluster, Echo};
+use crate::servers::{Bound, Cluster, Echo};
 use crate::usage;
 use bytes::Bytes;
 use hdrhistogram::Histogram;
@@ -309,7 +309,7 @@ fn latency(run: &Run) -> Result<Figures, String> {
 /// previous one is answered. The echo server then gets the same load: no server can need less than it does.
 fn keep_alive(run: &Run) -> Result<Figures, String> {
     let (rate, cpu_us) = renew(&run.endpoint, run.seconds, || run.cluster.cpu_seconds())?;
-    let echo = Echo::start(0, run.cluster.dir())?;
+    let echo = Echo::start(Bound::Plain, run.cluster.dir())?;
     let (_, echo_us) = renew(&echo.endpoints[0], run.seconds, || echo.cpu_seconds())?;
     Ok(vec![("keep-alives/s", rate), ("server CPU us each", cpu_us), ("echo server CPU us each", echo_us)])
 }

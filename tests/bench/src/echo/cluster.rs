@@ -1,12 +1,14 @@
-//! The logs of three echo servers, with the messages that Raft needs for a write, and nothing else: no terms, no
-//! checksums, no elections, no store.
+//! The logs of three echo servers, with the messages that Raft needs for a write or a read, and nothing else: no terms,
+//! no checksums, no elections, no store.
 //!
 //! A member collects its requests in batches. A follower sends a batch to the leader. The leader sends each batch to
 //! both followers, and all three write it to their logs. When two of them have synced it, the member that has received
 //! the requests answers them.
 //!
-//! A message is a length and so many bytes of a batch. An empty one means "the next batch is synced" on its way to the
-//! leader, and "your next batch is committed" on its way to a follower.
+//! For a batch of reads, a member asks its peers, and waits for the first reply. The only peer of a follower is the
+//! leader.
+//!
+//! A message is a length and so many bytes: a batch, which has at least four, or one of the signals below.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,6 +22,11 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::log::Log;
+
+/// "The next batch is synced" on its way to the leader, and "your next batch is committed" on its way to a follower.
+const DONE: &[u8] = b"";
+const ASK: &[u8] = b"?";
+const REPLY: &[u8] = b"!";
 
 /// One of the three servers. Clones share their state.
 #[derive(Clone)]
@@ -39,6 +46,11 @@ struct State {
     /// On the leader: how many batches each member has synced, and how many are committed.
     synced: [u64; 3],
     committed: u64,
+    /// Reads for which the peers have not been asked yet, and the batches of those that wait for a reply.
+    reads: Vec<oneshot::Sender<()>>,
+    asked: VecDeque<Vec<oneshot::Sender<()>>>,
+    /// How many replies each member has sent.
+    replies: [u64; 3],
 }
 
 impl Member {
@@ -55,7 +67,7 @@ impl Member {
     pub fn write(&self, request: Bytes) -> oneshot::Receiver<()> {
         let (committed, receiver) = oneshot::channel();
         let mut state = self.state();
-        // The length keeps a batch of empty requests from being empty.
+        // The length keeps a batch from looking like a signal.
         state.batch.put_u32(request.len() as u32);
         state.batch.put(request);
         state.waiting.push(committed);
@@ -63,6 +75,18 @@ impl Member {
             let member = self.clone();
             // The task runs after those of the connections, which add their requests first.
             tokio::spawn(async move { member.propose() });
+        }
+        receiver
+    }
+
+    /// The receiver gets a message when a peer has replied to a question that was sent after this call.
+    pub fn read(&self) -> oneshot::Receiver<()> {
+        let (confirmed, receiver) = oneshot::channel();
+        let mut state = self.state();
+        state.reads.push(confirmed);
+        if state.reads.len() == 1 {
+            let member = self.clone();
+            tokio::spawn(async move { member.state().ask() });
         }
         receiver
     }
@@ -77,6 +101,9 @@ impl Member {
             origins: VecDeque::new(),
             synced: [0; 3],
             committed: 0,
+            reads: Vec::new(),
+            asked: VecDeque::new(),
+            replies: [0; 3],
         })));
         for (number, socket) in (1..).zip(peers) {
             socket.set_nodelay(true)?;
@@ -108,20 +135,22 @@ impl Member {
         tokio::spawn(async move {
             written.await.expect("the log is written until this process ends");
             let mut state = member.state();
-            if state.leads() { state.has_synced(0) } else { state.send(1, Bytes::new()) }
+            if state.leads() { state.has_synced(0) } else { state.send(1, DONE.into()) }
         });
     }
 
     async fn receive(self, peer: usize, from: OwnedReadHalf) -> io::Result<()> {
         let mut from = BufReader::with_capacity(256 << 10, from);
         loop {
-            let mut batch = vec![0; from.read_u32().await? as usize];
-            from.read_exact(&mut batch).await?;
+            let mut message = vec![0; from.read_u32().await? as usize];
+            from.read_exact(&mut message).await?;
             let mut state = self.state();
-            match (batch.is_empty(), state.leads()) {
-                (false, _) => self.append(&mut state, peer, batch.into()),
-                (true, true) => state.has_synced(peer),
-                (true, false) => state.answer(),
+            match &message[..] {
+                DONE if state.leads() => state.has_synced(peer),
+                DONE => state.answer(),
+                ASK => state.send(peer, REPLY.into()),
+                REPLY => state.has_replied(peer),
+                _ => self.append(&mut state, peer, message.into()),
             }
         }
     }
@@ -145,15 +174,32 @@ impl State {
         self.committed += 1;
         match self.origins.pop_front().expect("a batch is appended before it is synced") {
             0 => self.answer(),
-            follower => self.send(follower, Bytes::new()),
+            follower => self.send(follower, DONE.into()),
         }
     }
 
     fn answer(&mut self) {
-        for committed in self.proposed.pop_front().expect("a batch is proposed before it is committed") {
-            // The client may have left.
-            let _ = committed.send(());
+        wake(self.proposed.pop_front().expect("a batch is proposed before it is committed"));
+    }
+
+    fn ask(&mut self) {
+        self.asked.push_back(std::mem::take(&mut self.reads));
+        (1..=self.peers.len()).for_each(|peer| self.send(peer, ASK.into()));
+    }
+
+    fn has_replied(&mut self, peer: usize) {
+        let is_first = self.replies.iter().all(|replies| *replies <= self.replies[peer]);
+        self.replies[peer] += 1;
+        if is_first {
+            wake(self.asked.pop_front().expect("a peer is asked before it replies"));
         }
+    }
+}
+
+fn wake(requests: Vec<oneshot::Sender<()>>) {
+    for request in requests {
+        // The client may have left.
+        let _ = request.send(());
     }
 }
 
