@@ -5,7 +5,7 @@
 //! the same length, and a row is a tombstone if its `KeyValue` has only the field `key`. Values are parsed in
 //! place, without copies.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 use prost::encoding::encoded_len_varint;
@@ -69,7 +69,7 @@ impl Row {
     /// Decodes the row's `KeyValue`. For a tombstone, the result has only the key and, as in etcd's events, the
     /// revision of the deletion.
     pub fn decode(&self) -> Result<KeyValue, Error> {
-        let mut kv = decode(self.revision, self.value.clone())?;
+        let mut kv = decode_row(self.revision, self.value.clone())?;
         kv.mod_revision = self.revision.main;
         Ok(kv)
     }
@@ -109,7 +109,8 @@ pub fn sharing(row: &Bytes, kv: KeyValue) -> KeyValue {
     KeyValue { key, value, ..kv }
 }
 
-pub fn decode(revision: Revision, value: Bytes) -> Result<KeyValue, Error> {
+/// Decodes the row of a revision. The result shares the memory of `Bytes`, and copies from a slice.
+pub fn decode_row(revision: Revision, value: impl Buf) -> Result<KeyValue, Error> {
     KeyValue::decode(value)
         .map_err(|e| Error::Storage(format!("the row of revision {}.{} is damaged: {e}", revision.main, revision.sub)))
 }

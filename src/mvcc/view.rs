@@ -15,9 +15,9 @@ use super::index::{Described, Index, KeyRange, Pruned};
 use super::lost::explain;
 use super::overlay::{Bucket, BucketChange, BucketEntry, Overlay, Seq};
 use super::read::{Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
-use super::row::{Row, Rows, decode};
+use super::row::{Row, Rows, decode_row};
 
-/// The least number of consecutive rows for which a scan is faster than a search for each.
+/// So many consecutive rows are read with one scan. A scan begins with a search, so it gains little for fewer.
 const SCANNED_ROWS: usize = 4;
 
 /// The places from which values are read: redb as of one commit, and the batches after that commit, oldest first.
@@ -261,7 +261,7 @@ impl Base {
         };
         let read = |revision| {
             let row = self.row(revision).map_err(|error| explain(self, index, stamp.rev, revision, error))?;
-            decode(revision, row)
+            decode_row(revision, row)
         };
         if options.keys_only && want > 0 {
             let (found, count) = at_revision(stamp, options.rev, |at| index.describe(range, at, want))?;

@@ -187,6 +187,7 @@ pub struct Portions {
     pub batch_operations: usize,
 }
 
+/// For work without clients. A server commits smaller batches: see `--backend-batch-limit`.
 impl Default for Portions {
     fn default() -> Portions {
         Portions { compact_revisions: 1_000, batch_operations: 10_000 }

@@ -24,7 +24,7 @@ use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 
 use crate::mvcc::read::{Error, RangeOptions, Read, Revision};
-use crate::mvcc::{View, header};
+use crate::mvcc::{View, decode_row, header};
 
 /// Answers a range request. In the response header, only the revision is set: the newest revision of the reader.
 pub fn range<R: Read + ?Sized>(reader: &R, req: &RangeRequest) -> Result<RangeResponse, Error> {
@@ -100,7 +100,7 @@ pub fn short(view: &View, req: &RangeRequest, limit_bytes: usize) -> Result<Opti
     each_selected(view, req, &revisions, |revision, row| {
         bytes += row.len();
         if bytes <= limit_bytes {
-            kvs.push(decoded(revision, row)?);
+            kvs.push(decode_row(revision, row)?);
         }
         Ok(bytes <= limit_bytes)
     })?;
@@ -140,11 +140,6 @@ fn as_answered<'a>(req: &RangeRequest, revision: Revision, row: &'a [u8]) -> Res
     Ok(kv.encode_to_vec().into())
 }
 
-/// Decodes the row of a revision.
-pub fn decoded(revision: Revision, row: &[u8]) -> Result<KeyValue, Error> {
-    KeyValue::decode(row).map_err(|_| damaged(revision))
-}
-
 /// Filters and sorts the rows at the revisions in `located`. Values are held in memory only if the rows are sorted
 /// by value; otherwise only the metadata of the rows is held in memory.
 fn filtered_and_sorted(
@@ -154,16 +149,18 @@ fn filtered_and_sorted(
     located: &[Revision],
 ) -> Result<Vec<Revision>, Error> {
     let mut kvs = Vec::with_capacity(located.len());
-    for (nth, revision) in located.iter().enumerate() {
-        let read = |row: &[u8]| if by_value { decoded(*revision, row) } else { without_value(row, *revision) };
-        let mut kv = view.with_row(*revision, read)??;
+    let mut nth = 0u64;
+    view.with_rows(located, |revision, row| {
+        let mut kv = if by_value { decode_row(revision, row) } else { without_value(row, revision) }?;
         if passes(req, &kv) {
             // Replace the key by the row's position in `located`. `located` is in key order, so the positions sort
             // as the keys do. After sorting, each position leads back to the row's revision.
-            kv.key = Bytes::copy_from_slice(&(nth as u64).to_be_bytes());
+            kv.key = Bytes::copy_from_slice(&nth.to_be_bytes());
             kvs.push(kv);
         }
-    }
+        nth += 1;
+        Ok(true)
+    })?;
     sort(req, &mut kvs);
     let place = |kv: &KeyValue| u64::from_be_bytes(kv.key[..].try_into().expect("written above"));
     Ok(kvs.iter().map(|kv| located[place(kv) as usize]).collect())

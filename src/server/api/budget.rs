@@ -204,8 +204,9 @@ pub fn delete_bytes(view: &View, req: &DeleteRangeRequest) -> Result<u64, Error>
 pub fn rows_bytes(view: &View, req: &RangeRequest) -> Result<u64, Error> {
     let (revisions, _) = view.locate(&req.key, &req.range_end, req.revision, range::rows_wanted(req))?;
     let mut sum = 0;
-    for revision in revisions {
-        sum += view.with_row(revision, |row| row.len())? as u64;
-    }
+    view.with_rows(&revisions, |_, row| {
+        sum += row.len() as u64;
+        Ok(true)
+    })?;
     Ok(sum)
 }

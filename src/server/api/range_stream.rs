@@ -16,8 +16,8 @@ use super::budget::Permit;
 use super::held_view::HeldView;
 use super::store_status;
 use crate::member::apply::range::{self, Selection};
-use crate::mvcc::View;
 use crate::mvcc::read::Error;
+use crate::mvcc::{View, decode_row};
 use crate::server::node::Node;
 use crate::server::threads::blocking::{BlockingJob, run_blocking};
 
@@ -68,7 +68,7 @@ impl Chunks {
         let rows = &rows[..rows.len().min(self.keys)];
         let mut chunk = pb::RangeResponse { kvs: Vec::with_capacity(rows.len()), ..Default::default() };
         range::each_selected(&view, &self.request, rows, |revision, row| {
-            chunk.kvs.push(range::decoded(revision, row)?);
+            chunk.kvs.push(decode_row(revision, row)?);
             Ok(true)
         })?;
         self.at += chunk.kvs.len();
