@@ -458,6 +458,11 @@ fn a_single_member_answers_as_etcd() {
         let header = answers[0].header.expect("a header");
         assert!(header.revision > 1 && header.member_id != 0 && header.raft_term != 0, "{kind:?}: {header:?}");
 
+        // These ids have the longest encoding, and together they are longer than the buffers of a stream.
+        let ids: Vec<i64> = (-300..0).collect();
+        let answers = client.keep_alive(&ids).expect("keep-alives");
+        assert_eq!(answers.iter().map(|a| a.id).collect::<Vec<_>>(), ids, "{kind:?}");
+
         // A revocation deletes all keys of the lease in one revision. If the lease has no keys, there is no new
         // revision.
         let revoked = client.lease_revoke(LeaseRevokeRequest { id: 11 }).expect("a revocation");
@@ -538,6 +543,21 @@ fn followers_forward_to_the_leader_and_a_new_leader_takes_over() {
     wait_until("expiry under the new leader", Duration::from_secs(20), || !exists(&client, "short"));
     assert_eq!(client.keep_alive(&[1]).expect("a keep-alive")[0].ttl, 60);
     assert!(exists(&client, "long"));
+}
+
+/// The leader still believes that it leads when the keep-alive arrives.
+#[test]
+fn a_leader_without_its_followers_renews_nothing() {
+    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let first = leader(&cluster, &[0, 1, 2]);
+    let client = cluster.client(first);
+    grant(&client, 1, 60);
+    let mut stream = client.keep_alive_stream();
+    assert_eq!(stream.renew(1).expect("a keep-alive").ttl, 60);
+    for follower in (0..3).filter(|i| *i != first) {
+        cluster.members[follower].kill();
+    }
+    assert_eq!(stream.renew(1).expect_err("there is no quorum").message(), EtcdError::NoLeader.message());
 }
 
 /// The leader is paused while requests go through the followers. The requests are answered as soon as there is a

@@ -1,5 +1,6 @@
 //! The most frequent calls without the layers of HTTP: those of the KV service, and grants and revocations of leases.
-//! Short calls are answered as they arrive, with the same metrics, limits and errors as all others.
+//! Short calls are answered as they arrive, with the same metrics, limits and errors as all others. Long calls of the
+//! KV service, and streams of keep-alives, skip only the router.
 
 use std::sync::Arc;
 
@@ -14,13 +15,14 @@ use tonic::Status;
 use tower::Service;
 
 use super::chunked_range::{LongAnswer, encoded};
-use super::{counted, finish, gzip, kv, lease};
+use super::{counted, finish, gzip, keep_alive, kv, lease};
 use crate::server::caller::Client;
 use crate::server::connection::limits::{self, Account};
 use crate::server::metrics::METRICS;
 use crate::server::metrics::calls::MethodMetrics;
 
 const KV_SERVICE: &str = "/etcdserverpb.KV/";
+const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const GRPC: &str = "application/grpc";
 /// The headers of a call that is answered here are no larger. Larger ones are charged to their connection.
 const HEAD_BYTES: usize = 1 << 10;
@@ -59,15 +61,18 @@ enum Method {
 }
 
 impl Direct {
-    /// Whether a request for this path is a call of the KV service.
+    /// Whether a request for this path skips the router.
     pub fn serves(path: &str) -> bool {
-        path.starts_with(KV_SERVICE)
+        path.starts_with(KV_SERVICE) || path == KEEP_ALIVE
     }
 
-    /// Answers a call of the KV service that is not short.
+    /// Answers a call that skips the router, and is not short.
     pub async fn answer(&self, request: axum::extract::Request) -> Response {
-        let answer = async |request| {
-            let Ok(response) = self.served.clone().call(request).await;
+        let answer = async |request: axum::extract::Request| {
+            let Ok(response) = match request.uri().path() {
+                KEEP_ALIVE => Ok(keep_alive::answer(self.lease.forwarder(), self.max_request, request).await),
+                _ => self.served.clone().call(request).await,
+            };
             finish(response.map(Body::new))
         };
         counted::counted(self.max_request, request, answer).await

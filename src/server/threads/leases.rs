@@ -139,6 +139,18 @@ impl Node {
         }
     }
 
+    /// Like [`Node::renew_leases`], but waits only for the read-index round. Returns `None` if the renewal needs more:
+    /// the log, or another member.
+    pub(in crate::server) async fn renew_at_once(&self, id: i64) -> Result<Option<i64>, EtcdError> {
+        let Some(term) = self.confirm().await?.led else { return Ok(None) };
+        let mut keeper = self.leases.keeper.lock();
+        Ok(match keeper.renew(self.now(), id, term) {
+            Renewal::Renewed { ttl_s } => Some(ttl_s),
+            Renewal::NotFound => Some(0),
+            Renewal::Later | Renewal::NotLeader => None,
+        })
+    }
+
     /// Returns the remaining time of a lease, or `None` if the lease does not exist. Fails if this member is not the
     /// leader.
     pub async fn lease_time_to_live(

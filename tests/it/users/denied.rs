@@ -15,7 +15,10 @@ const SECRET: &str = "a value that no log may have";
 fn logged(cluster: &Cluster) -> Vec<[String; 4]> {
     let log = cluster.members[0].log();
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let denied = lines.filter(|line| line["msg"] == "denied a request");
+    let denied = lines.filter(|line| line["msg"] == "denied a request").inspect(|line| {
+        let is_about_leases = line["method"].as_str().is_some_and(|method| method.contains(".Lease/"));
+        assert!(!is_about_leases || line["remote-addr"] != "", "the client's address is missing: {line}");
+    });
     let fields = ["user-name", "method", "request", "error"];
     denied.map(|line| fields.map(|name| line[name].as_str().expect("a text").to_owned())).collect()
 }
@@ -35,7 +38,7 @@ fn every_kind_of_denial_is_counted_and_logged() {
     let mut watched = alice.watch(watch("b"));
     assert!(!watched.next().expect("a response").canceled);
 
-    let cases: [Case; 17] = [
+    let cases: [Case; 18] = [
         ("read", "alice", "KV/Range", "key:\"c\" range_end:\"d\"", &|| error(alice.range(get("c", "d")))),
         ("read", "", "KV/Range", "key:\"b\"", &|| error(nobody.range_stream(get("b", "")))),
         ("write", "alice", "KV/Put", "put:<key:\"c\" value_size:28>", &|| error(alice.put(secret("c")))),
@@ -56,6 +59,9 @@ fn every_kind_of_denial_is_counted_and_logged() {
             error(alice.lease_revoke(LeaseRevokeRequest { id: lease }))
         }),
         ("lease", "alice", "Lease/LeaseKeepAlive", "ID:9", &|| error(alice.keep_alive(&[lease]))),
+        ("lease", "alice", "Lease/LeaseTimeToLive", "ID:9", &|| {
+            error(alice.lease_time_to_live(LeaseTimeToLiveRequest { id: lease, keys: true }))
+        }),
         ("lease", "alice", "Lease/LeaseLeases", "", &|| error(alice.lease_leases(LeaseLeasesRequest {}))),
         ("administration", "alice", "KV/Compact", "revision:2", &|| {
             error(alice.compact(CompactionRequest { revision: 2, physical: false }))
