@@ -179,7 +179,7 @@ fn without_value(row: &[u8], revision: Revision) -> Result<KeyValue, Error> {
 }
 
 fn damaged(revision: Revision) -> Error {
-    Error::Storage(format!("the row of revision {}.{} is not a KeyValue", revision.main, revision.sub))
+    Error::Storage(format!("the row of revision {}.{} is damaged: it is not a KeyValue", revision.main, revision.sub))
 }
 
 fn is_from_index(req: &RangeRequest) -> bool {

@@ -48,8 +48,7 @@ impl Forwarder {
             match self.node.renew_at_once(id).await {
                 Ok(Some(ttl)) => return Ok(vec![ttl]),
                 Ok(None) => {}
-                Err(EtcdError::Timeout) => return Err(self.timed_out()),
-                Err(error) => return Err(error),
+                Err(error) => return Err(self.explained(error)),
             }
         }
         match Box::pin(self.send(deadline, LeaseRequest::Renew(ids))).await? {
@@ -72,14 +71,15 @@ impl Forwarder {
         Instant::now() + self.node.request_timeout
     }
 
-    fn timed_out(&self) -> EtcdError {
-        if self.node.status().leader == 0 { EtcdError::NoLeader } else { EtcdError::Timeout }
+    /// As in etcd, a request that times out without a leader says so.
+    fn explained(&self, error: EtcdError) -> EtcdError {
+        if error == EtcdError::Timeout && self.node.status().leader == 0 { EtcdError::NoLeader } else { error }
     }
 
     /// Retries until the leader answers or the request times out.
     async fn send(&self, deadline: Instant, request: LeaseRequest<'_>) -> Result<LeaseReply, EtcdError> {
         let sent = tokio::time::timeout_at(deadline, self.send_until(deadline, &request)).await;
-        sent.unwrap_or_else(|_| Err(self.timed_out()))
+        sent.unwrap_or(Err(EtcdError::Timeout)).map_err(|error| self.explained(error))
     }
 
     async fn send_until(&self, deadline: Instant, request: &LeaseRequest<'_>) -> Result<LeaseReply, EtcdError> {
