@@ -138,6 +138,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
         if head.has(ACK) {
             return Ok(());
         }
+        let former_window = self.control.stream_window;
         for setting in payload.chunks_exact(6) {
             let name = u16::from_be_bytes([setting[0], setting[1]]);
             let value = u32::from_be_bytes([setting[2], setting[3], setting[4], setting[5]]);
@@ -152,6 +153,12 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
             }
         }
         frame::put(&mut self.output.tail, SETTINGS, ACK, 0, &[]);
+        // Only now: a client may apply its settings when they are acknowledged, and refuse data that comes earlier.
+        if self.control.stream_window > former_window {
+            let sending = self.streams.open.iter().filter(|(_, stream)| stream.sending.is_some());
+            let waiting: Vec<u32> = sending.map(|(number, _)| *number).collect();
+            waiting.into_iter().for_each(|stream| self.send(stream));
+        }
         Ok(())
     }
 
@@ -162,17 +169,12 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
         if window > MOST_WINDOW_BYTES {
             return Err(Fault::Connection(Code::FlowControl));
         }
-        let mut waiting = Vec::new();
-        for (number, stream) in &mut self.streams.open {
+        for stream in self.streams.open.values_mut() {
             stream.send_window += more;
             if stream.send_window > MOST_WINDOW_BYTES {
                 return Err(Fault::Connection(Code::FlowControl));
             }
-            if more > 0 && stream.sending.is_some() {
-                waiting.push(*number);
-            }
         }
-        waiting.into_iter().for_each(|stream| self.send(stream));
         Ok(())
     }
 

@@ -231,18 +231,41 @@ fn session(message: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// The payloads of the DATA frames, by stream.
-fn data(mut answers: &[u8]) -> Vec<(u8, Vec<u8>)> {
-    let mut found: Vec<(u8, Vec<u8>)> = Vec::new();
-    while let Some((head, rest)) = answers.split_first_chunk::<9>() {
+/// The head and the payload of each frame.
+fn frames(mut answers: &[u8]) -> impl Iterator<Item = (&[u8; 9], &[u8])> {
+    std::iter::from_fn(move || {
+        let (head, rest) = answers.split_first_chunk::<9>()?;
         let (payload, rest) = rest.split_at(usize::from(head[1]) << 8 | usize::from(head[2]));
+        answers = rest;
+        Some((head, payload))
+    })
+}
+
+/// An answer waits for its window. Of two sizes in one frame, only the last one counts.
+#[test]
+fn a_larger_window_is_used_only_after_its_acknowledgement() {
+    let window = |bytes: u8| [0, 4, 0, 0, 0, bytes];
+    let call = [
+        frame(SETTINGS, 0, &window(0)),
+        frame(HEADERS, END_HEADERS, &head("POST", "/call", &[("content-type", "application/grpc")])),
+        frame(DATA, END_STREAM, b"\0\0\0\0\x01m"),
+    ];
+    let sent = answers(&[&call.concat(), &frame(SETTINGS, 0, &[window(100), window(2)].concat())]);
+    let from_the_answer = frames(&sent).skip_while(|(head, _)| head[3] != HEADERS).skip(1);
+    let lengths: Vec<_> = from_the_answer.map(|(head, payload)| (head[3], payload.len())).collect();
+    assert_eq!(lengths, [(SETTINGS, 0), (DATA, 2)]);
+}
+
+/// The payloads of the DATA frames, by stream.
+fn data(answers: &[u8]) -> Vec<(u8, Vec<u8>)> {
+    let mut found: Vec<(u8, Vec<u8>)> = Vec::new();
+    for (head, payload) in frames(answers) {
         if head[3] == DATA {
             match found.iter_mut().find(|(stream, _)| *stream == head[8]) {
                 Some((_, data)) => data.extend(payload),
                 None => found.push((head[8], payload.to_vec())),
             }
         }
-        answers = rest;
     }
     found.sort();
     found
