@@ -17,7 +17,7 @@ use super::overlay::{Bucket, BucketChange, BucketEntry, Overlay, Seq};
 use super::read::{Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
 use super::row::{Row, Rows, decode_row};
 
-/// At least this many consecutive rows are read with one scan. A scan begins with a search, so it gains little for fewer.
+/// At least this many consecutive rows are read with one scan. For fewer, a scan gains little.
 const SCANNED_ROWS: usize = 4;
 
 /// The places from which values are read: redb as of one commit, and the batches after that commit, oldest first.
