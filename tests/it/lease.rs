@@ -554,10 +554,19 @@ fn a_leader_without_its_followers_renews_nothing() {
     grant(&client, 1, 60);
     let mut stream = client.keep_alive_stream();
     assert_eq!(stream.renew(1).expect("a keep-alive").ttl, 60);
+    let others: Vec<_> = (0..8).map(|_| cluster.client(first)).collect();
     for follower in (0..3).filter(|i| *i != first) {
         cluster.members[follower].kill();
     }
-    assert_eq!(stream.renew(1).expect_err("there is no quorum").message(), EtcdError::NoLeader.message());
+    std::thread::scope(|scope| {
+        // Keep-alives that arrive together are renewed as a batch, which must fail with the same error.
+        let batches: Vec<_> = others.iter().map(|client| scope.spawn(|| client.keep_alive(&[1; 10]))).collect();
+        assert_eq!(stream.renew(1).expect_err("there is no quorum").message(), EtcdError::NoLeader.message());
+        for batch in batches {
+            let refusal = batch.join().expect("no panic").expect_err("there is no quorum");
+            assert_eq!(refusal.message(), EtcdError::NoLeader.message());
+        }
+    });
 }
 
 /// The leader is paused while requests go through the followers. The requests are answered as soon as there is a

@@ -41,14 +41,12 @@ impl Forwarder {
     /// Returns the TTL of each lease; 0 for a lease that does not exist.
     pub async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>, EtcdError> {
         let deadline = self.deadline();
-        // The usual case at the leader needs no timer, because the read-index round has the same time limit.
-        if let &[id] = ids
-            && self.node.status().leader == self.node.member_id
-        {
-            match self.node.renew_at_once(id).await {
-                Ok(Some(ttl)) => return Ok(vec![ttl]),
-                Ok(None) => {}
-                Err(error) => return Err(self.explained(error)),
+        // The usual case at the leader saves the timer of `send`, because a renewal has its own time limit.
+        if self.node.status().leader == self.node.member_id {
+            match self.node.renew_leases(ids).await {
+                Ok(ttls) => return Ok(ttls),
+                Err(Unable::NotPrimary) => {}
+                Err(Unable::Failed(error)) => return Err(self.explained(error)),
             }
         }
         match Box::pin(self.send(deadline, LeaseRequest::Renew(ids))).await? {

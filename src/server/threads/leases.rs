@@ -47,6 +47,8 @@ pub enum Unable {
 const TICK: Duration = Duration::from_millis(100);
 /// The maximum number of leases that are processed before the lock is released for other threads.
 const LIST_LEASES: usize = 4_096;
+/// Stands for the TTL of a lease whose renewal is not answered yet.
+const OPEN: i64 = i64::MIN;
 
 impl Leases {
     pub fn new(election_ms: u64, heartbeat_ms: u64) -> Leases {
@@ -101,54 +103,45 @@ impl Leases {
 
 impl Node {
     /// Renews these leases. Returns for each lease its TTL in seconds, or 0 if the lease does not exist. Fails if
-    /// this member is not the leader.
+    /// this member is not the leader, and after the request timeout.
     pub async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Unable> {
-        let mut news = self.leases.news.subscribe();
+        let deadline = tokio::time::Instant::now() + self.request_timeout;
+        // The read-index round has the same time limit, so the usual case needs no timer.
         let term = self.confirm().await.map_err(Unable::Failed)?.led.ok_or(Unable::NotPrimary)?;
-        let mut ttls = vec![0; ids.len()];
-        let mut open: Vec<usize> = (0..ids.len()).collect();
-        loop {
-            news.borrow_and_update();
-            let mut is_leader = true;
-            {
-                let mut keeper = self.leases.keeper.lock();
-                let now = self.now();
-                open.retain(|at| match keeper.renew(now, ids[*at], term) {
-                    Renewal::Renewed { ttl_s } => {
-                        ttls[*at] = ttl_s;
-                        false
-                    }
-                    Renewal::NotFound => false,
-                    Renewal::Later => true,
-                    Renewal::NotLeader => {
-                        is_leader = false;
-                        false
-                    }
-                });
+        let mut ttls = vec![OPEN; ids.len()];
+        if !self.renew_open(term, ids, &mut ttls)? {
+            let renewed = tokio::time::timeout_at(deadline, self.renew_later(term, ids, &mut ttls));
+            Box::pin(renewed).await.unwrap_or(Err(Unable::Failed(EtcdError::Timeout)))?;
+        }
+        Ok(ttls)
+    }
+
+    /// Tries to renew each lease whose TTL is still [`OPEN`]. Returns whether all are answered now.
+    fn renew_open(&self, term: u64, ids: &[i64], ttls: &mut [i64]) -> Result<bool, Unable> {
+        let mut keeper = self.leases.keeper.lock();
+        let now = self.now();
+        for (id, ttl) in ids.iter().zip(&mut *ttls).filter(|(_, ttl)| **ttl == OPEN) {
+            match keeper.renew(now, *id, term) {
+                Renewal::Renewed { ttl_s } => *ttl = ttl_s,
+                Renewal::NotFound => *ttl = 0,
+                Renewal::Later => {}
+                Renewal::NotLeader => return Err(Unable::NotPrimary),
             }
-            if !is_leader {
-                return Err(Unable::NotPrimary);
-            }
-            if open.is_empty() {
-                return Ok(ttls);
-            }
+        }
+        Ok(!ttls.contains(&OPEN))
+    }
+
+    /// Repeats [`Node::renew_open`] after each piece of news, until all leases are answered.
+    async fn renew_later(&self, term: u64, ids: &[i64], ttls: &mut [i64]) -> Result<(), Unable> {
+        // This comes before the first attempt, so that no news is missed.
+        let mut news = self.leases.news.subscribe();
+        while !self.renew_open(term, ids, ttls)? {
             self.leases.woken.notify_one();
             if self.is_stopping() || news.changed().await.is_err() {
                 return Err(Unable::Failed(EtcdError::Stopped));
             }
         }
-    }
-
-    /// Like [`Node::renew_leases`], but waits only for the read-index round. Returns `None` if the renewal needs more:
-    /// the log, or another member.
-    pub(in crate::server) async fn renew_at_once(&self, id: i64) -> Result<Option<i64>, EtcdError> {
-        let Some(term) = self.confirm().await?.led else { return Ok(None) };
-        let mut keeper = self.leases.keeper.lock();
-        Ok(match keeper.renew(self.now(), id, term) {
-            Renewal::Renewed { ttl_s } => Some(ttl_s),
-            Renewal::NotFound => Some(0),
-            Renewal::Later | Renewal::NotLeader => None,
-        })
+        Ok(())
     }
 
     /// Returns the remaining time of a lease, or `None` if the lease does not exist. Fails if this member is not the
