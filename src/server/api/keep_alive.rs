@@ -12,13 +12,14 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use lockstep_proto::etcdserverpb as pb;
 use prost::Message;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::lease_forwarder::Forwarder;
 use super::lease_rights::Rights;
 use super::status;
+use super::stream_codec::{StreamCodec, buffers};
 use crate::member::error::EtcdError;
 use crate::server::traces::{Parent, calls, requests as spans};
 
@@ -28,13 +29,16 @@ const BATCH: usize = 256;
 pub type Answers = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
 type Requests = Streaming<pb::LeaseKeepAliveRequest>;
 
-/// Answers a call that has skipped the router. The generated service cannot use [`SmallBuffers`].
+/// Answers a call that has skipped the router. The generated service cannot use a [`StreamCodec`].
 pub async fn answer(
     forwarder: Forwarder,
     max_request: usize,
     request: http::Request<Body>,
 ) -> http::Response<tonic::body::Body> {
-    Grpc::new(SmallBuffers).max_decoding_message_size(max_request).streaming(forwarder, request).await
+    Grpc::new(StreamCodec::new(AnswerEncoder))
+        .max_decoding_message_size(max_request)
+        .streaming(forwarder, request)
+        .await
 }
 
 pub async fn open(forwarder: Forwarder, request: Request<Requests>) -> Result<Answers, Status> {
@@ -160,31 +164,15 @@ impl Renewer {
     }
 }
 
-/// Encodes and decodes with buffers for a few messages. tonic's have 8 KiB each, and it uses them from end to end, so
-/// those of a hundred streams do not stay in the processor's cache.
-struct SmallBuffers;
+#[derive(Clone, Copy)]
+struct AnswerEncoder;
 
+/// The initial size of a stream's buffers, which is enough for a few messages.
 const BUFFER_BYTES: usize = 128;
-const FLUSH_BYTES: usize = 32 << 10;
 /// Six numbers of at most ten bytes, each with a tag, and the tag and the length of the header.
 const LONGEST_ANSWER: usize = 6 * 11 + 2;
 
-impl Codec for SmallBuffers {
-    type Encode = pb::LeaseKeepAliveResponse;
-    type Decode = pb::LeaseKeepAliveRequest;
-    type Encoder = SmallBuffers;
-    type Decoder = SmallBuffers;
-
-    fn encoder(&mut self) -> SmallBuffers {
-        SmallBuffers
-    }
-
-    fn decoder(&mut self) -> SmallBuffers {
-        SmallBuffers
-    }
-}
-
-impl Encoder for SmallBuffers {
+impl Encoder for AnswerEncoder {
     type Item = pb::LeaseKeepAliveResponse;
     type Error = Status;
 
@@ -199,19 +187,6 @@ impl Encoder for SmallBuffers {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, FLUSH_BYTES)
-    }
-}
-
-impl Decoder for SmallBuffers {
-    type Item = pb::LeaseKeepAliveRequest;
-    type Error = Status;
-
-    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Self::Item>, Status> {
-        Message::decode(from).map(Some).map_err(|error| Status::internal(error.to_string()))
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, FLUSH_BYTES)
+        buffers(BUFFER_BYTES)
     }
 }

@@ -23,6 +23,7 @@ pub(in crate::server) mod ops;
 mod queue;
 mod range_stream;
 mod snapshot;
+mod stream_codec;
 pub mod watch;
 mod watch_rights;
 

@@ -18,11 +18,12 @@ use futures_util::future::BoxFuture;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use prost::Message;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
 use tonic::server::{Grpc, NamedService, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::status;
+use super::stream_codec::{StreamCodec, buffers};
 use super::watch_rights::Rights;
 use crate::member::error::EtcdError;
 use crate::member::watch::{self, StreamId, What};
@@ -233,7 +234,7 @@ impl<S> Drop for WatchStream<S> {
     }
 }
 
-/// The gRPC service. It is written by hand because generated services cannot use [`WatchCodec`].
+/// The gRPC service. It is written by hand because generated services cannot use a [`StreamCodec`].
 #[derive(Clone)]
 pub struct WatchServer {
     pub node: Arc<Node>,
@@ -261,7 +262,7 @@ where
         if request.uri().path() != "/etcdserverpb.Watch/Watch" {
             return Box::pin(ready(Ok(Status::unimplemented("").into_http())));
         }
-        let mut grpc = Grpc::new(WatchCodec).max_decoding_message_size(self.max_request);
+        let mut grpc = Grpc::new(StreamCodec::new(FrameEncoder)).max_decoding_message_size(self.max_request);
         let method = Method(self.node.clone());
         Box::pin(async move { Ok(grpc.streaming(method, request).await) })
     }
@@ -291,29 +292,11 @@ async fn open(
     Ok(WatchStream::open(node, caller, proof, wants_leader, request.into_inner())?.charged_to(account))
 }
 
-/// Encodes frames, and decodes watch requests.
-struct WatchCodec;
-
-impl Codec for WatchCodec {
-    type Encode = Frame;
-    type Decode = WatchRequest;
-    type Encoder = FrameEncoder;
-    type Decoder = RequestDecoder;
-
-    fn encoder(&mut self) -> FrameEncoder {
-        FrameEncoder
-    }
-
-    fn decoder(&mut self) -> RequestDecoder {
-        RequestDecoder
-    }
-}
-
+#[derive(Clone, Copy)]
 struct FrameEncoder;
 
-/// The initial size of a stream's encoding buffer. It is small, because there may be many thousands of streams.
+/// The initial size of a stream's buffers.
 const BUFFER_BYTES: usize = 512;
-const FLUSH_BYTES: usize = 32 << 10;
 
 impl Encoder for FrameEncoder {
     type Item = Frame;
@@ -336,17 +319,6 @@ impl Encoder for FrameEncoder {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, FLUSH_BYTES)
-    }
-}
-
-struct RequestDecoder;
-
-impl Decoder for RequestDecoder {
-    type Item = WatchRequest;
-    type Error = Status;
-
-    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<WatchRequest>, Status> {
-        WatchRequest::decode(from).map(Some).map_err(|error| Status::internal(error.to_string()))
+        buffers(BUFFER_BYTES)
     }
 }

@@ -1,0 +1,56 @@
+//! Encodes and decodes the messages of a stream that has an encoder of its own: watches and keep-alives.
+
+use std::marker::PhantomData;
+
+use prost::Message;
+use tonic::Status;
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, Encoder};
+
+/// Buffers that begin with `bytes`. tonic's begin with 8 KiB, which is too much for many thousands of streams. It also
+/// uses them from end to end, so those of a hundred streams do not stay in the processor's cache.
+pub fn buffers(bytes: usize) -> BufferSettings {
+    /// So many bytes of encoded answers are sent without waiting for more.
+    const FLUSH_BYTES: usize = 32 << 10;
+    BufferSettings::new(bytes, FLUSH_BYTES)
+}
+
+/// Encodes answers with `E`, and decodes requests of the type `R` with a buffer like that of `E`.
+pub struct StreamCodec<E, R>(E, PhantomData<R>);
+
+impl<E, R> StreamCodec<E, R> {
+    pub fn new(encoder: E) -> Self {
+        StreamCodec(encoder, PhantomData)
+    }
+}
+
+impl<E, R> Codec for StreamCodec<E, R>
+where
+    E: Encoder<Error = Status, Item: Send + 'static> + Copy + Send + 'static,
+    R: Message + Default + 'static,
+{
+    type Encode = E::Item;
+    type Decode = R;
+    type Encoder = E;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> E {
+        self.0
+    }
+
+    fn decoder(&mut self) -> Self {
+        StreamCodec::new(self.0)
+    }
+}
+
+impl<E: Encoder, R: Message + Default> Decoder for StreamCodec<E, R> {
+    type Item = R;
+    type Error = Status;
+
+    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<R>, Status> {
+        R::decode(from).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        self.0.buffer_settings()
+    }
+}
