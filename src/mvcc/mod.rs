@@ -43,6 +43,7 @@ pub use compact::{CompactProgress, Pass};
 pub use defrag::{Reopened, link_refusal};
 pub use hash::{HashKv, Survivors};
 pub use overlay::{Bucket, BucketEntry};
+pub(crate) use row::damaged_row;
 pub use row::{Header, Row, Rows, decode_row, header, is_tombstone, parse_row_key, row_key};
 pub use store::{Options, Store};
 pub use txn::WriteTxn;

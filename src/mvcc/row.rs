@@ -111,8 +111,11 @@ pub fn sharing(row: &Bytes, kv: KeyValue) -> KeyValue {
 
 /// Decodes the row of a revision. The result shares the memory of `Bytes`, and copies from a slice.
 pub fn decode_row(revision: Revision, value: impl Buf) -> Result<KeyValue, Error> {
-    KeyValue::decode(value)
-        .map_err(|e| Error::Storage(format!("the row of revision {}.{} is damaged: {e}", revision.main, revision.sub)))
+    KeyValue::decode(value).map_err(|error| damaged_row(revision, error))
+}
+
+pub(crate) fn damaged_row(revision: Revision, why: impl std::fmt::Display) -> Error {
+    Error::Storage(format!("the row of revision {}.{} is damaged: {why}", revision.main, revision.sub))
 }
 
 /// Whether a stored `KeyValue` is a tombstone, which has no field after the key.

@@ -24,7 +24,7 @@ use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 
 use crate::mvcc::read::{Error, RangeOptions, Read, Revision};
-use crate::mvcc::{View, decode_row, header};
+use crate::mvcc::{View, damaged_row, decode_row, header};
 
 /// Answers a range request. In the response header, only the revision is set: the newest revision of the reader.
 pub fn range<R: Read + ?Sized>(reader: &R, req: &RangeRequest) -> Result<RangeResponse, Error> {
@@ -167,7 +167,7 @@ fn filtered_and_sorted(
 }
 
 fn without_value(row: &[u8], revision: Revision) -> Result<KeyValue, Error> {
-    let found = header(row).ok_or_else(|| damaged(revision))?;
+    let found = header(row).ok_or_else(|| damaged_row(revision, "it is not a KeyValue"))?;
     Ok(KeyValue {
         key: Bytes::copy_from_slice(found.key),
         create_revision: found.create_revision,
@@ -176,10 +176,6 @@ fn without_value(row: &[u8], revision: Revision) -> Result<KeyValue, Error> {
         lease: found.lease,
         value: Bytes::new(),
     })
-}
-
-fn damaged(revision: Revision) -> Error {
-    Error::Storage(format!("the row of revision {}.{} is damaged: it is not a KeyValue", revision.main, revision.sub))
 }
 
 fn is_from_index(req: &RangeRequest) -> bool {
