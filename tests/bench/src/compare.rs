@@ -248,16 +248,17 @@ fn arranged(plan: &Plan, round: usize, mut endpoints: Vec<String>) -> Vec<String
     endpoints
 }
 
-/// Measures the echo servers that do the least of what so many members must do.
+/// Measures the echo servers that do the least of what so many members must do, and once a round the plain one.
 fn echo(plan: &Plan, round: usize, group: &[Cell], results: &mut Results) {
     let mut clients: Vec<_> = group.iter().map(|cell| cell.clients).collect();
     clients.sort_unstable();
     clients.dedup();
-    let bounds = match group[0].members {
-        1 => [Bound::Plain, Bound::Log],
-        _ => [Bound::ConfirmedRead, Bound::ReplicatedLog],
+    let plain = (group[0].members == plan.cells[0].members).then_some(Bound::Plain);
+    let bounds: &[Bound] = match group[0].members {
+        1 => &[Bound::Log],
+        _ => &[Bound::ConfirmedRead, Bound::ReplicatedLog],
     };
-    for bound in bounds {
+    for &bound in plain.iter().chain(bounds) {
         let op = if bound == Bound::ConfirmedRead { Op::Linearizable } else { Op::Put };
         let run = |results: &mut Results| {
             let servers = Echo::start(bound, &plan.dir)?;

@@ -63,7 +63,9 @@ pub fn main(mut args: Args) -> Result<bool, String> {
     let names: Vec<&str> = known().filter(|name| only.iter().any(|wanted| wanted == name)).collect();
     let large = if names.contains(&LARGE) { format!(" ({LARGE}: {gigabytes} GB)") } else { String::new() };
     println!("{keys} keys of 256 B{large}, medians of {rounds} rounds, interleaved.\n");
-    let (lines, good) = in_turns(&sides, &names, rounds, |name, side| turn(&plan, name, side));
+    let (mut lines, good) = in_turns(&sides, &names, rounds, |name, side| turn(&plan, name, side));
+    // A server that has failed has no figure to compare. The table says so, and `good` is false.
+    lines.retain(|line| !line.a.is_nan() && !line.b.is_nan());
     Ok(floors(&lines) && good)
 }
 
