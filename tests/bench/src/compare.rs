@@ -46,6 +46,8 @@ pub struct Results {
     /// By the kind of the echo servers, and by the number of clients.
     pub echo: BTreeMap<(Bound, usize), Vec<Figure>>,
     pub fdatasync_per_second: Vec<f64>,
+    /// For each round, the percentage of the processor time that the host withheld from this machine.
+    pub stolen_percent: Vec<f64>,
     pub failures: Vec<String>,
 }
 
@@ -176,6 +178,7 @@ fn measure(plan: &Plan) -> Result<Results, String> {
     std::fs::create_dir_all(&plan.dir).map_err(|why| format!("create {}: {why}", plan.dir.display()))?;
     let mut results = Results::default();
     for round in 1..=plan.rounds {
+        let began = usage::Processors::now();
         for group in plan.cells.chunk_by(|a, b| (a.members, a.fsync_ms) == (b.members, b.fsync_ms)) {
             match usage::fdatasync_rate(&plan.dir, Duration::from_millis(500)) {
                 Ok(rate) => results.fdatasync_per_second.push(rate),
@@ -196,6 +199,7 @@ fn measure(plan: &Plan) -> Result<Results, String> {
                 }
             }
         }
+        results.stolen_percent.push(100.0 * usage::Processors::now().stolen_since(began));
     }
     Ok(results)
 }

@@ -57,15 +57,18 @@ pub fn json(plan: &Plan, results: &Results) -> Value {
         "a": plan.sides[0].name, "b": plan.sides[1].name, "rounds": plan.rounds,
         "seconds": plan.seconds.as_secs_f64(), "value_size": plan.value_size, "keys": plan.keys,
         "fdatasync_per_second": results.fdatasync_per_second, "echo": echo, "cells": cells,
-        "failures": results.failures,
+        "stolen_percent": results.stolen_percent, "failures": results.failures,
     })
 }
 
-/// Writes how fast the disk and the echo server were during the comparison. This shows whether a slow result is due
-/// to the machine.
+/// Writes how fast the disk and the echo server were during the comparison, and how busy the host was. This shows
+/// whether a slow result is due to the machine.
 fn machine(out: &mut String, results: &Results) {
     let disk = &results.fdatasync_per_second;
     let _ = writeln!(out, "Disk: {} fdatasync/s on a growing file ({}).\n", whole(median(disk)), spread(disk));
+    let stolen = &results.stolen_percent;
+    let _ =
+        writeln!(out, "The host withheld {} % of the processor time ({}).\n", whole(median(stolen)), spread(stolen));
     for ((bound, clients), figures) in &results.echo {
         let rates: Vec<_> = figures.iter().map(|figure| figure.ops_per_second).collect();
         let _ = writeln!(
