@@ -97,6 +97,20 @@ fn cve_2020_15114_a_gateway_does_not_connect_to_itself() {
     compare(&["gateway start --listen-addr=localhost:PORT --endpoints=127.0.0.1:PORT"]);
 }
 
+#[test]
+fn a_log_record_is_removed_wherever_it_begins() {
+    let record = "{\"level\":\"info\",\"msg\":\"ListenSocket created\"}\n";
+    for message in ["cannot parse \"127.0.0.1:1\"", "Error: unknown flag\nUsage: {flags}\n"] {
+        assert_eq!(without_log(&format!("{record}{message}{record}{record}")), message);
+    }
+}
+
+/// Both programs log their start, with different fields. Some of etcd's refusals have no line end, and another of its
+/// threads may log after them. So a record can begin in the middle of a line.
+fn without_log(stderr: &str) -> String {
+    stderr.split_inclusive('\n').map(|line| line.split_once("{\"level\":").map_or(line, |(text, _)| text)).collect()
+}
+
 /// Some host names do not exist, and the queries for them must not leave this machine.
 fn compare(lines: &[&str]) {
     in_private_network(|_| compare_here(lines));
@@ -114,9 +128,7 @@ fn compare_here(lines: &[&str]) {
         let args: Vec<&str> = line.split(' ').collect();
         let run = |program| {
             let ended = run_to_end(command(program, dir.path(), &args, &[]));
-            // Both programs log their start, with different fields.
-            let stderr = ended.stderr.split_inclusive('\n').filter(|line| !line.starts_with('{')).collect::<String>();
-            (ended.code, ended.stdout, stderr)
+            (ended.code, ended.stdout, without_log(&ended.stderr))
         };
         let got = run(&ours);
         assert!(got.0.is_some_and(|code| code == 0 || !(got.1.is_empty() && got.2.is_empty())), "{line}: {got:?}");
