@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -150,7 +150,16 @@ fn sighup_ends_a_member_that_has_no_files() {
     ];
     for program in [Some(lockstepd()), Etcd::V37.program("etcd")].into_iter().flatten() {
         let dir = tempfile::tempdir().unwrap();
-        let mut running = start(command(&program, dir.path(), &flags, &[]));
+        let mut server = command(&program, dir.path(), &flags, &[]);
+        // If the tests run under `nohup`, the server would inherit that the signal is ignored.
+        // SAFETY: `signal` may be called between fork and exec.
+        unsafe {
+            server.pre_exec(|| {
+                libc::signal(libc::SIGHUP, libc::SIG_DFL);
+                Ok(())
+            })
+        };
+        let mut running = start(server);
         running.client_address();
         signal(&running, libc::SIGHUP);
         let status = wait(&mut running.child, Duration::from_secs(10)).expect("the process ends");
