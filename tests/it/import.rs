@@ -39,8 +39,8 @@ fn a_killed_etcd_is_imported_with_its_data() {
     for (release, flags, is_torn) in [
         (Etcd::V34, &[][..], false),
         (Etcd::V34, &["--snapshot-count=1000"], true),
-        (Etcd::V35, &[], true),
-        (Etcd::V35, &["--snapshot-count=1000"], false),
+        (Etcd::V35Newest, &[], true),
+        (Etcd::V35Newest, &["--snapshot-count=1000"], false),
     ] {
         let Some(mut cluster) = Cluster::start_with(Kind::Etcd(release), 1, flags) else { return };
         // Adds two learners. The first is removed again, and the second never starts.
@@ -94,7 +94,7 @@ fn a_killed_etcd_is_imported_with_its_data() {
 /// same data.
 #[test]
 fn a_cluster_is_imported_member_by_member() {
-    for release in [Etcd::V34, Etcd::V35] {
+    for release in [Etcd::V34, Etcd::V35Newest] {
         let Some(mut cluster) = Cluster::start_with(Kind::Etcd(release), 3, &["--snapshot-count=500"]) else { return };
         let acknowledged = work_and_die(&mut cluster);
         let before: Vec<PathBuf> = (0..3).map(|i| copied(&cluster, i)).collect();
@@ -171,8 +171,8 @@ fn data_that_cannot_be_imported_is_refused() {
         refused(&broken(name, change), &made, &[], expected);
     }
 
-    let Some(auth) = Cluster::start(Kind::Etcd(Etcd::V35), 1) else { return };
-    let etcdctl = Etcd::V35.program("etcdctl").expect("its server is installed");
+    let Some(auth) = Cluster::start(Kind::Etcd(Etcd::V35Newest), 1) else { return };
+    let etcdctl = Etcd::V35Newest.program("etcdctl").expect("its server is installed");
     for words in [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
         let endpoint = format!("--endpoints={}", auth.members[0].client_url());
         let done = Command::new(&etcdctl).arg(endpoint).args(words).output().expect("etcdctl");

@@ -304,7 +304,7 @@ fn alarms_of(kind: Kind) -> Option<Vec<String>> {
 #[test]
 fn alarms_refuse_the_same_requests_as_in_etcd() {
     let ours = alarms_of(Kind::Lockstepd).expect("lockstepd is built");
-    for release in [Etcd::V35, Etcd::V34] {
+    for release in [Etcd::V35Newest, Etcd::V34] {
         let Some(theirs) = alarms_of(Kind::Etcd(release)) else { continue };
         for (at, (ours, theirs)) in ours.iter().zip(&theirs).enumerate() {
             // The health response of etcd 3.4 has fewer details, so it is not compared.

@@ -11,7 +11,8 @@ use std::path::PathBuf;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Etcd {
     V34,
-    /// 3.5.1, which is installed without Go. It can lose data by itself when it is killed.
+    /// 3.5.1, which is installed without Go. It can lose an acknowledged write when it is killed (etcd #14370), so a
+    /// test that needs the last write after a kill uses `V35Newest`.
     V35,
     /// The newest 3.5.
     V35Newest,
