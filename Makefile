@@ -39,7 +39,7 @@ test: ## formatting, clippy and every test: what CI runs
 	$(CARGO) test --workspace
 
 # Uses the same build as `make test`. tests/clients/run.py installs the libraries; their tool chains must exist.
-conformance: ## compare lockstepd with etcd 3.7.4 through client libraries, and as Kubernetes uses it (ARGS="--only aetcd")
+conformance: ## compare lockstepd with etcd 3.7.5 through client libraries, and as Kubernetes uses it (ARGS="--only aetcd")
 	$(CARGO) build --workspace --bin lockstepd
 	python3 tests/clients/run.py --server $(BUILT)/debug/lockstepd $(ARGS)
 

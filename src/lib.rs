@@ -65,7 +65,7 @@ pub mod wal;
 pub use lockstep_proto as proto;
 
 /// The etcd release whose API, errors and defaults this build implements.
-pub const ETCD_VERSION: &str = "3.7.4";
+pub const ETCD_VERSION: &str = "3.7.5";
 /// The cluster version when all members run this build.
 pub const CLUSTER_VERSION: &str = "3.7.0";
 /// The version of Lockstep itself.

@@ -1,7 +1,7 @@
 //! `lockstepctl`, a replacement for etcdctl: the same commands, flags, environment, output and exit codes.
 //!
 //! [`run`] finds the command of a command line, parses its flags, and calls its function in `commands/`. Output and
-//! exit codes are those of etcdctl 3.7.4, byte for byte, except for the help texts and for the differences that
+//! exit codes are those of etcdctl 3.7.5, byte for byte, except for the help texts and for the differences that
 //! `docs/reference/client-differences.md` lists.
 
 pub mod client;

@@ -89,7 +89,7 @@ class Missing(Exception):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--server", default=str(ROOT / "target/debug/lockstepd"), help="the lockstepd to test")
-    parser.add_argument("--etcd", default=str(ORACLES / "3.7.4/etcd"), help="the etcd to compare with")
+    parser.add_argument("--etcd", default=str(ORACLES / "3.7.5/etcd"), help="the etcd to compare with")
     parser.add_argument("--only", action="append", help="a library; may be repeated")
     parser.add_argument("--out", default=str(ROOT / "target/conformance"), help="where the transcripts go")
     parser.add_argument("--twice", action="store_true", help="etcd against itself: shows unstable results")

@@ -1,5 +1,5 @@
 //! `--config-file`: etcd's YAML file. A file gives the same configuration as the flags that mean the same, and a real
-//! etcd 3.7.4 starts with the same files and refuses the same ones, except where the tables say otherwise.
+//! etcd 3.7.5 starts with the same files and refuses the same ones, except where the tables say otherwise.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -122,7 +122,7 @@ fn a_killed_cluster_continues_with_etcd() {
     cluster.members.iter_mut().for_each(|member| member.kill());
     for member in &mut cluster.members {
         let (from, made) = (member.data_dir.clone(), member.data_dir.with_extension("etcd37"));
-        let said = run(&from, &made, &["--etcd-version=3.7.4"]).expect("an export");
+        let said = run(&from, &made, &["--etcd-version=3.7.5"]).expect("an export");
         assert!(said.contains("for etcd 3.7, or later"), "{said}");
         // What was exported is the same when it is imported again. The import applies committed entries of the log, so
         // the two are compared at the revision of the export.
@@ -177,8 +177,8 @@ fn what_etcd_could_not_continue_is_refused() {
         (&nowhere, &made, &[], "is not a data directory"),
         (&etcd, &made, &[], "is not a store of lockstepd"),
         (&dir, &made, &["--etcd-version=3.6"], "`lockstepctl downgrade enable 3.6`"),
-        (&dir, &made, &["--etcd-version=3.5.36"], "`lockstepctl downgrade enable 3.6`"),
-        (&dir, &made, &["--etcd-version=3.5.36"], "export it for an etcd 3.6; when all members run that"),
+        (&dir, &made, &["--etcd-version=3.5.37"], "`lockstepctl downgrade enable 3.6`"),
+        (&dir, &made, &["--etcd-version=3.5.37"], "export it for an etcd 3.6; when all members run that"),
         (&dir, &made, &["--etcd-version=3.4"], "use 3.5 or later"),
         (&dir, &made, &["--etcd-version=new"], "is not a version such as 3.6"),
         (&dir, &made, &["more"], "takes no arguments"),

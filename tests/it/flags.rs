@@ -1,4 +1,4 @@
-//! Flags, environment variables and URLs. With the same invalid command line, `lockstepd` and a real etcd 3.7.4
+//! Flags, environment variables and URLs. With the same invalid command line, `lockstepd` and a real etcd 3.7.5
 //! exit with the same code and error.
 
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ const FREE: &str = "--listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=h
 enum By {
     /// Both lockstepd and etcd, with the same text.
     Both,
-    /// Only lockstepd: etcd 3.7.4 does not have the flag, supports the feature, or panics.
+    /// Only lockstepd: etcd 3.7.5 does not have the flag, supports the feature, or panics.
     Ours,
 }
 use By::{Both, Ours};
@@ -233,7 +233,7 @@ fn help_and_version() {
         let ended = run_to_end(command(&lockstepd(), dir.path(), words, &[("ETCD_NAME", "b")]));
         let first: Vec<&str> = ended.stdout.lines().map(|l| l.split(':').next().unwrap()).collect();
         assert_eq!(first, ["etcd Version", "Git SHA", "Go Version", "Go OS/Arch", "lockstepd Version"]);
-        assert!(ended.stdout.starts_with("etcd Version: 3.7.4\n"), "{}", ended.stdout);
+        assert!(ended.stdout.starts_with("etcd Version: 3.7.5\n"), "{}", ended.stdout);
         assert_eq!((ended.code, ended.stderr.as_str()), (Some(0), ""));
     }
     for words in [&["--help"][..], &["-h"], &["-h=1"], &["--help=false", "x"], &["--name", "a", "--help", "--foo"]] {

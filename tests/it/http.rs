@@ -146,7 +146,7 @@ fn pages() {
                     "[+]data_corruption ok\n[+]serializable_read ok\nok\n",
                 ),
                 ("/readyz/non_learner?verbose", 200, "[+]non_learner ok\nok\n"),
-                ("/version", 200, r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#),
+                ("/version", 200, r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#),
                 ("/", 404, "404 page not found\n"),
                 ("/nothing", 404, "404 page not found\n"),
             ],
@@ -174,7 +174,7 @@ fn pages() {
                     503,
                     "[-]linearizable_read failed: etcdserver: no leader\n\n",
                 ),
-                ("/version", 200, r#"{"etcdserver":"3.7.4","etcdcluster":"not_decided","storage":"unknown"}"#),
+                ("/version", 200, r#"{"etcdserver":"3.7.5","etcdcluster":"not_decided","storage":"unknown"}"#),
             ],
         ),
         (
@@ -215,7 +215,7 @@ fn pages() {
     }
 }
 
-/// Compares responses with those of a real etcd 3.7.4.
+/// Compares responses with those of a real etcd 3.7.5.
 #[test]
 fn pages_are_the_same_as_in_etcd() {
     let Some(etcd) = Etcd::V37.program("etcd") else { return };
@@ -334,7 +334,7 @@ fn a_socket_file() {
         assert_eq!(running.client_address(), path.to_str().unwrap());
         let got = request(&mut UnixStream::connect(&path).unwrap(), "GET", "/version", "");
         assert_eq!(got.0, 200, "{got:?}");
-        assert!(got.2.contains(r#""etcdserver":"3.7.4""#), "{got:?}");
+        assert!(got.2.contains(r#""etcdserver":"3.7.5""#), "{got:?}");
         // A second server neither takes over the socket file nor removes it.
         let second = crate::util::start::run_to_end(command(&lockstepd(), dir.path(), &words, &[]));
         assert!(second.stderr.contains("bind: address already in use"), "{}", second.stderr);

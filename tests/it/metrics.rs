@@ -12,7 +12,7 @@ use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, Port, http_get};
 
-/// Metrics that etcd 3.7.4 exports and Lockstep does not. They measure a loop that does not exist in Lockstep. The
+/// Metrics that etcd 3.7.5 exports and Lockstep does not. They measure a loop that does not exist in Lockstep. The
 /// metrics of the Go runtime are not in this list.
 const ABSENT: &[&str] = &[
     "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
@@ -370,7 +370,7 @@ fn requests_are_counted() {
         ("etcd_server_has_leader", 1.0),
         ("etcd_server_is_leader", 1.0),
         ("etcd_server_proposals_pending", 0.0),
-        ("etcd_server_version{server_version=\"3.7.4\"}", 1.0),
+        ("etcd_server_version{server_version=\"3.7.5\"}", 1.0),
     ] {
         assert_eq!(after.value(sample), value, "{sample}");
     }

@@ -1,5 +1,5 @@
 //! Flags for operators: what a member tells systemd, log files, slow requests, and how much the store does at a time. A
-//! real etcd 3.7.4 runs beside the member where it has the flag.
+//! real etcd 3.7.5 runs beside the member where it has the flag.
 
 mod log_files;
 mod systemd;

@@ -1,4 +1,4 @@
-//! The server's flags about TLS, beside a real etcd 3.7.4: both programs start with the same flags, let the same
+//! The server's flags about TLS, beside a real etcd 3.7.5: both programs start with the same flags, let the same
 //! clients in, and log the same reasons for refusing the others.
 //!
 //! This file tests who is let in. `refusals` tests values with which the server does not start, `ports` what a port

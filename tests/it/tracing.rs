@@ -1,4 +1,4 @@
-//! Distributed tracing: the spans that a collector receives for requests, compared with those of a real etcd 3.7.4.
+//! Distributed tracing: the spans that a collector receives for requests, compared with those of a real etcd 3.7.5.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};

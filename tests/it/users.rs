@@ -1,4 +1,4 @@
-//! Users, roles and permissions. A real etcd 3.7.4 answers the same requests in the same way.
+//! Users, roles and permissions. A real etcd 3.7.5 answers the same requests in the same way.
 
 mod decisions;
 mod denied;

@@ -33,7 +33,7 @@ RELEASE = "1.36.4"
 # Another release, whose kubeadm writes one more command line for the server.
 NEXT_RELEASE = "1.37.3"
 # The etcd from which a cluster moves to Lockstep, and back.
-ETCD = ORACLES / "3.6.17/etcd"
+ETCD = ORACLES / "3.6.18/etcd"
 
 
 def main():

@@ -1,4 +1,4 @@
-//! The output formats of etcdctl 3.7.4, one file for each format. The output equals that of etcdctl byte for byte.
+//! The output formats of etcdctl 3.7.5, one file for each format. The output equals that of etcdctl byte for byte.
 //!
 //! A [`Printer`] prints the response of a command in the chosen format, or fails if the command lacks that format.
 

@@ -34,7 +34,7 @@ impl Version {
     /// The cluster version while not all members have reported their releases. Every etcd 3 supports it.
     pub const LOWEST: Version = Version { major: 3, minor: 0 };
 
-    /// Parses a semantic version such as `3.7.4` or `3.8.0-rc.1+build`, and accepts the same texts as etcd.
+    /// Parses a semantic version such as `3.7.5` or `3.8.0-rc.1+build`, and accepts the same texts as etcd.
     pub fn parse(text: &str) -> Option<Version> {
         let (text, metadata) = text.split_once('+').unwrap_or((text, ""));
         let (text, pre_release) = text.split_once('-').unwrap_or((text, ""));

@@ -97,7 +97,7 @@ impl Default for Timeouts {
 pub struct Config {
     pub member_id: u64,
     pub cluster_id: u64,
-    /// Sent to peers as `X-Server-Version`, for example "3.7.4".
+    /// Sent to peers as `X-Server-Version`, for example "3.7.5".
     pub server_version: String,
     /// The oldest version of a peer that is accepted, for example "3.7.0". See also [`Transport::set_oldest`].
     pub min_cluster_version: String,

@@ -197,7 +197,7 @@ pub fn mask_log(line: &str) -> String {
     log.remove("stacktrace");
     // An etcdctl that was built from Go modules has the module's version in the paths of its source files.
     if let Some(caller) = log.get("caller").and_then(|caller| caller.as_str()) {
-        let caller = caller.replace("@v3.7.4", "");
+        let caller = caller.replace("@v3.7.5", "");
         log.insert("caller".into(), caller.into());
     }
     if let Some(peer) = log.get("peer").and_then(|peer| peer.as_str()) {

@@ -85,7 +85,7 @@ fn a_request_larger_than_a_log_entry_is_refused_by_every_api() {
             "POST /raft",
             &cluster,
             &to,
-            &[("X-Server-Version", "3.7.4")],
+            &[("X-Server-Version", "3.7.5")],
             &message.encode_to_vec(),
         );
         let answer = exchange(&own.peer_ur_ls[0], &request);

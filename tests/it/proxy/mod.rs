@@ -39,14 +39,14 @@ impl Proxy {
     }
 }
 
-/// Our server and, if it is installed, etcd 3.7.4. Both are called `etcd`, because their usage has this name.
+/// Our server and, if it is installed, etcd 3.7.5. Both are called `etcd`, because their usage has this name.
 fn servers(dir: &Path) -> (PathBuf, Option<PathBuf>) {
     let ours = dir.join("etcd");
     std::os::unix::fs::symlink(lockstepd(), &ours).expect("a link");
     (ours, Etcd::V37.program("etcd"))
 }
 
-/// Runs etcdctl 3.7.4 or, if it is not installed, `lockstepctl`. Both have to get the same.
+/// Runs etcdctl 3.7.5 or, if it is not installed, `lockstepctl`. Both have to get the same.
 fn ctl(endpoint: &str, args: &[&str]) -> Ended {
     let program = Etcd::V37.program("etcdctl").unwrap_or_else(|| env!("CARGO_BIN_EXE_lockstepctl").into());
     let endpoint = format!("--endpoints={endpoint}");

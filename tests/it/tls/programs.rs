@@ -174,7 +174,7 @@ async fn clients_can_connect_to_a_real_etcd_with_auto_tls() {
         stream.write_all(b"GET /version HTTP/1.0\r\n\r\n").await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.contains("\"etcdserver\":\"3.7.4\""), "{answer}");
+        assert!(answer.contains("\"etcdserver\":\"3.7.5\""), "{answer}");
     }
     // Lockstep can take the files over.
     Server::new(plain(&files, "cert.pem", "key.pem")).unwrap();

@@ -28,9 +28,9 @@ impl Etcd {
         let path = match self {
             Etcd::V34 => PathBuf::from("/usr/bin").join(name),
             Etcd::V35 => oracles().join("3.5.1").join(name),
-            Etcd::V35Newest => oracles().join("3.5.36").join(name),
-            Etcd::V36 => oracles().join("3.6.17").join(name),
-            Etcd::V37 => oracles().join("3.7.4").join(name),
+            Etcd::V35Newest => oracles().join("3.5.37").join(name),
+            Etcd::V36 => oracles().join("3.6.18").join(name),
+            Etcd::V37 => oracles().join("3.7.5").join(name),
         };
         if path.is_file() {
             return Some(path);
