@@ -9,6 +9,7 @@ use lockstep::proto::etcdserverpb::*;
 use super::{Proxy, ctl, ctl_ok};
 use crate::util::certificates::Authority;
 use crate::util::client::Client;
+use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, Port, http_get};
 use crate::util::start::{Running, command, lockstepd, start};
@@ -316,4 +317,25 @@ fn messages_have_limits_and_are_logged_without_values() {
     let refused = client.range(RangeRequest { key: "k".into(), ..Default::default() }).expect_err("a long answer");
     assert!(refused.message().starts_with("grpc: received message larger than max ("), "{refused}");
     assert!(!proxy.process.seen.join("\n").contains("secret!"));
+}
+
+/// The member carries out a write although its client has given up, so the proxy must forget what it has read before.
+#[test]
+fn a_write_whose_client_has_gone_away_clears_the_cache() {
+    let cluster = one_member();
+    let proxy = Proxy::in_front_of("grpc-proxy", &cluster, &[]);
+    let url = proxy.port.url();
+    let read = ["get", "k", "--consistency=s", "--print-value-only"];
+    for write in [&["put", "k", "new"][..], &["del", "k"]] {
+        ctl_ok(&url, &["put", "k", "old"]);
+        assert_eq!(ctl_ok(&url, &read), "old\n");
+        cluster.members[0].signal(libc::SIGSTOP);
+        let ended = ctl(&url, &[&["--command-timeout=1s"], write].concat());
+        cluster.members[0].signal(libc::SIGCONT);
+        assert_ne!(ended.code, Some(0));
+        let hits = || Page::of(&url).value("etcd_grpc_proxy_cache_hits_total");
+        let before = hits();
+        ctl_ok(&url, &read);
+        assert_eq!(hits(), before, "{write:?}");
+    }
 }

@@ -81,33 +81,34 @@ impl Kv {
 
     async fn put(&self, caller: &Caller, request: PutRequest) -> Result<Bytes, Status> {
         let key = request.key.clone();
+        let mut write = Write::new(|revision| self.cache.written(&key, b"", revision));
         let response = match &self.leasing {
             Some(leasing) => leasing.put(caller, request).await,
             None => self.store.put(caller, request).await,
         };
-        self.cache.written(&key, b"", written_at(&response, |response| &response.header));
+        write.revision = written_at(&response, |response| &response.header);
         Ok(encode(&response?))
     }
 
     async fn delete_range(&self, caller: &Caller, request: DeleteRangeRequest) -> Result<Bytes, Status> {
         let (key, end) = (request.key.clone(), request.range_end.clone());
+        let mut write = Write::new(|revision| self.cache.written(&key, &end, revision));
         let response = match &self.leasing {
             Some(leasing) => leasing.delete_range(caller, request).await,
             None => self.store.delete_range(caller, request).await,
         };
-        self.cache.written(&key, &end, written_at(&response, |response| &response.header));
+        write.revision = written_at(&response, |response| &response.header);
         Ok(encode(&response?))
     }
 
     async fn txn(&self, caller: &Caller, request: TxnRequest) -> Result<Bytes, Status> {
         let writes = (!only_reads(&request)).then(|| request.clone());
+        let mut write = Write::new(|revision| writes.iter().for_each(|txn| self.cache.written_by(txn, revision)));
         let response = match self.leasing.as_ref().filter(|_| writes.is_some()) {
             Some(leasing) => leasing.txn(caller, request).await,
             None => self.store.txn(caller, request).await,
         };
-        if let Some(writes) = writes {
-            self.cache.written_by(&writes, written_at(&response, |response| &response.header));
-        }
+        write.revision = written_at(&response, |response| &response.header);
         Ok(encode(&response?))
     }
 
@@ -115,6 +116,25 @@ impl Kv {
         let response = self.store.compact(caller, request).await?;
         self.cache.compacted(request.revision);
         Ok(encode(&response))
+    }
+}
+
+/// A write under way. Dropping it tells the cache: the member may carry out a write whose client has gone away.
+struct Write<F: Fn(i64)> {
+    tell: F,
+    /// 0 while the result is not known.
+    revision: i64,
+}
+
+impl<F: Fn(i64)> Write<F> {
+    fn new(tell: F) -> Write<F> {
+        Write { tell, revision: 0 }
+    }
+}
+
+impl<F: Fn(i64)> Drop for Write<F> {
+    fn drop(&mut self) {
+        (self.tell)(self.revision);
     }
 }
 
