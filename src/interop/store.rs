@@ -9,6 +9,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_proto::leasepb::Lease;
+use prost::Message;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -175,6 +177,7 @@ fn entries(view: &View, reader: For, bucket: Bucket) -> Result<Vec<BucketEntry>,
     let mut entries = view.bucket_scan(bucket)?;
     match bucket {
         Bucket::Cluster if reader == For::Restore => entries.retain(|(key, _)| key != CLUSTER_VERSION.as_bytes()),
+        Bucket::Lease if reader != For::Member => entries.iter_mut().for_each(|(_, lease)| remove_checkpoint(lease)),
         Bucket::Meta => {
             entries.retain(|(key, _)| key != STORAGE_VERSION && (reader != For::Etcd || !key.starts_with(OWN_META)));
             if reader != For::Restore {
@@ -189,6 +192,14 @@ fn entries(view: &View, reader: For, bucket: Bucket) -> Result<Vec<BucketEntry>,
         _ => {}
     }
     Ok(entries)
+}
+
+/// Gives a lease its full TTL. An etcd would cut every renewal to the time in the checkpoint, and the client may have
+/// renewed the lease since a snapshot was saved.
+fn remove_checkpoint(record: &mut Vec<u8>) {
+    if let Some(lease) = Lease::decode(&record[..]).ok().filter(|lease| lease.remaining_ttl != 0) {
+        *record = Lease { remaining_ttl: 0, ..lease }.encode_to_vec();
+    }
 }
 
 /// The key and the value of an entry.

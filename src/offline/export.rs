@@ -265,7 +265,10 @@ fn translated(entry: Entry, has_v2_keys: bool, ignores_v2_keys: bool) -> Result<
         EtcdEntry::Request(mut request) => {
             let data = entry.data.clone().unwrap_or_default();
             let is_current = InternalRaftRequest::decode(data.clone()).is_ok_and(|request| request.v2.is_none());
-            if is_current && (request.header.is_some() || request.id != 0) {
+            // etcd would obey a checkpoint at every renewal, and never reset it.
+            let checkpoints = request.lease_checkpoint.iter_mut().flat_map(|request| &mut request.checkpoints);
+            let resets = checkpoints.map(|checkpoint| std::mem::take(&mut checkpoint.remaining_ttl)).count();
+            if is_current && resets == 0 && (request.header.is_some() || request.id != 0) {
                 data
             } else {
                 request.header.get_or_insert_default();

@@ -2,6 +2,7 @@
 //! etcd that starts with it is the same member at the same place in the log. If this is not certain, the export is
 //! refused.
 
+mod leases;
 mod log;
 
 use std::ffi::OsStr;

@@ -252,6 +252,34 @@ fn long_leases_are_checkpointed_and_a_renewal_first_resets_the_checkpoint() {
     assert_eq!(d.run(d.after(1), true).0, [1]);
 }
 
+/// An etcd that leads renews a lease without resetting its checkpoint, and cuts the renewal to the time in it.
+#[test]
+fn there_are_no_checkpoints_while_a_member_may_be_an_etcd() {
+    let mut d = Driven::leading();
+    d.grant(1, 2_000);
+    assert_eq!(d.run(d.after(300_000), true).1, [(1, 1_700)]);
+    d.keeper.use_checkpoints(false);
+    assert_eq!(d.run(d.after(600_000), true).1, [(1, 0)]);
+    d.keeper.use_checkpoints(true);
+    assert_eq!(d.run(d.after(300_000), true).1, [(1, 800)]);
+
+    // An etcd has led since, so the lease may have been renewed.
+    d.keeper.use_checkpoints(false);
+    d.lead();
+    assert_eq!(d.run(d.after(2_000_999), true), (vec![], vec![(1, 0)]));
+    assert_eq!(d.run(d.after(1), true).0, [1]);
+
+    // A checkpoint is in flight when the etcd appears.
+    d.keeper.use_checkpoints(true);
+    d.grant(2, 1_000);
+    d.now = d.after(300_000);
+    assert!(matches!(d.keeper.work(d.now)[..], [Effect::Propose { .. }]));
+    d.keeper.use_checkpoints(false);
+    assert_eq!(d.run(d.after(10), true).1, NOTHING);
+    d.keeper.changed(d.now, &[Change::Checkpointed { id: 2, remaining_s: 700 }]);
+    assert_eq!(d.run(d.after(10), true).1, [(2, 0)]);
+}
+
 /// While a checkpoint is in flight, a renewal waits. Otherwise the checkpoint would undo a renewal that was already
 /// acknowledged.
 #[test]

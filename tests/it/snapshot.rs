@@ -107,7 +107,7 @@ fn one_put(key: &str) -> PutRequest {
 }
 
 /// Saves a snapshot with the server's own client.
-fn save(cluster: &Cluster) -> PathBuf {
+pub fn save(cluster: &Cluster) -> PathBuf {
     let path = cluster.dir().join("saved.db");
     let program = match cluster.kind {
         Kind::Etcd(release) => release.program("etcdctl").expect("its server is installed"),
@@ -122,7 +122,7 @@ fn save(cluster: &Cluster) -> PathBuf {
 }
 
 /// Restores a snapshot into the data directory of the single member, with the server's own tool.
-fn restore(cluster: &Cluster, file: &Path) {
+pub fn restore(cluster: &Cluster, file: &Path) {
     let member = &cluster.members[0];
     let mut command = match cluster.kind {
         Kind::Etcd(release @ (Etcd::V35 | Etcd::V37)) => {

@@ -20,6 +20,8 @@
 //! * An expired lease is never renewed.
 //! * A lease with a checkpoint is renewed only after a log entry has reset the lease to its full TTL. Otherwise the
 //!   next leader would assume less remaining time than the renewal has promised.
+//! * An etcd obeys a checkpoint, but by default it does not reset one at a renewal. So while a member may be an etcd,
+//!   the keeper writes no checkpoints, resets those that exist, and trusts none ([`Keeper::use_checkpoints`]).
 //!
 //! These rules make the keeper fast, even with many leases:
 //!
@@ -126,6 +128,7 @@ pub struct Keeper {
     latest_role: (u64, u8),
     /// Queues of past leaderships. A queue may be large, so it is freed in steps.
     old_queues: Vec<BTreeSet<QueueKey>>,
+    uses_checkpoints: bool,
     counts: Counts,
 }
 
@@ -195,6 +198,7 @@ impl Keeper {
             leadership: None,
             latest_role: (0, 0),
             old_queues: Vec::new(),
+            uses_checkpoints: true,
             counts: Counts::default(),
         }
     }
@@ -240,6 +244,14 @@ impl Keeper {
         }
     }
 
+    /// Tells the keeper whether every member resets checkpoints when it leads, as Lockstep does.
+    pub fn use_checkpoints(&mut self, uses: bool) {
+        let has_ended = std::mem::replace(&mut self.uses_checkpoints, uses) && !uses;
+        if let Some(leadership) = self.leadership.as_mut().filter(|_| has_ended) {
+            leadership.unscanned_from = Some(Bound::Unbounded);
+        }
+    }
+
     /// The term that this member leads, as far as the keeper knows.
     pub fn leads(&self) -> Option<u64> {
         self.leadership.as_ref().map(|leadership| leadership.term)
@@ -269,8 +281,7 @@ impl Keeper {
             }
             Stage::Alive => {
                 sometimes!("renewal waited for its lease's checkpoint to be set back");
-                lease.stage = Stage::Checkpointing(0);
-                leadership.checkpoints.push_back((id, 0));
+                leadership.reset(id, lease);
                 Renewal::Later
             }
             Stage::Checkpointing(_) => Renewal::Later,
@@ -448,6 +459,7 @@ impl Keeper {
         match lease.stage {
             // This leadership has proposed the checkpoint. It cannot be an older one: a leader proposes checkpoints
             // only after all entries of earlier terms are applied.
+            Stage::Checkpointing(_) if remaining_s > 0 && !self.uses_checkpoints => leadership.reset(id, lease),
             Stage::Checkpointing(_) => lease.stage = Stage::Alive,
             // This checkpoint was proposed for an earlier lease with the same id, but was applied to the current
             // lease. The client of the current lease was promised the full TTL, but after a change of leader, it
@@ -455,8 +467,7 @@ impl Keeper {
             // lease to its full TTL.
             Stage::Alive if remaining_s > 0 && leadership.settled => {
                 sometimes!("checkpoint of a former lease set back");
-                lease.stage = Stage::Checkpointing(0);
-                leadership.checkpoints.push_back((id, 0));
+                leadership.reset(id, lease);
             }
             Stage::Alive | Stage::Expired => {}
         }
@@ -508,7 +519,7 @@ impl Keeper {
 
     /// The expiry time of a lease that has not been renewed in this leadership.
     fn first_expiry(&self, leadership: &Leadership, lease: &LeaseState) -> u64 {
-        let has_less = lease.remaining_s > 0 && !mutation!(CheckpointLost);
+        let has_less = lease.remaining_s > 0 && self.uses_checkpoints && !mutation!(CheckpointLost);
         let left_s = if has_less { lease.remaining_s } else { lease.ttl_s };
         expiry(Instant(leadership.since_ms + self.settings.extend_ms), left_s)
     }
@@ -526,7 +537,7 @@ impl Keeper {
     }
 
     /// Sets the expiry times of at most `left` leases that have none in this leadership yet, and subtracts the
-    /// number of these leases from `left`.
+    /// number of these leases from `left`. Resets their checkpoints if none must exist.
     ///
     /// The scan starts only when all entries of earlier terms are applied. One of these entries may reset a lease to
     /// its full TTL. Until it is applied, the expiry time would be computed from an outdated checkpoint.
@@ -541,6 +552,12 @@ impl Keeper {
             self.set_expiry(*id);
         }
         let leadership = self.leadership.as_mut().expect("only a leader scans leases");
+        for id in ids.iter().filter(|_| !self.uses_checkpoints) {
+            let lease = self.leases.get_mut(id).expect("it was just found");
+            if lease.remaining_s > 0 && lease.stage == Stage::Alive {
+                leadership.reset(*id, lease);
+            }
+        }
         leadership.unscanned_from = ids.last().filter(|_| ids.len() == *left).map(|last| Bound::Excluded(*last));
         *left -= ids.len();
     }
@@ -564,14 +581,14 @@ impl Keeper {
             // often causes no log entries.
             let left_ms = lease.expires_ms - now.0;
             let gone_ms = (lease.ttl_s as u64).saturating_mul(1000).saturating_sub(left_ms);
-            if gone_ms >= self.settings.checkpoint_ms && lease.stage == Stage::Alive {
+            if self.uses_checkpoints && gone_ms >= self.settings.checkpoint_ms && lease.stage == Stage::Alive {
                 sometimes!("lease checkpointed");
                 let left_s = left_ms.div_ceil(1000) as i64;
                 lease.stage = Stage::Checkpointing(left_s);
                 leadership.checkpoints.push_back((id, left_s));
             }
             let counted_from = now.0.saturating_sub(gone_ms.min(self.settings.checkpoint_ms.saturating_sub(1)));
-            let from = if lease.stage == Stage::Alive { counted_from } else { now.0 };
+            let from = if lease.stage == Stage::Alive && self.uses_checkpoints { counted_from } else { now.0 };
             leadership.enqueue(id, lease, from, self.settings.checkpoint_ms);
         }
     }
@@ -587,6 +604,12 @@ impl Leadership {
             false => lease.expires_ms,
         };
         self.queue.insert((lease.check_ms, id));
+    }
+
+    /// Queues a checkpoint that resets a lease to its full TTL.
+    fn reset(&mut self, id: i64, lease: &mut LeaseState) {
+        lease.stage = Stage::Checkpointing(0);
+        self.checkpoints.push_back((id, 0));
     }
 
     fn take_checkpoints(

@@ -63,6 +63,11 @@ impl Membership {
         self.members.values().any(|m| begins(m) && !m.client_urls.is_empty() && !self.has_announced(m.id))
     }
 
+    /// Whether a member may be an etcd. That is not known of a member that has not started yet.
+    pub fn may_have_etcd(&self) -> bool {
+        self.members.keys().any(|id| !self.has_announced(*id))
+    }
+
     /// Whether the membership contains an announcement by this member.
     pub fn has_announced(&self, id: u64) -> bool {
         self.generation(id) > 0

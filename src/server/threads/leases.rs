@@ -190,10 +190,11 @@ async fn keep(node: Arc<Node>) {
     let mut leader = node.watch_leader();
     let mut led = None;
     while !node.is_stopping() {
-        let status = node.status();
+        let (status, may_have_etcd) = (node.status(), node.membership().may_have_etcd());
         let (effects, wake_at, is_news) = {
             let mut keeper = node.leases.keeper.lock();
             let now = node.now();
+            keeper.use_checkpoints(!may_have_etcd);
             keeper.role(now, status.term, status.role);
             let effects = keeper.work(now);
             // A renewal may have told the keeper of a new term while this thread slept. So compare with the previous
