@@ -12,6 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use redb::{
     Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend,
     TableDefinition, TableError, WriteTransaction,
@@ -79,7 +80,7 @@ pub enum OpenError {
     Bbolt { path: String },
     #[error(
         "{path} is not a lockstep store ({detail}); move the file away, then restore the member from a snapshot, or \
-         remove it from the cluster and add it again with an empty data directory"
+         remove it from the cluster and add it again with another data directory"
     )]
     NotAStore { path: String, detail: String },
     #[error(
@@ -89,7 +90,7 @@ pub enum OpenError {
     Newer { path: String, found: u32, known: u32 },
     #[error(
         "the store {path} is damaged ({detail}); keep the file for inspection, then restore the member from a \
-         snapshot, or remove it from the cluster and add it again with an empty data directory"
+         snapshot, or remove it from the cluster and add it again with another data directory"
     )]
     Damaged { path: String, detail: String },
 }
@@ -205,7 +206,7 @@ pub struct Backend {
     /// also tells whether the file still has readers.
     pub(super) readers: Arc<Lost>,
     /// Replaced files of the store that still have readers.
-    pub(super) old: Vec<Old>,
+    pub(super) old: Arc<Mutex<Vec<Old>>>,
     pub(super) copy: Option<Copy>,
     /// Why the copy of a defragmentation was abandoned. The next defragmentation step returns this error.
     pub(super) copy_error: Option<Error>,
@@ -262,6 +263,13 @@ impl Backend {
 
     /// Commits a batch and its consistent index in one durable transaction.
     pub fn commit(&mut self, batch: &Batch) -> Result<Committed, Error> {
+        let committed = self.commit_to_store(batch)?;
+        self.follow_commit(batch);
+        Ok(committed)
+    }
+
+    /// The part of [`Backend::commit`] that must succeed. [`Backend::follow_commit`] must come next.
+    pub(crate) fn commit_to_store(&mut self, batch: &Batch) -> Result<Committed, Error> {
         if self.failed {
             return Err(Error::Storage(format!("the store {} failed before: restart the member", self.path)));
         }
@@ -274,8 +282,6 @@ impl Backend {
         match result {
             Ok((live, reader)) => {
                 self.live = live;
-                self.repeat_in_copy(batch);
-                self.old.retain(Old::is_read);
                 let reader = Arc::new(reader);
                 Ok(Committed { reader, consistent_index: batch.consistent_index, live, seq: batch.seq })
             }
@@ -288,10 +294,16 @@ impl Backend {
         }
     }
 
+    /// The part of [`Backend::commit`] that may fail: it writes only to files that the store can do without.
+    pub(crate) fn follow_commit(&mut self, batch: &Batch) {
+        self.repeat_in_copy(batch);
+        self.old.lock().retain(Old::is_read);
+    }
+
     /// Blocks all further access to the file, including the writes that redb makes when its database is dropped.
     pub fn poison(&self) {
         self.file.poison().set();
-        self.old.iter().for_each(Old::poison);
+        self.old.lock().iter().for_each(Old::poison);
     }
 
     /// A handle with the same effect as [`Backend::poison`], for callers without access to the backend.
@@ -742,7 +754,7 @@ fn open_blocks(
             is_damage_news: false,
             failed: false,
             readers: Arc::default(),
-            old: Vec::new(),
+            old: Arc::default(),
             copy: None,
             copy_error: None,
         }),

@@ -84,6 +84,8 @@ struct Shared {
     /// any other file.
     growth: Mutex<Option<Growth>>,
     is_growing: AtomicBool,
+    /// See [`Blocks::give_up`].
+    is_given_up: AtomicBool,
     /// The CRC-32 of each block, by the block's number.
     checksums: RwLock<Vec<AtomicU32>>,
     held: RwLock<Option<Held>>,
@@ -137,6 +139,7 @@ impl Blocks {
             path: RwLock::new(path.to_owned()),
             poison,
             is_growing: AtomicBool::new(growth.is_some()),
+            is_given_up: AtomicBool::new(false),
             growth: Mutex::new(growth),
             checksums: RwLock::default(),
             held: RwLock::default(),
@@ -155,13 +158,29 @@ impl Blocks {
     /// Completes a copy: gives the file the length that redb has requested, and syncs it. From then on the copy is
     /// an ordinary store file.
     pub fn finish(&self) -> io::Result<()> {
-        self.shared.poison.check()?;
+        self.check()?;
         if let Some(Growth { len, written, .. }) = self.shared.growth.lock().take() {
             debug_assert!(written <= len, "redb wrote beyond the length that it requested");
             self.shared.file.set_len(len)?;
             self.shared.is_growing.store(false, Ordering::Release);
         }
         self.shared.sync()
+    }
+
+    /// Frees the disk space of an unfinished copy at once. Every further access to the file fails.
+    pub fn give_up(&self) {
+        if !self.shared.is_given_up.swap(true, Ordering::Relaxed) {
+            // If this fails, the space is freed later, when the file is removed.
+            let _ = self.shared.file.set_len(0);
+        }
+    }
+
+    /// Fails if the file must no longer be accessed.
+    pub fn check(&self) -> io::Result<()> {
+        if self.shared.is_given_up.load(Ordering::Relaxed) {
+            return Err(io::Error::other("no space left on the disk, so the copy was given up for a commit"));
+        }
+        self.shared.poison.check()
     }
 
     /// Records the file's new path after it was renamed.
@@ -190,7 +209,7 @@ impl Blocks {
     /// written last, because it may refer to any other block. After an error, every further access to the file
     /// fails, because redb relies on writes that are not in the file.
     pub fn release(&self) -> io::Result<()> {
-        self.shared.poison.check()?;
+        self.check()?;
         let mut held = self.shared.held.write();
         let Some(held) = held.take() else { return Ok(()) };
         self.write_held(held).inspect_err(|_| self.shared.poison.set())
@@ -223,7 +242,7 @@ impl Blocks {
     }
 
     pub fn len(&self) -> io::Result<u64> {
-        self.shared.poison.check()?;
+        self.check()?;
         if let Some(len) = self.shared.copy_len() {
             return Ok(len);
         }
@@ -234,7 +253,7 @@ impl Blocks {
     }
 
     pub fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.shared.poison.check()?;
+        self.check()?;
         if let Some(len) = self.shared.copy_len() {
             let stored = self.shared.file.len()?;
             return read_within(len, stored, offset, out, |out| self.shared.read(offset, out));
@@ -249,7 +268,7 @@ impl Blocks {
     }
 
     pub fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.shared.poison.check()?;
+        self.check()?;
         if self.shared.held.read().is_none() {
             return self.shared.write(offset, data);
         }
@@ -279,7 +298,7 @@ impl Blocks {
     }
 
     pub fn set_len(&self, len: u64) -> io::Result<()> {
-        self.shared.poison.check()?;
+        self.check()?;
         if let Some(held) = &mut *self.shared.held.write() {
             held.len = len;
             held.blocks.retain(|block, _| block * BLOCK_BYTES < len);
@@ -295,7 +314,7 @@ impl Blocks {
     }
 
     pub fn sync_data(&self) -> io::Result<()> {
-        self.shared.poison.check()?;
+        self.check()?;
         if self.shared.held.read().is_some() { Ok(()) } else { self.shared.sync() }
     }
 }
@@ -329,7 +348,7 @@ impl Shared {
             format!(
                 "{} is damaged: the {bytes} bytes at offset {from} {why}; the disk may be failing: keep the file for \
                  inspection, then restore the member from a snapshot, or remove it from the cluster and add it again \
-                 with an empty data directory",
+                 with another data directory",
                 self.path.read()
             )
         };

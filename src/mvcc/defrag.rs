@@ -21,6 +21,7 @@ use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use redb::{Database, Durability, ReadableDatabase};
 
 use super::backend::{
@@ -121,6 +122,22 @@ impl Drop for Old {
     }
 }
 
+/// The files of a backend that the store can do without: an unfinished copy, and former files. A commit that meets a
+/// full disk frees them through this handle, while the backend itself is busy with that commit.
+#[derive(Debug)]
+pub struct Expendable {
+    copy: Option<Blocks>,
+    old: Arc<Mutex<Vec<Old>>>,
+}
+
+impl Expendable {
+    /// Empties the copy, whose defragmentation then fails, and closes the former files that nobody reads any more.
+    pub fn free(&self) {
+        self.copy.iter().for_each(Blocks::give_up);
+        self.old.lock().retain(Old::is_read);
+    }
+}
+
 pub(super) fn copy_path(path: &str) -> String {
     format!("{path}.defrag")
 }
@@ -164,6 +181,10 @@ impl Backend {
             Err(error) => return Err(self.abandon(error)),
         }
         Ok(())
+    }
+
+    pub fn expendable(&self) -> Expendable {
+        Expendable { copy: self.copy.as_ref().map(|copy| copy.file.clone()), old: self.old.clone() }
     }
 
     pub fn is_defragmenting(&self) -> bool {
@@ -261,7 +282,10 @@ impl Backend {
     /// step returns the error.
     pub(super) fn repeat_in_copy(&mut self, batch: &Batch) {
         let Some(copy) = &self.copy else { return };
-        if let Err(error) = guarded(|| Ok(copy.repeat(batch)?)) {
+        if let Err(error) = guarded(|| {
+            copy.file.check().map_err(redb::Error::Io)?;
+            Ok(copy.repeat(batch)?)
+        }) {
             sometimes!("commit not repeated in the copy of the store");
             let error = self.abandon(error);
             self.copy_error = Some(error);
@@ -276,7 +300,7 @@ impl Backend {
         // The new file has no damaged pages: everything in it was read from the old file and then written.
         self.forget_damage();
         let old = self.db.replace(db).expect("the store is open");
-        self.old.push(Old::new(old, std::mem::take(&mut self.readers), self.file.poison().clone()));
+        self.old.lock().push(Old::new(old, std::mem::take(&mut self.readers), self.file.poison().clone()));
         // Until the directory is synced, a power failure may leave either the old or the new file under the store's
         // name. So an error here is fatal.
         self.disk.sync_dir(directory(&self.path)).map_err(|error| {
@@ -291,12 +315,13 @@ impl Backend {
         if former.copy.is_some() {
             let _ = former.abandon(Error::Storage("the store was replaced".to_owned()));
         }
-        self.old.append(&mut former.old);
+        let mut old = self.old.lock();
+        old.append(&mut former.old.lock());
         if let Some(db) = former.db.take() {
             let readers = std::mem::take(&mut former.readers);
-            self.old.push(Old::new(db, readers, former.file.poison().clone()));
+            old.push(Old::new(db, readers, former.file.poison().clone()));
         }
-        self.old.retain(Old::is_read);
+        old.retain(Old::is_read);
     }
 
     /// Removes the unfinished copy, and returns an error for the operator that includes `error`, the cause.

@@ -40,7 +40,7 @@ pub use backend::{Backend, Batch, Committed, FORMAT, META_CONSISTENT_INDEX, META
 pub use blocks::Poison;
 pub use bulk::Loader;
 pub use compact::{CompactProgress, Pass};
-pub use defrag::{Reopened, link_refusal};
+pub use defrag::{Expendable, Reopened, link_refusal};
 pub use hash::{HashKv, Survivors};
 pub use overlay::{Bucket, BucketEntry};
 pub(crate) use row::damaged_row;

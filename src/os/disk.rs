@@ -1,4 +1,4 @@
-//! Implements the `Disk` port with `std::fs`, and the lock that keeps a second process out of a data directory.
+//! Implements the `Disk` port with `std::fs`, and the locks that keep a second process out of a member's files.
 //!
 //! Files are created with mode 0600 and folders with 0700; descriptors are closed on exec (std's default). The disk
 //! caches nothing, and refuses paths that lead out of its root. When the file system is full, `disk_space` decides
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::disk_space::retried;
+use super::disk_space::{retried, retried_at};
 use crate::ports::disk::{Disk, DiskFile, Open};
 
 const ZERO_BYTES: usize = 1 << 20;
@@ -132,8 +132,19 @@ impl Disk for RealDisk {
 #[derive(Debug)]
 struct RealFile {
     file: File,
-    /// The path as it was opened, for log messages.
+    /// The path as it was opened.
     path: PathBuf,
+}
+
+impl RealFile {
+    fn retried<T>(&self, change: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        retried_at(|| self.present_path(), change)
+    }
+
+    /// The path for messages. The store and the segments of the log are renamed while they are open.
+    fn present_path(&self) -> PathBuf {
+        fs::read_link(format!("/proc/self/fd/{}", self.file.as_raw_fd())).unwrap_or_else(|_| self.path.clone())
+    }
 }
 
 impl DiskFile for RealFile {
@@ -146,11 +157,11 @@ impl DiskFile for RealFile {
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        retried(&self.path, || self.file.write_all_at(data, offset))
+        self.retried(|| self.file.write_all_at(data, offset))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        retried(&self.path, || self.file.set_len(len))
+        self.retried(|| self.file.set_len(len))
     }
 
     /// Reserves the blocks first, so that a full disk is noticed at once and the file is contiguous. Then writes
@@ -161,7 +172,7 @@ impl DiskFile for RealFile {
         if len <= old {
             return Ok(());
         }
-        retried(&self.path, || {
+        self.retried(|| {
             let grown = reserve(&self.file, old, len - old).and_then(|()| write_zeros(&self.file, old, len));
             if grown.is_err() {
                 // The error in `grown` is the one to report, so an error of this clean-up is ignored.
@@ -173,7 +184,7 @@ impl DiskFile for RealFile {
 
     fn reserve(&self, len: u64) -> io::Result<()> {
         let old = self.len()?;
-        if len <= old { Ok(()) } else { retried(&self.path, || reserve(&self.file, old, len - old)) }
+        if len <= old { Ok(()) } else { self.retried(|| reserve(&self.file, old, len - old)) }
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -213,8 +224,8 @@ impl DiskFile for RealFile {
 
 /// A lock that keeps other processes out of a data directory until it is dropped.
 ///
-/// etcd locks `member/snap/db` and each WAL file. Here, a single lock file protects the store and the log. It is
-/// locked before either of them is opened.
+/// etcd locks `member/snap/db` and each WAL file. Here, a single lock file is locked before the store or the log is
+/// opened. The log has a [`LogLock`] too, because it can be reached without its data directory.
 #[derive(Debug)]
 pub struct DirLock {
     _file: File,
@@ -254,6 +265,61 @@ impl DirLock {
         file.set_len(0).map_err(named)?;
         writeln!(file, "{}", std::process::id()).map_err(named)?;
         Ok(DirLock { _file: file })
+    }
+}
+
+/// A lock on the directory of a write-ahead log. Two members with their own data directories can have the same
+/// `--wal-dir` by mistake. The lock is on the directory itself, so the log has no file beside its segments.
+#[derive(Debug)]
+pub(crate) struct LogLock {
+    _dir: File,
+    /// The directory, if it was created for this lock.
+    created: Option<PathBuf>,
+}
+
+impl LogLock {
+    /// Keeps all other processes out. Creates the directory if it is missing.
+    pub fn to_write(dir: &Path) -> io::Result<LogLock> {
+        let created = (!dir.exists()).then(|| dir.to_owned());
+        let made = create_dirs(dir).map_err(TryLockError::Error);
+        let locked = made.and_then(|()| LogLock::open(dir, File::try_lock));
+        let advice = "stop that one first, or give this one its own --wal-dir";
+        Ok(LogLock { _dir: locked.map_err(|error| LogLock::explain(dir, error, advice))?, created })
+    }
+
+    /// Keeps a server out.
+    pub fn to_read(dir: &Path) -> io::Result<LogLock> {
+        let locked = LogLock::open(dir, File::try_lock_shared);
+        let advice = "stop that one first, or check --wal-dir";
+        Ok(LogLock { _dir: locked.map_err(|error| LogLock::explain(dir, error, advice))?, created: None })
+    }
+
+    fn open(dir: &Path, lock: fn(&File) -> Result<(), TryLockError>) -> Result<File, TryLockError> {
+        let file = File::open(dir).map_err(TryLockError::Error)?;
+        lock(&file).map(|()| file)
+    }
+
+    fn explain(dir: &Path, error: TryLockError, advice: &str) -> io::Error {
+        let dir = dir.display();
+        match error {
+            TryLockError::WouldBlock => io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                format!("the write-ahead log in {dir} is in use by another process; {advice}"),
+            ),
+            TryLockError::Error(error) => io::Error::new(
+                error.kind(),
+                format!("cannot lock the write-ahead log in {dir}: {error}; check its owner and permissions"),
+            ),
+        }
+    }
+}
+
+impl Drop for LogLock {
+    /// A refused boot leaves no empty directory behind. A directory with a log in it stays.
+    fn drop(&mut self) {
+        if let Some(dir) = &self.created {
+            let _ = fs::remove_dir(dir);
+        }
     }
 }
 

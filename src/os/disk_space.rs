@@ -16,7 +16,7 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -29,7 +29,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 thread_local! {
-    static INSISTS: RefCell<Option<(Arc<DiskSpace>, Work)>> = const { RefCell::new(None) };
+    static INSISTS: RefCell<Option<Insisting>> = const { RefCell::new(None) };
+}
+
+/// What a thread does when one of its writes meets a full disk.
+struct Insisting {
+    disk_space: Arc<DiskSpace>,
+    work: Work,
+    free: Box<dyn Fn()>,
 }
 
 /// How many threads wait for disk space, and since when.
@@ -50,10 +57,20 @@ pub enum Work {
 impl DiskSpace {
     /// Runs `todo`. If the disk is full, each write of `todo` blocks until there is space.
     pub fn insist<T>(self: &Arc<DiskSpace>, work: Work, todo: impl FnOnce() -> T) -> T {
+        self.insist_freeing(work, || (), todo)
+    }
+
+    /// Like [`DiskSpace::insist`]. `free` is called before each repetition of a write that has met a full disk.
+    pub(crate) fn insist_freeing<T>(
+        self: &Arc<DiskSpace>,
+        work: Work,
+        free: impl Fn() + 'static,
+        todo: impl FnOnce() -> T,
+    ) -> T {
         if work == Work::Log {
             self.wait_for_store();
         }
-        INSISTS.set(Some((self.clone(), work)));
+        INSISTS.set(Some(Insisting { disk_space: self.clone(), work, free: Box::new(free) }));
         let done = todo();
         INSISTS.set(None);
         done
@@ -114,14 +131,39 @@ impl DiskSpace {
     }
 }
 
+impl Insisting {
+    /// Repeats a change that has met a full disk, until there is space.
+    fn repeat<T>(&self, path: &Path, mut change: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let mut attempt = || {
+            (self.free)();
+            change()
+        };
+        match attempt() {
+            Err(error) if is_full(&error) => self.disk_space.wait(self.work, path, error, attempt),
+            done => done,
+        }
+    }
+}
+
 /// Makes a change to the file at `path`. If the disk is full, the change is retried until there is space, but only
 /// on a thread that is inside [`DiskSpace::insist`]. On other threads it fails.
-pub fn retried<T>(path: &Path, mut change: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub fn retried<T>(path: &Path, change: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    retried_at(|| path.to_owned(), change)
+}
+
+/// Like [`retried`], but asks for the path only if the disk is full.
+pub(super) fn retried_at<T>(
+    path: impl FnOnce() -> PathBuf,
+    mut change: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
     match change() {
-        Err(error) if is_full(&error) => match INSISTS.with_borrow(Clone::clone) {
-            Some((disk_space, work)) => disk_space.wait(work, path, error, change),
-            None => Err(error),
-        },
+        Err(error) if is_full(&error) => {
+            // The variable is empty meanwhile, so the writes that free space fail instead of waiting for it.
+            let Some(insisting) = INSISTS.take() else { return Err(error) };
+            let done = insisting.repeat(&path(), change);
+            INSISTS.set(Some(insisting));
+            done
+        }
         done => done,
     }
 }

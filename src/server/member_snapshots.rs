@@ -90,24 +90,30 @@ impl Snapshots {
         Some(body)
     }
 
-    /// Receives a snapshot from a peer. `v2_store` is the JSON that came with it; it may be empty. When this method
-    /// returns `Ok`, the snapshot's store is durable.
+    /// Receives a snapshot from a peer. `v2_store` is the JSON that came with it; it may be empty. When the snapshot's
+    /// store is durable, `hand_over` passes the snapshot to consensus.
+    ///
+    /// This future is dropped if the sender goes away. So the blocking task does all that follows the transfer: it
+    /// either hands the snapshot over, or allows the next one.
     pub async fn receive(
         self: &Arc<Snapshots>,
         meta: SnapshotMeta,
         v2_store: Bytes,
         body: Chunks,
+        hand_over: impl FnOnce() + Send + 'static,
     ) -> Result<(), String> {
         if std::mem::replace(&mut *self.receiving.lock(), true) {
             return Err("another snapshot is being received".into());
         }
-        let this = self.clone();
+        let receiving = Receiving { snapshots: self.clone(), is_handed_over: false };
         let index = meta.index;
-        let took = tokio::task::spawn_blocking(move || this.take(&meta, &v2_store, body)).await;
-        let took = took.unwrap_or_else(|error| Err(io::Error::other(error.to_string())));
-        if took.is_err() {
-            self.finish_receiving();
-        }
+        let took = tokio::task::spawn_blocking(move || {
+            receiving.snapshots.take(&meta, &v2_store, body)?;
+            receiving.leave_to_consensus();
+            hand_over();
+            Ok(())
+        });
+        let took = took.await.unwrap_or_else(|error| Err(io::Error::other(error.to_string())));
         took.map_err(|error| format!("receiving the snapshot of entry {index}: {error}"))
     }
 
@@ -121,11 +127,19 @@ impl Snapshots {
             .map_err(|error| format!("installing the received snapshot of entry {index}: {error}"))
     }
 
-    pub fn discard(&self, index: u64) {
-        if let Err(error) = snapshot::discard(&*self.disk, index) {
-            warn!(%error, index, "failed to remove a refused snapshot");
+    /// Removes a refused snapshot, on a thread of its own: consensus must not wait for the disk, and the backend
+    /// thread may be waiting for the space that the snapshot takes.
+    pub fn discard(self: &Arc<Snapshots>, index: u64) {
+        let receiving = Receiving { snapshots: self.clone(), is_handed_over: false };
+        let remove = move || {
+            if let Err(error) = snapshot::discard(&*receiving.snapshots.disk, index) {
+                warn!(%error, index, "failed to remove a refused snapshot");
+            }
+            drop(receiving);
+        };
+        if let Err(error) = std::thread::Builder::new().name("snapshot".into()).spawn(remove) {
+            warn!(%error, index, "failed to remove a refused snapshot; the next start removes it");
         }
-        self.finish_receiving();
     }
 
     /// Saves the received database to a file, and then converts the file into a store. The conversion needs the
@@ -147,6 +161,26 @@ impl Snapshots {
         snapshot::receive_with(&self.disk, &Image(&*file), length, meta, v2_store).map_err(io::Error::other)?;
         METRICS.snapshot_save_seconds.observe(started.elapsed().as_secs_f64());
         Ok(())
+    }
+}
+
+/// The turn of one snapshot. Dropping it allows the next snapshot, unless consensus has taken over.
+struct Receiving {
+    snapshots: Arc<Snapshots>,
+    is_handed_over: bool,
+}
+
+impl Receiving {
+    fn leave_to_consensus(mut self) {
+        self.is_handed_over = true;
+    }
+}
+
+impl Drop for Receiving {
+    fn drop(&mut self) {
+        if !self.is_handed_over {
+            self.snapshots.finish_receiving();
+        }
     }
 }
 

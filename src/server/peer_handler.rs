@@ -325,9 +325,9 @@ impl peer::Handler for PeerHandler {
             let meta = SnapshotMeta::of(&message).ok_or("the message has no snapshot metadata")?;
             // Consensus handles only the metadata.
             let v2_store = message.snapshot.as_mut().and_then(|snapshot| snapshot.data.take());
-            self.snapshots.receive(meta, v2_store.unwrap_or_default(), body).await?;
-            self.mailbox.consensus(Input::Message(Box::new(message)));
-            Ok(())
+            let mailbox = self.mailbox.clone();
+            let hand_over = move || mailbox.consensus(Input::Message(Box::new(message)));
+            self.snapshots.receive(meta, v2_store.unwrap_or_default(), body, hand_over).await
         })
     }
 

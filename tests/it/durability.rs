@@ -6,6 +6,7 @@
 
 mod damaged_page;
 mod defragmented;
+mod expendable;
 mod full_disk;
 mod large_requests;
 mod process;

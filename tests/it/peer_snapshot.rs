@@ -117,6 +117,32 @@ fn a_member_that_was_down_receives_a_snapshot_and_continues() {
     assert_eq!(cluster.client(2).range(everything).expect("a read").count, 351);
 }
 
+/// The request that brings a snapshot is dropped when its sender goes away. The receiver must not wait for it for ever.
+#[test]
+fn a_snapshot_whose_sender_stops_during_the_conversion_blocks_no_later_one() {
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
+    let mut cluster = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
+    cluster.members[2].kill();
+    (0..40).for_each(|n| put(&cluster, 0, format!("large{n}"), "v".repeat(500_000), 0));
+    std::thread::sleep(Duration::from_secs(3));
+    put(&cluster, 0, "last".into(), "1".into(), 0);
+    std::thread::sleep(Duration::from_millis(500));
+
+    cluster.members[2].spawn();
+    let deadline = Instant::now() + PATIENCE;
+    while !cluster.members[2].log().contains("received and saved database snapshot") {
+        assert!(Instant::now() < deadline, "no snapshot is sent:\n{}", cluster.members[2].log());
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    let sender = usize::from(!cluster.members[0].log().contains("sending database snapshot"));
+    cluster.members[sender].kill();
+    put(&cluster, 1 - sender, "after".into(), "1".into(), 0);
+    until("the same hash", &cluster, 2, || {
+        cluster.client(2).hash_kv(HashKvRequest { revision: 0 }).is_ok()
+            && hash(&cluster, 2) == hash(&cluster, 1 - sender)
+    });
+}
+
 /// A member installs a snapshot while it serves clients. The clients notice only that the member is behind for a
 /// while.
 #[test]

@@ -8,10 +8,11 @@ use super::{Fatal, ToApply, ToBackend};
 use crate::member::apply;
 use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{Backend, Batch, Reopened};
-use crate::os::disk_space::{DiskSpace, Work};
+use crate::os::disk_space::DiskSpace;
 use crate::os::queue::Sender;
 use crate::server::member_snapshots::Snapshots;
 use crate::server::metrics::METRICS;
+use crate::server::threads::full_disk;
 
 /// A defragmentation pauses between its steps, so that other work can use the disk and the processor. A pause is
 /// twice as long as the step before it, but at least `DEFRAGMENT_PAUSE` and at most `DEFRAGMENT_LONGEST_PAUSE`.
@@ -61,10 +62,6 @@ impl BackendThread {
                         Err(reason) => return (self.fatal)(reason),
                     }
                 }
-                Ok(ToBackend::Discard(index)) => {
-                    self.snapshots.discard(index);
-                    Ok(())
-                }
                 Err(RecvTimeoutError::Timeout) => {
                     let stepped = if self.last_commit.elapsed() > IDLE {
                         self.backend.defragment_stride()
@@ -95,7 +92,7 @@ impl BackendThread {
 
     fn commit(&mut self, batch: &Batch) -> Result<(), StoreError> {
         let started = StdInstant::now();
-        let committed = self.disk_space.clone().insist(Work::Store, || self.backend.commit(batch))?;
+        let committed = full_disk::commit(&mut self.backend, batch, &self.disk_space)?;
         if let Some(damage) = self.backend.take_damage() {
             tracing::error!("compaction met a damaged page of the store: {damage}");
         }

@@ -9,12 +9,11 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::mpsc;
 use std::time::{Duration, Instant as StdInstant};
 
 use parking_lot::Mutex;
 
-use super::{Fatal, RealClock, ToApply, ToBackend, ToConsensus, ToLog};
+use super::{Fatal, RealClock, ToApply, ToConsensus, ToLog};
 use crate::member::apply;
 use crate::member::raft::{Consensus, Effect, Input};
 use crate::os::queue::{Receiver, Sender};
@@ -39,7 +38,6 @@ pub(super) struct Machine {
     pub(super) waiting: Vec<ToConsensus>,
     pub(super) log: Sender<ToLog>,
     pub(super) apply: Sender<ToApply>,
-    pub(super) backend: mpsc::Sender<ToBackend>,
     pub(super) node: Arc<Node>,
     pub(super) network: Arc<dyn Network>,
     pub(super) snapshots: Arc<Snapshots>,
@@ -154,9 +152,7 @@ impl Machine {
             Effect::Install { index } => {
                 self.apply.send(ToApply::Install(index));
             }
-            Effect::SnapshotRefused { index } => {
-                let _ = self.backend.send(ToBackend::Discard(index));
-            }
+            Effect::SnapshotRefused { index } => self.snapshots.discard(index),
             Effect::Stop(reason) => (self.fatal)(reason),
         }
     }

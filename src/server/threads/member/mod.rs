@@ -110,8 +110,6 @@ enum ToBackend {
     Defragment,
     /// Replace the store by the received snapshot of this index.
     Install(u64),
-    /// Delete the received snapshot of this index, because consensus has refused it.
-    Discard(u64),
 }
 
 /// The receiving end of a [`Mailbox`]'s channel to the apply thread. [`MemberThreads::start`] gives it to that thread.
@@ -206,7 +204,7 @@ impl MemberThreads {
         let apply = ApplyThread {
             applier,
             consensus: mailbox.clone(),
-            backend: to_backend.clone(),
+            backend: to_backend,
             node: node.clone(),
             snapshots: snapshots.clone(),
             parked: None,
@@ -222,7 +220,6 @@ impl MemberThreads {
             waiting: Vec::new(),
             log: to_log,
             apply: to_apply,
-            backend: to_backend,
             node,
             network,
             snapshots,

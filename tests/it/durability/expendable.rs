@@ -1,0 +1,110 @@
+//! A commit that meets a full disk, while the store has files that it can do without. Only the thread that commits can
+//! remove them, so it must not wait for space while they exist.
+
+use std::sync::Arc;
+use std::thread::{JoinHandle, spawn};
+
+use bytes::Bytes;
+use lockstep::mvcc::read::Write;
+use lockstep::mvcc::{Backend, Options, Store};
+use lockstep::os::disk::RealDisk;
+use lockstep::os::disk_space::DiskSpace;
+use lockstep::server::threads::full_disk;
+
+use crate::util::load::wait_until;
+use crate::util::volume::Volume;
+
+const VALUE_BYTES: usize = 60_000;
+
+/// A store of 6 MB on a small disk.
+struct Full {
+    store: Store,
+    backend: Backend,
+    space: Arc<DiskSpace>,
+}
+
+impl Full {
+    fn on(volume: &Volume) -> Full {
+        let disk = Arc::new(RealDisk::new(volume.path("store")).expect("a folder"));
+        let (store, backend) = Store::open(disk, "db", Options::default()).expect("a new store");
+        let mut full = Full { store, backend, space: Arc::default() };
+        full.commit(100);
+        full
+    }
+
+    fn commit(&mut self, puts: usize) {
+        let index = self.store.consistent_index() + 1;
+        for n in 0..puts {
+            self.store.write().put(format!("{index}/{n}").into(), Bytes::from(vec![b'v'; VALUE_BYTES]), 0);
+        }
+        self.store.set_consistent_index(index, 1);
+        let batch = self.store.seal().expect("there are changes");
+        self.store.committed(full_disk::commit(&mut self.backend, &batch, &self.space).expect("a commit"));
+        self.store.publish(index);
+    }
+
+    fn defragment(&mut self) {
+        self.store.reopened(self.backend.defragment().expect("there is space"));
+        self.store.publish(self.store.consistent_index());
+    }
+
+    /// Fills the disk, and begins a commit of 1.2 MB. Returns when it has ended or waits for space.
+    fn commit_without_space(mut self, volume: &Volume) -> (Option<String>, JoinHandle<Full>) {
+        volume.fill(0);
+        let space = self.space.clone();
+        let committing = spawn(move || {
+            self.commit(20);
+            self
+        });
+        wait_until("the commit ends or waits", || committing.is_finished() || space.lacking().is_some());
+        let waits_for = space.lacking().map(|(_, path)| path);
+        volume.remove_ballast();
+        (waits_for, committing)
+    }
+}
+
+/// `prepare` runs before the disk is filled. `then` gets the file for which the commit has waited.
+fn check(prepare: impl FnOnce(&mut Full), then: impl FnOnce(Option<String>, &mut Full, &Volume)) {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let Some(volume) = Volume::tmpfs(&folder.path().join("disk"), 64) else { return };
+    let mut full = Full::on(&volume);
+    prepare(&mut full);
+    let (waited_for, committing) = full.commit_without_space(&volume);
+    let mut full = committing.join().expect("the commit succeeds");
+    then(waited_for, &mut full, &volume);
+    let hash = full.store.view().hash().expect("all rows are readable");
+    full.defragment();
+    assert_eq!(full.store.view().hash().expect("all rows are readable"), hash);
+}
+
+#[test]
+fn the_copy_of_a_defragmentation_is_given_up_for_a_commit() {
+    let copy_most = |full: &mut Full| {
+        full.backend.defragment_begin().expect("there is space");
+        for _ in 0..2 {
+            assert!(full.backend.defragment_stride().expect("there is space").is_none());
+        }
+    };
+    check(copy_most, |waited_for, full, volume| {
+        assert_eq!(waited_for, None);
+        assert!(!volume.path("store/db.defrag").exists());
+        let error = full.backend.defragment_step().expect_err("it was given up").to_string();
+        assert!(error.contains("no space left") && error.contains("then defragment again"), "{error}");
+    });
+}
+
+#[test]
+fn the_file_that_a_defragmentation_has_replaced_is_closed_for_a_commit() {
+    check(Full::defragment, |waited_for, _, _| assert_eq!(waited_for, None));
+}
+
+#[test]
+fn a_commit_that_waits_names_the_store_by_its_present_path() {
+    let replace_and_close = |full: &mut Full| {
+        full.defragment();
+        full.commit(1);
+    };
+    check(replace_and_close, |waited_for, _, _| {
+        assert!(waited_for.as_ref().is_some_and(|path| path.ends_with("/store/db")), "{waited_for:?}");
+    });
+}
