@@ -293,6 +293,16 @@ mutations! {
         knobs: [],
     }
 
+    /// Request ids, lease ids and stamps depend only on the member id and the boot epoch. A restored cluster has the
+    /// same of both, so it gives the lease ids of its former clients to new ones.
+    NonceIgnored "nonce-ignored" {
+        about: "a restored cluster generates the ids of the cluster that it replaces",
+        source: "etcd prevents it with a boot time in its request ids (pkg/idutil)",
+        checkers: &["fresh-ids"],
+        trigger: &[],
+        knobs: [("restored_puts", 10), ("former_clients", 20)],
+    }
+
     /// The log is released up to the applied index, although the store is durable only up to a lower index. After a
     /// crash, the entries in between are lost, and the member does not start.
     LogReleasedTooFar "log-released-too-far" {

@@ -107,25 +107,27 @@ pub enum Error {
     )]
     LogTooLate { before: u64, applied: u64 },
     #[error(
-        "member {0:x} has been removed from the cluster: it cannot start again; remove its data directory, and add it \
-         to the cluster as a new member if it is to return"
+        "member {0:x} has been removed from the cluster: it cannot start again, not even with --force-new-cluster. \
+         To return, add it as a new member with another --data-dir. If the cluster is lost, this directory may have \
+         the last copy of the data: `lockstepctl snapshot restore DIR --data-dir NEW` makes a new cluster of it"
     )]
     Removed(u64),
     #[error(
         "--force-new-cluster: according to its log, member {0:x} does not belong to the cluster; use the data \
-         directory of another member, or restore a snapshot"
+         directory of another member, or make a new cluster of this one with `lockstepctl snapshot restore DIR \
+         --data-dir NEW`"
     )]
     NotOfTheCluster(u64),
     #[error("the member cannot be bootstrapped: the initial members of its cluster are not configured")]
     NotBootstrapped,
     #[error(
         "the write-ahead log is empty and was created for member {member:x} of cluster {cluster:x}, which the flags \
-         do not describe: start with the flags of the first boot, or with an empty data directory"
+         do not describe: start with the flags of the first boot, or with another --data-dir"
     )]
     OtherInitialMembers { member: u64, cluster: u64 },
     #[error(
         "the data directory has {RESTORING_DIR}: restoring a snapshot into it was cut short, or an import is not \
-         complete; empty the directory and restore again, or repeat the import"
+         complete; restore again into another directory, or repeat the import"
     )]
     Restoring,
     #[error(
@@ -179,14 +181,13 @@ pub fn boot(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config) -> Re
             log.term_runs = vec![(1, 1)];
         }
     }
+    let (first, last, mark) = (wal.first_index(), wal.last_index(), log.snapshot);
+    let oldest = check_log_continues(first, last, mark, applied)?;
     let epoch = if mutation!(EpochReused) { log.epoch.max(1) } else { log.epoch + 1 };
     wal.append_epoch(epoch)?;
     wal.sync()?;
 
-    let last = wal.last_index();
     sometimes!(last > applied && epoch > 1, "boot found entries that the store had not yet");
-    let (first, mark) = (wal.first_index(), log.snapshot);
-    let oldest = check_log_continues(first, last, mark, applied)?;
     backend.keep()?;
     let term = match oldest {
         0 => 0,

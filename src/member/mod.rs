@@ -19,6 +19,7 @@ pub mod error;
 mod intervals;
 pub mod lease;
 pub mod membership;
+pub mod nonce;
 pub mod raft;
 pub mod snapshot;
 pub mod v2;

@@ -94,7 +94,7 @@ impl<'a> Unfinished<'a> {
             return Err(Error::Refused(format!("{data_flag} {:?} is a dangling symbolic link", dir.display())));
         }
         if let Some(dir) = wal_dir.filter(has_name) {
-            let hint = if was_interrupted { ": if the interrupted command has created it, remove it" } else { "" };
+            let hint = if was_interrupted { ": if the interrupted command has created it, move it away" } else { "" };
             return Err(Error::Refused(format!("{wal_flag} {:?} exists{hint}", dir.display())));
         }
         Ok(())

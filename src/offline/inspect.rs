@@ -16,7 +16,7 @@ use super::directory::MEMBER;
 use super::file::reason;
 use crate::member::boot;
 use crate::mvcc::{self, Backend, Store};
-use crate::os::disk::RealDisk;
+use crate::os::disk::{LogLock, RealDisk};
 use crate::ports::disk::{Disk, DiskFile, Open};
 use crate::wal::{self, Recovered, Wal};
 
@@ -41,6 +41,7 @@ pub struct Stopped {
     wal_disk: Arc<dyn Disk>,
     wal_dir: String,
     lock: Option<File>,
+    _log_lock: Option<LogLock>,
 }
 
 impl Stopped {
@@ -64,6 +65,7 @@ impl Stopped {
         }
         let lock = lock(data_dir)?;
         let disk: Arc<dyn Disk> = Arc::new(Untouched { real: real(data_dir)?, root: data_dir.to_owned() });
+        let log_path = wal_dir.map_or_else(|| data_dir.join(boot::WAL_DIR), Path::to_owned);
         let (wal_disk, wal_dir) = match wal_dir {
             None => (disk.clone(), boot::WAL_DIR.to_owned()),
             Some(dir) => {
@@ -71,7 +73,9 @@ impl Stopped {
                 (wal_disk, String::new())
             }
         };
-        Ok(Stopped { disk, wal_disk, wal_dir, lock })
+        let log_lock = log_path.is_dir().then(|| LogLock::to_read(&log_path)).transpose();
+        let _log_lock = log_lock.map_err(|error| Error::Refused(error.to_string()))?;
+        Ok(Stopped { disk, wal_disk, wal_dir, lock, _log_lock })
     }
 
     /// Opens the store and verifies the checksum of every page.

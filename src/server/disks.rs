@@ -9,14 +9,24 @@ use tracing::warn;
 
 use super::config::Config;
 use crate::member::boot;
-use crate::os::disk::{DirLock, RealDisk};
+use crate::os::disk::{DirLock, LogLock, RealDisk};
 use crate::ports::disk::Disk;
 
 /// The disk of the data directory, and the disk of the log. Both are the same unless `--wal-dir` is set.
 pub struct Disks {
     pub data: Arc<dyn Disk>,
     pub wal: Arc<dyn Disk>,
-    pub _lock: DirLock,
+    _lock: DirLock,
+    log_lock: Option<LogLock>,
+}
+
+impl Disks {
+    /// Locks the directory of the log, and creates it if it is missing. Call this just before the boot: a start that
+    /// ends earlier must leave no directory that stands in the way of a restore or an import.
+    pub fn lock_log(&mut self, config: &Config) -> Result<(), String> {
+        self.log_lock = Some(LogLock::to_write(&config.wal_path()).map_err(|error| error.to_string())?);
+        Ok(())
+    }
 }
 
 pub fn open(config: &Config) -> Result<Disks, String> {
@@ -49,7 +59,7 @@ pub fn open(config: &Config) -> Result<Disks, String> {
         }
         None => disk.clone(),
     };
-    Ok(Disks { data: disk, wal: wal_disk, _lock: lock })
+    Ok(Disks { data: disk, wal: wal_disk, _lock: lock, log_lock: None })
 }
 
 /// The parent of `dir`. If `dir` is a bare name, its parent is the working directory, for which `Path::parent`

@@ -34,7 +34,7 @@ use super::v2::V2;
 use crate::member::apply::{self, Change, Reply, Response};
 use crate::member::error::EtcdError;
 use crate::member::lease::Change as LeaseChange;
-use crate::member::membership::{Member, Membership, ids};
+use crate::member::membership::{Member, Membership};
 use crate::member::raft::{Input, Proposal, ReadRequest, Status};
 use crate::mvcc::View;
 use crate::mvcc::read::Read;
@@ -142,7 +142,7 @@ pub enum Consistency {
 pub(super) struct Parts {
     pub member_id: u64,
     pub cluster_id: u64,
-    pub epoch: u64,
+    pub first_request_id: u64,
     pub max_request_bytes: usize,
     pub request_timeout: Duration,
     pub leaderless: Duration,
@@ -172,7 +172,7 @@ impl Node {
             mailbox: parts.mailbox,
             leases: parts.leases,
             clock: parts.clock,
-            first_request_id: ids::first_request_id(parts.member_id, parts.epoch),
+            first_request_id: parts.first_request_id,
             registries: parts.registries,
             watching: parts.watching,
             published: Published { view: RwLock::new(parts.view), waiting: Mutex::default(), held: Mutex::default() },

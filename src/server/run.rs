@@ -51,6 +51,7 @@ use crate::member::boot::{self, Booted};
 use crate::member::lease::min_ttl_s;
 use crate::member::membership::Member;
 use crate::member::membership::version::Version;
+use crate::member::nonce::Nonce;
 use crate::member::raft::Input;
 use crate::member::watch::Options as WatchOptions;
 use crate::net::dialer::Dialer;
@@ -152,9 +153,9 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     let http_listeners = Listener::bind_all(&config.listen_client_http_urls, sockets, certificates.clients.as_ref())?;
     let metrics_listeners = Listener::bind_all(&config.listen_metrics_urls, sockets, certificates.metrics.as_ref())?;
 
-    let Disks { data, wal, _lock } = disks::open(&config)?;
-    let snapshots = Arc::new(Snapshots::new(data.clone(), mvcc::Options::default()));
-    let (booted, remotes) = boot_member(&config, &dialer, data, wal).await?;
+    let mut disks = disks::open(&config)?;
+    let snapshots = Arc::new(Snapshots::new(disks.data.clone(), mvcc::Options::default()));
+    let (booted, remotes) = boot_member(&config, &dialer, &mut disks).await?;
     if !booted.is_new {
         check_peers(&dialer, &booted).await?;
         let (auth, membership) = (booted.applier.auth(), booted.applier.membership());
@@ -387,9 +388,9 @@ fn metrics_routes(config: &Config, member: &Running) -> Router {
 async fn boot_member(
     config: &Config,
     dialer: &Dialer,
-    disk: Arc<dyn Disk>,
-    wal_disk: Arc<dyn Disk>,
+    disks: &mut Disks,
 ) -> Result<(Booted, Vec<RemoteMember>), Error> {
+    let (disk, wal_disk) = (disks.data.clone(), disks.wal.clone());
     let wal_dir = match &config.wal_dir {
         Some(dir) => {
             let name = dir.file_name().ok_or_else(|| "--wal-dir names no directory".to_owned())?;
@@ -422,6 +423,7 @@ async fn boot_member(
     if is_new {
         remotes = identify_cluster(config, dialer, &mut boot_config).await?;
     }
+    disks.lock_log(config)?;
     let path = format!("{}/{}", disk_root(config), boot::STORE_PATH);
     let started = Instant::now();
     let mut booted = boot_blocking(&disk, &wal_disk, &boot_config).await?;
@@ -578,6 +580,8 @@ impl Running {
         shell: Shell,
     ) -> Running {
         let Shell { workers, connections, mailbox, inbox, clock } = shell;
+        let nonce = Nonce(random_seed());
+        booted.consensus.set_nonce(nonce);
         quota::log_quota(config.quota_backend_bytes);
         booted.applier.set_quota(quota::quota(config.quota_backend_bytes));
         booted.applier.set_max_learners(Some(config.max_learners));
@@ -595,7 +599,7 @@ impl Running {
         let node = Arc::new(Node::new(node::Parts {
             member_id: booted.member_id,
             cluster_id: booted.cluster_id,
-            epoch: booted.epoch,
+            first_request_id: nonce.first_request_id(booted.member_id, booted.epoch),
             max_request_bytes: config.max_request_bytes as usize,
             request_timeout: request_timeout(config),
             leaderless: Duration::from_millis(LEADERLESS_ELECTIONS * config.election_ms),
@@ -742,7 +746,7 @@ fn log_stop(stopped: Stopped) {
         Stopped::Signal(signal) => signal,
         Stopped::Removed => {
             warn!(error = REMOVED, "server error");
-            warn!("data-dir used by this member must be removed");
+            warn!("this member cannot start again; keep its data-dir until you know that the cluster has the data");
             return;
         }
     };
@@ -750,7 +754,7 @@ fn log_stop(stopped: Stopped) {
     info!(signal = %name, "received signal; shutting down");
 }
 
-/// A random seed for the election timeouts: members with the same seed would always campaign at the same time.
+/// A number that derives from the random source of the operating system, and is different with each call.
 fn random_seed() -> u64 {
     use std::hash::{BuildHasher, Hasher, RandomState};
     RandomState::new().build_hasher().finish()

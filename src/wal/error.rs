@@ -7,8 +7,9 @@ use std::path::Path;
 use super::sectors::file_offset;
 
 /// The advice in every error about damaged or missing data: get the data from the other members or from a backup.
-const REBUILD: &str = "do not edit or delete single files; in a cluster remove this member, empty its data \
-    directory and add it again; a single member is restored from a snapshot or from a backup of the directory";
+const REBUILD: &str = "do not edit or delete files; if the other members have a quorum, remove this member, move its \
+    data directory aside and add it again; a single member is restored from a snapshot or from a backup of the \
+    directory";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use lockstep::member::apply::{self, Applier};
 use lockstep::member::membership::{self, ids};
+use lockstep::member::nonce::Nonce;
 use lockstep::member::raft::{Config, Consensus, Effect, Input, Proposal, ReadRequest, Recovered, Role, Stamp};
 use lockstep::mvcc::Store;
 use lockstep::ports::clock::Instant;
@@ -97,7 +98,11 @@ impl Member {
     }
 
     fn input(&mut self, input: Input) {
-        let mut inputs = vec![input];
+        self.step(vec![input]);
+    }
+
+    /// Passes all inputs in one step.
+    fn step(&mut self, mut inputs: Vec<Input>) {
         while !inputs.is_empty() {
             for effect in self.consensus.step(Instant(0), std::mem::take(&mut inputs)) {
                 match effect {
@@ -259,6 +264,74 @@ fn a_response_to_a_former_process_answers_no_read() {
     }
     member.receive(answer(stamp));
     assert_eq!(member.reads_ready, [(17, BOOTSTRAP_INDEX)]);
+}
+
+/// A restored member has the id and the boot epoch of the one that it replaces.
+#[test]
+fn a_response_to_a_process_with_another_nonce_answers_no_read() {
+    let ask = |nonce| {
+        let mut member = Member::follower();
+        member.consensus.set_nonce(Nonce(nonce));
+        member.input(Input::Read(ReadRequest { id: 17, expires: LATER }));
+        let asked = member.sent.pop().expect("the leader is asked");
+        (member, Message { index: Some(BOOTSTRAP_INDEX), ..read(MsgReadIndexResp, asked.entries[0].data()) })
+    };
+    let ((_, former), (mut member, own)) = (ask(1 << 40), ask(u64::MAX));
+    member.receive(former);
+    assert_eq!(member.reads_ready, []);
+    member.receive(own);
+    assert_eq!(member.reads_ready, [(17, BOOTSTRAP_INDEX)]);
+}
+
+/// An etcd without the fix of etcd #20418 repeats a read request with the same context. A late acknowledgement of the
+/// first round says nothing about who leads at the time of the repeat, or of the reads that are queued before it.
+#[test]
+fn a_read_request_that_an_etcd_repeats_gets_a_round_of_its_own() {
+    let mut leader = Member::leader();
+    let mut exchange = |message: Message, kind: MessageType| {
+        leader.receive(message);
+        std::mem::take(&mut leader.sent).into_iter().find(|sent| sent.r#type() == kind)
+    };
+    let request = read(MsgReadIndex, b"12345678");
+    let acknowledge = |heartbeat: &Message, from| Message {
+        term: Some(3),
+        context: heartbeat.context.clone(),
+        ..message(MsgHeartbeatResp, from)
+    };
+    let first = exchange(request.clone(), MsgHeartbeat).expect("a round begins");
+    assert!(exchange(acknowledge(&first, 2), MsgReadIndexResp).is_some());
+    let second = exchange(request, MsgHeartbeat).expect("a round begins");
+    assert_eq!(exchange(acknowledge(&first, 3), MsgReadIndexResp), None);
+    let answer = exchange(acknowledge(&second, 3), MsgReadIndexResp).expect("the repeat is answered");
+    assert_eq!((answer.to(), answer.entries.len(), answer.entries[0].data()), (2, 1, &b"12345678"[..]));
+}
+
+/// In the later term, member 2 is a follower. An etcd would forward the proposal, and panic because it has a term.
+#[test]
+fn a_proposal_that_is_passed_on_has_the_term_of_its_leader() {
+    let mut member = Member::follower();
+    let of_etcd = Message { from: Some(3), ..proposal(EntryType::EntryNormal, b"x") };
+    let later = Message { term: Some(3), ..message(MsgHeartbeat, 3) };
+    member.step([of_etcd, later].map(|message| Input::Message(Box::new(message))).into());
+    let passed_on = member.sent.iter().filter(|sent| sent.r#type() == MsgProp);
+    assert_eq!(passed_on.map(|sent| (sent.to(), sent.term())).collect::<Vec<_>>(), [(2, 2)]);
+}
+
+/// Apply reports a change of the members after a newer snapshot has arrived, in the same step or in a later one.
+#[test]
+fn an_old_change_does_not_replace_the_members_of_a_snapshot() {
+    use ConfChangeType::*;
+    for (kind, id) in [(ConfChangeAddLearnerNode, 4), (ConfChangeRemoveNode, 3), (ConfChangeAddNode, 5)] {
+        let change = ConfChange { r#type: Some(kind as i32), node_id: Some(id), ..Default::default() };
+        let inputs = [Input::Message(Box::new(snapshot(10, 2, &[1, 2, 3, 4], &[]))), Input::ConfChange(change)];
+        for per_step in [1, 2] {
+            let mut consensus = Member::follower().consensus;
+            for step in inputs.chunks(per_step) {
+                consensus.step(Instant(0), step.to_vec());
+            }
+            assert_eq!(consensus.voters(), [1, 2, 3, 4], "{kind:?}, {per_step} inputs in a step");
+        }
+    }
 }
 
 /// Every member applies every committed entry, and may apply it again after a restart. So if raft-rs could not

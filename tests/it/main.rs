@@ -63,6 +63,7 @@ mod processes;
 mod proxy;
 mod queue;
 mod read_errors;
+mod recovery;
 mod rotation;
 mod runbook;
 mod scenarios;

@@ -38,8 +38,8 @@ pub(super) fn load(view: &View) -> Result<Box<State>, StoreError> {
     let rows = view.bucket_scan(Bucket::V2)?;
     if rows.is_empty() && view.bucket_get(Bucket::Meta, HAS_KEYS)?.is_some() {
         // A release that does not know the bucket leaves it out when it receives a snapshot.
-        let text = "the keys of the v2 API are missing, because an earlier release has received this store; remove the \
-                    member from the cluster and add it again with an empty data directory";
+        let text = "the keys of the v2 API are missing, because an earlier release has received this store; move the \
+                    data directory aside, then remove the member from the cluster and add it again";
         return Err(StoreError::Storage(text.to_owned()));
     }
     let wrong = |error| StoreError::Storage(format!("the keys of the v2 API: {error}"));

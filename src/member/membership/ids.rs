@@ -38,8 +38,8 @@ pub fn cluster_id(member_ids: &[u64]) -> u64 {
     first_eight(hash)
 }
 
-/// The first request id that a member uses after the boot with this epoch. Each further request gets the next
-/// higher id.
+/// The base of the request ids that a member uses after the boot with this epoch. The process adds its
+/// [`Nonce`](crate::member::nonce::Nonce), and counts up from there.
 ///
 /// Every member applies every request, and uses only the request id to find the client that waits for the answer.
 /// So requests of two members, or of two boots of a member, must not have the same id. The hash places the first
@@ -50,6 +50,11 @@ pub fn first_request_id(member_id: u64, epoch: u64) -> u64 {
     hash.update(member_id.to_be_bytes());
     hash.update(epoch.to_be_bytes());
     first_eight(hash)
+}
+
+/// The id of a lease whose client leaves the choice to the server, made from an unused request id.
+pub fn lease_id(request_id: u64) -> i64 {
+    (request_id & i64::MAX as u64) as i64
 }
 
 fn first_eight(hash: Sha1) -> u64 {

@@ -7,7 +7,8 @@
 //! meantime.
 //!
 //! A stamp consists of member id, boot epoch and sequence number. The epoch is durable before the member sends its
-//! first message, so a stamp is never used again, not even after a crash.
+//! first message, so a stamp is never used again, not even after a crash. A restored cluster repeats member ids and
+//! epochs, so the sequence numbers of a process begin at its [`Nonce`](crate::member::nonce::Nonce).
 
 use std::collections::BTreeMap;
 

@@ -15,6 +15,7 @@ use super::status;
 use crate::member::apply::Response as Applied;
 use crate::member::auth::{Auth, Identity};
 use crate::member::error::EtcdError;
+use crate::member::membership::ids;
 use crate::server::caller::{Caller, Source};
 use crate::server::connection::limits::Account;
 use crate::server::denied::deny_message;
@@ -44,7 +45,7 @@ impl Lease {
     ) -> Answer<pb::LeaseGrantResponse> {
         let caller = self.node.admit_user(source, &grant).await?;
         while grant.id == 0 {
-            grant.id = (self.node.next_id() & i64::MAX as u64) as i64;
+            grant.id = ids::lease_id(self.node.next_id());
         }
         // Each member computes the minimum TTL from its own flags. It is enforced here, and not when the entry is
         // applied, so that all members use the same TTL.

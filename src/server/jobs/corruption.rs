@@ -102,8 +102,8 @@ pub async fn check_initially(
     if !differ.is_empty() {
         return Err(format!(
             "{local} found data inconsistency with peers ({}): compare the hashes of all members (`lockstepctl \
-             endpoint hashkv --cluster`); remove the member that differs from the others from the cluster, and add \
-             it again with an empty data directory",
+             endpoint hashkv --cluster`); remove the member that differs from the others from the cluster, move its \
+             data directory aside, and add it again",
             differ.join(", ")
         ));
     }

@@ -26,7 +26,7 @@ const UNPREPARED_BYTES_MAX: i64 = 200_000_000;
 /// The alarms, each with its way out.
 const ALARMS: [(&str, &str); 2] = [
     ("NOSPACE", "compact and defragment, then run `alarm disarm`"),
-    ("CORRUPT", "remove the member and add it again with an empty directory, then run `alarm disarm`"),
+    ("CORRUPT", "remove the member and add it again with another data directory, then run `alarm disarm`"),
 ];
 
 /// The step that the operator takes next.
@@ -305,7 +305,7 @@ fn difference(cluster: &Cluster, revision: i64, hashes: &[(u64, u32)], findings:
     findings.push(Finding::error(if has_majority {
         format!(
             "{}: other data than the majority at revision {revision}: exchange no further member, remove this one, and \
-             add it again with an empty directory",
+             add it again with another data directory",
             others.join(", ")
         )
     } else {

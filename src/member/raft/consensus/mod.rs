@@ -9,6 +9,7 @@
 //! are never called, because they would mark every persist in flight as durable.
 
 mod early;
+mod forwarded;
 mod pair;
 mod release;
 mod status;
@@ -32,6 +33,7 @@ use super::reads::Reads;
 use super::stamp::{AcceptedStamps, Stamp};
 use super::translate as tr;
 use super::wrong;
+use crate::member::nonce::Nonce;
 use crate::ports::clock::Instant;
 use crate::ports::dice::Dice;
 use crate::wal::{self, SnapshotMark, Wal};
@@ -352,6 +354,12 @@ impl Consensus {
         self.node.mut_store().learn_sizes(chunks);
     }
 
+    /// Makes the stamps of this process differ from those of any other with the same member id and boot epoch. Call
+    /// this before the first step.
+    pub fn set_nonce(&mut self, nonce: Nonce) {
+        self.sequence = nonce.first_sequence();
+    }
+
     /// Replaces the limit `SLACK_BYTES` of 128 MiB, which is too large for a test.
     #[doc(hidden)]
     pub fn set_log_slack_bytes(&mut self, bytes: u64) {
@@ -446,7 +454,7 @@ impl Consensus {
                 self.release(effects);
             }
             // Ignore this change, because the accepted snapshot is newer and brings its own membership.
-            Input::ConfChange(_) if self.installing.is_some() => {
+            Input::ConfChange(_) if self.is_installing() => {
                 sometimes!("conf change of before the snapshot left out");
             }
             Input::ConfChange(change) => {
@@ -492,7 +500,7 @@ impl Consensus {
         let raft = &self.node.raft;
         let is_persisted = raft.raft_log.persisted == raft.raft_log.last_index();
         let is_sole_voter = raft.prs().is_singleton() && raft.promotable();
-        if self.is_installing() {
+        if self.must_not_campaign() {
             // This member does not campaign while it installs a snapshot. But its election timer must advance:
             // raft-rs refuses to vote for another member until the timer has expired.
             let elapsed = raft.election_elapsed + 1;
@@ -569,7 +577,8 @@ impl Consensus {
             MessageType::MsgReadIndex if self.is_majority_with_reader(&inbound) && !mutation!(StockReadIndex) => {
                 return self.answer_read_index(inbound);
             }
-            MessageType::MsgTimeoutNow if self.is_installing() => {
+            MessageType::MsgReadIndex => self.stamp_read_of_etcd(&mut inbound),
+            MessageType::MsgTimeoutNow if self.must_not_campaign() => {
                 sometimes!("leadership refused while a snapshot was installed");
                 return;
             }
@@ -605,9 +614,11 @@ impl Consensus {
                 return self.pass_on(inbound);
             }
         }
+        let queued = self.node.raft.msgs.len();
         // An error means that raft-rs ignores the message, for example because the sender was removed from the
         // cluster.
         let _ = self.node.step(inbound);
+        self.bind_proposals_to_term(queued);
         if mutation!(CommitOfOldTerm) {
             wrong::commit_whatever_a_majority_has(&mut self.node.raft);
         }
@@ -644,14 +655,16 @@ impl Consensus {
         }
     }
 
-    /// Whether a snapshot was accepted, but its store has not replaced this member's store yet. Until then, raft-rs
-    /// must not campaign: it would look for the entries between the applied index and the snapshot, and panic
-    /// because the log does not have them.
+    /// Whether a snapshot was accepted, but its store has not replaced this member's store yet. raft-rs takes the
+    /// snapshot's members as soon as it gets the message, but `installing` is set only at the end of that step.
     fn is_installing(&self) -> bool {
-        if mutation!(CampaignsWhileInstalling) {
-            return false;
-        }
         self.installing.is_some() || self.node.raft.raft_log.unstable_snapshot().is_some()
+    }
+
+    /// While a snapshot is installed, raft-rs must not campaign: it would look for the entries between the applied
+    /// index and the snapshot, and panic because the log does not have them.
+    fn must_not_campaign(&self) -> bool {
+        self.is_installing() && !mutation!(CampaignsWhileInstalling)
     }
 
     /// Sends the entries that were just fetched, which begin at `first`, to every follower that waits for them.
@@ -923,8 +936,11 @@ impl Consensus {
             .map(|message| {
                 let mut out = tr::message_out(message);
                 mark_answer(message);
-                if message.get_msg_type() == MessageType::MsgPropose {
-                    out.term = Some(term);
+                match message.get_msg_type() {
+                    // This member's own proposals are forwarded at the end of a step, in which the term stays.
+                    MessageType::MsgPropose if message.term == 0 => out.term = Some(term),
+                    MessageType::MsgReadIndexResp => forwarded::remove_added_stamp(&mut out),
+                    _ => {}
                 }
                 out
             })
