@@ -96,7 +96,7 @@ sim-test: sim-build ## the simulator's part of CI: fixed and new seeds, determin
 	first=$$(printf '%d' "0x$$(git rev-parse --short=7 HEAD 2>/dev/null || echo 1000)") && \
 		$(SIM) swarm --seeds $$first..$$((first + 29))
 	$(SIM) replay sim/scenarios/etcd-20418.scenario | grep 'expected .*: it does$$'
-	$(SIM) mutants --id ack-before-fsync,lease-reads,torn-tail-refused,epoch-reused --budget 90s
+	$(SIM) mutants --id ack-before-fsync,lease-reads,torn-tail-refused,epoch-reused,nonce-ignored --budget 90s
 
 chaos: sim-build ## simulate many seeds: make chaos SEEDS=1..500 (ARGS="--save failures")
 	$(SIM) swarm --seeds $(SEEDS) $(ARGS)

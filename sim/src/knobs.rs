@@ -49,6 +49,8 @@ knobs! {
     /// The id of the one initial member that starts empty although the others start from the snapshot; 0 if there
     /// is no such member.
     restored_without,
+    /// The number of clients that outlive the restore. Each holds a lease that was granted after the snapshot.
+    former_clients,
     clients,
     /// The length of the safety phase, in which clients run and faults are injected. The liveness phase follows.
     safety_ms,
@@ -173,6 +175,7 @@ impl Knobs {
             spares: 0,
             restored_puts: 0,
             restored_without: 0,
+            former_clients: 0,
             clients: 4,
             safety_ms: until_ms - core_ms - rest_ms,
             core_ms,
@@ -279,6 +282,7 @@ impl Knobs {
         };
         let drawn = Knobs { users: u64::from(r.permille(USERS_PERMILLE)), ..drawn };
         let drawn = Knobs { v2: u64::from(r.permille(V2_PERMILLE)), ..drawn };
+        let drawn = Knobs { former_clients: if drawn.restored_puts > 0 { r.between(5, 40) } else { 0 }, ..drawn };
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },

@@ -4,11 +4,11 @@
 //! disk of one member fail with [`MemDisk::crash_after`](crate::disk::MemDisk::crash_after). Nothing here is
 //! random.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use lockstep::member::apply::Response;
 use lockstep::member::error::EtcdError;
-use lockstep::member::raft::{Input, Role};
+use lockstep::member::raft::{Input, Role, Stamp};
 use lockstep::mvcc::read::{RangeOptions, Read};
 use lockstep::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
@@ -33,19 +33,29 @@ pub struct QuietCluster {
     replies: BTreeMap<(u64, u64), Result<Response, EtcdError>>,
     /// Members that have stopped on their own since the last [`QuietCluster::take_died`], and why.
     died: Vec<(u64, String)>,
+    stamps: BTreeSet<Stamp>,
 }
 
 impl QuietCluster {
     /// Creates a cluster of members that have never been started. Each has an empty disk.
     pub fn new(setup: &Setup) -> QuietCluster {
-        let members = (1..=setup.members).map(|id| (id, SimMember::new(id, setup.clone()))).collect();
-        QuietCluster { members, network: VecDeque::new(), now: Instant(0), replies: BTreeMap::new(), died: Vec::new() }
+        QuietCluster::of((1..=setup.members).map(|id| (id, SimMember::new(id, setup.clone()))).collect())
     }
 
     /// Creates a cluster that consists of this one member, which keeps its disk.
     pub fn alone(member: SimMember) -> QuietCluster {
-        let members = BTreeMap::from([(member.id(), member)]);
-        QuietCluster { members, network: VecDeque::new(), now: Instant(0), replies: BTreeMap::new(), died: Vec::new() }
+        QuietCluster::of(BTreeMap::from([(member.id(), member)]))
+    }
+
+    fn of(members: BTreeMap<u64, SimMember>) -> QuietCluster {
+        QuietCluster {
+            members,
+            network: VecDeque::new(),
+            now: Instant(0),
+            replies: BTreeMap::new(),
+            died: Vec::new(),
+            stamps: BTreeSet::new(),
+        }
     }
 
     pub fn ids(&self) -> Vec<u64> {
@@ -134,6 +144,16 @@ impl QuietCluster {
         Some((id, request))
     }
 
+    /// See [`SimMember::grant_any`].
+    pub fn grant_any(&mut self, id: u64, ttl_s: i64) -> Option<(i64, u64)> {
+        self.members.get_mut(&id)?.grant_any(ttl_s, Instant(self.now.0 + 60_000))
+    }
+
+    /// The stamps of the proposals that members have forwarded.
+    pub fn stamps(&self) -> &BTreeSet<Stamp> {
+        &self.stamps
+    }
+
     /// Returns the response to this request, and forgets it: a second call returns `None`.
     pub fn reply(&mut self, request: (u64, u64)) -> Option<Result<Response, EtcdError>> {
         self.replies.remove(&request)
@@ -201,7 +221,10 @@ impl QuietCluster {
     fn happened(&mut self, id: u64, events: Vec<Event>) {
         for event in events {
             match event {
-                Event::Send(message) => self.network.push_back(message),
+                Event::Send(message) => {
+                    self.stamps.extend(Stamp::decode(message.context()));
+                    self.network.push_back(message);
+                }
                 Event::Reply { request, result } => drop(self.replies.insert((id, request), result)),
                 Event::SnapshotEnded { sender, ok } => {
                     if let Some(sender) = self.members.get_mut(&sender) {

@@ -2,16 +2,20 @@
 //! `cluster restore` writes: the store contains the data of the snapshot, and the log starts after the snapshot's
 //! index ([`boot::restored_at`]). So no log entry contains the restored data.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use lockstep::interop::restore::NewCluster;
 use lockstep::interop::store::{self, Export, For};
 use lockstep::member::boot::{self, STORE_PATH, WAL_DIR};
+use lockstep::member::nonce::Nonce;
+use lockstep::member::raft::Stamp;
 use lockstep::ports::disk::Disk;
 use lockstep::wal::{Metadata, Wal};
 use lockstep_proto::raftpb::{Entry, HardState};
 
 use crate::disk::MemDisk;
+use crate::knobs::Knobs;
 use crate::member::{Setup, SimMember};
 use crate::quiet_cluster::QuietCluster;
 use crate::scripted_cluster::put;
@@ -19,15 +23,53 @@ use crate::scripted_cluster::put;
 /// The prefix of all keys in the snapshot. No workload uses it.
 pub const PREFIX: &str = "saved/";
 
+/// The nonce of members that have former clients, and that of the members which they replace.
+pub const NONCE: Nonce = Nonce(0xd1b5_4a32_d192_ed03);
+const FORMER_NONCE: Nonce = Nonce(0x9e37_79b9_7f4a_7c15);
+/// The TTL of the leases whose ids the members choose.
+pub const LEASE_TTL_S: i64 = 3;
+
+/// The ids that the former cluster has used.
+#[derive(Clone, Debug, Default)]
+pub struct Former {
+    pub requests: BTreeSet<u64>,
+    /// The leases that were granted after the snapshot was saved.
+    pub leases: BTreeSet<i64>,
+    pub stamps: BTreeSet<Stamp>,
+}
+
 /// Returns a snapshot of a single-member cluster that has applied this number of puts. Every fifth put overwrites
 /// an earlier key.
 pub fn saved(puts: u64) -> Vec<u8> {
-    let mut cluster = QuietCluster::new(&Setup::default());
-    cluster.boot(1).expect("a new member starts");
+    save(&mut QuietCluster::new(&Setup::default()), puts, &mut BTreeSet::new())
+}
+
+/// Like [`saved`], for a cluster with the same members as the restored one. After the snapshot, it grants a lease to
+/// each former client.
+pub fn outlived(knobs: &Knobs) -> (Vec<u8>, Former) {
+    let mut cluster = QuietCluster::new(&Setup { members: knobs.members, nonce: FORMER_NONCE, ..Setup::default() });
+    let mut former = Former::default();
+    let database = save(&mut cluster, knobs.restored_puts, &mut former.requests);
+    for client in 0..knobs.former_clients {
+        let (lease, request) = cluster.grant_any(client % knobs.members + 1, LEASE_TTL_S).expect("it runs");
+        former.leases.insert(lease);
+        former.requests.insert(request);
+        cluster.settle();
+    }
+    former.stamps.clone_from(cluster.stamps());
+    (database, former)
+}
+
+/// Starts a cluster, and saves it after this number of puts. Their ids are added to `requests`.
+fn save(cluster: &mut QuietCluster, puts: u64, requests: &mut BTreeSet<u64>) -> Vec<u8> {
+    for id in cluster.ids() {
+        cluster.boot(id).expect("a new member starts");
+    }
     cluster.elect().expect("no member stops");
     for number in 0..puts {
         let key = if number % 5 == 4 { number / 5 } else { number };
-        cluster.propose(1, put(&format!("{PREFIX}{key}"), &number.to_string()));
+        let proposed = cluster.propose(1, put(&format!("{PREFIX}{key}"), &number.to_string()));
+        requests.extend(proposed.map(|(_, request)| request));
     }
     cluster.settle();
     let view = cluster.member(1).view().expect("it runs");

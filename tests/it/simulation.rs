@@ -130,6 +130,15 @@ fn members_that_join_a_restored_cluster_receive_its_data() {
 }
 
 #[test]
+fn clients_from_before_a_restore_find_none_of_their_leases() {
+    let trace = played("members 3\nuntil 18s\nknob restored_puts 10\nknob former_clients 20\n");
+    let answers: Vec<&str> =
+        trace.lines().filter(|line| line.contains(" keep-alive ") && line.ends_with(" s")).collect();
+    assert!(answers.len() >= 5 && answers.iter().all(|line| line.ends_with(": 0 s")), "{answers:#?}");
+    assert!(trace.contains("former client revokes lease"));
+}
+
+#[test]
 fn a_member_follows_while_it_installs_a_snapshot() {
     let head =
         "members 3\nuntil 18s\nknob log_slack_entries 0\nknob log_catch_up_entries 0\nknob store_commit_ms 100\n";

@@ -13,6 +13,7 @@
 //! leader completeness                        leader_completeness.rs  Raft 5.4.3, figure 8
 //! state machine safety, durable majorities   state_machine_safety.rs Raft 5.4.3, thesis 10.2.1
 //! a proposal takes effect at most once       at_most_once.rs         thesis 6.3
+//! a restored cluster repeats no id           fresh_ids.rs            etcd's pkg/idutil
 //! revisions never decrease                   revisions.rs            etcd #17780
 //! members have the same rows at each index   applied_hash.rs         etcd #13766
 //! members have the same hashes at the end    hash_kv.rs              etcd's corruption check
@@ -51,6 +52,7 @@ use lockstep_proto::raftpb::{Entry, HardState, Message};
 use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 use crate::ops::WatchSpec;
+use crate::restored::Former;
 
 pub mod alarm_agreement;
 pub mod alarms;
@@ -61,6 +63,7 @@ pub mod digest;
 pub mod durability;
 pub mod election_safety;
 pub mod expected_log;
+pub mod fresh_ids;
 pub mod hash_kv;
 pub mod invariant_sum;
 pub mod leader_completeness;
@@ -83,6 +86,8 @@ pub mod writes;
 
 /// One event of a run.
 pub enum Seen<'a> {
+    /// The ids that were used before this cluster was restored. Shown before any member starts.
+    Former(&'a Former),
     /// A member has booted. `log` holds the entries of its write-ahead log. `first` is the index of the first of
     /// these entries; if the log is empty, it is the index that the next entry will get. `view` is the content of
     /// the member's store.
@@ -266,6 +271,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(state_machine_safety::StateMachineSafety::default()),
         Box::new(membership::MembershipModel::default()),
         Box::new(at_most_once::AtMostOnce::new()),
+        Box::new(fresh_ids::FreshIds::default()),
         Box::new(revisions::Revisions::new()),
         Box::new(applied_hash::AppliedHash::new(knobs.machines())),
         Box::new(hash_kv::HashKvAtRest::new()),

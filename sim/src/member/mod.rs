@@ -13,7 +13,8 @@ use lockstep::member::auth::{Auth, Identity};
 use lockstep::member::boot::{self, Booted};
 use lockstep::member::error::EtcdError;
 use lockstep::member::lease;
-use lockstep::member::membership::{Member, Membership, ids};
+use lockstep::member::membership::{Member, Membership};
+use lockstep::member::nonce::Nonce;
 use lockstep::member::raft::{Consensus, Effect, Fetch, Input, Persist, Proposal, ReadRequest, SnapshotMeta, Status};
 use lockstep::member::snapshot;
 use lockstep::member::v2::Notice;
@@ -58,6 +59,8 @@ pub struct Setup {
     pub joins: bool,
     /// The member is started with `--force-new-cluster`.
     pub forces_new_cluster: bool,
+    /// The same for all starts of a member, whose boot epochs keep them apart.
+    pub nonce: Nonce,
 }
 
 impl Default for Setup {
@@ -83,6 +86,7 @@ impl Default for Setup {
             lease: lease::Settings::new(1_000),
             joins: false,
             forces_new_cluster: false,
+            nonce: Nonce(0),
         }
     }
 }
@@ -209,6 +213,7 @@ struct Process {
     wal: Wal,
     backend: Backend,
     epoch: u64,
+    nonce: Nonce,
     inbox: Vec<Input>,
     log: VecDeque<LogWork>,
     /// The number of the newest [`Persist`] that was appended but not yet synced.
@@ -318,6 +323,7 @@ impl SimMember {
         if let Some(bytes) = self.setup.log_slack_bytes {
             consensus.set_log_slack_bytes(bytes);
         }
+        consensus.set_nonce(self.setup.nonce);
         applier.set_quota(self.setup.quota_bytes);
         let first = applier.start();
         let view = first
@@ -330,6 +336,7 @@ impl SimMember {
             wal,
             backend,
             epoch,
+            nonce: self.setup.nonce,
             inbox: Vec::new(),
             log: VecDeque::new(),
             appended: None,
@@ -834,7 +841,7 @@ impl Process {
 
     fn next_id(&mut self, member: u64) -> u64 {
         self.sequence += 1;
-        ids::first_request_id(member, self.epoch).wrapping_add(self.sequence)
+        self.nonce.first_request_id(member, self.epoch).wrapping_add(self.sequence)
     }
 
     /// Adds the snapshot's data to a `MsgSnap`. Drops the message if that snapshot is no longer kept.

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use lockstep::member::apply;
 use lockstep::member::auth::Identity;
 use lockstep::member::lease::{self, Renewal, TimeToLive};
+use lockstep::member::membership::ids;
 use lockstep::member::raft::{Input, Proposal, ReadRequest};
 use lockstep::mvcc::View;
 use lockstep::mvcc::read::Read;
 use lockstep::ports::clock::Instant;
-use lockstep_proto::etcdserverpb::WatchRequest;
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, WatchRequest};
 use prost::Message;
 
 use super::{ApplyWork, Event, SimMember, header};
@@ -87,6 +88,23 @@ impl SimMember {
             }
         }
         self.take_events()
+    }
+
+    /// Asks for a lease whose id this member chooses, as the server does. Returns the ids of the lease and of the
+    /// request. Nobody waits for the result.
+    pub fn grant_any(&mut self, ttl: i64, expires: Instant) -> Option<(i64, u64)> {
+        let id = ids::lease_id(self.process.as_mut()?.next_id(self.id));
+        let request = InternalRaftRequest { lease_grant: Some(LeaseGrantRequest { id, ttl }), ..Default::default() };
+        Some((id, self.propose_and_forget(request, expires)?))
+    }
+
+    /// Submits a request that needs no user, and whose result nobody waits for. Returns its id.
+    pub fn propose_and_forget(&mut self, mut request: InternalRaftRequest, expires: Instant) -> Option<u64> {
+        let process = self.process.as_mut()?;
+        let id = process.next_id(self.id);
+        request.header = Some(header(id, Identity::MEMBER));
+        process.inbox.push(Input::Propose(Proposal { data: request.encode_to_vec().into(), expires, term: None }));
+        Some(id)
     }
 
     /// Renews a lease. `term` is the term for which a read-index round has confirmed that this member leads.

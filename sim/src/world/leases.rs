@@ -119,7 +119,7 @@ impl World {
         self.new_call(lease, member, None)
     }
 
-    fn new_call(&mut self, lease: i64, member: u64, operation: Option<(u64, u64)>) -> Result<(), Failure> {
+    pub(super) fn new_call(&mut self, lease: i64, member: u64, operation: Option<(u64, u64)>) -> Result<(), Failure> {
         self.lease_calls.opened += 1;
         let number = self.lease_calls.opened;
         let boot = self.boot_of(member);

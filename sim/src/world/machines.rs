@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep::member::boot::RaftConfig;
 use lockstep::member::lease;
+use lockstep::member::nonce::Nonce;
 use lockstep::member::raft::{Input, Role, Status};
 use lockstep::member::watch;
 use lockstep::mvcc::read::{Read, Revision};
@@ -27,6 +28,7 @@ use crate::fault::print_time;
 use crate::knobs::Knobs;
 use crate::member::{Event, Setup, SimMember};
 use crate::network::{Arrival, Fate, Released};
+use crate::restored;
 use crate::{notation, timeline};
 
 const TICK_US: u64 = 100_000;
@@ -106,6 +108,7 @@ impl Machine {
         let setup = Setup {
             joins: id > knobs.members,
             forces_new_cluster: false,
+            nonce: if knobs.restored_puts > 0 && knobs.former_clients > 0 { restored::NONCE } else { Nonce(0) },
             members: knobs.members,
             raft: RaftConfig {
                 election_ticks: 10,

@@ -227,6 +227,11 @@ enum What {
         call: u64,
         step: leases::Step,
     },
+    /// The turn of a client that holds a lease from before the restore.
+    FormerClient {
+        turn: u64,
+        lease: i64,
+    },
     // Events of the whole simulation.
     OperatorPoll,
     DrawFault,
@@ -460,6 +465,7 @@ impl World {
             What::V2Hear { member, notice } => self.v2_hear(member, &notice),
             What::Renew { lease, turn } => self.renew_due(lease, turn),
             What::LeaseCall { call, step } => self.call_step(call, step),
+            What::FormerClient { turn, lease } => self.former_client(turn, lease),
             What::OperatorPoll => self.operator_poll(),
             What::DrawFault => self.draw_fault(),
             What::Strike(fault) => self.strike(fault),

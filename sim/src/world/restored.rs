@@ -1,14 +1,31 @@
 //! A cluster that is bootstrapped from restored data: [`crate::restored`] fills the disks of the initial members.
 //! One initial member may start with an empty disk. It receives the data from the leader, as a joining member does.
+//!
+//! Clients of the former cluster may still run. They renew and revoke their leases, which the snapshot lacks, while
+//! new clients ask for leases whose ids the members choose. Both take turns by a fixed plan, which needs no record.
 
-use super::{Failure, World};
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
+
+use super::{Failure, What, World};
 use crate::check::Seen;
 use crate::restored;
+
+/// The time from one turn of the former clients to the next.
+const TURN_US: u64 = 400_000;
 
 impl World {
     /// Fills the disks. Called before any member starts.
     pub(super) fn restore(&mut self) -> Result<(), Failure> {
-        let database = restored::saved(self.knobs.restored_puts);
+        let database = if self.knobs.former_clients == 0 {
+            restored::saved(self.knobs.restored_puts)
+        } else {
+            let (database, former) = restored::outlived(&self.knobs);
+            self.show(&Seen::Former(&former))?;
+            for (turn, lease) in (1..).zip(former.leases) {
+                self.after(turn * TURN_US, 0, 0, What::FormerClient { turn, lease });
+            }
+            database
+        };
         let setup = self.machine(1).member.setup().clone();
         let without = self.knobs.restored_without;
         for id in (1..=self.knobs.members).filter(|id| *id != without) {
@@ -18,5 +35,28 @@ impl World {
         // The checkers follow the log from index 1. But the restored stores already contain the first log entries,
         // so no member will report these entries as committed. They are shown to the checkers here.
         self.show(&Seen::Committed { member: 1, entries: &restored::before(&setup) })
+    }
+
+    /// A new client asks a member for a lease. Then a former client renews or revokes `lease` there.
+    pub(super) fn former_client(&mut self, turn: u64, lease: i64) -> Result<(), Failure> {
+        let member = turn % self.knobs.members + 1;
+        if self.now_us >= self.knobs.safety_ms * 1_000 || !self.is_up(member) {
+            return Ok(());
+        }
+        let (now_us, timeout_ms, revokes) = (self.now_us, self.knobs.request_timeout_ms, turn.is_multiple_of(2));
+        let machine = self.machine(member);
+        let mut expires = machine.clock.now(now_us);
+        expires.0 += timeout_ms;
+        machine.member.grant_any(restored::LEASE_TTL_S, expires);
+        if revokes {
+            let lease_revoke = Some(LeaseRevokeRequest { id: lease });
+            machine.member.propose_and_forget(InternalRaftRequest { lease_revoke, ..Default::default() }, expires);
+        }
+        self.wake(member);
+        if revokes {
+            self.say(&format!("former client revokes lease {lease} at {member:x}"));
+            return Ok(());
+        }
+        self.new_call(lease, member, None)
     }
 }
