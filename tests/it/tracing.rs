@@ -410,6 +410,29 @@ fn spans_wait_for_a_missing_collector() {
 }
 
 #[test]
+fn a_busy_collector_gets_the_pause_that_it_asks_for() {
+    use tonic::Code::{ResourceExhausted, Unavailable};
+    // The first answer, the pause that it asks for, and whether the same spans are sent again.
+    let cases = [(ResourceExhausted, Some(3), true), (Unavailable, Some(3), true), (ResourceExhausted, None, false)];
+    let check = |(code, pause_s, is_repeated): (tonic::Code, Option<u8>, bool)| {
+        let port = Port::reserve();
+        let collector = Collector::start(&port, Mood::Busy(code, pause_s));
+        let rate = "--distributed-tracing-sampling-rate=1000000";
+        let cluster = start(Kind::Lockstepd, 1, &collector.address, &[rate]).expect("this build");
+        let caller = Caller::of(&cluster, 0);
+        caller.put(put("first")).expect("a put");
+        wait_until("the first request", || !collector.requests().is_empty());
+        caller.put(put("second")).expect("a put");
+        collector.wait_for("the second put", |received| !spans_of(received, "second").is_empty());
+        let requests = collector.requests();
+        assert!((requests[1] - requests[0]).as_secs() >= pause_s.unwrap_or(0).into(), "{code:?}: {requests:?}");
+        let dropped = Page::of(&cluster.members[0].client_url()).value("lockstep_trace_spans_dropped_total");
+        assert_eq!(dropped == 0.0, is_repeated, "{code:?}, {pause_s:?}");
+    };
+    std::thread::scope(|scope| cases.into_iter().for_each(|case| drop(scope.spawn(move || check(case)))));
+}
+
+#[test]
 fn a_bad_collector_delays_nothing() {
     // More calls than the queue has space for: each has four spans.
     const CALLS: usize = 2_500;

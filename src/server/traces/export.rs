@@ -17,7 +17,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
@@ -25,6 +25,7 @@ use tonic::{Code, Request, Status};
 use super::Settings;
 use super::messages::{
     Attribute, EXPORT_PATH, ExportRequest, ExportResponse, Resource, ResourceSpans, Scope, ScopeSpans, SpanRecord,
+    retry_delay,
 };
 use crate::VERSION;
 use crate::net::dialer::{Address, Dialer, Socket};
@@ -41,8 +42,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// The time limit of a request to the collector.
 const SEND_LIMIT: Duration = Duration::from_secs(10);
-/// The pause after a failed request.
+/// The pause after a failed request, unless the collector asks for a longer one.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A wrong answer of the collector must not end all tracing.
+const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 /// A batch that could not be sent for this long is dropped, so that the collector gets recent spans when it is back.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 /// The time limit for sending the remaining spans at shutdown.
@@ -93,6 +96,7 @@ impl Exporter {
             batch: None,
             channel: None,
             is_failing: false,
+            paused_until: Instant::now(),
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let (stop, stopped) = oneshot::channel();
@@ -131,6 +135,8 @@ struct Sender {
     channel: Option<Channel>,
     /// Whether the last request has failed. Only the first failure is logged.
     is_failing: bool,
+    /// The end of the pause that the collector has asked for.
+    paused_until: Instant,
 }
 
 struct Batch {
@@ -144,6 +150,8 @@ struct Failure {
     reason: String,
     /// Whether the same batch may be accepted later.
     is_passing: bool,
+    /// How long the collector wants no further request.
+    pause: Duration,
 }
 
 impl Sender {
@@ -193,6 +201,7 @@ impl Sender {
     async fn send_batch(&mut self) -> bool {
         let Some(Batch { request, spans, since }) = &self.batch else { return true };
         let (request, spans, since) = (request.clone(), *spans, *since);
+        sleep_until(self.paused_until.into()).await;
         let channel = self.channel.get_or_insert_with(|| connect(&self.address)).clone();
         let rejected = match send(channel, request).await {
             Ok(ExportResponse { partial_success: Some(partial) }) if partial.rejected_spans > 0 => {
@@ -209,7 +218,9 @@ impl Sender {
                 // The connection may be dead without an error.
                 self.channel = None;
                 self.report(&failure.reason);
-                if !failure.is_passing || since.elapsed() >= KEPT_FOR {
+                let pause = failure.pause.min(LONGEST_PAUSE);
+                self.paused_until = Instant::now() + pause;
+                if !failure.is_passing || since.elapsed() + pause >= KEPT_FOR {
                     METRICS.trace_spans_dropped.inc_by(spans);
                     self.batch = None;
                 }
@@ -234,7 +245,7 @@ impl Sender {
 }
 
 async fn send(channel: Channel, request: Bytes) -> Result<ExportResponse, Failure> {
-    let passing = |reason: String| Failure { reason, is_passing: true };
+    let passing = |reason: String| Failure { reason, is_passing: true, pause: Duration::ZERO };
     let call = async {
         let mut client = Grpc::new(channel);
         client.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
@@ -243,22 +254,24 @@ async fn send(channel: Channel, request: Bytes) -> Result<ExportResponse, Failur
     // tonic panics if an error of the collector has invalid details.
     let call = timeout(SEND_LIMIT, AssertUnwindSafe(call).catch_unwind()).await;
     let call = call.map_err(|_| passing(format!("no answer within {} s", SEND_LIMIT.as_secs())))?;
-    let answer = call.map_err(|_| passing("invalid answer".to_owned()))?.map_err(|status| Failure {
-        reason: reason(&status),
-        // An error with a source does not come from the collector, but from the connection.
-        is_passing: status.source().is_some()
-            || matches!(
-                status.code(),
-                Code::Cancelled
-                    | Code::DeadlineExceeded
-                    | Code::Aborted
-                    | Code::OutOfRange
-                    | Code::Unavailable
-                    | Code::DataLoss
-            ),
-    })?;
+    let answer = call.map_err(|_| passing("invalid answer".to_owned()))?.map_err(|status| failure(&status))?;
     // The collector has the spans, even if its answer cannot be read.
     Ok(ExportResponse::decode(answer.into_inner()).unwrap_or_default())
+}
+
+/// Judges an error by OTLP's rules.
+fn failure(status: &Status) -> Failure {
+    let pause = retry_delay(status.details());
+    let is_passing = match status.code() {
+        // An error with a source does not come from the collector, but from the connection.
+        _ if status.source().is_some() => true,
+        Code::Cancelled | Code::DeadlineExceeded | Code::Aborted | Code::OutOfRange => true,
+        Code::Unavailable | Code::DataLoss => true,
+        // Without a time to wait, this code means that the batch is too large.
+        Code::ResourceExhausted => pause.is_some(),
+        _ => false,
+    };
+    Failure { reason: reason(status), is_passing, pause: pause.filter(|_| is_passing).unwrap_or_default() }
 }
 
 /// The text of an error, with its code or its first cause.

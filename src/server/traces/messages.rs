@@ -1,5 +1,7 @@
 //! OpenTelemetry's messages for spans (OTLP), with the fields that this server fills in or reads.
 
+use std::time::Duration;
+
 use prost::{Message, Oneof};
 
 /// The gRPC method that takes an [`ExportRequest`].
@@ -172,4 +174,42 @@ impl From<i64> for Value {
     fn from(value: i64) -> Value {
         Value::Int(value)
     }
+}
+
+/// `google.rpc.Status`, the details of a gRPC error.
+#[derive(Clone, PartialEq, Message)]
+struct ErrorDetails {
+    #[prost(message, repeated, tag = "3")]
+    details: Vec<Any>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Any {
+    #[prost(string, tag = "1")]
+    type_url: String,
+    #[prost(bytes = "vec", tag = "2")]
+    value: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct RetryInfo {
+    #[prost(message, optional, tag = "1")]
+    retry_delay: Option<Delay>,
+}
+
+/// `google.protobuf.Duration`
+#[derive(Clone, PartialEq, Message)]
+struct Delay {
+    #[prost(int64, tag = "1")]
+    seconds: i64,
+    #[prost(int32, tag = "2")]
+    nanos: i32,
+}
+
+/// How long a client should wait before it tries again, if the details of an error have a `RetryInfo`.
+pub(super) fn retry_delay(details: &[u8]) -> Option<Duration> {
+    let details = ErrorDetails::decode(details).ok()?.details;
+    let info = details.iter().find(|any| any.type_url.ends_with("/google.rpc.RetryInfo"))?;
+    let Delay { seconds, nanos } = RetryInfo::decode(&info.value[..]).ok()?.retry_delay.unwrap_or_default();
+    Some(Duration::from_secs(seconds.max(0) as u64) + Duration::from_nanos(nanos.max(0) as u64))
 }

@@ -13,7 +13,7 @@ use lockstep::server::traces::messages::{Attribute, EXPORT_PATH, ExportRequest, 
 use parking_lot::{Condvar, Mutex};
 use tokio::runtime::Runtime;
 use tonic::server::{Grpc, UnaryService};
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::process::Port;
@@ -25,6 +25,8 @@ pub enum Mood {
     Refuses,
     /// Never answers.
     Hangs,
+    /// Refuses the first request with this code, and accepts all others. The error asks for a pause of so many seconds.
+    Busy(Code, Option<u8>),
 }
 
 /// A span, and the attributes of the process that has sent it.
@@ -45,11 +47,13 @@ struct Shared {
     mood: Mood,
     spans: Mutex<Vec<Received>>,
     arrived: Condvar,
+    requests: Mutex<Vec<Instant>>,
 }
 
 impl Collector {
     pub fn start(port: &Port, mood: Mood) -> Collector {
-        let shared = Arc::new(Shared { mood, spans: Mutex::default(), arrived: Condvar::new() });
+        let shared =
+            Arc::new(Shared { mood, spans: Mutex::default(), arrived: Condvar::new(), requests: Mutex::default() });
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
         let service = Service(shared.clone());
@@ -75,6 +79,11 @@ impl Collector {
         spans.clone()
     }
 
+    /// When each request has arrived.
+    pub fn requests(&self) -> Vec<Instant> {
+        self.shared.requests.lock().clone()
+    }
+
     /// The spans that have arrived so far.
     pub fn spans(&self) -> Vec<Received> {
         self.shared.spans.lock().clone()
@@ -96,6 +105,13 @@ pub fn attributes(attributes: &[Attribute]) -> BTreeMap<String, String> {
     attributes.iter().map(|attribute| (attribute.key.clone(), text(attribute))).collect()
 }
 
+/// A `google.rpc.Status` with a `RetryInfo`.
+fn retry_info(seconds: u8) -> Vec<u8> {
+    let field = |number: u8, bytes: &[u8]| [&[number << 3 | 2, bytes.len() as u8], bytes].concat();
+    let info = field(1, &[1 << 3, seconds]);
+    field(3, &[field(1, b"type.googleapis.com/google.rpc.RetryInfo"), field(2, &info)].concat())
+}
+
 #[derive(Clone)]
 struct Service(Arc<Shared>);
 
@@ -104,10 +120,15 @@ impl UnaryService<ExportRequest> for Service {
     type Future = Pin<Box<dyn Future<Output = Result<Response<ExportResponse>, Status>> + Send>>;
 
     fn call(&mut self, request: tonic::Request<ExportRequest>) -> Self::Future {
+        self.0.requests.lock().push(Instant::now());
         match self.0.mood {
+            Mood::Busy(code, pause_s) if self.0.requests.lock().len() == 1 => {
+                let details = pause_s.map(retry_info).unwrap_or_default();
+                return Box::pin(async move { Err(Status::with_details(code, "busy", details.into())) });
+            }
             Mood::Hangs => return Box::pin(pending()),
             Mood::Refuses => return Box::pin(async { Err(Status::permission_denied("no token")) }),
-            Mood::Accepts => {}
+            Mood::Accepts | Mood::Busy(..) => {}
         }
         let mut spans = self.0.spans.lock();
         for of_process in request.into_inner().resource_spans {
