@@ -201,12 +201,16 @@ pub fn is_in_use(path: &Path) -> bool {
 /// if the directory has no lock file: then it is a copy that no server has used.
 fn lock(data_dir: &Path) -> Result<Option<File>, Error> {
     let path = data_dir.join(MEMBER).join("lock");
-    let file = match File::open(&path) {
+    // NFS grants an exclusive lock only on a file that is open for writing. Who may not write there cannot change the
+    // data either, so a shared lock is enough: it keeps a server out.
+    let writable = File::options().read(true).write(true).open(&path);
+    let is_writable = writable.is_ok();
+    let file = match writable.or_else(|_| File::open(&path)) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(Error::Refused(format!("open {}: {}", path.display(), reason(&error)))),
     };
-    match file.try_lock() {
+    match if is_writable { file.try_lock() } else { file.try_lock_shared() } {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => {
             let holder = fs::read_to_string(&path).unwrap_or_default();

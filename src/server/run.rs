@@ -100,11 +100,11 @@ pub fn run(config: Config) -> Result<(), Error> {
         memory_lock::lock()?;
     }
     slow::set_limits(config.slow);
-    let cores = std::thread::available_parallelism().map_or(2, |n| n.get());
     let connections = open_files::connections()?;
     let (mailbox, inbox) = member::mailbox();
     let clock = RealClock::start();
-    let workers = Workers::start(cores).map_err(|e| format!("starting the threads that serve clients: {e}"))?;
+    let workers =
+        Workers::start(open_files::threads()).map_err(|e| format!("starting the threads that serve clients: {e}"))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

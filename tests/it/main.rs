@@ -53,6 +53,7 @@ mod mvcc;
 mod mvcc_oracle;
 mod offline;
 mod operations;
+mod other_machines;
 mod packages;
 mod peer;
 mod peer_codec;

@@ -53,8 +53,7 @@ const RETRY_DELAY_OF_ZERO: Duration = Duration::from_secs(300);
 
 /// Runs the gateway. Returns only if it cannot start.
 pub fn run(flags: &Flags) -> Result<(), Refusal> {
-    let cores = std::thread::available_parallelism().map_or(2, |n| n.get());
-    let workers = Workers::start(cores).map_err(|error| error.to_string())?;
+    let workers = Workers::start(open_files::threads()).map_err(|error| error.to_string())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     // Each client takes two descriptors: one for its connection, and one for that to the member.
     let max_connections = (open_files::connections()?.clients / 2).max(1);

@@ -12,6 +12,7 @@ pub mod metrics;
 pub mod model;
 pub mod mvcc_model;
 pub mod oracle;
+pub mod preload;
 pub mod process;
 pub mod share;
 pub mod small_disk;
