@@ -37,7 +37,7 @@ impl Url {
             "unixs" => Scheme::Unixs,
             _ => return Err(format!("URL scheme must be http, https, unix, or unixs: {text}")),
         };
-        let url = Url { text: raw.to_string(), scheme, host: raw.host, path: raw.path };
+        let mut url = Url { text: raw.to_string(), scheme, host: raw.host, path: raw.path };
         match scheme {
             Scheme::Http | Scheme::Https => {
                 if split_host_port(&url.host).is_err() {
@@ -48,6 +48,8 @@ impl Url {
                 }
             }
             Scheme::Unix | Scheme::Unixs => {
+                // As for gRPC's clients, `unix:name` is a relative path.
+                url.path += &raw.opaque;
                 if url.host.is_empty() && url.path.is_empty() {
                     return Err(format!("URL address does not have the form \"host:port\": {text}"));
                 }

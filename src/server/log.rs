@@ -91,7 +91,7 @@ impl FromStr for LogLevel {
         Ok(match text.to_ascii_lowercase().as_str() {
             "debug" => LogLevel::Debug,
             "info" | "" => LogLevel::Info,
-            "warn" => LogLevel::Warn,
+            "warn" | "warning" => LogLevel::Warn,
             "error" => LogLevel::Error,
             "panic" | "dpanic" => LogLevel::Panic,
             "fatal" => LogLevel::Fatal,

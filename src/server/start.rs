@@ -122,6 +122,16 @@ fn log_notes(notes: &[Note]) {
                 reason = reason.as_str(),
                 "ignored a key of the configuration file"
             ),
+            Note::IgnoredEnv { name, reason } => tracing::warn!(
+                "variable-name" = name.as_str(),
+                reason = reason.as_str(),
+                "ignored an environment variable"
+            ),
+            Note::EmptyFile(path) => tracing::warn!(
+                path = path.as_str(),
+                "the configuration file sets nothing, and flags and environment variables are ignored: the member \
+                 starts with the defaults"
+            ),
             Note::DataDirDefault(dir) => {
                 tracing::warn!("data-dir" = dir.as_str(), "'data-dir' was empty; using default");
             }

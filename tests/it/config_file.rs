@@ -56,13 +56,35 @@ const GOOD: &[(By, &str, &str)] = &[
     (Both, "x: &a {name: m1, heartbeat-interval: 50}\nname: z\n<<: *a\n", "--name=m1 --heartbeat-interval=50"),
     (Both, "x: &a {name: m1, heartbeat-interval: 50}\n<<: *a\nname: z\n", "--name=z --heartbeat-interval=50"),
     (Both, "x: &a {name: a}\ny: &b {name: b}\n<<: [*a, *b]\n", "--name=a"),
+    (Both, "heartbeat-interval: x\nheartbeat-interval: 50\n", "--heartbeat-interval=50"),
+    (Both, "x: &a {heartbeat-interval: x}\n<<: *a\nheartbeat-interval: 50\n", "--heartbeat-interval=50"),
+    // What go-yaml reads, and YAML's specification forbids.
+    (Both, "log-outputs: [\nstderr,\nlog.txt,\n]\n", "--log-outputs=stderr,log.txt"),
+    (Both, "log-outputs: [\n\tstderr, # a tab\n\tlog.txt\n]\n", "--log-outputs=stderr,log.txt"),
+    (Both, "socket-options: {\nreuse-port: true\n}\n", "--socket-reuse-port"),
+    (Both, "advertise-client-urls: \"http://a:1,\nhttp://b:1\"\nname: 'm\n1'\n", "--advertise-client-urls=http://a:1,http://b:1 --name=m\u{a0}1"),
+    (Both, "name: \"m\\\n1\"#x\nlog-outputs: [stderr]#y\n", "--name=m1 --log-outputs=stderr"),
+    (Both, "name: \"\\x6d\\'\\u0031\"\n", "--name=m'1"),
+    (Both, "name:\n>-\n m1\n", "--name=m1"),
+    (Both, "x: [-, a]\nname: m1\n...\n}\n", "--name=m1"),
+    (Both, "{name: m1}\n}\n", "--name=m1"),
+    // Other styles of values.
+    (Both, "name: >-\n  m\n  1\ndata-dir: |- # x\n  d\n", "--name=m\u{a0}1 --data-dir=d"),
+    (Both, "advertise-client-urls: >\n  http://a:1,\n  http://b:1\n", "--advertise-client-urls=http://a:1,http://b:1"),
+    (Both, "advertise-client-urls:\n  http://a:1,\n  http://b:1\n", "--advertise-client-urls=http://a:1,http://b:1"),
+    (Both, "? name\n: 'm''1'\n", "--name=m'1"),
+    (Both, "{\"name\":\"m1\",\"log-outputs\":[\"stderr\"]}", "--name=m1 --log-outputs=stderr"),
+    (Both, "name: !!binary |\n  bTE=\ndata-dir: !!python/unicode 'd'\nwal-dir: !!null ''\n", "--name=m1 --data-dir=d"),
     // Numbers.
+    (Both, "max-txn-ops: 18_446_744_073_709_551_615\nsnapshot-count: 1e19\n", "--max-txn-ops=18446744073709551615 --snapshot-count=10000000000000000000"),
+    (Both, "self-signed-cert-validity: 0\n", ""),
     (Both, "heartbeat-interval: 50\nelection-timeout: 1_000\n", "--heartbeat-interval=50"),
     (Both, "heartbeat-interval: 0x32\n", "--heartbeat-interval=50"),
     (Both, "heartbeat-interval: 062\n", "--heartbeat-interval=50"),
     (Both, "heartbeat-interval: +50\n", "--heartbeat-interval=50"),
     (Both, "heartbeat-interval: 50.0\nquota-backend-bytes: 3e9\n", "--heartbeat-interval=50 --quota-backend-bytes=3000000000"),
     (Both, "quota-backend-bytes: -1\n", "--quota-backend-bytes=-1"),
+    (Both, "log-level: Warning\nlog-level: INFO\nlog-format: ''\n", ""),
     // Booleans of YAML 1.1.
     (Both, "pre-vote: no\nstrict-reconfig-check: Off\n", "--pre-vote=false --strict-reconfig-check=false"),
     (Both, "pre-vote: FALSE\nenable-pprof: yes\n", "--pre-vote=false --enable-pprof"),
@@ -86,6 +108,11 @@ const GOOD: &[(By, &str, &str)] = &[
     (Both, "client-transport-security: {allowed-cn: []}\npeer-transport-security: {allowed-hostname: []}\n", ""),
     // Keys that etcd ignores.
     (Both, "cert-file: x\nsocket-reuse-port: true\nname: m1\n", "--name=m1"),
+    (Both, "discovery-srv-name: x\n", ""),
+    (Both, "enable-v2: ''\nproxy: false\nproxy-failure-wait: 5s\nlog-output: {a: b}\n", ""),
+    (Both, "discovery-fallback: x\nv2-deprecation: x\nraft-read-timeout: x\ninitial-corrupt-check: x\n", ""),
+    (Both, "experimental-compact-hash-check-time: 0\nexperimental-max-learners: -1\n", ""),
+    (Both, "discovery: http://127.0.0.1:1/x\ninitial-cluster: default=http://localhost:2380,b=http://127.0.0.1:1\n", "--initial-cluster=default=http://localhost:2380,b=http://127.0.0.1:1"),
     (Both, "debug: true\nname: m1\n", "--name=m1"),
     (Both, "--name: x\nfoo: {bar: [1]}\n5: x\nconfig-file: y\nversion: true\n", ""),
     // What people write, and etcd refuses.
@@ -100,6 +127,8 @@ const GOOD: &[(By, &str, &str)] = &[
     (Ours, "auto-compaction-retention: 1\n", "--auto-compaction-retention=1"),
     (Ours, "peer-transport-security:\n", ""),
     (Ours, "~: x\n", ""),
+    (Ours, "name: m1\n\t\n\t# a comment\nlog-outputs:\n-\tstderr\n", "--name=m1 --log-outputs=stderr"),
+    (Ours, "%YAML 1.2\n---\nx: &a.b \"m\\/1\"\ny: [a?b]\ndata-dir: *a.b\n", "--data-dir=m/1"),
 ];
 
 /// Files that a server refuses, and the error.
@@ -112,13 +141,19 @@ const BAD: &[(By, &str, &str)] = &[
     (Both, "name:\u{a0}m1\n", "c.yml:3: expected \"key: value\", with a space after the colon (U+00A0 looks like a space but is not one: use a plain space)"),
     (Both, "name: a: b\n", "c.yml:3: mapping values are not allowed in this context: check the indentation, and put values that contain \": \" in quotes"),
     (Both, "name: a\n  data-dir: b\n", "c.yml:4: mapping values are not allowed in this context: check the indentation, and put values that contain \": \" in quotes"),
-    (Both, "client-transport-security:\n\tcert-file:\n", "c.yml:4: tabs disallowed within this context (block indentation): indent with spaces"),
-    (Both, "name: \"m1\nlog-level: info\n", "c.yml:3: invalid indentation in quoted scalar: is the closing quote missing?"),
-    (Both, "log-outputs: [stderr\nname: m1\n", "c.yml:4: illegal placement of ':' indicator: is a closing bracket missing?"),
-    (Ours, "log-outputs: [\nstderr\n]\n", "c.yml:4: invalid indentation: indent lines that continue a value"),
-    (Both, "name: *a\n", "c.yml:3: while parsing node, found unknown anchor"),
+    (Both, "client-transport-security:\n\tcert-file:\n", "c.yml:4: tabs are not allowed in the indentation: indent with spaces"),
+    (Both, "name: \"m1\nlog-level: info\n", "c.yml:3: this text in quotes has no end: is the closing quote missing?"),
+    (Both, "name: \"m1\nlog-level: \"info\"\n", "c.yml:3: this text in quotes has no end: is the closing quote missing?"),
+    (Both, "socket-options:\n  reuse-port:true\n  reuse-address: true\n", "c.yml:4: expected \"key: value\", with a space after the colon"),
+    (Both, "socket-options:\n    reuse-port: true\n  reuse-address: true\n", "c.yml:5: expected a key: check the indentation and the quotes"),
+    (Both, "name: \"a\\q\"\n", "c.yml:3: invalid escape after a backslash: write \\\\, or use single quotes"),
+    (Both, "cors: *\n", "c.yml:3: a value that begins with * must be in quotes"),
+    (Both, "log-outputs: [stderr,,]\n", "c.yml:3: expected a value before the comma"),
+    (Both, "log-outputs: [stderr,\n\n", "c.yml:3: expected ',' or ']': is the bracket of line 3 not closed?"),
+    (Both, "log-outputs: [stderr\nname: m1\n", "c.yml:4: expected ',' or ']': is the bracket of line 3 not closed?"),
+    (Both, "name: *a\n", "c.yml:3: there is no anchor &a: put a value with * in quotes"),
     (Both, "x: &a [*a]\n", "c.yml:3: an alias must not be inside its own anchor"),
-    (Both, "name: @a\n", "c.yml:3: unexpected character: `@'"),
+    (Both, "name: @a\n", "c.yml:3: a value that begins with @ must be in quotes"),
     (Both, "name: a\0b\n", "c.yml:3: found unprintable character"),
     (Both, "[a]: x\n", "c.yml:3: a list or a section cannot be a key"),
     (Both, "<<: x\n", "c.yml:3: expected lines of the form \"key: value\""),
@@ -137,7 +172,6 @@ const BAD: &[(By, &str, &str)] = &[
     (Both, "advertise-client-urls: foo\n", "c.yml:3: advertise-client-urls: invalid value \"foo\": URL scheme must be http, https, unix, or unixs: foo"),
     (Both, "feature-gates: Foo=true\n", "c.yml:3: feature-gates: invalid value \"Foo=true\": unrecognized feature gate: Foo"),
     (Both, "log-outputs: [{a: b}]\n", "c.yml:3: log-outputs: expected a list of texts"),
-    (Ours, "log-outputs: [stderr, 'a,b']\n", "c.yml:3: log-outputs: the entry \"a,b\" must not contain a comma"),
     (Both, "peer-transport-security: x\n", "c.yml:3: expected lines of the form \"key: value\""),
     // Values that do not fit together. The line is that of the cause, also if there are other faults.
     (Both, "listen-metrics-urls: http://example.com:1\n", "c.yml:3: listen-metrics-urls: expected IP in URL for binding (http://example.com:1)"),
@@ -232,6 +266,37 @@ fn the_names_of_clients_are_restricted() {
     let loaded = load_file(dir.path()).expect("a configuration").config;
     assert_eq!(loaded.client_tls.allowed_common_names, ["a", "b"]);
     assert_eq!(loaded, load_flags(&words("--client-cert-allowed-cn=a,b")));
+}
+
+#[test]
+fn an_entry_of_a_list_may_contain_a_comma() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), "peer-transport-security: {allowed-cn: ['Example, Inc.', b]}\n");
+    let loaded = load_file(dir.path()).expect("a configuration").config;
+    assert_eq!(loaded.peer_tls.allowed_common_names, ["Example, Inc.", "b"]);
+}
+
+/// The member would start with all defaults, in another data directory than before.
+#[test]
+fn a_file_that_sets_nothing_gets_a_warning() {
+    for (text, is_empty) in
+        [("", true), ("# x\n", true), ("---\n", true), ("{}", true), ("name:", true), ("name: a", false)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(FILE), text).unwrap();
+        let notes = load_file(dir.path()).unwrap().notes;
+        assert_eq!(notes.iter().any(|note| matches!(note, Note::EmptyFile(_))), is_empty, "{text:?}");
+    }
+}
+
+/// etcd ignores the rest of such a file silently.
+#[test]
+fn lines_behind_the_document_get_a_warning() {
+    let mut notes = Vec::new();
+    let flags = config::file::parse(FILE, b" name: a\ndata-dir: d\n", &mut notes).unwrap();
+    let [Note::IgnoredKey { place, key, reason }] = notes.as_slice() else { panic!("{notes:?}") };
+    assert_eq!((flags.text("name"), place.as_str(), key.as_str()), ("a", "c.yml:2", "data-dir"));
+    assert!(reason.ends_with("check the indentation"), "{reason}");
 }
 
 #[test]
@@ -496,8 +561,8 @@ fn hostile_files_end_quickly() {
             format!("x: &a {long}\nlog-outputs: [{}]\n", "*a, ".repeat(30_000)),
             Some("log-outputs: the list is too long"),
         ),
-        (repeat("["), Some("recursion limit exceeded")),
-        (repeat("{a: "), Some("recursion limit exceeded")),
+        (repeat("["), Some(DEEP)),
+        (repeat("{a: "), Some(DEEP)),
         (repeat("- "), Some(DEEP)),
         (repeat("? "), Some(DEEP)),
         (format!("x:\n{}", (0..700).map(|n| format!("{}a:\n", " ".repeat(n + 1))).collect::<String>()), Some(DEEP)),

@@ -51,6 +51,7 @@ mod mixed;
 mod monitoring;
 mod mvcc;
 mod mvcc_oracle;
+mod odd_settings;
 mod offline;
 mod operations;
 mod other_machines;

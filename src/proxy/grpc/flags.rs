@@ -68,7 +68,13 @@ pub fn check(flags: &Flags) -> Result<(), String> {
         let alone = Settings { max_version: flags.text(name), ..Settings::default() };
         alone.check_algorithms().map_err(|why| format!("{name} is invalid: {why}"))?;
     }
-    listener(flags).check_algorithms()
+    let mut settings = listener(flags);
+    // As in etcd, the names of the suites are looked up only if the port has TLS.
+    let is_plain = ["cert-file", "key-file", "trusted-ca-file"].iter().all(|name| flags.text(name).is_empty());
+    if is_plain && !flags.bool("auto-tls") && settings.min_version != "TLS1.3" {
+        settings.cipher_suites.clear();
+    }
+    settings.check_algorithms()
 }
 
 /// The settings of the port for clients.

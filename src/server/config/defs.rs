@@ -38,9 +38,19 @@ pub fn deprecation(name: &str) -> Option<&'static str> {
 /// Whether etcd 3.7 has removed the flag, and the flag does not work in this server. Its environment variable is
 /// then reported as unrecognized.
 pub fn is_forgotten(def: &FlagDef) -> bool {
-    let is_removed =
-        ["experimental-", "proxy"].iter().any(|start| def.name.starts_with(start)) || REMOVED.contains(&def.name);
-    is_removed && def.status != Works
+    is_removed(def.name) && def.status != Works
+}
+
+/// Whether etcd 3.7 has removed the flag. It ignores the variable and the key of such a flag, whatever their value is.
+pub(super) fn is_removed(name: &str) -> bool {
+    ["experimental-", "proxy"].iter().any(|start| name.starts_with(start)) || REMOVED.contains(&name)
+}
+
+/// Whether etcd 3.7 starts with any value of this key of a configuration file. The lists of revoked certificates are
+/// ignored there, too, but to start without them would admit their owners.
+pub(super) fn is_unchecked_key(name: &str) -> bool {
+    is_removed(name)
+        || ["discovery-fallback", "raft-read-timeout", "raft-write-timeout", "v2-deprecation"].contains(&name)
 }
 
 /// All flags, sorted by name. etcd reads their environment variables in this order.
@@ -262,9 +272,17 @@ const DEPRECATED: &[(&str, &str)] = &[
 ];
 
 /// Flags of etcd 3.4 to 3.6 that 3.7 has removed. etcd 3.7 has also removed the flags of the v2 proxy and the
-/// experimental flags. These are not listed here, because [`is_forgotten`] recognises them by their names.
-const REMOVED: &[&str] =
-    &["debug", "discovery", "discovery-proxy", "enable-v2", "log-package-levels", "next-cluster-version-compatible"];
+/// experimental flags. These are not listed here, because [`is_removed`] recognises them by their names.
+const REMOVED: &[&str] = &[
+    "debug",
+    "discovery",
+    "discovery-proxy",
+    "enable-v2",
+    "initial-corrupt-check",
+    "log-output",
+    "log-package-levels",
+    "next-cluster-version-compatible",
+];
 
 /// Flags of etcd 0.x and 2.x that every etcd still accepts, and two flags of Go's test runner.
 const IGNORED: &[&str] = &[

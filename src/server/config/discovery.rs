@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::DEFAULT_INITIAL_CLUSTER;
 use super::flags::FlagSet;
 use crate::client::channel::Security;
 
@@ -111,7 +112,10 @@ pub fn check_fallback(flags: &FlagSet) -> Result<(), String> {
 
 /// Checks that there is at most one source for the initial members, and that it is complete.
 pub fn check(flags: &FlagSet) -> Result<(), String> {
-    let has_initial_cluster = flags.is_set("initial-cluster") && !flags.text("initial-cluster").is_empty();
+    let members = flags.text("initial-cluster");
+    // As in etcd, a configuration file may spell out the default.
+    let is_default = members == DEFAULT_INITIAL_CLUSTER && flags.place("initial-cluster").is_some();
+    let has_initial_cluster = flags.is_set("initial-cluster") && !members.is_empty() && !is_default;
     let has_dns = !flags.text("discovery-srv").is_empty();
     let sources = [has_initial_cluster, has_dns, has_service(flags), has_url(flags)];
     if sources.into_iter().filter(|is_set| *is_set).count() > 1 {

@@ -91,8 +91,21 @@ pub fn parse(path: &str, bytes: &[u8], notes: &mut Vec<Note>) -> Result<FlagSet,
     if let Some(root) = document.root.filter(|root| !root.value.is_null()) {
         reader.section("", &root)?;
     }
+    // As in etcd, this key has no effect alone, although its flag has.
+    if let Some(place) = reader.flags.place("discovery-srv-name").cloned()
+        && reader.flags.text("discovery-srv").is_empty()
+        && !reader.flags.text("discovery-srv-name").is_empty()
+    {
+        reader.flags.unset("discovery-srv-name");
+        reader.ignore(place.line, &place.key, "needs discovery-srv".to_owned());
+    }
     if let Some(line) = document.second {
-        reader.ignore(line, "---", "only the first YAML document counts".to_owned());
+        let begin = text.lines().nth(line - 1).and_then(|line| line.split([' ', ':']).find(|word| !word.is_empty()));
+        let (key, reason) = match begin.unwrap_or("---") {
+            "---" => ("---", "only the first YAML document counts"),
+            key => (key, "the YAML document ends before this line, and the rest is ignored too: check the indentation"),
+        };
+        reader.ignore(line, key, reason.to_owned());
     }
     Ok(reader.flags)
 }
@@ -104,39 +117,54 @@ struct Reader<'a> {
     keys: usize,
 }
 
+/// A key of a section.
+struct Entry<'a> {
+    name: &'a str,
+    line: usize,
+    value: &'a Node,
+    /// Whether `<<` has inserted it.
+    is_merged: bool,
+}
+
 impl Reader<'_> {
     /// Reads the keys of a section. `section` is empty for the whole file, and else ends with a dot.
     fn section(&mut self, section: &str, node: &Node) -> Result<(), String> {
-        let Value::Map(nodes) = &node.value else {
-            return Err(self.error(node.line, "expected lines of the form \"key: value\""));
-        };
-        let mut lines = BTreeMap::new();
-        for [key, value] in nodes.as_chunks().0 {
-            self.count(key.line)?;
-            let Value::Text { text: name, is_plain } = &key.value else {
-                return Err(self.error(key.line, "a list or a section cannot be a key"));
-            };
-            if *is_plain && &**name == "<<" {
-                self.merge(section, value)?;
-                continue;
+        let mut entries = Vec::new();
+        self.collect(node, false, &mut entries)?;
+        // As in etcd, only the last value of a key is looked at.
+        let last: BTreeMap<&str, usize> = entries.iter().enumerate().map(|(at, entry)| (entry.name, at)).collect();
+        for (at, Entry { name, line, value, is_merged }) in entries.iter().enumerate() {
+            let place = Place { line: *line, key: format!("{section}{name}") };
+            let winner = &entries[last[name]];
+            if last[name] == at {
+                self.entry(place, value)?;
+            } else if !is_merged && !winner.is_merged {
+                self.ignore(*line, &place.key, format!("set again in line {}", winner.line));
             }
-            let place = Place { line: key.line, key: format!("{section}{name}") };
-            if let Some(line) = lines.insert(name, key.line) {
-                self.ignore(line, &place.key, format!("set again in line {}", key.line));
-            }
-            self.entry(place, value)?;
         }
         Ok(())
     }
 
-    /// Reads the value of the key `<<`: a section whose keys are inserted here, or a list of sections. As in etcd, a
-    /// later key replaces an earlier one, and the first section of a list counts most.
-    fn merge(&mut self, section: &str, node: &Node) -> Result<(), String> {
+    /// Lists the keys of a section. The value of the key `<<` is a section whose keys are inserted there, or a list of
+    /// sections, of which the first counts most.
+    fn collect<'n>(&mut self, node: &'n Node, is_merged: bool, entries: &mut Vec<Entry<'n>>) -> Result<(), String> {
         self.count(node.line)?;
-        match &node.value {
-            Value::List(nodes) => nodes.iter().rev().try_for_each(|node| self.merge(section, node)),
-            _ => self.section(section, node),
+        let nodes = match &node.value {
+            Value::Map(nodes) => nodes,
+            Value::List(nodes) if is_merged => {
+                return nodes.iter().rev().try_for_each(|node| self.collect(node, true, entries));
+            }
+            _ => return Err(self.error(node.line, "expected lines of the form \"key: value\"")),
+        };
+        for [key, value] in nodes.as_chunks().0 {
+            self.count(key.line)?;
+            match &key.value {
+                Value::Text { text, is_plain: true } if &**text == "<<" => self.collect(value, true, entries)?,
+                Value::Text { text, .. } => entries.push(Entry { name: text, line: key.line, value, is_merged }),
+                _ => return Err(self.error(key.line, "a list or a section cannot be a key")),
+            }
         }
+        Ok(())
     }
 
     fn entry(&mut self, place: Place, node: &Node) -> Result<(), String> {
@@ -150,7 +178,6 @@ impl Reader<'_> {
             inside.into_iter().for_each(|flag| self.flags.unset(flag));
             return if node.value.is_null() { Ok(()) } else { self.section(&section, node) };
         }
-        let error = |why: String| self.error(place.line, &format!("{}: {why}", place.key));
         let Some(def) = flag(&path) else {
             // A removed flag without a value is common, because etcd's example has some.
             if !node.value.is_null() || defs::find(&path).is_none() {
@@ -158,14 +185,16 @@ impl Reader<'_> {
             }
             return Ok(());
         };
-        match argument(def.kind, &node.value).map_err(error)? {
-            Some(argument) => {
-                if let Err(why) = value::check(def.kind, &argument) {
-                    return Err(error(format!("invalid value {argument:?}: {why}{}", expected(def.kind))));
-                }
+        match checked(def.kind, &node.value) {
+            Ok(Some(argument)) => {
                 self.flags.set_in_file(def.name, argument, place);
+                if let (Kind::List, Value::List(nodes)) = (def.kind, &node.value) {
+                    self.flags.set_entries(def.name, texts(nodes)?.into_iter().map(str::to_owned).collect());
+                }
             }
-            None => self.flags.unset(def.name),
+            Ok(None) => self.flags.unset(def.name),
+            Err(why) if defs::is_unchecked_key(def.name) => self.ignore(place.line, &place.key, why),
+            Err(why) => return Err(self.error(place.line, &format!("{}: {why}", place.key))),
         }
         Ok(())
     }
@@ -231,6 +260,13 @@ fn similar(section: &str, name: &str) -> Option<&'static str> {
     errors.min().map(|(_, key)| key)
 }
 
+/// Like [`argument`], and checks that the value is valid.
+fn checked(kind: Kind, value: &Value) -> Result<Option<String>, String> {
+    let Some(argument) = argument(kind, value)? else { return Ok(None) };
+    value::check(kind, &argument).map_err(|why| format!("invalid value {argument:?}: {why}{}", expected(kind)))?;
+    Ok(Some(argument))
+}
+
 /// The value as it is written on a command line. `None` if the flag keeps its default.
 fn argument(kind: Kind, value: &Value) -> Result<Option<String>, String> {
     let is_list = matches!(kind, Kind::List | Kind::Urls | Kind::Origins | Kind::SomeOf(_));
@@ -249,25 +285,24 @@ fn argument(kind: Kind, value: &Value) -> Result<Option<String>, String> {
             },
             _ => text.to_string(),
         })),
-        Value::List(nodes) if is_list => {
-            let mut entries = Vec::new();
-            let mut length = 0;
-            for node in nodes.iter() {
-                let Value::Text { text, .. } = &node.value else { return Err("expected a list of texts".to_owned()) };
-                if text.contains(',') {
-                    return Err(format!("the entry {text:?} must not contain a comma"));
-                }
-                length += text.len() + 1;
-                if length > MAX_BYTES {
-                    return Err("the list is too long".to_owned());
-                }
-                entries.push(&**text);
-            }
-            Ok(Some(entries.join(",")).filter(|list| !list.is_empty()))
-        }
+        Value::List(nodes) if is_list => Ok(Some(texts(nodes)?.join(",")).filter(|list| !list.is_empty())),
         Value::List(_) => Err("expected one value instead of a list".to_owned()),
         Value::Map(_) => Err("expected a value instead of further keys".to_owned()),
     }
+}
+
+fn texts(nodes: &[Node]) -> Result<Vec<&str>, String> {
+    let mut entries = Vec::new();
+    let mut length = 0;
+    for node in nodes {
+        let Value::Text { text, .. } = &node.value else { return Err("expected a list of texts".to_owned()) };
+        length += text.len() + 1;
+        if length > MAX_BYTES {
+            return Err("the list is too long".to_owned());
+        }
+        entries.push(&**text);
+    }
+    Ok(entries)
 }
 
 /// Translates the booleans of YAML 1.1, which etcd reads, into those of a command line.
@@ -281,10 +316,11 @@ fn boolean(text: &str) -> String {
 
 /// Writes a whole number in decimal digits. Like etcd, it accepts `1e9` and `100.0`. Other texts stay unchanged.
 fn number(text: &str) -> String {
-    const MAX: f64 = 1e18;
+    const MAX: f64 = u64::MAX as f64;
     let digits = text.replace('_', "");
     match (golang::int(&digits, 0), digits.parse::<f64>()) {
         (Ok(number), _) => number.to_string(),
+        _ if golang::uint(&digits, 0).is_ok() => digits,
         (_, Ok(number)) if number.fract() == 0.0 && number.abs() < MAX => format!("{number:.0}"),
         _ => text.to_owned(),
     }
@@ -302,38 +338,9 @@ fn expected(kind: Kind) -> &'static str {
 
 /// Names the line and the cause of a syntax error.
 fn explain(path: &str, text: &str, error: &yaml::Error) -> String {
-    // The parser may report the end of the text as a line of its own.
-    let lines: Vec<(usize, &str)> = (1..).zip(text.lines()).take(error.line).collect();
-    let is_written = |line: &&(usize, &str)| !line.1.trim().is_empty() && !line.1.trim_start().starts_with('#');
-    let is_entry = |line: &str| {
-        [": ", ":\t"].iter().any(|colon| line.contains(colon))
-            || line.trim_start().starts_with("- ")
-            || line.trim_end().ends_with([':', ',', ']', '}'])
-    };
-    let is_about_keys = ["simple key", "mapping values"].iter().any(|start| error.text.starts_with(start));
-    // If a space is missing after a colon, the parser notices it only in the next line that is not empty.
-    let culprit = lines.iter().rev().filter(is_written).take(2).find(|(_, line)| is_about_keys && !is_entry(line));
-    let (line, why) = match culprit {
-        Some((line, _)) => (*line, "expected \"key: value\", with a space after the colon".to_owned()),
-        None => {
-            let advice = ADVICE.iter().find(|(start, _)| error.text.starts_with(start));
-            let advice = advice.map(|(_, advice)| format!(": {advice}")).unwrap_or_default();
-            (lines.len().max(1), format!("{}{advice}", error.text))
-        }
-    };
+    // The parser reports the end of the text as a line of its own.
+    let line = error.line.min(text.lines().count()).max(1);
     let special = text.lines().nth(line - 1).and_then(|line| look_alike(line.as_bytes()));
     let special = special.map(|special| format!(" ({special})")).unwrap_or_default();
-    format!("{path}:{line}: {why}{special}")
+    format!("{path}:{line}: {}{special}", error.text)
 }
-
-/// How the parser's errors begin, and what to do about them.
-const ADVICE: &[(&str, &str)] = &[
-    ("mapping values", "check the indentation, and put values that contain \": \" in quotes"),
-    ("simple key", "check the indentation"),
-    ("invalid indentation in quoted", "is the closing quote missing?"),
-    ("while scanning a quoted", "is the closing quote missing?"),
-    ("invalid indentation", "indent lines that continue a value"),
-    ("illegal placement of ':'", "is a closing bracket missing?"),
-    ("while parsing a flow", "is a closing bracket missing?"),
-    ("tabs disallowed", "indent with spaces"),
-];

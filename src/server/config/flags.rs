@@ -103,6 +103,13 @@ pub enum Note {
         key: String,
         reason: String,
     },
+    /// A variable cannot be used. etcd 3.7 ignores it, so it does not stop the start.
+    IgnoredEnv {
+        name: String,
+        reason: String,
+    },
+    /// This configuration file sets nothing.
+    EmptyFile(String),
     /// The member's name is `default`. Members that all have this name are easily confused.
     DefaultName(String),
     DataDirDefault(String),
@@ -126,6 +133,8 @@ pub enum Note {
 #[derive(Clone, Debug, Default)]
 pub struct FlagSet {
     values: BTreeMap<&'static str, (String, Source)>,
+    /// The entries of the lists in a configuration file. Unlike those on a command line, they may contain commas.
+    entries: BTreeMap<&'static str, Vec<String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -218,6 +227,12 @@ impl FlagSet {
             if self.is_set(def.name) || defs::is_forgotten(&def) {
                 continue;
             }
+            // Scripts for backups use these names, too. Flags are read by name, so the directory is known here.
+            if ["backup-interval", "backup-retention"].contains(&def.name) && !self.is_set("backup-dir") {
+                notes.push(Note::IgnoredEnv { name: name.clone(), reason: "needs ETCD_BACKUP_DIR".to_owned() });
+                used.insert(name, ());
+                continue;
+            }
             // As in etcd, every variable is read, and the last error is the one reported.
             match value::check(def.kind, value) {
                 Ok(()) => {
@@ -225,6 +240,10 @@ impl FlagSet {
                     let secret = def.name.ends_with("password") || def.name == "discovery-user";
                     let value = if secret { "***".to_string() } else { value.clone() };
                     notes.push(Note::UsedEnv { name: name.clone(), value });
+                }
+                Err(e) if defs::is_removed(def.name) => {
+                    notes
+                        .push(Note::IgnoredEnv { name: name.clone(), reason: format!("invalid value {value:?}: {e}") });
                 }
                 Err(e) => refused = Some(format!("invalid value {value:?} for {name}: {e}")),
             }
@@ -247,7 +266,45 @@ impl FlagSet {
 
     /// Sets a flag to a value of the configuration file, which has passed its check.
     pub fn set_in_file(&mut self, name: &'static str, value: String, place: Place) {
+        self.entries.remove(name);
         self.values.insert(name, (value, Source::File(place)));
+    }
+
+    /// Tells where the entries begin and end in the list that the configuration file has just set.
+    pub(super) fn set_entries(&mut self, name: &'static str, entries: Vec<String>) {
+        self.entries.insert(name, entries);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    /// Unsets the variables and keys that etcd 3.7 ignores, as far as they make `check` fail. Changes nothing if it
+    /// fails without them, too. `file` is the path of the configuration file.
+    pub(super) fn drop_leftovers(&mut self, file: &str, check: impl Fn(&FlagSet) -> Result<(), String>) -> Vec<Note> {
+        let mut rest = self.clone();
+        let is_leftover = |name: &&str, (_, source): &mut (String, Source)| match source {
+            Source::CommandLine => false,
+            Source::Environment => defs::is_removed(name),
+            Source::File(_) => defs::is_unchecked_key(name),
+        };
+        let leftovers: Vec<_> = rest.values.extract_if(.., |name, value| is_leftover(name, value)).collect();
+        if leftovers.is_empty() || check(self).is_ok() || check(&rest).is_err() {
+            return Vec::new();
+        }
+        let mut notes = Vec::new();
+        for (name, value) in leftovers {
+            rest.values.insert(name, value);
+            let Err(reason) = check(&rest) else { continue };
+            notes.push(match rest.values.remove(name) {
+                Some((_, Source::File(Place { line, key }))) => {
+                    Note::IgnoredKey { place: format!("{file}:{line}"), key, reason }
+                }
+                _ => Note::IgnoredEnv { name: env_name(name), reason },
+            });
+        }
+        *self = rest;
+        notes
     }
 
     pub fn unset(&mut self, name: &str) {
@@ -364,7 +421,10 @@ impl FlagSet {
 
     /// The values of a flag that is a comma-separated list, sorted and without duplicates.
     pub fn list(&self, name: &str) -> Vec<String> {
-        let mut list: Vec<String> = self.text(name).split(',').map(str::to_string).collect();
+        let mut list = match self.place(name).and(self.entries.get(name)) {
+            Some(entries) => entries.clone(),
+            None => self.text(name).split(',').map(str::to_string).collect(),
+        };
         list.sort();
         list.dedup();
         list

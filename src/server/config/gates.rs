@@ -1,4 +1,5 @@
-//! `--feature-gates`: the gates of etcd 3.7, what each does in this server, and etcd's errors for invalid values.
+//! `--feature-gates`: the gates of etcd 3.7 and one of 3.8, what each does in this server, and etcd's errors for
+//! invalid values.
 //!
 //! A gate is accepted if its feature is always on here, if it only tunes etcd's internals, or if the feature can be
 //! switched here as well.
@@ -54,6 +55,7 @@ pub const GATES: &[Gate] = &[
     gate("InitialCorruptCheck", Alpha, false, Switched),
     gate("LeaseCheckpoint", Alpha, false, Always),
     gate("LeaseCheckpointPersist", Alpha, false, Always),
+    gate("NonBlockingDefrag", Beta, true, Always),
     gate("PriorityRequest", Alpha, false, Always),
     gate("SetMemberLocalAddr", Alpha, false, Switched),
     gate("StopGRPCServiceOnDefrag", Alpha, false, Switched),

@@ -193,21 +193,33 @@ fn read(args: &[String], env: &[(String, String)], notes: &mut Vec<Note>) -> Res
         return read_file(path, notes);
     }
     flags.read_env(env, notes)?;
+    notes.extend(flags.drop_leftovers("", refusal));
     check(&flags, notes)
+}
+
+/// Why these flags are refused, if they are.
+fn refusal(flags: &FlagSet) -> Result<(), String> {
+    match check(flags, &mut Vec::new()) {
+        Err(Stop::Refused(error)) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Reads a configuration file. As in etcd, it replaces all flags and variables. So invalid variables and
 /// contradictory flags do not matter, and are not reported.
 fn read_file(path: &str, notes: &mut Vec<Note>) -> Result<Config, Stop> {
-    let flags = file::read(path, notes).map_err(Stop::Refused)?;
+    let mut flags = file::read(path, notes).map_err(Stop::Refused)?;
+    notes.extend(flags.drop_leftovers(path, refusal));
+    if flags.is_empty() {
+        notes.push(Note::EmptyFile(path.to_string()));
+    }
     match check(&flags, notes) {
         Ok(config) => {
             notes.push(Note::ConfigFile(path.to_string()));
             Ok(config)
         }
         Err(Stop::Refused(error)) => {
-            let is_same = |stop| matches!(stop, Stop::Refused(other) if other == error);
-            let persists = |flags: &FlagSet| check(flags, &mut Vec::new()).is_err_and(is_same);
+            let persists = |flags: &FlagSet| refusal(flags).is_err_and(|other| other == error);
             Err(Stop::Refused(match flags.culprit(persists) {
                 Some(place) => format!("{path}:{}: {}: {error}", place.line, place.key),
                 None => error,
@@ -332,7 +344,11 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         listen_client_http_urls: url::parse_list(flags.text("listen-client-http-urls"))?,
         client_tls: TlsFlags::of_clients(flags),
         peer_tls: TlsFlags::of_peers(flags),
-        self_signed_cert_validity: u32::try_from(flags.u64("self-signed-cert-validity")).unwrap_or(u32::MAX),
+        self_signed_cert_validity: match flags.u64("self-signed-cert-validity") {
+            // As in etcd, 0 means the default only in a configuration file.
+            0 if flags.place("self-signed-cert-validity").is_some() => 1,
+            years => u32::try_from(years).unwrap_or(u32::MAX),
+        },
         // `check` sets this field last, because it reads the key files.
         auth_token: tokens::Settings::Simple,
         auth_token_ttl: match flags.u64("auth-token-ttl") {

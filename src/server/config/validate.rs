@@ -30,7 +30,12 @@ pub fn logging(flags: &FlagSet) -> Result<LogConfig, String> {
         "default" | "stderr" => LogOutput::Stderr,
         "stdout" => LogOutput::Stdout,
         "systemd/journal" => LogOutput::Journal,
-        _ => LogOutput::File(name),
+        // zap takes the URL of a file, too.
+        _ => {
+            let url =
+                name.strip_prefix("file://localhost").or(name.strip_prefix("file://")).or(name.strip_prefix("file:"));
+            LogOutput::File(url.filter(|path| path.starts_with('/')).unwrap_or(&name).to_owned())
+        }
     });
     let outputs: Vec<LogOutput> = outputs.collect();
     let rotation = match flags.bool("enable-log-rotation") {
