@@ -3,6 +3,7 @@
 //!
 //! `<commit>/README.md` describes `<commit>/data.tar.xz`, the data that a release has written. `<commit>/api.rs` is
 //! a separate test program. It uses the library as programs for that release do, and must still compile and pass.
+//! `<commit>/paths.rs` imports every public path of the release, and must still compile.
 
 mod upgrade;
 
@@ -19,10 +20,10 @@ use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
 use crate::util::client::Client;
-use crate::util::process::{Cluster, Kind, Port};
+use crate::util::process::{Cluster, Kind, Port, http_get};
 
 /// The commits of the released builds that are tested.
-const RELEASES: &[&str] = &["a536095"];
+const RELEASES: &[&str] = &["a536095", "6714f38"];
 /// The peer ports of the three members whose data directories are in `three/` of the archive.
 const PEER_PORTS: [u16; 3] = [45301, 45302, 45303];
 
@@ -88,17 +89,20 @@ fn answers(client: &Client) -> Vec<String> {
         })
         .collect();
     let text = format!("{}\n", json!({ "kvs": kvs, "count": all.count }));
-    let digest = Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect();
     let hash = client.hash_kv(HashKvRequest { revision: 0 }).expect("a hash").hash;
     let old = client.range(RangeRequest { key: "k7".into(), revision: 100, ..Default::default() }).expect("history");
     let leases = client.lease_leases(LeaseLeasesRequest {}).expect("leases").leases;
     vec![
-        digest,
+        sha256(&text),
         hash.to_string(),
         String::from_utf8_lossy(&old.kvs[0].value).into_owned(),
-        format!("{:x}", leases.last().expect("a lease").id),
+        format!("{:016x}", leases.last().expect("a lease").id),
         all.header.expect("a header").revision.to_string(),
     ]
+}
+
+fn sha256(text: &str) -> String {
+    Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn base64(bytes: &[u8]) -> String {
@@ -136,6 +140,27 @@ fn a_released_member_that_was_killed_gives_the_same_answers() {
             assert_eq!(answers(&cluster.client(0)), lines(&expected), "{release}");
             cluster.members[0].terminate();
         }
+    }
+}
+
+#[test]
+fn a_released_member_with_users_and_v2_keys_gives_the_same_answers() {
+    let data = unpack("6714f38", &["users", "users.answers"]);
+    let expected = std::fs::read_to_string(data.path().join("users.answers")).expect("its answers");
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--enable-v2", "--peer-auto-tls"]).expect("lockstepd");
+    cluster.members[0].switch_to(Kind::Lockstepd, &data.path().join("users"));
+    let url = cluster.members[0].client_url();
+    let ctl = |user: &str, words: &[&str]| lockstepctl(&[&["--endpoints", &url, "--user", user], words].concat());
+    for _ in 0..2 {
+        cluster.members[0].restart();
+        let mut root = cluster.client(0);
+        root.log_in("root", "released").expect("root's password");
+        let mut found = answers(&root);
+        found.push(sha256(&ctl("root:released", &["role", "get", "app"])));
+        found.push(ctl("app:app", &["get", "k7", "--print-value-only"]).trim_end().to_owned());
+        found.push(sha256(&http_get(&url, "/v2/keys/?recursive=true&sorted=true").expect("the v2 API").1));
+        assert_eq!(found, lines(&expected));
+        cluster.members[0].terminate();
     }
 }
 
@@ -180,6 +205,8 @@ fn released_backups_are_good() {
         let data = unpack(release, &["backups"]);
         let said = lockstepctl(&["backups", "verify", &data.path().join("backups").display().to_string()]);
         let good = said.lines().filter(|line| line.ends_with(", ok")).count();
-        assert_eq!((good, said.lines().count()), (3, 3), "{release}: {said}");
+        let files = std::fs::read_dir(data.path().join("backups")).expect("the backups").flatten();
+        let files = files.filter(|file| file.path().extension().is_some_and(|end| end == "db")).count();
+        assert!(files >= 3 && (good, said.lines().count()) == (files, files), "{release}: {said}");
     }
 }

@@ -46,7 +46,7 @@ fn count_new(cluster: &Cluster, i: usize) -> i64 {
 #[test]
 fn a_cluster_is_upgraded_member_by_member_and_goes_back_under_load() {
     for release in super::RELEASES {
-        let Some(old) = oracle::released(release) else { return };
+        let Some(old) = oracle::released(release) else { continue };
         let new = Kind::Lockstepd.program().expect("lockstepd is built");
         let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("lockstepd is built");
         for member in &mut cluster.members {
@@ -66,7 +66,8 @@ fn a_cluster_is_upgraded_member_by_member_and_goes_back_under_load() {
         // Two members are upgraded and downgraded again. Then all three are upgraded.
         for (i, program) in [(0, &new), (1, &new), (0, &old), (1, &old), (1, &new), (2, &new)] {
             exchange(&mut cluster, i, program);
-            if program == &new {
+            // This release cannot apply all entries of today.
+            if program == &new && *release == "a536095" {
                 let refused = put_new(&cluster, i).expect_err("a released member would skip it");
                 assert_eq!(refused.message(), "etcdserver: too many operations in txn request", "member {i}");
                 let user = AuthUserAddRequest { name: "root".to_owned(), ..Default::default() };
