@@ -63,7 +63,7 @@ test-monitoring: ## load the alert rules and the dashboard into a real Prometheu
 fmt: ## format the code
 	$(CARGO) fmt --all
 
-bench: build ## compare with etcd 3.5.1 on this disk, about 40 minutes (ARGS=--quick: one; ARGS="--only put,100,1")
+bench: build ## compare with etcd 3.7.5 on this disk, about 40 minutes (ARGS=--quick: one; ARGS="--only put,100,1")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench compare $(ARGS)
 

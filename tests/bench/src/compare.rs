@@ -317,17 +317,17 @@ fn figure(outcome: &load::Outcome, cpu_seconds: f64, (rss_mib, rss_high_mib): (f
     }
 }
 
-/// The path of etcd 3.5.1 after `.ci/oracles` has installed it.
+/// The path of the reference release of etcd after `.ci/oracles` has installed it.
 fn oracle() -> Result<PathBuf, String> {
     let dir = match (std::env::var_os("LOCKSTEP_ORACLES"), std::env::var_os("HOME")) {
         (Some(dir), _) => PathBuf::from(dir),
         (None, Some(home)) => PathBuf::from(home).join(".cache/lockstep-oracles"),
         (None, None) => return Err("neither LOCKSTEP_ORACLES nor HOME is set".into()),
     };
-    Ok(dir.join("3.5.1/etcd"))
+    Ok(dir.join("3.7.5/etcd"))
 }
 
-/// The name of a program in the report. For etcd, this includes the version, as in "etcd 3.5.1"; for other
+/// The name of a program in the report. For etcd, this includes the version, as in "etcd 3.7.5"; for other
 /// programs, it is the name of the file.
 fn name(program: &Path) -> String {
     let file = program.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
