@@ -11,7 +11,11 @@ const HEADER_BYTES: usize = 12;
 const ADDITIONAL_BYTES: usize = 11;
 
 fuzz_target!(|data: &[u8]| {
-    let query = Query::new(7, "_a._tcp.example.test.");
+    check(&Query::new(7, "_a._tcp.example.test."), data);
+    check(&Query::reverse(7, [127, 0, 0, 1].into()), data);
+});
+
+fn check(query: &Query, data: &[u8]) {
     let _ = query.is_answered_by(data);
     let _ = query.read(data);
     let Some((answers, data)) = data.split_first() else { return };
@@ -23,4 +27,4 @@ fuzz_target!(|data: &[u8]| {
         assert!(!records.is_empty() && records.len() <= usize::from(*answers));
         assert!(records.iter().all(|record| record.target.ends_with('.')));
     }
-});
+}

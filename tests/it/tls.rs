@@ -1,9 +1,12 @@
 //! Tests of TLS: real handshakes over loopback sockets, with certificates that the tests make.
 //!
-//! This file tests which connections are accepted, and what both sides are told about the others. `files` tests the
-//! certificate files, and `programs` uses the certificates and servers of other programs.
+//! This file tests which connections are accepted, and what both sides are told about the others. `chains` compares
+//! the rules with Go's, `files` tests the certificate files, `names` tests unusual names of hosts, and `programs` uses
+//! the certificates and servers of other programs.
 
+mod chains;
 mod files;
+mod names;
 mod programs;
 
 use std::io::ErrorKind;
@@ -267,10 +270,10 @@ async fn certificates_of_strangers_are_refused() {
             ("remote error: tls: unsupported certificate", "it does not allow server authentication"),
         ),
         (
-            "server with the certificate of an intermediate CA",
+            "server with a certificate that is marked as a CA",
             ours.issue_with("ca-2", host, |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
             good(),
-            ("remote error: tls: unknown certificate", "it is the certificate of a CA"),
+            ("", ""),
         ),
     ];
     for (case, server_files, client_files, expected) in cases {
@@ -278,7 +281,6 @@ async fn certificates_of_strangers_are_refused() {
     }
 }
 
-/// webpki does not look at the dates of CAs, but etcd does.
 #[tokio::test]
 async fn an_expired_ca_is_not_trusted() {
     let expired = Authority::with(|params| params.not_after = date_time_ymd(2020, 1, 1));
@@ -317,7 +319,7 @@ async fn a_self_signed_certificate_is_accepted_if_it_is_itself_trusted() {
     // The same name is not enough: it must be the same certificate.
     let imitation = make("imitation", &|_| ());
     let found = errors(plain(&imitation), trusting(&good)).await;
-    expect("imitation", found, ("remote error: tls: ", "it is the certificate of a CA"));
+    expect("imitation", found, ("remote error: tls: ", "has the right name, but another key"));
     let expired = make("expired", &|params| params.not_after = date_time_ymd(2020, 1, 1));
     let found = errors(plain(&expired), trusting(&expired)).await;
     expect("expired", found, ("remote error: tls: expired certificate", "is after 2020-01-01T00:00:00Z"));
@@ -335,7 +337,7 @@ async fn a_self_signed_certificate_is_accepted_if_it_is_itself_trusted() {
     expect("as client", errors(server(trusted.clone()), client(trusted.clone())).await, ("", ""));
     let found =
         errors(server(trusted), client(Settings { trusted_ca_file: good.cert_file.clone(), ..imitation })).await;
-    expect("imitated client", found, ("it is the certificate of a CA", "remote error: tls: unknown certificate"));
+    expect("imitated client", found, ("has the right name, but another key", "remote error: tls: error decrypting"));
 }
 
 #[tokio::test]
@@ -347,7 +349,7 @@ async fn names_can_be_restricted() {
         })
     };
     // Allowed common names, allowed hosts, and whether this certificate is accepted.
-    let cases: [(&[&str], &[&str], bool); 11] = [
+    let cases: [(&[&str], &[&str], bool); 16] = [
         (&[], &[], true),
         (&["carol", "alice"], &[], true),
         (&["carol"], &[], false),
@@ -355,7 +357,12 @@ async fn names_can_be_restricted() {
         (&[""], &[], false),
         (&[], &["other.example", "a.b.example"], true),
         (&[], &["b.example"], false),
+        (&[], &["A.b.example."], true),
+        (&[], &["*.b.example"], true),
+        (&[], &["*.example", "a b"], false),
         (&[], &["10.0.0.1"], true),
+        (&[], &["[10.0.0.1]"], true),
+        (&[], &["::ffff:10.0.0.1"], true),
         (&[], &["10.0.0.2"], false),
         (&[], &["spiffe://example/etcd"], true),
         (&[], &["spiffe://example/etcd/2"], false),
@@ -383,7 +390,7 @@ async fn names_can_be_restricted() {
     let error = Server::new(server(both)).unwrap_err();
     assert_eq!(error, r#"AllowedCNs and AllowedHostnames are mutually exclusive (cns=["a" "b"], hostnames=["c"])"#);
     let malformed = Settings { allowed_hostnames: vec!["a b".to_owned()], ..issue("malformed") };
-    assert!(Server::new(server(malformed)).unwrap_err().contains("\"a b\""));
+    assert!(Server::new(server(malformed)).unwrap().warnings()[0].contains("\"a b\""));
 }
 
 /// The server refuses a certificate before it has read the rest of the client's message. The client must still learn

@@ -1,10 +1,13 @@
-//! DNS messages (RFC 1035): a query for SRV records, and the response to it.
+//! DNS messages (RFC 1035): a query for SRV or PTR records, and the response to it.
+
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::NAME_BYTES_MAX;
 
 /// The size of a response by UDP that every network transports in one piece.
 pub const UDP_BYTES_MAX: u16 = 1_232;
 const HEADER_BYTES: usize = 12;
+const TYPE_PTR: u16 = 12;
 const TYPE_SRV: u16 = 33;
 const TYPE_OPT: u16 = 41;
 const CLASS_IN: u16 = 1;
@@ -25,22 +28,39 @@ pub struct Record {
 /// Why a response contains no records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The name does not exist, or it has no SRV records.
+    /// The name does not exist, or it has no records of this type.
     NoSuchHost,
     /// This server has no answer. Another server may have one.
     Server(String),
 }
 
-/// A query for the SRV records of one name.
+/// A query for the records of one name and type.
 #[derive(Clone, Debug)]
 pub struct Query {
     bytes: Vec<u8>,
     question_end: usize,
+    kind: u16,
 }
 
 impl Query {
-    /// `name` must be valid and end with a dot.
+    /// A query for SRV records. `name` must be valid and end with a dot.
     pub fn new(id: u16, name: &str) -> Query {
+        Query::of_kind(id, name, TYPE_SRV)
+    }
+
+    /// A query for the names of an address. Of the records in the response, only the targets have a meaning.
+    pub fn reverse(id: u16, address: IpAddr) -> Query {
+        let name = match address {
+            IpAddr::V4(address) => format!("{}.in-addr.arpa.", Ipv4Addr::from_bits(address.to_bits().swap_bytes())),
+            IpAddr::V6(address) => {
+                let digits = format!("{:032x}", address.to_bits());
+                digits.chars().rev().flat_map(|digit| [digit, '.']).chain("ip6.arpa.".chars()).collect()
+            }
+        };
+        Query::of_kind(id, &name, TYPE_PTR)
+    }
+
+    fn of_kind(id: u16, name: &str, kind: u16) -> Query {
         const RECURSION_DESIRED: u16 = 0x0100;
         let mut bytes = Vec::new();
         // The last four fields are the numbers of questions, answers, authorities and additional records.
@@ -52,7 +72,7 @@ impl Query {
             bytes.push(label.len() as u8);
             bytes.extend(label.bytes());
         }
-        for field in [TYPE_SRV, CLASS_IN] {
+        for field in [kind, CLASS_IN] {
             bytes.extend(field.to_be_bytes());
         }
         let question_end = bytes.len();
@@ -61,7 +81,7 @@ impl Query {
         for field in [TYPE_OPT, UDP_BYTES_MAX, 0, 0, 0] {
             bytes.extend(field.to_be_bytes());
         }
-        Query { bytes, question_end }
+        Query { bytes, question_end, kind }
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -105,7 +125,7 @@ impl Query {
         let mut reader = Reader { message: response, at: self.question_end };
         let mut records = Vec::new();
         for _ in 0..answers {
-            records.extend(reader.record().ok_or_else(unreadable)?);
+            records.extend(reader.record(self.kind).ok_or_else(unreadable)?);
         }
         if records.is_empty() { Err(Failure::NoSuchHost) } else { Ok(records) }
     }
@@ -125,17 +145,18 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// Reads a record. The inner `None` stands for a record of another type.
-    fn record(&mut self) -> Option<Option<Record>> {
+    fn record(&mut self, wanted: u16) -> Option<Option<Record>> {
         self.name()?;
         let (kind, class) = (self.number()?, self.number()?);
         let _time_to_live_s = self.take(4)?;
         let length = usize::from(self.number()?);
         let end = self.at + length;
-        if (kind, class) != (TYPE_SRV, CLASS_IN) {
+        if (kind, class) != (wanted, CLASS_IN) {
             self.take(length)?;
             return Some(None);
         }
-        let (priority, weight, port) = (self.number()?, self.number()?, self.number()?);
+        let (priority, weight, port) =
+            if kind == TYPE_SRV { (self.number()?, self.number()?, self.number()?) } else { (0, 0, 0) };
         let target = self.name()?;
         (self.at == end).then_some(Some(Record { priority, weight, port, target }))
     }

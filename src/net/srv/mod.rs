@@ -1,8 +1,8 @@
-//! Looks up the hosts and ports of a service in DNS (SRV records). The rules and error texts are those of Go's
-//! resolver, which etcd uses.
+//! Looks up the hosts and ports of a service in DNS (SRV records), and all names of an address. The rules and error
+//! texts are those of Go's resolver, which etcd uses.
 //!
-//! The resolver of the C library has no portable function for SRV records. The known crates bring a cache, a pool of
-//! connections and more than ten further crates, for two questions at the start of a process.
+//! The resolver of the C library has no portable function for either. The known crates bring a cache, a pool of
+//! connections and more than ten further crates, for a few rare questions.
 //!
 //! ```text
 //! resolv_conf    the DNS servers, and the domains in which names are searched
@@ -37,7 +37,7 @@ pub async fn lookup(service: &str, domain: &str) -> Result<Vec<Record>, String> 
     if is_domain_name(&name) {
         let config = ResolvConf::read();
         for full_name in config.full_names(&name) {
-            match ask(&config, &full_name).await {
+            match ask(&config, |id| Query::new(id, &full_name)).await {
                 Ok(records) if records.iter().any(|record| !is_domain_name(&record.target)) => {
                     return Err(format!("lookup {domain}: DNS response contained records which contain invalid names"));
                 }
@@ -50,6 +50,23 @@ pub async fn lookup(service: &str, domain: &str) -> Result<Vec<Record>, String> 
         }
     }
     Err(format!("lookup {name}{why}"))
+}
+
+/// Returns all names that `/etc/hosts` has for an address, or else those that DNS has.
+pub(crate) async fn names_of(address: IpAddr) -> Vec<String> {
+    let hosts = tokio::fs::read("/etc/hosts").await.unwrap_or_default();
+    let mut names = Vec::new();
+    for line in String::from_utf8_lossy(&hosts).lines() {
+        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+        if words.next().and_then(|word| word.parse::<IpAddr>().ok()).is_some_and(|it| it.to_canonical() == address) {
+            names.extend(words.map(str::to_owned));
+        }
+    }
+    if names.is_empty() {
+        let records = ask(&ResolvConf::read(), |id| Query::reverse(id, address)).await.unwrap_or_default();
+        names.extend(records.into_iter().map(|record| record.target).filter(|name| is_domain_name(name)));
+    }
+    names
 }
 
 /// Whether DNS may have a host of this name. A name without letters would look like an IP address.
@@ -66,9 +83,9 @@ pub fn is_domain_name(name: &str) -> bool {
 }
 
 /// Asks one server after the other. If none has an answer, asks them again, as often as the configuration says.
-async fn ask(config: &ResolvConf, full_name: &str) -> Result<Vec<Record>, String> {
+async fn ask(config: &ResolvConf, query: impl FnOnce(u16) -> Query) -> Result<Vec<Record>, String> {
     let random = RandomState::new().build_hasher().finish();
-    let query = Query::new(random as u16, full_name);
+    let query = query(random as u16);
     let mut servers = config.servers.clone();
     if config.rotate {
         let first = (random >> 16) as usize % servers.len();

@@ -4,8 +4,12 @@ use std::net::IpAddr;
 
 use rustls::sign::SigningKey;
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
+use x509_parser::error::X509Error;
+use x509_parser::extensions::{ExtendedKeyUsage, GeneralName};
 use x509_parser::prelude::FromDer;
+
+use super::errors::words;
+use super::names::text_of;
 
 /// The parts of a certificate that rules and logs need.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,11 +34,17 @@ pub struct Certificate {
 impl Certificate {
     /// Reads a certificate. This does not check whether it is genuine.
     pub fn parse(der: &[u8]) -> Result<Certificate, String> {
-        let certificate = parse(der)?;
+        Certificate::of(&parse(der)?)
+    }
+
+    pub(super) fn of(certificate: &X509Certificate<'_>) -> Result<Certificate, String> {
+        // X.509 counts versions from 0. Like Go, this ignores extensions before version 3.
+        let version = certificate.version().0.saturating_add(1);
         // Like Go, this takes the last one of several common names. One that is not text counts as none.
-        let common_name = certificate.subject().iter_common_name().last().and_then(|name| name.as_str().ok());
+        let common_name = certificate.subject().iter_common_name().last().map(|name| name.attr_value());
+        let common_name = common_name.and_then(|name| text_of(name.tag().0, name.data));
         let (mut dns_names, mut ip_addresses, mut uris) = (Vec::new(), Vec::new(), Vec::new());
-        let names = certificate.subject_alternative_name().map_err(malformed)?;
+        let names = certificate.subject_alternative_name().map_err(malformed)?.filter(|_| version >= 3);
         for name in names.iter().flat_map(|extension| &extension.value.general_names) {
             match name {
                 GeneralName::DNSName(name) => dns_names.push((*name).to_owned()),
@@ -47,13 +57,13 @@ impl Certificate {
                 _ => {}
             }
         }
-        let purposes = certificate.extended_key_usage().map_err(malformed)?;
+        let purposes = certificate.extended_key_usage().map_err(malformed)?.filter(|_| version >= 3);
         let (is_for_servers, is_for_clients) = match purposes.map(|extension| extension.value) {
-            Some(purposes) => (purposes.any || purposes.server_auth, purposes.any || purposes.client_auth),
-            None => (true, true),
+            Some(purposes) if !purposes.any && !is_empty(purposes) => (purposes.server_auth, purposes.client_auth),
+            _ => (true, true),
         };
         Ok(Certificate {
-            common_name: common_name.unwrap_or_default().to_owned(),
+            common_name: common_name.unwrap_or_default(),
             dns_names,
             ip_addresses,
             uris,
@@ -62,8 +72,7 @@ impl Certificate {
             not_after_s: certificate.validity().not_after.timestamp(),
             is_for_servers,
             is_for_clients,
-            // X.509 counts versions from 0.
-            version: certificate.version().0.saturating_add(1),
+            version,
         })
     }
 
@@ -111,12 +120,26 @@ pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
         Ok(_) => Err("data after the end of the certificate".to_owned()),
-        Err(error) => Err(malformed(error)),
+        Err(error) => Err(malformed(error.into())),
     }
 }
 
-pub(super) fn malformed(error: impl std::fmt::Display) -> String {
-    format!("malformed certificate: {error}")
+pub(super) fn malformed(error: X509Error) -> String {
+    format!("malformed certificate: {}", cause(error))
+}
+
+/// What the parser has found, in words.
+pub(super) fn cause(error: X509Error) -> String {
+    match error {
+        X509Error::Der(_) | X509Error::NomError(_) | X509Error::Generic => "it is not valid DER".to_owned(),
+        error => words(&error),
+    }
+}
+
+fn is_empty(purposes: &ExtendedKeyUsage<'_>) -> bool {
+    let ExtendedKeyUsage { server_auth, client_auth, code_signing, email_protection, time_stamping, .. } = *purposes;
+    let known = [server_auth, client_auth, code_signing, email_protection, time_stamping, purposes.ocsp_signing];
+    !known.contains(&true) && purposes.other.is_empty()
 }
 
 fn ip_address(bytes: &[u8]) -> Option<IpAddr> {

@@ -2,10 +2,10 @@
 
 use std::fmt;
 use std::io;
-use std::net::IpAddr;
+use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 
-use rustls::client::danger::ServerCertVerifier;
+use rustls::RootCertStore;
 use rustls::client::{ClientConfig, Resumption};
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
@@ -14,10 +14,11 @@ use tokio_rustls::TlsConnector;
 
 use super::errors::{explained_handshake, late};
 use super::material::{Findings, LoadedCertificate};
+use super::names::{address_in, is_host};
 use super::reload::{Reload, Reloadable};
 use super::settings::{Algorithms, ClientSettings};
 use super::stream::{Protocol, TlsStream};
-use super::verifier::{AcceptAll, Verifier};
+use super::verifier::{ServerVerifier, Verifier};
 use crate::net::stream::Stream;
 
 pub struct Client {
@@ -28,7 +29,9 @@ pub struct Client {
 }
 
 struct Loaded {
-    connector: TlsConnector,
+    /// Each connection has a copy with its own [`ServerVerifier`].
+    config: ClientConfig,
+    verifier: Option<Arc<Verifier>>,
     found: Findings,
 }
 
@@ -78,24 +81,31 @@ impl Client {
     /// the client offers to speak.
     pub async fn connect(&self, stream: Stream, host: &str, protocol: Protocol) -> io::Result<TlsStream> {
         let host = self.server_name.get().map_or(host, String::as_str);
-        let name = server_name(host).ok_or_else(|| {
-            let text = format!("tls: {host:?} is neither a host name nor an IP address");
-            io::Error::new(io::ErrorKind::InvalidInput, text)
-        })?;
+        let host =
+            certified_name(host).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, format!("tls: {why}")))?;
+        // The name is sent to the server, unless it is an address. So an address stands for one that rustls refuses.
+        let sent = ServerName::try_from(host.clone()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
         let loaded = self.loaded.current();
-        let handshake = loaded.connector.with_alpn(vec![protocol.id()]).connect(name, stream);
+        let mut config = loaded.config.clone();
+        let algorithms = config.crypto_provider().signature_verification_algorithms;
+        let verifier = ServerVerifier { algorithms, verifier: loaded.verifier.clone(), host };
+        config.dangerous().set_certificate_verifier(Arc::new(verifier));
+        config.alpn_protocols = vec![protocol.id()];
+        let handshake = TlsConnector::from(Arc::new(config)).connect(sent, stream);
         let limit = self.settings.common.handshake_timeout;
         let stream = timeout(limit, handshake).await.map_err(|_| late(limit))?.map_err(explained_handshake)?;
         Ok(TlsStream::new(stream.into()))
     }
 }
 
-/// An IPv6 address may be in brackets and have a zone, as in `[fe80::1%eth0]`. Neither is a part of certificates.
-pub(super) fn server_name(host: &str) -> Option<ServerName<'static>> {
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    match bare.split('%').next().unwrap_or_default().parse::<IpAddr>() {
-        Ok(address) => Some(address.into()),
-        Err(_) => ServerName::try_from(host.to_owned()).ok(),
+/// The name that the certificate of a host must have. An IPv6 address may be in brackets and have a zone, as in
+/// `[fe80::1%eth0]`. Neither is a part of certificates.
+pub(super) fn certified_name(host: &str) -> Result<String, String> {
+    let without_zone = host.split_once('%').map_or(host, |(address, _)| address.trim_start_matches('['));
+    match address_in(without_zone) {
+        Some(address) => Ok(address.to_string()),
+        None if is_host(host) => Ok(host.to_owned()),
+        None => Err(format!("{host:?} is neither a host name nor an IP address")),
     }
 }
 
@@ -104,21 +114,21 @@ fn load(settings: &ClientSettings) -> Result<Loaded, String> {
     let mut found = Findings::default();
     let Algorithms { provider, versions } = common.algorithms(&mut found.warnings)?;
     let identity = found.identity(common, &provider)?;
-    let verifier: Arc<dyn ServerCertVerifier> = if settings.insecure_skip_tls_verify {
+    let verifier = if settings.insecure_skip_tls_verify {
         for restriction in common.restrictions() {
             found.warnings.push(format!("{restriction} has no effect: the certificates of servers are not verified"));
         }
-        Arc::new(AcceptAll(provider.clone()))
+        None
     } else {
-        Arc::new(Verifier::new(common, provider.clone(), &mut found)?)
+        Some(Arc::new(Verifier::new(common, &provider, &mut found)?))
     };
     let config = ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions);
-    let config = config.map_err(|error| error.to_string())?.dangerous().with_custom_certificate_verifier(verifier);
+    let config = config.map_err(|error| error.to_string())?.with_root_certificates(RootCertStore::empty());
     let mut config = match identity {
         Some(identity) => config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
         None => config.with_no_client_auth(),
     };
     // A resumed session would skip the verification of the server's certificate.
     config.resumption = Resumption::disabled();
-    Ok(Loaded { connector: TlsConnector::from(Arc::new(config)), found })
+    Ok(Loaded { config, verifier, found })
 }

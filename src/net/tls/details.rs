@@ -10,7 +10,7 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::x509::{SubjectPublicKeyInfo, X509Name};
 
-use super::certificate::{self, Certificate, malformed, significant};
+use super::certificate::{self, Certificate, cause, malformed, significant};
 use super::pem;
 
 /// The names of the bits in the extension for key usage, in their order.
@@ -130,7 +130,7 @@ impl Details {
             value: extension.value.to_vec(),
         });
         Ok(Details {
-            certificate: Certificate::parse(der)?,
+            certificate: Certificate::of(&parsed)?,
             subject: Name::of(parsed.subject()),
             issuer: Name::of(parsed.issuer()),
             emails: emails.collect(),
@@ -163,7 +163,7 @@ impl Name {
 }
 
 impl KeyKind {
-    fn of(key: &SubjectPublicKeyInfo<'_>) -> KeyKind {
+    pub(super) fn of(key: &SubjectPublicKeyInfo<'_>) -> KeyKind {
         if let Ok(PublicKey::RSA(key)) = key.parsed() {
             return KeyKind::Rsa(key.key_size());
         }
@@ -208,7 +208,7 @@ pub(super) fn parse_list(der: &[u8]) -> Result<CertificateRevocationList<'_>, St
     match CertificateRevocationList::from_der(der) {
         Ok(([], list)) => Ok(list),
         Ok(_) => Err(JOINED_LISTS.to_owned()),
-        Err(error) => Err(format!("malformed list of revoked certificates: {error}")),
+        Err(error) => Err(format!("malformed list of revoked certificates: {}", cause(error.into()))),
     }
 }
 

@@ -1,12 +1,14 @@
 //! The error texts of handshakes and encrypted connections. Where etcd's users know a text of Go, it is used, followed
 //! by the cause or the way out if the text does not say it.
 
+use std::error;
+use std::fmt::Debug;
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use rustls::pki_types::UnixTime;
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherError, PeerIncompatible};
 
 use super::material::date;
 
@@ -22,6 +24,27 @@ pub(super) fn late(limit: Duration) -> io::Error {
 pub(super) fn go_list(texts: &[String]) -> String {
     let quoted: Vec<String> = texts.iter().map(|text| format!("{text:?}")).collect();
     format!("[{}]", quoted.join(" "))
+}
+
+/// An error with a text of our own. The other side is told "unknown certificate".
+pub(super) fn refusal(text: String) -> CertificateError {
+    let text: Box<dyn error::Error + Send + Sync> = text.into();
+    CertificateError::Other(OtherError(text.into()))
+}
+
+/// Spells out the name of a variant, for the many rare errors of libraries that have no text. `MissingKeyShare` becomes
+/// "missing key share".
+pub(super) fn words(variant: &dyn Debug) -> String {
+    let name: Vec<char> = format!("{variant:?}").chars().take_while(char::is_ascii_alphanumeric).collect();
+    let mut text = String::new();
+    for (at, letter) in name.iter().enumerate() {
+        let begins_word = |before: char| !before.is_uppercase() || name.get(at + 1).is_some_and(|it| it.is_lowercase());
+        if at > 0 && letter.is_uppercase() && begins_word(name[at - 1]) {
+            text.push(' ');
+        }
+        text.push(letter.to_ascii_lowercase());
+    }
+    text
 }
 
 /// Replaces the text of an error of rustls. Other errors stay as they are.
@@ -65,6 +88,13 @@ pub(super) fn text(error: &Error) -> String {
         Error::NoApplicationProtocol => {
             "tls: client requested unsupported application protocols: it must offer h2 or http/1.1".to_owned()
         }
+        Error::PeerIncompatible(why) => format!("tls: the other side is incompatible: {}", words(why)),
+        Error::PeerMisbehaved(why) => format!("tls: the other side violates the protocol: {}", words(why)),
+        Error::InvalidMessage(why) => format!("tls: the other side has sent a malformed message: {}", words(why)),
+        Error::InappropriateMessage { got_type, .. } => format!("tls: unexpected message: {}", words(got_type)),
+        Error::InappropriateHandshakeMessage { got_type, .. } => {
+            format!("tls: unexpected message: {}", words(got_type))
+        }
         error => format!("tls: {error}"),
     }
 }
@@ -86,7 +116,7 @@ fn alert_text(alert: AlertDescription) -> String {
         AlertDescription::UnrecognisedName => "unrecognized name",
         AlertDescription::CertificateRequired => "certificate required",
         AlertDescription::NoApplicationProtocol => "no application protocol",
-        alert => return format!("{alert:?}"),
+        alert => return words(&alert),
     };
     text.to_owned()
 }
@@ -97,13 +127,7 @@ fn certificate_text(why: &CertificateError) -> String {
     let date = |time: &UnixTime| date(time.as_secs() as i64);
     match why {
         CertificateError::UnknownIssuer => UNKNOWN.to_owned(),
-        CertificateError::BadSignature => {
-            format!("{UNKNOWN}: the trusted CA has the right name, but another key, or one that is too short")
-        }
-        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
-        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            "x509: cannot verify signature: insecure algorithm, such as SHA-1: issue the certificate again".to_owned()
-        }
+        CertificateError::BadSignature => format!("{UNKNOWN}: the trusted CA has the right name, but another key"),
         CertificateError::Expired => format!("{DATES}: the certificate of its CA is not valid now"),
         CertificateError::ExpiredContext { time, not_after } => {
             format!("{DATES}: current time {} is after {}", date(time), date(not_after))
@@ -112,24 +136,18 @@ fn certificate_text(why: &CertificateError) -> String {
             format!("{DATES}: current time {} is before {}", date(time), date(not_before))
         }
         CertificateError::NotValidForNameContext { expected, presented } => wrong_name(&expected.to_str(), presented),
-        CertificateError::InvalidPurpose => "x509: certificate specifies an incompatible key usage".to_owned(),
         CertificateError::InvalidPurposeContext { required, .. } => {
             format!("x509: certificate specifies an incompatible key usage: it does not allow {required}")
         }
         CertificateError::Revoked => "certificate revoked: the CRL file has its serial number".to_owned(),
-        // This is an error of webpki, which has no variant of its own in rustls.
-        CertificateError::Other(other) if other.to_string() == "CaUsedAsEndEntity" => {
-            "it is the certificate of a CA, which is accepted only if it is itself in the file of trusted CAs"
-                .to_owned()
-        }
         CertificateError::Other(other) => other.to_string(),
-        why => why.to_string(),
+        why => words(why),
     }
 }
 
 /// Like Go, names only the addresses of the certificate if the wanted name is an address, and otherwise only its host
 /// names.
-fn wrong_name(wanted: &str, presented: &[String]) -> String {
+pub(super) fn wrong_name(wanted: &str, presented: &[String]) -> String {
     let is_address = |name: &str| name.parse::<IpAddr>().is_ok();
     let similar = presented.iter().filter(|name| is_address(name) == is_address(wanted));
     match similar.map(String::as_str).collect::<Vec<_>>().as_slice() {

@@ -2,16 +2,15 @@
 //! revoked certificates. Problems that do not prevent the use of a file become warnings.
 
 use std::collections::HashSet;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 
 use super::certificate::{Certificate, belongs_to, significant};
+use super::chain::Link;
 use super::details::parse_list;
 use super::pem;
 use super::settings::Settings;
@@ -38,15 +37,6 @@ pub(super) struct Findings {
     pub warnings: Vec<String>,
 }
 
-/// The certificates that are trusted without being signed by anybody else.
-#[derive(Debug)]
-pub(super) struct Trusted {
-    /// Each with its validity in Unix time.
-    pub certificates: Vec<(CertificateDer<'static>, RangeInclusive<i64>)>,
-    /// The same certificates in the same order, as webpki needs them.
-    pub roots: RootCertStore,
-}
-
 impl Findings {
     /// Reads the own certificate and its key. `None`: neither is set.
     pub fn identity(
@@ -61,15 +51,10 @@ impl Findings {
             _ => return Err(format!("KeyFile and CertFile must both be present[key: {key_file}, cert: {cert_file}]")),
         }
         let chain = pem::certificates(cert_file)?;
-        for (at, der) in chain.iter().enumerate() {
-            let certificate = self.note(cert_file, der).map_err(|error| format!("{cert_file}: {error}"))?;
-            if at == 0 && certificate.version < 3 {
-                self.warnings.push(format!(
-                    "{cert_file}: the certificate {} has the old version {} of X.509, which Lockstep does not accept \
-                     from others: make it with an extension, such as a subject alternative name",
-                    certificate.name(),
-                    certificate.version
-                ));
+        for der in &chain {
+            self.note(cert_file, der).map_err(|error| format!("{cert_file}: {error}"))?;
+            if let Err(why) = Link::parse(der) {
+                self.warnings.push(format!("{cert_file}: others will refuse it, so issue it again: {why}"));
             }
         }
         let key = provider.key_provider.load_private_key(pem::private_key(key_file)?).map_err(|_| {
@@ -92,33 +77,32 @@ impl Findings {
         }
     }
 
-    /// Reads the trusted CAs. Without a file, these are the CAs that the operating system trusts.
-    pub fn trusted(&mut self, file: &str) -> Result<Trusted, String> {
+    /// Reads the trusted certificates. Without a file, these are the CAs that the operating system trusts.
+    pub fn trusted(&mut self, file: &str) -> Result<Vec<Link>, String> {
         if file.is_empty() {
-            return self.system_roots();
+            return system_roots();
         }
-        let mut trusted = Trusted::new();
-        let mut last_error = String::new();
+        let (mut trusted, mut last_error) = (Vec::new(), String::new());
         for der in pem::certificates(file)? {
-            // A bundle of many CAs may have a few that webpki does not understand.
-            if let Err(error) = self.note(file, &der).and_then(|certificate| trusted.add(der, &certificate)) {
-                self.warnings.push(format!("{file}: a certificate is ignored: {error}"));
-                last_error = format!("{file} contains no certificate that can be used: {error}");
+            // One malformed CA is no reason to refuse a bundle of many.
+            match self.note(file, &der).and_then(|()| Link::parse(&der)) {
+                Ok(link) => {
+                    if link.certificate.version < 3 && link.subject != link.issuer {
+                        self.warnings.push(format!(
+                            "{file}: the certificate {} is older than version 3. As in etcd, its key \
+                             can sign certificates with any name: issue it again with CA:FALSE",
+                            link.certificate.name()
+                        ));
+                    }
+                    trusted.push(link);
+                }
+                Err(error) => {
+                    self.warnings.push(format!("{file}: a certificate is ignored: {error}"));
+                    last_error = format!("{file} contains no certificate that can be used: {error}");
+                }
             }
         }
-        if trusted.certificates.is_empty() { Err(last_error) } else { Ok(trusted) }
-    }
-
-    fn system_roots(&mut self) -> Result<Trusted, String> {
-        let mut trusted = Trusted::new();
-        for der in rustls_native_certs::load_native_certs().certs {
-            // Of the many CAs of an operating system, those that cannot be used do not matter.
-            let _ = Certificate::parse(&der).and_then(|certificate| trusted.add(der, &certificate));
-        }
-        if trusted.certificates.is_empty() {
-            return Err("no trusted CA: name a file with the CA that signed the server's certificate".to_owned());
-        }
-        Ok(trusted)
+        if trusted.is_empty() { Err(last_error) } else { Ok(trusted) }
     }
 
     /// Reads the serial numbers of revoked certificates. Like etcd, this uses neither the issuer nor the signature of
@@ -145,7 +129,7 @@ impl Findings {
     }
 
     /// Records a certificate, with a warning if it is not valid now.
-    fn note(&mut self, file: &str, der: &CertificateDer<'_>) -> Result<Certificate, String> {
+    fn note(&mut self, file: &str, der: &CertificateDer<'_>) -> Result<(), String> {
         let certificate = Certificate::parse(der)?;
         let (name, now_s) = (certificate.name(), now_s());
         if now_s > certificate.not_after_s {
@@ -155,21 +139,19 @@ impl Findings {
             let date = date(certificate.not_before_s);
             self.warnings.push(format!("{file}: the certificate {name} is not valid before {date}: check the clock"));
         }
-        self.certificates.push(LoadedCertificate { file: file.to_owned(), certificate: certificate.clone() });
-        Ok(certificate)
+        self.certificates.push(LoadedCertificate { file: file.to_owned(), certificate });
+        Ok(())
     }
 }
 
-impl Trusted {
-    fn new() -> Trusted {
-        Trusted { certificates: Vec::new(), roots: RootCertStore::empty() }
+fn system_roots() -> Result<Vec<Link>, String> {
+    // Of the many CAs of an operating system, those that cannot be used do not matter.
+    let all = rustls_native_certs::load_native_certs().certs;
+    let trusted: Vec<Link> = all.iter().filter_map(|der| Link::parse(der).ok()).collect();
+    if trusted.is_empty() {
+        return Err("no trusted CA: name a file with the CA that signed the server's certificate".to_owned());
     }
-
-    fn add(&mut self, der: CertificateDer<'static>, certificate: &Certificate) -> Result<(), String> {
-        self.roots.add(der.clone()).map_err(|error| error.to_string())?;
-        self.certificates.push((der, certificate.not_before_s..=certificate.not_after_s));
-        Ok(())
-    }
+    Ok(trusted)
 }
 
 /// The current Unix time.

@@ -14,6 +14,10 @@
 //! certificate     names, dates and purposes of one certificate
 //! details         everything else that a certificate says
 //! verifier        decides which certificates are accepted
+//! chain           Go's rules for chains of certificates
+//! names           Go's rules for host names and for the text of names
+//! signature       public keys and their signatures
+//! hello           clients that send an invalid server name
 //! dry_run         verifies certificate files without a connection
 //! address         compares a member's address with its certificate
 //! errors          the error texts of handshakes
@@ -22,16 +26,20 @@
 
 mod address;
 pub mod certificate;
+mod chain;
 pub mod client;
 pub mod details;
 pub mod dry_run;
 mod errors;
+mod hello;
 mod material;
+mod names;
 pub mod pem;
 mod reload;
 pub mod self_signed;
 pub mod server;
 pub mod settings;
+mod signature;
 pub mod stream;
 mod verifier;
 

@@ -5,9 +5,12 @@
 use std::io::ErrorKind;
 
 use rustls::pki_types::pem::{Error, PemObject};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
+use rustls::pki_types::{
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, PrivatePkcs8KeyDer, SubjectPublicKeyInfoDer,
+};
 
 use super::certificate;
+use super::errors::words;
 use crate::os::errno_text;
 
 /// A file that was read, with its text in the form that the PEM parser expects.
@@ -21,7 +24,8 @@ struct File<'a> {
 
 /// Reads all certificates in a file. There is at least one.
 pub(super) fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let file = File::read(path)?;
+    let mut file = File::read(path)?;
+    file.relabel(|label| matches!(label, "X509 CERTIFICATE" | "TRUSTED CERTIFICATE"), "CERTIFICATE");
     let found: Vec<_> = file.blocks()?;
     if !found.is_empty() {
         return Ok(found);
@@ -37,9 +41,9 @@ pub(super) fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, S
     Err(file.explain("certificate", "x509"))
 }
 
-/// Reads the first private key in a file.
+/// Reads the first private key in a file. As in Go, its content tells its format, and not its label.
 pub fn private_key(path: &str) -> Result<PrivateKeyDer<'static>, String> {
-    let file = File::read(path)?;
+    let mut file = File::read(path)?;
     // PKCS#8 has a label for encrypted keys. Older formats have this line in the block instead.
     let is_encrypted = file.labels.iter().any(|label| label == "ENCRYPTED PRIVATE KEY")
         || file.text.split(|byte| *byte == b'\n').any(|line| line == b"Proc-Type: 4,ENCRYPTED");
@@ -48,8 +52,13 @@ pub fn private_key(path: &str) -> Result<PrivateKeyDer<'static>, String> {
             "{path} contains an encrypted private key: remove its passphrase with `openssl pkey -in {path} -out NEW`"
         ));
     }
-    if let Some(key) = file.blocks()?.into_iter().next() {
-        return Ok(key);
+    if file.labels.iter().find(|label| label.ends_with("PRIVATE KEY")).is_some_and(|it| it == "OPENSSH PRIVATE KEY") {
+        return Err(format!("{path} is in OpenSSH's format: convert a copy with `ssh-keygen -p -m pkcs8 -f COPY`"));
+    }
+    file.relabel(|label| label.ends_with(" PRIVATE KEY"), "PRIVATE KEY");
+    if let Some(key) = file.blocks::<PrivatePkcs8KeyDer<'_>>()?.into_iter().next() {
+        // A key of no known format is explained by whoever tries to use it.
+        return Ok(PrivateKeyDer::try_from(key.secret_pkcs8_der().to_vec()).unwrap_or(key.into()));
     }
     if file.labels.iter().any(|label| label.ends_with("CERTIFICATE")) {
         return Err(format!(
@@ -64,9 +73,7 @@ pub fn private_key(path: &str) -> Result<PrivateKeyDer<'static>, String> {
 pub fn public_key(path: &str) -> Result<Vec<u8>, String> {
     let mut file = File::read(path)?;
     // The PEM parser does not know the label of RSA's own format.
-    if file.labels.iter().any(|label| label == "RSA PUBLIC KEY") {
-        file.text = String::from_utf8_lossy(&file.text).replace("RSA PUBLIC KEY-----", "PUBLIC KEY-----").into_bytes();
-    }
+    file.relabel(|label| label == "RSA PUBLIC KEY", "PUBLIC KEY");
     if let Some(key) = file.blocks::<SubjectPublicKeyInfoDer<'_>>()?.first() {
         return Ok(key.to_vec());
     }
@@ -108,14 +115,29 @@ impl File<'_> {
         Ok(File { path, raw, text, labels })
     }
 
+    /// Gives some blocks the label `new`, by which the PEM parser knows them. [`File::labels`] stay as they are.
+    fn relabel(&mut self, is_meant: fn(&str) -> bool, new: &str) {
+        let relabel = |line: &[u8]| {
+            let (edge, label) = str::from_utf8(line).ok()?.strip_suffix("-----")?.split_once(' ')?;
+            let is_edge = matches!(edge, "-----BEGIN" | "-----END");
+            (is_edge && is_meant(label)).then(|| format!("{edge} {new}-----").into_bytes())
+        };
+        let lines = self.text.split(|byte| *byte == b'\n').map(|line| relabel(line).unwrap_or_else(|| line.to_vec()));
+        self.text = lines.collect::<Vec<_>>().join(&b'\n');
+    }
+
     /// All blocks of the type `T`.
     fn blocks<T: PemObject>(&self) -> Result<Vec<T>, String> {
-        T::pem_slice_iter(&self.text).collect::<Result<_, _>>().map_err(|error| {
+        // A block may begin with headers, such as `Comment: text`, which the PEM parser does not expect.
+        let lines = self.text.split_inclusive(|byte| *byte == b'\n');
+        let text: Vec<u8> = lines.filter(|line| !line.contains(&b':')).flatten().copied().collect();
+        T::pem_slice_iter(&text).collect::<Result<_, _>>().map_err(|error| {
             let path = self.path;
             match error {
                 Error::MissingSectionEnd { .. } => format!("{path} is incomplete: a line `-----END …-----` is missing"),
                 Error::IllegalSectionStart { .. } => format!("{path} has a damaged line `-----BEGIN …-----`"),
-                error => format!("{path} has a damaged PEM block: {error}"),
+                Error::Base64Decode(_) => format!("{path} has a damaged PEM block: it is not valid base64"),
+                error => format!("{path} has a damaged PEM block: {}", words(&error)),
             }
         })
     }

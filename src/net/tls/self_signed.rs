@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
 
+use super::client::certified_name;
 use super::material::now_s;
 use super::reload::Reload;
 use super::server::Server;
@@ -56,10 +57,12 @@ fn is_usable(cert_file: &str, key_file: &str) -> bool {
 
 /// Returns the certificate and the key in PEM.
 fn make(hosts: &[String], years: u32) -> Result<(String, String), rcgen::Error> {
-    let mut names = hosts.to_vec();
+    // The zone of an IPv6 address is no part of certificates.
+    let bare = hosts.iter().map(|host| certified_name(host).unwrap_or_else(|_| host.clone()));
+    let mut names: Vec<String> = bare.filter(|host| !host.is_empty()).collect();
     // A server that listens on all addresses is reached by names that it does not know. Those of this machine are the
     // same everywhere.
-    if hosts.iter().any(|host| host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())) {
+    if names.is_empty() || names.iter().any(|host| host.parse::<IpAddr>().is_ok_and(|it| it.is_unspecified())) {
         names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
     }
     names.sort();

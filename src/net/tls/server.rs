@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ServerConfig, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
@@ -18,6 +19,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::address;
 use super::errors::{NO_TLS, explained_handshake, late};
+use super::hello::{self, Configs};
 use super::material::{Findings, LoadedCertificate};
 use super::reload::{Reload, Reloadable};
 use super::settings::{Algorithms, ServerSettings};
@@ -62,7 +64,7 @@ impl Drop for Registered<'_> {
 }
 
 struct Loaded {
-    acceptor: TlsAcceptor,
+    configs: Configs,
     found: Findings,
 }
 
@@ -136,7 +138,14 @@ impl Server {
             address = Some(tcp.peer_addr()?.ip().to_canonical());
         }
         let loaded = self.loaded.current();
-        let stream = match loaded.acceptor.accept(stream).into_fallible().await {
+        let accepted = match hello::answer(&mut stream, &loaded.configs).await {
+            Ok(begun) => {
+                let acceptor = TlsAcceptor::from(loaded.configs.usual.clone());
+                acceptor.accept_with(stream, |connection| *connection = begun).into_fallible().await
+            }
+            Err(error) => Err((error, stream)),
+        };
+        let stream = match accepted {
             Ok(stream) => TlsStream::new(stream.into()),
             Err((error, socket)) => {
                 end(socket).await;
@@ -186,7 +195,7 @@ fn load(settings: &ServerSettings) -> Result<Loaded, String> {
         return Err("cannot listen on TLS: KeyFile and CertFile are not presented".to_owned());
     };
     let verifier: Arc<dyn ClientCertVerifier> = if !common.trusted_ca_file.is_empty() {
-        Arc::new(Verifier::new(common, provider.clone(), &mut found)?)
+        Arc::new(Verifier::new(common, &provider, &mut found)?)
     } else if settings.client_cert_auth {
         // etcd would accept every client with a certificate of a public CA.
         let error = "clients need a certificate, but there is no file of trusted CAs: set it to the CA of the clients";
@@ -198,14 +207,19 @@ fn load(settings: &ServerSettings) -> Result<Loaded, String> {
         }
         WebPkiClientVerifier::no_client_auth()
     };
-    let config = ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions);
-    let config = config.map_err(|error| error.to_string())?.with_client_cert_verifier(verifier);
-    let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
-    let is_spoken = |protocol: &Protocol| common.speaks_http2 || *protocol != Protocol::Http2;
-    config.alpn_protocols = Protocol::ALL.into_iter().filter(is_spoken).map(Protocol::id).collect();
-    // A resumed session would skip the verification of the client's certificate, and so the newest list of revoked
-    // certificates.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    Ok(Loaded { acceptor: TlsAcceptor::from(Arc::new(config)), found })
+    let identity = Arc::new(SingleCertAndKey::from(identity));
+    let config = |provider: Arc<CryptoProvider>| {
+        let config = ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions);
+        let config = config.map_err(|error| error.to_string())?.with_client_cert_verifier(verifier.clone());
+        let mut config = config.with_cert_resolver(identity.clone());
+        let is_spoken = |protocol: &Protocol| common.speaks_http2 || *protocol != Protocol::Http2;
+        config.alpn_protocols = Protocol::ALL.into_iter().filter(is_spoken).map(Protocol::id).collect();
+        // A resumed session would skip the verification of the client's certificate, and so the newest list of revoked
+        // certificates.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok::<_, String>(Arc::new(config))
+    };
+    let for_hidden_names = config(Arc::new(hello::restoring(&provider)))?;
+    Ok(Loaded { configs: Configs { usual: config(provider)?, for_hidden_names }, found })
 }

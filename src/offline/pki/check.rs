@@ -105,7 +105,9 @@ fn check_file(path: &str, trusted_ca_file: &str) -> Result<Vec<Finding>, String>
         found.push(Finding::warning(format!("{key}: everybody can read this private key: `chmod o-rwx {key}`")));
     }
     let own = &all[0];
-    if !own.is_ca && !own.is_self_signed() && found.iter().all(|finding| finding.level != Level::Error) {
+    // `openssl req -x509 -CA` marks the certificates of servers and clients as CAs, too.
+    let is_leaf = !own.is_ca || !own.names().is_empty() || !trusted_ca_file.is_empty();
+    if is_leaf && !own.is_self_signed() && found.iter().all(|finding| finding.level != Level::Error) {
         found.extend(check_chain(path, own, trusted_ca_file));
     }
     if found.is_empty() {
@@ -136,7 +138,8 @@ fn check_chain(path: &str, own: &Details, trusted_ca_file: &str) -> Option<Findi
     };
     let others = Settings { trusted_ca_file: trusted_ca_file.clone(), ..Settings::default() };
     let Certificate { is_for_servers, is_for_clients, .. } = own.certificate;
-    let roles = [(is_for_servers, Role::Server), (is_for_clients, Role::Client)];
+    // A certificate for neither is refused for its purpose.
+    let roles = [(is_for_servers, Role::Server), (is_for_clients || !is_for_servers, Role::Client)];
     let error = roles.iter().filter(|(is_used, _)| *is_used).find_map(|(_, role)| verify(path, *role, &others).err());
     error.map(|why| Finding::error(format!("{path}: {why}: {}", way_out(&why, issuer, &trusted_ca_file))))
 }

@@ -61,7 +61,9 @@ pub fn for_clients(flags: &Flags, host: &str) -> Result<Option<(Arc<Server>, Set
         let years = u32::try_from(flags.int("self-signed-cert-validity")).unwrap_or(u32::MAX);
         (common.cert_file, common.key_file) = self_signed::files(&directory, &[host.to_owned()], years)?;
     }
-    let settings = ServerSettings { common: common.clone(), ..ServerSettings::default() };
+    // As on the client port of a member, the address of a client does not matter.
+    let settings =
+        ServerSettings { common: common.clone(), client_cert_auth: false, skip_client_san_verification: true };
     Ok(Some((Arc::new(Server::new(settings)?), common)))
 }
 

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 const TYPE_A: u16 = 1;
+const TYPE_PTR: u16 = 12;
 const TYPE_SRV: u16 = 33;
 const SERVER: &str = "127.0.0.1:53";
 /// The first server does not answer, so that the second one has to be asked.
@@ -112,6 +113,7 @@ fn start() -> Dns {
 /// ```text
 /// _a._tcp.example.test SRV 0 0 2379 host.example.test
 /// host.example.test A 127.0.0.1
+/// 9.0.0.127.in-addr.arpa PTR host.example.test
 /// broken.test CODE 2        every query fails with this code
 /// silent.test SILENT        no query is answered
 /// long.test TRUNCATED       responses by UDP are empty, and marked as truncated
@@ -138,6 +140,7 @@ pub fn respond(query: &[u8], zone: &str, by_tcp: bool) -> Option<Vec<u8>> {
                 let numbers = line[2..5].iter().flat_map(|number| number.parse::<u16>().unwrap().to_be_bytes());
                 answers.push(numbers.chain(encoded(line[5])).collect());
             }
+            "PTR" if kind == TYPE_PTR => answers.push(encoded(line[2])),
             "A" if kind == TYPE_A => answers.push(line[2].parse::<Ipv4Addr>().unwrap().octets().to_vec()),
             "CODE" => code = line[2].parse().unwrap(),
             "SILENT" => return None,

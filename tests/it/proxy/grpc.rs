@@ -244,7 +244,8 @@ fn tls_works_on_both_sides() {
     let server = authority.issue("server", &["127.0.0.1", "localhost"]);
     // The certificate of the proxy has no name, because members would take it for that of a user.
     let nameless = authority.issue("", &["127.0.0.1"]);
-    let client = authority.issue("client", &["127.0.0.1"]);
+    // As at a member, a client may come from another address than its certificate has.
+    let client = authority.issue("client", &["127.0.0.9"]);
     let member_flags = [
         format!("--cert-file={}", server.cert_file),
         format!("--key-file={}", server.key_file),

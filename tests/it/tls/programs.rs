@@ -56,6 +56,15 @@ async fn self_signed_certificates_of_openssl_work_with_every_kind_of_key() {
         for format in formats {
             let settings = plain(dir, &format!("{kind}.crt"), &format!("{kind}.{format}"));
             expect(&format!("{kind}.{format}"), errors(settings, trusting.clone()).await, ("", ""));
+            // Programs that are written in Go label their keys as they like.
+            let key = pem::parse_many(std::fs::read(dir.join(format!("{kind}.{format}"))).unwrap()).unwrap().pop();
+            for label in ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", "ED25519 PRIVATE KEY"] {
+                let mut block = pem::Pem::new(label, key.as_ref().unwrap().contents());
+                block.headers_mut().add("Comment", "made by hand").unwrap();
+                write(dir, "labelled.key", pem::encode(&block));
+                let found = errors(plain(dir, &format!("{kind}.crt"), "labelled.key"), trusting.clone()).await;
+                expect(&format!("{kind}.{format} as {label}"), found, ("", ""));
+            }
         }
     }
     let text = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
@@ -88,9 +97,9 @@ async fn self_signed_certificates_of_openssl_work_with_every_kind_of_key() {
     }
 }
 
-/// `openssl x509 -req` without an extension makes certificates of the old version 1, which webpki does not read.
+/// `openssl x509 -req` without an extension makes certificates of the old version 1.
 #[tokio::test]
-async fn certificates_of_version_1_are_refused_with_a_clear_error() {
+async fn certificates_of_version_1_are_accepted() {
     let authority = Authority::new();
     let dir = authority.dir.path();
     let good = authority.issue("server", &["localhost"]);
@@ -102,16 +111,12 @@ async fn certificates_of_version_1_are_refused_with_a_clear_error() {
     let path = |name: &str| dir.join(name).to_string_lossy().into_owned();
     let old = Settings { cert_file: path("root.crt"), key_file: path("root.key"), ..good.clone() };
     let common = Settings { trusted_ca_file: path("ca.crt"), ..good };
-    let warnings = Client::new(client(old.clone())).unwrap().warnings();
+    assert_eq!(Client::new(client(old.clone())).unwrap().warnings(), [""; 0]);
+    expect("version 1", errors(server(common.clone()), client(old.clone())).await, ("", ""));
     // Newer releases of openssl add extensions by themselves.
-    if warnings.is_empty() {
-        expect("version 3", errors(server(common), client(old)).await, ("", ""));
-        return;
-    }
-    assert!(warnings[0].contains("the certificate \"root\" has the old version 1 of X.509"), "{warnings:?}");
-    let expected =
-        ("the certificate \"root\" has the old version 1 of X.509", "remote error: tls: unknown certificate");
-    expect("version 1", errors(server(common), client(old)).await, expected);
+    let is_old = lockstep::net::tls::Details::read(&old.cert_file).unwrap()[0].certificate.version == 1;
+    let warnings = Server::new(server(Settings { trusted_ca_file: old.cert_file, ..common })).unwrap().warnings();
+    assert_eq!(warnings.iter().any(|it| it.contains("can sign certificates with any name")), is_old, "{warnings:?}");
 }
 
 /// Old CAs sign with algorithms or keys that are not secure any more.
@@ -123,8 +128,8 @@ async fn weak_signatures_are_refused_with_a_clear_error() {
     std::fs::write(dir.join("names"), "subjectAltName=DNS:localhost").unwrap();
     for (bits, digest, expected) in [
         (2048, "sha256", ""),
-        (2048, "sha1", "x509: cannot verify signature: insecure algorithm, such as SHA-1"),
-        (1024, "sha256", "the trusted CA has the right name, but another key, or one that is too short"),
+        (2048, "sha1", "x509: cannot verify signature: insecure algorithm SHA1-RSA: issue the certificate \"x\" again"),
+        (1024, "sha256", "\"ca\" has a key that is too short or not supported (RSA, 1024 bits)"),
     ] {
         if openssl(dir, &format!("req -x509 -newkey rsa:{bits} -nodes -subj /CN=ca -keyout ca.key -out ca.crt"))
             .is_none()
@@ -137,7 +142,7 @@ async fn weak_signatures_are_refused_with_a_clear_error() {
         let path = |name: &str| dir.join(name).to_string_lossy().into_owned();
         let weak = Settings { cert_file: path("x.crt"), key_file: path("x.key"), ..good.clone() };
         let trusting = Settings { trusted_ca_file: path("ca.crt"), ..good.clone() };
-        let alert = if expected.is_empty() { "" } else { "remote error: tls: error decrypting message" };
+        let alert = if expected.is_empty() { "" } else { "remote error: tls: unknown certificate" };
         expect(digest, errors(server(trusting), client(weak)).await, (expected, alert));
     }
 }

@@ -2,7 +2,7 @@
 //! `lockstepd`.
 //!
 //! If a program is missing, the test that needs it is skipped. With `CI=true` the test fails instead, because CI
-//! installs all of these programs with `.ci/oracles`. Newer etcds are an exception: they have to be built with Go, so
+//! installs all of these programs with `.ci/oracles`. etcds from 3.5 on are an exception: they are built with Go, so
 //! where Go is missing, tests that need them are skipped even in CI.
 
 use std::path::PathBuf;
@@ -11,8 +11,8 @@ use std::path::PathBuf;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Etcd {
     V34,
-    /// 3.5.1, which is installed without Go. It can lose an acknowledged write when it is killed (etcd #14370), so a
-    /// test that needs the last write after a kill uses `V35Newest`.
+    /// 3.5.1, for clusters that were never updated. It can lose an acknowledged write when it is killed (etcd #14370),
+    /// so a test that needs the last write after a kill uses `V35Newest`.
     V35,
     /// The newest 3.5.
     V35Newest,
@@ -37,7 +37,7 @@ impl Etcd {
         }
         let what = format!("{self:?}'s {name}");
         match self {
-            Etcd::V35Newest | Etcd::V36 | Etcd::V37 if !has_go() => {
+            Etcd::V35 | Etcd::V35Newest | Etcd::V36 | Etcd::V37 if find_go().is_none() => {
                 eprintln!("skipped: {what} is missing (install Go, run .ci/oracles)")
             }
             _ => missing(&what),
@@ -46,9 +46,18 @@ impl Etcd {
     }
 }
 
-fn has_go() -> bool {
+/// The path of `go`. If it is missing, prints a message and returns `None`.
+pub fn go() -> Option<PathBuf> {
+    let go = find_go();
+    if go.is_none() {
+        eprintln!("skipped: Go is missing");
+    }
+    go
+}
+
+fn find_go() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|folder| folder.join("go").is_file())
+    std::env::split_paths(&path).map(|folder| folder.join("go")).find(|go| go.is_file())
 }
 
 fn oracles() -> PathBuf {
