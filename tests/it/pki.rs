@@ -15,6 +15,7 @@ use rcgen::{CertificateParams, DnType, KeyPair, date_time_ymd};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::util::certificates::Authority;
 use crate::util::load::wait_until;
 use crate::util::oracle::{Etcd, missing};
 use crate::util::process::Port;
@@ -256,6 +257,10 @@ fn problems_are_found_with_their_way_out() {
     done(dir, "ca --name other --dir other");
     done(dir, "issue server peer client --hosts m1,10.0.0.1");
     self_signed(dir, "old", 2020);
+    let marked = Authority::new();
+    marked
+        .issue_with("marked", &["m1"], |params| params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained));
+    let marked = marked.dir.path().join("marked.pem").display().to_string();
     let config = "\u{feff}name: m1\r\nlisten-client-urls: https://10.0.0.1:2379\r\nclient-transport-security:\r\n  \
                   cert-file: pki/server.pem\r\n  key-file: pki/server-key.pem\r\npeer-transport-security:\r\n  \
                   allowed-cn: x\r\n  cert-file: pki/peer.pem\r\n  key-file: pki/peer-key.pem\r\n  trusted-ca-file: \
@@ -275,6 +280,8 @@ fn problems_are_found_with_their_way_out() {
             "error: old.pem: the certificate \"old\" expired on 2020-01-01T00:00:00Z: renew it",
         ),
         ("--cacert other/ca.pem pki/peer.pem".to_owned(), false, "its CA \"CN=mine\" is not in other/ca.pem: add it"),
+        (marked.clone(), true, "is marked as a CA, so its key can sign certificates for every user"),
+        (format!("--cacert other/ca.pem {marked}"), false, "its CA \"CN=test CA\" is not in other/ca.pem"),
         (server.to_owned(), true, "ok: client port: pki/server.pem: \"server\" for m1"),
         (
             format!("{server} --advertise-client-urls https://m1:1,https://m2:1"),

@@ -110,6 +110,13 @@ fn check_file(path: &str, trusted_ca_file: &str) -> Result<Vec<Finding>, String>
     if is_leaf && !own.is_self_signed() && found.iter().all(|finding| finding.level != Level::Error) {
         found.extend(check_chain(path, own, trusted_ca_file));
     }
+    if own.is_ca && !own.is_self_signed() && !own.certificate.hosts().is_empty() {
+        found.push(Finding::warning(format!(
+            "{path}: the certificate {} is for hosts, but is marked as a CA, so its key can sign certificates for \
+             every user: issue it again with CA:FALSE",
+            own.certificate.name()
+        )));
+    }
     if found.is_empty() {
         found.push(Finding::ok(format!("{path}: {}", describe(own))));
     }

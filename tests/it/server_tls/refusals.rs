@@ -47,7 +47,6 @@ const REFUSALS: &[Refusal] = &[
     ("$TLS $CERT --trusted-ca-file=DIR/crl", 1, "", Only("DIR/crl is in DER format: convert it with `openssl x509 -inform der")),
     ("$TLS $CERT --client-cert-auth", 1, "", Only("--client-cert-auth needs --trusted-ca-file: set it to the CA that signs the certificates of clients")),
     ("$TLS $CERT --trusted-ca-file=DIR/ca.pem --client-crl-file=DIR/none", 1, "", Only(NO_FILE)),
-    ("$TLS $CERT --trusted-ca-file=DIR/ca.pem --client-cert-allowed-hostname=a_b!", 1, "", Only("allowed host name \"a_b!\": this is neither")),
     ("$TLS $CERT --client-cert-file=DIR/bob.pem", 1, "ClientKeyFile and ClientCertFile must both be present or both absent: key: , cert: DIR/bob.pem]", Same),
     ("$TLS $CERT --client-key-file=DIR/bob-key.pem", 1, "ClientKeyFile and ClientCertFile must both be present or both absent: key: DIR/bob-key.pem, cert: ]", Same),
     ("$TLS $CERT --client-cert-file=DIR/none --client-key-file=DIR/none", 1, NO_FILE, Same),

@@ -3,7 +3,7 @@
 //! Libraries read the certificates and verify the signatures. The rules are here, because those of the libraries cannot
 //! be turned into Go's. webpki refuses version 1, leaves that are CAs and most kinds of name constraints, and lets
 //! every trusted certificate sign. AWS-LC compares issuers and name constraints in other ways, and does not try a
-//! second issuer if the first leads nowhere. A test compares these rules with Go's on generated chains.
+//! second intermediate if the first leads nowhere. A test compares these rules with Go's on generated chains.
 //!
 //! ```text
 //! link           one certificate, as far as the rules need it
