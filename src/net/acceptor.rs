@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::time::timeout;
 
 use super::stream::Stream;
-use super::tls;
+use super::{tcp, tls};
 
 /// The first byte of a TLS handshake. No version of HTTP begins with it.
 pub const TLS_HANDSHAKE: u8 = 22;
@@ -71,9 +71,7 @@ impl Acceptor {
         let socket = match &self.socket {
             Socket::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
-                // Setting this option fails only if the connection is closed already, which the first read will
-                // report.
-                let _ = stream.set_nodelay(true);
+                tcp::prepare(&stream);
                 AcceptedSocket::Tcp(stream.into_std()?)
             }
             Socket::Unix(listener) => AcceptedSocket::Unix(listener.accept().await?.0.into_std()?),

@@ -10,6 +10,7 @@ use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio::time::timeout;
 
 use super::stream::Stream;
+use super::tcp;
 use super::tls::{self, Protocol};
 use crate::os::errno_text;
 
@@ -230,7 +231,7 @@ async fn dial_tcp(text: &str, limit: Option<Duration>, from: Option<IpAddr>) -> 
     for address in v4.into_iter().chain(v6).filter(can_reach) {
         let failed = match timeout(limit.unwrap_or(Duration::MAX), connect(address, from)).await {
             Ok(Ok(stream)) => {
-                let _ = stream.set_nodelay(true);
+                tcp::prepare(&stream);
                 return Ok(Stream::Tcp(stream));
             }
             Ok(Err(why)) => format!("tcp {address}: connect: {}", errno_text(&why)),

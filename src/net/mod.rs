@@ -4,6 +4,7 @@
 //! stream             a connection, with or without TLS
 //! dialer             opens connections
 //! acceptor           accepts connections
+//! tcp                the options of TCP connections
 //! limited            time limits for reads and writes
 //! url                URLs as etcd accepts them
 //! tls                encrypted connections
@@ -17,5 +18,6 @@ pub mod initial_cluster;
 pub mod limited;
 pub mod srv;
 pub mod stream;
+mod tcp;
 pub mod tls;
 pub mod url;

@@ -170,8 +170,6 @@ fn listen_tcp(addr: SocketAddr, options: SocketOptions) -> io::Result<TcpListene
     if options.reuse_port {
         socket.set_reuseport(true)?;
     }
-    // Accepted sockets inherit SO_KEEPALIVE. It makes the kernel close the connection of a host that has vanished.
-    socket.set_keepalive(true)?;
     socket.bind(addr)?;
     socket.listen(BACKLOG)
 }
