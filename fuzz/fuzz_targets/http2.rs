@@ -42,6 +42,10 @@ impl Service for Mirror {
             Response::new(Full::new(body))
         })
     }
+
+    fn time_limit(&self, head: &Head) -> Option<Duration> {
+        lockstep_http2::grpc_timeout(&head.headers).ok()?
+    }
 }
 
 /// Makes frames of the bytes: each has its kind, flags and stream from three of them, and a length that fits.

@@ -12,6 +12,7 @@ use http_body::{Body, Frame};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::control::Control;
+use crate::deadlines::Deadlines;
 use crate::frame::{self, Code, Fault, HEAD_BYTES, PAYLOAD_BYTES};
 use crate::head::Head;
 use crate::hpack::{Decoder, Encoder};
@@ -42,6 +43,7 @@ pub struct Connection<I, S: Service> {
     pub(crate) options: Options,
     pub(crate) control: Control,
     pub(crate) streams: Streams<S>,
+    pub(crate) deadlines: Deadlines,
     pub(crate) tasks: Tasks<Work<S::Body>>,
     pub(crate) output: Output,
     pub(crate) encoder: Encoder,
@@ -110,6 +112,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
             options,
             control: Control::new(&options),
             streams: Streams::default(),
+            deadlines: Deadlines::default(),
             tasks: Tasks::default(),
             output: Output::default(),
             encoder: Encoder::default(),
@@ -180,10 +183,15 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
 
     /// Processes a complete frame. A fault of a stream ends only this stream.
     fn frame(&mut self, frame: &[u8]) -> Result<(), Fault> {
+        if self.control.is_closing() {
+            return Ok(());
+        }
         let (head, payload) = frame.split_first_chunk().expect("a complete frame");
         match self.received(&frame::Head::read(head), payload) {
             Err(Fault::Stream(stream, code)) => {
+                let is_wasted = self.streams.is_unprocessed(stream);
                 self.reset(stream, code);
+                self.count_reset(is_wasted);
                 Ok(())
             }
             result => result,
@@ -193,6 +201,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
     /// Lets the calls go on, and writes what they have answered.
     fn poll_answers(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.tasks.begin_round();
+        self.streams.last_processed = self.streams.last;
         loop {
             while let Poll::Ready((stream, done)) = self.tasks.poll_next(cx) {
                 match done {
@@ -229,6 +238,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Future for Connectio
                 return Poll::Ready(Ok(()));
             }
             this.poll_alarm(cx)?;
+            this.poll_deadlines(cx);
             this.poll_answers(cx)?;
             if this.has_ended() {
                 this.close_when_written(cx)?;

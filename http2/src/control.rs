@@ -4,6 +4,10 @@
 //! soon: within the minimum time, or, while no stream is open, within two hours. If the server has sent headers or data
 //! since the last ping, the next one is no strike, and those before are forgotten. The third strike ends the connection
 //! with the reason `too_many_pings`. Go's clients then ping half as often.
+//!
+//! A request that is reset at once costs the client nothing, and escapes the limit of open streams (CVE-2023-44487).
+//! Such requests are counted, and each answer forgives one. So a client that works never reaches the limit, however
+//! long its connection lasts.
 
 use std::io;
 use std::pin::Pin;
@@ -38,6 +42,10 @@ const MAX_STRIKES: u32 = 2;
 /// The minimum time between two pings while the client has no open stream.
 const IDLE_MIN_TIME: Duration = Duration::from_secs(2 * 60 * 60);
 const TOO_MANY_PINGS: &[u8] = b"too_many_pings";
+/// The limit for requests that were reset before they were processed. A client of a server that was paused may have
+/// given up thousands.
+const MAX_RESETS: u32 = 10_000;
+const TOO_MANY_RESETS: &[u8] = b"too_many_resets";
 /// The payloads of the server's own pings: whether the client lives, and whether it knows that the server leaves.
 const ALIVE: &[u8; 8] = b"lockstep";
 const LEAVING: &[u8; 8] = b"leaving.";
@@ -51,9 +59,11 @@ pub struct Control {
     has_settings: bool,
     /// The client's window for new streams.
     pub stream_window: i64,
-    last_read: Instant,
+    pub last_read: Instant,
     last_ping: Option<Instant>,
     strikes: u32,
+    /// Requests that were reset before they were processed, less those that were forgiven.
+    pub resets: u32,
     /// Whether headers or data were sent since the client's last ping.
     pub has_sent: bool,
     /// When the server has pinged the client, if there was no sign of life since.
@@ -83,6 +93,7 @@ impl Control {
             last_read: now,
             last_ping: None,
             strikes: 0,
+            resets: 0,
             has_sent: false,
             pinged: None,
             alarm: Box::pin(sleep_until(now + options.ping_after)),
@@ -219,6 +230,9 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
             return Ok(());
         }
         frame::put(&mut self.output.tail, PING, ACK, 0, payload);
+        if !self.service.limits_pings() {
+            return Ok(());
+        }
         let control = &mut self.control;
         let now = control.last_read;
         let last = control.last_ping.replace(now);
@@ -235,6 +249,14 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
             self.close(Code::EnhanceYourCalm, TOO_MANY_PINGS);
         }
         Ok(())
+    }
+
+    /// A stream was reset, by the client or because of its fault. `is_wasted`: before it was processed.
+    pub(crate) fn count_reset(&mut self, is_wasted: bool) {
+        self.control.resets += u32::from(is_wasted);
+        if self.control.resets > MAX_RESETS {
+            self.close(Code::EnhanceYourCalm, TOO_MANY_RESETS);
+        }
     }
 
     fn goaway(&mut self, last: u32, code: Code, reason: &[u8]) {
@@ -254,6 +276,9 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
     }
 
     fn close(&mut self, code: Code, reason: &[u8]) {
+        if self.control.is_closing() {
+            return;
+        }
         self.goaway(self.streams.last, code, reason);
         self.cancel_all();
         self.control.state = State::Closing;
@@ -304,17 +329,18 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
         while self.control.alarm.as_mut().poll(cx).is_ready() {
             let Options { ping_after, ping_timeout, .. } = self.options;
             let control = &mut self.control;
-            if control.is_closing() || control.pinged.is_some() {
+            let now = Instant::now();
+            if control.is_closing() || control.pinged.is_some_and(|pinged| pinged + ping_timeout <= now) {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            let now = Instant::now();
-            let next = match control.last_read + ping_after {
-                due if due > now => due,
-                _ => {
-                    control.pinged = Some(now);
-                    frame::put(&mut self.output.tail, PING, 0, 0, ALIVE);
-                    now + ping_timeout
-                }
+            if control.pinged.is_none() && control.last_read + ping_after <= now {
+                control.pinged = Some(now);
+                frame::put(&mut self.output.tail, PING, 0, 0, ALIVE);
+            }
+            let next = match control.pinged {
+                // If the client answers, the next ping may be due before the timeout of this one.
+                Some(pinged) => (pinged + ping_timeout).min(now + ping_after),
+                None => control.last_read + ping_after,
             };
             control.alarm.as_mut().reset(next);
         }

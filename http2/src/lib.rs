@@ -21,6 +21,7 @@
 //! receiving    the frames of the client
 //! sending      the answers, as far as the client's windows allow
 //! control      settings, pings and the end of a connection
+//! deadlines    the time limits of calls
 //! streams      the state of each stream
 //! tasks        polls the futures that were woken
 //! received     the body of a request
@@ -32,6 +33,7 @@
 
 mod connection;
 mod control;
+mod deadlines;
 pub mod frame;
 mod head;
 pub mod hpack;
@@ -51,6 +53,7 @@ use http::{Request, Response};
 use http_body::Body;
 
 pub use self::connection::Connection;
+pub use self::deadlines::{MalformedTimeout, grpc_timeout};
 pub use self::head::Head;
 pub use self::received::{Cancelled, Received};
 
@@ -84,6 +87,22 @@ pub trait Service {
     fn answer(&self, call: &Self::Call, message: Bytes) -> Answering<Answer<Self::Body>>;
 
     fn respond(&self, request: Request<Received>) -> Answering<Response<Self::Body>>;
+
+    /// The time after which the connection ends a call with this head.
+    fn time_limit(&self, _head: &Head) -> Option<Duration> {
+        None
+    }
+
+    /// Whether [`Options::min_time_between_pings`] applies.
+    fn limits_pings(&self) -> bool {
+        true
+    }
+
+    /// The client does not take this [`Answer::Message`] yet. The connection keeps the returned bytes in its place, and
+    /// drops them once they are sent. So the service can count what waits.
+    fn hold(&self, message: Bytes) -> Bytes {
+        message
+    }
 }
 
 /// The answer to a unary call.

@@ -57,9 +57,9 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
         }
     }
 
-    /// Fails if the client has not opened this stream yet.
+    /// Fails if the client has not opened this stream yet. It may have opened any of those that are ignored.
     pub(crate) fn check_known(&self, stream: u32) -> Result<(), Fault> {
-        let is_idle = stream.is_multiple_of(2) || stream > self.streams.last;
+        let is_idle = stream.is_multiple_of(2) || (stream > self.streams.last && !self.control.ignores(stream));
         if is_idle { Err(Fault::Connection(Code::Protocol)) } else { Ok(()) }
     }
 
@@ -124,6 +124,10 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
             _ => Receiving::Ended,
         };
         let is_call = matches!(receiving, Receiving::Message { .. });
+        let deadline = self.service.time_limit(&head).and_then(|limit| self.control.last_read.checked_add(limit));
+        if let Some(deadline) = deadline {
+            self.deadlines.add(deadline);
+        }
         let stream = Stream {
             receiving,
             receive_window: i64::from(WINDOW_BYTES),
@@ -132,6 +136,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
             send_window: self.control.stream_window,
             place: None,
             sending: None,
+            deadline,
         };
         self.streams.open.insert(number, stream);
         match is_call {
@@ -202,6 +207,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
             self.give_back(payload.len());
             return match self.streams.ended(head.stream) {
                 Some(true) => Ok(()),
+                _ if self.control.ignores(head.stream) => Ok(()),
                 _ => Err(Fault::Stream(head.stream, Code::StreamClosed)),
             };
         };
@@ -299,7 +305,9 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
     fn cancel(&mut self, head: &frame::Head, payload: &[u8]) -> Result<(), Fault> {
         frame::number(payload)?;
         self.check_known(head.stream)?;
+        let is_wasted = self.streams.is_unprocessed(head.stream);
         self.end(head.stream, false);
+        self.count_reset(is_wasted);
         Ok(())
     }
 

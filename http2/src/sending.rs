@@ -18,6 +18,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
     pub(crate) fn answer(&mut self, number: u32, answer: Answer<S::Body>) {
         let Some(stream) = self.streams.open.get_mut(&number) else { return };
         stream.place = None;
+        self.control.resets = self.control.resets.saturating_sub(1);
         match answer {
             Answer::Message(message) => self.message(number, message),
             Answer::Response(response) => self.response(number, response),
@@ -35,7 +36,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
         self.encoder.grpc_response(out);
         end_headers(out, head);
         if length > window || self.output.is_full() {
-            let sending = Sending { data: message, is_complete: true, trailers: Some(ok()), ..Sending::default() };
+            let data = self.service.hold(message);
+            let sending = Sending { data, is_complete: true, trailers: Some(ok()), ..Sending::default() };
             stream.sending = Some(Box::new(sending));
             return self.send(number);
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::HeaderMap;
+use tokio::time::Instant;
 
 use crate::Service;
 use crate::head::Head;
@@ -28,6 +29,7 @@ pub struct Stream<S: Service> {
     /// The place of the future that works on the answer.
     pub place: Option<usize>,
     pub sending: Option<Box<Sending<S::Body>>>,
+    pub deadline: Option<Instant>,
 }
 
 /// What the client still sends.
@@ -66,6 +68,8 @@ pub struct Streams<S: Service> {
     pub expecting: usize,
     /// The newest stream of the client.
     pub last: u32,
+    /// The newest stream at the time when the service last had its turn.
+    pub last_processed: u32,
     /// Streams that have ended lately, and whether the server has ended them before the client.
     ended: [(u32, bool); REMEMBERED],
     next_ended: usize,
@@ -73,11 +77,18 @@ pub struct Streams<S: Service> {
 
 impl<S: Service> Default for Streams<S> {
     fn default() -> Streams<S> {
-        Streams { open: BTreeMap::new(), expecting: 0, last: 0, ended: [(0, false); REMEMBERED], next_ended: 0 }
+        let ended = [(0, false); REMEMBERED];
+        Streams { open: BTreeMap::new(), expecting: 0, last: 0, last_processed: 0, ended, next_ended: 0 }
     }
 }
 
 impl<S: Service> Streams<S> {
+    /// Whether a stream is open, and the service has not worked on it yet.
+    pub fn is_unprocessed(&self, number: u32) -> bool {
+        let waits = |stream: &Stream<S>| matches!(stream.receiving, Receiving::Message { .. });
+        self.open.get(&number).is_some_and(|stream| number > self.last_processed || waits(stream))
+    }
+
     pub fn remember(&mut self, stream: u32, is_early: bool) {
         self.ended[self.next_ended] = (stream, is_early);
         self.next_ended = (self.next_ended + 1) % REMEMBERED;

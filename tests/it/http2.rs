@@ -93,7 +93,7 @@ fn malformed_blocks_are_refused() {
 /// The headers of answers become short once the client's table has them, and stay right if it has no table.
 #[test]
 fn answers_are_encoded_for_every_table() {
-    for table_bytes in [4096, 0] {
+    for table_bytes in [4096, 1024, 128, 0] {
         let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
         encoder.resize(table_bytes);
         for nth in 0..3 {
@@ -109,7 +109,44 @@ fn answers_are_encoded_for_every_table() {
     }
 }
 
+/// After any reduction, the next block begins with the smallest size since the last block (RFC 7541, section 4.2).
+#[test]
+fn a_smaller_table_is_confirmed_once() {
+    for (sizes, update) in [
+        (&[4096][..], ""),
+        (&[65_536], ""),
+        (&[4095], "3fe01f"),
+        (&[1024], "3fe107"),
+        (&[128], "3f61"),
+        (&[127], "20"),
+        (&[0], "20"),
+        (&[2048, 128, 4096], "3f61"),
+    ] {
+        let mut encoder = Encoder::default();
+        sizes.iter().for_each(|size| encoder.resize(*size));
+        for expected in [format!("{update}88"), "88".to_owned()] {
+            let mut block = BytesMut::new();
+            encoder.response(StatusCode::OK, &HeaderMap::new(), &mut block);
+            assert_eq!(block, bytes(&expected), "{sizes:?}");
+        }
+    }
+}
+
 proptest! {
+    #[test]
+    fn timeouts_are_digits_and_a_unit(text in "[0-9]{0,10}[HMSmun]|[-+ 0-9HMSsmun.]{0,10}") {
+        const S: u128 = 1_000_000_000;
+        let units = [("H", 3_600 * S), ("M", 60 * S), ("S", S), ("m", 1_000_000), ("u", 1_000), ("n", 1)];
+        let expected = units.iter().find_map(|(unit, ns)| {
+            let digits = text.strip_suffix(unit).filter(|digits| digits.len() <= 8 && !digits.starts_with('+'))?;
+            Some(digits.parse::<u128>().ok()? * ns)
+        });
+        let mut headers = HeaderMap::new();
+        headers.insert("grpc-timeout", HeaderValue::from_str(&text).unwrap());
+        let found = lockstep_http2::grpc_timeout(&headers).ok().flatten();
+        prop_assert_eq!(found.map(|limit| limit.as_nanos()), expected);
+    }
+
     #[test]
     fn responses_are_encoded(
         status in 200u16..600,
@@ -196,10 +233,15 @@ impl AsyncWrite for &mut Pipe<'_> {
 /// Sends these chunks, and returns what the server has sent. [`Mirror`] answers at once, so a few more turns than
 /// chunks are enough.
 fn answers(chunks: &[&[u8]]) -> Vec<u8> {
+    answers_after(|_| (), chunks)
+}
+
+fn answers_after(prepare: impl FnOnce(&mut Connection<&mut Pipe<'_>, Mirror>), chunks: &[&[u8]]) -> Vec<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let _inside = runtime.enter();
     let mut pipe = Pipe { chunks: chunks.iter(), written: Vec::new() };
     let mut connection = Connection::new(&mut pipe, &[], OPTIONS, Mirror);
+    prepare(&mut connection);
     for _ in 0..chunks.len() + 10 {
         if Pin::new(&mut connection).poll(&mut Context::from_waker(Waker::noop())).is_ready() {
             break;
@@ -254,6 +296,65 @@ fn a_larger_window_is_used_only_after_its_acknowledgement() {
     let from_the_answer = frames(&sent).skip_while(|(head, _)| head[3] != HEADERS).skip(1);
     let lengths: Vec<_> = from_the_answer.map(|(head, payload)| (head[3], payload.len())).collect();
     assert_eq!(lengths, [(SETTINGS, 0), (DATA, 2)]);
+}
+
+/// A request crosses the last GOAWAY. Its frames are dropped, and the earlier request is answered (RFC 9113, 6.8).
+#[test]
+fn frames_of_a_request_after_the_last_goaway_are_ignored() {
+    let (on, call) = (http2::frame, head("POST", "/call", &[]));
+    let message = b"\0\0\0\0\x01m";
+    for late in [
+        on(DATA, END_STREAM, 3, message),
+        on(RST_STREAM, 0, 3, &CANCEL),
+        on(WINDOW_UPDATE, 0, 3, &[0, 0, 0, 1]),
+        on(HEADERS, END_HEADERS | END_STREAM, 3, &[]),
+    ] {
+        let before = [frame(SETTINGS, 0, &[]), on(HEADERS, END_HEADERS, 1, &call), on(PING, ACK, 0, b"leaving.")];
+        let after = [on(HEADERS, END_HEADERS, 3, &call), late.clone(), on(DATA, END_STREAM, 1, message)];
+        let sent = answers_after(|connection| connection.shut_down(), &[&before.concat(), &after.concat()]);
+        assert_eq!(data(&sent), [(1, message.to_vec())], "{late:?}");
+        assert_eq!(last_goaway(&sent), Some(&[0, 0, 0, 1, 0, 0, 0, 0][..]), "{late:?}");
+        assert!(frames(&sent).all(|(head, _)| head[8] != 3), "{late:?}");
+    }
+}
+
+const CANCEL: [u8; 4] = [0, 0, 0, 8];
+
+fn last_goaway(answers: &[u8]) -> Option<&[u8]> {
+    frames(answers).filter(|(head, _)| head[3] == GOAWAY).last().map(|(_, payload)| payload)
+}
+
+/// Only requests that were reset before they were processed count, and each answer forgives one.
+#[test]
+fn resets_of_unprocessed_requests_are_limited() {
+    /// The chunks in which a request arrives, by its stream. It may use the next stream, too.
+    type Chunks = fn(u32) -> Vec<Vec<u8>>;
+    let on = http2::frame;
+    fn open(stream: u32, path: &str) -> Vec<u8> {
+        http2::frame(HEADERS, END_HEADERS, stream, &head("POST", path, &[]))
+    }
+    fn cancel(stream: u32) -> Vec<u8> {
+        http2::frame(RST_STREAM, 0, stream, &CANCEL)
+    }
+    let cases: [(&str, u32, bool, Chunks); 6] = [
+        ("as many as allowed", 10_000, false, |n| vec![[open(n, "/page"), cancel(n)].concat()]),
+        ("one more", 10_001, true, |n| vec![[open(n, "/page"), cancel(n)].concat()]),
+        ("calls without a message", 10_001, true, |n| vec![open(n, "/call"), cancel(n)]),
+        ("faults that make the server reset", 10_001, true, |n| {
+            vec![[open(n, "/page"), http2::frame(WINDOW_UPDATE, 0, n, &[0; 4])].concat()]
+        }),
+        ("processed requests", 10_001, false, |n| vec![open(n, "/page"), cancel(n)]),
+        ("between answers", 10_001, false, |n| {
+            vec![[open(n, "/page"), cancel(n), grpc_call(n + 2, &head("POST", "/call", &[]), b"")].concat()]
+        }),
+    ];
+    for (what, count, is_too_many, chunks) in cases {
+        let all = (0..count).flat_map(|nth| chunks(4 * nth + 1));
+        let all: Vec<Vec<u8>> = std::iter::once(on(SETTINGS, 0, 0, &[])).chain(all).collect();
+        let sent = answers(&all.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        let expected = is_too_many.then_some(&b"\0\0\0\x0btoo_many_resets"[..]);
+        assert_eq!(last_goaway(&sent).map(|payload| &payload[4..]), expected, "{what}");
+    }
 }
 
 /// The payloads of the DATA frames, by stream.

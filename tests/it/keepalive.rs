@@ -5,8 +5,13 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
+use lockstep::net::acceptor::Acceptor;
+use lockstep::net::dialer::{Address, Dialer};
+use lockstep::net::stream::Stream;
+use lockstep::net::tls::Protocol;
 use lockstep::proto::etcdserverpb::lease_client::LeaseClient;
 use lockstep::proto::etcdserverpb::watch_client::WatchClient;
 use lockstep::proto::etcdserverpb::watch_request::RequestUnion;
@@ -162,6 +167,41 @@ fn silent_clients_are_pinged_and_dropped_as_by_etcd() {
         println!("{:?}: pinged after {pinged:?}, dropped after {ended:?}", cluster.kind);
         assert!(pinged > Duration::from_millis(800) && pinged < Duration::from_secs(4), "{pinged:?}");
         assert!(ended > Duration::from_millis(1_600) && ended < Duration::from_secs(8), "{ended:?}");
+    }
+}
+
+/// The timeout is far longer than a test waits for a frame.
+#[test]
+fn clients_that_answer_are_pinged_at_the_interval_as_by_etcd() {
+    let flags = ["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=10m"];
+    for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V37)] {
+        let Some(cluster) = Cluster::start_with(kind, 1, &flags) else { return };
+        let mut client = Frames::connect(&cluster.members[0].client_url(), 65_535);
+        for nth in 0..2 {
+            assert!(client.wait(|state| state.pings.len() > nth), "{kind:?}: ping {nth}");
+            client.send(&frame(PING, ACK, 0, &client.inspect(|state| state.pings[nth].clone())));
+        }
+    }
+}
+
+/// Members, proxies and clients get all their connections from these two.
+#[tokio::test]
+async fn the_kernel_probes_accepted_and_dialed_connections_after_30_s() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = Address::of(&listener.local_addr().expect("its address").to_string(), false);
+    let dialed = Dialer::default().dial(&address, Protocol::Http1).await.expect("a connection");
+    let accepted = Acceptor::from(listener).accept().await.expect("a client").open().await.expect("a connection");
+    for stream in [dialed, accepted] {
+        let Stream::Tcp(socket) = &stream else { panic!("a TCP connection") };
+        let option = |level, name| {
+            let (mut value, mut length): (libc::c_int, libc::socklen_t) = (0, 4);
+            // SAFETY: getsockopt writes at most `length` bytes into `value`.
+            unsafe { libc::getsockopt(socket.as_raw_fd(), level, name, (&raw mut value).cast(), &mut length) };
+            value
+        };
+        assert_eq!(option(libc::SOL_SOCKET, libc::SO_KEEPALIVE), 1);
+        let times = [libc::TCP_KEEPIDLE, libc::TCP_KEEPINTVL, libc::TCP_KEEPCNT];
+        assert_eq!(times.map(|name| option(libc::IPPROTO_TCP, name)), [30, 15, 9]);
     }
 }
 

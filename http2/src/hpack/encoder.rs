@@ -7,6 +7,8 @@ const GRPC: &[u8] = b"application/grpc";
 const GRPC_STATUS: &str = "grpc-status";
 /// A client's table must have this size, or nothing is put into it. Both fields together count 97 bytes.
 const NEEDED_BYTES: u32 = 128;
+/// The size with which a table begins.
+const FIRST_BYTES: u32 = 4_096;
 /// The numbers of the newest field in the dynamic table, and of the one before it.
 const NEWEST: u8 = 62;
 const SECOND: u8 = 63;
@@ -18,24 +20,28 @@ const SECOND: u8 = 63;
 pub struct Encoder {
     has_type: bool,
     has_status: bool,
-    /// Whether the client has a table that is large enough.
-    has_table: bool,
+    /// The size of the client's table: the smallest that it has ever allowed, or 0 if that is not enough.
+    table_bytes: u32,
     /// The client has made its table smaller, so the next block must confirm that.
     has_shrunk: bool,
 }
 
 impl Default for Encoder {
     fn default() -> Encoder {
-        Encoder { has_type: false, has_status: false, has_table: true, has_shrunk: false }
+        Encoder { has_type: false, has_status: false, table_bytes: FIRST_BYTES, has_shrunk: false }
     }
 }
 
 impl Encoder {
     /// The client allows its table to have this size.
     pub fn resize(&mut self, bytes: u32) {
-        if bytes < NEEDED_BYTES && self.has_table {
-            *self = Encoder { has_type: false, has_status: false, has_table: false, has_shrunk: true };
+        if bytes >= self.table_bytes {
+            return;
         }
+        *self = match bytes < NEEDED_BYTES {
+            true => Encoder { has_type: false, has_status: false, table_bytes: 0, has_shrunk: true },
+            false => Encoder { table_bytes: bytes, has_shrunk: true, ..*self },
+        };
     }
 
     pub fn response(&mut self, status: StatusCode, headers: &HeaderMap, out: &mut BytesMut) {
@@ -71,7 +77,7 @@ impl Encoder {
 
     fn begin(&mut self, out: &mut BytesMut) {
         if std::mem::take(&mut self.has_shrunk) {
-            out.put_u8(0x20);
+            integer(0x20, 0x1f, self.table_bytes as usize, out);
         }
     }
 
@@ -98,7 +104,7 @@ impl Encoder {
             return out.put_u8(0x80 | if self.has_status { SECOND } else { NEWEST });
         }
         // The name has the number 31 in the static table. The table has the type before the status.
-        let insert = self.has_table && !self.has_status;
+        let insert = self.table_bytes > 0 && !self.has_status;
         out.put_slice(if insert { &[0x40 | 31] } else { &[0x0f, 31 - 15] });
         string(GRPC, out);
         self.has_type = insert;
@@ -108,7 +114,7 @@ impl Encoder {
         if self.has_status {
             return out.put_u8(0x80 | NEWEST);
         }
-        let insert = self.has_table && self.has_type;
+        let insert = self.table_bytes > 0 && self.has_type;
         out.put_u8(if insert { 0x40 } else { 0 });
         string(GRPC_STATUS.as_bytes(), out);
         string(b"0", out);
@@ -117,11 +123,17 @@ impl Encoder {
 }
 
 fn string(bytes: &[u8], out: &mut BytesMut) {
-    match bytes.len().checked_sub(127) {
-        // The cast loses nothing: the length is below 127.
-        None => out.put_u8(bytes.len() as u8),
+    integer(0, 0x7f, bytes.len(), out);
+    out.put_slice(bytes);
+}
+
+/// Writes a number that begins in the bits `mask` of the byte `first` (RFC 7541, section 5.1).
+fn integer(first: u8, mask: u8, number: usize, out: &mut BytesMut) {
+    match number.checked_sub(usize::from(mask)) {
+        // The cast loses nothing: the number is below `mask`.
+        None => out.put_u8(first | number as u8),
         Some(mut rest) => {
-            out.put_u8(127);
+            out.put_u8(first | mask);
             while rest > 127 {
                 out.put_u8(rest as u8 | 0x80);
                 rest >>= 7;
@@ -129,5 +141,4 @@ fn string(bytes: &[u8], out: &mut BytesMut) {
             out.put_u8(rest as u8);
         }
     }
-    out.put_slice(bytes);
 }

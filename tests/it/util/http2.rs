@@ -69,6 +69,12 @@ pub fn grpc_head(path: &str, more: &[(&str, &str)]) -> Vec<u8> {
     head("POST", path, &[&[("content-type", "application/grpc"), ("te", "trailers")][..], more].concat())
 }
 
+/// The frames of a gRPC call with one message.
+pub fn grpc_call(stream: u32, block: &[u8], message: &[u8]) -> Vec<u8> {
+    let message = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
+    [frame(HEADERS, END_HEADERS, stream, block), frame(DATA, END_STREAM, stream, &message)].concat()
+}
+
 /// An HTTP/2 client that sends the frames that a test has built, and records the frames that it receives.
 pub struct Frames {
     stream: TcpStream,
@@ -85,8 +91,21 @@ pub struct State {
     /// The stream and the error code of each RST_STREAM frame.
     pub resets: Vec<(u32, u32)>,
     pub data: BTreeMap<u32, Vec<u8>>,
+    /// The header blocks of each stream, joined. Only `content-type` and the status 0 of gRPC are compressed.
+    pub heads: BTreeMap<u32, Vec<u8>>,
+    /// The payloads of the server's own pings.
+    pub pings: Vec<Vec<u8>>,
+    /// The number of the client's pings that were answered.
+    pub pongs: usize,
     pub goaway: Option<Vec<u8>>,
     pub is_closed: bool,
+}
+
+impl State {
+    /// The number of streams whose headers have this text. Spaces in `grpc-message` may be percent-encoded.
+    pub fn count_heads(&self, text: &str) -> usize {
+        self.heads.values().filter(|head| String::from_utf8_lossy(head).replace("%20", " ").contains(text)).count()
+    }
 }
 
 impl Frames {
@@ -184,6 +203,9 @@ fn read(mut stream: TcpStream, (state, changed): &(Mutex<State>, Condvar)) {
             WINDOW_UPDATE => *state.windows.entry(stream).or_default() += i64::from(number(&payload)),
             RST_STREAM => state.resets.push((stream, number(&payload))),
             DATA => state.data.entry(stream).or_default().extend(payload),
+            HEADERS => state.heads.entry(stream).or_default().extend(payload),
+            PING if flags & ACK == 0 => state.pings.push(payload),
+            PING => state.pongs += 1,
             GOAWAY => state.goaway = Some(payload),
             _ => {}
         }
