@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use lockstep_proto::raftpb;
 use parking_lot::Mutex;
 
@@ -363,6 +364,17 @@ impl peer::Handler for PeerHandler {
                 Err(Unable::Failed(_)) => LeaseAnswer::NotReady,
             }
         })
+    }
+
+    fn may_promote<'a>(&'a self, token: Option<&'a [u8]>) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let reconfigure = self.reconfigure.get().ok_or(NOT_STARTED)?;
+            reconfigure.admit_peer(token).await.map_err(|error| error.to_string())
+        })
+    }
+
+    fn has_caught_up(&self, id: u64) -> BoxFuture<'_, Option<bool>> {
+        Box::pin(async move { self.reconfigure.get()?.is_promotable(id).await })
     }
 
     fn promote(&self, id: u64) -> peer::PromoteFuture<'_> {

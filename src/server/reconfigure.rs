@@ -7,13 +7,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use http::{HeaderMap, HeaderValue, header};
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType};
 use tracing::{info, warn};
 
+use super::caller::Client;
+use super::denied;
 use super::metrics::METRICS;
 use super::node::Node;
 use super::peer::{self, PromoteAnswer};
 use crate::member::error::EtcdError;
+use crate::member::membership::generation::Generation;
 use crate::member::membership::{ChangeContext, Member, ids};
 use crate::member::raft::Input;
 
@@ -31,6 +35,16 @@ fn majority_of(voters: usize) -> usize {
 }
 
 type Members = Result<Vec<Member>, EtcdError>;
+
+/// Counts the result of a promotion.
+fn counted(promoted: Members) -> Members {
+    match promoted {
+        Ok(_) => METRICS.learner_promoted(),
+        Err(EtcdError::NotLeader) => {}
+        Err(error) => METRICS.learner_not_promoted(error.message()),
+    }
+    promoted
+}
 
 /// Executes membership changes and leadership transfers.
 pub struct Reconfigure {
@@ -92,19 +106,33 @@ impl Reconfigure {
         self.change(ConfChangeType::ConfChangeUpdateNode, id, Some(context)).await
     }
 
-    /// Promotes a learner. Only the leader knows whether the learner has caught up, so other members ask the
-    /// leader.
-    pub async fn promote(&self, id: u64) -> Members {
+    /// Promotes a learner for a client that may do so, and has sent `token`. Only the leader knows whether the learner
+    /// has caught up, so other members ask the leader. Fails with [`EtcdError::NotLeader`] if the leader is an etcd
+    /// that needs a token, and there is none.
+    pub async fn promote(&self, id: u64, token: Option<&HeaderValue>) -> Members {
         let deadline = Instant::now() + self.node.request_timeout;
         loop {
             match self.promote_as_leader(id).await {
                 Err(EtcdError::NotLeader) => {}
                 done => return done,
             }
-            let leader = self.node.status().leader;
-            if let Some(leader) = self.node.membership().member(leader).filter(|m| m.id != self.node.member_id) {
-                let left = deadline.saturating_duration_since(Instant::now());
-                match peer::promote(&self.node.dialer, &leader.peer_urls, id, left).await {
+            let (leader, membership) = (self.node.status().leader, self.node.membership());
+            if let Some(leader) = membership.member(leader).filter(|m| m.id != self.node.member_id) {
+                let (dialer, left) = (&self.node.dialer, deadline.saturating_duration_since(Instant::now()));
+                let has_users = self.node.auth().is_enabled();
+                // The leader may be unable to identify the client: a certificate cannot be passed on, and a simple
+                // token expires at a member where it is not used.
+                let answer = if has_users && membership.knows(leader.id, Generation::GuardedPromotions) {
+                    match peer::has_caught_up(dialer, &leader.peer_urls, id, left).await {
+                        Ok(is_ready) => return counted(self.propose_promotion(id, is_ready).await),
+                        Err(reason) => PromoteAnswer::Failed(reason),
+                    }
+                } else if has_users && token.is_none() && !membership.has_announced(leader.id) {
+                    return Err(EtcdError::NotLeader);
+                } else {
+                    peer::promote_as(dialer, &leader.peer_urls, id, token, left).await
+                };
+                match answer {
                     PromoteAnswer::Members(json) => {
                         // The learner has been promoted even if the returned list cannot be parsed. In that case,
                         // this member returns the list that it knows itself.
@@ -126,28 +154,53 @@ impl Reconfigure {
         }
     }
 
+    /// Checks that a request for a promotion at the peer port has a token of `root`, if authentication is enabled.
+    ///
+    /// An earlier release of Lockstep checks its client itself, and sends no token. So none is needed while a voter
+    /// runs such a release. That member would promote for anybody if it led.
+    pub async fn admit_peer(&self, token: Option<&[u8]>) -> Result<(), EtcdError> {
+        let membership = self.node.membership();
+        let sends_none = |voter: &Member| {
+            let knows = |generation| membership.knows(voter.id, generation);
+            voter.id != self.node.member_id && knows(Generation::Users) && !knows(Generation::GuardedPromotions)
+        };
+        if token.is_none() && membership.voters().any(sends_none) {
+            return Ok(());
+        }
+        let token = token.and_then(|token| HeaderValue::from_bytes(token).ok());
+        let headers = HeaderMap::from_iter(token.map(|token| (header::AUTHORIZATION, token)));
+        let caller = self.node.identify(&Client(&headers, None)).await?;
+        let report = |error: &EtcdError| denied::report(&caller, None, "/members/promote", *error, String::new);
+        self.node.require_root(&caller).inspect_err(report)
+    }
+
     /// Promotes a learner, or fails if this member does not lead.
     pub async fn promote_as_leader(&self, id: u64) -> Members {
-        let promoted = self.try_promote(id).await;
-        match promoted {
-            Ok(_) => METRICS.learner_promoted(),
-            Err(EtcdError::NotLeader) => {}
-            Err(error) => METRICS.learner_not_promoted(error.message()),
+        counted(self.try_promote(id).await)
+    }
+
+    /// Whether the progress of a member allows its promotion. `None` if this member does not lead.
+    pub async fn is_promotable(&self, id: u64) -> Option<bool> {
+        if self.node.status().leader != self.node.member_id {
+            return None;
         }
-        promoted
+        // If `id` is unknown or not a learner, the change is refused when it is applied.
+        let is_learner = self.node.membership().member(id).is_some_and(|m| m.is_learner);
+        Some(!is_learner || self.has_caught_up(id).await)
     }
 
     async fn try_promote(&self, id: u64) -> Members {
-        if self.node.status().leader != self.node.member_id {
-            return Err(EtcdError::NotLeader);
-        }
-        let membership = self.node.membership();
-        // If `id` is unknown or not a learner, the change is refused when it is applied.
-        if membership.member(id).is_some_and(|m| m.is_learner) && !self.has_caught_up(id).await {
+        let is_ready = self.is_promotable(id).await.ok_or(EtcdError::NotLeader)?;
+        self.propose_promotion(id, is_ready).await
+    }
+
+    /// `is_ready` is the leader's answer to [`Reconfigure::is_promotable`].
+    async fn propose_promotion(&self, id: u64, is_ready: bool) -> Members {
+        if !is_ready {
             return Err(EtcdError::LearnerNotReady);
         }
         let member = Member { id, ..Member::default() };
-        if self.strict && !membership.is_ready_to_promote() {
+        if self.strict && !self.node.membership().is_ready_to_promote() {
             let why = "rejecting member promote request; not enough healthy members";
             return Err(self.refuse(why, &member, EtcdError::MemberNotEnoughStarted));
         }

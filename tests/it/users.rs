@@ -7,6 +7,7 @@ mod leases;
 mod locks;
 mod logins;
 mod mirror;
+mod promotions;
 mod watches;
 
 use std::fmt::Debug;

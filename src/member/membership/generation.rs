@@ -30,11 +30,14 @@ pub enum Generation {
     Users = 2,
     /// Requests of the v2 API. A release that does not know this variant stops before such an entry.
     V2Keys = 3,
+    /// No entry, but a rule of the peer port: with authentication enabled, a request for a promotion needs `root`. A
+    /// release that does not know this variant neither sends a token with it, nor asks for one.
+    GuardedPromotions = 4,
 }
 
 impl Generation {
     /// The newest generation that this build knows.
-    pub const NEWEST: Generation = Generation::V2Keys;
+    pub const NEWEST: Generation = Generation::GuardedPromotions;
 }
 
 impl Membership {
@@ -66,6 +69,11 @@ impl Membership {
     /// Whether a member may be an etcd. That is not known of a member that has not started yet.
     pub fn may_have_etcd(&self) -> bool {
         self.members.keys().any(|id| !self.has_announced(*id))
+    }
+
+    /// Whether this member has announced that it knows this generation.
+    pub fn knows(&self, id: u64, generation: Generation) -> bool {
+        self.generation(id) >= generation as u64
     }
 
     /// Whether the membership contains an announcement by this member.

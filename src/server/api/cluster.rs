@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use http::{HeaderMap, header};
 use lockstep_proto::etcdserverpb::{self as pb, cluster_server};
 use tonic::{Request, Response, Status};
 
@@ -11,6 +12,9 @@ use crate::member::membership::Member;
 use crate::server::config::Url;
 use crate::server::node::{Consistency, Node};
 use crate::server::reconfigure::Reconfigure;
+
+const LEADER_NEEDS_TOKEN: &str = "lockstep: the leader is an etcd, and cannot identify the user of a certificate \
+                                  through another member; send the promotion to the leader, or log in with a password";
 
 pub struct Cluster {
     pub node: Arc<Node>,
@@ -62,7 +66,12 @@ impl cluster_server::Cluster for Cluster {
 
     async fn member_promote(&self, request: Request<pb::MemberPromoteRequest>) -> Answer<pb::MemberPromoteResponse> {
         self.node.admit_root(&request).await?;
-        let members = self.reconfigure.promote(request.into_inner().id).await.map_err(status)?;
+        let headers: &HeaderMap = request.metadata().as_ref();
+        let token = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION));
+        let members = self.reconfigure.promote(request.get_ref().id, token).await.map_err(|error| match error {
+            EtcdError::NotLeader => Status::failed_precondition(LEADER_NEEDS_TOKEN),
+            error => status(error),
+        })?;
         Ok(Response::new(pb::MemberPromoteResponse { header: self.node.header(0), members: to_pb(&members) }))
     }
 }

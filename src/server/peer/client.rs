@@ -162,11 +162,12 @@ pub(super) async fn post(
     dialer: &Dialer,
     url: &PeerUrl,
     path: &str,
+    headers: HeaderMap,
     limit: Duration,
 ) -> Result<(StatusCode, Bytes), RequestError> {
     within(limit, "the answer", async {
         let mut link = Link::open(dialer, url).await?;
-        let response = link.send(Method::POST, path, HeaderMap::new(), Bytes::new()).await?;
+        let response = link.send(Method::POST, path, headers, Bytes::new()).await?;
         let status = response.status();
         Ok((status, read_body(response).await?))
     })

@@ -138,6 +138,7 @@ async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) ->
             Ok(()) => with_cluster_id(&shared, Answer::ok("application/json", shared.handler.members_json())),
         },
         path if path.starts_with(promote::PREFIX) => promote::serve(&shared, request).await,
+        path if path.starts_with(promote::PROGRESS_PREFIX) => promote::serve_progress(&shared, request).await,
         hash::PATH => match only(Method::GET, request.method()) {
             Err(answer) => *answer,
             Ok(()) => with_cluster_id(&shared, hash::serve(&shared, request).await),

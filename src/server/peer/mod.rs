@@ -47,6 +47,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use lockstep_proto::raftpb::{Message, MessageType};
 use parking_lot::RwLock;
 use tokio::runtime::Handle;
@@ -60,6 +61,7 @@ pub use self::conn::{PeerUrl, UrlError};
 pub use self::hash::{HashError, HashFuture, PeerHash, get_hash_kv};
 pub use self::lease::{LeaseAnswer, LeaseClient, LeaseError, LeaseFuture, LeaseQuestion};
 pub use self::promote::{PromoteAnswer, PromoteFuture, promote};
+pub(in crate::server) use self::promote::{has_caught_up, promote_as};
 pub use self::remote::{Latency, PeerReport, PeerStats};
 pub use self::snapshot::{Chunks, Taking, V2StoreFuture};
 pub use self::snapshot_metrics::TransferReport;
@@ -158,6 +160,15 @@ pub trait Handler: Send + Sync + 'static {
     /// Answers a peer's question about a lease. A member that does not lead answers `NotPrimary`.
     fn lease(&self, _question: LeaseQuestion) -> LeaseFuture<'_> {
         Box::pin(std::future::ready(LeaseAnswer::NotPrimary))
+    }
+    /// Whether the sender of a request for a promotion may ask for it. `token` is its header `Authorization`. The error
+    /// is for the log.
+    fn may_promote<'a>(&'a self, _token: Option<&'a [u8]>) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+    /// Whether a member has enough of the log to be promoted. `None` if this member does not lead.
+    fn has_caught_up(&self, _id: u64) -> BoxFuture<'_, Option<bool>> {
+        Box::pin(std::future::ready(None))
     }
     /// Promotes a learner at the request of another member, which believes that this member leads.
     fn promote(&self, _id: u64) -> PromoteFuture<'_> {

@@ -1,21 +1,27 @@
 //! `POST /members/promote/ID`: a member asks the leader to promote a learner, because only the leader knows the
-//! learner's progress. Paths, status codes and texts are etcd's, in requests and in responses.
+//! learner's progress. Paths, status codes and texts are etcd's, in requests and in responses. With
+//! authentication enabled, the header `Authorization` must have a token of `root`.
+//!
+//! `GET /members/caught-up/ID` is Lockstep's own, and changes nothing: it tells that progress. A follower that has
+//! checked its client then proposes the promotion itself. This also works for a user who has only a certificate.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Method, Request, Response, StatusCode};
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
 use super::Shared;
-use super::client::{RequestError, post};
+use super::client::{RequestError, get, post};
 use super::conn::PeerUrl;
 use super::http::{Answer, only, with_cluster_id};
 use crate::net::dialer::Dialer;
 
 pub(super) const PREFIX: &str = "/members/promote/";
+pub(super) const PROGRESS_PREFIX: &str = "/members/caught-up/";
 
 /// The leader's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +41,7 @@ pub type PromoteFuture<'a> = Pin<Box<dyn Future<Output = PromoteAnswer> + Send +
 const NOT_FOUND: &str = "membership: ID not found";
 const NOT_LEARNER: &str = "membership: can only promote a learner member";
 const NOT_READY: &str = "etcdserver: can only promote a learner member which is in sync with leader";
+const NO_URL: &str = "the leader has no peer URL";
 
 /// Answers a member's request for a promotion.
 pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<Answer> {
@@ -42,9 +49,10 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
         return *answer;
     }
     let id = request.uri().path().strip_prefix(PREFIX).unwrap_or_default();
+    let token = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes).filter(|token| !token.is_empty());
     let answer = match id.parse().ok().filter(|_| !id.starts_with('+')) {
         None => Answer::say(StatusCode::NOT_FOUND, &format!("member {id} not found in cluster")),
-        Some(id) => match shared.handler.promote(id).await {
+        Some(id) => match promote_for(shared, token, id).await {
             PromoteAnswer::Members(json) => Answer::ok("application/json", json),
             PromoteAnswer::NotFound => Answer::say(StatusCode::NOT_FOUND, NOT_FOUND),
             PromoteAnswer::NotLearner => Answer::say(StatusCode::PRECONDITION_FAILED, NOT_LEARNER),
@@ -60,13 +68,62 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
     with_cluster_id(shared, answer)
 }
 
-/// Asks the member with these peer URLs to promote a learner. Tries the URLs one after the other, and returns the
-/// first answer that is not a failure.
-pub async fn promote(dialer: &Dialer, urls: &[String], id: u64, limit: Duration) -> PromoteAnswer {
-    let mut last = "the leader has no peer URL".to_owned();
+async fn promote_for(shared: &Shared, token: Option<&[u8]>, id: u64) -> PromoteAnswer {
+    match shared.handler.may_promote(token).await {
+        Ok(()) => shared.handler.promote(id).await,
+        Err(error) => PromoteAnswer::Failed(error),
+    }
+}
+
+/// Answers a member's question whether a learner has caught up.
+pub(super) async fn serve_progress(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<Answer> {
+    if let Err(answer) = only(Method::GET, request.method()) {
+        return *answer;
+    }
+    let id = request.uri().path().strip_prefix(PROGRESS_PREFIX).unwrap_or_default();
+    let answer = match id.parse() {
+        Err(_) => Answer::say(StatusCode::NOT_FOUND, &format!("member {id} not found in cluster")),
+        Ok(id) => match shared.handler.has_caught_up(id).await {
+            Some(is_ready) => Answer::ok("text/plain", is_ready.to_string().into_bytes()),
+            None => Answer::say(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: not leader"),
+        },
+    };
+    with_cluster_id(shared, answer)
+}
+
+/// Asks the leader, which has these peer URLs, whether a learner has caught up.
+pub async fn has_caught_up(dialer: &Dialer, urls: &[String], id: u64, limit: Duration) -> Result<bool, String> {
+    let mut last = NO_URL.to_owned();
     for url in urls {
         let Ok(parsed) = url.parse::<PeerUrl>() else { continue };
-        match post(dialer, &parsed, &format!("{PREFIX}{id}"), limit).await {
+        match get(dialer, &parsed, &format!("{PROGRESS_PREFIX}{id}"), limit).await {
+            Ok((_, body)) => return Ok(body == "true"),
+            Err(error) => last = error.to_string(),
+        }
+    }
+    Err(last)
+}
+
+/// Asks the member with these peer URLs to promote a learner, without a user.
+#[doc(hidden)]
+pub async fn promote(dialer: &Dialer, urls: &[String], id: u64, limit: Duration) -> PromoteAnswer {
+    promote_as(dialer, urls, id, None, limit).await
+}
+
+/// Asks the member with these peer URLs to promote a learner, for the client that has sent `token`. Tries the URLs one
+/// after the other, and returns the first answer that is not a failure.
+pub async fn promote_as(
+    dialer: &Dialer,
+    urls: &[String],
+    id: u64,
+    token: Option<&HeaderValue>,
+    limit: Duration,
+) -> PromoteAnswer {
+    let headers = HeaderMap::from_iter(token.map(|token| (AUTHORIZATION, token.clone())));
+    let mut last = NO_URL.to_owned();
+    for url in urls {
+        let Ok(parsed) = url.parse::<PeerUrl>() else { continue };
+        match post(dialer, &parsed, &format!("{PREFIX}{id}"), headers.clone(), limit).await {
             Ok((status, body)) => {
                 let says = |text: &str| body.starts_with(text.as_bytes());
                 match status {
