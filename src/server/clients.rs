@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use super::api::direct::Direct;
 use super::config::Config;
-use super::connection::app::App;
+use super::connection::app::{App, Pings};
 use super::connection::early::Early;
 use super::connection::listen::{Announcement, Listener, ServeOptions, serve};
 use super::http;
@@ -34,28 +34,27 @@ impl Clients {
     pub fn start(
         config: &Config,
         node: &Arc<Node>,
-        ((services, mut direct), pages): ((Router, Option<Direct>), Router),
+        ((services, direct), pages): ((Router, Option<Direct>), Router),
         listeners: [Vec<Listener>; 2],
         max_connections: usize,
         workers: Workers,
     ) -> Clients {
         let is_split = !listeners[1].is_empty();
         let unmatched = http::guarded(Router::new().fallback(http::fallback), access(config));
-        let (routes, traffic, max_connections) = if is_split {
-            let routes = [services.fallback(http::only_grpc), pages.fallback_service(unmatched)];
-            (routes, ["grpc", "http"], max_connections.div_ceil(2))
+        let pages = pages.fallback_service(unmatched);
+        let (apps, max_connections) = if is_split {
+            let grpc = App::of_services(direct, services, Router::new().fallback(http::only_grpc), Pings::Limited);
+            (vec![(grpc, "grpc"), (App::of_pages(pages), "http")], max_connections.div_ceil(2))
         } else {
-            let routes = [services.merge(pages).fallback_service(unmatched), Router::new()];
-            (routes, ["grpc+http", ""], max_connections)
+            (vec![(App::of_services(direct, services, pages, Pings::LimitedWithoutTls), "grpc+http")], max_connections)
         };
         let options = ServeOptions { drain: DRAIN_LIMIT, ..ServeOptions::new(config, max_connections) };
         let ((serving, is_serving), (stop, stopping)) = (watch::channel(false), watch::channel(false));
         let mut ports = Vec::new();
-        let serving_ports = listeners.into_iter().zip(routes).zip(traffic).map(|((listeners, routes), traffic)| {
-            let early = Early::new(routes.clone(), node.watch_leader(), is_serving.clone());
+        let serving_ports = listeners.into_iter().zip(apps).map(|(listeners, (app, traffic))| {
+            let early = Early::new(app.clone(), node.watch_leader(), is_serving.clone());
             let listeners: Vec<Listener> = listeners.into_iter().map(|listener| listener.answering(&early)).collect();
             ports.extend(listeners.iter().map(|listener| listener.announcement(traffic)));
-            let app = App::new(direct.take(), routes);
             serve(listeners, app, options, workers.clone(), stopping.clone())
         });
         let serving_ports: Vec<_> = serving_ports.collect();

@@ -13,6 +13,7 @@ use super::api::{self, Services};
 use super::certificates::Certificates;
 use super::clients::{self, Clients};
 use super::config::Config;
+use super::connection::app::App;
 use super::connection::listen::{self, Listener, ServeOptions, SocketOptions};
 use super::discovery::{self, Error};
 use super::disks::{self, Disks};
@@ -182,7 +183,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     for listener in &metrics_listeners {
         info!(address = %listener.address(), "serving metrics");
     }
-    let metrics = metrics_routes(&config, &member).fallback(http::fallback);
+    let metrics = App::of_pages(metrics_routes(&config, &member).fallback(http::fallback));
     let options = ServeOptions::new(&config, connections.metrics);
     let metrics = listen::serve(metrics_listeners, metrics, options, workers.clone(), peer_stop.clone());
     tokio::spawn(metrics);
@@ -355,7 +356,7 @@ fn client_routes(config: &Config, member: &Running) -> ((Router, Option<Direct>)
     }
     if config.enable_grpc_gateway {
         // If the gateway calls a service that does not exist, it gets gRPC's error for that.
-        let called = services.clone().fallback(http::fallback);
+        let called = services.clone().fallback(http::unknown_service);
         pages = pages.merge(http::gateway::router(called, api::max_message_bytes(node)));
     }
     if config.enable_v2 {

@@ -14,6 +14,7 @@ mod crash_every_op;
 mod ctl_conformance;
 mod ctl_tls;
 mod ctl_v2;
+mod deadlines;
 mod dependencies;
 mod deployments;
 mod differential;

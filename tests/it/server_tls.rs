@@ -2,12 +2,13 @@
 //! clients in, and log the same reasons for refusing the others.
 //!
 //! This file tests who is let in. `refusals` tests values with which the server does not start, `ports` what a port
-//! with TLS serves, and `cves` the vulnerabilities that etcd had.
+//! with TLS serves, `listeners` which requests each listener serves, and `cves` the vulnerabilities that etcd had.
 //!
 //! In the flags, `DIR` is the folder of [`Pki`], and `$client`, `$metrics` and so on are addresses with free ports.
 
 mod cves;
 mod gateway;
+mod listeners;
 mod ports;
 mod refusals;
 mod users;

@@ -31,6 +31,7 @@ use crate::pflag::Flags;
 use crate::proxy::command::Refusal;
 use crate::proxy::discovery;
 use crate::server::certificates::Certificates;
+use crate::server::connection::app::{App, Pings};
 use crate::server::connection::listen::{Listener, ServeOptions, SocketOptions, serve};
 use crate::server::signals::{Signals, end_by_signal};
 use crate::server::systemd::Systemd;
@@ -160,7 +161,8 @@ async fn serve_until_signal(
     let registration = register(flags, &members)?;
     let leasing = lease_keys(flags, &members)?;
     let pages = pages(flags, &members, tls.as_ref())?;
-    let app = services(flags, &members, registration.clone(), leasing.clone()).merge(pages.clone());
+    let services = services(flags, &members, registration.clone(), leasing.clone());
+    let app = App::of_services(None, services, pages.clone(), Pings::Limited);
     follow_members(flags, &members.upstream);
     if flags.bool("experimental-enable-grpc-logging") {
         payloads::enable();
@@ -170,7 +172,7 @@ async fn serve_until_signal(
     let certificates = Certificates::of_proxy(certificate, members.dialing.dialer.tls, &systemd)?;
     tokio::spawn(certificates.keep_current(stopping.clone(), systemd.clone()));
     let options = serve_options(flags, max_connections);
-    tokio::spawn(serve(metrics, pages, options, workers.clone(), stopping.clone()));
+    tokio::spawn(serve(metrics, App::of_pages(pages), options, workers.clone(), stopping.clone()));
     let serving = tokio::spawn(serve(clients, app, options, workers, stopping));
     info!(address = flags.text("listen-addr"), "started gRPC proxy");
     systemd.ready("serving clients");

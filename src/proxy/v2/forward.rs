@@ -23,6 +23,7 @@ use tracing::{debug, warn};
 use super::member::{Answer, Failure, Member};
 use super::members::Members;
 use super::watch::{self, Watch};
+use crate::server::connection::app::{App, Pings};
 use crate::server::connection::limits::Account;
 use crate::server::http;
 use crate::server::http::access::Access;
@@ -55,6 +56,10 @@ const HOP_HEADERS: [&str; 9] = [
 const CORS_HEADERS: [header::HeaderName; 3] =
     [header::ACCESS_CONTROL_ALLOW_HEADERS, header::ACCESS_CONTROL_ALLOW_METHODS, header::ACCESS_CONTROL_ALLOW_ORIGIN];
 
+/// By this header, a member knows that the certificate of the connection is not that of the client. Otherwise every
+/// client of the proxy would be the v3 user in the proxy's certificate, such as for backups and profiles.
+const RELAYED: &str = "grpcgateway-accept";
+
 struct Proxy {
     members: Arc<Members>,
     /// What this proxy adds to the header `Via`, by which it recognises its own requests.
@@ -71,15 +76,20 @@ pub struct Asked {
     pub body: Bytes,
 }
 
-pub fn router(members: Arc<Members>, access: Access, is_readonly: bool) -> Router {
+pub fn app(members: Arc<Members>, access: Access, is_readonly: bool) -> App {
     let id = RandomState::new().hash_one("via");
     let via = HeaderValue::try_from(format!("1.1 lockstep-{id:016x}")).expect("it has only letters and digits");
     let pages = Router::new().route("/v2/config/local/proxy", any(endpoints)).fallback(answer);
-    let mut pages = http::guarded(pages.with_state(Arc::new(Proxy { members, via })), access);
+    let mut pages = http::guarded(pages.with_state(Arc::new(Proxy { members, via })), access.clone());
     if is_readonly {
         pages = pages.layer(from_fn(refuse_writes));
     }
-    Router::new().route("/metrics", any(metrics)).fallback_service(pages)
+    let pages = http::host_checked(Router::new().route("/metrics", any(metrics)), access).fallback_service(pages);
+    App::of_services(None, Router::new().route("/{*method}", any(refuse_call)), pages, Pings::Unlimited)
+}
+
+async fn refuse_call() -> Response {
+    tonic::Status::unimplemented("this proxy serves only the v2 API; use grpc-proxy or gateway").into_http()
 }
 
 async fn refuse_writes(request: Request, next: Next) -> Response {
@@ -108,10 +118,6 @@ async fn endpoints(State(proxy): State<Arc<Proxy>>, method: Method) -> Response 
 async fn answer(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let (method, began) = (label(request.method()), Instant::now());
     METRICS.v2_proxy_requests.with_label_values(&[method]).inc();
-    if http::is_grpc(request.headers()) {
-        let text = "this proxy serves only the v2 API; use grpc-proxy or gateway";
-        return tonic::Status::unimplemented(text).into_http::<Body>().into_response();
-    }
     let vias = request.headers().get_all(header::VIA);
     if vias.iter().any(|via| via == proxy.via) {
         warn!("a member's --advertise-client-urls lead to this proxy itself");
@@ -157,6 +163,7 @@ impl Proxy {
         // These would contradict the body in the case of HTTP/2.
         headers.remove(header::CONTENT_LENGTH);
         headers.append(header::VIA, self.via.clone());
+        headers.insert(RELAYED, HeaderValue::from_static("*/*"));
         if let Some(value) = account.as_ref().and_then(|account| forwarded_for(&headers, account.remote())) {
             headers.insert("x-forwarded-for", value);
         }

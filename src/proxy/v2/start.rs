@@ -61,7 +61,7 @@ async fn serve_until_signal(config: &Config, workers: Workers, connections: Conn
     let (stop, stopping) = channel(false);
     tokio::spawn(certificates.keep_current(stopping.clone(), systemd.clone()));
     let access = Access { origins: config.cors.clone(), hosts: config.host_whitelist.clone() };
-    let app = forward::router(members, access, config.proxy.mode == Mode::Readonly);
+    let app = forward::app(members, access, config.proxy.mode == Mode::Readonly);
     for listener in &listeners {
         info!(host = listener.address(), "v2 proxy started listening on client requests");
     }

@@ -28,6 +28,7 @@ use crate::member::apply::range;
 use crate::member::error::EtcdError;
 use crate::mvcc::View;
 use crate::mvcc::read::Error;
+use crate::server::connection::limits::{Account, Expected};
 
 /// The unit in which memory is acquired.
 const UNIT_BYTES: u64 = 1 << 10;
@@ -35,6 +36,8 @@ const UNIT_BYTES: u64 = 1 << 10;
 const POOL_BYTES: u64 = 256 << 20;
 /// An amount up to this size needs no permit, because every open request takes about as much memory anyway.
 pub const FREE_BYTES: u64 = 64 << 10;
+/// An answer up to this size is charged to its connection only when it exists.
+const UNEXPECTED_BYTES: u64 = 1 << 10;
 /// Memory for a selected row of which only the revision is remembered.
 const REVISION_BYTES: u64 = 16;
 /// Memory for a selected row whose metadata is needed for sorting or filtering.
@@ -56,7 +59,7 @@ pub struct Budget {
 
 /// Memory acquired from a pool, released on drop. Empty if the amount is so small that it needs no permit.
 #[derive(Debug, Default)]
-pub struct Permit(Option<OwnedSemaphorePermit>);
+pub struct Permit(Option<OwnedSemaphorePermit>, Option<Expected>);
 
 impl Budget {
     pub fn new(limit: Duration) -> Arc<Budget> {
@@ -66,7 +69,7 @@ impl Budget {
 
     /// Acquires memory for a chunk of a long range; `None` if the pool is exhausted.
     pub fn buffered(&self, bytes: usize) -> Option<Permit> {
-        Some(Permit(Some(self.buffered.clone().try_acquire_many_owned(units(bytes as u64)).ok()?)))
+        Some(Permit(Some(self.buffered.clone().try_acquire_many_owned(units(bytes as u64)).ok()?), None))
     }
 
     /// Acquires memory for an answer of `bytes` bytes that is held whole. If the pool is too small for the answer,
@@ -88,19 +91,28 @@ impl Budget {
 
     async fn acquire(&self, pool: &Arc<Semaphore>, bytes: u64) -> Result<Permit, Status> {
         if bytes <= FREE_BYTES {
-            return Ok(Permit(None));
+            return Ok(Permit::default());
         }
         // The semaphore is fair: requests that need little cannot starve one that needs much.
         let permit = tokio::time::timeout(self.limit, pool.clone().acquire_many_owned(units(bytes)));
         match permit.await {
             // Acquiring fails only on a closed semaphore, and the pools are never closed.
-            Ok(permit) => Ok(Permit(permit.ok())),
+            Ok(permit) => Ok(Permit(permit.ok(), None)),
             Err(_) => Err(exhausted()),
         }
     }
 }
 
 impl Permit {
+    /// An answer of `bytes` that needs no memory of a pool counts as unread from now on. Otherwise thousands of
+    /// requests of a client could begin before the first of their answers is charged.
+    pub(super) async fn or_expected(mut self, bytes: u64, account: Option<&Account>) -> Permit {
+        if let Some(account) = account.filter(|_| self.is_empty() && bytes > UNEXPECTED_BYTES) {
+            self.1 = Some(account.expect(bytes as usize).await);
+        }
+        self
+    }
+
     /// Releases everything except the memory for this number of selected rows, of which only the revisions are
     /// remembered.
     pub fn shrink_to_rows(&mut self, rows: usize) {

@@ -26,7 +26,7 @@ const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const GRPC: &str = "application/grpc";
 /// The headers of a call that is answered here are no larger. Larger ones are charged to their connection.
 const HEAD_BYTES: usize = 1 << 10;
-/// A longer answer is charged to its connection until the client has read it.
+/// A longer answer is charged to its connection at once, a shorter one only if the client does not take it.
 const MESSAGE_BYTES: usize = 4 << 10;
 
 /// The services of these calls, without a router and without traces.
@@ -78,7 +78,7 @@ impl Direct {
         counted::counted(self.max_request, request, answer).await
     }
 
-    /// Whether this is the head of a short call.
+    /// Whether this head of a call is that of a short one.
     pub fn call(&self, head: &Arc<Head>) -> Option<Call> {
         let method = match head.path.path().strip_prefix("/etcdserverpb.")? {
             "KV/Range" => Method::Range,
@@ -90,10 +90,7 @@ impl Direct {
             "Lease/LeaseRevoke" => Method::LeaseRevoke,
             _ => return None,
         };
-        let is_plain = head.method == http::Method::POST
-            && head.bytes <= HEAD_BYTES
-            && head.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == GRPC)
-            && matches!(gzip::is_used(&head.headers), Ok(false));
+        let is_plain = head.bytes <= HEAD_BYTES && matches!(gzip::is_used(&head.headers), Ok(false));
         let of = METRICS.calls.method(head.path.path()).filter(|_| is_plain)?;
         Some(Call(Arc::new(Known { kv: self.kv.clone(), lease: self.lease.clone(), method, of, head: head.clone() })))
     }

@@ -127,7 +127,7 @@ impl Kv {
         let mut permit = Permit::default();
         if put.prev_kv && is_crowded {
             let previous = pb::DeleteRangeRequest { key: put.key.clone(), prev_kv: true, ..Default::default() };
-            permit = self.single_key_permit(|view| budget::delete_bytes(view, &previous)).await?;
+            permit = self.single_key_permit(source.account(), |view| budget::delete_bytes(view, &previous)).await?;
         }
         match self.propose(&asked, InternalRaftRequest { put: Some(put), ..Default::default() }).await? {
             Applied::Put(mut response) => {
@@ -150,9 +150,9 @@ impl Kv {
         let mut permit = Permit::default();
         if delete_range.prev_kv && !delete_range.range_end.is_empty() {
             let request = delete_range.clone();
-            permit = self.whole_permit(move |view| budget::delete_bytes(view, &request)).await?;
+            permit = self.whole_permit(source.account(), move |view| budget::delete_bytes(view, &request)).await?;
         } else if is_crowded {
-            permit = self.single_key_permit(|view| budget::delete_bytes(view, &delete_range)).await?;
+            permit = self.single_key_permit(source.account(), |view| budget::delete_bytes(view, &delete_range)).await?;
         }
         let delete_range = Some(delete_range);
         match self.propose(&asked, InternalRaftRequest { delete_range, ..Default::default() }).await? {
@@ -172,9 +172,9 @@ impl Kv {
         let mut permit = Permit::default();
         if budget::txn_may_be_long(&request) {
             let request = request.clone();
-            permit = self.whole_permit(move |view| budget::txn_bytes(view, &request)).await?;
+            permit = self.whole_permit(source.account(), move |view| budget::txn_bytes(view, &request)).await?;
         } else if is_crowded {
-            permit = self.single_key_permit(|view| budget::txn_bytes(view, &request)).await?;
+            permit = self.single_key_permit(source.account(), |view| budget::txn_bytes(view, &request)).await?;
         }
         if txn::depends_on_rows(&request) {
             let request = request.clone();
@@ -282,7 +282,7 @@ impl Kv {
         weigh: impl Fn(&Arc<View>) -> Result<u64, StoreError> + Send + 'static,
         read: impl Fn(&Arc<View>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<(T, Permit), Status> {
-        let permit = self.whole_permit(weigh).await?;
+        let permit = self.whole_permit(None, weigh).await?;
         Ok((self.read_blocking(view, read).await?.map_err(store_status)?, permit))
     }
 
@@ -352,20 +352,25 @@ impl Kv {
     /// is applied.
     async fn whole_permit(
         &self,
+        account: Option<&Account>,
         weigh: impl Fn(&Arc<View>) -> Result<u64, StoreError> + Send + 'static,
     ) -> Result<Permit, Status> {
         // An error of `weigh` is ignored, because the request itself reports it.
         let bytes = self.read_blocking(self.node.local_view(), weigh).await?.unwrap_or(0);
         chunked_range::check_length(bytes)?;
-        self.budget.whole(bytes).await
+        Ok(self.budget.whole(bytes).await?.or_expected(bytes, account).await)
     }
 
     /// Acquires the memory for an answer with one key. A few such answers take little memory, so this is called
     /// only if the connection has many open requests.
-    async fn single_key_permit(&self, weigh: impl Fn(&View) -> Result<u64, StoreError>) -> Result<Permit, Status> {
+    async fn single_key_permit(
+        &self,
+        account: Option<&Account>,
+        weigh: impl Fn(&View) -> Result<u64, StoreError>,
+    ) -> Result<Permit, Status> {
         // An error of `weigh` is ignored, because the request itself reports it.
         let bytes = weigh(&self.node.local_view()).unwrap_or(0);
-        self.budget.single_key(bytes).await
+        Ok(self.budget.single_key(bytes).await?.or_expected(bytes, account).await)
     }
 
     /// Runs a read on the blocking pool, because it may take long and would delay the other requests of this

@@ -1,4 +1,4 @@
-//! What the clients of a port can call.
+//! What the clients of a port can call. Every request of a member's client, metrics or proxy port enters here.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -11,12 +11,30 @@ use hyper::Request;
 use lockstep_http2::Head;
 use tower::{BoxError, Service};
 
+use super::kind::{Kind, check_call};
 use crate::server::api::direct::{Call, Direct};
+use crate::server::http;
 
-/// The routes of a port. The most frequent calls, those of [`Direct`], skip the router, which takes a tenth of the CPU
-/// time of a short call.
+/// The routes of a port. Services and pages have a router each, so no request reaches one as if it were for the other.
 #[derive(Clone)]
-pub struct App(Arc<(Option<Direct>, Router)>);
+pub struct App(Arc<Routes>);
+
+struct Routes {
+    /// The most frequent calls skip the router, which takes a tenth of the CPU time of a short call.
+    direct: Option<Direct>,
+    services: Router,
+    pages: Router,
+    pings: Pings,
+}
+
+/// On which connections of a port a client may not ping as often as it likes. In etcd, those are the connections that
+/// grpc-go serves; Go's HTTP server has no such limit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pings {
+    Limited,
+    LimitedWithoutTls,
+    Unlimited,
+}
 
 impl fmt::Debug for App {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -31,14 +49,31 @@ impl From<Router> for App {
 }
 
 impl App {
-    /// `routes` must have the services of `direct`, too.
+    /// One router for all requests. It has to tell calls from other requests itself, and must have the services of
+    /// `direct`, too.
     pub fn new(direct: Option<Direct>, routes: Router) -> App {
-        App(Arc::new((direct, routes)))
+        App(Arc::new(Routes { direct, services: routes.clone(), pages: routes, pings: Pings::Limited }))
+    }
+
+    /// A port for gRPC and for pages. `services` must have the services of `direct`, too.
+    pub(crate) fn of_services(direct: Option<Direct>, services: Router, pages: Router, pings: Pings) -> App {
+        App(Arc::new(Routes { direct, services: services.fallback(http::unknown_service), pages, pings }))
+    }
+
+    /// A port without gRPC.
+    pub(crate) fn of_pages(pages: Router) -> App {
+        App::of_services(None, Router::new(), pages, Pings::Unlimited)
+    }
+
+    pub(super) fn limits_pings(&self, is_encrypted: bool) -> bool {
+        self.0.pings == Pings::Limited || (self.0.pings == Pings::LimitedWithoutTls && !is_encrypted)
     }
 
     /// Whether requests with this head are calls that skip the router, and even the layers of HTTP.
     pub(super) fn call(&self, head: &Arc<Head>) -> Option<Call> {
-        self.0.0.as_ref()?.call(head)
+        let direct = self.0.direct.as_ref()?;
+        let is_call = Kind::of_head(head) == Kind::Call && check_call(&head.method, &head.headers).is_ok();
+        if is_call { direct.call(head) } else { None }
     }
 
     /// Answers a request, once the future is polled.
@@ -47,13 +82,20 @@ impl App {
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
-        let (direct, routes) = &*self.0;
-        match direct.as_ref().filter(|_| Direct::serves(request.uri().path())) {
-            Some(direct) => direct.answer(request.map(Body::new)).await,
-            None => {
-                let Ok::<_, Infallible>(response) = routes.clone().call(request).await;
-                response
+        let Routes { direct, services, pages, .. } = &*self.0;
+        let routes = match Kind::of(&request) {
+            Kind::Page => pages,
+            Kind::Call => {
+                if let Err(refusal) = check_call(request.method(), request.headers()) {
+                    return *refusal;
+                }
+                if let Some(direct) = direct.as_ref().filter(|_| Direct::serves(request.uri().path())) {
+                    return direct.answer(request.map(Body::new)).await;
+                }
+                services
             }
-        }
+        };
+        let Ok::<_, Infallible>(response) = routes.clone().call(request).await;
+        response
     }
 }

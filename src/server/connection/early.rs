@@ -17,11 +17,10 @@ use lockstep_http2::frame::{HEAD_BYTES, HEADERS};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
-use tower::ServiceExt;
 
 use super::app::App;
+use super::kind::Kind;
 use super::serve::OPENING_LIMIT;
-use crate::server::http;
 
 /// How long a health check waits for the member to serve clients.
 const HEALTH_LIMIT: Duration = Duration::from_secs(3);
@@ -39,8 +38,8 @@ pub struct Early {
 
 impl Early {
     /// `app` has the routes of all later connections. `leader` is the leader's id, or 0 while there is none.
-    pub fn new(app: Router, leader: watch::Receiver<u64>, serving: watch::Receiver<bool>) -> Early {
-        let waiting = Waiting { app, leader, serving: serving.clone() };
+    pub fn new(app: impl Into<App>, leader: watch::Receiver<u64>, serving: watch::Receiver<bool>) -> Early {
+        let waiting = Waiting { app: app.into(), leader, serving: serving.clone() };
         let routes = Router::new().fallback(move |request: Request| waiting.clone().answer(request));
         Early { serving, app: routes.into() }
     }
@@ -90,7 +89,7 @@ pub fn has_request(received: &[u8]) -> bool {
 /// The requests of early connections.
 #[derive(Clone)]
 struct Waiting {
-    app: Router,
+    app: App,
     leader: watch::Receiver<u64>,
     serving: watch::Receiver<bool>,
 }
@@ -102,7 +101,7 @@ impl Waiting {
     async fn answer(mut self, request: Request) -> Response {
         let path = request.uri().path();
         let is_health = path == "/health" || path.starts_with("/readyz");
-        if is_health || ["/v2/", "/v3"].iter().any(|api| path.starts_with(api)) || http::is_grpc(request.headers()) {
+        if is_health || ["/v2/", "/v3"].iter().any(|api| path.starts_with(api)) || Kind::of(&request) == Kind::Call {
             let leaderless = async {
                 match is_health {
                     true => drop(timeout(HEALTH_LIMIT, self.leader.wait_for(|id| *id == 0)).await),
@@ -115,7 +114,6 @@ impl Waiting {
                 _ = leaderless => {}
             }
         }
-        let Ok(response) = self.app.oneshot(request).await;
-        response
+        self.app.answer(request).await
     }
 }

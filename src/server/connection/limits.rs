@@ -6,6 +6,7 @@
 //! clients that use little. This module does not depend on HTTP/2: the server passes each request to
 //! [`Account::serve`], whatever its protocol.
 
+use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use tonic::Status;
 use tower::BoxError;
 
 use super::app::App;
+use super::kind::Kind;
 use crate::server::api;
 use crate::server::http;
 
@@ -44,8 +46,7 @@ const CONNECTION_UNREAD_BYTES: usize = 64 << 20;
 static WATCHED: Pool = Pool::new(1 << 30, 64 << 10);
 const CONNECTION_WATCHED_BYTES: usize = 256 << 20;
 
-/// Headers of up to this size are not charged, and neither is the start of a response up to this size. Such small
-/// amounts need no limit, because the stream itself occupies more memory.
+/// Headers of up to this size are not charged. They need no limit, because the stream itself occupies more memory.
 const FREE_BYTES: usize = 4 << 10;
 /// Bytes of overhead of each header, and of each chunk of a response.
 const ITEM_BYTES: usize = 128;
@@ -91,6 +92,12 @@ impl Pool {
         is_allowed
     }
 
+    /// Takes an amount whatever the limits are.
+    fn add(&self, own: &AtomicUsize, more: usize) {
+        own.fetch_add(more, Ordering::Relaxed);
+        self.held.fetch_add(more, Ordering::Relaxed);
+    }
+
     fn release(&self, own: &AtomicUsize, less: usize) {
         own.fetch_sub(less, Ordering::Relaxed);
         self.held.fetch_sub(less, Ordering::Relaxed);
@@ -122,8 +129,8 @@ impl Drop for Usage {
 }
 
 impl Account {
-    /// Opens the account of a new connection. `max_streams` is the number of open streams that h2 allows the
-    /// client.
+    /// Opens the account of a new connection. `max_streams` is the number of open streams that HTTP/2 allows
+    /// the client.
     pub fn open(remote: String, max_streams: u32, is_encrypted: bool, user: Option<Arc<str>>) -> Account {
         CONNECTIONS.fetch_add(1, Ordering::Relaxed);
         let zero = || AtomicUsize::new(0);
@@ -201,6 +208,14 @@ impl Account {
         Ok(Stream { of: self.clone(), header_bytes: 0 })
     }
 
+    /// Charges a short answer that has to wait for its client, and its stream, until the answer is dropped. Its call
+    /// has ended, and given back its own [`Stream`]. The charge is never refused, because the answer exists already.
+    pub(super) fn hold(&self, message: Bytes) -> Bytes {
+        STREAMS.add(&self.0.streams, 1);
+        let stream = Stream { of: self.clone(), header_bytes: 0 };
+        Bytes::from_owner(Held { unread: Unread::new(message, self), _stream: stream })
+    }
+
     fn open_stream<B>(&self, request: &Request<B>) -> Result<Stream, Box<Response<Body>>> {
         let Usage { max_streams, streams, .. } = &*self.0;
         let mut stream = self.take_stream().map_err(|status| refusal(request, status))?;
@@ -244,6 +259,15 @@ impl Account {
         }
     }
 
+    /// Waits like [`Account::wait_until_drained`], and then charges an answer that is still to be produced.
+    pub(crate) async fn expect(&self, bytes: usize) -> Expected {
+        if !self.is_drained() {
+            Box::pin(self.wait_until_drained()).await;
+        }
+        UNREAD.add(&self.0.unread, bytes);
+        Expected { bytes, of: self.clone() }
+    }
+
     pub fn is_drained(&self) -> bool {
         self.may_answer(1)
     }
@@ -281,10 +305,7 @@ impl Stream {
 
     /// Charges data of the response until it is dropped. The charge is never refused, because the data exists already.
     pub fn charge(&self, data: Bytes) -> Bytes {
-        let charge = data.len() + ITEM_BYTES;
-        self.of.0.unread.fetch_add(charge, Ordering::Relaxed);
-        UNREAD.held.fetch_add(charge, Ordering::Relaxed);
-        Bytes::from_owner(Unread { data, charge, of: self.of.clone() })
+        Bytes::from_owner(Unread::new(data, &self.of))
     }
 }
 
@@ -304,14 +325,13 @@ pub struct Answer {
     first: Option<Option<Result<Frame<Bytes>, axum::Error>>>,
     stream: Option<Stream>,
     is_charged: bool,
-    sent: usize,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl Answer {
     /// A body that is charged to nobody, such as that of a refusal.
     pub fn unlimited(body: Body) -> Answer {
-        Answer { body, first: None, stream: None, is_charged: false, sent: 0, pause: None }
+        Answer { body, first: None, stream: None, is_charged: false, pause: None }
     }
 
     /// Produces and charges the first chunk, if it exists already. Until then, a response with one large value occupies
@@ -338,9 +358,8 @@ impl Answer {
         Poll::Ready(())
     }
 
-    fn charge(&mut self, data: Bytes) -> Bytes {
-        self.sent = self.sent.saturating_add(data.len());
-        let is_charged = self.is_charged || self.sent <= FREE_BYTES || data.is_empty();
+    fn charge(&self, data: Bytes) -> Bytes {
+        let is_charged = self.is_charged || data.is_empty();
         match self.stream.as_ref().filter(|_| !is_charged) {
             // `poll_budget` checks the limits before the next chunk is produced.
             Some(stream) => stream.charge(data),
@@ -390,6 +409,14 @@ struct Unread {
     of: Account,
 }
 
+impl Unread {
+    fn new(data: Bytes, of: &Account) -> Unread {
+        let charge = data.len() + ITEM_BYTES;
+        UNREAD.add(&of.0.unread, charge);
+        Unread { data, charge, of: of.clone() }
+    }
+}
+
 impl AsRef<[u8]> for Unread {
     fn as_ref(&self) -> &[u8] {
         &self.data
@@ -402,14 +429,44 @@ impl Drop for Unread {
     }
 }
 
+/// The charge for an answer that does not exist yet.
+pub(crate) struct Expected {
+    bytes: usize,
+    of: Account,
+}
+
+impl fmt::Debug for Expected {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Expected({})", self.bytes)
+    }
+}
+
+impl Drop for Expected {
+    fn drop(&mut self) {
+        UNREAD.release(&self.of.0.unread, self.bytes);
+    }
+}
+
+/// A whole response, which keeps its stream counted.
+struct Held {
+    unread: Unread,
+    _stream: Stream,
+}
+
+impl AsRef<[u8]> for Held {
+    fn as_ref(&self) -> &[u8] {
+        &self.unread.data
+    }
+}
+
 fn size(headers: &HeaderMap) -> usize {
     headers.iter().map(|(name, value)| name.as_str().len() + value.len() + ITEM_BYTES).sum()
 }
 
 fn refusal<B>(request: &Request<B>, status: Status) -> Box<Response<Body>> {
-    Box::new(match http::is_grpc(request.headers()) {
-        true => status.into_http(),
-        false => (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response(),
+    Box::new(match Kind::of(request) {
+        Kind::Call => status.into_http(),
+        Kind::Page => (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response(),
     })
 }
 

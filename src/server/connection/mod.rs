@@ -4,6 +4,7 @@
 //! ```text
 //! accept      the accept loop
 //! app         what the clients of a port can call
+//! kind        decides whether a request is a call of gRPC
 //! listen      binds sockets
 //! serve       serves the connections of a socket
 //! requests    answers the requests of a connection
@@ -15,6 +16,7 @@
 pub mod accept;
 pub mod app;
 pub mod early;
+pub(crate) mod kind;
 pub mod limits;
 pub mod listen;
 mod requests;

@@ -1,14 +1,16 @@
 //! Answers the requests of one connection.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Bytes, HttpBody};
 use axum::http::{Request, Response};
-use lockstep_http2::{Answering, Head, Received, Service};
+use lockstep_http2::{Answering, Head, Received, Service, grpc_timeout};
 use tower::BoxError;
 
 use super::app::App;
 use super::early::Early;
+use super::kind::Kind;
 use super::limits::{Account, Answer};
 use crate::server::api::direct::Call;
 use crate::server::traces::calls::LocalAddress;
@@ -60,5 +62,17 @@ impl Service for Requests {
 
     fn respond(&self, request: Request<Received>) -> Answering<Response<Answer>> {
         Box::pin(self.respond_to(request))
+    }
+
+    fn time_limit(&self, head: &Head) -> Option<Duration> {
+        grpc_timeout(&head.headers).ok()?.filter(|_| Kind::of_head(head) == Kind::Call)
+    }
+
+    fn limits_pings(&self) -> bool {
+        self.app.limits_pings(self.account.is_encrypted())
+    }
+
+    fn hold(&self, message: Bytes) -> Bytes {
+        self.account.hold(message)
     }
 }

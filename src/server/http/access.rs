@@ -12,7 +12,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 use super::gateway::websocket::is_handshake;
-use super::{after, is_grpc, plain};
+use super::{after, plain};
 use crate::server::connection::limits::Account;
 use crate::server::node::Node;
 
@@ -24,15 +24,12 @@ pub struct Access {
     pub hosts: BTreeSet<String>,
 }
 
-pub(super) async fn control(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
+pub(super) async fn check_host(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
     if let Some(fault) = host_fault(&request) {
         let mut refused = (StatusCode::BAD_REQUEST, format!("400 Bad Request: {fault}")).into_response();
         // As in Go, the connection is closed after this response.
         refused.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         return after(request, refused).await;
-    }
-    if is_grpc(request.headers()) {
-        return next.run(request).await;
     }
     // A browser that was tricked into a request to this server would refuse the server's certificate.
     let is_encrypted = request.extensions().get::<Account>().is_some_and(Account::is_encrypted);
@@ -42,6 +39,10 @@ pub(super) async fn control(State(access): State<Arc<Access>>, request: Request,
         let refused = plain(StatusCode::MISDIRECTED_REQUEST, format!("{}\n", refusal(&host)));
         return after(request, refused).await;
     }
+    next.run(request).await
+}
+
+pub(super) async fn control(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
     let origin = access.origin(request.headers());
     let mut response = if request.method() == Method::OPTIONS {
         after(request, StatusCode::OK.into_response()).await
@@ -117,10 +118,10 @@ fn host_fault(request: &Request) -> Option<&'static str> {
     }
 }
 
-/// The host that a request is for, without the port.
+/// The host that a request is for, without the port. As in Go, that of an absolute URL comes before the header.
 fn host_name(request: &Request) -> String {
     let named = request.headers().get(header::HOST).and_then(|v| v.to_str().ok());
-    let host = named.or(request.uri().authority().map(|a| a.as_str())).unwrap_or_default();
+    let host = request.uri().authority().map(|a| a.as_str()).or(named).unwrap_or_default();
     without_port(host).to_owned()
 }
 

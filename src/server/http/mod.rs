@@ -2,7 +2,7 @@
 //! debug pages.
 //!
 //! The health and version pages access the member only through the trait [`Health`]. [`router`] sets no fallback,
-//! because it is merged with tonic's router. [`fallback`] is the fallback of the merged router.
+//! because it is merged with other pages. [`fallback`] is the fallback of the merged router.
 
 pub mod access;
 pub mod backups;
@@ -24,9 +24,11 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt;
 
+use super::connection::kind::{Kind, has_grpc_type};
 pub use crate::proto::etcdserverpb::AlarmType;
 
 /// What the asynchronous methods of [`Health`] return.
@@ -57,17 +59,29 @@ pub fn router(member: Arc<dyn Health>, request_limit: Duration) -> Router {
     health::router(member.clone(), request_limit).merge(version::router(member))
 }
 
-/// Applies the checks of [`access`] to all requests for `pages`, except gRPC requests.
+/// Applies the checks of [`access`] to all requests for `pages`.
 pub fn guarded(pages: Router, access: access::Access) -> Router {
-    pages.layer(axum::middleware::from_fn_with_state(Arc::new(access), access::control))
+    let access = Arc::new(access);
+    let pages = pages.layer(from_fn_with_state(access.clone(), access::control));
+    pages.layer(from_fn_with_state(access, access::check_host))
+}
+
+/// Applies only the check of `Host`, for pages that have no CORS headers.
+pub(crate) fn host_checked(pages: Router, access: access::Access) -> Router {
+    pages.layer(from_fn_with_state(Arc::new(access), access::check_host))
 }
 
 /// Answers requests that match no route: a gRPC request gets the error for an unknown service, and any other
 /// request Go's 404 page.
 pub async fn fallback(request: Request) -> Response {
-    if !is_grpc(request.headers()) {
-        return after(request, plain(StatusCode::NOT_FOUND, "404 page not found\n".to_string())).await;
+    match Kind::of(&request) {
+        Kind::Call => unknown_service(request).await,
+        Kind::Page => after(request, plain(StatusCode::NOT_FOUND, "404 page not found\n".to_string())).await,
     }
+}
+
+/// Answers a call that matches no service.
+pub(crate) async fn unknown_service(request: Request) -> Response {
     let path = request.uri().path();
     let message = match path.strip_prefix('/').and_then(|p| p.rsplit_once('/')) {
         Some((service, _)) => format!("unknown service {service}"),
@@ -76,17 +90,15 @@ pub async fn fallback(request: Request) -> Response {
     tonic::Status::unimplemented(message).into_http::<Body>().into_response()
 }
 
-/// Answers requests that match no route on a port that serves only gRPC.
+/// Answers the requests for pages on a port that serves only gRPC.
 pub async fn only_grpc(request: Request) -> Response {
-    if is_grpc(request.headers()) {
-        return fallback(request).await;
-    }
     let text = "this URL serves only gRPC; --listen-client-http-urls has the URLs for other HTTP requests\n";
     after(request, plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, text.to_owned())).await
 }
 
+/// Whether a response is one of gRPC. For a request, the content type alone does not tell.
 pub fn is_grpc(headers: &axum::http::HeaderMap) -> bool {
-    headers.get(header::CONTENT_TYPE).is_some_and(|t| t.as_bytes().starts_with(b"application/grpc"))
+    has_grpc_type(headers)
 }
 
 /// Reads the rest of the request's body, if the body is small, and then returns `response`. Otherwise hyper might
