@@ -27,7 +27,7 @@ import time
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 ORACLES = pathlib.Path(os.environ.get("LOCKSTEP_ORACLES") or pathlib.Path.home() / ".cache/lockstep-oracles")
-RELEASE = "3.7.5"
+RELEASE = "3.7.4"
 MODULE = "go.etcd.io/etcd/tests/v3"
 IS_CI = os.environ.get("CI") == "true"
 
