@@ -321,6 +321,6 @@ fn utc_offset_s(unix_s: i64) -> i64 {
     // SAFETY: all zeros are a valid value of this plain struct.
     let mut local: libc::tm = unsafe { std::mem::zeroed() };
     // SAFETY: localtime_r reads the time and writes into `local`; both outlive the call.
-    let known = unsafe { libc::localtime_r(&(unix_s as libc::time_t), &mut local) };
+    let known = unsafe { libc::localtime_r(&(unix_s as _), &mut local) };
     if known.is_null() { 0 } else { local.tm_gmtoff }
 }
