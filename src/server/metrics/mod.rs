@@ -169,6 +169,12 @@ metrics! {
         "The latency distribution of backend defragmentation.",
         (0.1, 13),
     );
+    /// From etcd 3.8. Here, only commits of the store wait in this time, and requests do not.
+    pub(in crate::server) defragment_blocking_seconds: histogram(
+        "etcd_disk_backend_defrag_blocking_duration_seconds",
+        "The latency distribution of the last step of a defragmentation, during which the backend does not commit.",
+        (0.001, 16),
+    );
     pub defragmenting: gauge(
         "etcd_disk_defrag_inflight",
         "Whether or not defrag is active on the member. 1 means active, 0 means not.",

@@ -63,6 +63,7 @@ impl BackendThread {
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {
+                    let began = StdInstant::now();
                     let stepped = if self.last_commit.elapsed() > IDLE {
                         self.backend.defragment_stride()
                     } else {
@@ -74,7 +75,10 @@ impl BackendThread {
                     };
                     match stepped {
                         Ok(None) => Ok(()),
-                        Ok(Some(reopened)) => self.defragmented(Ok(reopened)),
+                        Ok(Some(reopened)) => {
+                            METRICS.defragment_blocking_seconds.observe(began.elapsed().as_secs_f64());
+                            self.defragmented(Ok(reopened))
+                        }
                         Err(error) => self.defragmented(Err(error)),
                     }
                 }
