@@ -180,12 +180,14 @@ fn entries(view: &View, reader: For, bucket: Bucket) -> Result<Vec<BucketEntry>,
         Bucket::Lease if reader != For::Member => entries.iter_mut().for_each(|(_, lease)| remove_checkpoint(lease)),
         Bucket::Meta => {
             entries.retain(|(key, _)| key != STORAGE_VERSION && (reader != For::Etcd || !key.starts_with(OWN_META)));
-            if reader != For::Restore {
-                for (key, value) in state_of_etcd(view)? {
-                    let at = entries.partition_point(|(other, _)| &other[..] < key);
-                    if entries.get(at).is_none_or(|(other, _)| other != key) {
-                        entries.insert(at, (key.to_vec(), value));
-                    }
+            let added = match reader {
+                For::Restore => Vec::from_iter(storage_version(view)?.map(|_| (STORAGE_VERSION, OLDEST_RECORDED.into()))),
+                _ => state_of_etcd(view)?,
+            };
+            for (key, value) in added {
+                let at = entries.partition_point(|(other, _)| &other[..] < key);
+                if entries.get(at).is_none_or(|(other, _)| other != key) {
+                    entries.insert(at, (key.to_vec(), value));
                 }
             }
         }
@@ -225,10 +227,19 @@ fn state_of_etcd(view: &View) -> Result<Vec<KnownEntry>, Error> {
     }
     let conf_state = json!({ "voters": voters, "learners": learners, "auto_leave": false, ADDED: true });
     let mut state = vec![(CONF_STATE, conf_state.to_string().into_bytes())];
+    state.extend(storage_version(view)?.map(|version| (STORAGE_VERSION, version)));
+    Ok(state)
+}
+
+/// The storage version of a saved snapshot, if etcd would record one. etcd 3.6 does not start on a higher one, although
+/// the format is the same. Older releases do not look at it.
+const OLDEST_RECORDED: &str = "3.6.0";
+
+/// The cluster version, if etcd records it as its storage version.
+fn storage_version(view: &View) -> Result<Option<Vec<u8>>, Error> {
     let version = view.bucket_get(Bucket::Cluster, CLUSTER_VERSION.as_bytes())?;
     let is_recorded = |version: &Vec<u8>| Release::parse(version).is_some_and(|version| version >= Release(3, 6, 0));
-    state.extend(version.filter(is_recorded).map(|version| (STORAGE_VERSION, version)));
-    Ok(state)
+    Ok(version.filter(is_recorded))
 }
 
 #[derive(Deserialize)]

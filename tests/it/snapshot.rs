@@ -125,7 +125,7 @@ pub fn save(cluster: &Cluster) -> PathBuf {
 pub fn restore(cluster: &Cluster, file: &Path) {
     let member = &cluster.members[0];
     let mut command = match cluster.kind {
-        Kind::Etcd(release @ (Etcd::V35 | Etcd::V37)) => {
+        Kind::Etcd(release) if release != Etcd::V34 => {
             Command::new(release.program("etcdutl").expect("its server is installed"))
         }
         Kind::Etcd(release) => Command::new(release.program("etcdctl").expect("its server is installed")),
@@ -470,6 +470,24 @@ fn a_snapshot_has_no_cluster_version() {
     let saved = Snapshot::open(&save(&cluster), "open").expect("a file");
     let etcd = etcd::Etcd::new(saved.database().expect("a database")).expect("etcd's");
     assert_eq!((etcd.members().expect("members").count(), etcd.cluster_version().expect("readable")), (1, None));
+}
+
+#[test]
+fn every_etcd_starts_on_a_snapshot_with_its_storage_version() {
+    let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    cluster.members[0].wait_for_version();
+    fill(&cluster.client(0), 300);
+    let (before, file) = (State::of(&cluster.client(0)), save(&cluster));
+    // With 3.7.0, which etcd 3.7 records, etcd 3.6 would not start.
+    let status = Command::new(lockstepctl()).args(["snapshot", "status"]).arg(&file).output().expect("it runs");
+    assert!(status.stdout.ends_with(b", 3.6.0\n"), "{status:?}");
+    for release in [Etcd::V34, Etcd::V35Newest, Etcd::V36, Etcd::V37] {
+        let Some(mut next) = Cluster::prepare(Kind::Etcd(release), 1, &[]) else { continue };
+        restore(&next, &file);
+        next.members[0].restart();
+        next.members[0].wait_for_version();
+        assert!(State::of(&next.client(0)) == before, "{release:?}");
+    }
 }
 
 #[test]
