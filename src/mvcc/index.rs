@@ -97,6 +97,8 @@ struct Blocks {
     /// The revision up to which compactions may have removed marks.
     pruned: i64,
     keys: usize,
+    /// The sum of [`Block::live`].
+    live: usize,
 }
 
 #[derive(Debug, Default)]
@@ -122,7 +124,7 @@ struct Entry {
 impl Default for Index {
     fn default() -> Index {
         let blocks = BTreeMap::from([(Box::default(), Block::default())]);
-        Index { inner: RwLock::new(Blocks { blocks, pruned: -1, keys: 0 }) }
+        Index { inner: RwLock::new(Blocks { blocks, pruned: -1, keys: 0, live: 0 }) }
     }
 }
 
@@ -151,6 +153,7 @@ impl Index {
         if deleted {
             block.live -= 1;
             block.live_changed = revision.main;
+            inner.live -= 1;
         }
         deleted
     }
@@ -260,6 +263,11 @@ impl Index {
         self.inner.read().keys
     }
 
+    /// The number of keys that exist at the newest revision.
+    pub fn live(&self) -> usize {
+        self.inner.read().live
+    }
+
     /// Removes marks that a compaction at revision `at` makes obsolete. Begins at the key `from`, and removes at
     /// most `budget` marks. Reads below `at` fail from the first call on.
     pub fn prune(&self, at: i64, from: &[u8], budget: usize) -> PruneStep {
@@ -366,13 +374,15 @@ impl Blocks {
                 if was_live != is_live {
                     block.live = if is_live { block.live + 1 } else { block.live - 1 };
                     block.live_changed = main;
+                    self.live = if is_live { self.live + 1 } else { self.live - 1 };
                 }
                 result
             }
             Err(at) => {
                 let result = alter(None);
                 let index = create(&result);
-                if index.is_live() {
+                let is_live = index.is_live();
+                if is_live {
                     block.live += 1;
                     block.live_changed = main;
                 }
@@ -383,6 +393,7 @@ impl Blocks {
                     self.blocks.insert(right.entries[0].key.clone(), right);
                 }
                 self.keys += 1;
+                self.live += usize::from(is_live);
                 result
             }
         }

@@ -103,6 +103,11 @@ impl View {
         self.index.len()
     }
 
+    /// Like [`View::key_count`], without the deleted keys that are not compacted yet.
+    pub fn live_key_count(&self) -> usize {
+        self.index.live()
+    }
+
     /// At most `limit` rows of this view from `from` on, ordered by revision. Rows that a running compaction
     /// removes may or may not be included. Fails with `Compacted` if `from` is positive and below the compaction
     /// revision.

@@ -59,6 +59,7 @@ impl Node {
     /// store answers.
     async fn read_health_key(&self, consistency: Consistency) -> Result<(), String> {
         let view = self.view(&Caller::Member, consistency).await.map_err(|e| e.to_string())?;
+        METRICS.ranged();
         let began = Instant::now();
         let read = view.range(b"health", b"", RangeOptions { limit: 1, ..Default::default() });
         METRICS.requests.ranged(read.is_ok(), began);

@@ -46,6 +46,7 @@ mod linearizability;
 mod lock;
 mod long_ranges;
 mod membership;
+mod metric_values;
 mod metrics;
 mod mirror;
 mod mixed;

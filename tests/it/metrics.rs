@@ -351,7 +351,7 @@ fn requests_are_counted() {
     };
     for (sample, by) in [
         ("etcd_mvcc_put_total".to_owned(), 5.0),
-        ("etcd_mvcc_delete_total".to_owned(), 1.0),
+        ("etcd_mvcc_delete_total".to_owned(), 2.0),
         ("etcd_mvcc_range_total".to_owned(), 1.0),
         ("etcd_debugging_mvcc_current_revision".to_owned(), 6.0),
         (of("grpc_server_started_total", "Put", ""), 5.0),

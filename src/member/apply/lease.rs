@@ -8,6 +8,7 @@ use lockstep_proto::etcdserverpb::{
     LeaseCheckpointRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
 };
 
+use super::Operations;
 use super::kv::header;
 use crate::member::error::EtcdError;
 use crate::member::lease::Table;
@@ -31,12 +32,12 @@ pub(super) fn delete_keys(
     txn: &mut WriteTxn<'_>,
     table: &Table,
     request: &LeaseRevokeRequest,
-) -> Result<(), EtcdError> {
+) -> Result<Operations, EtcdError> {
     let keys = table.keys(request.id).ok_or(EtcdError::LeaseNotFound)?;
-    for key in keys {
-        txn.delete_range(&key, b"");
+    for key in &keys {
+        txn.delete_range(key, b"");
     }
-    Ok(())
+    Ok(Operations { deletes: keys.len() as u64, ..Operations::default() })
 }
 
 /// Completes a revocation: removes the lease itself, after [`delete_keys`] has deleted its keys.

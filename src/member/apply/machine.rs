@@ -9,6 +9,7 @@ use lockstep_proto::mvccpb::KeyValue;
 use lockstep_proto::raftpb;
 use prost::Message;
 
+use super::Operations;
 use super::alarm::{self, Alarms};
 use super::command::Command;
 use super::entry::{self, Decoded, Unsupported};
@@ -225,6 +226,8 @@ pub struct Applier {
     compacting: Vec<(i64, Reply)>,
     /// Whether a compaction step has been requested with [`Effect::Compacting`], but has not run yet.
     compact_step_due: bool,
+    /// See [`Applier::take_operations`].
+    operations: Operations,
     stopped: bool,
 }
 
@@ -268,6 +271,7 @@ impl Applier {
             held: None,
             compacting: Vec::new(),
             compact_step_due: false,
+            operations: Operations::default(),
             stopped: false,
         })
     }
@@ -348,6 +352,11 @@ impl Applier {
     /// The compaction pass that the next [`Input::CompactStep`] begins, if it begins one.
     pub fn pass_to_begin(&self) -> Option<Pass> {
         self.store.pass_to_begin()
+    }
+
+    /// The operations on the store since the last call.
+    pub fn take_operations(&mut self) -> Operations {
+        std::mem::take(&mut self.operations)
     }
 
     pub fn auth(&self) -> &Arc<Auth> {
@@ -601,16 +610,27 @@ impl Applier {
     fn run(&mut self, command: Command<'_>, id: u64, step: &mut Step) -> Option<Result<Response, kv::KvError>> {
         let result = match command {
             Command::Put(put) => {
-                self.write(step, |w, leases| kv::put(w, put, &|id| leases.exists(id))).map(Response::Put)
+                let answer = self.write(step, |w, leases| kv::put(w, put, &|id| leases.exists(id)));
+                match answer {
+                    Err(kv::KvError::Refused(EtcdError::LeaseNotFound)) => {}
+                    Err(kv::KvError::Refused(EtcdError::KeyNotFound)) => self.operations += Operations::RANGE,
+                    _ => self.operations.add_txn(Operations::of_put(put)),
+                }
+                answer.map(Response::Put)
             }
             Command::Range(read) => {
+                self.operations += Operations::RANGE;
                 range::range(&self.store.write(), read).map(Response::Range).map_err(kv::for_answer)
             }
             Command::DeleteRange(delete) => {
+                self.operations.add_txn(Operations::of_delete(delete));
                 self.write(step, |w, _| kv::delete_range(w, delete)).map(Response::DeleteRange)
             }
             Command::Txn(request) => {
-                let answer = self.write(step, |w, leases| txn::txn(w, request, &|id| leases.exists(id)));
+                let mut count = self.operations;
+                let answer =
+                    self.write(step, |w, leases| txn::txn_counted(w, request, &|id| leases.exists(id), &mut count));
+                self.operations = count;
                 answer.map(|answer| Response::Txn(if step.nests_deep { txn::shallow(answer) } else { answer }))
             }
             Command::Compact(compaction) => return Some(self.compact(compaction, id, step)?.map(Response::Compaction)),
@@ -621,6 +641,7 @@ impl Applier {
             }
             Command::LeaseRevoke(revoke) => {
                 let deleted = self.write(step, |w, leases| lease::delete_keys(w, leases, revoke));
+                let deleted = deleted.map(|deletes| self.operations.add_txn(deletes));
                 let revoked = deleted.map(|()| lease::revoke(&mut self.store, &mut self.leases, revoke));
                 revoked.map(Response::LeaseRevoke).map_err(Into::into)
             }

@@ -18,9 +18,11 @@ mod entry;
 pub mod kv;
 mod lease;
 mod machine;
+mod operations;
 pub mod range;
 pub mod txn;
 pub mod v2;
 
 pub use entry::{Unsupported, check};
 pub use machine::{Applier, Change, Effect, Input, Portions, Reply, Response, Timing};
+pub use operations::Operations;

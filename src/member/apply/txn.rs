@@ -30,7 +30,7 @@ use lockstep_proto::etcdserverpb::{
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::kv::{self, KvError};
-use super::range;
+use super::{Operations, range};
 use crate::member::error::EtcdError;
 use crate::member::intervals::Intervals;
 use crate::mvcc::read::{self, RangeOptions, Read, Write};
@@ -46,10 +46,23 @@ pub fn txn<W: Write + ?Sized>(
     req: &TxnRequest,
     lease_exists: &dyn Fn(i64) -> bool,
 ) -> Result<TxnResponse, KvError> {
+    txn_counted(w, req, lease_exists, &mut Operations::default())
+}
+
+/// Like [`txn`], and adds its operations to `count`.
+pub(super) fn txn_counted<W: Write + ?Sized>(
+    w: &mut W,
+    req: &TxnRequest,
+    lease_exists: &dyn Fn(i64) -> bool,
+    count: &mut Operations,
+) -> Result<TxnResponse, KvError> {
     assert!(!w.changed(), "a txn begins on a fresh write transaction");
     let begin = w.rev();
-    let path = decide(w, req)?;
-    Check { reader: w, lease_exists, deleted: Intervals::default() }.branch(req, &mut path.iter())?;
+    let mut check = Check::new(&*w, lease_exists);
+    let path = check.txn(req);
+    count.add_txn(Operations { ranges: check.reads, ..Operations::default() });
+    let path = path?;
+    count.add_txn(check.chosen);
     let mut response = execute(w, req, &mut path.iter())?;
     response.header = Some(kv::header(begin + i64::from(w.changed())));
     Ok(response)
@@ -57,8 +70,18 @@ pub fn txn<W: Write + ?Sized>(
 
 /// Answers a read-only txn (see [`is_readonly`]) from a view. Such a txn needs no log entry.
 pub fn txn_readonly<R: Read + ?Sized>(reader: &R, req: &TxnRequest) -> Result<TxnResponse, KvError> {
-    let path = decide(reader, req)?;
-    Check { reader, lease_exists: &|_| true, deleted: Intervals::default() }.branch(req, &mut path.iter())?;
+    txn_readonly_counted(reader, req).map(|(response, _)| response)
+}
+
+/// Like [`txn_readonly`], and also returns its operations.
+pub fn txn_readonly_counted<R: Read + ?Sized>(
+    reader: &R,
+    req: &TxnRequest,
+) -> Result<(TxnResponse, Operations), KvError> {
+    let mut check = Check::new(reader, &|_| true);
+    let path = check.txn(req)?;
+    let mut count = Operations::default();
+    count.add_txn(Operations { ranges: check.reads + check.chosen.ranges, ..count });
     let mut responses = Vec::new();
     for op in branch(req, path[0]) {
         let Some(Request::RequestRange(r)) = &op.request else {
@@ -66,7 +89,7 @@ pub fn txn_readonly<R: Read + ?Sized>(reader: &R, req: &TxnRequest) -> Result<Tx
         };
         responses.push(ResponseOp { response: Some(Response::ResponseRange(range::range(reader, r)?)) });
     }
-    Ok(TxnResponse { header: Some(kv::header(reader.rev())), succeeded: path[0], responses })
+    Ok((TxnResponse { header: Some(kv::header(reader.rev())), succeeded: path[0], responses }, count))
 }
 
 /// Whether the effect of the txn depends on values or leases, for which rows must be read. Versions and revisions
@@ -86,10 +109,9 @@ pub fn depends_on_rows(req: &TxnRequest) -> bool {
 /// them while it applies the txn. So the member that receives the txn calls this function first, and proposes the
 /// txn only if there is no error.
 pub fn check_readable<R: Read + ?Sized>(reader: &R, req: &TxnRequest) -> Result<(), KvError> {
-    let path = decide(reader, req)?;
-    match (Check { reader, lease_exists: &|_| true, deleted: Intervals::default() }).branch(req, &mut path.iter()) {
+    match Check::new(reader, &|_| true).txn(req) {
         Err(KvError::Refused(_)) => Ok(()),
-        checked => checked,
+        checked => checked.map(drop),
     }
 }
 
@@ -131,31 +153,6 @@ fn all_ops(req: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
 
 fn branch(req: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     if succeeded { &req.success } else { &req.failure }
-}
-
-/// Evaluates the compares of the txn and of its nested txns, and returns the path: for each txn, `true` if it takes
-/// its `success` branch. A txn comes before the txns that are nested in the branch that it takes; txns in the other
-/// branch are left out. The later passes visit the txns in the same order.
-fn decide<R: Read + ?Sized>(reader: &R, req: &TxnRequest) -> Result<Vec<bool>, read::Error> {
-    fn walk<R: Read + ?Sized>(reader: &R, req: &TxnRequest, path: &mut Vec<bool>) -> Result<(), read::Error> {
-        let mut succeeded = true;
-        for c in &req.compare {
-            if !holds(reader, c)? {
-                succeeded = false;
-                break;
-            }
-        }
-        path.push(succeeded);
-        for op in branch(req, succeeded) {
-            if let Some(Request::RequestTxn(r)) = &op.request {
-                walk(reader, r, path)?;
-            }
-        }
-        Ok(())
-    }
-    let mut path = Vec::new();
-    walk(reader, req, &mut path)?;
-    Ok(path)
 }
 
 /// Whether a compare holds for every key in its range. If there is no key in the range, a compare of values fails;
@@ -210,7 +207,7 @@ fn matches(c: &Compare, target: Option<CompareTarget>, kv: &KeyValue) -> bool {
     }
 }
 
-/// The second of the three passes: checks the operations in the branches that the txn takes.
+/// The first two passes: evaluates the compares, and checks the operations in the branches that the txn takes.
 struct Check<'a, R: ?Sized> {
     reader: &'a R,
     lease_exists: &'a dyn Fn(i64) -> bool,
@@ -218,9 +215,46 @@ struct Check<'a, R: ?Sized> {
     /// later operation puts the key again. This does no harm: only another put of the same key could keep the new
     /// value, and a txn puts each key only once.
     deleted: Intervals,
+    /// The number of reads that etcd makes in these passes.
+    reads: u64,
+    /// The operations of the third pass.
+    chosen: Operations,
 }
 
-impl<R: Read + ?Sized> Check<'_, R> {
+impl<'a, R: Read + ?Sized> Check<'a, R> {
+    fn new(reader: &'a R, lease_exists: &'a dyn Fn(i64) -> bool) -> Self {
+        Check { reader, lease_exists, deleted: Intervals::default(), reads: 0, chosen: Operations::default() }
+    }
+
+    /// Returns the path: for each txn, `true` if it takes its `success` branch. A txn comes before the txns that are
+    /// nested in the branch that it takes; txns in the other branch are left out. All passes visit the txns in this
+    /// order.
+    fn txn(&mut self, req: &TxnRequest) -> Result<Vec<bool>, KvError> {
+        let mut path = Vec::new();
+        self.decide(req, &mut path)?;
+        self.branch(req, &mut path.iter())?;
+        Ok(path)
+    }
+
+    /// Evaluates the compares of the txn and of its nested txns.
+    fn decide(&mut self, req: &TxnRequest, path: &mut Vec<bool>) -> Result<(), read::Error> {
+        let mut succeeded = true;
+        for c in &req.compare {
+            self.reads += 1;
+            if !holds(self.reader, c)? {
+                succeeded = false;
+                break;
+            }
+        }
+        path.push(succeeded);
+        for op in branch(req, succeeded) {
+            if let Some(Request::RequestTxn(r)) = &op.request {
+                self.decide(r, path)?;
+            }
+        }
+        Ok(())
+    }
+
     fn branch(&mut self, req: &TxnRequest, path: &mut std::slice::Iter<'_, bool>) -> Result<(), KvError> {
         let succeeded = *path.next().expect("the path names every txn on it");
         for op in branch(req, succeeded) {
@@ -237,7 +271,8 @@ impl<R: Read + ?Sized> Check<'_, R> {
 
     /// Checks the revision of a range in a txn. As in etcd, a negative revision is refused here if it is lower than
     /// the compacted revision. Outside a txn, every negative revision means the newest one.
-    fn range(&self, req: &RangeRequest) -> Result<(), KvError> {
+    fn range(&mut self, req: &RangeRequest) -> Result<(), KvError> {
+        self.chosen += Operations::RANGE;
         if req.revision > self.reader.rev() {
             return Err(EtcdError::FutureRev.into());
         }
@@ -249,6 +284,9 @@ impl<R: Read + ?Sized> Check<'_, R> {
 
     fn put(&mut self, req: &PutRequest) -> Result<(), KvError> {
         kv::check_lease(req, self.lease_exists)?;
+        let operations = Operations::of_put(req);
+        self.reads += operations.ranges;
+        self.chosen += operations;
         if kv::needs_previous(req) && (kv::previous(self.reader, req)?.is_none() || self.deleted.contains(&req.key)) {
             return Err(EtcdError::KeyNotFound.into());
         }
@@ -256,6 +294,7 @@ impl<R: Read + ?Sized> Check<'_, R> {
     }
 
     fn delete(&mut self, req: &DeleteRangeRequest) {
+        self.chosen += Operations::of_delete(req);
         match req.range_end.as_ref() {
             b"" => self.deleted.add_key(&req.key),
             b"\0" => self.deleted.add(req.key.clone(), None),

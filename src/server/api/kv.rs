@@ -62,6 +62,7 @@ impl kv_server::Kv for Kv {
         let view = self.view(&caller, request.serializable, &span).await?;
         let permitted = self.node.permit(&caller, |auth, by| auth.may_read(by, &request.key, &request.range_end));
         permitted.map_err(|error| deny_message(&caller, account.as_ref(), &request, error))?;
+        METRICS.ranged();
         let mut permit = self.selection_permit(&view, &request).await?;
         let select = {
             let request = request.clone();
@@ -335,7 +336,10 @@ impl Kv {
         permitted.map_err(|error| asked.deny(error, shown))?;
         let _reading = span.as_ref().map(|span| span.begin("read"));
         asked.reading.get_or_init(Instant::now);
-        self.read_blocking(view, move |view| txn::txn_readonly(&**view, &request)).await?.map_err(kv_status)
+        let read = move |view: &Arc<View>| txn::txn_readonly_counted(&**view, &request);
+        let (response, operations) = self.read_blocking(view, read).await?.map_err(kv_status)?;
+        METRICS.operations(operations);
+        Ok(response)
     }
 
     /// Acquires the memory for selecting the rows of a range.

@@ -118,6 +118,13 @@ impl Calls {
         if self.has_handling.load(Ordering::Relaxed) {
             of.handling.observe(seconds);
         }
+        // etcd's middleware counts the error of a unary call as a sent message, and the end of a client's stream as a
+        // received one.
+        match of.labels[0] {
+            UNARY if code != tonic::Code::Ok => of.sent.inc(),
+            "bidi_stream" => of.received.inc(),
+            _ => {}
+        }
         of.handled[code as usize].inc();
     }
 

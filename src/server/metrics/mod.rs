@@ -14,7 +14,6 @@ pub mod requests;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lockstep_proto::mvccpb::KeyValue;
 use prometheus::{
     Encoder, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
 };
@@ -27,7 +26,7 @@ use super::config::gates::GATES;
 use super::denied;
 use super::node::Node;
 use super::peer;
-use crate::member::apply::Change;
+use crate::member::apply::{Change, Operations};
 use crate::member::lease::Change as LeaseChange;
 
 pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);
@@ -335,22 +334,18 @@ impl Metrics {
         self.backend_write_seconds.observe(took.as_secs_f64());
     }
 
-    /// Counts the changes of one applied batch.
+    /// Counts the bytes that one applied batch has put.
     pub fn applied(&self, changes: &[Change]) {
-        let (mut puts, mut deletes, mut txns, mut put_bytes) = (0, 0, 0, 0);
-        for change in changes {
-            for kv in &change.events {
-                let KeyValue { key, value, version, .. } = kv;
-                deletes += u64::from(*version == 0);
-                put_bytes += if *version == 0 { 0 } else { key.len() + value.len() };
-            }
-            puts += change.events.len() as u64;
-            txns += u64::from(change.events.len() > 1);
+        let puts = changes.iter().flat_map(|change| &change.events).filter(|kv| kv.version != 0);
+        self.put_bytes.add(puts.map(|kv| (kv.key.len() + kv.value.len()) as i64).sum());
+    }
+
+    pub(in crate::server) fn operations(&self, count: Operations) {
+        let Operations { ranges, puts, deletes, txns } = count;
+        let counters = [&self.ranges, &self.debug_ranges, &self.puts, &self.deletes, &self.txns];
+        for (counter, by) in counters.into_iter().zip([ranges, ranges, puts, deletes, txns]).filter(|(_, by)| *by > 0) {
+            counter.inc_by(by);
         }
-        self.puts.inc_by(puts - deletes);
-        self.put_bytes.add(put_bytes as i64);
-        self.deletes.inc_by(deletes);
-        self.txns.inc_by(txns);
     }
 
     pub fn ranged(&self) {

@@ -88,7 +88,7 @@ pub fn member(node: &Node) -> Families {
             "The revision of the last compaction in store.",
             view.compact_rev() as f64,
         ),
-        ("etcd_debugging_mvcc_keys_total", "Total number of keys.", view.key_count() as f64),
+        ("etcd_debugging_mvcc_keys_total", "Total number of keys.", view.live_key_count() as f64),
         ("etcd_debugging_auth_revision", "The current revision of auth store.", node.auth().revision() as f64),
         (
             "etcd_mvcc_db_open_read_transactions",

@@ -153,6 +153,7 @@ impl ApplyThread {
         let effects = self.applier.step_timed(inputs, &mut Timer { began: started });
         let took = started.elapsed();
         stages::APPLY.end(took);
+        METRICS.operations(self.applier.take_operations());
         let changes_members = effects.iter().any(|effect| matches!(effect, apply::Effect::ConfChange(_)));
         for effect in effects {
             match effect {

@@ -77,7 +77,8 @@ impl Steps {
             let mut machine = self.machine.lock();
             let now = StdInstant::now();
             let leads = |machine: &Machine| machine.node.status().leader == machine.node.member_id;
-            if now > next_tick + 2 * tick && machine.as_ref().is_some_and(leads) {
+            let has_peers = |machine: &&Machine| machine.node.membership().members().nth(1).is_some();
+            if now > next_tick + 2 * tick && machine.as_ref().filter(has_peers).is_some_and(leads) {
                 METRICS.heartbeat_send_failures.inc();
             }
             let is_due = now >= next_tick;
