@@ -43,7 +43,7 @@ const REQUEST_BYTES: usize = 4 << 20;
 /// Runs the proxy until a signal ends it.
 pub fn run(flags: &Flags) -> Result<(), Refusal> {
     check(flags)?;
-    let threads = std::thread::available_parallelism().map_or(2, |n| n.get());
+    let threads = open_files::threads();
     let max_connections = open_files::connections()?.clients;
     let workers = Workers::start(threads).map_err(|error| error.to_string())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -84,8 +84,10 @@ fn metrics_port(address: &str, certificate: Option<&Arc<Server>>) -> Result<Vec<
     if address.is_empty() {
         return Ok(Vec::new());
     }
-    // As in etcd, this error has no line break.
-    let url = Url::parse(address).map_err(|_| Refusal::Stderr(format!("cannot parse {address:?}")))?;
+    // As in etcd, a path does not matter, and this error has no line break.
+    let end =
+        address.match_indices('/').nth(2).filter(|_| address.starts_with("http")).map_or(address.len(), |(at, _)| at);
+    let url = Url::parse(&address[..end]).map_err(|_| Refusal::Stderr(format!("cannot parse {address:?}")))?;
     if url.is_tls() && certificate.is_none() {
         let address = url.authority();
         return Err(format!("cannot listen on TLS for {address}: KeyFile and CertFile are not presented").into());

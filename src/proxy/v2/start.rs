@@ -25,7 +25,7 @@ use crate::server::threads::workers::Workers;
 /// Runs the proxy until a signal ends it.
 pub fn run(config: &Config) -> Result<(), String> {
     info!("v2 API proxy starting");
-    let threads = std::thread::available_parallelism().map_or(2, |n| n.get());
+    let threads = open_files::threads();
     let connections = open_files::connections()?;
     let workers = Workers::start(threads).map_err(|error| error.to_string())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
