@@ -181,7 +181,9 @@ fn entries(view: &View, reader: For, bucket: Bucket) -> Result<Vec<BucketEntry>,
         Bucket::Meta => {
             entries.retain(|(key, _)| key != STORAGE_VERSION && (reader != For::Etcd || !key.starts_with(OWN_META)));
             let added = match reader {
-                For::Restore => Vec::from_iter(storage_version(view)?.map(|_| (STORAGE_VERSION, OLDEST_RECORDED.into()))),
+                For::Restore => {
+                    Vec::from_iter(storage_version(view)?.map(|_| (STORAGE_VERSION, OLDEST_RECORDED.into())))
+                }
                 _ => state_of_etcd(view)?,
             };
             for (key, value) in added {

@@ -195,7 +195,7 @@ pub async fn ask_peers<'a>(
             continue;
         }
         asked.answers += 1;
-        versions::check_releases(dialer, std::iter::once(member.clone())).await?;
+        versions::check_releases(peer::Peers { dialer, cluster_id }, std::iter::once(member.clone())).await?;
     }
     Ok(asked)
 }
@@ -241,7 +241,7 @@ impl PeerHandler {
         let node = self.node.get().ok_or(NOT_STARTED)?;
         let membership = node.membership();
         let member = membership.member(id).ok_or("the receiver is no longer a member")?;
-        let versions = peer::get_version(&node.dialer, &member.peer_urls, ASK_TIMEOUT).await;
+        let versions = node.peers().version(&member.peer_urls, ASK_TIMEOUT).await;
         let versions = versions.map_err(|error| format!("the receiver does not tell its version: {error}"))?;
         Ok(versions.server.starts_with(LAST_WITH_V2_API))
     }

@@ -36,11 +36,19 @@ fn majority_of(voters: usize) -> usize {
 
 type Members = Result<Vec<Member>, EtcdError>;
 
+/// The time in which the process at a peer URL of the leader must tell its cluster.
+const REACH_LIMIT: Duration = Duration::from_secs(2);
+
 /// Counts the result of a promotion.
 fn counted(promoted: Members) -> Members {
     match promoted {
         Ok(_) => METRICS.learner_promoted(),
         Err(EtcdError::NotLeader) => {}
+        // etcd's labels have the texts of its package `membership`.
+        Err(EtcdError::MemberNotFound) => METRICS.learner_not_promoted("membership: ID not found"),
+        Err(EtcdError::MemberNotLearner) => {
+            METRICS.learner_not_promoted("membership: can only promote a learner member")
+        }
         Err(error) => METRICS.learner_not_promoted(error.message()),
     }
     promoted
@@ -119,18 +127,19 @@ impl Reconfigure {
             let (leader, membership) = (self.node.status().leader, self.node.membership());
             if let Some(leader) = membership.member(leader).filter(|m| m.id != self.node.member_id) {
                 let (dialer, left) = (&self.node.dialer, deadline.saturating_duration_since(Instant::now()));
+                let urls = self.node.peers().urls(&leader.peer_urls, "a promotion", left.min(REACH_LIMIT)).await;
                 let has_users = self.node.auth().is_enabled();
                 // The leader may be unable to identify the client: a certificate cannot be passed on, and a simple
                 // token expires at a member where it is not used.
                 let answer = if has_users && membership.knows(leader.id, Generation::GuardedPromotions) {
-                    match peer::has_caught_up(dialer, &leader.peer_urls, id, left).await {
+                    match peer::has_caught_up(dialer, &urls, id, left).await {
                         Ok(is_ready) => return counted(self.propose_promotion(id, is_ready).await),
                         Err(reason) => PromoteAnswer::Failed(reason),
                     }
                 } else if has_users && token.is_none() && !membership.has_announced(leader.id) {
                     return Err(EtcdError::NotLeader);
                 } else {
-                    peer::promote_as(dialer, &leader.peer_urls, id, token, left).await
+                    peer::promote_as(dialer, &urls, id, token, left).await
                 };
                 match answer {
                     PromoteAnswer::Members(json) => {

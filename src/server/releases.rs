@@ -14,12 +14,11 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use super::node::Node;
-use super::peer;
+use super::peer::{self, Peers};
 use crate::interop::release::Release;
 use crate::member::auth::Auth;
 use crate::member::membership::generation::Generation;
 use crate::member::membership::{Member, Membership};
-use crate::net::dialer::Dialer;
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two looks at the members that have not announced anything.
@@ -89,7 +88,7 @@ impl Node {
         let membership = self.membership();
         let others = membership.without(generation).filter(|member| member.id != self.member_id);
         let others: Vec<Member> = others.cloned().collect();
-        let asking = others.iter().map(|member| ask_program(&self.dialer, member));
+        let asking = others.iter().map(|member| ask_program(self.peers(), member));
         let answers = futures_util::future::join_all(asking).await;
         let mut known = self.programs.0.lock();
         let remember = |(member, answer): (Member, Option<Program>)| {
@@ -119,7 +118,7 @@ pub async fn look_after(node: Arc<Node>) {
         if started.any(|member| member.id != node.member_id && is_unknown(member)) {
             node.ask_programs(Generation::Users).await;
         }
-        if !was_enabled && let Err(error) = check_permissions(&node.dialer, node.member_id, &auth, &membership).await {
+        if !was_enabled && let Err(error) = check_permissions(node.peers(), node.member_id, &auth, &membership).await {
             warn!(%error, "members may decide differently about requests");
         }
         was_enabled = auth.is_enabled();
@@ -128,8 +127,8 @@ pub async fn look_after(node: Arc<Node>) {
 
 /// With authentication enabled, checks that no member but `own_id` runs an etcd that decides differently about
 /// permissions. Members that do not answer are skipped. The error is for an operator who starts this member.
-pub async fn check_permissions(
-    dialer: &Dialer,
+pub(super) async fn check_permissions(
+    peers: Peers<'_>,
     own_id: u64,
     auth: &Auth,
     membership: &Membership,
@@ -138,7 +137,7 @@ pub async fn check_permissions(
         return Ok(());
     }
     let ask = |member: Member| async move {
-        match peer::get_version(dialer, &member.peer_urls, ASK_TIMEOUT).await {
+        match peers.version(&member.peer_urls, ASK_TIMEOUT).await {
             Ok(versions) if Release::of(&versions.server).check_txn_rights().is_err() => Err(format!(
                 "member {:x} at {} runs etcd {}, which does not check all permissions in txns, and authentication is \
                  enabled: its data and that of this lockstepd could differ. Upgrade it to etcd 3.5.30, 3.6.11, 3.7.0 \
@@ -155,8 +154,9 @@ pub async fn check_permissions(
     futures_util::future::try_join_all(others.cloned().map(ask)).await.map(drop)
 }
 
-async fn ask_program(dialer: &Dialer, member: &Member) -> Option<Program> {
-    let versions = peer::get_version(dialer, &member.peer_urls, ASK_TIMEOUT).await.ok()?;
-    let is_etcd = peer::has_downgrades(dialer, &member.peer_urls, ASK_TIMEOUT).await?;
+async fn ask_program(peers: Peers<'_>, member: &Member) -> Option<Program> {
+    let urls = peers.urls(&member.peer_urls, "the version", ASK_TIMEOUT).await;
+    let versions = peer::get_version(peers.dialer, &urls, ASK_TIMEOUT).await.ok()?;
+    let is_etcd = peer::has_downgrades(peers.dialer, &urls, ASK_TIMEOUT).await?;
     Some(if is_etcd { Program::Etcd(versions.server) } else { Program::EarlyLockstep })
 }

@@ -157,13 +157,14 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     let mut disks = disks::open(&config)?;
     let snapshots = Arc::new(Snapshots::new(disks.data.clone(), mvcc::Options::default()));
     let (booted, remotes) = boot_member(&config, &dialer, &mut disks).await?;
+    let peers = peer::Peers { dialer: &dialer, cluster_id: booted.cluster_id };
     if !booted.is_new {
-        check_peers(&dialer, &booted).await?;
+        check_peers(peers, &booted).await?;
         let (auth, membership) = (booted.applier.auth(), booted.applier.membership());
-        releases::check_permissions(&dialer, booted.member_id, auth, membership).await?;
+        releases::check_permissions(peers, booted.member_id, auth, membership).await?;
     }
     if config.initial_corrupt_check {
-        check_initially(&config, &dialer, &booted).await?;
+        check_initially(&config, peers, &booted).await?;
     }
     let member = Running::start(&config, dialer, booted, remotes, snapshots, shell);
     let mut signals = Signals::listen()?;
@@ -262,7 +263,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     drop(published);
     if first.is_none()
         && let Err(error) =
-            releases::check_permissions(&node.dialer, node.member_id, &node.auth(), &node.membership()).await
+            releases::check_permissions(node.peers(), node.member_id, &node.auth(), &node.membership()).await
     {
         // A member that joins a cluster learns only now whether authentication is enabled there.
         node.stop();
@@ -478,7 +479,7 @@ async fn identify_cluster(
     boot_config.cluster_id = existing.cluster_id;
     boot_config.joins = true;
     let others: Vec<RemoteMember> = existing.members.into_iter().filter(|m| m.id != boot_config.member_id).collect();
-    versions::check_versions(dialer, &others).await?;
+    versions::check_versions(peer::Peers { dialer, cluster_id: boot_config.cluster_id }, &others).await?;
     // Asks the other members whether this member has ever run. If so, its votes and acknowledgements were lost with
     // its data, and it must not join.
     let known = others.iter().map(|m| Member { id: m.id, peer_urls: m.peer_urls.clone(), ..Default::default() });
@@ -515,20 +516,20 @@ async fn identify_initial_members(
 /// Checks that the other members run releases that this one can work with. Members that do not answer are skipped.
 /// The check is needed because this member's data may have been imported from an etcd member whose cluster is still
 /// running. It is repeated at every boot until this member has announced to the cluster which entries it can apply.
-async fn check_peers(dialer: &Dialer, booted: &Booted) -> Result<(), String> {
+async fn check_peers(peers: peer::Peers<'_>, booted: &Booted) -> Result<(), String> {
     let membership = booted.applier.membership();
     if membership.has_announced(booted.member_id) {
         return Ok(());
     }
     let others = membership.members().filter(|m| m.id != booted.member_id);
-    versions::check_releases(dialer, others.cloned()).await
+    versions::check_releases(peers, others.cloned()).await
 }
 
 /// `--initial-corrupt-check`: compares this member's data with that of its peers before this member takes part in
 /// the cluster.
-async fn check_initially(config: &Config, dialer: &Dialer, booted: &Booted) -> Result<(), String> {
+async fn check_initially(config: &Config, peers: peer::Peers<'_>, booted: &Booted) -> Result<(), String> {
     let (view, membership) = (booted.applier.view(), booted.applier.membership());
-    corruption::check_initially(view, membership, booted.member_id, dialer, request_timeout(config)).await
+    corruption::check_initially(view, membership, booted.member_id, peers, request_timeout(config)).await
 }
 
 fn request_timeout(config: &Config) -> Duration {

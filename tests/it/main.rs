@@ -56,6 +56,7 @@ mod mvcc_oracle;
 mod odd_settings;
 mod offline;
 mod operations;
+mod other_cluster;
 mod other_machines;
 mod packages;
 mod peer;

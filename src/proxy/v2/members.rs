@@ -15,7 +15,7 @@ use super::directory::ClusterFile;
 use super::member::{Member, Upstream};
 use crate::net::dialer::Dialer;
 use crate::server::log;
-use crate::server::peer::get_cluster_from_peers;
+use crate::server::peer::{ClusterError, RemoteCluster, get_cluster_from_peers};
 
 /// How long each peer URL may take to return the members, as in etcd.
 const ASK_LIMIT: Duration = Duration::from_secs(10);
@@ -27,6 +27,8 @@ pub struct Members {
     /// For the peer URLs, at which the members list themselves.
     to_peers: Dialer,
     peer_urls: Mutex<Vec<String>>,
+    /// The cluster that has answered last.
+    cluster_id: Mutex<Option<u64>>,
     file: ClusterFile,
     all: Mutex<Vec<Arc<Member>>>,
     order: RandomState,
@@ -39,6 +41,7 @@ impl Members {
             upstream: Arc::new(upstream),
             to_peers,
             peer_urls: Mutex::new(peer_urls),
+            cluster_id: Mutex::default(),
             file,
             all: Mutex::default(),
             order: RandomState::new(),
@@ -56,8 +59,11 @@ impl Members {
     /// Asks the members who they are.
     pub async fn update(&self) {
         let known = self.peer_urls.lock().clone();
-        let found = match get_cluster_from_peers(&self.to_peers, &known, ASK_LIMIT).await {
-            Ok(found) => found.members,
+        let found = match self.ask(&known).await {
+            Ok(found) => {
+                *self.cluster_id.lock() = Some(found.cluster_id);
+                found.members
+            }
             Err(error) => {
                 let urls = log::json(&known);
                 return warn!("peer-urls" = ?urls, %error, "failed to get cluster from remote peers");
@@ -81,6 +87,21 @@ impl Members {
             .collect();
         updated.sort_by_key(|member| self.order.hash_one(&member.url));
         *all = updated;
+    }
+
+    /// Returns the first answer of the known cluster. That of another cluster counts only if there is no such answer,
+    /// as after a restore.
+    async fn ask(&self, urls: &[String]) -> Result<RemoteCluster, ClusterError> {
+        let first = get_cluster_from_peers(&self.to_peers, urls, ASK_LIMIT).await?;
+        let known = *self.cluster_id.lock();
+        let Some(known) = known.filter(|known| *known != first.cluster_id) else { return Ok(first) };
+        for url in urls.chunks(1) {
+            match get_cluster_from_peers(&self.to_peers, url, ASK_LIMIT).await {
+                Ok(found) if found.cluster_id == known => return Ok(found),
+                _ => {}
+            }
+        }
+        Ok(first)
     }
 
     fn remember(&self, from: Vec<String>, to: Vec<String>) {

@@ -12,7 +12,7 @@ use super::versions::VERSION_TIMEOUT;
 use crate::member::membership::version::{Decision, Report, Version};
 use crate::member::membership::{Member, Membership};
 use crate::server::node::Node;
-use crate::server::peer::{self, Transport};
+use crate::server::peer::Transport;
 
 /// The time between two checks of the members' versions, as in etcd.
 const INTERVAL: Duration = Duration::from_secs(4);
@@ -108,7 +108,7 @@ pub async fn ask_members(node: &Node) -> Vec<Option<Report>> {
             if id == node.member_id {
                 return Some(Report { release: Version::OWN, cluster: None, is_lockstep: true });
             }
-            let versions = peer::get_version(&node.dialer, &peer_urls, VERSION_TIMEOUT).await.ok()?;
+            let versions = node.peers().version(&peer_urls, VERSION_TIMEOUT).await.ok()?;
             let cluster = Version::parse(&versions.cluster);
             Some(Report { release: Version::parse(&versions.server)?, cluster, is_lockstep })
         }

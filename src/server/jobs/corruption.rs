@@ -16,10 +16,9 @@ use crate::member::error::EtcdError;
 use crate::member::membership::Membership;
 use crate::mvcc::read::{Error as StoreError, Read};
 use crate::mvcc::{HashKv, View, read_newest};
-use crate::net::dialer::Dialer;
 use crate::server::caller::Caller;
 use crate::server::node::{Consistency, Node};
-use crate::server::peer::{self, HashError, PeerHash};
+use crate::server::peer::{HashError, PeerHash, Peers};
 use crate::server::threads::blocking::run_blocking;
 
 /// The hash of a peer, or why there is none.
@@ -50,11 +49,11 @@ impl Node {
 /// Compares this member's hash with those of its peers, before this member serves clients. The error names the peers
 /// whose hashes differ from this member's. Hashes are comparable only between members that are compacted to the same
 /// revision.
-pub async fn check_initially(
+pub(in crate::server) async fn check_initially(
     view: Arc<View>,
     membership: &Membership,
     member_id: u64,
-    dialer: &Dialer,
+    peers: Peers<'_>,
     limit: Duration,
 ) -> Result<(), String> {
     let local = format!("{member_id:x}");
@@ -63,7 +62,7 @@ pub async fn check_initially(
     let hashed = run_blocking(move || view.hash_kv(0)).await.map_err(|e| e.to_string())?;
     let hash = hashed.map_err(|e| format!("{local} failed to fetch hash ({e}); check this member's disk"))?;
     let mut differ = Vec::new();
-    for PeerAnswer { id, urls, answer } in ask_peers(dialer, membership, member_id, revision, limit).await {
+    for PeerAnswer { id, urls, answer } in ask_peers(peers, membership, member_id, revision, limit).await {
         let peer = format!("{id:x}");
         match answer {
             Ok(theirs) if theirs.hash != hash.hash => {
@@ -132,7 +131,7 @@ pub async fn check_every(node: Arc<Node>, interval: Duration) {
 async fn check(node: &Arc<Node>) -> Result<(), String> {
     let (before, revision) = node.hash_kv(0).await.map_err(|e| e.to_string())?;
     let limit = node.request_timeout;
-    let asked = ask_peers(&node.dialer, &node.membership(), node.member_id, before.hash_revision, limit).await;
+    let asked = ask_peers(node.peers(), &node.membership(), node.member_id, before.hash_revision, limit).await;
     node.view(&Caller::Member, Consistency::Linearizable).await.map_err(|e| e.to_string())?;
     let (after, newest) = node.hash_kv(0).await.map_err(|e| e.to_string())?;
 
@@ -251,7 +250,7 @@ struct Hashes {
 impl Hashes {
     async fn collect(node: &Node, ours: HashKv) -> Hashes {
         let (revision, limit) = (ours.hash_revision, node.request_timeout);
-        let asked = ask_peers(&node.dialer, &node.membership(), node.member_id, revision, limit).await;
+        let asked = ask_peers(node.peers(), &node.membership(), node.member_id, revision, limit).await;
         let by_hash = BTreeMap::from([(ours.hash, vec![node.member_id])]);
         let mut hashes = Hashes { by_hash, peers: asked.len(), checked: 0 };
         for PeerAnswer { id, answer, .. } in asked {
@@ -326,15 +325,15 @@ async fn raise(node: &Node, id: u64) -> Result<(), String> {
 }
 
 async fn ask_peers(
-    dialer: &Dialer,
+    peers: Peers<'_>,
     membership: &Membership,
     member_id: u64,
     revision: i64,
     limit: Duration,
 ) -> Vec<PeerAnswer> {
-    let peers = membership.members().filter(|m| m.id != member_id && !m.peer_urls.is_empty());
-    let asking = peers.map(|member| async move {
-        let answer = peer::get_hash_kv(dialer, &member.peer_urls, revision, limit).await;
+    let others = membership.members().filter(|m| m.id != member_id && !m.peer_urls.is_empty());
+    let asking = others.map(|member| async move {
+        let answer = peers.hash_kv(member, revision, limit).await;
         PeerAnswer { id: member.id, urls: member.peer_urls.clone(), answer }
     });
     futures_util::future::join_all(asking).await

@@ -11,10 +11,9 @@ use crate::member::error::EtcdError;
 use crate::member::membership::Member;
 use crate::member::membership::generation::Generation;
 use crate::member::membership::version::Version;
-use crate::net::dialer::Dialer;
 use crate::server::caller::Caller;
 use crate::server::node::Node;
-use crate::server::peer;
+use crate::server::peer::{self, Peers};
 
 pub(super) const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
@@ -132,9 +131,12 @@ pub async fn log_cluster_version(node: Arc<Node>) {
 
 /// Asks `members` for their releases. Fails if one of them is older than [`Version::OLDEST_PEER`]. Members that do not
 /// answer are skipped.
-pub async fn check_releases(dialer: &Dialer, members: impl Iterator<Item = Member>) -> Result<(), String> {
+pub(in crate::server) async fn check_releases(
+    peers: Peers<'_>,
+    members: impl Iterator<Item = Member>,
+) -> Result<(), String> {
     let ask = |member: Member| async move {
-        match peer::get_version(dialer, &member.peer_urls, VERSION_TIMEOUT).await {
+        match peers.version(&member.peer_urls, VERSION_TIMEOUT).await {
             Ok(versions) => check_release(member.id, &member.peer_urls, &versions.server),
             Err(_) => Ok(()),
         }
@@ -157,10 +159,10 @@ fn check_release(id: u64, peer_urls: &[String], release: &str) -> Result<(), Str
 /// Checks that this member can join the cluster of `members`. At least one of them must report the cluster version.
 /// None may report a cluster version later than this member supports, and none may run a release older than
 /// [`Version::OLDEST_PEER`].
-pub async fn check_versions(dialer: &Dialer, members: &[peer::RemoteMember]) -> Result<(), String> {
+pub(in crate::server) async fn check_versions(peers: Peers<'_>, members: &[peer::RemoteMember]) -> Result<(), String> {
     let mut fits = false;
     for member in members {
-        let Ok(versions) = peer::get_version(dialer, &member.peer_urls, VERSION_TIMEOUT).await else { continue };
+        let Ok(versions) = peers.version(&member.peer_urls, VERSION_TIMEOUT).await else { continue };
         check_release(member.id, &member.peer_urls, &versions.server)?;
         // The cluster may not have decided on a version yet.
         let Some(cluster) = Version::parse(&versions.cluster) else { continue };

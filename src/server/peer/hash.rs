@@ -17,7 +17,9 @@ use super::Shared;
 use super::client::{Link, RequestError, read_body, within};
 use super::conn::PeerUrl;
 use super::http::{Answer, collect};
-use super::identity::{Incompatible, X_ETCD_CLUSTER_ID, text};
+use super::identity::{Incompatible, X_ETCD_CLUSTER_ID, hex_value, text};
+use super::own::{Peers, check_cluster};
+use crate::member::membership::Member;
 use crate::net::dialer::Dialer;
 
 pub(super) const PATH: &str = "/members/hashkv";
@@ -102,17 +104,35 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
     }
 }
 
-/// Asks the member with these peer URLs for its hash. Tries the URLs one after the other, and returns the first
-/// hash that it gets.
+impl Peers<'_> {
+    /// Asks a member for its hash. Tries its URLs one after the other, and returns the first hash that is its own.
+    pub async fn hash_kv(self, member: &Member, revision: i64, limit: Duration) -> Result<PeerHash, HashError> {
+        first_hash(self.dialer, Some((self.cluster_id, member.id)), &member.peer_urls, revision, limit).await
+    }
+}
+
+/// Asks whoever answers at these peer URLs for its hash.
+#[doc(hidden)]
 pub async fn get_hash_kv(
     dialer: &Dialer,
     urls: &[String],
     revision: i64,
     limit: Duration,
 ) -> Result<PeerHash, HashError> {
+    first_hash(dialer, None, urls, revision, limit).await
+}
+
+/// `ids` are those of the cluster and of the member that must answer.
+async fn first_hash(
+    dialer: &Dialer,
+    ids: Option<(u64, u64)>,
+    urls: &[String],
+    revision: i64,
+    limit: Duration,
+) -> Result<PeerHash, HashError> {
     let mut last = HashError::Failed("it has no peer URL".to_owned());
     for url in urls {
-        match within(limit, "the hash", ask(dialer, url, revision)).await {
+        match within(limit, "the hash", ask(dialer, ids, url, revision)).await {
             Ok(response) => {
                 return Ok(PeerHash {
                     cluster_id: response.header.cluster_id,
@@ -141,17 +161,27 @@ pub async fn get_hash_kv(
     Err(last)
 }
 
-async fn ask(dialer: &Dialer, url: &str, revision: i64) -> Result<HashResponse, RequestError> {
+async fn ask(dialer: &Dialer, ids: Option<(u64, u64)>, url: &str, revision: i64) -> Result<HashResponse, RequestError> {
     let mut link = Link::open(dialer, &url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?).await?;
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.extend(ids.map(|(cluster_id, _)| (X_ETCD_CLUSTER_ID, hex_value(cluster_id))));
     let question = Bytes::from(serde_json::to_vec(&Question { revision }).expect("a number"));
     let response = link.send(Method::GET, PATH, headers, question).await?;
+    // Early releases of etcd 3.5 ignore the header of the request.
+    ids.map_or(Ok(()), |(cluster_id, _)| check_cluster(response.headers(), cluster_id))?;
     let status = response.status();
     let body = read_body(response).await?;
     if status != StatusCode::OK {
         return Err(RequestError::refused(status, &body));
     }
-    serde_json::from_slice(&body)
-        .map_err(|e| RequestError::Refused { status, body: format!("the answer cannot be read: {e}") })
+    let answer: HashResponse = serde_json::from_slice(&body)
+        .map_err(|e| RequestError::Refused { status, body: format!("the answer cannot be read: {e}") })?;
+    // An etcd does not name itself.
+    match (answer.header.member_id, ids) {
+        (other @ 1.., Some((_, member_id))) if other != member_id => {
+            Err(RequestError::Incompatible(format!("the process at this URL is member {other:x}, not {member_id:x}")))
+        }
+        _ => Ok(answer),
+    }
 }

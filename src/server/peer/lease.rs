@@ -28,6 +28,7 @@ use super::Shared;
 use super::client::{Link, RequestError, read_body_up_to, within};
 use super::conn::PeerUrl;
 use super::http::{Answer, BodyError, collect};
+use super::own::Peers;
 use crate::net::dialer::Dialer;
 
 pub(super) const RENEW_PATH: &str = "/leases";
@@ -121,6 +122,8 @@ pub struct LeaseClient(Arc<Pool>);
 
 struct Pool {
     dialer: Dialer,
+    /// The cluster to which the leader must belong.
+    cluster_id: Option<u64>,
     idle: Mutex<BTreeMap<String, Vec<Link>>>,
     slots: Semaphore,
 }
@@ -135,8 +138,18 @@ pub enum LeaseError {
 }
 
 impl LeaseClient {
+    /// A client that believes the leader of any cluster.
+    #[doc(hidden)]
     pub fn new(dialer: Dialer) -> LeaseClient {
-        LeaseClient(Arc::new(Pool { dialer, idle: Mutex::default(), slots: Semaphore::new(CONNECTIONS) }))
+        LeaseClient::with(dialer, None)
+    }
+
+    pub(in crate::server) fn of(peers: Peers<'_>) -> LeaseClient {
+        LeaseClient::with(peers.dialer.clone(), Some(peers.cluster_id))
+    }
+
+    fn with(dialer: Dialer, cluster_id: Option<u64>) -> LeaseClient {
+        LeaseClient(Arc::new(Pool { dialer, cluster_id, idle: Mutex::default(), slots: Semaphore::new(CONNECTIONS) }))
     }
 
     /// Asks the member with these peer URLs to renew a lease, and returns the lease's new TTL.
@@ -177,7 +190,7 @@ impl LeaseClient {
         let body = Bytes::from(body);
         let mut last = "the leader has no peer URL".to_owned();
         for url in urls {
-            match within(limit, "the answer about a lease", self.post(url, path, body.clone())).await {
+            match within(limit, "the answer about a lease", self.post(url, path, body.clone(), limit)).await {
                 Ok((StatusCode::OK, answer)) => return Ok(answer),
                 Ok((StatusCode::NOT_FOUND, text)) if text.starts_with(NOT_FOUND.as_bytes()) => {
                     return Err(LeaseError::NotFound);
@@ -189,11 +202,17 @@ impl LeaseClient {
         Err(LeaseError::Failed(last))
     }
 
-    async fn post(&self, url: &str, path: &'static str, body: Bytes) -> Result<(StatusCode, Bytes), RequestError> {
+    async fn post(
+        &self,
+        url: &str,
+        path: &'static str,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<(StatusCode, Bytes), RequestError> {
         let _slot = self.0.slots.acquire().await.map_err(|_| RequestError::NoUrl)?;
         let mut link = match self.idle(url).await {
             Some(link) => link,
-            None => Link::open(&self.0.dialer, &url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?).await?,
+            None => self.connect(url, limit).await?,
         };
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/protobuf"));
@@ -205,6 +224,15 @@ impl LeaseClient {
         idle.retain(|known, _| known == url);
         idle.entry(url.to_owned()).or_default().push(link);
         Ok((status, answer))
+    }
+
+    /// The leader of another cluster would say that the lease does not exist, or renew one of its own.
+    async fn connect(&self, url: &str, limit: Duration) -> Result<Link, RequestError> {
+        let dialer = &self.0.dialer;
+        if let Some(cluster_id) = self.0.cluster_id {
+            Peers { dialer, cluster_id }.check(url, limit).await?;
+        }
+        Link::open(dialer, &url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?).await
     }
 
     /// Returns an idle connection to this URL that the peer has not closed.

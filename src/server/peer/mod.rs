@@ -14,6 +14,7 @@
 //! identity     headers, versions, cluster id                   status    active or not, and since when
 //! hash         the hash of a member's history, for its peers
 //! promote      a member asks the leader to promote a learner
+//! own          makes sure that the process at a peer's URL belongs to this cluster
 //! snapshot     POST /raft/snapshot, both ends
 //! lease        a follower asks the leader to renew a lease, or for its remaining time
 //! remote       another member: its URLs, queues and tasks
@@ -31,6 +32,7 @@ mod http;
 mod identity;
 mod lease;
 mod outbox;
+mod own;
 mod pipeline;
 mod probe;
 mod promote;
@@ -60,6 +62,7 @@ pub use self::client::{
 pub use self::conn::{PeerUrl, UrlError};
 pub use self::hash::{HashError, HashFuture, PeerHash, get_hash_kv};
 pub use self::lease::{LeaseAnswer, LeaseClient, LeaseError, LeaseFuture, LeaseQuestion};
+pub(in crate::server) use self::own::Peers;
 pub use self::promote::{PromoteAnswer, PromoteFuture, promote};
 pub(in crate::server) use self::promote::{has_caught_up, promote_as};
 pub use self::remote::{Latency, PeerReport, PeerStats};

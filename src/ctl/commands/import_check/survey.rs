@@ -210,6 +210,10 @@ async fn find(settings: &Settings, known: &[State], member: Listed) -> Member {
             break;
         }
         state = match ask(settings, url).await {
+            // Clusters with the same token and URLs have the same member IDs.
+            Ok(found) if known.iter().any(|state| state.cluster_id() != found.cluster_id()) => {
+                Err(format!("{url} leads to a member of another cluster, {:x}", found.cluster_id()))
+            }
             Ok(found) if found.member_id() != id => {
                 Err(format!("{url} leads to member {:x}: see its --advertise-client-urls", found.member_id()))
             }

@@ -1,0 +1,78 @@
+//! Keeps questions to peers within this cluster.
+//!
+//! A member of another cluster may answer at a peer's URL, for example while a cluster is rebuilt in place. Raft's
+//! requests name their cluster, and are refused there. But etcd answers most other questions to anybody, and without
+//! telling its cluster. So the process at a URL is first asked for `/members`, whose response has the cluster's ID.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::HeaderMap;
+use tracing::warn;
+
+use super::client::{ClusterError, RequestError, Versions, get, get_version};
+use super::conn::PeerUrl;
+use super::identity::{X_ETCD_CLUSTER_ID, parse_hex, text};
+use crate::net::dialer::Dialer;
+use crate::server::node::Node;
+
+/// How a member reaches the other members of its cluster.
+#[derive(Clone, Copy)]
+pub(in crate::server) struct Peers<'a> {
+    pub dialer: &'a Dialer,
+    pub cluster_id: u64,
+}
+
+impl Node {
+    pub(in crate::server) fn peers(&self) -> Peers<'_> {
+        Peers { dialer: &self.dialer, cluster_id: self.cluster_id }
+    }
+}
+
+impl Peers<'_> {
+    /// Those of a member's URLs at which something answers that does not belong to another cluster. The log
+    /// says for the others that this member has failed to get `what`.
+    pub async fn urls(self, urls: &[String], what: &str, limit: Duration) -> Vec<String> {
+        let checks = join_all(urls.iter().map(|url| self.check(url, limit))).await;
+        let kept = urls.iter().zip(checks).filter_map(|(url, check)| match check {
+            Ok(()) => Some(url.clone()),
+            Err(error) => {
+                warn!(address = url, %error, "failed to get {what}");
+                None
+            }
+        });
+        kept.collect()
+    }
+
+    /// Asks the member with these peer URLs for its versions.
+    pub async fn version(self, urls: &[String], limit: Duration) -> Result<Versions, ClusterError> {
+        match self.urls(urls, "the version", limit).await {
+            own if own.is_empty() => {
+                let last = "no member of this cluster answers".to_owned();
+                Err(ClusterError::NoAnswer { what: "the version", urls: urls.join(","), last })
+            }
+            own => get_version(self.dialer, &own, limit).await,
+        }
+    }
+
+    /// Fails if nothing answers at this URL, or a member of another cluster.
+    pub(super) async fn check(self, url: &str, limit: Duration) -> Result<(), RequestError> {
+        let url = url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?;
+        match get(self.dialer, &url, "/members", limit).await {
+            Ok((headers, _)) => check_cluster(&headers, self.cluster_id),
+            // A proxy before the peer port may pass on only some paths.
+            Err(RequestError::Refused { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Fails if the headers of a response name another cluster.
+pub(super) fn check_cluster(headers: &HeaderMap, cluster_id: u64) -> Result<(), RequestError> {
+    match text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex) {
+        Some(other) if other != cluster_id => Err(RequestError::Incompatible(format!(
+            "cluster ID mismatch: the process at this URL belongs to cluster {other:x}, not {cluster_id:x}; stop it"
+        ))),
+        _ => Ok(()),
+    }
+}
