@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use super::flags::Flags;
 use super::{Failure, code};
 use crate::client::credentials::Identity;
-use crate::os::text::{Lines, trim};
+use crate::os::text::Lines;
 
 /// The names of the login flags: [`OWN`] for the cluster of the command, [`DESTINATION`] for the destination of
 /// `make-mirror`.
@@ -48,8 +48,17 @@ impl Identity {
     }
 }
 
-/// Prompts for a password. On a terminal, the input is hidden. Input from a file may be UTF-8 or UTF-16.
+/// Prompts for the password of a login. If standard input has no line at all, as in a service, there is no password,
+/// and the result is empty.
 pub fn ask(prompt: &str) -> Result<String, String> {
+    match prompt_for_line(prompt)? {
+        None => Ok(String::new()),
+        line => not_empty(line),
+    }
+}
+
+/// Prompts for a line. On a terminal, the input is hidden.
+pub(super) fn prompt_for_line(prompt: &str) -> Result<Option<String>, String> {
     let mut out = std::io::stdout().lock();
     let _ = write!(out, "{prompt}").and_then(|()| out.flush());
     let hidden = std::io::stdin().is_terminal().then(Hidden::begin);
@@ -59,17 +68,22 @@ pub fn ask(prompt: &str) -> Result<String, String> {
     line
 }
 
-/// Reads a password without a prompt: the first word of a line. As in etcdctl, it is empty if the line has no word.
-pub fn read_word() -> Result<String, String> {
-    Ok(read_line()?.split_whitespace().next().unwrap_or_default().to_owned())
-}
-
-/// Reads a line from standard input, and removes white space around it.
-fn read_line() -> Result<String, String> {
+/// Reads a line of UTF-8 or UTF-16 from standard input, without its line end. Spaces are a part of a password.
+pub(super) fn read_line() -> Result<Option<String>, String> {
     let failed = |why: &dyn std::fmt::Display| format!("failed during password entry: {why}");
     let line = Lines::new(std::io::stdin().lock()).next_line().map_err(|why| failed(&why))?;
-    let text = line.map(|line| trim(&line.text).to_vec()).unwrap_or_default();
-    String::from_utf8(text).map_err(|_| failed(&"the password is not valid UTF-8"))
+    line.map(|line| String::from_utf8(line.text)).transpose().map_err(|_| failed(&"the password is not valid UTF-8"))
+}
+
+/// The password in a line. A blank line is most likely an unset variable of a script. The error has etcdctl's text.
+pub(super) fn not_empty(line: Option<String>) -> Result<String, String> {
+    line.filter(|line| !line.trim().is_empty()).ok_or_else(|| "empty password".to_owned())
+}
+
+/// Reads the first word of a line.
+#[doc(hidden)]
+pub fn read_word() -> Result<String, String> {
+    Ok(read_line()?.unwrap_or_default().split_whitespace().next().unwrap_or_default().to_owned())
 }
 
 /// The settings of the terminal before its echo was disabled.

@@ -9,7 +9,7 @@ use lockstep_proto::etcdserverpb::{
 use super::{text, texts};
 use crate::ctl::client::Client;
 use crate::ctl::flags::{Flag, Flags, Kind, flag};
-use crate::ctl::login::{ask, read_word};
+use crate::ctl::login::{not_empty, prompt_for_line, read_line};
 use crate::ctl::{Context, Failure, code, emit};
 
 const INTERACTIVE: Flag =
@@ -105,13 +105,15 @@ fn name_and_password(flags: &Flags, given: String) -> Result<(String, String), F
 fn read_password(flags: &Flags, name: &str) -> Result<String, Failure> {
     let refused = |why: String| Failure::new(code::BAD_ARGS, why);
     if !flags.bool("interactive") {
-        return read_word().map_err(refused);
+        return read_line().and_then(not_empty).map_err(refused);
     }
-    let ask = |prompt: String| ask(&prompt).map_err(|why| refused(format!("failed to ask password: {why}")));
-    let password = ask(format!("Password of {name}: "))?;
-    if password.is_empty() {
-        return Err(refused("empty password".into()));
+    let ask =
+        |prompt: String| prompt_for_line(&prompt).map_err(|why| refused(format!("failed to ask password: {why}")));
+    let password = not_empty(ask(format!("Password of {name}: "))?).map_err(refused)?;
+    match ask(format!("Type password of {name} again for confirmation: "))? {
+        Some(repeated) if repeated == password => Ok(password),
+        // As in etcdctl, spaces around only one of them are taken for a slip.
+        Some(repeated) if repeated.trim() == password.trim() => Ok(password.trim().to_owned()),
+        _ => Err(refused("given passwords are different".into())),
     }
-    let repeated = ask(format!("Type password of {name} again for confirmation: "))?;
-    if password == repeated { Ok(password) } else { Err(refused("given passwords are different".into())) }
 }

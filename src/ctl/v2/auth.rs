@@ -251,7 +251,8 @@ fn with_argument(call: &Call, refusal: &str) -> Result<(Client, String), Exit> {
 }
 
 fn new_password() -> Result<String, Exit> {
-    login::ask("New password: ").map_err(|why| Exit::plain(format!("Error reading password: {why}")))
+    let password = login::prompt_for_line("New password: ").and_then(login::not_empty);
+    password.map_err(|why| Exit::plain(format!("Error reading password: {why}")))
 }
 
 /// The path of a user or role, or that of all if the name is empty.

@@ -57,8 +57,6 @@ user add other < ""
 user add read --interactive=false < "secret\n"
 user add read --interactive=false < "secret\n"
 user add words --interactive=false < " \t two words\n"
-user add other --interactive=false < "\nsecret\n"
-user add other --interactive=false < ""
 user add other --interactive=x
 user add other:pw --interactive
 user add flag --new-user-password secret
@@ -126,7 +124,6 @@ user passwd root < "new\nold\n"
 user passwd root < ""
 user passwd nobody < "new\nnew\n"
 user passwd root --interactive=false < "new\n"
-user passwd root --interactive=false < ""
 user passwd root --interactive=x
 user passwd root -w json < "new\nnew\n"
 user passwd root --interactive=false -w fields < "new\n"

@@ -299,7 +299,7 @@ user add
 user add u:p
 user add u:p
 user add v < "secret\n"
-user add x < ""
+user add x:
 user add :p
 user add n:p:q
 user list
