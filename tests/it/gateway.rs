@@ -2,11 +2,13 @@
 //! the same status, headers and bodies.
 //!
 //! Ids, terms, hashes and ports differ between the servers and are masked. Everything else is compared byte for byte,
-//! including errors.
+//! including errors, apart from the fields that they have for the clients of etcd 3.5.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
 
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, http_get};
@@ -39,6 +41,11 @@ pub fn connect(url: &str) -> TcpStream {
 }
 
 pub fn ask(url: &str, method: &str, path: &str, more: &str, body: &[u8]) -> Answer {
+    let answer = ask_unmasked(url, method, path, more, body);
+    Answer { body: masked(&answer.body), ..answer }
+}
+
+pub fn ask_unmasked(url: &str, method: &str, path: &str, more: &str, body: &[u8]) -> Answer {
     let mut stream = connect(url);
     let host = if more.to_ascii_lowercase().contains("host:") { "" } else { "Host: localhost\r\n" };
     let head = format!("{method} {path} HTTP/1.1\r\n{host}Connection: close\r\nContent-Length: {}\r\n", body.len());
@@ -61,7 +68,7 @@ pub fn ask(url: &str, method: &str, path: &str, more: &str, body: &[u8]) -> Answ
         .collect();
     headers.sort();
     let chunked = lines.into_iter().any(|(name, value)| name == "transfer-encoding" && value == "chunked");
-    Answer { status, headers, body: masked(&if chunked { unchunk(body) } else { body.to_owned() }) }
+    Answer { status, headers, body: if chunked { unchunk(body) } else { body.to_owned() } }
 }
 
 fn unchunk(mut body: &str) -> String {
@@ -91,8 +98,17 @@ pub fn without_blanks_after_commas(json: &str) -> String {
     out
 }
 
+/// Removes the fields of errors that only etcd 3.5 and lockstepd send. Within a JSON string, these texts cannot occur.
+fn without_older_fields(body: &str) -> String {
+    if let (true, Some(at)) = (body.starts_with(r#"{"error":""#), body.find(r#","code":"#)) {
+        return format!("{{{}", &body[at + 1..]);
+    }
+    let older = body.split_once(r#","grpc_code":"#).and_then(|(before, rest)| Some((before, rest.split_once("}}")?.1)));
+    older.map_or_else(|| body.to_owned(), |(before, after)| [before, "}}", after].concat())
+}
+
 pub fn masked(body: &str) -> String {
-    let mut out = body.to_owned();
+    let mut out = without_older_fields(body);
     while let Some(at) = out.find("127.0.0.1:") {
         let end = at + "127.0.0.1:".len();
         let digits = out[end..].bytes().take_while(u8::is_ascii_digit).count();
@@ -372,6 +388,38 @@ fn some_bodies_are_accepted_that_etcd_refuses_and_invalid_streams_are_refused() 
         let answer = ask(&ours, "POST", &format!("/v3/{path}"), "", body.as_bytes());
         assert_eq!(answer.status, 400, "{path} {body}: {answer:?}");
         assert!(answer.body.starts_with("{\"code\":3,\"message\":"), "{path} {body}: {answer:?}");
+    }
+}
+
+/// Scripts for etcd 3.5 read `error`, and in streams `grpc_code`. Each field of either release has its value.
+#[test]
+fn errors_have_the_fields_of_etcd_3_5_and_of_later_releases() {
+    let errors = |kind: Kind| {
+        let cluster = Cluster::start(kind, 1)?;
+        let url = cluster.members[0].client_url();
+        let oversized = format!(r#"{{"create_request":{{"key":"{}"}}}}"#, "AAAA".repeat(750_000));
+        let cases = [("kv/range", "{}"), ("lease/revoke", r#"{"ID":"5"}"#), ("watch", &oversized)];
+        Some(cases.map(|(path, body)| {
+            let answer = ask_unmasked(&url, "POST", &format!("/v3/{path}"), "", body.as_bytes());
+            serde_json::from_str::<Value>(&answer.body).unwrap_or_else(|_| panic!("{kind:?} {path}: {answer:?}"))
+        }))
+    };
+    let ours = errors(Kind::Lockstepd).expect("lockstepd is built");
+    let text = "etcdserver: key is not provided";
+    assert_eq!(ours[0], json!({ "error": text, "code": 3, "message": text }));
+    assert_eq!([&ours[2]["error"]["code"], &ours[2]["error"]["grpc_code"]], [8, 8]);
+    let fields = |error: &Value| {
+        let inner = if error["error"].is_object() { &error["error"] } else { error };
+        inner.as_object().expect("an object").clone()
+    };
+    for theirs in [Etcd::V35Newest, Etcd::V37].into_iter().filter_map(|release| errors(Kind::Etcd(release))) {
+        for (theirs, ours) in theirs.iter().zip(&ours) {
+            assert_eq!(theirs["error"].is_object(), ours["error"].is_object(), "{theirs} {ours}");
+            assert!(
+                fields(theirs).iter().all(|(name, value)| fields(ours).get(name) == Some(value)),
+                "{theirs} {ours}"
+            );
+        }
     }
 }
 

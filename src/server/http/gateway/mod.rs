@@ -1,5 +1,5 @@
 //! The JSON gateway: serves the gRPC methods of etcd under `/v3/...`, with the same responses as grpc-gateway 2 in
-//! etcd 3.7.
+//! etcd 3.7. Errors also have the fields of etcd 3.5.
 //!
 //! The JSON of a request is converted to the bytes of its protobuf message ([`decode`]). These bytes go through the
 //! gRPC router, like those of a gRPC client ([`call`]). The bytes of the answer are converted to JSON ([`encode`]).
@@ -47,6 +47,8 @@ const JSON_FACTOR: usize = 2;
 const WHOLE_BYTES: u64 = 256 << 10;
 /// A longer answer is sent in chunks of JSON. Each chunk except the last has at least this size.
 const CHUNK_BYTES: usize = 64 << 10;
+/// The headers in which a client can send its token.
+const TOKEN_HEADERS: [&str; 3] = ["authorization", "grpc-metadata-authorization", "grpc-metadata-token"];
 
 #[derive(Clone)]
 struct Gateway {
@@ -69,6 +71,16 @@ pub fn router(services: Router, max_message_bytes: usize) -> Router {
         .route("/v3beta/{*path}", any(handle))
         .route_layer(middleware::from_fn_with_state(max_value_bytes, websocket::accept))
         .with_state(gateway)
+}
+
+/// Whether a request has a token, or belongs to a login. Its client does not rely on the name in its certificate.
+pub(super) fn uses_login(request: &Request) -> bool {
+    let (headers, path) = (request.headers(), request.uri().path());
+    if websocket::is_handshake(headers) && websocket::authorization(headers).is_some() {
+        return true;
+    }
+    let has_token = TOKEN_HEADERS.iter().any(|name| headers.contains_key(*name));
+    has_token || path.ends_with("/auth/authenticate") || path.ends_with("/auth/status")
 }
 
 async fn not_found(request: Request) -> Response {
@@ -98,7 +110,7 @@ async fn handle(State(gateway): State<Gateway>, Path(path): Path<String>, reques
 impl Gateway {
     async fn answer(&self, method: &'static Method, request: Request) -> Result<Response, Status> {
         let (head, body) = request.into_parts();
-        let (metadata, limit) = metadata::of(&head.headers)?;
+        let (metadata, limit) = metadata::of(&head.headers, head.extensions.get())?;
         // The account of the connection is passed on, so that the call's memory is charged to it.
         let mut extensions = Extensions::new();
         if let Some(account) = head.extensions.get::<Account>() {
@@ -148,7 +160,7 @@ impl Gateway {
                 .await
             }
         };
-        within(limit, async { answer_stream(method, calling.await?).await }).await
+        within(limit, async { Ok(answer_stream(method, calling.await).await) }).await
     }
 }
 
@@ -198,29 +210,32 @@ fn unreadable(method: &Method) -> Status {
 
 /// Converts the answers of a streaming method to JSON. As in etcd, the HTTP headers are sent together with the
 /// first answer. If the first answer is an error, the error sets the HTTP status.
-async fn answer_stream(method: &'static Method, answers: tonic::Streaming<Bytes>) -> Result<Response, Status> {
+async fn answer_stream(method: &'static Method, opened: Result<tonic::Streaming<Bytes>, Status>) -> Response {
+    let refused = |status: &Status| json_response(http_code(status.code()), stream_error(status));
+    let answers = match opened {
+        Ok(answers) => answers,
+        Err(status) => return refused(&status),
+    };
     let mut chunks = Box::pin(answers.map(move |answer| match answer {
         Ok(message) => chunk(method, &message),
         Err(status) => Err(status),
     }));
     let first = chunks.next().await;
     let is_empty = first.is_none();
-    let code = match &first {
-        Some(Err(status)) => http_code(status.code()),
-        _ => StatusCode::OK,
-    };
+    if let Some(Err(status)) = &first {
+        return refused(status);
+    }
     let rest = stream::iter(first)
         .chain(chunks)
         .map(|chunk| Ok::<_, std::convert::Infallible>(chunk.unwrap_or_else(|status| stream_error(&status))));
     let mut response = answered(Body::from_stream(rest));
-    *response.status_mut() = code;
     if is_empty {
         // If the stream ends without an answer, the response has neither `Content-Type` nor
         // `Grpc-Metadata-Content-Type`.
         response.headers_mut().remove(GRPC_TYPE);
         response.headers_mut().remove(header::CONTENT_TYPE);
     }
-    Ok(response)
+    response
 }
 
 fn chunk(method: &Method, message: &[u8]) -> Result<Bytes, Status> {
@@ -242,33 +257,43 @@ fn answered(body: Body) -> Response {
 }
 
 fn refusal(status: &Status) -> Response {
-    let mut response = (http_code(status.code()), status_json(status)).into_response();
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    // The field `error` is that of etcd 3.5, which scripts read. Later releases have only the other two.
+    let mut body = b"{\"error\":".to_vec();
+    encode::string(status.message(), &mut body);
+    body.push(b',');
+    status_fields(status, &mut body);
+    body.push(b'}');
+    let mut response = json_response(http_code(status.code()), body.into());
     if status.code() == Code::Unauthenticated
         && let Ok(reason) = HeaderValue::from_str(status.message())
     {
-        headers.insert(header::WWW_AUTHENTICATE, reason);
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, reason);
     }
     response
 }
 
+fn json_response(code: StatusCode, body: Bytes) -> Response {
+    (code, [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))], body).into_response()
+}
+
+/// The line that ends a stream with an error. The fields of etcd 3.5 follow those of later releases.
 fn stream_error(status: &Status) -> Bytes {
-    let mut body = b"{\"error\":".to_vec();
-    body.extend_from_slice(&status_json(status));
-    body.extend_from_slice(b"}\n");
+    let (code, http) = (status.code() as i32, http_code(status.code()));
+    let mut body = b"{\"error\":{".to_vec();
+    status_fields(status, &mut body);
+    body.extend_from_slice(format!(r#","grpc_code":{code},"http_code":{},"http_status":"#, http.as_u16()).as_bytes());
+    encode::string(http.canonical_reason().unwrap_or_default(), &mut body);
+    body.extend_from_slice(b"}}\n");
     body.into()
 }
 
-/// Returns a status as the JSON of a `google.rpc.Status`.
-fn status_json(status: &Status) -> Vec<u8> {
-    let mut json = format!("{{\"code\":{}", status.code() as i32).into_bytes();
+/// Appends the fields of a `google.rpc.Status`.
+fn status_fields(status: &Status, json: &mut Vec<u8>) {
+    json.extend_from_slice(format!("\"code\":{}", status.code() as i32).as_bytes());
     if !status.message().is_empty() {
         json.extend_from_slice(b",\"message\":");
-        encode::string(status.message(), &mut json);
+        encode::string(status.message(), json);
     }
-    json.push(b'}');
-    json
 }
 
 /// Maps a gRPC code to an HTTP status as grpc-gateway does.
