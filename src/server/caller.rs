@@ -17,7 +17,7 @@ pub enum Caller {
     /// A client that has not said who it is.
     Client,
     /// A client that has logged in, or whose certificate has the user's name. The number is the auth revision at which
-    /// the user was identified.
+    /// the user was identified, or `u64::MAX` if no change of users makes the identity too old.
     User(Arc<str>, u64),
     /// The member itself: background jobs, health checks, lease expiry.
     Member,

@@ -1,83 +1,73 @@
-//! Passwords that come with each request, as HTTP's `Basic` scheme sends them. A correct one is remembered, and hashed
-//! again only when it changes. Wrong ones are limited like those of logins.
+//! Remembers which passwords were correct and which were wrong, so that they are not hashed again.
+//!
+//! A lookup costs nearly nothing and tells whether a guess is right. So only [`Logins`](super::logins::Logins) looks up
+//! passwords, and it counts each one that is new and wrong.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use aws_lc_rs::hmac;
 use parking_lot::Mutex;
 
-use super::logins::Logins;
 use crate::base64;
-use crate::member::error::EtcdError;
 
-/// The passwords that were correct, as codes that only this process can compute.
+/// Beyond this number of correct or of wrong passwords, all of that kind are forgotten.
+const MOST_PASSWORDS: usize = 10_000;
+
+/// The results of earlier checks.
 pub struct KnownPasswords {
     key: hmac::Key,
-    /// By user.
-    codes: Mutex<BTreeMap<String, hmac::Tag>>,
+    correct: Mutex<BTreeSet<Code>>,
+    /// With the address that has sent each. For other addresses, a user's former password is a guess like any other.
+    wrong: Mutex<BTreeSet<(IpAddr, Code)>>,
 }
 
-/// Beyond this number of users, all passwords are forgotten.
-const MOST_PASSWORDS: usize = 10_000;
+/// Stands for a password of a user. Only this process can compute it, so the time of a comparison reveals nothing.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Code([u8; 32]);
 
 impl Default for KnownPasswords {
     fn default() -> KnownPasswords {
         let random = aws_lc_rs::rand::SystemRandom::new();
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &random);
-        KnownPasswords { key: key.expect("the operating system provides random numbers"), codes: Mutex::default() }
+        let key = key.expect("the operating system provides random numbers");
+        KnownPasswords { key, correct: Mutex::default(), wrong: Mutex::default() }
     }
 }
 
 impl KnownPasswords {
-    /// Checks the password that `user` has sent from `address`. `hash` is that of the user's password.
-    pub async fn check(
-        &self,
-        logins: &Arc<Logins>,
-        address: IpAddr,
-        user: &str,
-        hash: &[u8],
-        password: &str,
-    ) -> Result<(), EtcdError> {
-        let message = message(hash, password);
-        if self.has(user, &message) {
-            return Ok(());
+    /// `hash` is that of the user's password. It is a part of the code, so a new password voids all earlier results.
+    pub fn code(&self, user: &str, hash: &[u8], password: &str) -> Code {
+        let mut context = hmac::Context::with_key(&self.key);
+        for part in [user.as_bytes(), hash, password.as_bytes()] {
+            context.update(&part.len().to_be_bytes());
+            context.update(part);
         }
-        logins.admit(address, user)?;
-        let turn = logins.turn(address).await;
-        // Meanwhile, another request may have had the same password.
-        if self.has(user, &message) {
-            return Ok(());
-        }
-        logins.admit(address, user)?;
-        match logins.check(turn, user, hash.to_vec(), password.into()).await {
-            Ok(true) => {
-                self.add(user, &message);
-                Ok(())
-            }
-            Ok(false) | Err(_) => Err(EtcdError::AuthFailed),
-        }
+        Code(context.sign().as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
-    fn has(&self, user: &str, message: &[u8]) -> bool {
-        let code = self.codes.lock().get(user).copied();
-        code.is_some_and(|code| hmac::verify(&self.key, message, code.as_ref()).is_ok())
+    pub fn is_correct(&self, code: Code) -> bool {
+        self.correct.lock().contains(&code)
     }
 
-    fn add(&self, user: &str, message: &[u8]) {
-        let code = hmac::sign(&self.key, message);
-        let mut codes = self.codes.lock();
-        if codes.len() >= MOST_PASSWORDS {
-            codes.clear();
-        }
-        codes.insert(user.to_owned(), code);
+    pub fn is_wrong(&self, address: IpAddr, code: Code) -> bool {
+        self.wrong.lock().contains(&(address, code))
+    }
+
+    pub fn add_correct(&self, code: Code) {
+        add(&mut self.correct.lock(), code);
+    }
+
+    pub fn add_wrong(&self, address: IpAddr, code: Code) {
+        add(&mut self.wrong.lock(), (address, code));
     }
 }
 
-/// The hash is a part of the message, so a new password replaces the old one at once. It has no zero byte.
-fn message(hash: &[u8], password: &str) -> Vec<u8> {
-    [hash, b"\0", password.as_bytes()].concat()
+fn add<T: Ord>(known: &mut BTreeSet<T>, item: T) {
+    if known.len() >= MOST_PASSWORDS {
+        known.clear();
+    }
+    known.insert(item);
 }
 
 /// The user and the password in the header `Authorization`. `None` if it has another scheme.

@@ -230,7 +230,16 @@ impl Node {
 
     /// Like [`Node::propose`], for a request that [`Node::encode`] has encoded.
     pub async fn propose_encoded(&self, encoded: &mut Encoded) -> Result<Response, EtcdError> {
-        let (id, expires) = (encoded.id, self.expires());
+        let expires = self.expires();
+        match self.propose_once(encoded, expires).await {
+            Err(EtcdError::AuthOldRevision) => {}
+            answer => return answer,
+        }
+        Box::pin(self.propose_anew(&encoded.data, expires)).await
+    }
+
+    pub(super) async fn propose_once(&self, encoded: &mut Encoded, expires: Instant) -> Result<Response, EtcdError> {
+        let id = encoded.id;
         let proposal = Proposal { data: encoded.data.clone(), expires, term: None };
         METRICS.proposals_pending.inc();
         let _pending = Pending;

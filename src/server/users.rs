@@ -7,9 +7,12 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, Ready, ready};
 use http::{HeaderMap, HeaderName, header};
+use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use parking_lot::RwLock;
+use prost::Message;
 
 use super::caller::{Caller, Client, Source};
 use super::connection::limits::Account;
@@ -17,11 +20,16 @@ use super::denied;
 use super::logins::Logins;
 use super::node::Node;
 use super::tokens::Tokens;
+use crate::member::apply::Response as Applied;
 use crate::member::auth::{Auth, Identity};
 use crate::member::error::EtcdError;
+use crate::ports::clock::Instant;
 
 /// The header of etcd's clients. A name that is parsed only once is found faster.
 static TOKEN: HeaderName = HeaderName::from_static("token");
+
+/// The header by which etcd recognises the calls of a gateway. The name in a certificate does not count in them.
+pub static FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
 /// The users of this member's cluster, and their tokens.
 pub struct Users {
@@ -98,7 +106,11 @@ impl Node {
         if self.auth_revision() == 0 {
             return Ok(());
         }
-        rule(&self.auth(), caller.identity())
+        let (auth, mut by) = (self.auth(), caller.identity());
+        if by.revision < auth.revision() && self.is_still_logged_in(&auth, by) {
+            by.revision = auth.revision();
+        }
+        rule(&auth, by)
     }
 
     /// Whether the caller has said who it is, if that is needed.
@@ -111,29 +123,64 @@ impl Node {
         self.permit(caller, Auth::may_administrate)
     }
 
-    /// Fails if users have changed since the caller was identified.
+    /// Fails if a change of users has made the caller's identity too old.
     pub fn require_new_identity(&self, caller: &Caller) -> Result<(), EtcdError> {
-        let is_old = matches!(caller, Caller::User(_, revision) if *revision < self.auth_revision());
-        if is_old { Err(EtcdError::AuthOldRevision) } else { Ok(()) }
+        self.permit(caller, |auth, by| {
+            let is_old = !by.user.is_empty() && by.revision < auth.revision();
+            if is_old { Err(EtcdError::AuthOldRevision) } else { Ok(()) }
+        })
     }
 
-    /// The caller of a stream or a waiting request, identified again after users have changed. It must have passed a
-    /// check of its first identity.
+    /// The caller of a stream or a waiting request, which continues while users change. It must have passed a check of
+    /// its first identity.
     pub fn renewed(&self, caller: &Caller) -> Caller {
         match caller {
-            Caller::User(user, revision) => Caller::User(user.clone(), self.auth_revision().max(*revision)),
+            Caller::User(user, _) => Caller::User(user.clone(), Identity::LASTING),
             caller => caller.clone(),
         }
     }
 
-    /// Identifies the caller of an open stream for another request, because users may have changed in between.
+    /// Identifies the caller of an open stream for another request, because users may have changed in between. `caller`
+    /// is its identity from the beginning of the stream. A simple token may have expired since.
     pub fn identify_again(&self, caller: &Caller, proof: &Proof) -> Result<Caller, EtcdError> {
         let revision = self.auth_revision();
         match proof {
-            Proof::Certificate(name) => Ok(Caller::User(name.clone(), revision)),
-            Proof::Token(token) if revision != 0 => self.owner(token, revision).ok_or(EtcdError::InvalidAuthToken),
+            Proof::Certificate(name) => Ok(certified(name)),
+            Proof::Token(token) if revision != 0 => {
+                let owner = self.owner(token, revision).or_else(|| self.continued(caller.identity()));
+                owner.ok_or(EtcdError::InvalidAuthToken)
+            }
             Proof::Token(_) | Proof::Nothing => Ok(self.renewed(caller)),
         }
+    }
+
+    /// Proposes an entry again that was refused, without any effect, because users had changed since its user was
+    /// identified. Returns that refusal unless the user is still logged in.
+    pub(super) async fn propose_anew(&self, entry: &Bytes, expires: Instant) -> Result<Applied, EtcdError> {
+        let request = InternalRaftRequest::decode(entry.clone()).map_err(|_| EtcdError::AuthOldRevision)?;
+        let header = request.header.clone().unwrap_or_default();
+        let by = Identity { user: &header.username, revision: header.auth_revision };
+        while self.now() < expires
+            && let Some(caller) = self.continued(by)
+        {
+            let mut encoded = self.encode(&caller, request.clone())?;
+            match self.propose_once(&mut encoded, expires).await {
+                Err(EtcdError::AuthOldRevision) => {}
+                answer => return answer,
+            }
+        }
+        Err(EtcdError::AuthOldRevision)
+    }
+
+    /// The same user at the present revision, if it is still logged in.
+    fn continued(&self, by: Identity<'_>) -> Option<Caller> {
+        let auth = self.auth();
+        self.is_still_logged_in(&auth, by).then(|| Caller::User(by.user.into(), auth.revision()))
+    }
+
+    /// Whether `by` is the owner of a simple token that no change of users has ended.
+    fn is_still_logged_in(&self, auth: &Auth, by: Identity<'_>) -> bool {
+        self.users.tokens.are_simple() && auth.keeps_login(by)
     }
 
     /// Finds the user of a request: by its token, or by the client's certificate.
@@ -148,8 +195,7 @@ impl Node {
             return known(Caller::Client);
         }
         let Some(token) = token(source.headers()) else {
-            let name = name_in_certificate(source);
-            return known(name.map_or(Caller::Client, |name| Caller::User(name.clone(), revision)));
+            return known(name_in_certificate(source).map_or(Caller::Client, certified));
         };
         if let Some(caller) = self.owner(token, revision) {
             return known(caller);
@@ -191,6 +237,20 @@ impl Proof {
             (None, None) => Proof::Nothing,
         }
     }
+
+    /// The caller of a stream or a waiting request. While authentication is disabled, callers have no names. The name
+    /// in a certificate is kept nevertheless, in case authentication is enabled before the call ends.
+    pub fn name(&self, caller: Caller) -> Caller {
+        match self {
+            Proof::Certificate(name) => certified(name),
+            Proof::Token(_) | Proof::Nothing => caller,
+        }
+    }
+}
+
+/// A certificate proves its name whatever happens to users and passwords.
+fn certified(name: &Arc<str>) -> Caller {
+    Caller::User(name.clone(), Identity::LASTING)
 }
 
 fn token(headers: &HeaderMap) -> Option<&str> {
@@ -200,7 +260,7 @@ fn token(headers: &HeaderMap) -> Option<&str> {
 
 fn name_in_certificate(source: &impl Source) -> Option<&Arc<str>> {
     // The certificate of a gateway is not that of its clients.
-    let is_gateway = || source.headers().contains_key("grpcgateway-accept");
+    let is_gateway = || source.headers().contains_key(&FROM_GATEWAY);
     source.account().and_then(Account::user).filter(|_| !is_gateway())
 }
 

@@ -179,10 +179,11 @@ fn users_need_the_role_root_and_wrong_passwords_are_limited() {
     assert!(table.contains("not shown: use --user with a user that has the role root"), "{table}");
     assert!(!top(&[&endpoint]).status.success(), "nobody gets a status");
 
-    let wrong = (0..20).map(|_| open(member, "/status", &basic("root:wrong")).0).find(|code| *code != 401);
+    let wrong = (0..20).map(|n| open(member, "/status", &basic(&format!("root:wrong{n}"))).0).find(|code| *code != 401);
     assert_eq!(wrong, Some(429));
-    // This one was correct before, and is not checked again.
-    assert_eq!(open(member, "/status", &basic("root:root")).0, 200);
+    // The limit does not tell the password that was correct before. A token needs no password.
+    assert_eq!(open(member, "/status", &basic("root:root")).0, 429);
+    assert_eq!(open(member, "/status", &token(&root)).0, 200);
 }
 
 #[test]

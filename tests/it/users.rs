@@ -1,5 +1,6 @@
 //! Users, roles and permissions. A real etcd 3.7.5 answers the same requests in the same way.
 
+pub mod changes;
 mod decisions;
 mod denied;
 mod holes;
@@ -7,7 +8,11 @@ mod leases;
 mod locks;
 mod logins;
 mod mirror;
+mod names;
+mod passwords;
 mod promotions;
+mod range_ends;
+mod refusals;
 mod watches;
 
 use std::fmt::Debug;
@@ -65,6 +70,27 @@ pub fn with_alice(cluster: &Cluster) -> (Client, Client) {
     let mut alice = cluster.client(cluster.members.len() - 1);
     alice.log_in("alice", "alice").expect("a login");
     (root, alice)
+}
+
+pub fn change_password(root: &Client, name: &str, password: &str) {
+    let (name, password) = (name.to_owned(), password.to_owned());
+    let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+    root.user_change_password(request).expect("a new password");
+}
+
+/// The flag with which simple tokens expire within [`outlast_tokens`].
+pub const SHORT_TOKENS: &str = "--auth-token-ttl=3";
+
+/// Waits until the tokens that nobody uses have expired. Asking whether one has would renew it.
+pub fn outlast_tokens() {
+    std::thread::sleep(std::time::Duration::from_millis(3_200));
+}
+
+/// A new client of this URL that has logged in. The password is the name.
+pub fn logged_in(url: &str, name: &str) -> Client {
+    let mut client = Client::connect(url);
+    client.log_in(name, name).expect("a login");
+    client
 }
 
 fn put(key: &str) -> PutRequest {

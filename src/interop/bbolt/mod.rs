@@ -22,6 +22,7 @@ mod read;
 mod tree;
 mod write;
 
+pub(crate) use page::MAX_KEY;
 pub use plan::{Layout, Plan};
 pub use read::{Bucket, Db, Rows};
 pub use write::Writer;

@@ -303,9 +303,11 @@ impl Applier {
         let defragmenting = std::mem::take(&mut self.defragmenting);
         let mut next = Applier { quota_bytes, min_lease_ttl_s, portions, ..Applier::new(store)? };
         next.v2.succeed(*std::mem::take(&mut self.v2));
+        let logged_out = Arc::make_mut(&mut next.auth).succeed(&self.auth);
         *self = next;
         self.set_max_learners(max_learners);
         let mut effects = vec![Effect::Leases(gone)];
+        effects.extend(logged_out.into_iter().map(|user| Effect::LoggedOut(Some(user))));
         // The new store has no unused space, so the requested defragmentations are complete.
         effects.extend(defragmenting.into_iter().map(|id| defragmented(id, Ok(()))));
         effects.extend(self.start());
@@ -681,7 +683,8 @@ impl Applier {
                 let changed = Arc::make_mut(&mut self.auth).change(&mut self.store, change);
                 step.auth = true;
                 if changed.is_ok() && change.ends_tokens() {
-                    step.sessions.push(Effect::LoggedOut(change.user().map(str::to_owned)));
+                    step.logins.retain(|(user, ..)| change.user().is_some_and(|ended| ended != user));
+                    step.logouts.push(change.user().map(str::to_owned));
                 }
                 changed.map(|()| Response::Empty).map_err(Into::into)
             }
@@ -705,8 +708,7 @@ impl Applier {
         }
         // As in etcd, a token has the index of the entry before, so that it is valid at the etcds of a cluster, too.
         let index = self.applied;
-        let (user, prefix) = (request.name.clone(), request.simple_token.clone());
-        step.sessions.push(Effect::LoggedIn { user, prefix, index });
+        step.logins.push((request.name.clone(), request.simple_token.clone(), index));
         Ok(Response::LoggedIn { index, revision: self.auth.revision() })
     }
 
@@ -791,8 +793,10 @@ impl Applier {
             // sees the new alarms.
             effects.push(Effect::Alarms(self.alarms.list(AlarmType::None as i32)));
         }
+        // Tokens end before the new users are known. Otherwise an ended token could be identified at the new revision.
+        effects.extend(step.logouts.into_iter().map(Effect::LoggedOut));
         if step.auth {
-            // Likewise, a client that sees the new view is held to the new permissions.
+            // As for alarms, a client that sees the new view is held to the new permissions.
             effects.push(Effect::Auth(self.auth.clone()));
         }
         if step.membership {
@@ -800,7 +804,7 @@ impl Applier {
             effects.push(Effect::Membership(self.membership.clone()));
             effects.extend(self.membership.obsolete_log().map(Effect::ObsoleteLog));
         }
-        effects.extend(step.sessions);
+        effects.extend(step.logins.into_iter().map(|(user, prefix, index)| Effect::LoggedIn { user, prefix, index }));
         if step.visible {
             let changes = step.changes.into();
             effects.push(Effect::Publish { view: self.store.publish(self.applied), changes });
@@ -848,8 +852,10 @@ struct Step {
     auth: bool,
     /// Whether the membership may have changed.
     membership: bool,
-    /// Users who have logged in or out.
-    sessions: Vec<Effect>,
+    /// The users whose tokens have ended; `None` stands for all.
+    logouts: Vec<Option<String>>,
+    /// The logins that no later entry of this step has ended: the user, and the prefix and the index of the token.
+    logins: Vec<(String, String, u64)>,
     /// Whether the keys of the v2 API, or their watchers, may have changed.
     v2: bool,
     /// Whether the txn that is being applied is nested too deeply for a complete answer; see `txn::shallow`.

@@ -13,6 +13,7 @@ use prost::Message;
 
 use super::{Auth, ENABLED, REVISION, ROOT, User, go_sort, has_root};
 use crate::base64;
+use crate::interop::bbolt::MAX_KEY;
 use crate::member::error::EtcdError;
 use crate::mvcc::{Bucket, Store};
 
@@ -49,6 +50,20 @@ impl Change<'_> {
             .or_else(|| r.auth_role_revoke_permission.as_ref().map(Change::RevokePermission))
     }
 
+    /// Refuses a new name that cannot be a key of bbolt. No snapshot could be written with it, and an etcd stops when
+    /// it applies such an entry. So this check comes before the proposal. An empty name is refused when it is applied.
+    pub(crate) fn check_name(&self) -> Result<(), String> {
+        let (kind, bytes) = match self {
+            Change::AddUser(request) => ("user", request.name.len()),
+            Change::AddRole(request) => ("role", request.name.len()),
+            _ => return Ok(()),
+        };
+        if bytes > MAX_KEY {
+            return Err(format!("lockstep: the {kind} name has {bytes} bytes; choose one of at most {MAX_KEY}"));
+        }
+        Ok(())
+    }
+
     /// Whether the tokens of [`Change::user`] end with this change, or those of all users if there is none.
     pub fn ends_tokens(&self) -> bool {
         matches!(self, Change::Disable) || self.user().is_some()
@@ -70,6 +85,7 @@ impl Auth {
         if self.carry_out(store, change)? {
             self.revision += 1;
             store.bucket_put(Bucket::Auth, REVISION, &self.revision.to_be_bytes());
+            self.end_logins(change);
         }
         Ok(())
     }

@@ -23,17 +23,20 @@ pub struct Identity<'a> {
 }
 
 impl Identity<'static> {
-    /// The members themselves. While users exist, `root` may do everything. No change of users makes this identity too
-    /// old.
-    pub const MEMBER: Identity<'static> = Identity { user: ROOT, revision: u64::MAX };
+    /// The revision of an identity that no change of users makes too old. Its requests are checked with the rights that
+    /// its user has when they are carried out, by etcd as well.
+    pub(crate) const LASTING: u64 = u64::MAX;
+
+    /// The members themselves. While users exist, `root` may do everything.
+    pub const MEMBER: Identity<'static> = Identity { user: ROOT, revision: Identity::LASTING };
 }
 
 impl Auth {
     /// Whether a member may propose this request for the user. Every proposal of a client is checked here, so that no
     /// call can be forgotten. The keys of a request are checked when it is applied.
     pub fn may_propose(&self, by: Identity<'_>, request: &InternalRaftRequest) -> Decision {
-        // Who logs in has no user yet.
-        if !self.is_enabled || request.authenticate.is_some() || mutation!(CallsUnchecked) {
+        // A client that logs in has no user yet, and the v2 API has users of its own.
+        if !self.is_enabled || request.authenticate.is_some() || request.v2.is_some() || mutation!(CallsUnchecked) {
             return Ok(());
         }
         if request.compaction.is_some() || request.alarm.is_some() {

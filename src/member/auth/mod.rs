@@ -4,6 +4,7 @@
 //! ```text
 //! changes     applies etcd's requests that change users and roles
 //! decide      whether a user may carry out a request
+//! logins      which logins outlast a change
 //! watches     what a watch stream's user may watch
 //! rights      what the roles of one user allow
 //! ```
@@ -15,6 +16,7 @@ mod backward;
 mod changes;
 mod decide;
 pub mod go_sort;
+mod logins;
 mod rights;
 mod watches;
 
@@ -45,6 +47,8 @@ pub struct Auth {
     revision: u64,
     users: BTreeMap<String, Arc<User>>,
     roles: BTreeMap<String, Arc<authpb::Role>>,
+    /// For each user, the oldest revision whose logins are still valid.
+    logins_since: BTreeMap<String, u64>,
 }
 
 /// A user with everything that its roles allow.
@@ -56,7 +60,7 @@ struct User {
 /// Leaves out the users, since they have hashes of passwords.
 impl fmt::Debug for Auth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Auth { is_enabled, revision, users, roles } = self;
+        let Auth { is_enabled, revision, users, roles, .. } = self;
         let (users, roles) = (users.len(), roles.len());
         f.debug_struct("Auth")
             .field("is_enabled", is_enabled)
@@ -86,6 +90,7 @@ impl Auth {
             let rights = auth.rights(&record);
             auth.users.insert(String::from_utf8_lossy(&name).into_owned(), Arc::new(User { record, rights }));
         }
+        auth.end_all_logins();
         Ok(auth)
     }
 

@@ -21,7 +21,7 @@ use tonic::{Code, Request, Status, Streaming};
 use super::caller::{Caller, Rights};
 use super::payloads;
 use super::raw::{decode, encode};
-use super::shared::SharedTasks;
+use super::shared::{SharedTasks, may_share};
 use super::upstream::Upstream;
 use super::upstream::fate::{Fate, for_client};
 use super::upstream::link::Link;
@@ -57,11 +57,20 @@ impl KeepAlives {
         KeepAlives { upstream, keepers: SharedTasks::default() }
     }
 
+    /// Opens a client's stream.
+    pub(crate) async fn admit(self: &Arc<KeepAlives>, request: Request<Streaming<Bytes>>) -> KeepAliveStream {
+        let mut stream = self.open(request);
+        stream.is_shared = may_share(&self.upstream, &stream.caller).await;
+        stream
+    }
+
+    /// Opens a stream without a check of its token. If it has one, it shares nothing with other streams.
     pub fn open(self: &Arc<KeepAlives>, request: Request<Streaming<Bytes>>) -> KeepAliveStream {
         let caller = Caller::of(&request);
         let (answers, answered) = unbounded_channel();
         KeepAliveStream {
             all: self.clone(),
+            is_shared: caller.rights().are_anonymous(),
             caller,
             keepers: HashMap::new(),
             requests: Some(request.into_inner()),
@@ -71,14 +80,16 @@ impl KeepAlives {
         }
     }
 
-    fn keeper(&self, caller: &Caller, group: u64) -> Keeper {
-        self.keepers.get((caller.rights(), caller.needs_leader(), group), |(rights, needs_leader, _)| {
+    fn keeper(&self, caller: &Caller, group: u64, is_shared: bool) -> Keeper {
+        let start = |(rights, needs_leader, _): &(Rights, bool, u64)| {
             let (keeper, renewals) = unbounded_channel();
             let caller = Caller::with(rights, *needs_leader);
             let (upstream, waiting, since) = (self.upstream.clone(), HashMap::new(), Instant::now());
             tokio::spawn(Keeping { upstream, caller, waiting, link: None, since }.run(renewals));
             keeper
-        })
+        };
+        let key = (caller.rights(), caller.needs_leader(), group);
+        if is_shared { self.keepers.get(key, start) } else { start(&key) }
     }
 }
 
@@ -86,6 +97,8 @@ impl KeepAlives {
 pub struct KeepAliveStream {
     all: Arc<KeepAlives>,
     caller: Caller,
+    /// Whether it uses the keepers of other streams.
+    is_shared: bool,
     keepers: HashMap<u64, Keeper>,
     requests: Option<Streaming<Bytes>>,
     answers: UnboundedSender<Answer>,
@@ -96,7 +109,7 @@ pub struct KeepAliveStream {
 impl KeepAliveStream {
     fn renew(&mut self, lease: i64) {
         let group = lease as u64 % KEEPERS;
-        let keeper = self.keepers.entry(group).or_insert_with(|| self.all.keeper(&self.caller, group));
+        let keeper = self.keepers.entry(group).or_insert_with(|| self.all.keeper(&self.caller, group, self.is_shared));
         // A keeper runs as long as there is a handle to it.
         let _ = keeper.send(Renewal { lease, answers: self.answers.clone() });
         self.under_way += 1;

@@ -1,5 +1,6 @@
 //! The gRPC services of the proxy: decides which part of the proxy answers a call.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Router;
@@ -23,12 +24,13 @@ use super::payloads;
 use super::raw::Raw;
 use super::watch::{WatchCodec, Watches};
 use crate::server::api;
+use crate::server::http::unknown_service;
 
 const KV: &str = "/etcdserverpb.KV/";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const AUTH_ENABLE: &str = "/etcdserverpb.Auth/AuthEnable";
-const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
+pub(super) const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
 pub struct Services {
     pub kv: Kv,
@@ -52,6 +54,11 @@ impl Services {
                 (_, false) => post(async move |request| services.unary(path, request).await),
             };
             router = router.route(path, answer);
+        }
+        // As at a member, unknown methods of these services reach the layers, which name them in the error.
+        let services: BTreeSet<_> = METHODS.iter().filter_map(|method| Some(method.path.rsplit_once('/')?.0)).collect();
+        for service in services {
+            router = router.route(&format!("{service}/{{method}}"), post(unknown_service));
         }
         api::layered(router, self.max_request)
     }
@@ -109,8 +116,8 @@ impl Services {
     async fn watch(self: Arc<Services>, request: HttpRequest) -> HttpResponse {
         let mut grpc = self.grpc(WatchCodec);
         let answer = service_fn(move |request: Request<Streaming<Bytes>>| {
-            let responses = self.watches.open(request);
-            async move { Ok::<_, Status>(Response::new(responses)) }
+            let services = self.clone();
+            async move { Ok::<_, Status>(Response::new(services.watches.admit(request).await)) }
         });
         grpc.streaming(answer, request).await.map(Body::new)
     }
@@ -118,8 +125,8 @@ impl Services {
     async fn keep_alive(self: Arc<Services>, request: HttpRequest) -> HttpResponse {
         let mut grpc = self.grpc(Raw);
         let answer = service_fn(move |request: Request<Streaming<Bytes>>| {
-            let responses = self.keep_alives.open(request);
-            async move { Ok::<_, Status>(Response::new(responses)) }
+            let services = self.clone();
+            async move { Ok::<_, Status>(Response::new(services.keep_alives.admit(request).await)) }
         });
         grpc.streaming(answer, request).await.map(Body::new)
     }

@@ -3,8 +3,13 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, WeakUnboundedSender};
+
+use super::caller::Caller;
+use super::service::MEMBER_LIST;
+use super::upstream::{Repeat, Upstream};
 
 /// Running tasks, by what their clients have in common. A task receives commands from its clients, and ends when the
 /// last of them has dropped its sender.
@@ -37,4 +42,12 @@ impl<K: Eq + Hash, C> SharedTasks<K, C> {
         running.tasks.insert(key, task.downgrade());
         task
     }
+}
+
+/// Whether a new stream of this caller may use the streams that others have opened with the same token. A member serves
+/// those after the token has expired, so it is asked whether the token is still valid. If not, the caller gets streams
+/// of its own, which the member refuses in its own words.
+pub(super) async fn may_share(upstream: &Upstream, caller: &Caller) -> bool {
+    // Of the calls that every user may make, this one costs a member least.
+    caller.rights().are_anonymous() || upstream.call(caller, MEMBER_LIST, Bytes::new(), Repeat::Yes).await.is_ok()
 }

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::kv::unexpected;
 use super::status;
 use crate::member::apply::Response as Applied;
-use crate::member::auth::{Auth as Rules, Identity, ROOT};
+use crate::member::auth::{Auth as Rules, Change, Identity, ROOT};
 use crate::member::error::EtcdError;
 use crate::mvcc::View;
 use crate::mvcc::read::Read;
@@ -21,7 +21,7 @@ use crate::server::caller::Caller;
 use crate::server::connection::limits::Account;
 use crate::server::denied::{deny, deny_message};
 use crate::server::login_limits::address_of;
-use crate::server::logins::hash;
+use crate::server::logins::{Attempt, hash};
 use crate::server::node::{Consistency, Node};
 use crate::server::threads::blocking::run_blocking;
 
@@ -64,21 +64,22 @@ impl auth_server::Auth for Auth {
             let authenticate = InternalAuthenticateRequest { name, simple_token, ..Default::default() };
             let prefix = authenticate.simple_token.clone();
             let request = InternalRaftRequest { authenticate: Some(authenticate), ..Default::default() };
-            match self.node.propose(&Caller::Client, request).await? {
-                // If users have changed since the password was checked, it may be another one now.
-                Applied::LoggedIn { revision: now, .. } if now != revision => {}
-                Applied::LoggedIn { index, .. } => {
-                    let token = self.token(&login.name, prefix, index, revision).await?;
-                    return Ok(Response::new(pb::AuthenticateResponse { header: self.header(), token }));
-                }
+            let (index, now) = match self.node.propose(&Caller::Client, request).await? {
+                Applied::LoggedIn { index, revision } => (index, revision),
                 other => return Err(unexpected(other)),
+            };
+            // If the user has got another password since this one was checked, it is checked again.
+            if self.node.auth().keeps_login(Identity { user: &login.name, revision }) {
+                let token = self.token(&login.name, prefix, index, now).await?;
+                return Ok(Response::new(pb::AuthenticateResponse { header: self.header(), token }));
             }
         }
     }
 
     async fn auth_status(&self, request: Request<pb::AuthStatusRequest>) -> Answer<pb::AuthStatusResponse> {
-        self.node.check_leader(&request)?;
-        self.node.view(&Caller::Client, Consistency::Linearizable).await?;
+        // As in etcd, a client needs no token, but an invalid one is refused.
+        let caller = self.node.admit_at_learner(&request).await?;
+        self.node.view(&caller, Consistency::Linearizable).await?;
         let auth = self.node.auth();
         let (enabled, auth_revision) = (auth.is_enabled(), auth.revision());
         Ok(Response::new(pb::AuthStatusResponse { header: self.header(), enabled, auth_revision }))
@@ -199,12 +200,15 @@ impl auth_server::Auth for Auth {
 }
 
 impl Auth {
-    /// Proposes a change of users or roles, if all members can apply it.
+    /// Proposes a change of users or roles, if all members can apply and store it.
     async fn change(
         &self,
         caller: &Caller,
         request: InternalRaftRequest,
     ) -> Result<Option<pb::ResponseHeader>, Status> {
+        if let Some(change) = Change::of(&request) {
+            change.check_name().map_err(Status::invalid_argument)?;
+        }
         self.node.check_knows_users().await.map_err(Status::failed_precondition)?;
         match self.node.propose(caller, request).await? {
             Applied::Empty => Ok(self.header()),
@@ -234,14 +238,10 @@ impl Auth {
         if user.options.is_some_and(|options| options.no_password) {
             return Err(login.refuse(EtcdError::PasswordNotWanted));
         }
-        let logins = &self.node.users.logins;
-        let turn = logins.turn(login.address).await;
-        // While this login has waited, others from the same address may have failed.
-        logins.admit(login.address, &login.name).map_err(|error| login.refuse(error))?;
-        match logins.check(turn, &login.name, user.password.clone(), login.password.clone()).await? {
-            true => Ok(auth.revision()),
-            false => Err(login.refuse(EtcdError::AuthFailed)),
-        }
+        let Login { address, name, password, .. } = login;
+        let attempt = Attempt { address: *address, user: name, hash: &user.password, password, is_basic: false };
+        self.node.users.logins.check(attempt).await.map_err(|error| login.refuse(error))?;
+        Ok(auth.revision())
     }
 
     /// The token of a user who has logged in. Only a signed one has to be made: all members know a simple one already.
@@ -264,7 +264,7 @@ impl Auth {
 /// A user who wants to log in.
 struct Login {
     name: String,
-    password: Arc<str>,
+    password: String,
     /// The account of the client's connection, if there is one.
     account: Option<Account>,
     address: IpAddr,
@@ -275,7 +275,7 @@ impl Login {
         let account = request.extensions().get::<Account>().cloned();
         let address = address_of(account.as_ref().map_or("", Account::remote));
         let pb::AuthenticateRequest { name, password } = request.into_inner();
-        Login { name, password: password.into(), account, address }
+        Login { name, password, account, address }
     }
 
     /// Reports a failed login.

@@ -36,7 +36,12 @@ pub async fn counted<F: Future<Output = Response>>(
     mut request: Request,
     answer: impl FnOnce(Request) -> F,
 ) -> Response {
-    let Some(of) = METRICS.calls.method(request.uri().path()) else { return answer(request).await };
+    let Some(of) = METRICS.calls.method(request.uri().path()) else {
+        return match unknown_method(request.uri().path()) {
+            Some(refusal) => refusal.into_http(),
+            None => answer(request).await,
+        };
+    };
     let account = request.extensions().get::<Account>().cloned();
     let mut call = Call::new(of, request.headers(), account.clone());
     let is_gzip = match gzip::is_used(request.headers()) {
@@ -61,6 +66,15 @@ pub async fn counted<F: Future<Output = Response>>(
     // A status in the headers means that the call has failed without a message, and no trailers will follow.
     call.code = response.headers().get("grpc-status").map(|v| Code::from_bytes(v.as_bytes()));
     call.answer_with(response)
+}
+
+/// grpc-go's error for a path that is none of the methods, if its service exists.
+fn unknown_method(path: &str) -> Option<Status> {
+    let (service, method) = path.strip_prefix('/')?.rsplit_once('/')?;
+    METRICS
+        .calls
+        .has_service(service)
+        .then(|| Status::unimplemented(format!("unknown method {method} for service {service}")))
 }
 
 /// A call in progress. If it is dropped without a code, the client has gone away and the call counts as cancelled.

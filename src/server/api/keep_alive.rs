@@ -22,6 +22,7 @@ use super::status;
 use super::stream_codec::{StreamCodec, buffers};
 use crate::member::error::EtcdError;
 use crate::server::traces::{Parent, calls, requests as spans};
+use crate::server::users::Proof;
 
 /// Maximum number of keep-alives of one stream that are renewed together.
 const BATCH: usize = 256;
@@ -44,6 +45,7 @@ pub async fn answer(
 pub async fn open(forwarder: Forwarder, request: Request<Requests>) -> Result<Answers, Status> {
     let node = forwarder.node.clone();
     let caller = node.admit(&request).await?;
+    let caller = Proof::of(&request).name(caller);
     let leaderless: Option<Leaderless> =
         super::wants_leader(request.metadata().as_ref()).then(|| Box::pin(async move { node.leaderless().await }) as _);
     let renewer = Renewer {

@@ -23,13 +23,11 @@ pub struct Rights {
     account: Option<Account>,
     /// Leases that the user may renew, each with the [`Node::lease_changes`] before the check.
     permitted: BTreeMap<i64, u64>,
-    /// Whether the user had the right at the revision at which it was identified.
-    is_identified: bool,
 }
 
 impl Rights {
     pub fn new(caller: Caller, account: Option<Account>) -> Rights {
-        Rights { caller, account, permitted: BTreeMap::new(), is_identified: false }
+        Rights { caller, account, permitted: BTreeMap::new() }
     }
 
     /// Fails unless the user may renew all of these leases.
@@ -39,18 +37,9 @@ impl Rights {
         if unknown.is_empty() {
             return Ok(());
         }
-        // As for a watch, the stream continues after a change of users that leaves its user the right. Users can change
-        // again while the keys are read.
-        loop {
-            if self.is_identified {
-                self.caller = node.renewed(&self.caller);
-            }
-            match Box::pin(self.check(node, &unknown)).await {
-                Err(EtcdError::AuthOldRevision) if self.is_identified => {}
-                result => break result?,
-            }
-        }
-        self.is_identified = true;
+        Box::pin(self.check(node, &unknown)).await?;
+        // As for a watch, the stream continues after a change of users that leaves its user the right.
+        self.caller = node.renewed(&self.caller);
         if self.permitted.len() + unknown.len() > MAX_PERMITTED {
             self.permitted.clear();
         }

@@ -76,9 +76,12 @@ enum OnDrop {
 impl Queues {
     /// Starts a client's session, if its request can be served.
     pub async fn admit<T>(&self, request: &Request<T>) -> Result<Session, Status> {
-        let caller = self.node.admit(request).await?;
+        let caller = self.node.admit(request).await.map_err(|error| match error {
+            EtcdError::InvalidAuthToken => without_code(error.into()),
+            error => error.into(),
+        })?;
         self.node.require_new_identity(&caller).map_err(|error| without_code(error.into()))?;
-        Ok(Session { queues: self.clone(), caller })
+        Ok(Session { queues: self.clone(), caller: Proof::of(request).name(caller) })
     }
 }
 

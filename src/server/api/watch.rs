@@ -285,7 +285,11 @@ async fn open(
     node: Arc<Node>,
     request: Request<Streaming<WatchRequest>>,
 ) -> Result<WatchStream<Streaming<WatchRequest>>, Status> {
-    let caller = node.admit(&request).await?;
+    let caller = match node.admit(&request).await {
+        // As in etcd, the stream stays open, and each of its watches is refused with this reason.
+        Err(EtcdError::InvalidAuthToken) => Caller::Client,
+        admitted => admitted?,
+    };
     let proof = Proof::of(&request);
     let wants_leader = super::wants_leader(request.metadata().as_ref());
     let account = request.extensions().get::<Account>().cloned();

@@ -22,10 +22,7 @@ pub struct Rights {
 impl Rights {
     pub fn new(node: &Node, caller: Caller, proof: Proof) -> Rights {
         let checked = node.auth_changes();
-        // While authentication is disabled, callers have no names. The name in a certificate is kept nevertheless, in
-        // case authentication is enabled while the stream is open.
-        let caller = node.identify_again(&caller, &proof).unwrap_or(caller);
-        Rights { caller, proof, keys: WatchedKeys::default(), checked }
+        Rights { caller: proof.name(caller), proof, keys: WatchedKeys::default(), checked }
     }
 
     /// `account` is that of the client's connection, if there is one.

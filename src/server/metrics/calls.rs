@@ -113,6 +113,11 @@ impl Calls {
         self.methods.iter().find(|method| method.path == path)
     }
 
+    /// Whether a service has this name, such as `etcdserverpb.KV`.
+    pub(crate) fn has_service(&self, service: &str) -> bool {
+        self.methods.iter().any(|method| method.path[1..].split('/').next() == Some(service))
+    }
+
     /// Records the end of a call.
     pub fn handled(&self, of: &MethodMetrics, code: tonic::Code, seconds: f64) {
         if self.has_handling.load(Ordering::Relaxed) {

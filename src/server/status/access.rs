@@ -18,6 +18,7 @@ use crate::server::denied;
 use crate::server::http::plain;
 use crate::server::known_passwords::credentials;
 use crate::server::login_limits::address_of;
+use crate::server::logins::Attempt;
 
 /// How long the page waits for news about a token that another member has issued. Without a leader, none come.
 const TOKEN_LIMIT: Duration = Duration::from_secs(1);
@@ -70,7 +71,8 @@ impl Status {
         let user = auth.user(name).filter(|user| !user.options.is_some_and(|options| options.no_password));
         let user = user.ok_or(EtcdError::AuthFailed)?;
         let address = address_of(account.map_or("", Account::remote));
-        self.passwords.check(&self.node.users.logins, address, name, &user.password, password).await?;
+        let attempt = Attempt { address, user: name, hash: &user.password, password, is_basic: true };
+        self.node.users.logins.check(attempt).await?;
         Ok(Caller::User(name.into(), auth.revision()))
     }
 }

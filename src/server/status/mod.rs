@@ -38,7 +38,6 @@ use self::latencies::Latencies;
 use self::report::Report;
 use super::http::only;
 use super::jobs::backups::Backups;
-use super::known_passwords::KnownPasswords;
 use super::node::Node;
 use super::peer::Transport;
 
@@ -51,22 +50,13 @@ pub struct Status {
     latencies: Latencies,
     /// The leader's id, or 0, and since when.
     leader: Mutex<(u64, Instant)>,
-    passwords: KnownPasswords,
 }
 
 impl Status {
     pub fn new(node: Arc<Node>, transport: Transport, name: String, backups: Option<Arc<Backups>>) -> Status {
         let now = Instant::now();
         stages::ELECTION.begin(now);
-        Status {
-            node,
-            transport,
-            name,
-            backups,
-            latencies: Latencies::default(),
-            leader: Mutex::new((0, now)),
-            passwords: KnownPasswords::default(),
-        }
+        Status { node, transport, name, backups, latencies: Latencies::default(), leader: Mutex::new((0, now)) }
     }
 
     /// Follows the leader and the latencies, until the member stops.

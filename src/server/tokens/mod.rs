@@ -75,6 +75,11 @@ impl Tokens {
         })
     }
 
+    /// Whether tokens are simple ones, which end with their login. A JWT is too old after any change of users instead.
+    pub(crate) fn are_simple(&self) -> bool {
+        matches!(self.0, Kind::Simple(_))
+    }
+
     /// The random part of a new simple token. It is empty for the other kinds.
     pub fn new_prefix(&self) -> String {
         match self.0 {

@@ -5,6 +5,7 @@ mod failures;
 mod gateway;
 mod grpc;
 mod merging;
+mod users;
 pub mod v2;
 mod watchers;
 
@@ -15,8 +16,8 @@ use crate::util::process::{Cluster, Kind, Port};
 use crate::util::start::{Ended, Running, command, lockstepd, run_to_end, start};
 
 /// A running proxy, and the port on which it listens.
-struct Proxy {
-    port: Port,
+pub struct Proxy {
+    pub port: Port,
     process: Running,
 }
 
@@ -33,7 +34,7 @@ impl Proxy {
         Proxy { port, process }
     }
 
-    fn in_front_of(kind: &str, cluster: &Cluster, flags: &[&str]) -> Proxy {
+    pub fn in_front_of(kind: &str, cluster: &Cluster, flags: &[&str]) -> Proxy {
         let endpoints = format!("--endpoints={}", cluster.endpoints());
         Proxy::start(kind, &[&[endpoints.as_str()], flags].concat())
     }

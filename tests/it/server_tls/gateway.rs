@@ -11,7 +11,14 @@ const REFUSED: &str =
 impl Server {
     /// The status, the headers and the body of a response to the client with this certificate.
     fn request(&self, pki: &Pki, certificate: &str, method: &str, path: &str, body: &str) -> (u16, String, String) {
-        let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        self.exchange(
+            pki,
+            certificate,
+            &format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()),
+        )
+    }
+
+    fn exchange(&self, pki: &Pki, certificate: &str, request: &str) -> (u16, String, String) {
         let text = runtime().block_on(async {
             let client = Client::new(pki.client(certificate)).expect("the client's files are good");
             let socket = TcpStream::connect(self.address("client")).await.expect("the port is open");
@@ -62,6 +69,67 @@ fn cve_2018_16886_the_gateway_refuses_certificates_with_a_name() {
     });
     let responses: Vec<_> = responses.collect();
     assert!(responses.iter().all(|some| *some == responses[0]), "{responses:#?}");
+}
+
+/// Better than etcd, which refuses every request with such a certificate.
+#[test]
+fn a_client_with_a_named_certificate_logs_in_and_never_is_the_user_of_that_name() {
+    let pki = Pki::new();
+    pki.0.issue("root", &["localhost"]);
+    let flags = "$CERT --trusted-ca-file=DIR/ca.pem --client-cert-auth $PEER_CERT --bcrypt-cost=4";
+    let server = Server::start(&lockstepd(), &pki, flags);
+    let ask = |path: &str, more: &str, body: &str| {
+        let request = format!("POST /v3/{path} HTTP/1.0\r\n{more}Content-Length: {}\r\n\r\n{body}", body.len());
+        let (status, _, body) = server.exchange(&pki, "root", &request);
+        (status, body)
+    };
+    for (path, body) in [
+        ("auth/user/add", r#"{"name":"root","password":"root"}"#),
+        ("auth/user/add", r#"{"name":"weak","password":"weak"}"#),
+        ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
+        ("auth/enable", "{}"),
+        ("auth/status", "{}"),
+    ] {
+        assert_eq!(ask(path, "", body).0, 200, "{path}");
+    }
+    let [root, weak] = ["root", "weak"].map(|name| {
+        let (_, body) = ask("auth/authenticate", "", &format!(r#"{{"name":"{name}","password":"{name}"}}"#));
+        serde_json::from_str::<serde_json::Value>(&body).expect("JSON")["token"].as_str().expect("a token").to_owned()
+    });
+    let range = r#"{"key":"YQ=="}"#;
+    for name in ["Authorization", "Grpc-Metadata-Authorization", "Grpc-Metadata-Token"] {
+        for (token, status) in [(&root[..], 200), (&weak, 403), ("aaaa.1", 401), ("", 401), ("Bearer ", 401)] {
+            assert_eq!(ask("kv/range", &format!("{name}: {token}\r\n"), range).0, status, "{name}: {token}");
+        }
+    }
+    assert_eq!(ask("kv/range", "Cookie: token=x\r\n", range), (400, REFUSED.to_owned()));
+
+    // A websocket ignores the header `Authorization`. So its call has no token, and must not have a user either.
+    let protocol = format!("Sec-WebSocket-Protocol: Bearer, {root}");
+    for (more, expected) in [(&protocol[..], r#"{"header":"#), ("Authorization: x", "user name is empty")] {
+        let heard = runtime().block_on(async {
+            let client = Client::new(pki.client("root")).expect("the client's files are good");
+            let socket = TcpStream::connect(server.address("client")).await.expect("the port is open");
+            let mut stream = client.connect(Stream::Tcp(socket), "127.0.0.1", Protocol::Http1).await.expect("TLS");
+            let handshake = format!(
+                "GET /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+                 Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n{more}\r\n\r\n"
+            );
+            stream.write_all(handshake.as_bytes()).await.expect("the handshake is sent");
+            let mut heard = Vec::new();
+            while !heard.ends_with(b"\r\n\r\n") {
+                heard.push(stream.read_u8().await.expect("the head of the response"));
+            }
+            // A frame of text whose mask is zero.
+            let frame = [&[0x81, 0x80 | range.len() as u8, 0, 0, 0, 0], range.as_bytes()].concat();
+            stream.write_all(&frame).await.expect("the request is sent");
+            while !heard.ends_with(b"}") {
+                heard.push(stream.read_u8().await.expect("a message"));
+            }
+            String::from_utf8_lossy(&heard).into_owned()
+        });
+        assert!(heard.contains(expected), "{more}: {heard}");
+    }
 }
 
 /// In the v2 API, a certificate names a user, who needs no password. With any other certificate, a client is a guest.

@@ -1,16 +1,20 @@
 //! Wrong passwords are limited for each address and in total. Nobody can lock out others, or slow them down.
 
+use std::io::Write;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use lockstep::base64;
 use lockstep::proto::etcdserverpb::*;
 use lockstep::server::login_limits::{LoginLimits, MAX_ADDRESSES, address_of};
 use proptest::prelude::*;
 
-use super::{add_user, error, put, with_alice};
-use crate::gateway::ask;
+use super::{FLAGS, add_user, change_password, error, put, with_alice};
+use crate::gateway::{ask, connect};
+use crate::proxy::Proxy;
 use crate::util::client::Client;
+use crate::util::load::wait_until;
 use crate::util::process::{Cluster, Kind};
 
 const WRONG: &str = "etcdserver: authentication failed, invalid user ID or password";
@@ -31,18 +35,19 @@ fn cve_2020_15115_a_flood_of_guesses_is_limited_and_locks_out_nobody() {
     let from = |address: &str| Client::connect_from(Some(address.parse().expect("an address")), &url);
 
     let mut clumsy = from("127.0.0.4");
-    for _ in 0..5 {
-        assert_eq!(error(clumsy.authenticate(login("alice", "alcie"))), WRONG);
+    for n in 0..5 {
+        assert_eq!(error(clumsy.authenticate(login("alice", &format!("alcie{n}")))), WRONG);
     }
     clumsy.log_in("alice", "alice").expect("the right password");
 
-    let (began, is_over) = (Instant::now(), AtomicBool::new(false));
+    let (began, is_over, guesses) = (Instant::now(), AtomicBool::new(false), AtomicU64::new(0));
     let checked = std::thread::scope(|scope| {
         let flood = (0..10).map(|_| {
             scope.spawn(|| {
                 let (client, mut checked, mut refused) = (from("127.0.0.2"), 0, 0);
                 while refused == 0 || !is_over.load(Ordering::Relaxed) {
-                    match error(client.authenticate(login("alice", "guess"))).as_str() {
+                    let guess = guesses.fetch_add(1, Ordering::Relaxed).to_string();
+                    match error(client.authenticate(login("alice", &guess))).as_str() {
                         WRONG => checked += 1,
                         TOO_MANY => refused += 1,
                         other => panic!("{other}"),
@@ -72,8 +77,8 @@ fn the_gateway_has_the_same_limits() {
     let (_root, alice) = with_alice(&cluster);
     let url = cluster.members[0].client_url();
     let log_in = |body: &str| ask(&url, "POST", "/v3/auth/authenticate", "", body.as_bytes());
-    for _ in 0..10 {
-        assert_eq!(log_in(r#"{"name":"alice","password":"guess"}"#).status, 400);
+    for n in 0..10 {
+        assert_eq!(log_in(&format!(r#"{{"name":"alice","password":"guess{n}"}}"#)).status, 400);
     }
     let refused = log_in(r#"{"name":"alice","password":"alice"}"#);
     assert!(refused.status == 429 && refused.body.contains(TOO_MANY), "{refused:?}");
@@ -81,6 +86,98 @@ fn the_gateway_has_the_same_limits() {
     assert_eq!(log_in(r#"{"name":"root","password":"root"}"#).status, 200);
     // Those who have a token need no login.
     alice.put(put("a")).expect("a put");
+}
+
+fn basic(password: &str) -> String {
+    format!("Authorization: Basic {}\r\n", base64::encode(format!("root:{password}").as_bytes()))
+}
+
+/// A member whose users `root` of both APIs have the password `root`.
+fn member_with_both_roots(flags: &[&str]) -> Cluster {
+    let flags = [flags, &["--enable-v2", "--enable-status-page"]].concat();
+    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("a member");
+    with_alice(&cluster);
+    for (page, body) in [("users/root", r#"{"user":"root","password":"root"}"#), ("enable", "")] {
+        let answer = ask(&cluster.members[0].client_url(), "PUT", &format!("/v2/auth/{page}"), "", body.as_bytes());
+        assert!(answer.status < 300, "{answer:?}");
+    }
+    cluster
+}
+
+/// Sends a password of `root` to a URL. Returns whether it was accepted, and the answer.
+type Way = fn(&str, &str) -> (bool, String);
+
+fn by_page(url: &str, path: &str, password: &str) -> (bool, String) {
+    let answer = ask(url, "GET", path, &basic(password), b"");
+    (answer.status == 200, format!("{answer:?}"))
+}
+
+fn by_grpc(url: &str, password: &str) -> (bool, String) {
+    let refusal = error(Client::connect(url).authenticate(login("root", password)));
+    (refusal.is_empty(), refusal)
+}
+
+fn by_gateway(url: &str, password: &str) -> (bool, String) {
+    let body = format!(r#"{{"name":"root","password":"{password}"}}"#);
+    let answer = ask(url, "POST", "/v3/auth/authenticate", "", body.as_bytes());
+    (answer.status == 200, format!("{answer:?}"))
+}
+
+#[test]
+fn repeats_count_once_and_beyond_the_limit_all_passwords_get_the_same_answer() {
+    // The kind of the proxy in front of the member, if there is one.
+    let ways: [(&str, Way); 6] = [
+        ("", |url, password| by_page(url, "/status.json", password)),
+        ("", |url, password| by_page(url, "/v2/auth/users", password)),
+        ("", by_grpc),
+        ("", by_gateway),
+        ("grpc-proxy", by_grpc),
+        ("gateway", |url, password| by_page(url, "/status.json", password)),
+    ];
+    for (at, (kind, send)) in ways.into_iter().enumerate() {
+        let cluster = member_with_both_roots(&FLAGS);
+        let proxy = (!kind.is_empty()).then(|| Proxy::in_front_of(kind, &cluster, &[]));
+        let url = proxy.as_ref().map_or_else(|| cluster.members[0].client_url(), |proxy| proxy.port.url());
+        let began = Instant::now();
+        for _ in 0..15 {
+            assert!(!send(&url, "stale").0 && !send(&url, "staler").0 && send(&url, "root").0, "way {at}");
+        }
+        (0..12).for_each(|n| assert!(!send(&url, &format!("guess{n}")).0, "way {at}"));
+        let answers = ["root", "stale", "another"].map(|password| send(&url, password));
+        // After 10 s, the next password is checked.
+        let is_in_time = began.elapsed() < Duration::from_secs(10);
+        assert!(!is_in_time || answers.iter().all(|answer| *answer == answers[2]), "way {at}: {answers:#?}");
+    }
+}
+
+#[test]
+fn a_new_password_voids_what_was_remembered() {
+    let cluster = member_with_both_roots(&FLAGS);
+    let url = cluster.members[0].client_url();
+    let accepted = || ["root", "next"].map(|password| by_page(&url, "/status.json", password).0);
+    assert_eq!(accepted(), [true, false]);
+    change_password(&super::logged_in(&url, "root"), "root", "next");
+    assert_eq!(accepted(), [false, true]);
+}
+
+/// The remembered password is accepted in a fraction of the time of a hash. It must not overtake guesses that were sent
+/// before it.
+#[test]
+fn guesses_that_are_under_way_count_before_the_remembered_password() {
+    let cluster = member_with_both_roots(&["--unsafe-no-fsync"]);
+    let url = cluster.members[0].client_url();
+    assert!(by_page(&url, "/status.json", "root").0);
+    let began = Instant::now();
+    let guesses = (0..30).map(|n| {
+        let mut stream = connect(&url);
+        write!(stream, "GET /status.json HTTP/1.1\r\nHost: localhost\r\n{}\r\n", basic(&format!("guess{n}"))).unwrap();
+        stream
+    });
+    let _waiting: Vec<_> = guesses.collect();
+    // The member has read the guesses by the time at which it has refused the first one.
+    wait_until("a guess is refused", || cluster.members[0].log().contains("denied a request"));
+    let (is_accepted, answer) = by_page(&url, "/status.json", "root");
+    assert!(!is_accepted || began.elapsed() >= Duration::from_secs(10), "{answer}");
 }
 
 /// A login in the test of the rules.

@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use bytes::Bytes;
 use http::uri::PathAndQuery;
 use lockstep::proto::etcdserverpb::auth_client::AuthClient;
 use lockstep::proto::etcdserverpb::cluster_client::ClusterClient;
@@ -13,6 +14,7 @@ use lockstep::proto::etcdserverpb::lease_client::LeaseClient;
 use lockstep::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use lockstep::proto::etcdserverpb::watch_client::WatchClient;
 use lockstep::proto::etcdserverpb::*;
+use lockstep::server::raw::Raw;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
@@ -149,8 +151,25 @@ impl Client {
         let (send, requests) = tokio::sync::mpsc::unbounded_channel();
         send.send(request).expect("the receiver is there");
         let requests = self.signed(tokio_stream::wrappers::UnboundedReceiverStream::new(requests));
-        let opened = self.runtime.block_on(WatchClient::new(self.channel.clone()).watch(requests));
+        let opened = self
+            .runtime
+            .block_on(WatchClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX).watch(requests));
         Watch { client: self, responses: opened.expect("a stream").into_inner(), send }
+    }
+
+    /// Sends these bytes as the only message of a call, and returns the first `count` responses.
+    pub fn call_raw(&self, path: &'static str, message: &[u8], count: usize) -> Result<Vec<Bytes>, Status> {
+        self.runtime.block_on(async {
+            let mut grpc = Grpc::new(self.channel.clone());
+            grpc.ready().await.expect("a connection");
+            let request = self.signed(Bytes::copy_from_slice(message));
+            let mut stream = grpc.server_streaming(request, PathAndQuery::from_static(path), Raw).await?.into_inner();
+            let mut answers = Vec::new();
+            while answers.len() < count {
+                answers.push(stream.message().await?.expect("another response"));
+            }
+            Ok(answers)
+        })
     }
 
     /// All responses of a `RangeStream` call.
@@ -170,7 +189,7 @@ impl Client {
     pub fn snapshot(&self) -> Result<Vec<SnapshotResponse>, Status> {
         self.runtime.block_on(async {
             let mut client = MaintenanceClient::new(self.channel.clone());
-            let mut stream = client.snapshot(SnapshotRequest {}).await?.into_inner();
+            let mut stream = client.snapshot(self.signed(SnapshotRequest {})).await?.into_inner();
             let mut answers = Vec::new();
             while let Some(answer) = stream.message().await? {
                 answers.push(answer);

@@ -224,7 +224,7 @@ fn users_hold_at_every_member_and_changes_are_not_lost() {
         assert_eq!(change(url, "u:pw", "GET", "users", &Value::Null).status, 401);
     }
 
-    // After too many wrong passwords, no further one is checked. Who was in before notices nothing.
+    // After too many wrong passwords, no further one of this user is checked, not even one that was correct before.
     let admitted = |user: &str| {
         let mut connection = Connection::open(&urls[0]);
         connection.log_in(user);
@@ -235,8 +235,8 @@ fn users_hold_at_every_member_and_changes_are_not_lost() {
     assert!(admitted("u:pw"));
     let other = json!({ "user": "other", "password": "pw", "roles": ["r01"] });
     assert_eq!(change(&urls[0], "root:secret", "PUT", "users/other", &other).status, 200);
-    (0..10).for_each(|_| assert!(!admitted("u:wrong") && !admitted("other:wrong")));
-    assert!(admitted("u:pw") && !admitted("other:pw"));
+    (0..12).for_each(|n| assert!(!admitted(&format!("u:wrong{n}"))));
+    assert!(!admitted("u:pw") && admitted("other:pw"));
 }
 
 fn names() -> impl Strategy<Value = Option<Vec<String>>> {

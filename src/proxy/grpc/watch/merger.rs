@@ -7,6 +7,7 @@
 //! * If the connection to the member fails, all watches are created again from the revisions that they have reached.
 //! * If a client does not take its events, it leaves the shared watch. Once it has read what waits for it, it gets a
 //!   watch from its own revision, and returns when it has caught up.
+//! * If the member refuses the token in either case, the client's stream ends, so that it resumes with a new one.
 //!
 //! This module neither waits nor uses a connection. It returns the requests for the member with [`Merger::requests`].
 
@@ -20,6 +21,7 @@ use lockstep_proto::etcdserverpb::{
 use tonic::Status;
 
 use super::outbox::{Frame, Outbox, Shared};
+use crate::client::credentials::needs_login;
 use crate::member::error::EtcdError;
 use crate::proxy::grpc::namespace::Namespace;
 use crate::server::metrics::METRICS;
@@ -373,14 +375,27 @@ impl Merger {
         self.merge(id);
     }
 
-    /// The member has not created the watch. Clients whose watch existed before see that it was canceled.
+    /// The member has not created the watch. Clients whose watch existed before see that it was canceled, unless they
+    /// only need a new token.
     fn refused(&mut self, id: SharedId, response: &WatchResponse) {
         for ((stream, watch_id), client) in self.remove(id).into_iter().flat_map(|watch| watch.clients) {
+            if client.is_told && needs_login(&response.cancel_reason) {
+                self.ask_for_login(stream, &response.cancel_reason);
+                continue;
+            }
             let Some(stream) = self.streams.get_mut(&stream) else { continue };
             stream.watches.remove(&watch_id);
             let watch_id = if client.is_told { watch_id } else { response.watch_id };
             stream.outbox.push(WatchResponse { watch_id, created: !client.is_told, ..response.clone() });
         }
+    }
+
+    /// Ends a stream whose watches cannot continue with its token. etcd's clients give up a canceled watch, and a
+    /// stream that ends with `Unauthenticated`. After `Unavailable`, they log in and resume each watch where it is.
+    fn ask_for_login(&mut self, stream: StreamId, reason: &str) {
+        let Some(of) = self.streams.get(&stream) else { return };
+        of.outbox.end(Status::unavailable(reason.rsplit_once("desc = ").map_or(reason, |(_, error)| error)));
+        self.close(stream);
     }
 
     /// The member has canceled the watch, usually because its next events are compacted. Clients that do not need these

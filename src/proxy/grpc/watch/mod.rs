@@ -30,7 +30,7 @@ use super::caller::{Caller, Rights};
 use super::namespace::Namespace;
 use super::payloads;
 use super::raw::{Raw, decode};
-use super::shared::SharedTasks;
+use super::shared::{SharedTasks, may_share};
 use super::upstream::Upstream;
 use crate::member::error::EtcdError;
 use crate::server::api::watch::WatchMemory;
@@ -53,11 +53,25 @@ impl Watches {
         Watches { upstream, namespace, hubs: SharedTasks::default(), last_stream: AtomicU64::new(0) }
     }
 
+    /// Opens a client's stream.
+    pub(crate) async fn admit(&self, request: Request<Streaming<Bytes>>) -> WatchStream {
+        let caller = Caller::of(&request);
+        self.join(&caller, may_share(&self.upstream, &caller).await, request)
+    }
+
+    /// Opens a stream without a check of its token. If it has one, it shares no watches with other streams.
+    #[doc(hidden)]
     pub fn open(&self, request: Request<Streaming<Bytes>>) -> WatchStream {
         let caller = Caller::of(&request);
-        let hub = self.hubs.get((caller.rights(), caller.needs_leader()), |(rights, needs_leader)| {
+        self.join(&caller, caller.rights().are_anonymous(), request)
+    }
+
+    fn join(&self, caller: &Caller, is_shared: bool, request: Request<Streaming<Bytes>>) -> WatchStream {
+        let start = |(rights, needs_leader): &(Rights, bool)| {
             hub::start(self.upstream.clone(), Caller::with(rights, *needs_leader), self.namespace.clone())
-        });
+        };
+        let key = (caller.rights(), caller.needs_leader());
+        let hub = if is_shared { self.hubs.get(key, start) } else { start(&key) };
         let id = self.last_stream.fetch_add(1, Ordering::Relaxed);
         let outbox = Arc::new(Outbox::default());
         let _ = hub.send(Command::Open(id, outbox.clone()));

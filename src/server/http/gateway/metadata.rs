@@ -6,6 +6,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use crate::server::connection::limits::Account;
+use crate::server::users::FROM_GATEWAY;
+
 /// The request headers that grpc-gateway regards as permanent headers of HTTP. They are forwarded with the prefix
 /// `grpcgateway-`.
 const PERMANENT: [&str; 24] = [
@@ -49,7 +52,7 @@ const RESERVED: [&str; 9] = [
 ];
 
 /// Returns the metadata of the call, and the time limit that the header `grpc-timeout` sets.
-pub fn of(headers: &HeaderMap) -> Result<(MetadataMap, Option<Duration>), Status> {
+pub fn of(headers: &HeaderMap, account: Option<&Account>) -> Result<(MetadataMap, Option<Duration>), Status> {
     let limit = match headers.get("grpc-timeout").map(|v| v.to_str().unwrap_or_default()).filter(|v| !v.is_empty()) {
         Some(text) => {
             Some(duration(text).ok_or_else(|| Status::invalid_argument(format!("invalid grpc-timeout: {text}")))?)
@@ -72,6 +75,10 @@ pub fn of(headers: &HeaderMap) -> Result<(MetadataMap, Option<Duration>), Status
         {
             out.append(name, value.clone());
         }
+    }
+    // This mark keeps the name in the connection's certificate from becoming the user, also without `Accept`.
+    if account.and_then(Account::user).is_some_and(|name| !name.is_empty()) {
+        out.entry(&FROM_GATEWAY).or_insert(HeaderValue::from_static("*/*"));
     }
     let host = headers.get("x-forwarded-host").or(headers.get(header::HOST));
     if let Some(host) = host {

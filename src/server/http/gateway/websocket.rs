@@ -159,7 +159,7 @@ fn as_post(mut request: Parts) -> Parts {
 
 /// The client's token. Scripts in a browser cannot set the header `Authorization` of a handshake. So etcd takes the
 /// token from a cookie, or from the names of subprotocols: `Bearer, TOKEN`.
-fn authorization(headers: &HeaderMap) -> Option<HeaderValue> {
+pub(super) fn authorization(headers: &HeaderMap) -> Option<HeaderValue> {
     let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
     let mut cookies = cookies.flat_map(|value| value.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
     let token = match cookies.find(|(name, _)| *name == TOKEN_COOKIE) {

@@ -35,7 +35,6 @@ use super::{access, fallback, plain};
 use crate::golang::escape_path;
 use crate::member::v2::path;
 use crate::server::connection::limits::Account;
-use crate::server::known_passwords::KnownPasswords;
 use crate::server::node::Node;
 use crate::server::reconfigure::Reconfigure;
 use crate::server::v2v3::V3Keys;
@@ -48,7 +47,6 @@ struct Api {
     node: Arc<Node>,
     reconfigure: Arc<Reconfigure>,
     stats: Arc<Stats>,
-    passwords: Arc<KnownPasswords>,
     /// With `--experimental-enable-v2v3`, the keys of the v3 store that are served.
     v3_keys: Option<Arc<V3Keys>>,
 }
@@ -59,7 +57,7 @@ pub(in crate::server) fn router(
     stats: Arc<Stats>,
     v3_keys: Option<V3Keys>,
 ) -> Router {
-    let api = Api { node, reconfigure, stats, passwords: Arc::default(), v3_keys: v3_keys.map(Arc::new) };
+    let api = Api { node, reconfigure, stats, v3_keys: v3_keys.map(Arc::new) };
     Router::new().route("/v2/{*path}", any(answer)).with_state(api)
 }
 

@@ -16,6 +16,7 @@ use crate::server::denied;
 use crate::server::http::v2::Api;
 use crate::server::known_passwords::credentials;
 use crate::server::login_limits::address_of;
+use crate::server::logins::Attempt;
 
 /// The directory of the tree that has the users, as in etcd.
 pub const DIRECTORY: &str = "/2";
@@ -150,8 +151,8 @@ impl Client<'_> {
 
     async fn check(&self, user: &User, password: &str) -> Result<(), EtcdError> {
         let address = address_of(self.account().map_or("", Account::remote));
-        let (known, logins) = (&self.api.passwords, &self.api.node.users.logins);
-        known.check(logins, address, &user.name, user.password.as_bytes(), password).await
+        let attempt = Attempt { address, user: &user.name, hash: user.password.as_bytes(), password, is_basic: true };
+        self.api.node.users.logins.check(attempt).await
     }
 
     fn deny(&self, user: &str, error: EtcdError, key: &str) {
