@@ -49,7 +49,7 @@ pub static ISSUE_FLAGS: &[Flag] = &[
     CA_KEY,
     flag("hosts", Of::List, "", "host names and IP addresses of the machine (this machine itself is always included)"),
     flag("name", Of::Text, "", "common name, and name of the files (default: server, peer or client)"),
-    flag("no-common-name", Of::Bool, "false", "a certificate that names no user, for clients of the JSON gateway"),
+    flag("no-common-name", Of::Bool, "false", "a certificate that names no user, such as for a proxy"),
     flag("years", Of::Int, "1", "how long it is valid"),
     flag("force", Of::Bool, "false", "replace existing files"),
 ];

@@ -100,8 +100,8 @@ impl Probe {
         let is_page = !self.is_call() && (!checks_host || self.host == "good.example");
         let is_permitted = match family {
             ShortCall | Call => self.is_call() && is_root,
-            // The gateway refuses a certificate with a name, whatever the token is.
-            Gateway => is_page && credentials == Credentials::Token && at.role != Role::V2Proxy,
+            // The name in a certificate does not count at the gateway, not even that of a proxy.
+            Gateway => is_page && credentials == Credentials::Token,
             Profile => is_page && is_root,
             V2 | Open(_) => is_page,
         };
@@ -114,6 +114,7 @@ impl Probe {
         match self.family {
             ShortCall | Call => false,
             V2 | Profile => true,
+            Gateway if at.role == Role::V2Proxy && self.credentials == Credentials::Token => true,
             Gateway | Open(_) => self.is_http2 && (!has_http2_pages || self.kind.starts_with(GRPC)),
         }
     }
