@@ -3,6 +3,8 @@
 //!
 //! Most tests build HTTP/2 frames by hand, so they do not depend on the server's HTTP/2 library.
 
+mod table;
+
 use std::io::{Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
