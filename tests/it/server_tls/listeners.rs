@@ -105,7 +105,8 @@ impl Probe {
             Profile => is_page && is_root,
             V2 | Open(_) => is_page,
         };
-        is_permitted && at.serves.contains(&family)
+        // Members speak only HTTP/1.1 with each other.
+        is_permitted && at.serves.contains(&family) && !(self.is_http2 && at.role == Role::Peer)
     }
 
     /// The differences that `docs/reference/compatibility.md` lists.
@@ -210,7 +211,8 @@ impl Site {
         pki.0.issue_with("nameless", &["127.0.0.1"], |params| params.distinguished_name = DistinguishedName::new());
         let flags = format!("{MEMBER} {}", if is_ours { "--enable-v2" } else { "" });
         let whole = Server::start(program, &pki, &flags);
-        let split = Server::start(program, &pki, &format!("{flags} --listen-client-http-urls=https://$http"));
+        let split =
+            Server::start(program, &pki, &format!("{flags} --listen-client-http-urls=https://$http,http://$http"));
         let [of_whole, of_split] =
             [whole.address("client"), split.address("http")].map(|address| runtime().block_on(prepare(&pki, &address)));
 
@@ -246,7 +248,7 @@ impl Site {
 
         let tls = |member: &Server, port| format!("https://{}", member.address(port));
         let socket = |member: &Server| format!("unix://{}/socket:0", member.dir.path().display());
-        let listeners: [(Role, String, &[Family], &String); 13] = [
+        let listeners: [(Role, String, &[Family], &String); 14] = [
             (Role::Client, tls(&whole, "client"), ALL, &of_whole),
             (Role::Client, whole.address("plain"), ALL, &of_whole),
             (Role::Client, socket(&whole), ALL, &of_whole),
@@ -254,6 +256,7 @@ impl Site {
             (Role::Client, split.address("plain"), CALLS, &of_split),
             (Role::Client, socket(&split), CALLS, &of_split),
             (Role::Client, tls(&split, "http"), PAGES, &of_split),
+            (Role::Client, split.address("http"), PAGES, &of_split),
             (Role::Metrics, tls(&whole, "metrics"), &[Open("/health")], &of_whole),
             (Role::Peer, tls(&whole, "peer"), &[Open("/version")], &of_whole),
             (Role::GrpcProxy, grpc, PROXY, &of_whole),
@@ -286,7 +289,8 @@ impl Site {
                     {
                         return Ok(answer);
                     }
-                    let stream = dial(&self.pki, &at.address, credentials, is_http2).await;
+                    // The peer port refuses the handshake of a client that announces only HTTP/2.
+                    let stream = dial(&self.pki, &at.address, credentials, is_http2 && at.role != Role::Peer).await;
                     sender.insert(Sender::open(stream, is_http2).await?).ask(request).await
                 };
                 let answer = tokio::time::timeout(LIMIT, asking).await.unwrap_or_else(|_| panic!("{at:?} {probe:?}"));
@@ -330,8 +334,9 @@ fn every_listener_serves_only_what_its_guards_allow() {
         for (at, token) in &site.listeners {
             let certificate = Some(Credentials::Certificate).filter(|_| at.address.is_tls);
             for credentials in [Credentials::None, Credentials::Token].into_iter().chain(certificate) {
-                // Members speak only HTTP/1.1 with each other.
-                for is_http2 in [false, true].into_iter().filter(|is_http2| !is_http2 || at.role != Role::Peer) {
+                // etcd's peer port leaves a client of HTTP/2 waiting.
+                let has_http2 = site.is_ours || at.role != Role::Peer;
+                for is_http2 in [false, true].into_iter().filter(|is_http2| !is_http2 || has_http2) {
                     wrong.extend(runtime.block_on(site.probe(at, token, credentials, is_http2)));
                 }
             }
