@@ -66,7 +66,8 @@ fn an_image_has_the_libraries_that_resolve_names() {
     const NEW: &str = "_nss_files_gethostbyname2_r _nss_dns_gethostbyname2_r";
     const RESOLVERS: [&str; 3] = ["libnss_dns.so.2", "libnss_files.so.2", "libresolv.so.2"];
     // The content of libc, the libraries beside it, and those that the image gets with it.
-    let cases: [(&str, &[&str], Option<&[&str]>); 3] =
+    type Names = &'static [&'static str];
+    let cases: [(&str, Names, Option<Names>); 3] =
         [(NEW, &RESOLVERS, Some(&[])), ("", &RESOLVERS, Some(&RESOLVERS)), ("", &[], None)];
     for (libc, beside, expected) in cases {
         let dir = tempfile::tempdir().expect("a folder");
