@@ -116,6 +116,13 @@ const LEASES: &[Case] = &[
         "expired lease is still there",
         "9000 ms have passed",
     ),
+    // The grant is lost in a crash, and another entry takes its index and term.
+    (
+        "clocks 1 0; write 5 grant 7; write 5 revoke 7; commit 5; core; lead 1 term:2 commit:6
+         at 9000; clocks 1 9000; lead 1 term:2 commit:7",
+        "",
+        "",
+    ),
     (
         "clocks 1 0; grant 7 2; write 5 grant 7; commit 5; granted; core; lead 1 term:2 commit:6
          at 6000; clocks 1 6000; lead 1 term:2 commit:7",

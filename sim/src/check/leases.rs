@@ -19,6 +19,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use lockstep::member::raft::{Role, Status};
 use lockstep::mvcc::View;
 use lockstep::mvcc::read::{RangeOptions, Read};
@@ -56,7 +57,9 @@ pub struct Leases {
     /// The effects of log entries on leases and alarms, by index and term. An entry is recorded when the first
     /// member writes it to its log.
     entries: BTreeMap<(u64, u64), Act>,
-    written: u64,
+    /// The data of each written entry. The only voter of a cluster appends entries before its term is durable. After a
+    /// crash, it may write other entries with the same indexes and the same term.
+    data: BTreeMap<(u64, u64), Bytes>,
     committed: u64,
     alarms: Alarms,
     /// Counts requests and revocations, to know their order.
@@ -141,7 +144,7 @@ impl Leases {
             clocks: BTreeMap::new(),
             leases: BTreeMap::new(),
             entries: BTreeMap::new(),
-            written: 0,
+            data: BTreeMap::new(),
             committed: 0,
             alarms: Alarms::default(),
             sequence: 0,
@@ -222,11 +225,12 @@ impl Leases {
     fn persisted(&mut self, member: u64, entries: &[Entry]) {
         for entry in entries {
             let place = (entry.index(), entry.term());
-            if entry.index() <= self.written && self.entries.contains_key(&place) {
+            let data = entry.data.clone().unwrap_or_default();
+            if self.data.get(&place) == Some(&data) {
                 continue;
             }
-            self.written = self.written.max(entry.index());
-            let data = entry.data.as_deref().unwrap_or_default();
+            self.entries.remove(&place);
+            self.data.insert(place, data.clone());
             let Ok(request) = InternalRaftRequest::decode(data) else { continue };
             if let Some(grant) = &request.lease_grant {
                 self.entries.insert(place, Act::Grant { lease: grant.id, ttl_s: grant.ttl.max(1) });
@@ -238,7 +242,7 @@ impl Leases {
                 self.sequence += 1;
                 let clock = self.clocks.get(&member).copied().unwrap_or_default();
                 let revoked = Revoked { sequence: self.sequence, member, clock, led_ms: self.led_ms };
-                self.entries.entry(place).or_insert(Act::Revoke { lease: revoke.id, revoked });
+                self.entries.insert(place, Act::Revoke { lease: revoke.id, revoked });
             }
         }
     }
