@@ -71,7 +71,8 @@ fn no_lease_id_of_an_earlier_cluster_is_generated_again() {
     cluster.members[0].kill();
     copy(&cluster.members[0].data_dir, &copied);
 
-    let table: [(&str, &dyn Fn(&mut Member)); 4] = [
+    type Prepare<'a> = &'a dyn Fn(&mut Member);
+    let table: [(&str, Prepare<'_>); 4] = [
         ("restored", &|member| restore(&saved, member)),
         ("bootstrapped again", &|_| ()),
         ("started from a copy", &|member| copy(&copied, &member.data_dir)),
