@@ -92,13 +92,23 @@ impl Certificates {
         certificates.announced(systemd)
     }
 
-    /// The certificates of a proxy: for its clients, and for its connections to members.
+    /// The certificates of `grpc-proxy`: for its clients, for its metrics, and for its connections to members.
+    pub(crate) fn of_grpc_proxy(
+        clients: Option<Arc<Server>>,
+        metrics: Option<Arc<Server>>,
+        outgoing: Option<Arc<Client>>,
+        systemd: &Systemd,
+    ) -> Result<Certificates, String> {
+        Certificates { clients, metrics, outgoing, ..Certificates::default() }.announced(systemd)
+    }
+
+    #[doc(hidden)]
     pub fn of_proxy(
         clients: Option<Arc<Server>>,
         outgoing: Option<Arc<Client>>,
         systemd: &Systemd,
     ) -> Result<Certificates, String> {
-        Certificates { clients, outgoing, ..Certificates::default() }.announced(systemd)
+        Certificates::of_grpc_proxy(clients, None, outgoing, systemd)
     }
 
     /// The certificates of a proxy for the v2 API: for its clients, and for its connections to the peer ports and the

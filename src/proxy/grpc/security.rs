@@ -67,6 +67,11 @@ pub fn for_clients(flags: &Flags, host: &str) -> Result<Option<(Arc<Server>, Set
     Ok(Some((Arc::new(Server::new(settings)?), common)))
 }
 
+/// The same certificate for `--metrics-addr`. As in etcd, a client there must come from an address in its certificate.
+pub fn for_metrics(common: &Settings) -> Result<Arc<Server>, String> {
+    Server::new(ServerSettings { common: common.clone(), ..ServerSettings::default() }).map(Arc::new)
+}
+
 /// Prepares connections from the proxy to itself.
 pub fn to_itself(own: Option<&Settings>, url: &str) -> Result<Dialing, String> {
     let mut dialing = Dialing {

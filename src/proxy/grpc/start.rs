@@ -63,6 +63,7 @@ struct Ports {
     clients: Vec<Listener>,
     metrics: Vec<Listener>,
     certificate: Option<Arc<Server>>,
+    metrics_certificate: Option<Arc<Server>>,
     tls: Option<Settings>,
 }
 
@@ -75,8 +76,11 @@ impl Ports {
         let url = Url::parse(&format!("{scheme}://{address}"))?;
         let clients = Listener::bind_all(&[url], SocketOptions::default(), certificate.as_ref())?;
         info!(address, "listening for gRPC proxy client requests");
-        let metrics = metrics_port(&flags.text("metrics-addr"), certificate.as_ref())?;
-        Ok(Ports { clients, metrics, certificate, tls })
+        let metrics_address = flags.text("metrics-addr");
+        let metrics_certificate =
+            tls.as_ref().filter(|_| !metrics_address.is_empty()).map(security::for_metrics).transpose()?;
+        let metrics = metrics_port(&metrics_address, metrics_certificate.as_ref())?;
+        Ok(Ports { clients, metrics, certificate, metrics_certificate, tls })
     }
 }
 
@@ -159,7 +163,7 @@ async fn serve_until_signal(
     max_connections: usize,
 ) -> Result<i32, Refusal> {
     let systemd = Systemd::from_env();
-    let Ports { clients, metrics, certificate, tls } = ports;
+    let Ports { clients, metrics, certificate, metrics_certificate, tls } = ports;
     let registration = register(flags, &members)?;
     let leasing = lease_keys(flags, &members)?;
     let pages = pages(flags, &members, tls.as_ref())?;
@@ -171,7 +175,8 @@ async fn serve_until_signal(
     }
     let (stop, stopping) = channel(false);
     let mut signals = Signals::listen()?;
-    let certificates = Certificates::of_proxy(certificate, members.dialing.dialer.tls, &systemd)?;
+    let certificates =
+        Certificates::of_grpc_proxy(certificate, metrics_certificate, members.dialing.dialer.tls, &systemd)?;
     tokio::spawn(certificates.keep_current(stopping.clone(), systemd.clone()));
     let options = serve_options(flags, max_connections);
     tokio::spawn(serve(metrics, App::of_pages(pages), options, workers.clone(), stopping.clone()));

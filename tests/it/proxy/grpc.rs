@@ -271,7 +271,9 @@ fn tls_works_on_both_sides() {
         ]
     };
     let flags = own(&nameless.cert_file, &nameless.key_file);
-    let proxy = Proxy::start("grpc-proxy", &flags.each_ref().map(|flag| &**flag));
+    let metrics = Port::reserve();
+    let metrics_flag = format!("--metrics-addr=https://{}", metrics.address());
+    let mut proxy = Proxy::start("grpc-proxy", &[&flags.each_ref().map(|flag| &**flag)[..], &[&metrics_flag]].concat());
     let at = format!("https://{}", proxy.port.address());
     let identity = [
         format!("--cert={}", client.cert_file),
@@ -281,6 +283,10 @@ fn tls_works_on_both_sides() {
     let identity: Vec<&str> = identity.iter().map(String::as_str).collect();
     assert_eq!(ctl_ok(&at, &[&identity[..], &["put", "a", "1"]].concat()), "OK\n");
     assert_ne!(ctl(&at, &["--command-timeout=500ms", "--insecure-skip-tls-verify", "get", "a"]).code, Some(0));
+    // The port for metrics does compare the address.
+    ctl(&format!("https://{}", metrics.address()), &[&identity[..], &["--command-timeout=2s", "get", "a"]].concat());
+    let is_about_address = |line: serde_json::Value| line.to_string().contains("valid for 127.0.0.9, not 127.0.0.1");
+    while !is_about_address(proxy.process.line("rejected connection on client endpoint")) {}
 
     let named = own(&client.cert_file, &client.key_file);
     let named = named.each_ref().map(|flag| &**flag);
