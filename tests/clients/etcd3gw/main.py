@@ -34,6 +34,11 @@ def steady(words):
     return re.sub(r', (?=")', ",", words.replace("\u00a0", " "))
 
 
+def without_repeated_message(body):
+    """Removes the field `error`, which Lockstep sends as etcd 3.5 did, if it equals `message`."""
+    return re.sub(r'^\{"error":(".*"),("code":\d+,"message":\1\})', r"{\2", body)
+
+
 def plain(value, name=""):
     """Returns a response in which markers replace all values that differ between runs."""
     if isinstance(value, dict):
@@ -73,7 +78,7 @@ def fail(f):
     try:
         return f()
     except exceptions.Etcd3Exception as e:
-        raise type(e)(e.detail_text, steady(e.detail_text), *e.args) from e
+        raise type(e)(e.detail_text, without_repeated_message(steady(e.detail_text)), *e.args) from e
 
 
 def c(name, f, show=shown):
@@ -286,7 +291,8 @@ def gateway(e, base):
         def send():
             r = requests.request(method, base + path, data=body, headers=headers, timeout=SECONDS)
             try:
-                content = re.sub(r'"/[0-9a-f]{12,16}"', '"/<a lease of its own>"', shown(r.json()))
+                answer = json.loads(without_repeated_message(r.text))
+                content = re.sub(r'"/[0-9a-f]{12,16}"', '"/<a lease of its own>"', shown(answer))
             except ValueError:
                 content = " ".join(r.text.split())
             kind = r.headers.get("Content-Type", "none")
