@@ -1,6 +1,9 @@
 //! Writes `tracing` events as log lines for operators and their scripts. The lines have the formats of etcd, which
 //! logs with zap: JSON, or zap's console format.
 //!
+//! The subscriber has two layers: `Threshold` selects events, and is replaced when the level changes; `Zap` formats
+//! and writes them.
+//!
 //! Each line goes to each output in a single `write`. Logging waits only for these writes. If the level of an event
 //! is disabled, the event costs one load of a static variable.
 //!
@@ -13,15 +16,16 @@ use std::fmt::{self, Write as _};
 use std::io::Write as _;
 use std::os::unix::net::UnixDatagram;
 use std::str::FromStr;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
-use tracing::subscriber::Interest;
-use tracing::{Event, Level, Metadata, Subscriber, span};
+use tracing::{Event, Level, Metadata, Subscriber};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tracing_subscriber::{Registry, reload};
 
 use super::log_file::{LogFile, Rotation, Trouble};
 use crate::calendar::Civil;
@@ -116,42 +120,39 @@ impl FromStr for LogFormat {
 /// neither the outputs nor the format.
 pub fn init(config: &LogConfig) -> Result<(), String> {
     let sinks = config.outputs.iter().map(|output| Sink::open(output, config)).collect::<Result<Vec<_>, _>>()?;
-    LEVEL.store(config.level as u8, Ordering::Relaxed);
-    // This fails only if a logger is already set. That logger stays in use.
-    let _ = tracing::subscriber::set_global_default(Zap { format: config.format, sinks });
+    let switch = SWITCH.get_or_init(|| {
+        let (threshold, switch) = reload::Layer::new(Threshold(config.level));
+        let subscriber = Registry::default().with(threshold).with(Zap { format: config.format, sinks });
+        // This fails only if a program that embeds the server has set a subscriber. That one stays in use, and
+        // `switch` has no effect.
+        let _ = tracing::subscriber::set_global_default(subscriber);
+        switch
+    });
+    let _ = switch.reload(Threshold(config.level));
     Ok(())
 }
 
 /// Changes the log level of the running process. The line about the change is written while the more verbose of the
 /// old and the new level applies. Otherwise the line could be suppressed.
 pub fn set_level(level: LogLevel) {
+    let switch = SWITCH.get();
     let say = || tracing::info!(level = level_name(level), "changed the log level");
-    let is_talkative = LogLevel::now() <= LogLevel::Info;
+    let is_talkative = switch.and_then(Switch::clone_current).is_none_or(|old| old.0 <= LogLevel::Info);
     if is_talkative {
         say();
     }
-    LEVEL.store(level as u8, Ordering::Relaxed);
-    // Every call site caches whether it is enabled, so the caches must be rebuilt.
-    tracing::callsite::rebuild_interest_cache();
+    if let Some(switch) = switch {
+        let _ = switch.reload(Threshold(level));
+    }
     if !is_talkative {
         say();
     }
 }
 
-/// The current [`LogLevel`] as a number. Each call site reads it when it logs for the first time, and again after a
-/// change of the level.
-static LEVEL: AtomicU8 = AtomicU8::new(LogLevel::Info as u8);
+/// Replaces the [`Threshold`] of the process.
+type Switch = reload::Handle<Threshold, Registry>;
 
-impl LogLevel {
-    const ALL: [LogLevel; 6] = {
-        use LogLevel::*;
-        [Debug, Info, Warn, Error, Panic, Fatal]
-    };
-
-    fn now() -> LogLevel {
-        LogLevel::ALL[usize::from(LEVEL.load(Ordering::Relaxed))]
-    }
-}
+static SWITCH: OnceLock<Switch> = OnceLock::new();
 
 /// Makes a field's value appear in the line as JSON, not as a string: `"urls" = ?log::json(&urls)`.
 pub fn json<T: Serialize + ?Sized>(value: &T) -> impl fmt::Debug + use<T> {
@@ -267,39 +268,37 @@ impl LogFormat {
     }
 }
 
-struct Zap {
-    format: LogFormat,
-    sinks: Vec<Sink>,
-}
+/// The layer that disables all spans, and the events below a level. Each call site caches its verdict until the layer
+/// is replaced.
+#[derive(Clone, Copy)]
+struct Threshold(LogLevel);
 
-impl Zap {
-    fn wants(&self, meta: &Metadata<'_>) -> bool {
+impl<S: Subscriber> Layer<S> for Threshold {
+    fn enabled(&self, meta: &Metadata<'_>, _: Context<'_, S>) -> bool {
         // Below the level `warn`, only events of this program are logged. At `debug`, the events of the HTTP
         // libraries would drown them out.
         let ours = meta.target().starts_with("lockstep") || matches!(meta.target(), FATAL | RAFT);
-        meta.is_event() && severity(meta) >= LogLevel::now() && (ours || *meta.level() <= Level::WARN)
-    }
-}
-
-impl Subscriber for Zap {
-    fn register_callsite(&self, meta: &'static Metadata<'static>) -> Interest {
-        if self.wants(meta) { Interest::always() } else { Interest::never() }
-    }
-
-    fn enabled(&self, meta: &Metadata<'_>) -> bool {
-        self.wants(meta)
+        meta.is_event() && severity(meta) >= self.0 && (ours || *meta.level() <= Level::WARN)
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(match LogLevel::now() {
+        Some(match self.0 {
             LogLevel::Debug => LevelFilter::DEBUG,
             LogLevel::Info => LevelFilter::INFO,
             LogLevel::Warn => LevelFilter::WARN,
             LogLevel::Error | LogLevel::Panic | LogLevel::Fatal => LevelFilter::ERROR,
         })
     }
+}
 
-    fn event(&self, event: &Event<'_>) {
+/// The layer that writes each event to all outputs.
+struct Zap {
+    format: LogFormat,
+    sinks: Vec<Sink>,
+}
+
+impl<S: Subscriber> Layer<S> for Zap {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let meta = event.metadata();
         let mut line = Line { msg: String::new(), fields: String::new(), spaced: self.format == LogFormat::Console };
         event.record(&mut line);
@@ -310,15 +309,6 @@ impl Subscriber for Zap {
             sink.write(&text, severity, self.format);
         }
     }
-
-    // Log lines do not show spans. All spans that dependencies open get the same id.
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        span::Id::from_u64(1)
-    }
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-    fn enter(&self, _: &span::Id) {}
-    fn exit(&self, _: &span::Id) {}
 }
 
 fn severity(meta: &Metadata<'_>) -> LogLevel {
