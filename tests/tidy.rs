@@ -87,6 +87,7 @@ const OUTSIDE: &[&str] = &[
     "rand",
     "getrandom",
     "libc",
+    "rustix",
 ];
 /// Names that the deterministic modules must not use, however they are imported. They give an order, a time or
 /// random numbers that differ from run to run.

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use rustix::net::sockopt;
 use tokio::time::timeout;
 
 use crate::golang::{escape_path, escape_query, quote};
@@ -24,7 +24,7 @@ use crate::os::errno_text;
 /// The maximum number of redirects that a request follows.
 const REDIRECTS_MAX: usize = 10;
 /// The interval of TCP keep-alive packets, by which a watch notices that its server has vanished.
-const KEEPALIVE_S: libc::c_int = 30;
+const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// The URL of a member: scheme, host and path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -309,14 +309,7 @@ fn failure(error: &hyper::Error) -> Failure {
 /// Makes the operating system probe an idle connection.
 pub fn keep_alive(stream: &Stream) {
     let Stream::Tcp(stream) = stream.socket() else { return };
-    let options = [
-        (libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1),
-        (libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, KEEPALIVE_S),
-        (libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, KEEPALIVE_S),
-    ];
-    for (level, name, value) in options {
-        let size = size_of::<libc::c_int>() as libc::socklen_t;
-        // SAFETY: the socket is open, and `value` is an integer of this size.
-        unsafe { libc::setsockopt(stream.as_raw_fd(), level, name, (&raw const value).cast(), size) };
-    }
+    let _ = sockopt::set_socket_keepalive(stream, true);
+    let _ = sockopt::set_tcp_keepidle(stream, KEEPALIVE);
+    let _ = sockopt::set_tcp_keepintvl(stream, KEEPALIVE);
 }

@@ -5,6 +5,9 @@
 use std::io::{IsTerminal, Write};
 use std::sync::OnceLock;
 
+use rustix::stdio::stdin;
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+
 use super::flags::Flags;
 use super::{Failure, code};
 use crate::client::credentials::Identity;
@@ -87,25 +90,21 @@ pub fn read_word() -> Result<String, String> {
 }
 
 /// The settings of the terminal before its echo was disabled.
-static SAVED_TERMINAL: OnceLock<libc::termios> = OnceLock::new();
+static SAVED_TERMINAL: OnceLock<Termios> = OnceLock::new();
 
 /// Disables the terminal's echo until this value is dropped, or until a signal ends the program.
 struct Hidden;
 
 impl Hidden {
     fn begin() -> Hidden {
-        // SAFETY: a `termios` consists of numbers, so zeros are valid, and `tcgetattr` sets them. The signal
-        // handler calls only functions that are safe in a signal handler.
-        unsafe {
-            let mut terminal: libc::termios = std::mem::zeroed();
-            if libc::tcgetattr(libc::STDIN_FILENO, &mut terminal) == 0 {
-                let _ = SAVED_TERMINAL.set(terminal);
-                for signal in [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT] {
-                    libc::signal(signal, show_and_end as *const () as libc::sighandler_t);
-                }
-                terminal.c_lflag &= !libc::ECHO;
-                libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, &terminal);
+        if let Ok(mut terminal) = tcgetattr(stdin()) {
+            let _ = SAVED_TERMINAL.set(terminal.clone());
+            for signal in [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT] {
+                // SAFETY: the handler calls only functions that are safe in a signal handler.
+                unsafe { libc::signal(signal, show_and_end as *const () as libc::sighandler_t) };
             }
+            terminal.local_modes.remove(LocalModes::ECHO);
+            let _ = tcsetattr(stdin(), OptionalActions::Now, &terminal);
         }
         Hidden
     }
@@ -121,10 +120,10 @@ impl Drop for Hidden {
     }
 }
 
+/// Restores the echo. A signal handler calls this function, so it must neither allocate nor lock.
 fn show() {
     if let Some(terminal) = SAVED_TERMINAL.get() {
-        // SAFETY: the call reads `terminal`, which is static, and is safe in a signal handler.
-        unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, terminal) };
+        let _ = tcsetattr(stdin(), OptionalActions::Now, terminal);
     }
 }
 

@@ -24,20 +24,19 @@ const REST: u32 = 2;
 /// The longest rest, in case the process was suspended while it worked.
 const REST_MAX: Duration = Duration::from_secs(1);
 /// The lowest priority for a processor.
-const NICENESS: libc::c_int = 19;
+const NICENESS: i32 = 19;
 
 /// Gives this thread, and all threads that it starts from now on, the lowest priority for processor and disk. Without
 /// the permission or the support of the system, nothing changes.
 pub fn lower_priority() {
-    // SAFETY: the call takes plain numbers.
-    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
+    let _ = rustix::process::setpriority_process(None, NICENESS);
     #[cfg(target_os = "linux")]
     {
         const PROCESS: libc::c_int = 1;
         // The lowest level of the class "best effort". In the class "idle", an fsync of another process could have to
         // wait for writes that never get their turn.
         const LOWEST: libc::c_int = (2 << 13) | 7;
-        // SAFETY: as above.
+        // SAFETY: the call takes plain numbers.
         unsafe { libc::syscall(libc::SYS_ioprio_set, PROCESS, 0, LOWEST) };
     }
 }

@@ -5,16 +5,16 @@
 //! whether a write fails or is retried.
 
 use std::collections::BTreeMap;
-use std::ffi::CString;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::io::{Errno, retry_on_intr};
 
 use super::disk_space::{retried, retried_at};
 use crate::ports::disk::{Disk, DiskFile, Open};
@@ -217,8 +217,7 @@ impl DiskFile for RealFile {
     #[cfg(target_os = "linux")]
     fn uncache(&self) {
         // The call is only advice, so its result does not matter.
-        // SAFETY: the descriptor belongs to `self.file`, which is open; the call touches no memory.
-        unsafe { libc::posix_fadvise(self.file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
     }
 }
 
@@ -329,35 +328,19 @@ fn create_dirs(path: &Path) -> io::Result<()> {
 
 /// Free bytes that an unprivileged process can use on the file system of `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: all zeros are a valid value of this plain struct.
-    let mut stats: libc::statvfs = unsafe { std::mem::zeroed() };
-    // SAFETY: the path ends with a NUL and the struct is ours; both outlive the call.
-    if unsafe { libc::statvfs(path.as_ptr(), &mut stats) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // The types of these fields differ between systems, so the casts are unnecessary on some of them.
-    #[allow(clippy::unnecessary_cast)]
-    Ok((stats.f_bavail as u64).saturating_mul(stats.f_frsize as u64))
+    let stats = statvfs(path)?;
+    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
 fn reserve(file: &File, offset: u64, len: u64) -> io::Result<()> {
-    let out_of_range = |_| io::Error::from(io::ErrorKind::FileTooLarge);
-    let offset = libc::off_t::try_from(offset).map_err(out_of_range)?;
-    let len = libc::off_t::try_from(len).map_err(out_of_range)?;
-    loop {
-        // SAFETY: the arguments are plain numbers and a descriptor that `file` keeps open; no memory is shared.
-        if unsafe { libc::fallocate(file.as_raw_fd(), libc::FALLOC_FL_KEEP_SIZE, offset, len) } == 0 {
-            return Ok(());
-        }
-        let error = io::Error::last_os_error();
-        match error.raw_os_error() {
-            Some(libc::EINTR) => {}
-            // The file system does not support `fallocate`, so nothing is reserved. `allocate` still gets its
-            // blocks when it writes the zeros, but that is slower.
-            Some(libc::EOPNOTSUPP | libc::ENOSYS) => return Ok(()),
-            _ => return Err(error),
-        }
+    if i64::try_from(offset.max(len)).is_err() {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    match retry_on_intr(|| fallocate(file, FallocateFlags::KEEP_SIZE, offset, len)) {
+        // The file system does not support `fallocate`, so nothing is reserved. `allocate` still gets its blocks when
+        // it writes the zeros, but that is slower.
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
+        reserved => Ok(reserved?),
     }
 }
 

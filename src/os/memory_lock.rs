@@ -1,8 +1,7 @@
 //! Keeps the memory of this process from being swapped out, for `--memory-mlock`.
 
-use std::io;
-
-use super::open_files::limit;
+use rustix::mm::{MapFlags, MlockAllFlags, ProtFlags, mlockall, mmap_anonymous, munlockall, munmap};
+use rustix::process::{Resource, getrlimit};
 
 /// Locks all memory that the process uses now or later. Pages that it has reserved and not used yet take no memory.
 ///
@@ -15,16 +14,14 @@ pub fn lock() -> Result<(), String> {
              systemd unit, `ulimit -l unlimited` in a shell), or omit the flag"
         )
     };
-    let limit = limit(libc::RLIMIT_MEMLOCK).map_err(|error| failed(error.to_string()))?;
-    // SAFETY: mlockall changes no data.
-    if unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) } != 0 {
-        return Err(failed(format!("{} (the limit is {limit} bytes)", io::Error::last_os_error())));
+    let limit = getrlimit(Resource::Memlock).current.unwrap_or(u64::MAX);
+    if let Err(error) = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT) {
+        return Err(failed(format!("{error} (the limit is {limit} bytes)")));
     }
-    if limit == libc::RLIM_INFINITY || may_exceed(limit) {
+    if limit == u64::MAX || may_exceed(limit) {
         return Ok(());
     }
-    // SAFETY: munlockall changes no data.
-    unsafe { libc::munlockall() };
+    let _ = munlockall();
     Err(failed(format!("the limit of locked memory is {limit} bytes")))
 }
 
@@ -32,10 +29,10 @@ pub fn lock() -> Result<(), String> {
 /// know is to reserve that much, while all new memory is locked.
 fn may_exceed(limit: u64) -> bool {
     let length = usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1 << 16);
-    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
+    let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
     // SAFETY: this creates a new mapping, which nothing refers to, and removes it again.
     unsafe {
-        let reserved = libc::mmap(std::ptr::null_mut(), length, libc::PROT_NONE, flags, -1, 0);
-        reserved != libc::MAP_FAILED && libc::munmap(reserved, length) == 0
+        let reserved = mmap_anonymous(std::ptr::null_mut(), length, ProtFlags::empty(), flags);
+        reserved.and_then(|reserved| munmap(reserved, length)).is_ok()
     }
 }

@@ -7,6 +7,8 @@
 
 use std::io;
 
+use rustix::process::{self, Rlimit, getrlimit, setrlimit};
+
 /// Descriptors reserved for the member itself: log, store, connections to its peers, and [`RESERVED_THREADS`]. etcd
 /// reserves the same number.
 const RESERVED: u64 = 150;
@@ -34,7 +36,7 @@ pub struct Connections {
 
 /// Raises the soft limit of open files to the hard limit, as Go programs do, and divides it among connections.
 pub fn connections() -> Result<Connections, String> {
-    let limit = raise().map_err(|e| format!("cannot read the limit of open files: {e}"))?;
+    let limit = raise();
     if limit <= RESERVED {
         return Err(format!(
             "file descriptor limit[{limit}] of etcd process is too low, and should be set higher than {RESERVED} to \
@@ -52,7 +54,7 @@ pub fn connections() -> Result<Connections, String> {
 
 /// The number of threads that serve clients: one for each core, as far as the limit of open files allows.
 pub fn threads() -> usize {
-    threads_within(raise().unwrap_or(RESERVED)) as usize
+    threads_within(raise()) as usize
 }
 
 /// Threads take at most an eighth of the descriptors that are not reserved.
@@ -61,24 +63,21 @@ fn threads_within(limit: u64) -> u64 {
     cores.min(RESERVED_THREADS + limit.saturating_sub(RESERVED) / 8 / PER_THREAD)
 }
 
-/// The soft limit of this process for a resource.
+/// The soft limit of this process for a resource, or `u64::MAX` if there is none.
 pub fn limit(of: Resource) -> io::Result<u64> {
-    Ok(get(of)?.rlim_cur)
+    use process::Resource::*;
+    let all = [
+        As, Core, Cpu, Data, Fsize, Locks, Memlock, Msgqueue, Nice, Nofile, Nproc, Rss, Rtprio, Rttime, Sigpending,
+        Stack,
+    ];
+    let resource = all.into_iter().find(|resource| *resource as Resource == of).ok_or(rustix::io::Errno::INVAL)?;
+    Ok(getrlimit(resource).current.unwrap_or(u64::MAX))
 }
 
-fn raise() -> io::Result<u64> {
-    let limit = get(libc::RLIMIT_NOFILE)?;
-    let most = libc::rlimit { rlim_cur: limit.rlim_max, ..limit };
-    // SAFETY: setrlimit only reads `most`, which outlives the call.
-    let raised = limit.rlim_cur < most.rlim_cur && unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &most) } == 0;
-    Ok(if raised { most.rlim_cur } else { limit.rlim_cur })
-}
-
-fn get(of: Resource) -> io::Result<libc::rlimit> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: getrlimit only writes into `limit`, which outlives the call.
-    match unsafe { libc::getrlimit(of, &mut limit) } {
-        0 => Ok(limit),
-        _ => Err(io::Error::last_os_error()),
-    }
+/// Raises the soft limit of open files if it can, and returns it.
+fn raise() -> u64 {
+    let Rlimit { current, maximum } = getrlimit(process::Resource::Nofile);
+    let most = Rlimit { current: maximum, maximum };
+    let is_raised = current != maximum && setrlimit(process::Resource::Nofile, most).is_ok();
+    (if is_raised { maximum } else { current }).unwrap_or(u64::MAX)
 }

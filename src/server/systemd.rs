@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
 use tracing::{debug, error, info};
 
 use super::node::Node;
@@ -64,9 +65,7 @@ impl Systemd {
     /// Reports that the process reloads its files, after SIGHUP. `systemctl reload` of a unit with
     /// `Type=notify-reload` waits for this message, and then for [`Systemd::reloaded`].
     pub fn reloading(&self) {
-        let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-        // SAFETY: clock_gettime only writes into `now`, which outlives the call.
-        unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut now) };
+        let now = clock_gettime(ClockId::Monotonic);
         self.report(&format!("RELOADING=1\nMONOTONIC_USEC={}", now.tv_sec * 1_000_000 + now.tv_nsec / 1_000));
     }
 

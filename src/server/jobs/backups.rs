@@ -17,7 +17,6 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -434,9 +433,8 @@ fn sync_dir(dir: &Path) -> Result<(), Error> {
 
 /// Drops the file from the page cache, as far as the system allows, so that the verification reads the disk.
 fn forget_pages(file: &File) {
-    // SAFETY: the call gets plain numbers and a descriptor that `file` keeps open, and shares no memory. Its result
-    // does not matter, because the call only advises the kernel.
-    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+    // The call is only advice, so its result does not matter.
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
 fn now_s() -> u64 {

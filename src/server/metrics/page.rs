@@ -268,8 +268,7 @@ pub fn process() -> Families {
     // line is split after its last `)`, where the third field begins.
     let fields: Vec<&str> = stat.rsplit_once(')').map_or(Vec::new(), |(_, rest)| rest.split_whitespace().collect());
     let field = |number: usize| fields.get(number - 3).and_then(|f| f.parse::<f64>().ok());
-    // SAFETY: sysconf only reads.
-    let (ticks, page) = unsafe { (libc::sysconf(libc::_SC_CLK_TCK) as f64, libc::sysconf(libc::_SC_PAGESIZE) as f64) };
+    let (ticks, page) = (rustix::param::clock_ticks_per_second() as f64, rustix::param::page_size() as f64);
     let resident = field(24).map(|pages| pages * page);
     add("process_resident_memory_bytes", "Resident memory size in bytes.", resident);
     add("process_virtual_memory_bytes", "Virtual memory size in bytes.", field(23));

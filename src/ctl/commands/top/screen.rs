@@ -1,8 +1,9 @@
 //! A display that fills the terminal. When it is dropped, the terminal is as it was before.
 
 use std::future::pending;
-use std::io::IsTerminal;
 
+use rustix::stdio::stdin;
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -17,25 +18,17 @@ const KEYS: &[u8] = b"qQ\x03";
 
 pub struct Screen {
     /// The settings of the terminal before. `None` if standard input is none.
-    saved: Option<libc::termios>,
+    saved: Option<Termios>,
 }
 
 impl Screen {
     pub fn open() -> Screen {
-        let mut saved = None;
-        if std::io::stdin().is_terminal() {
-            // SAFETY: a `termios` consists of numbers, so zeros are valid, and `tcgetattr` sets them. Both calls use
-            // it only until they return.
-            unsafe {
-                let mut terminal: libc::termios = std::mem::zeroed();
-                if libc::tcgetattr(libc::STDIN_FILENO, &mut terminal) == 0 {
-                    saved = Some(terminal);
-                    // Keys arrive at once and are not shown. Ctrl-C and Ctrl-Z are keys, too: a stopped program could
-                    // not restore the terminal.
-                    terminal.c_lflag &= !(libc::ICANON | libc::ECHO | libc::ISIG);
-                    libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, &terminal);
-                }
-            }
+        let saved = tcgetattr(stdin()).ok();
+        if let Some(mut terminal) = saved.clone() {
+            // Keys arrive at once and are not shown. Ctrl-C and Ctrl-Z are keys, too: a stopped program could not
+            // restore the terminal.
+            terminal.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG);
+            let _ = tcsetattr(stdin(), OptionalActions::Now, &terminal);
         }
         emit(OPEN);
         Screen { saved }
@@ -56,8 +49,7 @@ impl Drop for Screen {
     fn drop(&mut self) {
         emit(CLOSE);
         if let Some(saved) = &self.saved {
-            // SAFETY: the call only reads `saved`.
-            unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, saved) };
+            let _ = tcsetattr(stdin(), OptionalActions::Now, saved);
         }
     }
 }
