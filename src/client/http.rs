@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use rustix::net::sockopt;
 use tokio::time::timeout;
 
 use crate::golang::{escape_path, escape_query, quote};
 use crate::net::dialer::{Address, Dialer, Error as DialError, Socket};
+use crate::net::http1::Connection;
 use crate::net::stream::Stream;
 use crate::net::tls::{self, ClientSettings, Protocol};
 use crate::net::url::RawUrl;
@@ -261,14 +260,14 @@ impl Connector {
         let head = async {
             let stream = self.dial(&address).await?;
             keep_alive(&stream);
-            let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|why| failure(&why))?;
-            // The task ends with the connection, which is closed when `sender` and the response are dropped.
-            tokio::spawn(connection);
-            sender.send_request(message).await.map_err(|why| failure(&why))
+            let mut connection = Connection::new(stream).await.map_err(|why| failure(&why))?;
+            let response = connection.send(message).await.map_err(|why| failure(&why))?;
+            Ok::<_, Failure>((connection, response))
         };
         let limit = self.header_timeout.filter(|_| !request.is_watch).unwrap_or(Duration::MAX);
         let late = |_| Failure::other(format!("client: endpoint {endpoint} exceeded header timeout"));
-        let (head, body) = timeout(limit, head).await.map_err(late)??.into_parts();
+        let (_connection, response) = timeout(limit, head).await.map_err(late)??;
+        let (head, body) = response.into_parts();
         let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
         let body = body.collect().await.map_err(|why| match failure(&why) {
             Failure { text, .. } if text == "EOF" => Failure::other("unexpected EOF"),

@@ -5,17 +5,19 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::{Request, Version};
+use http_body_util::Full;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio::time::timeout;
 
 use super::stream::Stream;
-use super::tcp;
 use super::tls::{self, Protocol};
+use super::{http1, tcp};
 use crate::os::errno_text;
 
-/// The maximum number of bytes that [`Dialer::request`] reads of a response.
-const MAX_RESPONSE_BYTES: u64 = 16 << 20;
+/// The maximum number of bytes that [`Dialer::request`] reads of the body of a response.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// The length of the longest response of an HTTP proxy to `CONNECT`.
 const MAX_PROXY_RESPONSE_BYTES: usize = 16 << 10;
@@ -151,7 +153,8 @@ impl Dialer {
         Ok(Stream::Tls(Box::new(encrypted.map_err(|error| failed(error.to_string()))?)))
     }
 
-    /// Sends one HTTP/1.0 request without a body, and returns the status and the body of the response.
+    /// Sends one HTTP/1.0 request without a body, and returns the status and the body of the response. The status is
+    /// 0 if the server closes the connection without a response, or does not speak HTTP/1.
     pub async fn request(&self, address: &Address, method: &str, path: &str) -> Result<(u16, String), String> {
         self.request_with(address, method, path, "").await
     }
@@ -164,23 +167,19 @@ impl Dialer {
         path: &str,
         headers: &str,
     ) -> Result<(u16, String), String> {
-        let mut stream = self.dial(address, Protocol::Http1).await.map_err(|error| error.to_string())?;
+        let stream = self.dial(address, Protocol::Http1).await.map_err(|error| error.to_string())?;
         let host = match &address.socket {
             Socket::Tcp(text) => text,
             Socket::Unix(_) => "localhost",
         };
-        let head = format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\n{headers}");
-        let request = head + "Content-Length: 0\r\nConnection: close\r\n\r\n";
-        let mut response = Vec::new();
-        let exchange = async {
-            stream.write_all(request.as_bytes()).await?;
-            stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response).await
-        };
-        exchange.await.map_err(|error| errno_text(&error))?;
-        let response = String::from_utf8_lossy(&response);
-        let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
-        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
-        Ok((status, body.to_owned()))
+        let mut request = Request::builder().method(method).uri(path).version(Version::HTTP_10).header("Host", host);
+        for (name, value) in headers.lines().filter_map(|line| line.split_once(':')) {
+            request = request.header(name, value.trim());
+        }
+        let request = request.header("Content-Length", "0").header("Connection", "close").body(Full::default());
+        let request = request.map_err(|why| format!("net/http: {why}"))?;
+        let (status, body) = http1::fetch(stream, request, MAX_RESPONSE_BYTES).await?;
+        Ok((status, String::from_utf8_lossy(&body).into_owned()))
     }
 }
 

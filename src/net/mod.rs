@@ -3,6 +3,7 @@
 //! ```text
 //! stream             a connection, with or without TLS
 //! dialer             opens connections
+//! http1              the HTTP/1 client
 //! acceptor           accepts connections
 //! tcp                the options of TCP connections
 //! limited            time limits for reads and writes
@@ -14,6 +15,7 @@
 
 pub mod acceptor;
 pub mod dialer;
+pub mod http1;
 pub mod initial_cluster;
 pub mod limited;
 pub mod srv;

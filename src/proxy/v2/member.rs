@@ -13,8 +13,6 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body as _, Incoming};
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,6 +20,7 @@ use tracing::{info, warn};
 
 use crate::client::http::{keep_alive, reason};
 use crate::net::dialer::{Address, Dialer};
+use crate::net::http1::Connection;
 use crate::net::limited::Limited;
 use crate::net::tls::Protocol;
 use crate::server::config::proxy::ProxyFlags;
@@ -35,8 +34,6 @@ const CHECK_LIMIT: Duration = Duration::from_secs(3);
 
 const SILENT: &str = "the member does not answer";
 
-type Sender = SendRequest<Full<Bytes>>;
-
 /// How members are reached.
 pub struct Upstream {
     pub dialer: Dialer,
@@ -47,7 +44,7 @@ pub struct Member {
     pub url: String,
     address: Address,
     upstream: Arc<Upstream>,
-    idle: Mutex<Vec<(Sender, Instant)>>,
+    idle: Mutex<Vec<(Connection, Instant)>>,
     failed: Mutex<Option<Instant>>,
     /// The number of requests that are under way.
     open: AtomicUsize,
@@ -100,16 +97,16 @@ impl Member {
         loop {
             let idle = self.idle_connection().await;
             let is_new = idle.is_none();
-            let mut sender = match idle {
-                Some(sender) => sender,
+            let mut connection = match idle {
+                Some(connection) => connection,
                 None => self.connect().await.map_err(Failure::Unsent)?,
             };
             let sent = tokio::select! {
-                sent = sender.try_send_request(request) => sent,
+                sent = connection.try_send(request) => sent,
                 _ = silent.changed() => return Err(Failure::Lost(SILENT.to_owned())),
             };
             match sent {
-                Ok(response) => return Ok(response.map(|body| Answer::new(body, sender, silent, open))),
+                Ok(response) => return Ok(response.map(|body| Answer::new(body, connection, silent, open))),
                 Err(mut error) => match error.take_message() {
                     // The member had closed the idle connection.
                     Some(unsent) if !is_new => request = unsent,
@@ -120,33 +117,30 @@ impl Member {
         }
     }
 
-    async fn connect(&self) -> Result<Sender, String> {
+    async fn connect(&self) -> Result<Connection, String> {
         let Upstream { dialer, flags } = &*self.upstream;
         let stream = dialer.dial(&self.address, Protocol::Http1).await.map_err(|error| error.to_string())?;
         keep_alive(&stream);
         let stream = Limited::new(stream, flags.read_timeout, flags.write_timeout);
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| reason(&error))?;
-        // The task ends with the connection, which is closed when the sender and the response are dropped.
-        tokio::spawn(connection);
-        Ok(sender)
+        Connection::new(stream).await.map_err(|error| reason(&error))
     }
 
-    async fn idle_connection(&self) -> Option<Sender> {
+    async fn idle_connection(&self) -> Option<Connection> {
         loop {
-            let (mut sender, since) = self.idle.lock().pop()?;
+            let (mut connection, since) = self.idle.lock().pop()?;
             // After a response, this waits until the connection can take the next request, which is at once.
-            if since.elapsed() < IDLE_LIMIT && sender.ready().await.is_ok() {
-                return Some(sender);
+            if since.elapsed() < IDLE_LIMIT && connection.is_usable().await {
+                return Some(connection);
             }
         }
     }
 
-    fn keep(&self, sender: Sender) {
+    fn keep(&self, connection: Connection) {
         let mut idle = self.idle.lock();
         if idle.len() == IDLE_MAX {
             idle.remove(0);
         }
-        idle.push((sender, Instant::now()));
+        idle.push((connection, Instant::now()));
     }
 
     async fn answers(&self) -> bool {
@@ -188,14 +182,14 @@ impl Drop for Open {
 /// The body of a response. At its end, the connection can be used again.
 pub struct Answer {
     body: Incoming,
-    sender: Option<Sender>,
+    connection: Option<Connection>,
     silent: watch::Receiver<()>,
     open: Open,
 }
 
 impl Answer {
-    fn new(body: Incoming, sender: Sender, silent: watch::Receiver<()>, open: Open) -> Answer {
-        let mut answer = Answer { body, sender: Some(sender), silent, open };
+    fn new(body: Incoming, connection: Connection, silent: watch::Receiver<()>, open: Open) -> Answer {
+        let mut answer = Answer { body, connection: Some(connection), silent, open };
         if answer.body.is_end_stream() {
             answer.release();
         }
@@ -203,8 +197,8 @@ impl Answer {
     }
 
     fn release(&mut self) {
-        if let Some(sender) = self.sender.take() {
-            self.open.0.keep(sender);
+        if let Some(connection) = self.connection.take() {
+            self.open.0.keep(connection);
         }
     }
 

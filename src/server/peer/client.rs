@@ -8,20 +8,18 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
+use bytes::Bytes;
+use http::{HeaderMap, Method, Response, StatusCode};
+use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
 use serde::Deserialize;
-use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::conn::{PeerUrl, connect};
+use super::conn::{PeerUrl, connect, request};
 use super::identity::{X_ETCD_CLUSTER_ID, parse_hex, text};
 use crate::net::dialer::Dialer;
+use crate::net::http1::{self, Connection};
 
 /// The size limit of the responses that `read_body` reads.
 const MAX_ANSWER_BYTES: usize = 1024 * 1024;
@@ -212,25 +210,18 @@ impl RequestError {
 /// A connection that this member has dialled. Dropping the `Link` closes the connection.
 pub(super) struct Link {
     host: http::HeaderValue,
-    sender: SendRequest<Full<Bytes>>,
-    driver: AbortHandle,
+    connection: Connection,
 }
 
 impl Link {
     pub async fn open(dialer: &Dialer, url: &PeerUrl) -> Result<Link, RequestError> {
-        let conn = connect(dialer, url).await?;
-        let (sender, connection) = http1::handshake(TokioIo::new(conn)).await?;
-        // An error of the connection is ignored here, because the request or the body that is in progress returns
-        // it.
-        let driver = tokio::spawn(async move { drop(connection.await) }).abort_handle();
-        let host = http::HeaderValue::from_str(url.host()).unwrap_or(http::HeaderValue::from_static("localhost"));
-        Ok(Link { host, sender, driver })
+        Ok(Link { host: url.host(), connection: Connection::new(connect(dialer, url).await?).await? })
     }
 
     /// Waits until the last request has ended, and returns whether another one can be sent. Returns false if the
     /// peer has closed the connection.
     pub async fn is_usable(&mut self) -> bool {
-        self.sender.ready().await.is_ok()
+        self.connection.is_usable().await
     }
 
     /// Sends one request, and waits for the status and the headers of its response.
@@ -241,18 +232,7 @@ impl Link {
         headers: HeaderMap,
         body: Bytes,
     ) -> Result<Response<Incoming>, RequestError> {
-        let mut request = Request::new(Full::new(body));
-        *request.method_mut() = method;
-        *request.uri_mut() = path.parse().unwrap_or_else(|_| unreachable!("our own paths are valid"));
-        *request.headers_mut() = headers;
-        request.headers_mut().insert(http::header::HOST, self.host.clone());
-        Ok(self.sender.send_request(request).await?)
-    }
-}
-
-impl Drop for Link {
-    fn drop(&mut self) {
-        self.driver.abort();
+        Ok(self.connection.send(request(method, self.host.clone(), path, headers, Full::new(body))).await?)
     }
 }
 
@@ -263,16 +243,8 @@ pub(super) async fn read_body(response: Response<Incoming>) -> Result<Bytes, Req
 
 /// Reads the body of a response, which may have at most `limit` bytes.
 pub(super) async fn read_body_up_to(response: Response<Incoming>, limit: usize) -> Result<Bytes, RequestError> {
-    let mut body = response.into_body();
-    let mut bytes = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let Ok(data) = frame?.into_data() else { continue };
-        if bytes.len() + data.len() > limit {
-            return Err(RequestError::TooLarge(limit));
-        }
-        bytes.extend_from_slice(&data);
-    }
-    Ok(bytes.freeze())
+    let body = http1::read_body(response.into_body(), limit.saturating_add(1)).await?;
+    if body.len() > limit { Err(RequestError::TooLarge(limit)) } else { Ok(body) }
 }
 
 pub(super) async fn within<T>(

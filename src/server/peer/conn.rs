@@ -6,6 +6,7 @@ use std::io;
 use std::str::FromStr;
 use std::time::Duration;
 
+use http::{HeaderMap, HeaderValue, Method, Request};
 use tokio::time::timeout;
 
 use crate::net::dialer::{Address, Dialer, Socket};
@@ -63,11 +64,12 @@ impl FromStr for PeerUrl {
 
 impl PeerUrl {
     /// The value of the `Host` header.
-    pub(super) fn host(&self) -> &str {
-        match &self.address.socket {
-            Socket::Tcp(host) => host,
-            Socket::Unix(_) => "localhost",
-        }
+    pub(super) fn host(&self) -> HeaderValue {
+        let host = match &self.address.socket {
+            Socket::Tcp(host) => HeaderValue::from_str(host).ok(),
+            Socket::Unix(_) => None,
+        };
+        host.unwrap_or(HeaderValue::from_static("localhost"))
     }
 }
 
@@ -83,4 +85,14 @@ pub(super) async fn connect(dialer: &Dialer, url: &PeerUrl) -> io::Result<Limite
         Ok(dialed) => dialed.map(|socket| Limited::new(socket, None, Some(WRITE_TIMEOUT))).map_err(io::Error::other),
         Err(_) => Err(io::Error::other(format!("dial {url}: i/o timeout"))),
     }
+}
+
+/// A request to a peer. `path` is one of this program's own.
+pub(super) fn request<B>(method: Method, host: HeaderValue, path: &str, headers: HeaderMap, body: B) -> Request<B> {
+    let mut request = Request::new(body);
+    *request.method_mut() = method;
+    *request.uri_mut() = path.parse().unwrap_or_else(|_| unreachable!("our own paths are valid"));
+    *request.headers_mut() = headers;
+    request.headers_mut().insert(http::header::HOST, host);
+    request
 }

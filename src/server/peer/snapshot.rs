@@ -16,12 +16,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use http::header::{CONTENT_TYPE, HOST, HeaderValue};
-use http::{Method, Request, Response, StatusCode};
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use lockstep_proto::raftpb::Message;
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
@@ -31,10 +29,11 @@ use tracing::{info, warn};
 
 use super::client::{RequestError, read_body, within};
 use super::codec::decode_message;
-use super::conn::connect;
+use super::conn::{connect, request};
 use super::identity::hex;
 use super::remote::Remote;
 use super::{READ_TIMEOUT, Refusal, Shared};
+use crate::net::http1::Connection;
 
 /// The database of a snapshot in chunks. An error ends the transfer.
 pub type Chunks = mpsc::Receiver<io::Result<Bytes>>;
@@ -108,10 +107,7 @@ async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u6
     let first = chunks.recv().await.transpose().map_err(RequestError::Dial)?;
     let url = peer.urls.pick().ok_or(RequestError::NoUrl)?;
     let sent = async {
-        let conn = connect(&shared.dialer, &url).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(conn)).await?;
-        let connection = tokio::spawn(async move { drop(connection.await) });
-        let _closes = CloseOnDrop(connection.abort_handle());
+        let mut connection = Connection::new(connect(&shared.dialer, &url).await?).await?;
 
         let message = message.encode_to_vec();
         let mut head = BytesMut::with_capacity(8 + message.len());
@@ -119,15 +115,12 @@ async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u6
         head.extend_from_slice(&message);
         let (progress, mut moved) = watch::channel(0);
         let begin = [Some(head.freeze()), first].into_iter().flatten().collect();
-        let mut request = Request::new(ChunksBody { begin, chunks, progress });
-        *request.method_mut() = Method::POST;
-        *request.uri_mut() = "/raft/snapshot".parse().unwrap_or_else(|_| unreachable!("our own path is valid"));
-        *request.headers_mut() = shared.identity.headers();
-        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-        let host = HeaderValue::from_str(url.host()).unwrap_or(HeaderValue::from_static("localhost"));
-        request.headers_mut().insert(HOST, host);
+        let mut headers = shared.identity.headers();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+        let body = ChunksBody { begin, chunks, progress };
+        let request = request(Method::POST, url.host(), "/raft/snapshot", headers, body);
 
-        let mut answer = std::pin::pin!(sender.send_request(request));
+        let mut answer = std::pin::pin!(connection.send(request));
         loop {
             tokio::select! {
                 // A response that arrives before the whole snapshot is sent is a refusal.
@@ -155,14 +148,6 @@ async fn judge(response: Response<Incoming>, bytes: u64) -> Result<u64, RequestE
     let status = response.status();
     let text = within(READ_TIMEOUT, "the rest of the answer", read_body(response)).await?;
     if status == StatusCode::NO_CONTENT { Ok(bytes) } else { Err(RequestError::refused(status, &text)) }
-}
-
-struct CloseOnDrop(AbortHandle);
-
-impl Drop for CloseOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 /// The body of the request: the buffers in `begin`, then the chunks of the database as they are produced.
