@@ -1,17 +1,11 @@
 //! Base64, as Go writes it and as JSON clients send it.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
 /// Encodes bytes in the standard alphabet, with padding.
 pub fn encode(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let word = chunk.iter().fold(0u32, |word, &b| word << 8 | u32::from(b)) << (8 * (3 - chunk.len()));
-        for i in 0..4 {
-            let index = (word >> (18 - 6 * i)) as usize & 63;
-            out.push(if i <= chunk.len() { ALPHABET[index] as char } else { '=' });
-        }
-    }
-    out
+    STANDARD.encode(bytes)
 }
 
 /// Decodes text in the standard or the URL-safe alphabet, with or without padding. Line ends are skipped, and
