@@ -183,7 +183,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
             return match self.streams.ended(number) {
                 Some(true) => Ok(()),
                 Some(false) => Err(Fault::Connection(Code::StreamClosed)),
-                // It was never opened, and is closed since a later one was.
+                // Opening a stream with a higher ID has closed this unused one.
                 None => Err(Fault::Connection(Code::Protocol)),
             };
         };

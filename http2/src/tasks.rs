@@ -1,7 +1,7 @@
-//! The futures of a connection's streams. Only those are polled that were woken, and all of them in one task.
+//! The futures of a connection's streams. One task polls those that were woken.
 //!
-//! Each place in the set has a waker that is kept for the next future there. So a short call costs no allocation for
-//! it. A waker of a future that has ended may still be used: it then wakes its successor for nothing.
+//! Each slot of the set keeps its waker for the next future, so a short call allocates no waker. A stale waker, whose
+//! future has ended, causes a harmless extra poll of the slot's next future.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

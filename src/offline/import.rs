@@ -144,8 +144,8 @@ pub fn import(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<Impor
     })
 }
 
-/// Makes `source` continue from the prepared store if that is possible. Otherwise removes the preparation, which leaves
-/// the import of the whole database.
+/// Makes `source` continue from the prepared store if that is possible. Otherwise removes the preparation, so that the
+/// whole database is imported.
 fn choose(prepared: Prepared, source: &mut EtcdDir, say: &mut dyn FnMut(Event<'_>)) -> Result<Option<Prepared>, Error> {
     let (dir, Metadata { member_id, cluster_id }) = (prepared.dir().display().to_string(), source.metadata());
     let why = match prepared.origin() {

@@ -321,7 +321,7 @@ impl peer::Handler for PeerHandler {
     fn snapshot(&self, mut message: raftpb::Message, body: peer::Chunks) -> peer::Taking<'_> {
         Box::pin(async move {
             if !self.admits(message.from()) {
-                return Err("this member has not confirmed yet that it is new to the cluster".into());
+                return Err("refusing raft messages until a peer confirms that this member never ran before".into());
             }
             let meta = SnapshotMeta::of(&message).ok_or("the message has no snapshot metadata")?;
             // Consensus handles only the metadata.

@@ -260,7 +260,7 @@ fn connections_leave_file_descriptors_for_the_log() {
     let put = PutRequest { key: "k".into(), value, ..Default::default() };
     other.put(put.clone()).expect("a put");
     let flood: Vec<TcpStream> = (0..2 * FILES).map(|_| TcpStream::connect(&address).expect("it listens")).collect();
-    server.line("as many connections are open as the limit of open files allows; new ones wait");
+    server.line("connection limit reached: new connections wait; raise the limit of open files (LimitNOFILE)");
     // These puts need a new log file, because they write more data than a log segment holds.
     for _ in 0..70 {
         other.put(put.clone()).expect("a put during the flood");

@@ -31,7 +31,7 @@ fn many_cores_leave_file_descriptors_for_the_log() {
     other.put(put.clone()).expect("a put");
     let _flood: Vec<TcpStream> =
         (0..FILES * 2 / 3).map(|_| TcpStream::connect(&address).expect("it listens")).collect();
-    server.line("as many connections are open as the limit of open files allows; new ones wait");
+    server.line("connection limit reached: new connections wait; raise the limit of open files (LimitNOFILE)");
     other.put(put).expect("a put during the flood");
     // What is left is for peers, metrics and files.
     let open = fs::read_dir(format!("/proc/{}/fd", server.child.id())).expect("it runs").count();

@@ -34,7 +34,7 @@ pub async fn accept_all(
             tracing::warn!(
                 address,
                 connections = max_connections,
-                "as many connections are open as the limit of open files allows; new ones wait"
+                "connection limit reached: new connections wait; raise the limit of open files (LimitNOFILE)"
             );
         }
         let slot = tokio::select! {

@@ -149,9 +149,9 @@ fn check_release(id: u64, peer_urls: &[String], release: &str) -> Result<(), Str
         return Ok(());
     }
     Err(format!(
-        "member {id:x} at {} runs etcd {release}, which cannot run beside lockstepd: what lockstepd writes stops it \
-         permanently. Every other member must run etcd 3.5 or newer, or lockstepd: upgrade them first, or stop the \
-         whole cluster and convert every member's data with `lockstepctl import`",
+        "member {id:x} at {} runs etcd {release}, which cannot run beside lockstepd: that etcd would stop at \
+         Lockstep's log entries and not start again. Every other member must run etcd 3.5 or newer, or lockstepd: \
+         upgrade them first, or stop the whole cluster and convert every member's data with `lockstepctl import`",
         peer_urls.join(",")
     ))
 }

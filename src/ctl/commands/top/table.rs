@@ -60,7 +60,7 @@ fn row(answer: &Answer, answers: &[Answer]) -> Vec<String> {
     let status = match &answer.status {
         Ok(status) => status,
         Err(why) => {
-            // Other members may know which one is at this endpoint.
+            // Look up the endpoint's member in the other members' answers.
             let at = without_scheme(&answer.endpoint).trim_end_matches('/');
             let is_here = |member: &&Value| texts(&member["client_urls"]).any(|url| without_scheme(url) == at);
             let known = || statuses(answers).flat_map(members);
