@@ -1,6 +1,7 @@
 //! Runs the console blocks of `docs/operating/` on simulated machines, and compares the output with what the pages
-//! show. Each machine is a directory with small replacements for systemd's commands. IDs, times, sizes and indexes
-//! are masked.
+//! show. Each machine is a directory with small replacements for systemd's commands. IDs, times, sizes, indexes
+//! and Lockstep's version are masked, and `…` in a page matches any text. An `export` lasts for the later commands
+//! on its machine.
 //!
 //! The same blocks run against a real etcd and its etcdctl, except for those marked `only=lockstep`.
 
@@ -49,6 +50,19 @@ const VARY: [&str; 11] = [
     "RAFT TERM",
     "RAFT INDEX",
     "RAFT APPLIED INDEX",
+];
+
+/// Texts that differ between runs or releases, with 0 for each digit. A text comes before those that are part of it.
+const SHAPES: [&str; 9] = [
+    "0000-00-00T00:00:00Z",
+    "0000-00-00",
+    "00000000T000000Z",
+    "0000 days",
+    "000 days",
+    "0 days",
+    "00 kB",
+    "lockstepd 0.0.0",
+    "lockstepctl version: 0.0.0",
 ];
 
 /// Scripts that replace systemd's commands and rsync. `systemctl` starts a unit in the background, with the
@@ -183,7 +197,7 @@ fn etcdctl_3_4_runs_the_commands_of_the_v2_api() {
     };
     std::thread::scope(|scope| {
         scope.spawn(|| play(&["install", "single", "v2-commands"]));
-        scope.spawn(|| play(&["install", "two", "three", "v2-members"]));
+        scope.spawn(|| play(&["install", "cluster", "v2-members"]));
     });
 }
 
@@ -208,14 +222,16 @@ fn run_all(programs: &Programs) {
         sections.retain(|section| !section.given.iter().any(|name| name == CLUSTER_OF_ETCDS));
     }
     assert!(sections.iter().map(|section| section.blocks.len()).sum::<usize>() >= 14);
+    // A section may be given a block of a section that is left out.
+    let all = read_pages();
     let failures = Mutex::new(String::new());
     // With our own programs, everything runs.
     let share = if programs.with_etcd { Share::of_this_run() } else { Share::ALL };
     std::thread::scope(|scope| {
         for section in share.of(sections.iter().filter(|section| !section.blocks.is_empty())) {
-            let (sections, failures) = (&sections, &failures);
+            let (all, failures) = (&all, &failures);
             scope.spawn(move || {
-                if let Err(why) = play_section(section, sections, programs) {
+                if let Err(why) = play_section(section, all, programs) {
                     writeln!(failures.lock().unwrap(), "[{}] {why}", section.title).unwrap();
                 }
             });
@@ -233,7 +249,7 @@ fn names_of_blocks_with(sections: &[Section], command: &str) -> Vec<String> {
 
 /// The commands that operators of an etcd use. Each row has the name of a block in the pages, and a part of a
 /// command that this block must run.
-const COMMANDS: [(&str, &str); 98] = [
+const COMMANDS: [(&str, &str); 100] = [
     ("install", "install -m 0755 lockstepd lockstepctl"),
     ("install", "EnvironmentFile=-/etc/lockstep/lockstepd.conf"),
     ("install", "Type=notify"),
@@ -247,13 +263,13 @@ const COMMANDS: [(&str, &str); 98] = [
     ("keys", "get / --prefix --keys-only"),
     ("keys", "del foo"),
     ("keys", "del web --prefix"),
-    ("two", "ETCD_INITIAL_CLUSTER_STATE=\"new\""),
-    ("two", "endpoint --cluster status"),
+    ("cluster", "ETCD_INITIAL_CLUSTER_STATE=\"new\""),
+    ("cluster", "endpoint --cluster status"),
     ("status", "-w table endpoint status"),
     ("status", "member list -w table"),
-    ("three", "member add etcd-3 --peer-urls="),
-    ("three", "ETCD_INITIAL_CLUSTER_STATE=\"existing\""),
-    ("replace", "member remove"),
+    ("add", "member add etcd-3 --peer-urls="),
+    ("add", "ETCD_INITIAL_CLUSTER_STATE=\"existing\""),
+    ("remove", "member remove"),
     ("backup", "snapshot save"),
     ("script", "find . -name '*.db' -mtime +30 -exec rm -f {} \\;"),
     ("scheduled", "backups now"),
@@ -281,16 +297,18 @@ const COMMANDS: [(&str, &str); 98] = [
     ("cfssl", "-profile=client client.json | cfssljson -bare client"),
     ("cfssl", "-profile=server etcd.json | cfssljson -bare server"),
     ("cfssl", "-profile=peer etcd.json | cfssljson -bare peer"),
-    ("distribute", "ETCD_CLIENT_CERT_AUTH=\"true\""),
+    ("distribute", "rsync -a --delete ssl/"),
+    ("tls-settings", "ETCD_CLIENT_CERT_AUTH=\"true\""),
     ("move-ca-key", "mv ca-key.pem"),
     ("pki", "lockstepctl pki issue"),
     ("users", "auth enable"),
     ("pki-renew", "lockstepctl pki renew"),
-    ("pki-renew", "lockstepctl pki revoke"),
-    ("tls-two", "-w table endpoint --cluster status"),
-    ("tls-two", "-w table endpoint status"),
-    ("tls-three", "member add etcd-3 --peer-urls=https://"),
-    ("tls-three", "-w table member list"),
+    ("pki-revoke", "lockstepctl pki revoke"),
+    ("pki-check", "lockstepctl pki check"),
+    ("tls-cluster", "-w table endpoint --cluster status"),
+    ("tls-replace", "-w table endpoint status"),
+    ("tls-replace", "member add etcd-3 --peer-urls=https://"),
+    ("tls-replace", "-w table member list"),
     ("tls-commands", "--dest-cacert="),
     ("tls-commands", "get / --prefix --keys-only | head -20"),
     ("tls-commands", "get / --prefix --keys-only | egrep -v '^$' | wc -l"),
@@ -301,7 +319,7 @@ const COMMANDS: [(&str, &str); 98] = [
     ("kubeadm", "ETCDCTL_API=3 lockstepctl --cacert=/etc/kubernetes/pki/etcd/ca.crt"),
     ("kubeadm", "--cacert=\"${CACERT}\" --cert=\"${CERT}\" --key=\"${KEY}\""),
     ("renew", "cat ca.pem new-ca.pem > ssl/ca.pem"),
-    ("renew-certificates", "--cert=ssl/client.pem"),
+    ("renew-certificates", "ETCDCTL_CERT=ssl/client.pem"),
     ("renew-ca", "cp new-ca.pem ssl/ca.pem"),
     ("revoke", "cfssl gencrl"),
     ("revoke-two-cas", "openssl crl -inform der"),
@@ -539,7 +557,7 @@ impl Machines {
         loop {
             let (said, is_ok) = self.run(&step.command, machine);
             let got = self.plain(&said);
-            if got == expected && (is_ok || step.shown.contains("Error: ")) {
+            if is_as_shown(&got, &expected) && (is_ok || step.shown.contains("Error: ")) {
                 return Ok(());
             }
             let refusals = ["etcdserver: unhealthy cluster", " has no leader"];
@@ -563,7 +581,11 @@ impl Machines {
             self.dir.path().join("tools").display(),
             self.own("/usr/local/bin", machine)
         );
-        let mut script = format!("exec 2>&1\n{command}");
+        let exports = "\"$HOST_ROOT/exports\"";
+        let mut script = format!("exec 2>&1\n[ -f {exports} ] && . {exports}\n{command}");
+        if command.starts_with("export ") {
+            write!(script, "\nexport -p | grep ' ETCDCTL_' > {exports}").unwrap();
+        }
         self.addresses.iter().for_each(|(theirs, ours)| script = script.replace(theirs, ours));
         // In certificates, addresses have no ports.
         MACHINES.iter().for_each(|(_, host)| script = script.replace(host, "127.0.0.1"));
@@ -596,8 +618,10 @@ impl Machines {
         for (theirs, ours) in &self.addresses {
             text = text.replace(ours.as_str(), theirs);
         }
-        for (name, _) in MACHINES {
+        for (name, host) in MACHINES {
             text = text.replace(&self.dir.path().join(name).display().to_string(), "");
+            // In the lists of a certificate's addresses, all machines have the local one.
+            text = text.replace(&format!("{host}, "), "").replace("127.0.0.1, ", "");
         }
         let mut vary = Vec::new();
         let mut lines = Vec::new();
@@ -609,8 +633,7 @@ impl Machines {
                 }
                 let cells = cells.iter().zip(&vary).map(|(cell, vary)| if *vary { "*" } else { *cell });
                 lines.push(cells.collect::<Vec<_>>().join("|"));
-            } else if !line.starts_with(['┌', '├', '└']) && !line.starts_with("{\"level\":") && !is_of_cfssl(line)
-            {
+            } else if !line.starts_with(['┌', '├', '└']) && !is_log(line) {
                 lines.push(plain_line(line));
             }
         }
@@ -641,13 +664,46 @@ impl Drop for Machines {
     }
 }
 
-/// Whether a line belongs to the log of cfssl. Its warning about certificates without hosts has several lines.
-fn is_of_cfssl(line: &str) -> bool {
+/// Whether a line belongs to the log of a client, of etcdutl or of cfssl. cfssl's warning about certificates without
+/// hosts has several lines.
+fn is_log(line: &str) -> bool {
     const WARNING: [&str; 3] = ["websites. For more information", "of Publicly-Trusted", "specifically, section"];
-    line.contains(" [INFO] ") || line.contains(" [WARNING] ") || WARNING.iter().any(|start| line.starts_with(start))
+    line.starts_with("{\"level\":")
+        || ["\tinfo\t", " [INFO] ", " [WARNING] "].iter().any(|level| line.contains(level))
+        || WARNING.iter().any(|start| line.starts_with(start))
+}
+
+/// Whether each line of the output matches one line of the page, in any order. A line `…` allows further lines.
+fn is_as_shown(got: &[String], shown: &[String]) -> bool {
+    let mut rest = got.to_vec();
+    for pattern in shown.iter().filter(|line| *line != "…") {
+        let Some(at) = rest.iter().position(|line| matches_line(line, pattern)) else { return false };
+        rest.remove(at);
+    }
+    rest.is_empty() || shown.iter().any(|line| line == "…")
+}
+
+/// Whether `line` equals `pattern`, in which `…` matches any text.
+fn matches_line(line: &str, pattern: &str) -> bool {
+    let Some((start, rest)) = pattern.split_once('…') else { return line == pattern };
+    let Some(tail) = line.strip_prefix(start) else { return false };
+    (0..=tail.len()).filter_map(|at| tail.get(at..)).any(|end| matches_line(end, rest))
+}
+
+/// Replaces each text that has one of the [`SHAPES`] with `*`.
+fn without_shapes(line: &str) -> String {
+    let mut line = line.to_string();
+    for shape in SHAPES {
+        while let Some(at) = line.replace(|c: char| c.is_ascii_digit(), "0").find(shape) {
+            line.replace_range(at..at + shape.len(), "*");
+        }
+    }
+    line
 }
 
 fn plain_line(line: &str) -> String {
+    let line = without_shapes(line);
+    let line = line.as_str();
     if let Some(before) = ["took = ", ". took "].iter().find_map(|took| Some(line.split_once(took)?.0)) {
         return format!("{before} took *");
     }
