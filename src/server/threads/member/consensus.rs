@@ -144,6 +144,7 @@ impl Machine {
                 self.log.send(ToLog::Fetch(fetch));
             }
             Effect::Release { index } => {
+                tracing::debug!("compact-index" = index, "compacted Raft logs");
                 self.log.send(ToLog::Release(index));
             }
             Effect::TakeSnapshot => {
