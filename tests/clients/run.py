@@ -16,7 +16,7 @@ The same must be true while members are killed behind the proxy. Some programs r
     tests/clients/run.py --server target/debug/lockstepd [--only aetcd] [--proxies] [--kill-members]
 
 Libraries are installed at pinned versions into LOCKSTEP_CLIENTS, by default ~/.cache/lockstep-clients. If the tool
-chain of a library is missing, the library is skipped. With CI=true this is a failure, except for Go.
+chain of a library is missing, the library is skipped. With CI=true this is a failure: see tests/skips.txt.
 """
 
 import argparse
@@ -33,7 +33,9 @@ import tempfile
 import threading
 import time
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parent.parent))
 from members import Broken, Kills, Member, reserved, wait_until_healthy
+from skips import skip
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -41,7 +43,6 @@ CACHE = pathlib.Path(os.environ.get("LOCKSTEP_CLIENTS") or pathlib.Path.home() /
 ORACLES = pathlib.Path(os.environ.get("LOCKSTEP_ORACLES") or pathlib.Path.home() / ".cache/lockstep-oracles")
 # The page with the tables "Client libraries" and "Through a proxy".
 DIFFERENCES = "docs/reference/client-differences.md"
-IS_CI = os.environ.get("CI") == "true"
 # The time limit of a program. The slowest one takes about 30 s.
 PROGRAM_SECONDS = 120
 SETUP_SECONDS = 900
@@ -150,19 +151,18 @@ def main():
     print(f"\nset up in {ready - began:.0f} s, run in {time.monotonic() - ready:.0f} s; transcripts: {args.out}\n")
     report(rows)
     equal = sum(row[2] or 0 for row in rows)
-    fatal = [library for library in absent if IS_CI and library != "clientv3"]
-    for library in fatal:
-        print(f"{library} is required with CI=true: {absent[library]}")
+    fatal = [library for library, reason in absent.items() if skip(f"clients::{library}", reason)]
     print(f"conformance: {equal + sum(row[3] or 0 for row in rows)} passed, {len(failures) + len(fatal)} failed, "
           f"{len(absent) - len(fatal)} skipped")
     return 1 if failures or fatal else 0
 
 
 def no_server(name, path):
-    hint = "run .ci/oracles" if name == "etcd" else "build it: cargo build --bin lockstepd"
-    print(f"{name} is missing ({path}): {hint}")
-    # The etcd to compare with is built with Go, which is optional.
-    is_failure = name != "etcd" or IS_CI and shutil.which("go") is not None
+    if name == "etcd":
+        is_failure = skip("clients", f"{path} is missing (run .ci/oracles)")
+    else:
+        print(f"{name} is missing ({path}): build it: cargo build --bin lockstepd")
+        is_failure = True
     print(f"conformance: 0 passed, {int(is_failure)} failed, {int(not is_failure)} skipped")
     return int(is_failure)
 

@@ -8,7 +8,7 @@ cases that fail for a known reason. Any other failure is an error, and so is a l
 
 The suite is built with Go into LOCKSTEP_ORACLES, by default ~/.cache/lockstep-oracles. Its servers always use the same
 ports, so each test runs in a Linux namespace, with a loopback interface that belongs to this test alone. Without Go or
-without namespaces, the suite is skipped. With CI=true this is a failure, except for Go.
+without namespaces, the suite is skipped. With CI=true this is a failure: see tests/skips.txt.
 """
 
 import argparse
@@ -25,11 +25,13 @@ import sys
 import tempfile
 import time
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parent.parent))
+from skips import skip
+
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 ORACLES = pathlib.Path(os.environ.get("LOCKSTEP_ORACLES") or pathlib.Path.home() / ".cache/lockstep-oracles")
 RELEASE = "3.7.4"
 MODULE = "go.etcd.io/etcd/tests/v3"
-IS_CI = os.environ.get("CI") == "true"
 
 # The cases that cannot pass: a pattern of their names, the reason, and a text that the output of each must contain.
 # The first pattern that fits a case counts.
@@ -96,8 +98,8 @@ def main():
         check_namespaces()
         suite = build_suite()
     except Missing as e:
-        fatal = IS_CI and shutil.which("go") is not None
-        print(f"{e}\nconformance: 0 passed, {int(fatal)} failed, {int(not fatal)} skipped")
+        fatal = skip("etcd-suite", str(e))
+        print(f"conformance: 0 passed, {int(fatal)} failed, {int(not fatal)} skipped")
         return int(fatal)
 
     out = pathlib.Path(args.out)

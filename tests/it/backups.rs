@@ -14,6 +14,7 @@ use serde_json::Value;
 use crate::users::with_alice;
 use crate::util::client::Client;
 use crate::util::process::{Cluster, Kind, http_get};
+use crate::util::skip::skip;
 use crate::util::volume::Volume;
 
 const DAY_S: u64 = 86_400;
@@ -305,7 +306,7 @@ fn a_scheduled_backup_leaves_free_disk_space() {
     let dir = folder.path().join("volume");
     let Some(volume) = Volume::tmpfs(&dir, 64) else { return };
     if !volume.prefix().is_empty() {
-        return eprintln!("skipped: this needs root");
+        return skip("a volume that the test and the server share needs root");
     }
     volume.fill(15 << 20);
     let flags = [&format!("--backup-dir={}", dir.display()), "--backup-interval=1s", "--backup-retention=1s"];

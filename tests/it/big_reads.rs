@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 
 use crate::util::client::Client;
 use crate::util::process::{Cluster, Kind};
+use crate::util::soak;
 
 const MEGABYTE: usize = 1 << 20;
 /// The number of keys in the store. Each key has a value of 1 MiB.
@@ -124,7 +125,9 @@ fn filled() -> (Cluster, usize) {
 fn big_reads_share_a_budget() {
     let (cluster, before) = filled();
     let url = cluster.members[0].client_url();
-    for (name, ask) in KINDS {
+    // The fixed set has a read beside the log, and one that is applied from the log.
+    let is_fixed = |name: &str| ["a range with a limit", "a txn that writes and reads"].contains(&name);
+    for (name, ask) in KINDS.iter().filter(|(name, _)| soak::is_soak() || is_fixed(name)) {
         costs_little(name, &cluster, before, || {
             thread::scope(|scope| {
                 for _ in 0..AT_A_TIME {
@@ -160,7 +163,7 @@ fn post(url: &str, path: &str, body: &str) -> TcpStream {
 fn unread_gateway_responses_cost_little_memory() {
     let (cluster, before) = filled();
     let url = cluster.members[0].client_url();
-    for (path, body) in GATEWAY {
+    for (path, body) in soak::fixed_or(&GATEWAY[..1], GATEWAY) {
         costs_little(path, &cluster, before, || {
             let unread: Vec<TcpStream> = (0..AT_A_TIME).map(|_| post(&url, path, body)).collect();
             // Waits for the request timeout, 7 s. By then, every request has got memory from the budget, or was

@@ -9,10 +9,10 @@ use lockstep::server::config::{self, Config, Loaded, Note, Stop};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
 use serde_json::Value;
 
 use crate::util::oracle::Etcd;
+use crate::util::soak;
 use crate::util::start::{Running, command, lockstepd, run_to_end, start};
 
 /// The first lines of each file. They select free ports, so that a real etcd can start with the file.
@@ -596,9 +596,7 @@ fn hostile_files_end_quickly() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 500, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
-    })]
+    #![proptest_config(soak::property(500, 1))]
 
     /// Text that resembles YAML never causes a panic, and each error names the file. Other line ends and encodings do
     /// not change the result.

@@ -17,6 +17,8 @@ use lockstep_sim::disk::{FailedSync, Loss, MemDisk};
 use lockstep_sim::member::{Event, Setup, SimMember};
 use lockstep_sim::scripted_cluster::put;
 
+use crate::util::soak;
+
 const STORE: &str = "member/snap/db";
 const EVERYTHING: (&[u8], &[u8]) = (b"\0", b"\0");
 
@@ -233,7 +235,7 @@ fn places(contents: &[u8], count: usize) -> Vec<u64> {
 
 #[test]
 fn a_corrupt_store_is_read_correctly_or_refused_at_boot() {
-    for loss in [Loss::Everything, Loss::Nothing] {
+    for loss in soak::cases([Loss::Everything], [Loss::Nothing]) {
         let mut one = with_history();
         let expected = one.see().unwrap();
         one.member.crash(loss, &mut |_| 0);
@@ -330,7 +332,7 @@ fn a_store_corrupted_under_a_running_member_is_read_correctly_or_stops_it() {
 
 #[test]
 fn a_corrupt_log_is_read_correctly_or_refused_at_boot() {
-    for loss in [Loss::Everything, Loss::Nothing] {
+    for loss in soak::cases([Loss::Everything], [Loss::Nothing]) {
         let mut one = with_history();
         let expected = one.see().unwrap();
         one.member.crash(loss, &mut |_| 0);
@@ -352,7 +354,9 @@ fn a_corrupt_log_is_read_correctly_or_refused_at_boot() {
 /// starts again while the machine keeps running. Then the power fails. Every acknowledged write must still be there.
 #[test]
 fn a_failed_fsync_loses_nothing_over_two_restarts() {
-    for (nth, mode) in (0..40).flat_map(|nth| [(nth, FailedSync::Linger), (nth, FailedSync::Revert)]) {
+    // The fixed set has both sizes of values, and failures in the first write, before, at and after a commit.
+    let moments = (0..40).filter(|nth| soak::is_soak() || [0, 3, 4, 7, 21, 34].contains(nth));
+    for (nth, mode) in moments.flat_map(|nth| [(nth, FailedSync::Linger), (nth, FailedSync::Revert)]) {
         for path in ["member/wal", STORE] {
             let mut one = with_history();
             let disk = one.member.disk().clone();

@@ -3,9 +3,9 @@
 //! The run switches log segments, and commits, compacts and defragments the store. In round k, one member or the
 //! whole cluster loses power after the k-th disk operation of one member; unsynced data is lost, torn or kept. Then
 //! the members without power start again, and sometimes lose power once more while they recover. The test ends with
-//! the first round whose run completes before the power failure, so every k is tested, unless `LOCKSTEP_SHARE` asks
-//! for a part of the rounds. The round's number determines what happens to unsynced data; `CRASH_ALL_LOSSES=1` tries
-//! all ways in every round.
+//! the first round whose run completes before the power failure, so a soak run tests every k. The fixed set has every
+//! 17th. The round's number and the seed determine what happens to unsynced data; `CRASH_ALL_LOSSES=1` tries all ways
+//! in every round.
 
 use lockstep::member::apply::Response;
 use lockstep_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
@@ -16,8 +16,10 @@ use lockstep_sim::scripted_cluster::put;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-use crate::util::share::Share;
+use crate::util::soak;
 
+/// The distance between the rounds of the fixed set. It is a prime, so it shares no period with the work below.
+const FIXED_STEP: u64 = 17;
 const WRITES: usize = 150;
 /// The number of concurrent writes.
 const GROUP: usize = 10;
@@ -45,15 +47,15 @@ struct Run {
     acknowledged: Vec<usize>,
 }
 
-/// Runs every round `k` with `k % parts == part`, or this run's share of them.
+/// Runs the rounds `k` with `k % parts == part`.
 fn check(members: u64, who: Who, parts: u64, part: u64) {
     let all_losses = std::env::var_os("CRASH_ALL_LOSSES").is_some();
     let leader = leader_of(members);
     let victim = if matches!(who, Who::Follower | Who::Behind) { leader % members + 1 } else { leader };
-    let share = Share::of_this_run();
+    let (step, seed) = (soak::fixed_or(FIXED_STEP, 1), soak::seed(0));
     for round_number in 0.. {
-        let k = part + parts * (share.first + share.step * round_number);
-        let loss = Loss::ALL[((share.first + round_number) % 4) as usize];
+        let k = part + parts * step * round_number;
+        let loss = Loss::ALL[((seed + round_number) % 4) as usize];
         let losses = if all_losses { &Loss::ALL[..] } else { &[loss][..] };
         let mut crashed = false;
         for loss in losses {

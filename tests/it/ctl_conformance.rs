@@ -32,7 +32,8 @@ use waiting::WAITING;
 
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, Port, http_get};
-use crate::util::share::Share;
+use crate::util::skip::soak_only;
+use crate::util::soak;
 use crate::util::start::wait;
 
 /// A client, and the server that it connects to.
@@ -63,13 +64,13 @@ fn lockstepctl_prints_what_etcdctl_prints() {
     let links = tempfile::tempdir().unwrap();
     let ours = Pair { client: our_etcdctl(links.path()), server: etcd.clone() };
     let theirs = Pair { client: etcdctl, server: etcd };
-    let transcripts = compare(&theirs, &ours, Servers::Same, Share::ALL);
+    let transcripts = compare(&theirs, &ours, Servers::Same, |_| true);
     every_flag::was_there(&transcripts);
 }
 
 /// Runs real etcdctls against lockstepd and against etcd. Leaves out command lines that etcdctl refuses by itself:
-/// the server has no part in them, and `lockstepctl_prints_what_etcdctl_prints` runs them. With `LOCKSTEP_SHARE`, the
-/// older etcdctls run a part of the sessions.
+/// the server has no part in them, and `lockstepctl_prints_what_etcdctl_prints` runs them. In the fixed set, the
+/// older etcdctls run only the sessions of watches and transactions.
 #[test]
 fn etcdctl_prints_the_same_against_lockstepd() {
     let lockstepd = Path::new(env!("CARGO_BIN_EXE_lockstepd"));
@@ -78,8 +79,8 @@ fn etcdctl_prints_the_same_against_lockstepd() {
         let Some(client) = release.program("etcdctl") else { continue };
         let theirs = Pair { client: client.clone(), server: etcd.clone() };
         let ours = Pair { client, server: lockstepd.to_path_buf() };
-        let share = if release == Etcd::V37 { Share::ALL } else { Share::of_this_run() };
-        compare(&theirs, &ours, Servers::Different, share);
+        let has_all = release == Etcd::V37 || soak::is_soak();
+        compare(&theirs, &ours, Servers::Different, |name| has_all || ["watch", "txn"].contains(&name));
     }
 }
 
@@ -100,6 +101,7 @@ fn lockstepctl_survives_a_closed_pipe() {
 /// Compares the output of `check` without its measured values. Each check must delete its keys at the end.
 #[test]
 fn lockstepctl_checks_as_etcdctl_does() {
+    let Some(()) = soak_only() else { return };
     let (Some(etcd), Some(etcdctl)) = (Etcd::V37.program("etcd"), Etcd::V37.program("etcdctl")) else { return };
     let links = tempfile::tempdir().unwrap();
     let figures = |said: Said| {
@@ -273,14 +275,15 @@ fn lockstepctl_fails_over_from_endpoints_that_are_not_etcd() {
 /// If the results of a session differ, it runs again. A difference counts only after this many runs.
 const ATTEMPTS: usize = 3;
 
-/// Runs a share of the sessions with both pairs, each time on a new server. Returns the output of the left pair. If
-/// the servers are different programs, leaves out the lines that do not reach them.
-fn compare(left: &Pair, right: &Pair, servers: Servers, share: Share) -> Vec<(String, Said)> {
+/// Runs the wanted sessions with both pairs, each time on a new server. Returns the output of the left pair. If the
+/// servers are different programs, leaves out the lines that do not reach them.
+fn compare(left: &Pair, right: &Pair, servers: Servers, is_wanted: impl Fn(&str) -> bool) -> Vec<(String, Said)> {
     let start = Instant::now();
     // The sessions in `WAITING` take longest, so they start first.
     let sessions = (WAITING.iter().chain(USERS).chain(SESSIONS))
         .filter(|session| servers == Servers::Same || !session.name.ends_with("of etcd's server"));
-    let sessions: Vec<&Session> = share.of(sessions).collect();
+    let sessions: Vec<&Session> = sessions.filter(|session| is_wanted(session.name)).collect();
+    assert!(!sessions.is_empty());
     let next = AtomicUsize::new(0);
     let outcome = Mutex::new((Vec::new(), String::new()));
     std::thread::scope(|scope| {

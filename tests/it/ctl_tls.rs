@@ -13,6 +13,7 @@ use crate::ctl_conformance::{client, mask_log, our_etcdctl};
 use crate::util::certificates::{Authority, named_ca};
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, Port};
+use crate::util::soak;
 use crate::util::start;
 
 /// What lockstepctl prints, compared with etcdctl.
@@ -428,8 +429,11 @@ fn every_command_works_with_tls() {
     assert!(with(&secure, &["backups", "list"]).contains(&taken), "{taken}");
     let snapshot = backups.path().join("saved").display().to_string();
     assert!(with(&secure, &["snapshot", "save", &snapshot]).starts_with("Snapshot saved at"));
-    let scale = with(&secure, &["check", "datascale"]);
-    assert!(scale.contains("PASS: Approximate system memory used"), "{scale}");
+    // This makes 10,000 puts.
+    if soak::is_soak() {
+        let scale = with(&secure, &["check", "datascale"]);
+        assert!(scale.contains("PASS: Approximate system memory used"), "{scale}");
+    }
 
     // A check of the performance takes a minute, unless it is interrupted.
     let mut command = lockstepctl(&[&format!("--endpoints={secure}"), &own[0], &own[1], &own[2], "check", "perf"]);

@@ -1,11 +1,10 @@
 //! Two implementations must give equal answers to the same generated requests: equal responses, revisions, error
 //! codes, error messages and hashes.
 //!
-//! `LOCKSTEP_DIFF_SEQUENCES` (default: 50) sets the number of sequences, each of 200 requests, and
-//! `LOCKSTEP_DIFF_SEED` (default: 1) sets their seed. A target is a server process, or our code within the test
-//! process. One pair of targets runs all sequences. Each sequence begins by deleting all keys. When two answers
-//! differ, the sequence is repeated on a new pair and then shrunk. `util::differences` lists what may differ between
-//! releases.
+//! `LOCKSTEP_DIFF_SEQUENCES` sets the number of sequences, each of 200 requests. A target is a server process, or our
+//! code within the test process. One pair of targets runs all sequences. Each sequence begins by deleting all keys.
+//! When two answers differ, the sequence is repeated on a new pair and then shrunk. `util::differences` lists what may
+//! differ between releases.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,6 +18,7 @@ use crate::util::differences::reconcile;
 use crate::util::generator::{self, LEASE_POOL, LEASES, Position};
 use crate::util::oracle::Etcd;
 use crate::util::process::Kind;
+use crate::util::soak::{self, number};
 use crate::util::target::{InProcess, LEASE_TTL_S, Process, Release, Reply, Request, Response, Target};
 
 const STEPS: u64 = 200;
@@ -98,8 +98,8 @@ fn process(kind: Kind) -> Option<Box<dyn Target>> {
 fn compare_all(fraction: u64, fresh: &dyn Fn() -> Option<Pair>) {
     let Some(mut pair) = fresh() else { return };
     let leases = grant_leases(&mut pair);
-    let sequences = (number("LOCKSTEP_DIFF_SEQUENCES", 50) / fraction).max(1);
-    let seed = number("LOCKSTEP_DIFF_SEED", 1);
+    let sequences = (number("LOCKSTEP_DIFF_SEQUENCES", soak::fixed_or(20, 100)) / fraction).max(1);
+    let seed = soak::seed(1);
     let steps: Vec<u64> = (0..STEPS).collect();
     let mut tally = Tally::new();
     let start = Instant::now();
@@ -272,7 +272,7 @@ fn shrink(fresh: &dyn Fn() -> Option<Pair>, seed: u64, sequence: u64, failed: u6
 }
 
 fn report(fresh: &dyn Fn() -> Option<Pair>, seed: u64, sequence: u64, found: Mismatch) -> String {
-    let mut text = format!("two answers differ; LOCKSTEP_DIFF_SEED={seed}, sequence {sequence}, {}", found.text);
+    let mut text = format!("two answers differ; seed {seed}, sequence {sequence}, {}", found.text);
     let Some(steps) = shrink(fresh, seed, sequence, found.step) else {
         let _ = writeln!(text, "It does not happen on a fresh pair: it depends on earlier sequences.");
         return text;
@@ -297,12 +297,4 @@ fn report(fresh: &dyn Fn() -> Option<Pair>, seed: u64, sequence: u64, found: Mis
         }
     }
     text
-}
-
-/// A number from the environment.
-pub fn number(name: &str, default: u64) -> u64 {
-    match std::env::var(name) {
-        Ok(text) => text.parse().unwrap_or_else(|e| panic!("{name}={text} is not a number: {e}")),
-        Err(_) => default,
-    }
 }

@@ -14,13 +14,13 @@ use lockstep::proto::etcdserverpb::{PutRequest, RangeRequest};
 use lockstep::server::config;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use self::network::{in_private_network, respond};
 use crate::flags::complaint;
 use crate::membership::retry;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, Port};
+use crate::util::soak;
 use crate::util::start::{Ended, Running, command, lockstepd, run_to_end, start};
 
 const LOCKSTEPCTL: &str = env!("CARGO_BIN_EXE_lockstepctl");
@@ -566,12 +566,7 @@ fn resolv_conf_is_read_as_by_go() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 500,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(18),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(soak::property(500, 18))]
 
     /// Records arrive as they were sent. A damaged response gives other records or an error.
     #[test]

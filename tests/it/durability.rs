@@ -36,6 +36,8 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::util::soak;
+
 type Kv = KvClient<Channel>;
 
 /// The server under test.
@@ -106,7 +108,6 @@ fn strace(inject: &str) -> [&str; 10] {
 
 fn strace_works() -> bool {
     works(&["strace", "-D", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync", "true"])
-        || std::env::var_os("CI").is_some_and(|v| v == "true")
 }
 
 #[test]
@@ -293,12 +294,9 @@ const WRITERS: usize = 6;
 #[test]
 fn a_killed_cluster_loses_nothing_acknowledged() {
     let Some(program) = server() else { return };
-    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
-    let rounds = number("LOCKSTEP_KILL_ROUNDS").unwrap_or(5);
-    let now = || std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_nanos() as u64;
-    let seed = number("LOCKSTEP_KILL_SEED").unwrap_or_else(now);
-    println!("LOCKSTEP_KILL_SEED={seed} LOCKSTEP_KILL_ROUNDS={rounds}");
-    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let rounds = soak::number("LOCKSTEP_KILL_ROUNDS", soak::fixed_or(5, 25));
+    // The rounds of the fixed seed kill one member, two, and all three.
+    let mut random = ChaCha8Rng::seed_from_u64(soak::seed(1));
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut cluster = members(&program, 3, folder.path());
     cluster.iter_mut().for_each(|member| member.start(&[]));

@@ -17,7 +17,7 @@ use crate::mixed::start::{clients, lead};
 use crate::snapshot::{State, fill};
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind};
-use crate::util::share::Share;
+use crate::util::soak;
 use crate::util::volume::Volume;
 
 fn status(cluster: &Cluster, i: usize) -> StatusResponse {
@@ -75,7 +75,7 @@ const EXPORT: [&str; 3] = ["export", "--data-dir", "--to-etcd"];
 /// Two of three etcds become Lockstep members and then etcds again, one at a time, while the cluster works.
 #[test]
 fn members_of_a_cluster_go_to_lockstep_and_back() {
-    for release in Share::of_this_run().of([Etcd::V35, Etcd::V35Newest, Etcd::V36, Etcd::V37]) {
+    for release in soak::cases([Etcd::V37], [Etcd::V36, Etcd::V35Newest, Etcd::V35]) {
         let Some(mut cluster) = Cluster::start_with(Kind::Etcd(release), 3, &["--snapshot-count=500"]) else {
             continue;
         };

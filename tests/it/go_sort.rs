@@ -5,6 +5,8 @@ use std::cell::RefCell;
 use lockstep::member::auth::go_sort::sort;
 use proptest::prelude::*;
 
+use crate::util::soak;
+
 /// For each length, the CRC-32 of the positions that the items had before, for each of the patterns below. These are
 /// the results of Go 1.26.
 const GO: [(usize, [u32; 6]); 11] = [
@@ -96,6 +98,8 @@ fn bad_pivots_end_as_in_go() {
 }
 
 proptest! {
+    #![proptest_config(soak::property(256, 1))]
+
     #[test]
     fn the_same_items_are_there_in_order(keys in prop::collection::vec(0_u8..40, 0..300)) {
         let (mut ours, mut expected) = (keys.clone(), keys);

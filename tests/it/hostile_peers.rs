@@ -23,7 +23,7 @@ use prost::Message as _;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-use crate::util::share::Share;
+use crate::util::soak;
 
 const BOOTSTRAP_INDEX: u64 = 3;
 const EPOCH: u64 = 7;
@@ -202,9 +202,8 @@ fn messages_that_no_correct_peer_sends_are_dropped() {
 /// Sends random messages with boundary values to members in every role. No message causes a panic.
 #[test]
 fn no_message_panics() {
-    let share = Share::of_this_run();
-    let mut rng = ChaCha8Rng::seed_from_u64(5 + share.first);
-    for round in 0..30_000 / share.step {
+    let mut rng = ChaCha8Rng::seed_from_u64(soak::seed(5));
+    for round in 0..soak::fixed_or(7_500, 30_000) {
         let mut member = match round % 3 {
             0 => Member::follower(),
             1 => Member::candidate(),

@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep::calendar::http_date;
@@ -14,7 +15,8 @@ use lockstep::server::http::{self, AlarmType, Answer, Health};
 use lockstep::server::threads::workers::Workers;
 use tokio::sync::watch;
 
-use crate::util::oracle::Etcd;
+use crate::util::load::wait_until;
+use crate::util::oracle::{Etcd, missing};
 use crate::util::process::{Port, initial_member_flags};
 use crate::util::start::{command, lockstepd, start};
 
@@ -29,6 +31,8 @@ struct Fake {
     local: Option<&'static str>,
     /// The same as `local`, but for a linearizable read.
     quorum: Option<&'static str>,
+    /// Whether a serializable read has begun.
+    is_asked: Arc<AtomicBool>,
 }
 
 fn answer(error: Option<&'static str>) -> Answer<'static> {
@@ -62,6 +66,7 @@ impl Health for Fake {
         self.version.map(str::to_string)
     }
     fn serializable_read(&self) -> Answer<'_> {
+        self.is_asked.store(true, Ordering::Relaxed);
         answer(self.local)
     }
     fn linearizable_read(&self) -> Answer<'_> {
@@ -267,11 +272,12 @@ fn grpc_on_the_same_port() {
 
 #[test]
 fn a_stop_is_bounded_and_answers_requests_in_flight() {
-    let mut served = serve(Fake { local: Some("hang"), ..Fake::default() });
+    let member = Fake { local: Some("hang"), ..Fake::default() };
+    let mut served = serve(member.clone());
     let mut idle = TcpStream::connect(&served.address).unwrap();
     let mut busy = TcpStream::connect(&served.address).unwrap();
     write!(busy, "GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-    std::thread::sleep(Duration::from_millis(50));
+    wait_until("the request is in flight", || member.is_asked.load(Ordering::Relaxed));
     let begun = Instant::now();
     served.stop.send(true).unwrap();
     served.runtime.block_on(&mut served.done).unwrap();
@@ -291,8 +297,7 @@ fn dates_follow_a_clock_that_is_set_back() {
     let libraries = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let Some(faketime) = libraries.map(|dir| dir.path().join("faketime/libfaketimeMT.so.1")).find(|f| f.is_file())
     else {
-        eprintln!("skipped: Debian's faketime is not installed");
-        return;
+        return missing("faketime");
     };
     let dir = tempfile::tempdir().unwrap();
     let offset = dir.path().join("offset");

@@ -21,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
 use crate::util::http2::{self, *};
+use crate::util::soak;
 
 /// Builds a frame. A SETTINGS frame belongs to the connection, and any other frame to stream 1.
 fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
@@ -133,6 +134,8 @@ fn a_smaller_table_is_confirmed_once() {
 }
 
 proptest! {
+    #![proptest_config(soak::property(256, 1))]
+
     #[test]
     fn timeouts_are_digits_and_a_unit(text in "[0-9]{0,10}[HMSmun]|[-+ 0-9HMSsmun.]{0,10}") {
         const S: u128 = 1_000_000_000;
@@ -373,6 +376,8 @@ fn data(answers: &[u8]) -> Vec<(u8, Vec<u8>)> {
 }
 
 proptest! {
+    #![proptest_config(soak::property(256, 1))]
+
     #[test]
     fn chunks_do_not_matter(
         message in prop::collection::vec(any::<u8>(), 0..2_000),

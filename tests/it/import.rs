@@ -31,17 +31,16 @@ use crate::snapshot::{State, fill};
 use crate::util::client::Client;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind};
+use crate::util::soak;
 
 /// An etcd is killed under load, and its data directory is imported. The cases differ in whether the write-ahead
 /// log refers to a snapshot, and in whether its last record is torn.
 #[test]
 fn a_killed_etcd_is_imported_with_its_data() {
-    for (release, flags, is_torn) in [
-        (Etcd::V34, &[][..], false),
-        (Etcd::V34, &["--snapshot-count=1000"], true),
-        (Etcd::V35Newest, &[], true),
-        (Etcd::V35Newest, &["--snapshot-count=1000"], false),
-    ] {
+    for (release, flags, is_torn) in soak::cases(
+        [(Etcd::V34, &["--snapshot-count=1000"][..], true), (Etcd::V35Newest, &[][..], true)],
+        [(Etcd::V34, &[][..], false), (Etcd::V35Newest, &["--snapshot-count=1000"][..], false)],
+    ) {
         let Some(mut cluster) = Cluster::start_with(Kind::Etcd(release), 1, flags) else { return };
         // Adds two learners. The first is removed again, and the second never starts.
         for url in ["http://127.0.0.1:1", "http://127.0.0.1:2"] {
@@ -94,7 +93,7 @@ fn a_killed_etcd_is_imported_with_its_data() {
 /// same data.
 #[test]
 fn a_cluster_is_imported_member_by_member() {
-    for release in [Etcd::V34, Etcd::V35Newest] {
+    for release in soak::cases([Etcd::V35Newest], [Etcd::V34]) {
         let Some(mut cluster) = Cluster::start_with(Kind::Etcd(release), 3, &["--snapshot-count=500"]) else { return };
         let acknowledged = work_and_die(&mut cluster);
         let before: Vec<PathBuf> = (0..3).map(|i| copied(&cluster, i)).collect();

@@ -21,6 +21,7 @@ use tonic::{Code, Request, Status};
 
 use crate::util::http2::*;
 use crate::util::oracle::Etcd;
+use crate::util::parallel::at_once;
 use crate::util::process::{Cluster, Kind};
 
 /// An HTTP/2 connection that answers no frame by itself.
@@ -243,15 +244,14 @@ async fn ends(cluster: &mut Cluster, wants_leader: bool) -> [Option<Status>; 2] 
 
 #[test]
 fn streams_that_require_a_leader_end_without_one() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V35)] {
-        for wants_leader in [true, false] {
-            let Some(mut cluster) = Cluster::start(kind, 3) else { return };
-            let ended = runtime.block_on(ends(&mut cluster, wants_leader));
-            let ended = ended.map(|end| end.map(|status| (status.code(), status.message().to_owned())));
-            println!("{kind:?}, wants a leader: {wants_leader}: {ended:?}");
-            let expected = wants_leader.then(|| (Code::Unavailable, "etcdserver: no leader".to_owned()));
-            assert_eq!(ended, [expected.clone(), expected], "{kind:?}");
-        }
-    }
+    let cases = [Kind::Lockstepd, Kind::Etcd(Etcd::V35)].into_iter().flat_map(|kind| [(kind, true), (kind, false)]);
+    at_once(cases, |(kind, wants_leader)| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let Some(mut cluster) = Cluster::start(kind, 3) else { return };
+        let ended = runtime.block_on(ends(&mut cluster, wants_leader));
+        let ended = ended.map(|end| end.map(|status| (status.code(), status.message().to_owned())));
+        println!("{kind:?}, wants a leader: {wants_leader}: {ended:?}");
+        let expected = wants_leader.then(|| (Code::Unavailable, "etcdserver: no leader".to_owned()));
+        assert_eq!(ended, [expected.clone(), expected], "{kind:?}");
+    });
 }

@@ -28,6 +28,7 @@ use tower::{Service, ServiceExt};
 use crate::util::http2::*;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind};
+use crate::util::skip::soak_only;
 
 const MEGABYTE: usize = 1 << 20;
 
@@ -79,6 +80,16 @@ impl Server {
         println!("{what}: a put took {took:?}, resident memory grew by {} MiB", grown / MEGABYTE);
         assert!(took < Duration::from_secs(5), "{what}: {took:?}");
         assert!(grown < most_bytes, "{what}: {grown} bytes more");
+    }
+
+    /// Checks that another client is served beside a load, and that the server's memory has never grown by
+    /// `most_bytes` until it has worked through that load.
+    fn check_peak(&self, what: &str, most_bytes: usize) {
+        self.check_unharmed(what, most_bytes);
+        self.cluster.members[0].wait_idle();
+        self.check_unharmed(what, most_bytes);
+        let grown = self.cluster.members[0].peak_resident_bytes().saturating_sub(self.resident_bytes);
+        assert!(grown < most_bytes, "{what}: {grown} bytes more at the peak");
     }
 }
 
@@ -156,6 +167,7 @@ fn unread_responses_are_limited() {
 /// The server answers these requests in another way than plain ones.
 #[test]
 fn unread_responses_to_compressed_requests_are_limited() {
+    let Some(()) = soak_only() else { return };
     let request = RangeRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
     unread_responses(&[("grpc-encoding", "gzip")], &gzip(&request));
 }
@@ -174,7 +186,7 @@ fn unread_responses(headers: &[(&str, &str)], message: &[u8]) {
         client.send(&frame(HEADERS, END_HEADERS, stream, &block));
         client.send(&frame(DATA, END_STREAM, stream, message));
     }
-    std::thread::sleep(Duration::from_secs(1));
+    server.cluster.members[0].wait_idle();
     // Without a limit, these responses would take 300 MB.
     server.check_unharmed("unread answers", 192 * MEGABYTE);
     // The unread responses do not prevent the store from reusing space in its file.
@@ -195,6 +207,7 @@ fn unread_responses(headers: &[(&str, &str)], message: &[u8]) {
 /// server releases such a view after 30 s.
 #[test]
 fn a_client_that_stalls_within_a_long_range_does_not_make_the_store_grow() {
+    let Some(()) = soak_only() else { return };
     const LONGER_THAN_A_VIEW_IS_HELD: Duration = Duration::from_secs(31);
     let server = Server::start();
     (0..40).for_each(|nth| server.put(&format!("k{nth}"), vec![b'x'; 500_000]));
@@ -483,14 +496,12 @@ fn messages_that_inflate_are_limited() {
         client.send(&frame(HEADERS, END_HEADERS, 2 * nth + 1, &block));
         client.send(&frame(DATA, 0, 2 * nth + 1, &create));
     }
-    std::thread::sleep(Duration::from_secs(1));
-    server.check_unharmed("on a stream each", 256 * MEGABYTE);
+    server.check_peak("on a stream each", 256 * MEGABYTE);
     drop(client);
     let mut client = Frames::connect(&server.url(), 65_535);
     client.send(&frame(HEADERS, END_HEADERS, 1, &block));
     for _ in 0..1_000 {
         client.send(&frame(DATA, 0, 1, &create));
     }
-    std::thread::sleep(Duration::from_secs(3));
-    server.check_unharmed("on one stream", 640 * MEGABYTE);
+    server.check_peak("on one stream", 640 * MEGABYTE);
 }

@@ -9,6 +9,8 @@ use lockstep_sim::check::{Checker, Objection, Seen};
 use lockstep_sim::history::{Operation, Outcome};
 use lockstep_sim::random::{Purpose, Random};
 
+use crate::util::soak;
+
 /// Name, history, and expected verdict: `ok`, or the objection's `place` and the numbers of the operations that
 /// prove it. Each line of a history is an operation: time of the request, time of the response (`open` if there is
 /// none), the request, `->`, and the response. `-` stands for a missing key, and `?` for an unknown result. A value
@@ -189,7 +191,7 @@ fn a_small_budget_ends_undecided() {
 #[test]
 fn long_linear_executions_pass_in_few_steps() {
     let mut undecided = 0;
-    for seed in 0..40 {
+    for seed in soak::seeds(10, 40) {
         let history = Draw::long(seed).history;
         match judge(&history, 20_000) {
             Ok(()) => {}
@@ -205,7 +207,7 @@ fn long_linear_executions_pass_in_few_steps() {
 #[test]
 fn agrees_with_every_order() {
     let (mut linear, mut not) = (0, 0);
-    for seed in 0..6_000 {
+    for seed in soak::seeds(6_000, 30_000) {
         let draw = Draw::tiny(seed);
         compare(seed, &draw, &draw.history);
         let mut changed = draw.history.clone();

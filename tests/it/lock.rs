@@ -101,8 +101,10 @@ const SCRIPTS: &[(&str, &str)] = &[
 
 #[test]
 fn locks_and_elections_answer_as_etcds() {
-    let theirs = play_all(Kind::Etcd(Etcd::V37));
-    let ours = play_all(Kind::Lockstepd);
+    let (theirs, ours) = std::thread::scope(|scope| {
+        let ours = scope.spawn(|| play_all(Kind::Lockstepd));
+        (play_all(Kind::Etcd(Etcd::V37)), ours.join().unwrap())
+    });
     let (Some(theirs), Some(ours)) = (theirs, ours) else { return };
     let mut differences = String::new();
     for ((name, expected), (_, got)) in theirs.iter().zip(&ours) {

@@ -16,7 +16,9 @@ use crate::util::client::Client;
 use crate::util::load::wait_until;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
+use crate::util::parallel::at_once;
 use crate::util::process::{Cluster, Kind, http_get};
+use crate::util::soak;
 
 /// A call that changes the cluster. A list in a call contains peer URLs. A single text names a member: `"own"` is
 /// the first member, `"it"` is the member that was added last, and any other text stands for an unknown id.
@@ -563,32 +565,32 @@ fn a_member_with_wrong_flags_does_not_join() {
 /// and as a disconnected one.
 #[test]
 fn a_learner_is_added_while_a_quorum_is_connected() {
-    for (members, is_added) in [(3, false), (4, true), (5, true)] {
-        for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V37)] {
-            let Some(mut cluster) = Cluster::start(kind, members) else { continue };
-            cluster.members[members - 1].kill();
-            let request = MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()], is_learner: true };
-            let deadline = Instant::now() + Duration::from_secs(8);
-            let answer = loop {
-                // At first, the request may be refused: the members have not been connected for long enough, and
-                // the killed member may have been the leader.
-                match cluster.client(0).member_add(request.clone()) {
-                    Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(200)),
-                    answer => break answer,
-                }
-            };
-            match answer {
-                Ok(answer) => assert!(is_added && answer.members.len() == members + 1, "{kind:?}, {members}"),
-                Err(status) => {
-                    assert_eq!(
-                        (is_added, status.message()),
-                        (false, "etcdserver: unhealthy cluster"),
-                        "{kind:?}, {members}"
-                    )
-                }
+    let sizes = soak::cases([(3, false), (4, true)], [(5, true)]);
+    let cases = sizes.into_iter().flat_map(|size| [(Kind::Lockstepd, size), (Kind::Etcd(Etcd::V37), size)]);
+    at_once(cases, |(kind, (members, is_added))| {
+        let Some(mut cluster) = Cluster::start(kind, members) else { return };
+        cluster.members[members - 1].kill();
+        let request = MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()], is_learner: true };
+        let deadline = Instant::now() + Duration::from_secs(8);
+        let answer = loop {
+            // At first, the request may be refused: the members have not been connected for long enough, and
+            // the killed member may have been the leader.
+            match cluster.client(0).member_add(request.clone()) {
+                Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(200)),
+                answer => break answer,
+            }
+        };
+        match answer {
+            Ok(answer) => assert!(is_added && answer.members.len() == members + 1, "{kind:?}, {members}"),
+            Err(status) => {
+                assert_eq!(
+                    (is_added, status.message()),
+                    (false, "etcdserver: unhealthy cluster"),
+                    "{kind:?}, {members}"
+                )
             }
         }
-    }
+    });
 }
 
 #[test]

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind};
+use crate::util::skip::soak_only;
 
 /// A process that runs `make-mirror`; killed when dropped.
 pub struct Mirror(Child);
@@ -223,22 +224,30 @@ fn a_mirror_continues_after_a_server_was_down() {
     assert!(output.ends_with("Error: etcdserver: mvcc: required revision has been compacted\n"), "{output}");
 }
 
-/// A mirror ends if a retry would be useless: here, the destination refuses a put because it is too large. A running
-/// mirror prints the number of copied keys every 30 seconds, like etcdctl.
+/// A running mirror prints the number of copied keys every 30 seconds, like etcdctl.
 #[test]
-fn a_mirror_counts_and_ends_with_a_refusal() {
-    let small = Cluster::start_with(Kind::Lockstepd, 1, &["--max-request-bytes=1024"]).unwrap();
+fn a_mirror_counts() {
+    let Some(()) = soak_only() else { return };
     let servers = [(); 2].map(|()| Cluster::start(Kind::Lockstepd, 1).unwrap());
     let [source, destination] = servers.each_ref().map(|server| server.members[0].client_url());
-    let endpoints = format!("--endpoints={source}");
     fill(&source, "k/", 7);
-    let mut counting = Mirror::start(&lockstepctl(), &["make-mirror", &endpoints, &destination]);
+    let mut counting = Mirror::start(&lockstepctl(), &["make-mirror", &format!("--endpoints={source}"), &destination]);
     run(&source, &["put", "big"], &"x".repeat(2_000));
-    let (code, output) =
-        Mirror::start(&lockstepctl(), &["make-mirror", &endpoints, &small.members[0].client_url()]).end();
-    assert_eq!(code, Some(1), "{output}");
-    assert!(output.ends_with("Error: etcdserver: request is too large\n"), "{output}");
     let mut line = String::new();
     BufReader::new(counting.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
     assert_eq!(line, "8\n");
+}
+
+/// A mirror ends if a retry would be useless: here, the destination refuses a put because it is too large.
+#[test]
+fn a_mirror_ends_with_a_refusal() {
+    let small = Cluster::start_with(Kind::Lockstepd, 1, &["--max-request-bytes=1024"]).unwrap();
+    let server = Cluster::start(Kind::Lockstepd, 1).unwrap();
+    let (source, destination) = (server.endpoints(), small.endpoints());
+    fill(&source, "k/", 7);
+    run(&source, &["put", "big"], &"x".repeat(2_000));
+    let (code, output) =
+        Mirror::start(&lockstepctl(), &["make-mirror", &format!("--endpoints={source}"), &destination]).end();
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.ends_with("Error: etcdserver: request is too large\n"), "{output}");
 }

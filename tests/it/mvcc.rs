@@ -12,6 +12,7 @@ use proptest::prelude::*;
 
 use crate::util::mvcc_model::{Model, Step};
 use crate::util::small_disk::SmallDisk;
+use crate::util::soak;
 
 const PATH: &str = "member/snap/db";
 
@@ -318,7 +319,7 @@ fn paged(view: &View, mut from: Revision) -> Vec<Row> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(soak::property(soak::fixed_or(32, 500), 1))]
     #[test]
     fn equals_the_reference_through_compactions_and_crashes(ops in prop::collection::vec(op(), 1..60)) {
         let mut world = World::new();

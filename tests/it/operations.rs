@@ -38,6 +38,8 @@ use crate::util::load::wait_until;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, Member};
+use crate::util::skip::skip;
+use crate::util::soak;
 use crate::util::start::{command, run_to_end, start};
 
 const BOTH: [Kind; 2] = [Kind::Lockstepd, Kind::Etcd(Etcd::V37)];
@@ -164,7 +166,7 @@ fn the_process_is_locked_in_memory_or_says_why_not() {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         let held = status.lines().find_map(|line| line.strip_prefix("CapEff:")).unwrap();
         if u64::from_str_radix(held.trim(), 16).unwrap() >> IPC_LOCK & 1 == 0 {
-            eprintln!("skipped: only a privileged process may lock its memory");
+            skip("only a privileged process may lock its memory");
             continue;
         }
         let mut running = start(command(&program, dir.path(), &flags, &[]));
@@ -269,7 +271,7 @@ fn plain(text: &Value) -> String {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(soak::property(2_000, 1))]
 
     /// The log also describes entries that other members have written.
     #[test]

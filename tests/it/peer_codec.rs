@@ -9,6 +9,8 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
+use crate::util::soak;
+
 const LOCAL: u64 = 1;
 const REMOTE: u64 = 2;
 const LIMIT: usize = 1 << 20;
@@ -119,7 +121,7 @@ fn write(mut encoder: Encoder, messages: &[Message]) -> BytesMut {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(soak::property(256, 1))]
 
     #[test]
     fn messages_survive_the_message_framing(messages in vec(any_message(), 1..6), chunks in vec(1..200usize, 1..5)) {

@@ -10,13 +10,15 @@ use lockstep::proto::etcdserverpb::{
 
 use crate::util::metrics::Page;
 use crate::util::process::{Cluster, Kind};
+use crate::util::release::{LOG_RELEASES, write_until_released};
+use crate::util::skip::soak_only;
 use crate::util::watch::Watch;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const LEASE: i64 = 7;
 
 fn start() -> Cluster {
-    Cluster::start_with(Kind::Lockstepd, 3, &["--snapshot-count=100"]).expect("lockstepd is built")
+    Cluster::start_with(Kind::Lockstepd, 3, &["--snapshot-count=100", LOG_RELEASES]).expect("lockstepd is built")
 }
 
 /// Puts a key through member `i`. Retries during elections.
@@ -71,12 +73,7 @@ fn a_member_that_was_down_receives_a_snapshot_and_continues() {
     let deleted = client.delete_range(gone).expect("a deletion");
     let revision = deleted.header.expect("a header").revision;
     client.compact(CompactionRequest { revision: revision - 100, physical: true }).expect("a compaction");
-    put(&cluster, 0, "last".into(), "1".into(), 0);
-    // The log is released only after the store has committed, and after the killed member has not responded for one
-    // or two election timeouts.
-    std::thread::sleep(Duration::from_secs(3));
-    put(&cluster, 0, "last".into(), "2".into(), 0);
-    std::thread::sleep(Duration::from_millis(500));
+    write_until_released(&cluster, &[0, 1], || put(&cluster, 0, "last".into(), "1".into(), 0));
 
     cluster.members[2].restart();
     agree(&cluster);
@@ -120,13 +117,11 @@ fn a_member_that_was_down_receives_a_snapshot_and_continues() {
 /// The request that brings a snapshot is dropped when its sender goes away. The receiver must not wait for it for ever.
 #[test]
 fn a_snapshot_whose_sender_stops_during_the_conversion_blocks_no_later_one() {
-    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1", LOG_RELEASES];
     let mut cluster = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
     cluster.members[2].kill();
     (0..40).for_each(|n| put(&cluster, 0, format!("large{n}"), "v".repeat(500_000), 0));
-    std::thread::sleep(Duration::from_secs(3));
-    put(&cluster, 0, "last".into(), "1".into(), 0);
-    std::thread::sleep(Duration::from_millis(500));
+    write_until_released(&cluster, &[0, 1], || put(&cluster, 0, "last".into(), "1".into(), 0));
 
     cluster.members[2].spawn();
     let deadline = Instant::now() + PATIENCE;
@@ -168,7 +163,8 @@ fn a_paused_member_installs_a_snapshot_while_it_serves() {
             std::thread::sleep(Duration::from_secs(4));
         }
     }
-    std::thread::sleep(Duration::from_millis(500));
+    let running: Vec<usize> = (0..3).filter(|i| *i != away).collect();
+    write_until_released(&cluster, &running, || put(&cluster, there, "last".into(), "1".into(), 0));
     cluster.members[away].signal(libc::SIGCONT);
     let mut events = Vec::new();
     while events.len() < 400 {
@@ -188,6 +184,7 @@ fn a_paused_member_installs_a_snapshot_while_it_serves() {
 /// restart.
 #[test]
 fn a_member_killed_while_its_snapshot_arrives_is_ready_soon_after_its_restart() {
+    let Some(()) = soak_only() else { return };
     let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=0", "--election-timeout=5000"];
     let mut cluster = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
     let status = |cluster: &Cluster, i: usize| cluster.client(i).status(StatusRequest {}).expect("a status");

@@ -10,7 +10,6 @@ use lockstep::offline::pki::authority::{self, Choice};
 use lockstep::offline::pki::issue::{Kind, Request, issue};
 use lockstep::offline::pki::revoke::revoke;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use rcgen::{CertificateParams, DnType, KeyPair, date_time_ymd};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -19,6 +18,7 @@ use crate::util::certificates::Authority;
 use crate::util::load::wait_until;
 use crate::util::oracle::{Etcd, missing};
 use crate::util::process::Port;
+use crate::util::soak;
 use crate::util::start::{Ended, Running, command, lockstepd, run_to_end, start};
 
 fn run(program: &Path, dir: &Path, words: &str) -> Ended {
@@ -448,12 +448,7 @@ fn certificates_have_the_hosts_that_were_asked_for() {
     let dir = folder();
     let dir = dir.path().to_str().unwrap();
     authority::make(dir, "", 1_000, false).unwrap();
-    let config = ProptestConfig {
-        cases: 64,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(18),
-        ..ProptestConfig::default()
-    };
+    let config = soak::property(64, 18);
     proptest!(config, |(
         names in prop::collection::vec("(\\*\\.)?[a-z0-9_-]{1,9}(\\.[a-z]{1,9}){1,3}", 0..3),
         addresses in prop::collection::vec(any::<std::net::IpAddr>(), 0..3),
@@ -479,12 +474,7 @@ fn decimal_numbers_are_never_misread() {
     let dir = dir.path().to_str().unwrap();
     authority::make(dir, "", 1, false).unwrap();
     let authority = Choice::default().open(dir).unwrap();
-    let config = ProptestConfig {
-        cases: 64,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(18),
-        ..ProptestConfig::default()
-    };
+    let config = soak::property(64, 18);
     proptest!(config, |(number in any::<u128>(), shift in 0..128_u32)| {
         let number = (number >> shift).max(1);
         let digits = format!("{number:x}");

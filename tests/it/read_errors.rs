@@ -11,6 +11,7 @@ use lockstep::wal::{self, Metadata, Wal};
 use lockstep_proto::raftpb::Entry;
 
 use crate::util::small_disk::{ReadFault, SmallDisk};
+use crate::util::soak;
 
 const STORE: &str = "member/snap/db";
 const LOG: &str = "member/wal";
@@ -90,7 +91,7 @@ fn a_store_survives_any_single_read_error() {
         // block. While the file is being opened, there may be no such checksum yet, so bits are flipped only after
         // that.
         let from = if fault == ReadFault::Bit { opening } else { 0 };
-        for nth in (from..reads).step_by(((reads - from) / 150).max(1) as usize) {
+        for nth in soak::sample(from..reads, (reads - from) as usize / soak::fixed_or(12, 150)) {
             let disk = Arc::new(disk.crash(|| true));
             disk.fault_read(nth, fault);
             let (mut store, mut backend) = open(&disk);

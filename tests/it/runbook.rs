@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use crate::util::oracle::{Etcd, missing};
 use crate::util::process::Port;
-use crate::util::share::Share;
+use crate::util::soak;
 
 /// The machines that the pages mention, with their addresses.
 const MACHINES: [(&str, &str); 4] = [
@@ -159,6 +159,8 @@ struct Programs {
 const CLUSTER_OF_ETCDS: &str = "cluster-of-etcds";
 /// The release of those etcds.
 const OLD_ETCD: Etcd = Etcd::V35Newest;
+/// The fixed set runs every section with our programs, and the sections of these blocks with etcd's, too.
+const FIXED_WITH_ETCD: [&str; 5] = ["keys", "restore", "defrag", "status", "users"];
 
 #[test]
 fn the_runbook_runs() {
@@ -225,10 +227,11 @@ fn run_all(programs: &Programs) {
     // A section may be given a block of a section that is left out.
     let all = read_pages();
     let failures = Mutex::new(String::new());
-    // With our own programs, everything runs.
-    let share = if programs.with_etcd { Share::of_this_run() } else { Share::ALL };
+    let is_fixed = |section: &Section| section.blocks.iter().any(|block| FIXED_WITH_ETCD.contains(&&*block.name));
+    assert!(sections.iter().any(is_fixed), "no block is one of {FIXED_WITH_ETCD:?}");
+    let is_wanted = |section: &&Section| !programs.with_etcd || soak::is_soak() || is_fixed(section);
     std::thread::scope(|scope| {
-        for section in share.of(sections.iter().filter(|section| !section.blocks.is_empty())) {
+        for section in sections.iter().filter(|section| !section.blocks.is_empty()).filter(is_wanted) {
             let (all, failures) = (&all, &failures);
             scope.spawn(move || {
                 if let Err(why) = play_section(section, all, programs) {

@@ -19,6 +19,8 @@ use lockstep_sim::shrink::shrink;
 use lockstep_sim::workload::{self, bank};
 use lockstep_sim::world::{self, Options, Script};
 
+use crate::util::soak;
+
 fn operation(line: &str) -> Result<Operation, String> {
     let mut words = Words::new(line);
     let operation = Operation::parse(&mut words)?;
@@ -464,13 +466,11 @@ fn a_shrunk_scenario_has_only_what_the_failure_needs() {
         scenario.events.iter().any(|event| event.at_us >= 7_123_456 && event.what.to_string().contains("crash"))
     };
     let knob = |scenario: &Scenario| scenario.knobs.fsync_us == 8_000 && has(scenario, "isolate");
-    for (name, fails) in [
-        ("one put", &needs_one_put as &dyn Fn(&Scenario) -> bool),
-        ("a crash, a put and a choice", &crash_and_choice),
-        ("three in order", &order),
-        ("not before a time", &late),
-        ("a knob", &knob),
-    ] {
+    type Fails<'a> = &'a dyn Fn(&Scenario) -> bool;
+    let fixed: [(&str, Fails); 1] = [("a crash, a put and a choice", &crash_and_choice)];
+    let more: [(&str, Fails); 4] =
+        [("one put", &needs_one_put), ("three in order", &order), ("not before a time", &late), ("a knob", &knob)];
+    for (name, fails) in soak::cases(fixed, more) {
         insta::assert_snapshot!(name.replace([' ', ','], "_"), shrunk(&much(), fails));
     }
 }
@@ -506,7 +506,7 @@ fn a_smaller_cluster_keeps_the_numbers_of_its_faults() {
 #[test]
 fn shrinking_ends_when_the_budget_does() {
     let scenario = Scenario::parse(&much()).expect("it is a scenario");
-    for budget in [0, 1, 2, 10, 50] {
+    for budget in soak::cases([0, 10], [1, 2, 50]) {
         let mut runs = 0;
         let mut try_run = |candidate: &Scenario| {
             runs += 1;

@@ -7,6 +7,9 @@ use lockstep_sim::program::main_with;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+use crate::util::skip::{skip, soak_only};
+use crate::util::soak;
+
 /// Arguments that are refused, and a part of the one-line error. `$DIR` is the test's own directory.
 #[rustfmt::skip]
 const REFUSALS: &[(&str, &str)] = &[
@@ -96,12 +99,13 @@ fn help_is_a_result() {
 fn a_run_is_identified_by_its_trace() {
     let folder = folder();
     let trace = folder.path().join("7.trace");
-    let words = "run --seed 7 --members 3 --until 30s --profile lite";
+    let members = soak::fixed_or(1, 3);
+    let words = format!("run --seed 7 --members {members} --until 30s --profile lite");
     let text = program(&format!("{words} --trace {}", trace.display()));
     assert_eq!(text.code, 0, "{text:?}");
     let hash = sha256(&trace);
     assert!(text.out.contains(&format!("trace       {hash} ")), "{hash}: {}", text.out);
-    for part in ["knob members 3\n", "faults      ", "operations  ", "verdict     ok\n"] {
+    for part in [&*format!("knob members {members}\n"), "faults      ", "operations  ", "verdict     ok\n"] {
         assert!(text.out.contains(part), "{part}: {}", text.out);
     }
     let again = text.out.lines().find_map(|line| line.strip_prefix("again       lockstep-sim ")).expect("the line");
@@ -118,12 +122,13 @@ fn a_run_is_identified_by_its_trace() {
     assert!(row["ops"].as_u64() > Some(0), "{row}");
     assert!(row["faults"].is_object(), "{row}");
 
-    let other = program("run --seed 8 --members 3 --until 30s --profile lite --json");
+    let other = program(&format!("run --seed 8 --members {members} --until 30s --profile lite --json"));
     assert_ne!(self::row(other.out.trim_end())["trace_hash"], hash.as_str());
 }
 
 #[test]
 fn a_swarm_reports_every_seed_in_order() {
+    let Some(()) = soak_only() else { return };
     let words = "swarm --seeds 3..6 --members 3 --until 30s --profile lite --jobs 2";
     let json = program(&format!("{words} --json"));
     assert_eq!(json.code, 0, "{json:?}");
@@ -151,6 +156,7 @@ fn a_swarm_reports_every_seed_in_order() {
 
 #[test]
 fn a_record_replays_without_its_seed() {
+    let Some(()) = soak_only() else { return };
     let folder = folder();
     let at = |name: &str| folder.path().join(name);
     let (record, trace) = (at("run.scenario"), at("run.trace"));
@@ -192,6 +198,7 @@ fn a_record_replays_without_its_seed() {
 /// `make sim-test` checks more seeds, in the optimised build.
 #[test]
 fn the_same_seed_is_the_same_run() {
+    let Some(()) = soak_only() else { return };
     let check = program("check --seeds 1..2 --members 3 --until 30s");
     assert_eq!(check.code, 0, "{check:?}");
     assert_eq!(check.out, "seeds 1..2: the same traces (twice here)\n");
@@ -248,7 +255,7 @@ fn a_failure_is_saved_and_shrunk() {
             assert_eq!(done.code, 2, "{done:?}");
             assert!(done.err.contains("`make sim-build` makes one that"), "{done:?}");
         }
-        return;
+        return skip("this build has no deliberate bugs");
     }
     let folder = folder();
     let dir = folder.path().display();
@@ -290,7 +297,7 @@ fn a_closed_output_does_not_panic() {
             Ok(())
         }
     }
-    let words = "swarm --seeds 1..3 --members 3 --until 30s --profile calm --json".split(' ');
+    let words = "swarm --seeds 1..2 --members 1 --until 30s --profile calm --json".split(' ');
     let mut err = Vec::new();
     assert_eq!(main_with(words, &mut Closed, &mut err), 1);
     assert_eq!(String::from_utf8_lossy(&err), "");

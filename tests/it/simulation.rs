@@ -14,6 +14,9 @@ use lockstep_sim::runner;
 use lockstep_sim::scenario::{Expect, Scenario};
 use lockstep_sim::world::{Options, Script, run};
 
+use crate::util::skip::{skip, soak_only};
+use crate::util::soak;
+
 const UNTIL_MS: u64 = 30_000;
 
 fn of_seed(seed: u64, members: u64, profile: Profile) -> Report {
@@ -31,7 +34,7 @@ fn passed(report: &Report) {
 
 #[test]
 fn seeds_pass_in_clusters_of_every_size() {
-    for (seed, members) in [(1, 5), (2, 3), (3, 1)] {
+    for (seed, members) in soak::cases([(2, 3)], [(1, 5), (3, 1)]) {
         runner::fresh(|| {
             let report = of_seed(seed, members, Profile::Swarm);
             passed(&report);
@@ -44,7 +47,7 @@ fn seeds_pass_in_clusters_of_every_size() {
 #[test]
 fn the_calm_profile_has_no_faults() {
     runner::fresh(|| {
-        let report = of_seed(5, 3, Profile::Calm);
+        let report = of_seed(5, soak::fixed_or(1, 3), Profile::Calm);
         passed(&report);
         assert_eq!(report.faults.values().sum::<u64>(), 0, "{:?}", report.faults);
     });
@@ -52,6 +55,7 @@ fn the_calm_profile_has_no_faults() {
 
 #[test]
 fn a_seed_and_its_record_give_the_same_run() {
+    let Some(()) = soak_only() else { return };
     let seed = 7;
     runner::fresh(|| {
         let first = of_seed(seed, 5, Profile::Swarm);
@@ -75,18 +79,20 @@ fn scenarios_end_as_expected() {
         let path = entry.expect("a file").path();
         let text = fs::read_to_string(&path).expect("a scenario can be read");
         seen += 1;
-        runner::fresh(|| {
+        let has_run = runner::fresh(|| {
             let scenario = Scenario::parse(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-            // Scenarios with a deliberate bug are skipped. Only the simulator's own build has these bugs, and `make
-            // test` runs such scenarios there.
             if scenario.mutation.is_some() {
-                return;
+                return false;
             }
             let expect = scenario.expect.clone();
             let report = run(Script::Scenario(scenario), Options::default());
             let came = report.verdict.signature().map_or(Expect::Pass, Expect::Fail);
             assert_eq!(came, expect, "{}: {:?}", path.display(), report.verdict);
+            true
         });
+        if !has_run {
+            skip("this build has no deliberate bugs");
+        }
     }
     assert!(seen >= 8, "{seen} scenarios");
 }

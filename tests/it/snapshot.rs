@@ -19,15 +19,13 @@ use sha2::{Digest, Sha256};
 use crate::util::client::Client;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, http_get};
-
-/// The number of keys in the test that moves data from server to server.
-const KEYS: usize = 100_000;
+use crate::util::soak;
 
 #[test]
 fn keys_leases_and_hashes_survive_restores_between_etcd_and_lockstep() {
     let stops = [Kind::Etcd(Etcd::V34), Kind::Lockstepd, Kind::Etcd(Etcd::V35), Kind::Lockstepd];
     let Some(mut cluster) = Cluster::start(stops[0], 1) else { return };
-    fill(&cluster.client(0), KEYS);
+    fill(&cluster.client(0), soak::fixed_or(10_000, 100_000));
     for (at, kind) in (1..).zip(stops.into_iter().skip(1)) {
         let before = State::of(&cluster.client(0));
         let file = save(&cluster);

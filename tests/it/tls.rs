@@ -20,7 +20,6 @@ use lockstep::net::tls::{
     Certificate, Client, ClientSettings, Protocol, Reload, Server, ServerSettings, Settings, TlsStream,
 };
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P521_SHA512, SanType, date_time_ymd,
@@ -29,6 +28,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 
 use crate::util::certificates::{Authority, named, named_ca, write};
+use crate::util::soak;
 
 /// A server whose clients need a certificate, which may be used from any address.
 fn server(common: Settings) -> ServerSettings {
@@ -662,12 +662,7 @@ async fn restrictions_need_a_trusted_ca() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 2_000,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(18),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(soak::property(2_000, 18))]
 
     /// The other side's certificate is read before it is verified.
     #[test]

@@ -9,7 +9,6 @@ use lockstep::server::tokens::claims::{Claims, Unverified, encode};
 use lockstep::server::tokens::{AssignError, Owner, Settings, Tokens};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use rcgen::{
     CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ECDSA_P521_SHA512, PKCS_ED25519,
     PKCS_RSA_SHA256, RsaKeySize,
@@ -21,6 +20,7 @@ use crate::flags::complaint;
 use crate::gateway::ask;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind};
+use crate::util::soak;
 use crate::util::start::lockstepd;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -347,13 +347,8 @@ fn hashes_are_those_of_gos_bcrypt() {
     assert_eq!(error.to_string(), "bcrypt: password length exceeds 72 bytes");
 }
 
-fn config() -> ProptestConfig {
-    let rng_seed = RngSeed::Fixed(19);
-    ProptestConfig { cases: 500, failure_persistence: None, rng_seed, ..ProptestConfig::default() }
-}
-
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(soak::property(500, 19))]
 
     #[test]
     fn claims_are_read_as_they_were_written(

@@ -12,7 +12,6 @@ use lockstep::server::traces::context::{TraceParent, trace_state};
 use lockstep::server::traces::messages::{FAILED, SERVER, SpanRecord};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use prost::Message;
 use serde_json::Value;
 use tonic::Status;
@@ -26,6 +25,7 @@ use crate::util::load::wait_until;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, Port};
+use crate::util::soak;
 use crate::util::start::{command, lockstepd, run_to_end};
 
 /// The spans that only Lockstep has.
@@ -480,13 +480,8 @@ fn wrong_sampling_rates_are_refused_as_by_etcd() {
     }
 }
 
-fn config() -> ProptestConfig {
-    let rng_seed = RngSeed::Fixed(41);
-    ProptestConfig { cases: 500, failure_persistence: None, rng_seed, ..ProptestConfig::default() }
-}
-
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(soak::property(500, 41))]
 
     #[test]
     fn a_trace_context_is_read_as_it_was_written(trace_id in 1u128.., span_id in 1u64.., flags in 0u8..4) {

@@ -13,6 +13,8 @@ use proptest::prelude::*;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
+use crate::util::soak;
+
 const DIR: &str = "member/wal";
 const META: Metadata = Metadata { member_id: 0x8e9e05c52164694d, cluster_id: 0xcdf818194e3a8c32 };
 const SMALL: Options = Options { segment_bytes: 2048, sync: true };
@@ -745,7 +747,7 @@ fn step() -> impl Strategy<Value = (u8, u64, u64, usize)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(soak::property(100, 1))]
 
     /// After any sequence of calls, crashes and restarts, the log equals the model.
     #[test]

@@ -26,6 +26,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
 use crate::util::small_disk::SmallDisk;
+use crate::util::soak;
 
 /// A store with its complete history, and the watch state machine with its streams. The test decides when a client
 /// takes responses from its stream.
@@ -720,9 +721,9 @@ fn play(seed: u64, steps: u64, received: &mut BTreeMap<&'static str, usize>) {
 
 #[test]
 fn random_clients_receive_what_a_watch_guarantees() {
-    let seeds = std::env::var("LOCKSTEP_WATCH_SEEDS").map_or(60, |n| n.parse().expect("a number"));
+    let (first, count) = (soak::seed(0), soak::number("LOCKSTEP_WATCH_SEEDS", soak::fixed_or(15, 200)));
     let mut received = BTreeMap::new();
-    for seed in 0..seeds {
+    for seed in first..first + count {
         let played = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| play(seed, 1_500, &mut received)));
         assert!(played.is_ok(), "seed {seed}");
     }

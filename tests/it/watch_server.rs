@@ -24,7 +24,9 @@ use crate::util::client::Client;
 use crate::util::differences::reconcile;
 use crate::util::generator::{self, Position};
 use crate::util::oracle::Etcd;
+use crate::util::parallel::at_once;
 use crate::util::process::{Cluster, Kind};
+use crate::util::soak;
 use crate::util::target::{Process, Request, Target};
 use crate::util::watch::Watch;
 
@@ -212,11 +214,11 @@ fn scenarios() -> Vec<(&'static str, Vec<Do>)> {
 
 #[test]
 fn scenarios_have_the_same_responses_as_on_etcd() {
-    for (name, steps) in scenarios() {
+    at_once(scenarios(), |(name, steps)| {
         let [etcd, ours] = [Kind::Etcd(Etcd::V37), Kind::Lockstepd].map(|kind| transcript(kind, &steps));
         let (Some(etcd), Some(ours)) = (etcd, ours) else { return };
         assert_eq!(ours, etcd, "{name}: ours on the left");
-    }
+    });
 }
 
 fn transcript(kind: Kind, steps: &[Do]) -> Option<String> {
@@ -316,11 +318,11 @@ impl Received {
 /// Both servers get the same random writes and compactions, and the same requests to create and cancel watchers.
 #[test]
 fn random_watchers_receive_the_same_as_from_etcd() {
-    let sequences = std::env::var("LOCKSTEP_WATCH_SEQUENCES").map_or(4, |n| n.parse().expect("a number"));
+    let (first, sequences) = (soak::seed(0), soak::number("LOCKSTEP_WATCH_SEQUENCES", soak::fixed_or(4, 20)));
     let start = |kind| Process::start(kind);
     let (Some(mut etcd), Some(mut ours)) = (start(Kind::Etcd(Etcd::V37)), start(Kind::Lockstepd)) else { return };
     let mut events = 0;
-    for sequence in 0..sequences {
+    for sequence in first..first + sequences {
         events += compare_sequence(&mut etcd, &mut ours, sequence);
     }
     assert!(events > 100 * sequences, "only {events} events were received");
@@ -435,7 +437,8 @@ fn streams_that_require_a_leader_end_without_one() {
 
 #[test]
 fn a_stop_ends_streams_at_once() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    // The limit below is for the streams. A stop also commits the store, which a busy disk would delay.
+    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--unsafe-no-fsync"]).expect("lockstepd is built");
     let mut watch = self::Watch::open(&cluster.members[0].client_url());
     watch.create(on("a", ""));
     assert!(watch.next(SOON).expect("a response").expect("it is created").created);

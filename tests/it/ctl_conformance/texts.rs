@@ -11,9 +11,9 @@ use lockstep::proto::etcdserverpb::request_op::Request;
 use lockstep::proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::{Server, Talk, our_etcdctl, speak, split};
+use crate::util::soak;
 
 fn read(text: &[u8]) -> Result<TxnRequest, String> {
     txn::read(text, true, |_| ()).map_err(|failure| {
@@ -128,13 +128,8 @@ fn values_stay_bytes_and_lines_are_read_as_text() {
     assert_eq!(String::from_utf8_lossy(&watched.stdout), "PUT\nk\n1\n", "{watched}");
 }
 
-fn config() -> ProptestConfig {
-    let rng_seed = RngSeed::Fixed(37);
-    ProptestConfig { cases: 200, failure_persistence: None, rng_seed, ..ProptestConfig::default() }
-}
-
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(soak::property(200, 37))]
 
     /// Lines are read as they were written, in every encoding, and with or without a final newline.
     #[test]

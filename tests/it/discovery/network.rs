@@ -10,6 +10,8 @@ use std::ptr;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use crate::util::skip::skip;
+
 const TYPE_A: u16 = 1;
 const TYPE_PTR: u16 = 12;
 const TYPE_SRV: u16 = 33;
@@ -35,23 +37,14 @@ impl Dns {
 }
 
 /// Runs a test in a thread with its own network and its own `/etc/resolv.conf`. The processes and threads that this
-/// thread starts have the same. If this is not allowed here, the test is skipped with a message, also with `CI=true`.
+/// thread starts have the same. If this is not allowed here, the test is skipped.
 pub fn in_private_network(test: impl FnOnce(&Dns) + Send) {
-    let name = thread::current().name().unwrap_or_default().to_owned();
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let ended = thread::scope(|scope| {
-        let thread = scope.spawn(|| match enter(&dir.path().join("resolv.conf")) {
-            Ok(()) => test(&start()),
-            Err(why) => {
-                // The test harness hides what `eprintln!` prints in a test that passes.
-                let text =
-                    format!("SKIPPED {name}: no right to create network and mount namespaces ({why}): run as root\n");
-                let _ = io::stderr().write_all(text.as_bytes());
-            }
-        });
-        thread.join()
-    });
-    ended.unwrap_or_else(|panic| resume_unwind(panic));
+    let run = || enter(&dir.path().join("resolv.conf")).map(|()| test(&start()));
+    let ended = thread::scope(|scope| scope.spawn(run).join());
+    if let Err(why) = ended.unwrap_or_else(|panic| resume_unwind(panic)) {
+        skip(&format!("network and mount namespaces need root: {why}"));
+    }
 }
 
 /// Moves the calling thread into new namespaces.

@@ -13,6 +13,7 @@ use tonic::Code;
 use super::process::{Member, members};
 use super::{Kv, assert_explained, channel, check_after_restart, put, runtime, wait_up, write_until_it_breaks};
 use crate::util::process::http_get;
+use crate::util::skip::skip;
 use crate::util::volume::{Volume, run};
 
 /// The size of the disk. There is space for two log segments and a part of the store.
@@ -279,7 +280,7 @@ fn a_disk_that_fails_behind_the_file_system_loses_nothing_acknowledged() {
     let mut member = members(&program(), 1, folder.path()).remove(0);
     let Some(thin) = Volume::tmpfs(&folder.path().join("thin"), 170) else { return };
     if !thin.prefix().is_empty() {
-        eprintln!("skipped: an ext4 in a file needs root");
+        skip("an ext4 in a file needs root");
         return;
     }
     let image = thin.path("image");

@@ -14,6 +14,7 @@ use tonic::Code;
 
 use super::process::members;
 use super::{channel, put, runtime, server, wait_up};
+use crate::util::soak;
 
 /// Sends raw bytes and returns the response.
 fn exchange(url: &str, request: &[u8]) -> String {
@@ -53,12 +54,16 @@ fn a_request_larger_than_a_log_entry_is_refused_by_every_api() {
             let op = |key| format!(r#"{{"request_put":{}}}"#, put_of(key, bytes));
             format!(r#"{{"success":[{},{}]}}"#, op("YQ=="), op("Yg=="))
         };
-        for (path, body, refusal) in [
-            ("/v3/kv/put", put_of("YQ==", MAX_DATA_BYTES), "etcdserver: request is too large"),
-            ("/v3/kv/put", put_of("YQ==", 70_000_000), "received message larger than max"),
-            ("/v3/kv/txn", txn_of(MAX_DATA_BYTES / 2), "etcdserver: request is too large"),
-            ("/v3/kv/txn", txn_of(40_000_000), "received message larger than max"),
-        ] {
+        let (too_large, over_max) = ("etcdserver: request is too large", "received message larger than max");
+        for (path, bytes, refusal) in soak::cases(
+            [("/v3/kv/put", MAX_DATA_BYTES, too_large)],
+            [
+                ("/v3/kv/put", 70_000_000, over_max),
+                ("/v3/kv/txn", MAX_DATA_BYTES / 2, too_large),
+                ("/v3/kv/txn", 40_000_000, over_max),
+            ],
+        ) {
+            let body = if path.ends_with("txn") { txn_of(bytes) } else { put_of("YQ==", bytes) };
             let answer = post(&member.endpoint, path, &body);
             assert!(answer.contains(refusal), "{path} of {}: {}", body.len(), &answer[..answer.len().min(500)]);
         }

@@ -8,6 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use crate::util::process::{Port, initial_member_flags, log_to, read_log, tail};
+use crate::util::skip::skip;
 use crate::util::start::wait;
 
 pub struct Member {
@@ -105,12 +106,12 @@ impl Drop for Member {
     }
 }
 
-/// Returns whether a helper program works on this machine. Prints a message if it does not.
+/// Returns whether a helper program works on this machine. Reports a skip if it does not.
 pub fn works(command: &[&str]) -> bool {
     let output = Command::new(command[0]).args(&command[1..]).stdin(Stdio::null()).output();
     if output.is_ok_and(|output| output.status.success()) {
         return true;
     }
-    eprintln!("skipped: {command:?} does not work here");
+    skip(&format!("`{}` does not work here", command.join(" ")));
     false
 }

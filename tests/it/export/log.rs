@@ -5,12 +5,11 @@ use lockstep::interop::wal::{File, Log, Mark, Metadata};
 use lockstep::proto::raftpb::{ConfState, Entry, HardState};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
+
+use crate::util::soak;
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 300, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default()
-    })]
+    #![proptest_config(soak::property(300, 1))]
 
     #[test]
     fn a_log_is_read_as_it_was_written(

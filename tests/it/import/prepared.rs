@@ -20,6 +20,7 @@ use crate::users::with_alice;
 use crate::util::client::Client;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind};
+use crate::util::soak;
 use crate::v2::client::ask;
 
 /// With such a flag, an etcd takes raft snapshots after the preparation. They have a later membership.
@@ -27,13 +28,10 @@ const OFTEN: &str = "--snapshot-count=50";
 
 #[test]
 fn a_prepared_import_has_the_same_result() {
-    for (release, flags) in [
-        (Etcd::V35Newest, &["--enable-v2", OFTEN][..]),
-        (Etcd::V35Newest, &["--enable-v2"]),
-        (Etcd::V36, &[OFTEN]),
-        (Etcd::V37, &[OFTEN]),
-        (Etcd::V37, &[]),
-    ] {
+    for (release, flags) in soak::cases(
+        [(Etcd::V37, &[OFTEN][..]), (Etcd::V35Newest, &["--enable-v2", OFTEN][..])],
+        [(Etcd::V37, &[][..]), (Etcd::V36, &[OFTEN][..]), (Etcd::V35Newest, &["--enable-v2"][..])],
+    ) {
         let Some(mut cluster) = Cluster::start_with(Kind::Etcd(release), 1, flags) else { continue };
         let name = format!("{release:?} {flags:?}");
         let (client, url) = (cluster.client(0), cluster.members[0].client_url());

@@ -11,6 +11,7 @@
 
 use super::*;
 use crate::util::load::wait_until;
+use crate::util::soak;
 use crate::v2::client::{Connection, ask};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -65,7 +66,7 @@ fn answered(server: &Server, client: &Frames, least: usize) -> usize {
 
 #[test]
 fn the_flag_sets_the_number_of_streams() {
-    for most in [10, 100_100] {
+    for most in soak::cases([10], [100_100]) {
         let server = Server::start_with(&[&format!("--max-concurrent-streams={most}")]);
         let mut client = server.deaf();
         send_all(&mut client, most + 3, get);
@@ -99,12 +100,11 @@ fn unread_answers_of_every_size_are_limited() {
         let parts = [frame(DATA, 0, stream, &message[..2]), frame(DATA, END_STREAM, stream, &message[2..])];
         [frame(HEADERS, END_HEADERS, stream, &grpc_head(RANGE, &[])), parts.concat()].concat()
     };
-    let cases: [(&str, usize, Call); 4] = [
-        ("short calls", 4_000, get),
-        ("calls with a body", 4_000, in_two_parts),
-        ("longer answers", 30_000, get),
-        ("txns that wait for the same view", 30_000, |stream| read_in_txn(stream, "")),
-    ];
+    let in_txn: Call = |stream| read_in_txn(stream, "");
+    let cases = soak::cases::<(&str, usize, Call)>(
+        [("short calls", 4_000, get as Call), ("txns that wait for the same view", 30_000, in_txn)],
+        [("calls with a body", 4_000, in_two_parts), ("longer answers", 30_000, get as Call)],
+    );
     for (what, bytes, frames) in cases {
         // The time limit of requests grows with this flag.
         let server = Server::start_with(&["--election-timeout=50000"]);

@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::{import, put, with_users};
 use crate::membership::retry;
 use crate::util::oracle::Etcd;
+use crate::util::parallel::at_once;
 use crate::util::process::{Cluster, Kind, Port};
 
 /// A cluster, and what the check says about it.
@@ -168,7 +169,7 @@ fn the_check_finds_what_stands_in_the_way() {
             ..FINE
         },
     ];
-    cases.iter().for_each(play);
+    at_once(&cases, play);
 }
 
 #[test]
@@ -227,7 +228,7 @@ fn the_check_looks_at_every_member() {
             ..FINE
         },
     ];
-    cases.iter().for_each(play);
+    at_once(&cases, play);
 }
 
 #[test]
@@ -271,7 +272,7 @@ fn the_check_knows_users() {
         },
     ];
     if Etcd::V37.program("etcdctl").is_some() {
-        cases.iter().for_each(play);
+        at_once(&cases, play);
     }
 }
 

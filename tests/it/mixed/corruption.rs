@@ -12,7 +12,9 @@ use crate::membership::retry;
 use crate::util::client::Client;
 use crate::util::load::wait_until;
 use crate::util::oracle::Etcd;
+use crate::util::parallel::at_once;
 use crate::util::process::{Cluster, Member};
+use crate::util::soak;
 
 const VALUE: &[u8] = b"the value that all have";
 const OTHER: &[u8] = b"the value of one member";
@@ -99,17 +101,17 @@ fn put_value(cluster: &Cluster) {
     }
 }
 
-const CASES: [(Etcd, Check); 4] = [
-    (Etcd::V37, Check::Compactions),
-    (Etcd::V37, Check::Periodic),
-    (Etcd::V36, Check::Compactions),
-    (Etcd::V35Newest, Check::Compactions),
-];
+fn cases() -> Vec<(Etcd, Check)> {
+    soak::cases(
+        [(Etcd::V37, Check::Compactions), (Etcd::V37, Check::Periodic)],
+        [(Etcd::V36, Check::Compactions), (Etcd::V35Newest, Check::Compactions)],
+    )
+}
 
 #[test]
 fn checks_pass_with_either_kind_leading_and_a_lockstepd_finds_a_corrupt_etcd() {
-    for (release, check) in CASES {
-        let Some(mut cluster) = mixed(release, &[2], check.flags(release), |_| ()) else { continue };
+    at_once(cases(), |(release, check)| {
+        let Some(mut cluster) = mixed(release, &[2], check.flags(release), |_| ()) else { return };
         put_value(&cluster);
         let clients = clients(&cluster);
         for leader in [0, 2] {
@@ -127,27 +129,27 @@ fn checks_pass_with_either_kind_leading_and_a_lockstepd_finds_a_corrupt_etcd() {
         // The periodic check may have raised the alarm already.
         let _ = work(&clients[2]);
         finds(&clients, 0, &format!("{release:?}, {check:?}"));
-    }
+    });
 }
 
 #[test]
 fn an_etcd_finds_a_corrupt_lockstepd() {
-    for (release, check) in CASES {
-        let Some(mut cluster) = mixed(release, &[1], check.flags(release), |_| ()) else { continue };
+    at_once(cases(), |(release, check)| {
+        let Some(mut cluster) = mixed(release, &[1], check.flags(release), |_| ()) else { return };
         put_value(&cluster);
         replace(&mut cluster, 2, tamper);
         let clients = clients(&cluster);
         lead(&clients, 0);
         let _ = work(&clients[1]);
         finds(&clients, 2, &format!("{release:?}, {check:?}"));
-    }
+    });
 }
 
 /// With the initial check, a member compares its data before it serves clients.
 #[test]
 fn a_corrupt_member_does_not_start_beside_the_other_kind() {
     // Most starting etcds of 3.5 compare their data with nobody, because they do not know the members yet.
-    for release in [Etcd::V37, Etcd::V36] {
+    for release in soak::cases([Etcd::V37], [Etcd::V36]) {
         let Some(mut cluster) = mixed(release, &[2], &[], |_| ()) else { continue };
         put_value(&cluster);
         for i in 0..3 {

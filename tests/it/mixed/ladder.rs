@@ -23,7 +23,8 @@ use crate::util::certificates::Authority;
 use crate::util::load::{Load, client, wait_until};
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind};
-use crate::util::share::Share;
+use crate::util::skip::soak_only;
+use crate::util::soak;
 
 /// The TTL of the lease that is held during the whole move.
 const TTL_S: i64 = 15;
@@ -301,14 +302,15 @@ async fn enable_users(client: &Client) {
 /// Exchanges all members for Lockstep and back.
 fn up_and_down(release: Etcd, is_secured: bool, kills: Kills) {
     let Some(mut moved) = Move::start(release, is_secured) else { return };
-    let with_kills: Vec<usize> = Share::of_this_run().of(0..6).filter(|_| kills == Kills::Yes).collect();
+    // The fixed set kills members once in each direction, while the cluster is mixed.
+    let with_kills = soak::cases([1, 3], [0, 2, 4, 5]);
     for (step, kind) in [Kind::Lockstepd, Kind::Etcd(release)].into_iter().flat_map(|kind| [kind; 3]).enumerate() {
         // As the manual says, the leader comes last.
         let leader = moved.leader();
         let is_old = |i: &usize| !moved.cluster.members[*i].runs(kind);
         let next = (0..3).filter(is_old).min_by_key(|i| *i == leader).expect("a member is left");
         moved.exchange(next, kind);
-        if with_kills.contains(&step) {
+        if kills == Kills::Yes && with_kills.contains(&step) {
             moved.kill();
         }
     }
@@ -323,11 +325,13 @@ fn a_live_etcd_3_5_1_moves_to_lockstep_and_back() {
 
 #[test]
 fn a_live_etcd_3_5_moves_with_users_and_tls_while_members_are_killed() {
+    let Some(()) = soak_only() else { return };
     up_and_down(Etcd::V35Newest, true, Kills::Yes);
 }
 
 #[test]
 fn a_live_etcd_3_6_moves_with_users_and_tls_while_members_are_killed() {
+    let Some(()) = soak_only() else { return };
     up_and_down(Etcd::V36, true, Kills::Yes);
 }
 

@@ -4,6 +4,7 @@ use lockstep::proto::etcdserverpb::*;
 
 use super::start::{clients, lead, mixed};
 use crate::util::oracle::Etcd;
+use crate::util::soak;
 
 /// The minimum TTL of these flags is one and a half election timeouts: 7.5 s, rounded up.
 const FLAGS: [&str; 2] = ["--heartbeat-interval=500", "--election-timeout=5000"];
@@ -11,7 +12,7 @@ const MIN_TTL_S: i64 = 8;
 
 #[test]
 fn short_leases_live_as_long_as_their_client_was_told() {
-    for (release, ours) in [(Etcd::V37, &[2][..]), (Etcd::V36, &[1, 2][..])] {
+    for (release, ours) in soak::cases([(Etcd::V37, &[2][..])], [(Etcd::V36, &[1, 2][..])]) {
         let Some(cluster) = mixed(release, ours, &FLAGS, |_| ()) else { continue };
         let clients = clients(&cluster);
         let grant = |(i, id): (usize, i64)| {

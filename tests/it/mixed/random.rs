@@ -1,20 +1,19 @@
 //! Random requests through all members of clusters of etcds and `lockstepd`s. After each round the members have the
 //! same state, and another one leads.
 //!
-//! `LOCKSTEP_MIXED_ROUNDS` (default: 2) sets the number of rounds for each cluster, and `LOCKSTEP_MIXED_SEED`
-//! (default: 1) their seed. With `LOCKSTEP_MIXED_EACH=1`, the members are compared after each request, to find the one
-//! that they apply differently.
+//! `LOCKSTEP_MIXED_ROUNDS` sets the number of rounds for each cluster. With `LOCKSTEP_MIXED_EACH=1`, the members are
+//! compared after each request, to find the one that they apply differently.
 
 use lockstep::proto::etcdserverpb::request_op::Request as Op;
 use lockstep::proto::etcdserverpb::*;
 
 use super::nested;
 use super::start::{agree, clients, lead, mixed};
-use crate::differential::number;
 use crate::users::{self, Draw, Users, What};
 use crate::util::client::Client;
 use crate::util::generator::{self, LEASES, Position};
 use crate::util::oracle::Etcd;
+use crate::util::soak::{self, number};
 use crate::util::target::{LEASE_TTL_S, Request, Response, send};
 
 /// Requests in each half of a round: without authentication, and with users.
@@ -29,20 +28,22 @@ fn etcd_3_7_and_lockstepd_agree_after_random_requests() {
 
 #[test]
 fn etcd_3_6_and_lockstepd_agree_after_random_requests() {
-    run(Etcd::V36, &[2]);
-    run(Etcd::V36, &[0, 1]);
+    for ours in soak::cases([&[2][..]], [&[0, 1][..]]) {
+        run(Etcd::V36, ours);
+    }
 }
 
 #[test]
 fn etcd_3_5_and_lockstepd_agree_after_random_requests() {
-    run(Etcd::V35Newest, &[1]);
-    run(Etcd::V35Newest, &[0, 2]);
+    for ours in soak::cases([&[0, 2][..]], [&[1][..]]) {
+        run(Etcd::V35Newest, ours);
+    }
 }
 
 /// Runs all rounds on a cluster of three etcds, of which those in `ours` have been replaced by a `lockstepd`.
 fn run(release: Etcd, ours: &[usize]) {
     let Some(cluster) = mixed(release, ours, &FLAGS, |_| ()) else { return };
-    let (seed, rounds) = (number("LOCKSTEP_MIXED_SEED", 1), number("LOCKSTEP_MIXED_ROUNDS", 2));
+    let (seed, rounds) = (soak::seed(1), number("LOCKSTEP_MIXED_ROUNDS", soak::fixed_or(2, 6)));
     let mut clients = clients(&cluster);
     for id in LEASES {
         clients[0].lease_grant(LeaseGrantRequest { id, ttl: LEASE_TTL_S }).expect("a lease");

@@ -9,17 +9,18 @@ use lockstep::proto::etcdserverpb::*;
 use super::{check_agreement, put};
 use crate::membership::retry;
 use crate::util::oracle::Etcd;
+use crate::util::parallel::at_once;
 use crate::util::process::{Cluster, Kind, http_get};
-use crate::util::share::Share;
+use crate::util::release::{LOG_RELEASES, write_until_released};
+use crate::util::soak;
 use crate::v2::client::ask;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The flags of each release of etcd beside those that every member gets: the v2 API, which only 3.5 has.
-const RELEASES: &[(Etcd, &[&str])] =
-    &[(Etcd::V35, &["--enable-v2=true"]), (Etcd::V35Newest, &["--enable-v2=true"]), (Etcd::V36, &[]), (Etcd::V37, &[])];
+/// A release of etcd with its flags beside those that every member gets: the v2 API, which only 3.5 has.
+type Release = (Etcd, &'static [&'static str]);
+const FIXED_RELEASES: [Release; 2] = [(Etcd::V37, &[]), (Etcd::V35Newest, &["--enable-v2=true"])];
+const MORE_RELEASES: [Release; 2] = [(Etcd::V36, &[]), (Etcd::V35, &["--enable-v2=true"])];
 const TIMES: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
-/// Longer than the election timeout, and than the time between two commits of the store.
-const KEPT_FOR: Duration = Duration::from_millis(1_500);
 /// Makes a `lockstepd` release log entries early.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
 const V2_KEY: &str = "/v2/keys/a/b";
@@ -96,13 +97,13 @@ fn has_v2_value(cluster: &Cluster, i: usize, value: &str) {
 
 #[test]
 fn an_etcd_works_with_the_snapshot_of_a_lockstep_member() {
-    for (release, flags) in Share::of_this_run().of(RELEASES) {
-        let Some(mut cluster) = Cluster::start_with(Kind::Etcd(*release), 1, &[&TIMES[..], *flags].concat()) else {
-            continue;
+    at_once(soak::cases(FIXED_RELEASES, MORE_RELEASES), |(release, flags)| {
+        let Some(mut cluster) = Cluster::start_with(Kind::Etcd(release), 1, &[&TIMES[..], flags].concat()) else {
+            return;
         };
         let has_v2 = !flags.is_empty();
         (0..20).for_each(|n| put(&cluster, 0, &format!("k{n}")));
-        let lockstepd = [&SHORT_LOG[..], if has_v2 { &["--enable-v2"] } else { &[] }].concat();
+        let lockstepd = [&SHORT_LOG[..], &[LOG_RELEASES], if has_v2 { &["--enable-v2"] } else { &[] }].concat();
         let first = join(&mut cluster, Kind::Lockstepd, &[0], &lockstepd);
         lead(&cluster, first, &[0, 1]);
         if has_v2 {
@@ -112,7 +113,7 @@ fn an_etcd_works_with_the_snapshot_of_a_lockstep_member() {
         (0..50).for_each(|n| put(&cluster, first, &format!("k{n}")));
 
         // An etcd joins.
-        let new = join(&mut cluster, Kind::Etcd(*release), &[0, first], flags);
+        let new = join(&mut cluster, Kind::Etcd(release), &[0, first], flags);
         assert!(has_received(&cluster, new), "{release:?}:\n{}", cluster.members[new].log());
         agree(&cluster, &[0, first, new], &format!("{release:?}: joined"));
         cluster.members[new].restart();
@@ -125,11 +126,8 @@ fn an_etcd_works_with_the_snapshot_of_a_lockstep_member() {
             let answer = ask(&cluster.members[new].client_url(), "PUT", V2_KEY, "value=new");
             assert_eq!(answer.status, 200, "{release:?}: {answer:?}");
         }
-        // The leader keeps its log for a member that was there until now, and then releases it with the next puts.
-        std::thread::sleep(KEPT_FOR);
         (0..100).for_each(|n| put(&cluster, first, &format!("k{n}")));
-        std::thread::sleep(KEPT_FOR);
-        put(&cluster, first, "the last");
+        write_until_released(&cluster, &[first], || put(&cluster, first, "the last"));
         cluster.members[0].restart();
         until("a snapshot", &cluster, 0, || has_received(&cluster, 0));
         agree(&cluster, &[0, first, new], &format!("{release:?}: back"));
@@ -138,7 +136,7 @@ fn an_etcd_works_with_the_snapshot_of_a_lockstep_member() {
 
         // It takes over, and its log begins with the snapshot. So it sends snapshots, too.
         lead(&cluster, 0, &[0, first, new]);
-        let after = join(&mut cluster, Kind::Etcd(*release), &[0, first, new], flags);
+        let after = join(&mut cluster, Kind::Etcd(release), &[0, first, new], flags);
         let last = join(&mut cluster, Kind::Lockstepd, &[0, first, new, after], &lockstepd);
         let all = [0, first, new, after, last];
         agree(&cluster, &all, &format!("{release:?}: led by the etcd"));
@@ -147,8 +145,8 @@ fn an_etcd_works_with_the_snapshot_of_a_lockstep_member() {
         }
         all.into_iter().filter(|_| has_v2).for_each(|i| has_v2_value(&cluster, i, "new"));
         let version = http_get(&cluster.members[last].client_url(), "/version").expect("an answer").1;
-        assert!(version.contains(&format!("\"etcdcluster\":\"{}", release_of(*release))), "{release:?}: {version}");
-    }
+        assert!(version.contains(&format!("\"etcdcluster\":\"{}", release_of(release))), "{release:?}: {version}");
+    });
 }
 
 fn release_of(release: Etcd) -> &'static str {

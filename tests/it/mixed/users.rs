@@ -13,6 +13,7 @@ use crate::users::{add_user, allow, grant, with_alice};
 use crate::util::client::Client;
 use crate::util::oracle::{self, Etcd};
 use crate::util::process::{Cluster, Kind};
+use crate::util::soak;
 
 const FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
 
@@ -60,12 +61,11 @@ fn users_are_changed_through_either_kind_and_every_member_decides_the_same() {
     let secret = dir.path().join("secret");
     std::fs::write(&secret, "hunter2").expect("a file");
     let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=1h", secret.display());
-    let cases = [
-        (Etcd::V37, &[2][..], "--auth-token=simple"),
-        (Etcd::V37, &[1, 2][..], &*jwt),
-        (Etcd::V36, &[2][..], &*jwt),
-        (Etcd::V35Newest, &[0][..], "--auth-token=simple"),
-    ];
+    let simple = "--auth-token=simple";
+    let cases = soak::cases(
+        [(Etcd::V37, &[1, 2][..], &*jwt), (Etcd::V35Newest, &[0][..], simple)],
+        [(Etcd::V37, &[2][..], simple), (Etcd::V36, &[2][..], &*jwt)],
+    );
     for (release, ours, token) in cases {
         let what = format!("{release:?}, {ours:?} are lockstepd, {token}");
         let Some(mut cluster) = mixed(release, ours, &[&FLAGS[..], &[token]].concat(), |_| ()) else { continue };

@@ -17,6 +17,7 @@ use serde_json::Value;
 use crate::util::client::Client;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Port, http_get, initial_member_flags};
+use crate::util::soak;
 use crate::util::start::{Running, command, lockstepd, start, wait};
 
 /// The beginning of every HTTP/2 connection, with the client's settings.
@@ -27,7 +28,7 @@ const SETTINGS: u8 = 4;
 const HEADERS: u8 = 1;
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(soak::property(500, 1))]
 
     /// However a client's bytes are divided, its first request is found when the beginning of its frame has arrived.
     #[test]

@@ -16,7 +16,8 @@ use prost::Message;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-const SEEDS: u64 = 150;
+use crate::util::soak;
+
 const STEPS: u32 = 600;
 /// In the end, everything must have arrived after so many rounds. A client with large events gets one response in each.
 const ROUNDS: u32 = 2_000;
@@ -192,7 +193,7 @@ impl Cluster {
 #[test]
 fn no_event_is_lost_or_repeated() {
     let (mut shared, mut missed) = (0, 0);
-    for seed in 0..SEEDS {
+    for seed in soak::seeds(40, 600) {
         let mut dice = ChaCha8Rng::seed_from_u64(seed);
         let mut roll = |sides: u32| dice.next_u32() % sides;
         let mut cluster = Cluster {

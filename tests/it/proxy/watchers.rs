@@ -12,11 +12,11 @@ use super::Proxy;
 use crate::util::client::Client;
 use crate::util::metrics::Page;
 use crate::util::process::{Cluster, Kind};
+use crate::util::soak;
 use crate::util::watch::Watch;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const CONNECTIONS: usize = 50;
-const WATCHERS: usize = 10_000;
 /// A stream takes about 20 KiB in the proxy.
 const MEMORY_MAX_BYTES: u64 = 512 << 20;
 
@@ -26,7 +26,8 @@ fn put(client: &Client, value: &[u8]) -> i64 {
 }
 
 #[test]
-fn ten_thousand_watchers_are_one_for_the_member() {
+fn thousands_of_watchers_are_one_for_the_member() {
+    let watchers = soak::fixed_or(2_000, 10_000);
     let cluster = Cluster::start(Kind::Lockstepd, 1).expect("our program");
     let proxy = Proxy::in_front_of("grpc-proxy", &cluster, &[]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -35,7 +36,7 @@ fn ten_thousand_watchers_are_one_for_the_member() {
         let mut watches = Vec::new();
         for _ in 0..CONNECTIONS {
             let channel = Endpoint::from_shared(url.clone()).expect("a URL").connect().await.expect("a connection");
-            for _ in 0..WATCHERS / CONNECTIONS {
+            for _ in 0..watchers / CONNECTIONS {
                 let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
                 let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
                 let requests = tokio_stream::once(request).chain(tokio_stream::pending());
@@ -63,7 +64,7 @@ fn ten_thousand_watchers_are_one_for_the_member() {
     let status = std::fs::read_to_string(format!("/proc/{}/status", proxy.process.child.id())).expect("it runs");
     let highest = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
     let highest_bytes = highest.and_then(|text| text.parse::<u64>().ok()).expect("its highest memory") << 10;
-    eprintln!("{WATCHERS} watchers: the proxy took at most {} MiB", highest_bytes >> 20);
+    eprintln!("{watchers} watchers: the proxy took at most {} MiB", highest_bytes >> 20);
     assert!(highest_bytes < MEMORY_MAX_BYTES, "{highest_bytes} bytes");
 }
 

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::hostile_clients::under_limit;
+use crate::util::skip::skip;
 
 /// Flags that add or change listeners, and the ports that must refuse a revoked certificate. In etcd, one listener
 /// ignored the CRL file as soon as there was another one for HTTP.
@@ -101,7 +102,7 @@ fn cve_2026_73500_idle_clients_are_disconnected() {
 async fn cve_2026_73500_unfinished_handshakes_are_limited() {
     // This raises the limit of the test's own open files.
     if open_files::connections().unwrap().clients < 3_000 {
-        eprintln!("skipped: the limit of open files is too low");
+        skip("the limit of open files is too low");
         return;
     }
     let pki = Pki::new();

@@ -11,9 +11,8 @@ use serde::Deserialize;
 
 use super::*;
 use crate::util::oracle;
+use crate::util::soak;
 
-/// The number of chains, unless `LOCKSTEP_CHAINS` has another.
-const CHAINS: usize = 2_000;
 /// The number of chains, valid or not, that are also used in handshakes.
 const HANDSHAKES: usize = 200;
 
@@ -31,7 +30,8 @@ struct Verdict {
 
 fn generate(go: &Path, count: usize) -> Vec<Verdict> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/chains");
-    let output = Command::new(go).args(["run", ".", "1", &count.to_string()]).current_dir(folder).output().expect("go");
+    let (seed, count) = (soak::seed(1).to_string(), count.to_string());
+    let output = Command::new(go).args(["run", ".", &seed, &count]).current_dir(folder).output().expect("go");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::Deserializer::from_slice(&output.stdout).into_iter().map(|line| line.expect("a verdict")).collect()
 }
@@ -46,7 +46,7 @@ fn has_name_of_variant(message: &str) -> bool {
 #[tokio::test]
 async fn generated_chains_are_judged_as_by_go() {
     let Some(go) = oracle::go() else { return };
-    let count = std::env::var("LOCKSTEP_CHAINS").map_or(CHAINS, |count| count.parse().expect("a number"));
+    let count = soak::number("LOCKSTEP_CHAINS", soak::fixed_or(500, 4_000)) as usize;
     let authority = Authority::new();
     let good = authority.issue("good", &["localhost"]);
     let (mut accepted, mut reasons) = (0, BTreeSet::new());
@@ -156,12 +156,7 @@ static CONSTRAINED: LazyLock<(String, String, Vec<u8>)> = LazyLock::new(|| {
 });
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 1_000,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(39),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(soak::property(1_000, 39))]
 
     /// All extensions of a certificate are read before its signature is verified.
     #[test]

@@ -5,6 +5,7 @@ use std::process::Stdio;
 use super::*;
 use crate::discovery::network::in_private_network;
 use crate::util::oracle::missing;
+use crate::util::soak;
 
 /// HAProxy with `sni req.hdr(host)` sends a port with the server name.
 #[tokio::test]
@@ -77,12 +78,7 @@ fn hello(name: &[u8]) -> Vec<u8> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 500,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(39),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(soak::property(500, 39))]
 
     /// An intact hello is answered whatever its name is. A damaged one ends with an error.
     #[test]

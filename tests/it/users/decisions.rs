@@ -12,6 +12,7 @@ use proptest::prelude::*;
 
 use crate::util::oracle::Etcd;
 use crate::util::process::Kind;
+use crate::util::soak;
 
 /// A key and a range end, each as a letter. 0 as an end: only the key; 9: all keys from the key on.
 type Keys = (u8, u8);
@@ -188,7 +189,7 @@ fn effective(given: &[(permission::Type, Keys)]) -> Vec<(permission::Type, Keys)
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+    #![proptest_config(soak::property(300, 1))]
 
     #[test]
     fn a_txn_is_allowed_if_each_key_is(given in permissions(), txn in txns()) {

@@ -16,6 +16,7 @@ use crate::proxy::Proxy;
 use crate::util::client::Client;
 use crate::util::load::wait_until;
 use crate::util::process::{Cluster, Kind};
+use crate::util::soak;
 
 const WRONG: &str = "etcdserver: authentication failed, invalid user ID or password";
 const TOO_MANY: &str = "etcdserver: too many failed logins from this address, try again in 10 seconds";
@@ -210,7 +211,7 @@ fn is_within(times: &[u64], at_once: u64, interval_ms: u64) -> bool {
 type Failed = (u64, u8, u8, bool);
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
+    #![proptest_config(soak::property(60, 1))]
 
     #[test]
     fn wrong_passwords_are_limited(attempts in attempts()) {

@@ -1,11 +1,11 @@
 //! Finds the programs that tests need besides this build: real etcds, called oracles, and released builds of
 //! `lockstepd`.
 //!
-//! If a program is missing, the test that needs it is skipped. With `CI=true` the test fails instead, because CI
-//! installs all of these programs with `.ci/oracles`. etcds from 3.5 on are an exception: they are built with Go, so
-//! where Go is missing, tests that need them are skipped even in CI.
+//! `.ci/oracles` installs them. If a program is missing, the test that needs it is skipped.
 
 use std::path::PathBuf;
+
+use super::skip::skip;
 
 /// A real etcd release on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub enum Etcd {
 }
 
 impl Etcd {
-    /// The path of `etcd`, `etcdctl` or `etcdutl` of this release. If the program is missing, prints a message and
+    /// The path of `etcd`, `etcdctl` or `etcdutl` of this release. If the program is missing, reports a skip and
     /// returns `None`.
     pub fn program(self, name: &str) -> Option<PathBuf> {
         let path = match self {
@@ -35,29 +35,19 @@ impl Etcd {
         if path.is_file() {
             return Some(path);
         }
-        let what = format!("{self:?}'s {name}");
-        match self {
-            Etcd::V35 | Etcd::V35Newest | Etcd::V36 | Etcd::V37 if find_go().is_none() => {
-                eprintln!("skipped: {what} is missing (install Go, run .ci/oracles)")
-            }
-            _ => missing(&what),
-        }
+        missing(&format!("{self:?}'s {name}"));
         None
     }
 }
 
-/// The path of `go`. If it is missing, prints a message and returns `None`.
+/// The path of `go`. If it is missing, reports a skip and returns `None`.
 pub fn go() -> Option<PathBuf> {
-    let go = find_go();
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let go = std::env::split_paths(&path).map(|folder| folder.join("go")).find(|go| go.is_file());
     if go.is_none() {
-        eprintln!("skipped: Go is missing");
+        skip("Go is missing");
     }
     go
-}
-
-fn find_go() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).map(|folder| folder.join("go")).find(|go| go.is_file())
 }
 
 fn oracles() -> PathBuf {
@@ -67,7 +57,7 @@ fn oracles() -> PathBuf {
     }
 }
 
-/// The path of the `lockstepd` of a released commit. If the program is missing, prints a message and returns
+/// The path of the `lockstepd` of a released commit. If the program is missing, reports a skip and returns
 /// `None`.
 pub fn released(commit: &str) -> Option<PathBuf> {
     let path = oracles().join(commit).join("lockstepd");
@@ -78,8 +68,7 @@ pub fn released(commit: &str) -> Option<PathBuf> {
     None
 }
 
-/// Prints that a program is missing. With `CI=true`, panics instead.
+/// Reports the skip of a test whose program is missing.
 pub fn missing(what: &str) {
-    assert!(std::env::var_os("CI").is_none_or(|v| v != "true"), "{what} is missing: run .ci/oracles");
-    eprintln!("skipped: {what} is missing (run .ci/oracles)");
+    skip(&format!("{what} is missing (run .ci/oracles)"));
 }

@@ -27,7 +27,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The path of the program. If it is an oracle that is not installed, prints a message and returns `None`.
+    /// The path of the program. If it is an oracle that is not installed, reports a skip and returns `None`.
     pub fn program(self) -> Option<PathBuf> {
         match self {
             Kind::Etcd(release) => release.program("etcd"),
@@ -170,6 +170,30 @@ impl Member {
         let statm = std::fs::read_to_string(format!("/proc/{pid}/statm")).expect("the process is there");
         let pages: usize = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("its second number");
         pages * 4096
+    }
+
+    /// The most resident memory that the member's process has had.
+    pub fn peak_resident_bytes(&self) -> usize {
+        let pid = self.pid().expect("it runs");
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is there");
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
+        peak.trim_end_matches("kB").trim().parse::<usize>().expect("a number") << 10
+    }
+
+    /// Waits until the member has done all that it can with the input that it was sent: five times in a row, none of
+    /// its threads runs or waits for a processor or a disk. A slow machine makes this wait longer.
+    pub fn wait_idle(&self) {
+        let tasks = format!("/proc/{}/task", self.pid().expect("it runs"));
+        let is_busy = |task: std::fs::DirEntry| {
+            let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+            stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['R', 'D']))
+        };
+        let mut idle_times = 0;
+        super::load::wait_until("the member is idle", || {
+            let is_idle = !std::fs::read_dir(&tasks).expect("the process is there").flatten().any(is_busy);
+            idle_times = if is_idle { idle_times + 1 } else { 0 };
+            idle_times >= 5
+        });
     }
 
     /// The member's command line flags; a test may change them before a restart.

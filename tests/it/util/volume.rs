@@ -3,7 +3,7 @@
 //!
 //! Mounting needs root. Without root, a tmpfs is mounted in a new user and mount namespace, which a helper process
 //! (`keeper`) keeps alive. The server is started inside this namespace, and the test reaches the files through
-//! `/proc`. If neither way works, the test is skipped with a message.
+//! `/proc`. If neither way works, the test is skipped.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use lockstep::os::disk::free_bytes;
+
+use super::skip::skip;
 
 pub struct Volume {
     /// The mount point, as a path that the server can use.
@@ -40,13 +42,13 @@ impl Volume {
                 _ => Err(std::io::Error::last_os_error()),
             });
         }
-        let mut keeper = command.spawn().ok()?;
+        let mut keeper = command.spawn().inspect_err(|_| skip("without root, a tmpfs needs `unshare`")).ok()?;
         let mut said = [0; 7];
         let is_there = keeper.stdout.take().expect("a pipe").read_exact(&mut said).is_ok();
         let seen = PathBuf::from(format!("/proc/{}/root{}", keeper.id(), dir.display()));
         let volume = Volume { dir: dir.to_owned(), seen, keeper: Some(keeper) };
         if !is_there {
-            eprintln!("skipped: neither root nor a user namespace may mount a tmpfs here");
+            skip("neither root nor a user namespace may mount a tmpfs here");
             return None;
         }
         Some(volume)
@@ -59,7 +61,7 @@ impl Volume {
         let made = File::create(image).and_then(|file| file.set_len(megabytes << 20)).is_ok();
         let made = made && run(&["mkfs.ext4", "-q", "-F", "-m", "0", &text(image)]);
         if !made || !run(&["mount", "-o", "loop", &text(image), &text(dir)]) {
-            eprintln!("skipped: no ext4 can be made and mounted here");
+            skip("no ext4 can be made and mounted here");
             return None;
         }
         Some(Volume { dir: dir.to_owned(), seen: dir.to_owned(), keeper: None })

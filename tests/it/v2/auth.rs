@@ -4,12 +4,12 @@ use lockstep::server::http::v2::auth::records::{Permissions, Role, User};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
 use super::client::{Connection, Response, ask};
 use super::differential::{FORM, JSON, Pair, Request, Source};
 use crate::util::process::{Cluster, Kind};
+use crate::util::soak;
 
 /// The user of a request as `name:password`, or another value of the header `Authorization`. Then the method, the path,
 /// and the body.
@@ -248,12 +248,7 @@ fn permissions() -> impl Strategy<Value = Permissions> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 300,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(1),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(soak::property(300, 1))]
 
     #[test]
     fn records_are_read_as_they_were_written(

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::client::{Connection, Response, ask};
 use crate::util::oracle;
 use crate::util::process::{Cluster, Kind};
+use crate::util::release::{LOG_RELEASES, write_until_released};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -74,7 +75,7 @@ fn a_restarted_member_has_its_keys_events_and_ttls() {
 
 #[test]
 fn any_member_answers_and_a_slow_one_receives_the_tree_in_a_snapshot() {
-    let mut three = cluster(3, &["--snapshot-count=100"]);
+    let mut three = cluster(3, &["--snapshot-count=100", LOG_RELEASES]);
     put(&three, 0, "early", "1");
     for i in 0..3 {
         put(&three, i, &format!("from/{i}"), "x");
@@ -92,11 +93,7 @@ fn any_member_answers_and_a_slow_one_receives_the_tree_in_a_snapshot() {
     for value in 0..300 {
         put(&three, value % 2, "late", &value.to_string());
     }
-    // The log is released only after the store has committed, and after the killed member has not answered for a while.
-    std::thread::sleep(Duration::from_secs(3));
-    for value in 300..320 {
-        put(&three, 0, "late", &value.to_string());
-    }
+    write_until_released(&three, &[0, 1], || _ = put(&three, 0, "late", "last"));
     three.members[2].restart();
     let expected = all(&three, 0);
     assert_eq!(all(&three, 2), expected);

@@ -3,8 +3,8 @@
 //!
 //! This holds for the replicated tree, and for keys in the v3 store, which then has the same keys as etcd's.
 //!
-//! `LOCKSTEP_V2_SEQUENCES` (default: 50) sets the number of generated sequences, and `LOCKSTEP_V2_SEED` (default: 1)
-//! their seed. One pair of servers runs all sequences, and each begins with an empty tree.
+//! `LOCKSTEP_V2_SEQUENCES` sets the number of generated sequences. One pair of servers runs all sequences, and each
+//! begins with an empty tree.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;
@@ -18,6 +18,7 @@ use serde_json::Value;
 use super::client::{Connection, Response, ask};
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind};
+use crate::util::soak;
 
 const STEPS: u64 = 40;
 pub const FORM: &str = "application/x-www-form-urlencoded";
@@ -311,8 +312,7 @@ fn generated_requests_for_keys_of_the_v3_store_have_the_answers_of_etcd() {
 /// Sends generated requests to both servers. Each outcome in `expected` must occur.
 fn compare(keys: Keys, expected: &str) {
     let Some(mut pair) = Pair::start_with(keys) else { return };
-    let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let (sequences, seed) = (number("LOCKSTEP_V2_SEQUENCES", 50), number("LOCKSTEP_V2_SEED", 1));
+    let (sequences, seed) = (soak::number("LOCKSTEP_V2_SEQUENCES", soak::fixed_or(20, 200)), soak::seed(1));
     let (started, mut outcomes) = (Instant::now(), BTreeMap::<String, u64>::new());
     for sequence in 0..sequences {
         let mut source = Source { keys, ..Source::new(seed << 32 | sequence) };
@@ -352,7 +352,7 @@ fn compare(keys: Keys, expected: &str) {
         }
     }
     println!("{sequences} sequences in {:.1?}: {outcomes:?}", started.elapsed());
-    if sequences >= 50 {
+    if sequences >= 20 {
         let missing: Vec<&str> = expected.split(", ").filter(|outcome| !outcomes.contains_key(*outcome)).collect();
         assert!(missing.is_empty(), "{missing:?} never happened: {outcomes:?}");
     }

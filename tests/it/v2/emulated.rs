@@ -4,12 +4,12 @@
 use lockstep::proto::etcdserverpb::{CompactionRequest, PutRequest};
 use lockstep::server::v2v3::layout::Layout;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::client::{Connection, Response, ask};
 use super::differential::{FORM, JSON, Keys, Pair, Request};
 use crate::util::client::Client;
 use crate::util::process::{Cluster, Kind};
+use crate::util::soak;
 
 #[rustfmt::skip]
 const WITH_USERS: &[(&str, &str, &str, &str)] = &[
@@ -131,12 +131,7 @@ fn clients_of_both_apis_see_the_same_keys() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 500,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(1),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(soak::property(500, 1))]
 
     #[test]
     fn a_key_leads_back_to_its_node(

@@ -4,7 +4,8 @@ use lockstep::golang::v2::time;
 use lockstep::server::http::v2::form::{Form, is_form, unescape};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
+
+use crate::util::soak;
 
 #[test]
 fn fields_and_their_errors() {
@@ -66,12 +67,7 @@ fn times_have_no_zeros_at_the_end() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 500,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(1),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(soak::property(500, 1))]
 
     #[test]
     fn escaped_fields_are_read_as_they_were(fields in vec((vec(any::<u8>(), 1..9), vec(any::<u8>(), 0..9)), 0..5)) {

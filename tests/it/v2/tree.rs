@@ -10,7 +10,8 @@ use lockstep_sim::ops::v2::{error_text, event_text, image_text};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
+
+use crate::util::soak;
 
 /// The bucket of a store.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -124,12 +125,8 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![16 => request(), 4 => watch, 1 => any::<usize>().prop_map(Step::Unwatch), 1 => Just(Step::Restart)]
 }
 
-fn config(cases: u32) -> ProptestConfig {
-    ProptestConfig { cases, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() }
-}
-
 proptest! {
-    #![proptest_config(config(600))]
+    #![proptest_config(soak::property(soak::fixed_or(150, 600), 1))]
 
     #[test]
     fn the_tree_does_what_the_model_does(steps in vec(step(), 1..120)) {

@@ -7,8 +7,9 @@ use lockstep::interop::etcd::Member;
 use lockstep::interop::v2_store::{Event, Image, Node, V2Store};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
+
+use crate::util::soak;
 
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
@@ -47,9 +48,7 @@ fn list(directory: Option<usize>, name: &str, json: &Value, all: &mut Vec<Node>)
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 200, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default()
-    })]
+    #![proptest_config(soak::property(soak::fixed_or(50, 200), 1))]
 
     #[test]
     fn a_tree_is_read_as_it_was_written(keys in prop::collection::btree_map("[a-z]{1,3}", tree(), 0..4)) {
