@@ -24,6 +24,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::util::oracle::Etcd;
+use crate::util::parallel::side_by_side;
 use crate::util::process::{Cluster, Kind};
 
 /// Each case: the name of a script, and the script with one call per line.
@@ -101,10 +102,7 @@ const SCRIPTS: &[(&str, &str)] = &[
 
 #[test]
 fn locks_and_elections_answer_as_etcds() {
-    let (theirs, ours) = std::thread::scope(|scope| {
-        let ours = scope.spawn(|| play_all(Kind::Lockstepd));
-        (play_all(Kind::Etcd(Etcd::V37)), ours.join().unwrap())
-    });
+    let (theirs, ours) = side_by_side(|| play_all(Kind::Etcd(Etcd::V37)), || play_all(Kind::Lockstepd));
     let (Some(theirs), Some(ours)) = (theirs, ours) else { return };
     let mut differences = String::new();
     for ((name, expected), (_, got)) in theirs.iter().zip(&ours) {

@@ -17,6 +17,7 @@ use crate::membership::retry;
 use crate::util::client::Client;
 use crate::util::load::wait_until;
 use crate::util::oracle::Etcd;
+use crate::util::parallel::side_by_side;
 use crate::util::process::{Cluster, Kind, http_get};
 
 /// `/version` at a member's client port.
@@ -140,8 +141,8 @@ fn answers(kind: Kind) -> Option<Vec<String>> {
 
 #[test]
 fn downgrades_are_answered_as_by_etcd() {
-    let Some(etcd) = answers(Kind::Etcd(Etcd::V37)) else { return };
-    let lockstepd = answers(Kind::Lockstepd).expect("it is there");
+    let both = side_by_side(|| answers(Kind::Etcd(Etcd::V37)), || answers(Kind::Lockstepd));
+    let (Some(etcd), Some(lockstepd)) = both else { return };
     let differences: Vec<_> = etcd.iter().zip(&lockstepd).filter(|(etcd, lockstepd)| etcd != lockstepd).collect();
     assert!(differences.is_empty() && etcd.len() == lockstepd.len(), "{differences:#?}");
 }

@@ -19,3 +19,11 @@ pub fn at_once<C: Send>(cases: impl IntoIterator<Item = C, IntoIter: Send>, run:
         }
     });
 }
+
+/// Runs `ours` in another thread while `theirs` runs, and returns both results in the order of the arguments.
+pub fn side_by_side<T, U: Send>(theirs: impl FnOnce() -> T, ours: impl FnOnce() -> U + Send) -> (T, U) {
+    thread::scope(|scope| {
+        let ours = scope.spawn(ours);
+        (theirs(), ours.join().unwrap_or_else(|panic| resume_unwind(panic)))
+    })
+}
