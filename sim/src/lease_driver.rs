@@ -1,4 +1,4 @@
-//! A member's lease keeper, driven as `src/server/threads/leases.rs` drives it. The apply stage reports changes of
+//! A member's lease keeper, driven as `src/server/node/leases.rs` drives it. The apply stage reports changes of
 //! leases. The keeper revokes expired leases in steps of its own, as a real member does on a separate thread.
 //! Before it revokes leases, a read-index round must confirm that the member is still the leader.
 

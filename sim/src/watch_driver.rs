@@ -1,4 +1,4 @@
-//! A member's watch machine, driven as in `src/server/threads/watching.rs`. In production, the watch machine and
+//! A member's watch machine, driven as in `src/server/node/watching.rs`. In production, the watch machine and
 //! the apply machine run on different threads. So published changes wait in a queue until the watch machine
 //! processes them, and if too many wait, new ones are dropped.
 //!

@@ -3,6 +3,7 @@
 //! Scripts parse the output of etcd and etcdctl, so the texts here equal those of Go byte for byte. Only
 //! [`now_iso8601`] reads the clock; nothing else here does I/O.
 
+pub mod json_scan;
 pub mod v2;
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -341,4 +342,28 @@ pub fn human_bytes(size: u64) -> String {
 pub fn now_iso8601() -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     format!("{}.{:06}Z", Civil::of_unix(since.as_secs() as i64), since.subsec_micros())
+}
+
+/// Decodes `%XX` as Go's `net/url` does, and with `is_query` also `+`, which then stands for a space.
+pub fn unescape_url(text: &[u8], is_query: bool) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut at = 0;
+    while let Some(byte) = text.get(at) {
+        at += 1;
+        match byte {
+            b'%' => {
+                let digits = text.get(at..at + 2).and_then(|digits| std::str::from_utf8(digits).ok());
+                let digits = digits.filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
+                let Some(byte) = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) else {
+                    let shown = &text[at - 1..text.len().min(at + 2)];
+                    return Err(format!("invalid URL escape {}", quote(shown)));
+                };
+                bytes.push(byte);
+                at += 2;
+            }
+            b'+' if is_query => bytes.push(b' '),
+            byte => bytes.push(*byte),
+        }
+    }
+    Ok(bytes)
 }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use crate::golang::format_duration;
 use crate::pflag::{Flag, Flags, Kind, flag_short};
-use crate::server::log::{self, LogConfig, LogLevel};
+use crate::server::telemetry::log::{self, LogConfig, LogLevel};
 
 /// A proxy. Its only command is `start`.
 pub struct Group {

@@ -13,7 +13,7 @@ use crate::client::discovery::{Found, discover};
 use crate::net::dialer::{Address, Dialer};
 use crate::net::tls::{Client, ClientSettings, Protocol, Settings};
 use crate::pflag::Flags;
-use crate::server::log;
+use crate::server::telemetry::log;
 
 /// How long an endpoint may take to answer.
 const DIAL_LIMIT: Duration = Duration::from_secs(5);

@@ -1,49 +1,40 @@
 //! The asynchronous shell around the member's state machines: it runs one member with a real clock, real sockets
 //! and real files.
+//!
+//! A folder uses only folders below it in this list, which `tests/tidy.rs` enforces:
+//!
+//! ```text
+//! start        one process from its arguments to its exit; puts all other parts together
+//! discovery    finds the members of a new cluster
+//! config       flags, variables and files; makes the settings of the parts below
+//! status       the status page
+//! v2           the v2 API
+//! http         the JSON gateway, and the pages for health, metrics and debugging
+//! api          etcd's gRPC services
+//! cluster      changes of members, and the answers to peers
+//! jobs         background jobs: backups, compaction, checks of hashes and versions
+//! node         the running member: its threads, and the handle through which all parts above use it
+//! auth         who sends a request: callers, passwords, tokens
+//! connection   clients' connections and their limits
+//! peer         the transport between members
+//! telemetry    the log, metrics, traces and profiles
+//! pool         the threads that serve clients, and those for blocking work
+//! wire         small parts of HTTP and gRPC
+//! ```
 
 pub mod api;
-mod attachments;
-pub mod caller;
-pub mod certificates;
-mod clients;
+pub mod auth;
+mod cluster;
 pub mod config;
 pub mod connection;
-mod denied;
 pub mod discovery;
-mod disks;
-mod downgrade;
-mod health;
 pub mod http;
 pub mod jobs;
-mod known_passwords;
-pub mod log;
-pub mod log_file;
-pub mod login_limits;
-mod logins;
-mod member_snapshots;
-pub mod metrics;
 pub mod node;
-pub mod passwords;
 pub mod peer;
-mod peer_handler;
-mod profile;
-pub mod raw;
-mod reconfigure;
-mod releases;
-pub mod request_text;
-mod run;
-pub mod signals;
-mod slow;
+pub mod pool;
 pub mod start;
 mod status;
-pub mod systemd;
-pub mod threads;
-pub mod tokens;
-pub mod traces;
-mod users;
-mod v2;
-pub mod v2v3;
-
-pub use run::run;
-
-pub use crate::os::disk;
+pub mod telemetry;
+pub mod v2;
+pub mod wire;

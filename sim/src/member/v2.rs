@@ -1,4 +1,4 @@
-//! The v2 API of a member, driven as `src/server/v2.rs` and `src/server/jobs/v2_expiry.rs` drive it: clients ask the
+//! The v2 API of a member, driven as `src/server/node/v2.rs` and `src/server/jobs/v2_expiry.rs` drive it: clients ask the
 //! apply machine, which has the tree, and the leader removes expired nodes through the log.
 
 use lockstep::member::apply::v2::Question;

@@ -29,9 +29,9 @@ use crate::os::open_files;
 use crate::pflag::{Flag, Flags, Kind, flag};
 use crate::server::connection::accept::accept_all;
 use crate::server::connection::listen::{Listener, SocketOptions};
-use crate::server::log;
-use crate::server::systemd::Systemd;
-use crate::server::threads::workers::Workers;
+use crate::server::pool::workers::Workers;
+use crate::server::start::systemd::Systemd;
+use crate::server::telemetry::log;
 
 pub const FLAGS: &[Flag] = &[
     flag("listen-addr", Kind::Text, "127.0.0.1:23790", "listen address"),

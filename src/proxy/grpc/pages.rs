@@ -20,7 +20,7 @@ use crate::client::Client;
 use crate::client::channel::Dialing;
 use crate::server::http::health::health_page;
 use crate::server::http::{debug, fallback, only, plain};
-use crate::server::metrics::METRICS;
+use crate::server::telemetry::metrics::METRICS;
 
 /// How long a read of the cluster may take.
 const READ_LIMIT: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use lockstep_proto::schema::Method;
 use tracing::info;
 
-use crate::server::request_text::text;
+use crate::server::telemetry::request_text::text;
 
 static IS_ON: AtomicBool = AtomicBool::new(false);
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 
-pub use crate::server::raw::Raw;
+pub use crate::server::wire::raw::Raw;
 
 pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message).map_err(|error| Status::internal(error.to_string()))

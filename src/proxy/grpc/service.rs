@@ -24,7 +24,7 @@ use super::payloads;
 use super::raw::Raw;
 use super::watch::{WatchCodec, Watches};
 use crate::server::api;
-use crate::server::http::unknown_service;
+use crate::server::connection::kind::unknown_service;
 
 const KV: &str = "/etcdserverpb.KV/";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";

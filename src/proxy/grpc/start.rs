@@ -30,12 +30,12 @@ use crate::os::open_files;
 use crate::pflag::Flags;
 use crate::proxy::command::Refusal;
 use crate::proxy::discovery;
-use crate::server::certificates::Certificates;
 use crate::server::connection::app::{App, Pings};
 use crate::server::connection::listen::{Listener, ServeOptions, SocketOptions, serve};
-use crate::server::signals::{Signals, end_by_signal};
-use crate::server::systemd::Systemd;
-use crate::server::threads::workers::Workers;
+use crate::server::pool::workers::Workers;
+use crate::server::start::certificates::Certificates;
+use crate::server::start::signals::{Signals, end_by_signal};
+use crate::server::start::systemd::Systemd;
 
 /// The length of the longest request that etcd's proxy accepts.
 const REQUEST_BYTES: usize = 4 << 20;

@@ -27,8 +27,8 @@ use crate::server::connection::app::{App, Pings};
 use crate::server::connection::limits::Account;
 use crate::server::http;
 use crate::server::http::access::Access;
-use crate::server::http::v2::read_body;
-use crate::server::metrics::METRICS;
+use crate::server::telemetry::metrics::METRICS;
+use crate::server::v2::read_body;
 
 /// The size of the longest request. A member accepts no longer form.
 const REQUEST_BYTES_MAX: usize = 12 << 20;

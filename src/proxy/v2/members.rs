@@ -14,8 +14,8 @@ use tracing::{info, warn};
 use super::directory::ClusterFile;
 use super::member::{Member, Upstream};
 use crate::net::dialer::Dialer;
-use crate::server::log;
 use crate::server::peer::{ClusterError, RemoteCluster, get_cluster_from_peers};
+use crate::server::telemetry::log;
 
 /// How long each peer URL may take to return the members, as in etcd.
 const ASK_LIMIT: Duration = Duration::from_secs(10);

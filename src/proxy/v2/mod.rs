@@ -19,10 +19,10 @@ mod watch;
 use tracing::{info, warn};
 
 use self::directory::Kind;
-use crate::server;
 use crate::server::config::Config;
 use crate::server::config::proxy::Mode;
 use crate::server::discovery::Error;
+use crate::server::start::run as run_member;
 
 /// Runs a member or a proxy, until it is stopped. As in etcd, a data directory that has been used decides which of the
 /// two. Otherwise the flags do, and a member for which there is no place in its cluster becomes a proxy.
@@ -35,7 +35,7 @@ pub fn run(config: Config) -> Result<(), String> {
                 info!("data-dir" = dir, "dir-type" = "member", "server has been already initialized");
                 warn!("data-dir" = dir, "--proxy has no effect on a member; give the proxy its own --data-dir");
             }
-            server::run(config).map_err(|error| error.to_string())
+            run_member(config).map_err(|error| error.to_string())
         }
         Some(Kind::Proxy) => {
             info!("data-dir" = dir, "dir-type" = "proxy", "server has been already initialized");
@@ -45,7 +45,7 @@ pub fn run(config: Config) -> Result<(), String> {
             start::run(&config)
         }
         None if is_proxy => start::run(&config),
-        None => match server::run(config.clone()) {
+        None => match run_member(config.clone()) {
             Err(error @ Error::ClusterIsFull) if config.proxy.replaces_member => {
                 let error = error.to_string();
                 warn!("fallback-proxy" = "proxy", error, "discovery cluster is full, falling back to proxy");

@@ -11,16 +11,16 @@ use super::member::Upstream;
 use super::members::Members;
 use crate::net::dialer::Dialer;
 use crate::os::open_files::{self, Connections};
-use crate::server::certificates::Certificates;
 use crate::server::config::Config;
 use crate::server::config::proxy::Mode;
 use crate::server::connection::listen::{Listener, ServeOptions, SocketOptions, serve};
 use crate::server::discovery;
 use crate::server::http::access::Access;
-use crate::server::log;
-use crate::server::signals::{Signals, end_by_signal};
-use crate::server::systemd::Systemd;
-use crate::server::threads::workers::Workers;
+use crate::server::pool::workers::Workers;
+use crate::server::start::certificates::Certificates;
+use crate::server::start::signals::{Signals, end_by_signal};
+use crate::server::start::systemd::Systemd;
+use crate::server::telemetry::log;
 
 /// Runs the proxy until a signal ends it.
 pub fn run(config: &Config) -> Result<(), String> {

@@ -12,14 +12,14 @@ use tonic::{Response, Status};
 
 use crate::member::apply::Response as Applied;
 use crate::member::error::EtcdError;
-use crate::server::caller::{Caller, Source};
+use crate::server::auth::caller::{Caller, Source};
+use crate::server::auth::denied;
 use crate::server::connection::limits::Account;
-use crate::server::denied;
-use crate::server::metrics::METRICS;
 use crate::server::node::Node;
-use crate::server::request_text::text;
-use crate::server::slow::{self, Outcome, Sizes};
-use crate::server::status::stages::{self, Stage};
+use crate::server::telemetry::metrics::METRICS;
+use crate::server::telemetry::request_text::text;
+use crate::server::telemetry::slow::{self, Outcome, Sizes};
+use crate::server::telemetry::stages::{self, Stage};
 
 pub struct Asked {
     pub caller: Caller,

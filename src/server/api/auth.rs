@@ -17,13 +17,14 @@ use crate::member::auth::{Auth as Rules, Change, Identity, ROOT};
 use crate::member::error::EtcdError;
 use crate::mvcc::View;
 use crate::mvcc::read::Read;
-use crate::server::caller::Caller;
+use crate::server::auth::caller::Caller;
+use crate::server::auth::denied::{deny, deny_message};
+use crate::server::auth::login_limits::address_of;
+use crate::server::auth::logins::{Attempt, hash};
 use crate::server::connection::limits::Account;
-use crate::server::denied::{deny, deny_message};
-use crate::server::login_limits::address_of;
-use crate::server::logins::{Attempt, hash};
+use crate::server::node::releases::check_knows_users;
 use crate::server::node::{Consistency, Node};
-use crate::server::threads::blocking::run_blocking;
+use crate::server::pool::blocking::run_blocking;
 
 pub struct Auth {
     pub node: Arc<Node>,
@@ -209,7 +210,7 @@ impl Auth {
         if let Some(change) = Change::of(&request) {
             change.check_name().map_err(Status::invalid_argument)?;
         }
-        self.node.check_knows_users().await.map_err(Status::failed_precondition)?;
+        check_knows_users(&self.node).await.map_err(Status::failed_precondition)?;
         match self.node.propose(caller, request).await? {
             Applied::Empty => Ok(self.header()),
             other => Err(unexpected(other)),

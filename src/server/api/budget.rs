@@ -25,10 +25,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use crate::member::apply::range;
-use crate::member::error::EtcdError;
 use crate::mvcc::View;
 use crate::mvcc::read::Error;
-use crate::server::connection::limits::{Account, Expected};
+use crate::server::connection::limits::{Account, Expected, exhausted};
 
 /// The unit in which memory is acquired.
 const UNIT_BYTES: u64 = 1 << 10;
@@ -129,11 +128,6 @@ impl Permit {
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
-}
-
-/// The error for a request that needs more memory than it can get.
-pub fn exhausted() -> Status {
-    Status::resource_exhausted(EtcdError::TooManyRequests.message())
 }
 
 fn units(bytes: u64) -> u32 {

@@ -31,7 +31,7 @@ use crate::member::apply::range::{self, Selection};
 use crate::mvcc::View;
 use crate::mvcc::read::{Error, Revision};
 use crate::server::node::Node;
-use crate::server::threads::blocking::{BlockingJob, run_blocking};
+use crate::server::pool::blocking::{BlockingJob, run_blocking};
 
 /// A chunk ends with the row that reaches this size. A client that does not read its answer occupies the memory of
 /// one chunk, in addition to its permits.

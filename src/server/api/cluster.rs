@@ -9,9 +9,9 @@ use tonic::{Request, Response, Status};
 use super::status;
 use crate::member::error::EtcdError;
 use crate::member::membership::Member;
-use crate::server::config::Url;
+use crate::net::url::Url;
+use crate::server::cluster::reconfigure::Reconfigure;
 use crate::server::node::{Consistency, Node};
-use crate::server::reconfigure::Reconfigure;
 
 const LEADER_NEEDS_TOKEN: &str = "lockstep: the leader is an etcd, and cannot identify the user of a certificate \
                                   through another member; send the promotion to the leader, or log in with a password";

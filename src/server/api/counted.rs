@@ -19,12 +19,12 @@ use prost::bytes::{Buf, Bytes};
 use tokio::time::Sleep;
 use tonic::{Code, Status};
 
-use super::{exhausted, gzip};
-use crate::server::connection::limits::Account;
-use crate::server::metrics::METRICS;
-use crate::server::metrics::calls::MethodMetrics;
-use crate::server::slow::{self, Sizes};
-use crate::server::status::stages::{self, Stage};
+use super::gzip;
+use crate::server::connection::limits::{Account, exhausted};
+use crate::server::telemetry::metrics::METRICS;
+use crate::server::telemetry::metrics::calls::MethodMetrics;
+use crate::server::telemetry::slow::{self, Sizes};
+use crate::server::telemetry::stages::{self, Stage};
 
 pub async fn count(State(max_message): State<usize>, request: Request, next: Next) -> Response {
     counted(max_message, request, |request| next.run(request)).await

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderValue, header};
 use lockstep_http2::{Answer, Answering, Head};
 use lockstep_proto::etcdserverpb::kv_server::KvServer;
@@ -16,13 +17,12 @@ use tower::Service;
 
 use super::chunked_range::{LongAnswer, encoded};
 use super::{counted, finish, gzip, keep_alive, kv, lease};
-use crate::server::caller::Client;
+use crate::server::auth::caller::Client;
+use crate::server::connection::direct::{Call, DirectServices, KEEP_ALIVE, ShortCall};
 use crate::server::connection::limits::{self, Account};
-use crate::server::metrics::METRICS;
-use crate::server::metrics::calls::MethodMetrics;
+use crate::server::telemetry::metrics::METRICS;
+use crate::server::telemetry::metrics::calls::MethodMetrics;
 
-const KV_SERVICE: &str = "/etcdserverpb.KV/";
-const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const GRPC: &str = "application/grpc";
 /// The headers of a call that is answered here are no larger. Larger ones are charged to their connection.
 const HEAD_BYTES: usize = 1 << 10;
@@ -30,7 +30,7 @@ const HEAD_BYTES: usize = 1 << 10;
 const MESSAGE_BYTES: usize = 4 << 10;
 
 /// The services of these calls, without a router and without traces.
-pub struct Direct {
+pub(super) struct Services {
     pub(super) served: KvServer<kv::Kv>,
     pub(super) kv: Arc<kv::Kv>,
     pub(super) lease: Arc<lease::Lease>,
@@ -38,9 +38,6 @@ pub struct Direct {
 }
 
 /// A short call, as far as its head tells.
-#[derive(Clone)]
-pub struct Call(Arc<Known>);
-
 struct Known {
     kv: Arc<kv::Kv>,
     lease: Arc<lease::Lease>,
@@ -60,14 +57,8 @@ enum Method {
     LeaseRevoke,
 }
 
-impl Direct {
-    /// Whether a request for this path skips the router.
-    pub fn serves(path: &str) -> bool {
-        path.starts_with(KV_SERVICE) || path == KEEP_ALIVE
-    }
-
-    /// Answers a call that skips the router, and is not short.
-    pub async fn answer(&self, request: axum::extract::Request) -> Response {
+impl DirectServices for Services {
+    fn answer(&self, request: axum::extract::Request) -> BoxFuture<'_, Response> {
         let answer = async |request: axum::extract::Request| {
             let Ok(response) = match request.uri().path() {
                 KEEP_ALIVE => Ok(keep_alive::answer(self.lease.forwarder(), self.max_request, request).await),
@@ -75,11 +66,10 @@ impl Direct {
             };
             finish(response.map(Body::new))
         };
-        counted::counted(self.max_request, request, answer).await
+        Box::pin(counted::counted(self.max_request, request, answer))
     }
 
-    /// Whether this head of a call is that of a short one.
-    pub fn call(&self, head: &Arc<Head>) -> Option<Call> {
+    fn call(&self, head: &Arc<Head>) -> Option<Call> {
         let method = match head.path.path().strip_prefix("/etcdserverpb.")? {
             "KV/Range" => Method::Range,
             "KV/Put" => Method::Put,
@@ -96,28 +86,26 @@ impl Direct {
     }
 }
 
-impl Call {
-    /// Answers the call with this message. Each method has a future of its own, because that of a put is much smaller
-    /// than that of a txn.
-    pub fn answer(&self, account: &Account, message: Bytes) -> Answering<Answer<limits::Answer>> {
-        let (known, account) = (self.0.clone(), account.clone());
+impl ShortCall for Known {
+    /// Each method has a future of its own, because that of a put is much smaller than that of a txn.
+    fn answer(self: Arc<Known>, account: Account, message: Bytes) -> Answering<Answer<limits::Answer>> {
         macro_rules! answer {
             ($service:ident.$method:ident) => {
                 Box::pin(async move {
-                    let Begun { stream, call } = match begin(&known, &account, &message).await {
+                    let Begun { stream, call } = match begin(&self, &account, &message).await {
                         Ok(begun) => begun,
                         Err(refusal) => return refusal,
                     };
-                    let source = Client(&known.head.headers, Some(&account));
+                    let source = Client(&self.head.headers, Some(&account));
                     let answered = match Message::decode(message) {
-                        Ok(request) => known.$service.$method(&source, request).await,
+                        Ok(request) => self.$service.$method(&source, request).await,
                         Err(why) => Err(Status::internal(why.to_string())),
                     };
                     end(stream, call, answered)
                 })
             };
         }
-        match known.method {
+        match self.method {
             Method::Range => answer!(kv.answer_range),
             Method::Put => answer!(kv.answer_put),
             Method::DeleteRange => answer!(kv.answer_delete_range),

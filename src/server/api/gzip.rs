@@ -18,7 +18,7 @@ use prost::bytes::{Buf, Bytes, BytesMut};
 use tonic::Status;
 
 use super::counted::{HEAD_BYTES, KEPT_BYTES};
-use crate::server::connection::limits::Account;
+use crate::server::connection::limits::{Account, exhausted};
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// Longer messages are sent uncompressed: compressing them would delay the other clients of this thread.
@@ -93,7 +93,7 @@ impl Inflated {
     fn keep(&mut self, bytes: usize) -> Result<(), Status> {
         let Some(account) = self.account.as_ref().filter(|_| bytes > self.kept.max(KEPT_BYTES)) else { return Ok(()) };
         if !account.receive(bytes - self.kept) {
-            return Err(super::exhausted());
+            return Err(exhausted());
         }
         self.kept = bytes;
         Ok(())

@@ -21,8 +21,9 @@ use super::lease_rights::Rights;
 use super::status;
 use super::stream_codec::{StreamCodec, buffers};
 use crate::member::error::EtcdError;
-use crate::server::traces::{Parent, calls, requests as spans};
-use crate::server::users::Proof;
+use crate::server::auth::users::Proof;
+use crate::server::node::admission::wants_leader;
+use crate::server::telemetry::traces::{Parent, calls, requests as spans};
 
 /// Maximum number of keep-alives of one stream that are renewed together.
 const BATCH: usize = 256;
@@ -47,7 +48,7 @@ pub async fn open(forwarder: Forwarder, request: Request<Requests>) -> Result<An
     let caller = node.admit(&request).await?;
     let caller = Proof::of(&request).name(caller);
     let leaderless: Option<Leaderless> =
-        super::wants_leader(request.metadata().as_ref()).then(|| Box::pin(async move { node.leaderless().await }) as _);
+        wants_leader(request.metadata().as_ref()).then(|| Box::pin(async move { node.leaderless().await }) as _);
     let renewer = Renewer {
         call: calls::current(),
         rights: Rights::new(caller, request.extensions().get().cloned()),

@@ -20,15 +20,16 @@ use crate::member::error::EtcdError;
 use crate::member::membership::generation::Generation;
 use crate::mvcc::read::{Error as StoreError, Overtaken, RangeOptions, Read};
 use crate::mvcc::{View, read_newest};
-use crate::server::caller::{Caller, Source};
+use crate::server::auth::caller::{Caller, Source};
+use crate::server::auth::denied::deny_message;
 use crate::server::connection::limits::Account;
-use crate::server::denied::deny_message;
-use crate::server::metrics::METRICS;
-use crate::server::metrics::requests::Op;
+use crate::server::node::releases::all_decode_nested_txns;
 use crate::server::node::{Consistency, Encoded, Node};
-use crate::server::request_text::text;
-use crate::server::threads::blocking::run_blocking;
-use crate::server::traces::{Span, requests as spans};
+use crate::server::pool::blocking::run_blocking;
+use crate::server::telemetry::metrics::METRICS;
+use crate::server::telemetry::metrics::requests::Op;
+use crate::server::telemetry::request_text::text;
+use crate::server::telemetry::traces::{Span, requests as spans};
 
 pub struct Kv {
     pub node: Arc<Node>,
@@ -223,7 +224,7 @@ impl Kv {
         let is_read_by_all = self.node.membership().all_apply(Generation::NestedTxns);
         let check = |is_read_by_all| check::nested_txn(request, self.max_txn_ops, is_read_by_all);
         match check(is_read_by_all) {
-            Err(_) if !is_read_by_all && check(true).is_ok() && self.node.all_decode_nested_txns().await => Ok(()),
+            Err(_) if !is_read_by_all && check(true).is_ok() && all_decode_nested_txns(&self.node).await => Ok(()),
             checked => checked,
         }
     }

@@ -4,24 +4,21 @@
 use std::sync::Arc;
 
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, lease_server};
-use lockstep_proto::method::Method;
-use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::keep_alive;
 use super::kv::unexpected;
 use super::lease_forwarder::Forwarder;
-use super::status;
+use super::lease_rights::permit_lease;
+use super::{keep_alive, status};
 use crate::member::apply::Response as Applied;
-use crate::member::auth::{Auth, Identity};
+use crate::member::auth::Auth;
 use crate::member::error::EtcdError;
 use crate::member::membership::ids;
-use crate::server::caller::{Caller, Source};
-use crate::server::connection::limits::Account;
-use crate::server::denied::deny_message;
+use crate::server::auth::caller::Source;
+use crate::server::auth::denied::deny_message;
 use crate::server::node::Node;
 use crate::server::peer::LeaseClient;
-use crate::server::threads::blocking::run_blocking;
+use crate::server::pool::blocking::run_blocking;
 
 pub struct Lease {
     pub node: Arc<Node>,
@@ -128,38 +125,11 @@ impl lease_server::Lease for Lease {
         let ids = run_blocking(move || node.leases.list()).await;
         let ids = ids.map_err(|e| Status::internal(format!("listing the leases did not complete: {e}")))?;
         for id in &ids {
-            self.node.permit_lease(&caller, request.account(), request.get_ref(), *id, Auth::may_read).await?;
+            permit_lease(&self.node, &caller, request.account(), request.get_ref(), *id, Auth::may_read).await?;
         }
         let mut response = pb::LeaseLeasesResponse::default();
         self.node.fill(&mut response.header);
         response.leases = ids.into_iter().map(|id| pb::LeaseStatus { id }).collect();
         Ok(Response::new(response))
-    }
-}
-
-/// A rule of [`Auth`] for one key.
-pub(super) type Rule = fn(&Auth, Identity<'_>, &[u8], &[u8]) -> Result<(), EtcdError>;
-
-impl Node {
-    /// Applies a rule to each key of a lease. A lease without keys is open to every user. `request` is what the caller
-    /// wants, for the log.
-    pub(super) async fn permit_lease<T: Method + Message>(
-        &self,
-        caller: &Caller,
-        account: Option<&Account>,
-        request: &T,
-        lease: i64,
-        rule: Rule,
-    ) -> Result<(), EtcdError> {
-        let deny = |error| deny_message(caller, account, request, error);
-        self.require_user(caller).map_err(deny)?;
-        if self.require_root(caller).is_ok() {
-            return Ok(());
-        }
-        let keys = match self.lease_keys(lease).await {
-            Err(EtcdError::LeaseNotFound) => Vec::new(),
-            keys => keys?,
-        };
-        self.permit(caller, |auth, by| keys.iter().try_for_each(|key| rule(auth, by, key, b""))).map_err(deny)
     }
 }

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use crate::member::error::EtcdError;
 use crate::server::node::Node;
+use crate::server::node::leases::Unable;
 use crate::server::peer::{LeaseClient, LeaseError};
-use crate::server::threads::leases::Unable;
 
 /// Maximum number of keep-alives of one stream that are forwarded to the leader at a time.
 const FORWARDED: usize = 16;

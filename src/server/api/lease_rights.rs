@@ -7,10 +7,13 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use lockstep_proto::etcdserverpb::LeaseKeepAliveRequest;
+use lockstep_proto::method::Method;
+use prost::Message;
 
-use crate::member::auth::Auth;
+use crate::member::auth::{Auth, Identity};
 use crate::member::error::EtcdError;
-use crate::server::caller::Caller;
+use crate::server::auth::caller::Caller;
+use crate::server::auth::denied::deny_message;
 use crate::server::connection::limits::Account;
 use crate::server::node::Node;
 
@@ -50,8 +53,33 @@ impl Rights {
     async fn check(&self, node: &Node, leases: &[(i64, u64)]) -> Result<(), EtcdError> {
         let (caller, account) = (&self.caller, self.account.as_ref());
         let checks = leases.iter().map(|&(id, _)| async move {
-            node.permit_lease(caller, account, &LeaseKeepAliveRequest { id }, id, Auth::may_write).await
+            permit_lease(node, caller, account, &LeaseKeepAliveRequest { id }, id, Auth::may_write).await
         });
         try_join_all(checks).await.map(drop)
     }
+}
+
+/// A rule of [`Auth`] for one key.
+pub(super) type Rule = fn(&Auth, Identity<'_>, &[u8], &[u8]) -> Result<(), EtcdError>;
+
+/// Applies a rule to each key of a lease. A lease without keys is open to every user. `request` is what the caller
+/// wants, for the log.
+pub(super) async fn permit_lease<T: Method + Message>(
+    node: &Node,
+    caller: &Caller,
+    account: Option<&Account>,
+    request: &T,
+    lease: i64,
+    rule: Rule,
+) -> Result<(), EtcdError> {
+    let deny = |error| deny_message(caller, account, request, error);
+    node.require_user(caller).map_err(deny)?;
+    if node.require_root(caller).is_ok() {
+        return Ok(());
+    }
+    let keys = match node.lease_keys(lease).await {
+        Err(EtcdError::LeaseNotFound) => Vec::new(),
+        keys => keys?,
+    };
+    node.permit(caller, |auth, by| keys.iter().try_for_each(|key| rule(auth, by, key, b""))).map_err(deny)
 }

@@ -8,6 +8,7 @@ use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, maintenance_server};
 use tonic::{Request, Response, Status};
 
+use super::downgrade::downgrade;
 use super::kv::unexpected;
 use super::snapshot::{SnapshotStream, Snapshots};
 use super::{status, store_status};
@@ -16,12 +17,12 @@ use crate::member::apply::Response as Applied;
 use crate::member::error::EtcdError;
 use crate::mvcc::read::{Error as StoreError, Read};
 use crate::mvcc::{View, read_newest};
-use crate::server::denied::{deny, deny_message};
-use crate::server::jobs::quota::reported_quota;
-use crate::server::metrics::METRICS;
+use crate::server::auth::denied::{deny, deny_message};
+use crate::server::cluster::reconfigure::Reconfigure;
+use crate::server::node::space::reported_quota;
 use crate::server::node::{Consistency, Node};
-use crate::server::reconfigure::Reconfigure;
-use crate::server::threads::blocking::run_blocking;
+use crate::server::pool::blocking::run_blocking;
+use crate::server::telemetry::metrics::METRICS;
 
 pub struct Maintenance {
     node: Arc<Node>,
@@ -135,7 +136,7 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Answer<pb::DowngradeResponse> {
         let caller = self.node.admit_root(&request).await?;
-        let version = self.node.downgrade(&caller, request.get_ref()).await.map_err(status)?.short();
+        let version = downgrade(&self.node, &caller, request.get_ref()).await.map_err(status)?.short();
         let header = self.node.header(self.node.local_view().rev());
         Ok(Response::new(pb::DowngradeResponse { header, version }))
     }

@@ -3,23 +3,24 @@
 
 mod asked;
 pub mod auth;
-pub(in crate::server) mod budget;
+pub(crate) mod budget;
 mod chunked_range;
 mod cluster;
 mod counted;
-pub mod direct;
+mod direct;
+mod downgrade;
 mod election;
 mod gzip;
 mod health;
 mod held_view;
 mod keep_alive;
-pub(in crate::server) mod kv;
+pub(crate) mod kv;
 mod lease;
 mod lease_forwarder;
 mod lease_rights;
 mod lock;
 mod maintenance;
-pub(in crate::server) mod ops;
+pub(crate) mod ops;
 mod queue;
 mod range_stream;
 mod snapshot;
@@ -31,30 +32,24 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::response::Response;
-use futures_util::future::{Either, ready};
-use http::HeaderMap;
-use lockstep_proto::etcdserverpb::{
-    self as pb, auth_server::AuthServer, cluster_server::ClusterServer, kv_server::KvServer, lease_server::LeaseServer,
-    maintenance_server::MaintenanceServer,
-};
+use lockstep_proto::etcdserverpb::auth_server::AuthServer;
+use lockstep_proto::etcdserverpb::cluster_server::ClusterServer;
+use lockstep_proto::etcdserverpb::kv_server::KvServer;
+use lockstep_proto::etcdserverpb::lease_server::LeaseServer;
+use lockstep_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use lockstep_proto::health::health_server::HealthServer;
-use lockstep_proto::method::Method;
 use lockstep_proto::v3electionpb::election_server::ElectionServer;
 use lockstep_proto::v3lockpb::lock_server::LockServer;
-use prost::Message;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
-pub use self::budget::{Permit, exhausted};
-use self::direct::Direct;
-use super::caller::{Caller, Source};
-use super::denied::{deny, deny_message};
-use super::node::Node;
-use super::peer::LeaseClient;
-use super::reconfigure::Reconfigure;
-use super::traces;
-use super::users::Identifying;
+pub use self::budget::Permit;
 use crate::member::error::EtcdError;
 use crate::mvcc::read::Error as StoreError;
+use crate::server::cluster::reconfigure::Reconfigure;
+use crate::server::connection::direct::Direct;
+use crate::server::node::Node;
+use crate::server::peer::LeaseClient;
+use crate::server::telemetry::traces;
 
 /// As in etcd, a gRPC message may be longer than `--max-request-bytes` by this much.
 pub(super) const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
@@ -75,7 +70,7 @@ pub struct Services {
     /// For the calls that skip the router.
     pub direct: Option<Direct>,
     /// For calls in process.
-    pub(in crate::server) kv: Arc<kv::Kv>,
+    pub(crate) kv: Arc<kv::Kv>,
 }
 
 pub fn services(node: Arc<Node>, reconfigure: Arc<Reconfigure>, max_txn_ops: usize) -> Services {
@@ -107,10 +102,11 @@ pub fn services(node: Arc<Node>, reconfigure: Arc<Reconfigure>, max_txn_ops: usi
         .prepare()
         .into_axum_router();
     let router = layered(router, max_request);
-    match traces::is_on() {
-        true => Services { router: router.layer(axum::middleware::from_fn(traces::calls::record)), direct: None, kv },
-        false => Services { router, direct: Some(Direct { served, kv: kv.clone(), lease, max_request }), kv },
+    if traces::is_on() {
+        return Services { router: router.layer(axum::middleware::from_fn(traces::calls::record)), direct: None, kv };
     }
+    let direct = Direct(Box::new(direct::Services { served, kv: kv.clone(), lease, max_request }));
+    Services { router, direct: Some(direct), kv }
 }
 
 /// Adds what every gRPC service for clients has: metrics, limits on unfinished messages, gzip, and the errors of
@@ -150,10 +146,6 @@ pub fn as_grpc_go(status: Status) -> Status {
     Status::resource_exhausted(format!("grpc: received message larger than max ({found} vs. {limit})"))
 }
 
-fn wants_leader(headers: &HeaderMap) -> bool {
-    headers.get("hasleader").is_some_and(|v| v == "true")
-}
-
 pub(super) fn status(error: EtcdError) -> Status {
     Status::new(Code::from_i32(error.code().number()), error.message())
 }
@@ -171,65 +163,5 @@ fn store_status(error: StoreError) -> Status {
         // A compaction has overtaken the view, so the read has to be repeated. Clients retry after this error.
         StoreError::Overtaken => status(EtcdError::TimeoutWaitAppliedIndex),
         StoreError::Storage(_) => Status::data_loss(error.to_string()),
-    }
-}
-
-impl Node {
-    fn header(&self, revision: i64) -> Option<pb::ResponseHeader> {
-        Some(pb::ResponseHeader {
-            cluster_id: self.cluster_id,
-            member_id: self.member_id,
-            revision,
-            raft_term: self.status().term,
-        })
-    }
-
-    fn fill(&self, header: &mut Option<pb::ResponseHeader>) {
-        let mut revision = header.as_ref().map_or(0, |h| h.revision);
-        if revision == 0 {
-            revision = crate::mvcc::read::Read::rev(&*self.local_view());
-        }
-        *header = self.header(revision);
-    }
-
-    /// Finds the caller on whose behalf the request is carried out. Refuses the request if this member is a learner, or
-    /// if the request requires a leader and there is none. The service must check what the caller may do.
-    fn admit(&self, source: &impl Source) -> Identifying<'_> {
-        if self.is_learner() {
-            return Either::Left(ready(Err(EtcdError::NotSupportedForLearner)));
-        }
-        self.admit_at_learner(source)
-    }
-
-    /// [`Node::admit`] for requests that a learner serves as well.
-    fn admit_at_learner(&self, source: &impl Source) -> Identifying<'_> {
-        match self.check_leader(source) {
-            Ok(()) => self.identify(source),
-            Err(error) => Either::Left(ready(Err(error))),
-        }
-    }
-
-    /// Refuses a request that requires a leader if there is none.
-    fn check_leader(&self, source: &impl Source) -> Result<(), EtcdError> {
-        let is_missing = wants_leader(source.headers()) && self.status().leader == 0;
-        if is_missing { Err(EtcdError::NoLeader) } else { Ok(()) }
-    }
-
-    /// [`Node::admit`] for requests that any user may send.
-    async fn admit_user<T: Method + Message>(
-        &self,
-        source: &(impl Source + Sync),
-        request: &T,
-    ) -> Result<Caller, EtcdError> {
-        let caller = self.admit(source).await?;
-        self.require_user(&caller).map_err(|error| deny_message(&caller, source.account(), request, error))?;
-        Ok(caller)
-    }
-
-    /// [`Node::admit`] for requests that need the role `root`.
-    async fn admit_root<T: Method + Message>(&self, request: &Request<T>) -> Result<Caller, EtcdError> {
-        let caller = self.admit(request).await?;
-        self.require_root(&caller).map_err(|error| deny(&caller, request, error))?;
-        Ok(caller)
     }
 }

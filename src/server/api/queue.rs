@@ -28,10 +28,10 @@ use super::ops::{created_at, first_pair, op, revision_of};
 use super::watch::WatchStream;
 use crate::member::error::EtcdError;
 use crate::mvcc::read::prefix_end;
-use crate::server::caller::Caller;
+use crate::server::auth::caller::Caller;
+use crate::server::auth::users::Proof;
 use crate::server::node::Node;
-use crate::server::traces::calls;
-use crate::server::users::Proof;
+use crate::server::telemetry::traces::calls;
 
 /// TTL of the lease that is granted if the request has no lease.
 const LEASE_TTL_S: i64 = 60;

@@ -19,7 +19,7 @@ use crate::member::apply::range::{self, Selection};
 use crate::mvcc::read::Error;
 use crate::mvcc::{View, decode_row};
 use crate::server::node::Node;
-use crate::server::threads::blocking::{BlockingJob, run_blocking};
+use crate::server::pool::blocking::{BlockingJob, run_blocking};
 
 const FIRST_CHUNK_KEYS: usize = 10;
 

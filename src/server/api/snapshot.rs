@@ -23,9 +23,9 @@ use super::{store_status, too_many_requests};
 use crate::interop::snapshot::DIGEST_BYTES;
 use crate::interop::store::Error;
 use crate::member::membership::version::Version;
-use crate::server::member_snapshots::export;
-use crate::server::metrics::METRICS;
 use crate::server::node::Node;
+use crate::server::node::snapshots::export;
+use crate::server::telemetry::metrics::METRICS;
 
 /// The size of a blob, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;

@@ -27,11 +27,12 @@ use super::stream_codec::{StreamCodec, buffers};
 use super::watch_rights::Rights;
 use crate::member::error::EtcdError;
 use crate::member::watch::{self, StreamId, What};
-use crate::server::caller::Caller;
+use crate::server::auth::caller::Caller;
+use crate::server::auth::users::Proof;
 use crate::server::connection::limits::Account;
 use crate::server::node::Node;
-use crate::server::threads::watching::{Taken, Watching};
-use crate::server::users::Proof;
+use crate::server::node::admission::wants_leader;
+use crate::server::node::watching::{Taken, Watching};
 
 /// A response before it is encoded.
 #[derive(Clone, Debug)]
@@ -291,7 +292,7 @@ async fn open(
         admitted => admitted?,
     };
     let proof = Proof::of(&request);
-    let wants_leader = super::wants_leader(request.metadata().as_ref());
+    let wants_leader = wants_leader(request.metadata().as_ref());
     let account = request.extensions().get::<Account>().cloned();
     Ok(WatchStream::open(node, caller, proof, wants_leader, request.into_inner())?.charged_to(account))
 }

@@ -5,11 +5,11 @@ use lockstep_proto::etcdserverpb::WatchRequest;
 use crate::member::auth::{Denied, Identity, WatchedKeys};
 use crate::member::error::EtcdError;
 use crate::member::watch::Response;
-use crate::server::caller::Caller;
+use crate::server::auth::caller::Caller;
+use crate::server::auth::denied::deny_message;
+use crate::server::auth::users::Proof;
 use crate::server::connection::limits::Account;
-use crate::server::denied::deny_message;
 use crate::server::node::Node;
-use crate::server::users::Proof;
 
 pub struct Rights {
     caller: Caller,

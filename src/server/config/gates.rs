@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::value::parse_bool;
+use crate::server::telemetry::metrics::Metrics;
 
 /// The gates that were set, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -113,6 +114,15 @@ impl Stage {
         match self {
             Alpha => "ALPHA",
             Beta => "BETA",
+        }
+    }
+}
+
+impl Metrics {
+    /// Exports the state of the feature gates.
+    pub fn features(&self, gates: &Gates) {
+        for gate in GATES {
+            self.features.with_label_values(&[gate.name, gate.stage.as_str()]).set(gates.is_done(gate).into());
         }
     }
 }

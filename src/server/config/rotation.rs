@@ -5,9 +5,9 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::server::http::gateway::scan;
-use crate::server::log::LogOutput;
-use crate::server::log_file::Rotation;
+use crate::golang::json_scan;
+use crate::server::telemetry::log::LogOutput;
+use crate::server::telemetry::log_file::Rotation;
 
 const MEGABYTE: u64 = 1 << 20;
 /// The size for `"maxsize": 0`.
@@ -22,7 +22,7 @@ pub fn parse(json: &str, outputs: &[LogOutput]) -> Result<Rotation, String> {
     if files > 1 || matches!(outputs, [LogOutput::Stderr | LogOutput::Stdout]) {
         return Err("--log-outputs requires a single file path when --log-rotate-config-json is defined".to_owned());
     }
-    scan::check(json.as_bytes()).map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
+    json_scan::check(json.as_bytes()).map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
     settings(json).map_err(|error| format!("invalid log rotation config: {error}"))
 }
 

@@ -4,8 +4,8 @@ use super::flags::FlagSet;
 use super::{Config, discovery, gates, rotation, tls, value};
 use crate::golang::parse_duration;
 use crate::net::url;
-use crate::server::log::{LogConfig, LogOutput};
-use crate::server::traces::MAX_SAMPLING_RATE;
+use crate::server::telemetry::log::{LogConfig, LogOutput};
+use crate::server::telemetry::traces::MAX_SAMPLING_RATE;
 
 const MAX_ELECTION_MS: u64 = 50_000;
 

@@ -11,16 +11,14 @@ use hyper::Request;
 use lockstep_http2::Head;
 use tower::{BoxError, Service};
 
-use super::kind::{Kind, check_call};
-use crate::server::api::direct::{Call, Direct};
-use crate::server::http;
+use super::direct::{Call, Direct};
+use super::kind::{Kind, check_call, unknown_service};
 
 /// The routes of a port. Services and pages have a router each, so no request reaches one as if it were for the other.
 #[derive(Clone)]
 pub struct App(Arc<Routes>);
 
 struct Routes {
-    /// The most frequent calls skip the router, which takes a tenth of the CPU time of a short call.
     direct: Option<Direct>,
     services: Router,
     pages: Router,
@@ -57,7 +55,7 @@ impl App {
 
     /// A port for gRPC and for pages. `services` must have the services of `direct`, too.
     pub(crate) fn of_services(direct: Option<Direct>, services: Router, pages: Router, pings: Pings) -> App {
-        App(Arc::new(Routes { direct, services: services.fallback(http::unknown_service), pages, pings }))
+        App(Arc::new(Routes { direct, services: services.fallback(unknown_service), pages, pings }))
     }
 
     /// A port without gRPC.

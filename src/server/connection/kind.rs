@@ -5,6 +5,7 @@
 //! because a browser or a proxy for HTTP/1 cannot send a call: it needs HTTP/2, and a content type for which a browser
 //! must ask first. etcd draws the same line.
 
+use axum::body::Body;
 use axum::http::{HeaderMap, Method, Request, StatusCode, Version, header};
 use axum::response::Response;
 use lockstep_http2::{Head, MalformedTimeout, grpc_timeout};
@@ -34,7 +35,7 @@ impl Kind {
 }
 
 /// Whether the content type is gRPC's, with or without a subtype. That of gRPC-Web is not.
-pub(in crate::server) fn has_grpc_type(headers: &HeaderMap) -> bool {
+pub(crate) fn has_grpc_type(headers: &HeaderMap) -> bool {
     let rest = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(GRPC));
     matches!(rest, Some([] | [b'+' | b';', ..]))
 }
@@ -60,4 +61,14 @@ pub(super) fn check_call(method: &Method, headers: &HeaderMap) -> Result<(), Box
         }
         Ok(_) => Ok(()),
     }
+}
+
+/// Answers a call that matches no service.
+pub(crate) async fn unknown_service(request: Request<Body>) -> Response {
+    let path = request.uri().path();
+    let message = match path.strip_prefix('/').and_then(|p| p.rsplit_once('/')) {
+        Some((service, _)) => format!("unknown service {service}"),
+        None => format!("malformed method name: {path:?}"),
+    };
+    Status::unimplemented(message).into_http()
 }

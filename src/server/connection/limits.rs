@@ -25,9 +25,9 @@ use tonic::Status;
 use tower::BoxError;
 
 use super::app::App;
-use super::kind::Kind;
-use crate::server::api;
-use crate::server::http;
+use super::kind::{Kind, has_grpc_type};
+use crate::member::error::EtcdError;
+use crate::server::wire::date;
 
 /// The maximum number of open streams of one connection, if `--max-concurrent-streams` is not set.
 pub const CONNECTION_STREAMS: u32 = 20_000;
@@ -225,7 +225,7 @@ impl Account {
         let header_bytes = HEADER_FACTOR * (size(request.headers()) + request.uri().path().len());
         if header_bytes > FREE_BYTES {
             if !self.receive(header_bytes) {
-                return Err(refusal(request, api::exhausted()));
+                return Err(refusal(request, exhausted()));
             }
             stream.header_bytes = header_bytes;
         }
@@ -472,8 +472,8 @@ fn refusal<B>(request: &Request<B>, status: Status) -> Box<Response<Body>> {
 
 /// Adds a `Date` header to the response, unless it is a gRPC response. etcd does the same.
 fn dated(mut response: Response<Body>) -> Response<Body> {
-    if !http::is_grpc(response.headers()) {
-        http::date::add(response.headers_mut());
+    if !has_grpc_type(response.headers()) {
+        date::add(response.headers_mut());
     }
     response
 }
@@ -487,4 +487,9 @@ fn warn_rarely(what: &'static str) {
         warned.push((what, Instant::now()));
         tracing::warn!("{what}");
     }
+}
+
+/// The error for a request that needs more memory than it can get.
+pub fn exhausted() -> Status {
+    Status::resource_exhausted(EtcdError::TooManyRequests.message())
 }

@@ -1,7 +1,8 @@
 //! Binds the sockets of clients, with Go's error texts.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::ToSocketAddrs;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,8 +13,8 @@ use super::early::Early;
 pub use super::serve::{ServeOptions, serve};
 use crate::net::acceptor::Acceptor;
 use crate::net::tls;
+use crate::net::url::Url;
 use crate::os::errno_text;
-use crate::server::config::{Config, Url};
 
 /// The number of connections that may wait for `accept`. The kernel limits this number to `net.core.somaxconn`.
 const BACKLOG: u32 = 4096;
@@ -23,12 +24,6 @@ const BACKLOG: u32 = 4096;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SocketOptions {
     pub reuse_port: bool,
-}
-
-impl From<&Config> for SocketOptions {
-    fn from(config: &Config) -> SocketOptions {
-        SocketOptions { reuse_port: config.socket_reuse_port }
-    }
 }
 
 /// A bound socket.

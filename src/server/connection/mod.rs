@@ -4,6 +4,7 @@
 //! ```text
 //! accept      the accept loop
 //! app         what the clients of a port can call
+//! direct      the calls that skip the router
 //! kind        decides whether a request is a call of gRPC
 //! listen      binds sockets
 //! serve       serves the connections of a socket
@@ -15,6 +16,7 @@
 
 pub mod accept;
 pub mod app;
+pub mod direct;
 pub mod early;
 pub(crate) mod kind;
 pub mod limits;

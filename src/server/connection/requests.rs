@@ -9,11 +9,11 @@ use lockstep_http2::{Answering, Head, Received, Service, grpc_timeout};
 use tower::BoxError;
 
 use super::app::App;
+use super::direct::Call;
 use super::early::Early;
 use super::kind::Kind;
 use super::limits::{Account, Answer};
-use crate::server::api::direct::Call;
-use crate::server::traces::calls::LocalAddress;
+use crate::server::telemetry::traces::calls::LocalAddress;
 
 pub(super) struct Requests {
     app: App,

@@ -30,9 +30,8 @@ use super::requests::Requests;
 use super::text::Text;
 use crate::net::acceptor::{Accepted, TLS_CLIENT, TLS_HANDSHAKE};
 use crate::net::stream::Stream;
-use crate::server::config::Config;
-use crate::server::threads::workers::Workers;
-use crate::server::traces::calls::LocalAddress;
+use crate::server::pool::workers::Workers;
+use crate::server::telemetry::traces::calls::LocalAddress;
 
 /// The client of a new connection must show within this time which version of HTTP it uses.
 pub(super) const OPENING_LIMIT: Duration = Duration::from_secs(10);
@@ -64,17 +63,6 @@ pub struct ServeOptions {
 }
 
 impl ServeOptions {
-    pub fn new(config: &Config, max_connections: usize) -> ServeOptions {
-        let [interval, timeout, min_time] =
-            [config.grpc_keepalive_interval_ms, config.grpc_keepalive_timeout_ms, config.grpc_keepalive_min_time_ms]
-                .map(Duration::from_millis);
-        ServeOptions {
-            max_concurrent_streams: config.max_concurrent_streams,
-            certificates_name_users: config.client_tls.client_cert_auth,
-            ..ServeOptions::with_pings(max_connections, interval, timeout, min_time)
-        }
-    }
-
     /// The values of etcd's flags for pings: `--grpc-keepalive-interval`, `--grpc-keepalive-timeout` and
     /// `--grpc-keepalive-min-time`.
     pub fn with_pings(

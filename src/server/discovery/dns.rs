@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use crate::net::initial_cluster::address_of;
 use crate::net::srv;
 use crate::net::url::{Url, strings};
-use crate::server::log;
+use crate::server::telemetry::log;
 
 /// Returns the members in the format of `--initial-cluster`. `suffix` is the value of `--discovery-srv-name`; `name`
 /// and `advertised` are the name and the peer URLs of this member, which must be one of them.

@@ -15,12 +15,12 @@ mod v2;
 use tracing::{info, warn};
 
 use self::registry::Entry;
-use super::config::Config;
-use super::config::discovery::Discovery;
-use super::log;
 use crate::net::dialer::Dialer;
 use crate::net::initial_cluster;
 use crate::net::url::strings;
+use crate::server::config::Config;
+use crate::server::config::discovery::Discovery;
+use crate::server::telemetry::log;
 
 /// Why a server does not start, or does not go on.
 #[derive(Debug, thiserror::Error)]

@@ -18,12 +18,11 @@ use tracing::{info, warn};
 use super::Error;
 use super::registry::{self, Entry, Failure, Registry, SIZE_INVALID, refused};
 use crate::client::http::{Body, Connector, Endpoint, Proxy, Request};
-use crate::golang::base64;
+use crate::golang::{base64, unescape_url};
 use crate::net::dialer::Dialer;
 use crate::net::tls::ClientSettings;
 use crate::net::url::RawUrl;
 use crate::server::config::discovery::UrlService;
-use crate::server::http::v2::form::unescape;
 
 /// etcd's time limits.
 const DIAL_LIMIT: Duration = Duration::from_secs(30);
@@ -201,5 +200,5 @@ fn proxy(url: &str) -> Result<Proxy, String> {
 fn authorization(url: &str) -> Result<Option<String>, String> {
     let Some(user) = RawUrl::parse(url).ok().and_then(|url| url.user) else { return Ok(None) };
     let user = if user.contains(':') { user } else { format!("{user}:") };
-    Ok(Some(format!("Basic {}", base64(&unescape(user.as_bytes(), false)?))))
+    Ok(Some(format!("Basic {}", base64(&unescape_url(user.as_bytes(), false)?))))
 }

@@ -13,6 +13,9 @@ use axum::response::{IntoResponse, Response};
 
 use super::gateway::websocket::is_handshake;
 use super::{after, plain};
+use crate::member::error::EtcdError;
+use crate::server::auth::caller::Client;
+use crate::server::auth::denied;
 use crate::server::connection::limits::Account;
 use crate::server::node::Node;
 
@@ -173,7 +176,7 @@ fn tidy_path(path: &str) -> Option<String> {
 }
 
 /// The response that redirects a client, as Go sends it.
-pub(super) fn moved(status: StatusCode, method: &Method, to: &str, query: Option<&str>) -> Response {
+pub(crate) fn moved(status: StatusCode, method: &Method, to: &str, query: Option<&str>) -> Response {
     let to = query.map_or_else(|| to.to_owned(), |query| format!("{to}?{query}"));
     let mut response = status.into_response();
     if matches!(*method, Method::GET | Method::HEAD) {
@@ -186,4 +189,18 @@ pub(super) fn moved(status: StatusCode, method: &Method, to: &str, query: Option
         response.headers_mut().insert(header::LOCATION, to);
     }
     response
+}
+
+/// Middleware for pages that only a user with the role `root` may open. The header `Authorization` has the token.
+pub(crate) async fn root_only(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
+    let caller = node.identify(&Client(request.headers(), request.extensions().get())).await;
+    let permitted = caller.and_then(|caller| {
+        let (account, path) = (request.extensions().get(), request.uri().path());
+        let report = |error: &EtcdError| denied::report(&caller, account, path, *error, String::new);
+        node.require_root(&caller).inspect_err(report)
+    });
+    match permitted {
+        Ok(()) => next.run(request).await,
+        Err(error) => (StatusCode::FORBIDDEN, format!("{error}\n")).into_response(),
+    }
 }

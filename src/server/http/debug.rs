@@ -16,7 +16,7 @@ use serde_json::json;
 use super::{plain, query_values};
 use crate::os::open_files;
 use crate::server::node::Node;
-use crate::server::profile::Sampling;
+use crate::server::telemetry::profile::Sampling;
 
 /// Profiles that show Go's runtime, which this server does not have.
 const OF_GO: [&str; 8] = ["allocs", "block", "goroutine", "heap", "mutex", "symbol", "threadcreate", "trace"];

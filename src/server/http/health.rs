@@ -14,8 +14,8 @@ use axum::routing::any;
 use serde::Serialize;
 
 use super::{AlarmType, Answer, Health, only, plain, query_values};
-use crate::server::log;
-use crate::server::metrics::METRICS;
+use crate::server::telemetry::log;
+use crate::server::telemetry::metrics::METRICS;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {

@@ -1,18 +1,17 @@
-//! The HTTP endpoints of the client port that are not gRPC: the JSON gateway, the v2 API, metrics, health, version and
-//! debug pages.
+//! The HTTP endpoints of the client port that are not gRPC: the JSON gateway, metrics, health, version and debug
+//! pages.
 //!
 //! The health and version pages access the member only through the trait [`Health`]. [`router`] sets no fallback,
 //! because it is merged with other pages. [`fallback`] is the fallback of the merged router.
 
 pub mod access;
 pub mod backups;
-pub(in crate::server) mod date;
 pub mod debug;
 pub mod gateway;
 pub mod health;
 pub mod log_level;
 pub mod metrics;
-pub mod v2;
+mod probe;
 mod version;
 
 use std::future::Future;
@@ -28,8 +27,8 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt;
 
-use super::connection::kind::{Kind, has_grpc_type};
 pub use crate::proto::etcdserverpb::AlarmType;
+use crate::server::connection::kind::{Kind, has_grpc_type, unknown_service};
 
 /// What the asynchronous methods of [`Health`] return.
 pub type Answer<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
@@ -80,16 +79,6 @@ pub async fn fallback(request: Request) -> Response {
     }
 }
 
-/// Answers a call that matches no service.
-pub(crate) async fn unknown_service(request: Request) -> Response {
-    let path = request.uri().path();
-    let message = match path.strip_prefix('/').and_then(|p| p.rsplit_once('/')) {
-        Some((service, _)) => format!("unknown service {service}"),
-        None => format!("malformed method name: {path:?}"),
-    };
-    tonic::Status::unimplemented(message).into_http::<Body>().into_response()
-}
-
 /// Answers the requests for pages on a port that serves only gRPC.
 pub async fn only_grpc(request: Request) -> Response {
     let text = "this URL serves only gRPC; --listen-client-http-urls has the URLs for other HTTP requests\n";
@@ -103,13 +92,13 @@ pub fn is_grpc(headers: &axum::http::HeaderMap) -> bool {
 
 /// Reads the rest of the request's body, if the body is small, and then returns `response`. Otherwise hyper might
 /// close the connection while the client is still sending, and the client might not receive the response.
-async fn after(request: Request, response: Response) -> Response {
+pub(crate) async fn after(request: Request, response: Response) -> Response {
     drain(request.into_body()).await;
     response
 }
 
 /// Reads the rest of a request's body, if it is small.
-async fn drain(mut body: Body) {
+pub(crate) async fn drain(mut body: Body) {
     const MOST_BYTES: usize = 256 << 10;
     const LIMIT: Duration = Duration::from_secs(5);
     let rest = async {

@@ -31,9 +31,9 @@ use crate::interop::backup::{self, expired};
 use crate::os::backup_dir::{list, newest_of};
 use crate::os::disk::free_bytes;
 use crate::os::errno_text;
-use crate::server::member_snapshots::export;
-use crate::server::metrics::METRICS;
 use crate::server::node::Node;
+use crate::server::node::snapshots::export;
+use crate::server::telemetry::metrics::METRICS;
 
 /// Prefix of the file name of a backup that is being written.
 const UNFINISHED: &str = ".tmp-";

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use crate::member::error::EtcdError;
 use crate::mvcc::read::Read;
-use crate::server::caller::Caller;
+use crate::server::auth::caller::Caller;
 use crate::server::node::Node;
 
 /// How much of the history is kept.

@@ -11,15 +11,15 @@ use lockstep_proto::etcdserverpb::AlarmType;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use tracing::{info, warn};
 
-use super::quota::alarm_request;
 use crate::member::error::EtcdError;
 use crate::member::membership::Membership;
 use crate::mvcc::read::{Error as StoreError, Read};
 use crate::mvcc::{HashKv, View, read_newest};
-use crate::server::caller::Caller;
+use crate::server::auth::caller::Caller;
+use crate::server::node::space::alarm_request;
 use crate::server::node::{Consistency, Node};
 use crate::server::peer::{HashError, PeerHash, Peers};
-use crate::server::threads::blocking::run_blocking;
+use crate::server::pool::blocking::run_blocking;
 
 /// The hash of a peer, or why there is none.
 struct PeerAnswer {
@@ -28,28 +28,26 @@ struct PeerAnswer {
     answer: Result<PeerHash, HashError>,
 }
 
-impl Node {
-    /// Returns the hash of the history up to `revision` (inclusive), or of the whole history if `revision` is 0. As in
-    /// etcd, this is the hash from before the compaction if `revision` was compacted recently. Also returns the newest
-    /// revision of the store.
-    pub(in crate::server) async fn hash_kv(self: &Arc<Node>, revision: i64) -> Result<(HashKv, i64), StoreError> {
-        let node = self.clone();
-        run_blocking(move || {
-            let hash = |view: &Arc<View>| {
-                let hash = node.compaction_hashes.at(revision).map_or_else(|| view.hash_kv(revision), Ok);
-                Ok((hash?, view.rev()))
-            };
-            read_newest(|| node.local_view(), hash)
-        })
-        .await
-        .unwrap_or_else(|e| Err(StoreError::Storage(e.to_string())))
-    }
+/// Returns the hash of the history up to `revision` (inclusive), or of the whole history if `revision` is 0. As in
+/// etcd, this is the hash from before the compaction if `revision` was compacted recently. Also returns the newest
+/// revision of the store.
+pub(crate) async fn hash_kv(node: &Arc<Node>, revision: i64) -> Result<(HashKv, i64), StoreError> {
+    let node = node.clone();
+    run_blocking(move || {
+        let hash = |view: &Arc<View>| {
+            let hash = node.compaction_hashes.at(revision).map_or_else(|| view.hash_kv(revision), Ok);
+            Ok((hash?, view.rev()))
+        };
+        read_newest(|| node.local_view(), hash)
+    })
+    .await
+    .unwrap_or_else(|e| Err(StoreError::Storage(e.to_string())))
 }
 
 /// Compares this member's hash with those of its peers, before this member serves clients. The error names the peers
 /// whose hashes differ from this member's. Hashes are comparable only between members that are compacted to the same
 /// revision.
-pub(in crate::server) async fn check_initially(
+pub(crate) async fn check_initially(
     view: Arc<View>,
     membership: &Membership,
     member_id: u64,
@@ -129,11 +127,11 @@ pub async fn check_every(node: Arc<Node>, interval: Duration) {
 }
 
 async fn check(node: &Arc<Node>) -> Result<(), String> {
-    let (before, revision) = node.hash_kv(0).await.map_err(|e| e.to_string())?;
+    let (before, revision) = hash_kv(node, 0).await.map_err(|e| e.to_string())?;
     let limit = node.request_timeout;
     let asked = ask_peers(node.peers(), &node.membership(), node.member_id, before.hash_revision, limit).await;
     node.view(&Caller::Member, Consistency::Linearizable).await.map_err(|e| e.to_string())?;
-    let (after, newest) = node.hash_kv(0).await.map_err(|e| e.to_string())?;
+    let (after, newest) = hash_kv(node, 0).await.map_err(|e| e.to_string())?;
 
     let mut corrupt = None;
     let unchanged = newest == revision && after.compact_revision == before.compact_revision;
@@ -340,8 +338,8 @@ async fn ask_peers(
 }
 
 /// Answers a peer's request for this member's hash. If the request is refused, the error is the text for the peer.
-pub(in crate::server) async fn answer(node: &Arc<Node>, revision: i64) -> Result<PeerHash, String> {
-    match node.hash_kv(revision).await {
+pub(crate) async fn answer(node: &Arc<Node>, revision: i64) -> Result<PeerHash, String> {
+    match hash_kv(node, revision).await {
         Ok((hash, newest)) => Ok(PeerHash {
             cluster_id: node.cluster_id,
             member_id: node.member_id,

@@ -3,7 +3,7 @@
 //! ```text
 //! versions      publishes the member's attributes, and checks the releases of other members
 //! cluster_version  decides on the cluster version, and refuses peers that are too old for it
-//! quota         watches the store's size, raises and disarms the alarm NOSPACE
+//! quota         watches the store's size, and disarms the alarm NOSPACE
 //! compactor     compacts by time or by revision
 //! backups       takes scheduled backups
 //! corruption    compares hashes between members
@@ -12,10 +12,10 @@
 //! ```
 
 pub mod backups;
-pub(in crate::server) mod cluster_version;
+pub(crate) mod cluster_version;
 pub mod compactor;
-pub(in crate::server) mod corruption;
-pub(in crate::server) mod first_election;
-pub(in crate::server) mod quota;
-pub(in crate::server) mod v2_expiry;
-pub(in crate::server) mod versions;
+pub(crate) mod corruption;
+pub(crate) mod first_election;
+pub(crate) mod quota;
+pub(crate) mod v2_expiry;
+pub(crate) mod versions;

@@ -1,202 +1,25 @@
-//! The quota of the store, and the alarms. Each member warns when its store comes close to the quota. With
+//! Watches the size of the store. Each member warns when its store comes close to the quota. With
 //! `--quota-auto-heal`, the leader compacts the store after a NOSPACE alarm, and then disarms the alarm.
-//!
-//! The apply machine decides which requests are refused while an alarm is raised. This module checks requests before
-//! they go through the log. It refuses a request that would exceed the quota, and raises the alarm NOSPACE.
 
-use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_proto::etcdserverpb as pb;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
-use lockstep_proto::etcdserverpb::{self as pb, AlarmMember, AlarmType, InternalRaftRequest};
+use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use tracing::{info, warn};
 
-use crate::golang::human_bytes;
-use crate::member::apply::command::Command;
-use crate::member::apply::{Input as ApplyInput, Response, alarm};
-use crate::member::error::EtcdError;
 use crate::mvcc::read::Read;
-use crate::ports::clock::Instant;
-use crate::server::caller::Caller;
+use crate::server::auth::caller::Caller;
 use crate::server::node::Node;
+use crate::server::node::space::alarm_request;
 
-/// The quota if `--quota-backend-bytes` is 0.
-const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
-/// The largest quota that etcd recommends. A larger one causes a warning.
-const MAX_QUOTA_BYTES: i64 = 8 << 30;
 /// When the store has reached this percentage of its quota, the member warns.
 const WARN_PERCENT: u64 = 80;
 /// With `--quota-auto-heal`, the leader disarms the alarm once the store is below this percentage of its quota.
 const HEALED_PERCENT: u64 = 90;
-/// A defragmented file takes up to this much of the size of its data, because its pages are not full.
-const DEFRAGMENTED_PERCENT: u64 = 160;
 /// The time between two checks of the store's size.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The quota in effect for a value of `--quota-backend-bytes`. A negative value means no quota.
-pub fn quota(flag: i64) -> Option<u64> {
-    match flag {
-        0 => Some(DEFAULT_QUOTA_BYTES as u64),
-        flag => u64::try_from(flag).ok(),
-    }
-}
-
-/// The quota as `Status` and the metric `etcd_server_quota_backend_bytes` report it. Without a quota, they report
-/// the flag's negative value.
-pub fn reported_quota(flag: i64) -> i64 {
-    if flag == 0 { DEFAULT_QUOTA_BYTES } else { flag }
-}
-
-pub fn log_quota(flag: i64) {
-    let name = "v3-applier";
-    match flag {
-        ..0 => info!("quota-name" = name, "quota-size-bytes" = flag, "disabled backend quota"),
-        0 => info!(
-            "quota-name" = name,
-            "quota-size-bytes" = DEFAULT_QUOTA_BYTES,
-            "quota-size" = %human_bytes(DEFAULT_QUOTA_BYTES as u64),
-            "enabled backend quota with default value"
-        ),
-        _ => {
-            if flag > MAX_QUOTA_BYTES {
-                warn!(
-                    "quota-name" = name,
-                    "quota-size-bytes" = flag,
-                    "quota-size" = %human_bytes(flag as u64),
-                    "quota-maximum-size-bytes" = MAX_QUOTA_BYTES,
-                    "quota-maximum-size" = %human_bytes(MAX_QUOTA_BYTES as u64),
-                    "quota exceeds the maximum value"
-                );
-            }
-            info!(
-                "quota-name" = name,
-                "quota-size-bytes" = flag,
-                "quota-size" = %human_bytes(flag as u64),
-                "enabled backend quota"
-            );
-        }
-    }
-}
-
-/// While this value exists, the gRPC health service reports that the member does not serve. The client that has asked
-/// for a defragmentation may go away before it ends.
-struct NotServing<'a>(&'a Node);
-
-impl NotServing<'_> {
-    fn begin(node: &Node) -> NotServing<'_> {
-        node.is_serving.send_replace(false);
-        warn!(service = "", status = "NOT_SERVING", reason = "defrag is active", "grpc service status changed");
-        NotServing(node)
-    }
-}
-
-impl Drop for NotServing<'_> {
-    fn drop(&mut self) {
-        self.0.is_serving.send_replace(true);
-        info!(service = "", status = "SERVING", "grpc service status changed");
-    }
-}
-
-impl Node {
-    /// Refuses a request that would exceed the quota. Before that, raises the alarm NOSPACE for this member.
-    pub fn check_quota(
-        &self,
-        request: &InternalRaftRequest,
-    ) -> impl Future<Output = Result<(), EtcdError>> + Send + use<'_> {
-        let fits = |command| alarm::fits_quota(self.quota_bytes(), self.local_view().size_bytes(), command);
-        let fits = Command::of(request).is_none_or(fits);
-        async move {
-            if fits {
-                return Ok(());
-            }
-            // As in etcd, the request is refused whether or not the alarm could be raised.
-            let _ = Box::pin(self.propose(&Caller::Member, self.no_space())).await;
-            Err(EtcdError::NoSpace)
-        }
-    }
-
-    /// Raises the alarm NOSPACE for this member. The apply thread calls this method when the request that it has
-    /// just applied exceeded the quota.
-    pub(in crate::server) fn ask_for_alarm(&self) {
-        warn!(
-            "quota-size-bytes" = self.quota,
-            "quota-size" = %human_bytes(self.quota.max(0) as u64),
-            error = %EtcdError::NoSpace,
-            "message exceeded backend quota; raising alarm"
-        );
-        self.propose_and_forget(self.no_space());
-    }
-
-    pub fn quota_bytes(&self) -> Option<u64> {
-        quota(self.quota)
-    }
-
-    /// Releases the disk space that the store's file no longer needs. Reads and writes continue during this time.
-    pub async fn defragment(&self) -> Result<(), String> {
-        info!("starting defragment");
-        let _not_serving = self.stops_on_defrag.then(|| NotServing::begin(self));
-        let id = self.next_id();
-        let answer = self.registry().ask(id, ApplyInput::Defragment { id }, Instant(u64::MAX)).await;
-        let done = match answer {
-            Ok(Response::Defragmented(done)) => done,
-            Ok(other) => unreachable!("the apply machine was asked to defragment and says {other:?}"),
-            Err(error) => Err(error.to_string()),
-        };
-        match &done {
-            Ok(()) => info!("finished defragment"),
-            Err(error) => warn!(error = %error, "failed to defragment"),
-        }
-        done
-    }
-
-    /// `--bootstrap-defrag-threshold-megabytes`: defragments the store after the start, if that frees at least
-    /// `threshold_bytes`. `store` is the path of its file.
-    pub(in crate::server) async fn defragment_at_start(&self, store: PathBuf, threshold_bytes: u64) {
-        // The file can be longer than the space that it takes on the disk.
-        let used_bytes = std::fs::metadata(store).map_or(0, |metadata| metadata.blocks() * 512);
-        let needed_bytes = self.local_view().size_bytes();
-        if used_bytes.saturating_sub(needed_bytes / 100 * DEFRAGMENTED_PERCENT) >= threshold_bytes {
-            // An error is in the log.
-            let _ = self.defragment().await;
-            return;
-        }
-        info!(
-            "current-db-size-bytes" = used_bytes,
-            "current-db-size" = %human_bytes(used_bytes),
-            "current-db-size-in-use-bytes" = needed_bytes,
-            "current-db-size-in-use" = %human_bytes(needed_bytes),
-            "bootstrap-defrag-threshold-bytes" = threshold_bytes,
-            "bootstrap-defrag-threshold" = %human_bytes(threshold_bytes),
-            "Skipping defragmentation"
-        );
-    }
-
-    pub(in crate::server) fn set_alarms(&self, now: Vec<AlarmMember>) {
-        let before = self.replace_alarms(now.clone());
-        // As in etcd, a line is logged only when the first alarm of a kind is raised, and when the last one is
-        // disarmed.
-        for kind in [AlarmType::Nospace, AlarmType::Corrupt] {
-            let first = |list: &[AlarmMember]| list.iter().find(|a| a.alarm == kind as i32).map(|a| a.member_id);
-            let name = kind.as_str_name();
-            match (first(&before), first(&now)) {
-                (None, Some(from)) => warn!(alarm = name, from = %format_args!("{from:x}"), "alarm raised"),
-                (Some(from), None) => warn!(alarm = name, from = %format_args!("{from:x}"), "alarm disarmed"),
-                _ => {}
-            }
-        }
-    }
-
-    fn no_space(&self) -> InternalRaftRequest {
-        alarm_request(AlarmAction::Activate, self.member_id, AlarmType::Nospace)
-    }
-}
-
-pub(in crate::server) fn alarm_request(action: AlarmAction, member_id: u64, kind: AlarmType) -> InternalRaftRequest {
-    let alarm = pb::AlarmRequest { action: action as i32, member_id, alarm: kind as i32 };
-    InternalRaftRequest { alarm: Some(alarm), ..Default::default() }
-}
 
 /// Warns when the quota is nearly used up. With `heals` (`--quota-auto-heal`), the leader also compacts the store
 /// after a NOSPACE alarm, and then disarms the alarm.

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::member::membership::generation::Generation;
 use crate::member::v2::expiry_request;
 use crate::server::node::Node;
-use crate::server::v2::now_ns;
+use crate::server::node::v2::now_ns;
 
 /// The clock is read again after this time at the latest, because it may have been set. An entry that was lost is
 /// proposed again after the same time.

@@ -11,7 +11,7 @@ use crate::member::error::EtcdError;
 use crate::member::membership::Member;
 use crate::member::membership::generation::Generation;
 use crate::member::membership::version::Version;
-use crate::server::caller::Caller;
+use crate::server::auth::caller::Caller;
 use crate::server::node::Node;
 use crate::server::peer::{self, Peers};
 
@@ -131,10 +131,7 @@ pub async fn log_cluster_version(node: Arc<Node>) {
 
 /// Asks `members` for their releases. Fails if one of them is older than [`Version::OLDEST_PEER`]. Members that do not
 /// answer are skipped.
-pub(in crate::server) async fn check_releases(
-    peers: Peers<'_>,
-    members: impl Iterator<Item = Member>,
-) -> Result<(), String> {
+pub(crate) async fn check_releases(peers: Peers<'_>, members: impl Iterator<Item = Member>) -> Result<(), String> {
     let ask = |member: Member| async move {
         match peers.version(&member.peer_urls, VERSION_TIMEOUT).await {
             Ok(versions) => check_release(member.id, &member.peer_urls, &versions.server),
@@ -159,7 +156,7 @@ fn check_release(id: u64, peer_urls: &[String], release: &str) -> Result<(), Str
 /// Checks that this member can join the cluster of `members`. At least one of them must report the cluster version.
 /// None may report a cluster version later than this member supports, and none may run a release older than
 /// [`Version::OLDEST_PEER`].
-pub(in crate::server) async fn check_versions(peers: Peers<'_>, members: &[peer::RemoteMember]) -> Result<(), String> {
+pub(crate) async fn check_versions(peers: Peers<'_>, members: &[peer::RemoteMember]) -> Result<(), String> {
     let mut fits = false;
     for member in members {
         let Ok(versions) = peers.version(&member.peer_urls, VERSION_TIMEOUT).await else { continue };

@@ -35,7 +35,7 @@ use super::snapshot::{self, Failure};
 use super::{READ_TIMEOUT, Refusal, Shared, client, hash, lease, probe, promote};
 use crate::net::acceptor::{Accepted, Acceptor, TLS_CLIENT, TLS_HANDSHAKE};
 use crate::net::limited::Limited;
-use crate::server::http::date;
+use crate::server::wire::date;
 
 /// A joining etcd asks here whether a downgrade is enabled. If so, it joins only while the cluster version is still one
 /// above its own release, and then stops when it learns that version. If not, it joins once the version is lowered to

@@ -144,7 +144,7 @@ impl LeaseClient {
         LeaseClient::with(dialer, None)
     }
 
-    pub(in crate::server) fn of(peers: Peers<'_>) -> LeaseClient {
+    pub(crate) fn of(peers: Peers<'_>) -> LeaseClient {
         LeaseClient::with(peers.dialer.clone(), Some(peers.cluster_id))
     }
 

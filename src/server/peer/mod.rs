@@ -62,9 +62,9 @@ pub use self::client::{
 pub use self::conn::{PeerUrl, UrlError};
 pub use self::hash::{HashError, HashFuture, PeerHash, get_hash_kv};
 pub use self::lease::{LeaseAnswer, LeaseClient, LeaseError, LeaseFuture, LeaseQuestion};
-pub(in crate::server) use self::own::Peers;
+pub(crate) use self::own::Peers;
 pub use self::promote::{PromoteAnswer, PromoteFuture, promote};
-pub(in crate::server) use self::promote::{has_caught_up, promote_as};
+pub(crate) use self::promote::{has_caught_up, promote_as};
 pub use self::remote::{Latency, PeerReport, PeerStats};
 pub use self::snapshot::{Chunks, Taking, V2StoreFuture};
 pub use self::snapshot_metrics::TransferReport;

@@ -14,19 +14,12 @@ use super::client::{ClusterError, RequestError, Versions, get, get_version};
 use super::conn::PeerUrl;
 use super::identity::{X_ETCD_CLUSTER_ID, parse_hex, text};
 use crate::net::dialer::Dialer;
-use crate::server::node::Node;
 
 /// How a member reaches the other members of its cluster.
 #[derive(Clone, Copy)]
-pub(in crate::server) struct Peers<'a> {
+pub(crate) struct Peers<'a> {
     pub dialer: &'a Dialer,
     pub cluster_id: u64,
-}
-
-impl Node {
-    pub(in crate::server) fn peers(&self) -> Peers<'_> {
-        Peers { dialer: &self.dialer, cluster_id: self.cluster_id }
-    }
 }
 
 impl Peers<'_> {

@@ -12,13 +12,13 @@ use tokio::time::timeout;
 
 use super::Status;
 use crate::member::error::EtcdError;
-use crate::server::caller::{Caller, Client};
+use crate::server::auth::caller::{Caller, Client};
+use crate::server::auth::denied;
+use crate::server::auth::known_passwords::credentials;
+use crate::server::auth::login_limits::address_of;
+use crate::server::auth::logins::Attempt;
 use crate::server::connection::limits::Account;
-use crate::server::denied;
 use crate::server::http::plain;
-use crate::server::known_passwords::credentials;
-use crate::server::login_limits::address_of;
-use crate::server::logins::Attempt;
 
 /// How long the page waits for news about a token that another member has issued. Without a leader, none come.
 const TOKEN_LIMIT: Duration = Duration::from_secs(1);

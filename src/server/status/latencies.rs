@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 
-use crate::server::metrics::METRICS;
+use crate::server::telemetry::metrics::METRICS;
 
 pub const INTERVAL: Duration = Duration::from_secs(10);
 /// The time that the ring covers.

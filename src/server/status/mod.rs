@@ -6,8 +6,6 @@
 //! page            the report in HTML
 //! chart, html     its charts, and how text gets into it
 //! latencies       fsyncs and applied requests in the last ten minutes
-//! slow_requests   the last slow requests
-//! stages          the stage in which a slow request spent its time
 //! access          who may open the page
 //! ```
 //!
@@ -21,8 +19,6 @@ mod latencies;
 mod page;
 mod problems;
 mod report;
-pub mod slow_requests;
-pub mod stages;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -36,10 +32,11 @@ use parking_lot::Mutex;
 
 use self::latencies::Latencies;
 use self::report::Report;
-use super::http::only;
-use super::jobs::backups::Backups;
-use super::node::Node;
-use super::peer::Transport;
+use crate::server::http::only;
+use crate::server::jobs::backups::Backups;
+use crate::server::node::Node;
+use crate::server::peer::Transport;
+use crate::server::telemetry::stages;
 
 pub struct Status {
     node: Arc<Node>,

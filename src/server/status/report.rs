@@ -5,13 +5,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 
-use super::latencies::{Point, Quantiles};
+use super::Status;
+use super::latencies::{self, Point, Quantiles};
 use super::problems::{Problem, Severity, problems};
-use super::slow_requests::{self, SlowRequest};
-use super::{Status, latencies};
 use crate::calendar::Civil;
 use crate::member::membership::{Member, Membership};
-use crate::server::metrics::METRICS;
+use crate::server::telemetry::metrics::METRICS;
+use crate::server::telemetry::slow_requests::{self, SlowRequest};
 
 /// Ids are in hexadecimal, and times in UTC.
 #[derive(Serialize)]

@@ -26,7 +26,7 @@ use self::leasing::Leasing;
 use self::store::{Store, only_reads, revision};
 use super::caller::Caller;
 use super::raw::{decode, encode};
-use crate::server::metrics::METRICS;
+use crate::server::telemetry::metrics::METRICS;
 
 pub struct Kv {
     store: Arc<Store>,

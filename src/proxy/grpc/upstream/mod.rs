@@ -34,8 +34,8 @@ use self::fate::{Fate, for_client, is_members_fault, may_pass_elsewhere};
 use super::caller::Caller;
 use super::raw::{decode, encode};
 use crate::client::channel::{Dialing, Failed, connect_once};
-use crate::server::log;
-use crate::server::threads::workers::Workers;
+use crate::server::pool::workers::Workers;
+use crate::server::telemetry::log;
 
 /// How long a call waits for a member that can be reached.
 const FIND_LIMIT: Duration = Duration::from_secs(5);

@@ -21,7 +21,7 @@ use crate::proxy::grpc::raw::{decode, encode};
 use crate::proxy::grpc::upstream::Upstream;
 use crate::proxy::grpc::upstream::fate::{Fate, for_client};
 use crate::proxy::grpc::upstream::link::Link;
-use crate::server::metrics::METRICS;
+use crate::server::telemetry::metrics::METRICS;
 
 const TICK: Duration = Duration::from_secs(1);
 /// How often the member is asked how far it is, in ticks.

@@ -24,7 +24,7 @@ use super::outbox::{Frame, Outbox, Shared};
 use crate::client::credentials::needs_login;
 use crate::member::error::EtcdError;
 use crate::proxy::grpc::namespace::Namespace;
-use crate::server::metrics::METRICS;
+use crate::server::telemetry::metrics::METRICS;
 
 /// The number of a client's stream.
 pub type StreamId = u64;

@@ -13,7 +13,7 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::decode;
-use super::scan::{Scanner, Step};
+use crate::golang::json_scan::{Scanner, Step};
 
 /// The maximum size of the unfinished bodies of all connections together.
 pub const ALL_BODIES_BYTES: usize = 256 << 20;
@@ -141,7 +141,7 @@ impl Values {
                         ))));
                     }
                     if !self.permit.grow_to(size) {
-                        return Err(Stop::Failed(crate::server::api::exhausted()));
+                        return Err(Stop::Failed(crate::server::connection::limits::exhausted()));
                     }
                     self.buffer.extend_from_slice(&more);
                 }

@@ -17,7 +17,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status, Streaming};
 use tower::ServiceExt;
 
-use crate::server::raw::Raw;
+use crate::server::wire::raw::Raw;
 
 /// The length of the header of a gRPC message: 1 byte that says whether the message is compressed, and 4 bytes for
 /// the message's length.

@@ -10,8 +10,8 @@
 use lockstep_proto::schema::{Field, Kind, Message};
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-use super::scan;
 use crate::base64;
+use crate::golang::json_scan;
 
 /// The maximum nesting of messages. It is the same as in prost, which decodes the result.
 const MAX_MESSAGES: usize = 100;
@@ -307,7 +307,7 @@ macro_rules! numbers {
 numbers!(i32, i64, u8, u32, u64);
 
 fn number<T: Number>(text: &[u8]) -> Option<T> {
-    scan::check(text).ok()?;
+    json_scan::check(text).ok()?;
     let text = text.trim_ascii();
     match text[0] {
         b'-' | b'0'..=b'9' => {

@@ -6,8 +6,8 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use crate::server::auth::users::FROM_GATEWAY;
 use crate::server::connection::limits::Account;
-use crate::server::users::FROM_GATEWAY;
 
 /// The request headers that grpc-gateway regards as permanent headers of HTTP. They are forwarded with the prefix
 /// `grpcgateway-`.

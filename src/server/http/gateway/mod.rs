@@ -7,13 +7,12 @@
 //! [`routes`] has a line for each path. Clients can also use a [`websocket`] for a call.
 
 mod body;
-pub(in crate::server) mod call;
+pub(crate) mod call;
 pub mod decode;
 pub mod encode;
 mod metadata;
 mod print;
 pub mod routes;
-pub mod scan;
 pub(super) mod websocket;
 
 use std::sync::Arc;
@@ -37,8 +36,8 @@ use self::print::Printer;
 use self::websocket::FromWebsocket;
 use super::after;
 use crate::server::connection::limits::Account;
-use crate::server::metrics::METRICS;
-use crate::server::traces::calls::LocalAddress;
+use crate::server::telemetry::metrics::METRICS;
+use crate::server::telemetry::traces::calls::LocalAddress;
 
 /// A request's JSON may be this many times as large as the message that it describes, because of base64 and white
 /// space.
@@ -313,27 +312,4 @@ fn http_code(code: Code) -> StatusCode {
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
     }
-}
-
-/// Quotes a string like Go's `%q`.
-fn quoted(text: &str) -> String {
-    let mut out = String::from("\"");
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\x07' => out.push_str("\\a"),
-            '\x08' => out.push_str("\\b"),
-            '\x0b' => out.push_str("\\v"),
-            '\x0c' => out.push_str("\\f"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            '\0'..' ' | '\u{7f}' => out.push_str(&format!("\\x{:02x}", u32::from(c))),
-            '\u{80}'..='\u{a0}' | '\u{ad}' => out.push_str(&format!("\\u{:04x}", u32::from(c))),
-            c => out.push(c),
-        }
-    }
-    out.push('"');
-    out
 }

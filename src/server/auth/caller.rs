@@ -1,0 +1,80 @@
+//! The caller on whose behalf a request is carried out, and where a request comes from.
+
+use std::sync::Arc;
+
+use http::HeaderMap;
+use lockstep_proto::etcdserverpb::RequestHeader;
+
+use crate::member::auth::Identity;
+use crate::server::connection::limits::Account;
+
+/// The origin of a proposal or a read. [`Node`](crate::server::node::Node) requires a caller for each of them, so that no
+/// code path can bypass a check of permissions.
+///
+/// Membership changes have no caller, because etcd's log entries for them do not name a user. The services check them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// A client that has not said who it is.
+    Client,
+    /// A client that has logged in, or whose certificate has the user's name. The number is the auth revision at which
+    /// the user was identified, or `u64::MAX` if no change of users makes the identity too old.
+    User(Arc<str>, u64),
+    /// The member itself: background jobs, health checks, lease expiry.
+    Member,
+}
+
+impl Caller {
+    pub fn identity(&self) -> Identity<'_> {
+        match self {
+            Caller::Client => Identity::default(),
+            Caller::User(user, revision) => Identity { user, revision: *revision },
+            Caller::Member => Identity::MEMBER,
+        }
+    }
+
+    /// The header of a log entry that this caller proposes.
+    pub fn request_header(&self, id: u64) -> RequestHeader {
+        let Identity { user, revision } = self.identity();
+        RequestHeader { id, username: user.to_owned(), auth_revision: revision }
+    }
+}
+
+/// Where a request comes from.
+pub trait Source {
+    fn headers(&self) -> &HeaderMap;
+
+    /// The account of the client's connection. `None` for a request that does not come from a client.
+    fn account(&self) -> Option<&Account>;
+
+    /// The caller that another service has added, which has made the request in process.
+    fn caller(&self) -> Option<&Caller> {
+        None
+    }
+}
+
+impl<T> Source for tonic::Request<T> {
+    fn headers(&self) -> &HeaderMap {
+        self.metadata().as_ref()
+    }
+
+    fn account(&self) -> Option<&Account> {
+        self.extensions().get()
+    }
+
+    fn caller(&self) -> Option<&Caller> {
+        self.extensions().get()
+    }
+}
+
+/// A request that has only these two.
+pub struct Client<'a>(pub &'a HeaderMap, pub Option<&'a Account>);
+
+impl Source for Client<'_> {
+    fn headers(&self) -> &HeaderMap {
+        self.0
+    }
+
+    fn account(&self) -> Option<&Account> {
+        self.1
+    }
+}

@@ -1,0 +1,108 @@
+//! Counts the requests that were denied, and logs who wanted to do what. Values, passwords and tokens are left out.
+//!
+//! A client that is denied all the time must not fill the log. So only the first denials of each user in a minute are
+//! logged. The metric counts all of them.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use lockstep_proto::method::Method;
+use lockstep_proto::schema;
+use parking_lot::Mutex;
+use prost::Message;
+use tonic::Request;
+
+use super::caller::Caller;
+use crate::member::error::EtcdError;
+use crate::server::connection::limits::Account;
+use crate::server::telemetry::metrics::METRICS;
+use crate::server::telemetry::request_text::text;
+
+/// How many denials of the same kind are logged for one user in a minute.
+const LINES: u64 = 10;
+const MINUTE: Duration = Duration::from_secs(60);
+/// The maximum number of pairs of a user and a kind that are logged in a minute.
+const MAX_LOGGED: usize = 100;
+
+/// By user or address and by kind: when the minute began, and the number of denials since then.
+type Logged = BTreeMap<(String, &'static str), (Instant, u64)>;
+
+/// Reports that a request was denied, and returns the error.
+pub fn deny<T: Method + Message>(caller: &Caller, request: &Request<T>, error: EtcdError) -> EtcdError {
+    deny_message(caller, request.extensions().get(), request.get_ref(), error)
+}
+
+/// Like [`deny`]. `account` is that of the client's connection, if there is one.
+pub fn deny_message<T: Method + Message>(
+    caller: &Caller,
+    account: Option<&Account>,
+    request: &T,
+    error: EtcdError,
+) -> EtcdError {
+    let shown = || schema::Method::find(T::PATH).map(|method| text(method.input, &request.encode_to_vec()));
+    report(caller, account, T::PATH, error, || shown().unwrap_or_default());
+    error
+}
+
+/// Reports that a request was denied. `method` is its path, in the v2 API after the method of HTTP. It is empty if the
+/// client's token is not valid. `request` describes the content.
+pub fn report(
+    caller: &Caller,
+    account: Option<&Account>,
+    method: &str,
+    error: EtcdError,
+    request: impl FnOnce() -> String,
+) {
+    // Users have changed since the client has logged in. It gets a new token, and repeats the request.
+    if error == EtcdError::AuthOldRevision {
+        return;
+    }
+    let kind = kind_of(method);
+    METRICS.denied.with_label_values(&[kind]).inc();
+    let (user, remote) = (caller.identity().user, account.map_or("", Account::remote));
+    // A client without a user is recognised by its address. Each of its connections has another port.
+    let address = remote.rsplit_once(':').map_or(remote, |(address, _)| address);
+    if may_write(if user.is_empty() { address } else { user }, kind) {
+        let (request, error) = (request(), error.message());
+        tracing::warn!("user-name" = user, "remote-addr" = remote, method, request, error, "denied a request");
+    }
+}
+
+fn kind_of(method: &str) -> &'static str {
+    match method.strip_prefix("/etcdserverpb.").unwrap_or(method) {
+        "" => "token",
+        "Auth/Authenticate" => "login",
+        "KV/Range" => "read",
+        "KV/Put" | "KV/DeleteRange" => "write",
+        "KV/Txn" => "txn",
+        "Watch/Watch" => "watch",
+        lease if lease.starts_with("Lease/") => "lease",
+        // The v2 API: a method of HTTP, and the path.
+        read if ["GET /v2/keys", "HEAD /v2/keys"].iter().any(|start| read.starts_with(start)) => "read",
+        write if write.contains(" /v2/keys") => "write",
+        _ => "administration",
+    }
+}
+
+/// Whether one more denial may be logged. The first line after a minute with too many says how many were left out.
+fn may_write(who: &str, kind: &'static str) -> bool {
+    static LOGGED: Mutex<Logged> = Mutex::new(BTreeMap::new());
+    let (now, key) = (Instant::now(), (who.to_owned(), kind));
+    let mut logged = LOGGED.lock();
+    if logged.len() >= MAX_LOGGED && !logged.contains_key(&key) {
+        logged.retain(|_, (since, _)| now.saturating_duration_since(*since) < MINUTE);
+        if logged.len() >= MAX_LOGGED {
+            return false;
+        }
+    }
+    let (since, count) = logged.entry(key).or_insert((now, 0));
+    if now.saturating_duration_since(*since) >= MINUTE {
+        let missing = count.saturating_sub(LINES);
+        if missing > 0 {
+            tracing::warn!(who, kind, missing, "there were too many denied requests to log them all");
+        }
+        (*since, *count) = (now, 0);
+    }
+    *count += 1;
+    *count <= LINES
+}

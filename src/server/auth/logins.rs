@@ -1,0 +1,110 @@
+//! Hashes passwords on the blocking pool, one at a time. So a flood of logins leaves processors and blocking threads to
+//! the other requests.
+//!
+//! The addresses take turns: a client waits for at most one password of each other address. [`LoginLimits`] decides
+//! which passwords are not checked at all. Every password that a client sends passes [`Logins::check`].
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::Status;
+
+use super::known_passwords::KnownPasswords;
+use super::login_limits::LoginLimits;
+use super::passwords;
+use crate::member::error::EtcdError;
+use crate::server::pool::blocking::run_blocking;
+
+static HASHING: Semaphore = Semaphore::const_new(1);
+
+/// The logins at this member.
+#[derive(Default)]
+pub struct Logins {
+    limits: Mutex<LoginLimits>,
+    /// Addresses with a password that is being checked, or waits for it.
+    turns: Mutex<BTreeMap<IpAddr, Arc<Semaphore>>>,
+    known: KnownPasswords,
+}
+
+/// A password that a client has sent.
+pub struct Attempt<'a> {
+    pub address: IpAddr,
+    pub user: &'a str,
+    /// The hash of the user's password.
+    pub hash: &'a [u8],
+    pub password: &'a str,
+    /// Whether the client sends it with each request, as in HTTP's `Basic` scheme. Then a correct one is hashed once.
+    pub is_basic: bool,
+}
+
+impl Logins {
+    /// Fails if this address has sent too many wrong passwords.
+    pub fn admit(&self, address: IpAddr, user: &str) -> Result<(), EtcdError> {
+        let is_allowed = self.limits.lock().allow(Instant::now(), address, user);
+        if is_allowed { Ok(()) } else { Err(EtcdError::TooManyFailedLogins) }
+    }
+
+    /// Fails unless the password is correct. A wrong one that its address has sent before is no new guess, and does not
+    /// count again. So a client with an old password locks out nobody.
+    pub async fn check(self: &Arc<Logins>, attempt: Attempt<'_>) -> Result<(), EtcdError> {
+        let Attempt { address, user, hash, password, is_basic } = attempt;
+        self.admit(address, user)?;
+        let code = self.known.code(user, hash, password);
+        // A remembered password waits for its turn, too. Otherwise, of any number of guesses that are sent at once, the
+        // right one would be answered before the others have been counted.
+        let turn = self.turn(address).await;
+        self.admit(address, user)?;
+        if is_basic && self.known.is_correct(code) {
+            return Ok(());
+        }
+        if self.known.is_wrong(address, code) {
+            return Err(EtcdError::AuthFailed);
+        }
+        let (logins, user, hash, password) = (self.clone(), user.to_owned(), hash.to_vec(), password.to_owned());
+        // The delay alone tells that this is not the remembered password. So the check is a task of its own, which
+        // keeps the turn and counts the failure even if the client disconnects.
+        let checking = tokio::spawn(async move {
+            let (_turn, _hashing) = (turn, HASHING.acquire().await);
+            let is_correct = run_blocking(move || passwords::is_correct(&hash, &password)).await.ok()?;
+            if !is_correct {
+                logins.limits.lock().count(Instant::now(), address, &user);
+                logins.known.add_wrong(address, code);
+            } else if is_basic {
+                logins.known.add_correct(code);
+            }
+            Some(is_correct)
+        });
+        match checking.await {
+            Ok(Some(true)) => Ok(()),
+            Ok(Some(false)) => Err(EtcdError::AuthFailed),
+            // The runtime cancels its tasks when it shuts down.
+            Ok(None) | Err(_) => Err(EtcdError::Stopped),
+        }
+    }
+
+    /// Waits until no other password from this address is being checked.
+    async fn turn(&self, address: IpAddr) -> Option<OwnedSemaphorePermit> {
+        let turn = {
+            let mut turns = self.turns.lock();
+            turns.retain(|other, turn| *other == address || Arc::strong_count(turn) > 1);
+            turns.entry(address).or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
+        };
+        // Waiting fails only if the semaphore is closed, which nobody does.
+        turn.acquire_owned().await.ok()
+    }
+}
+
+/// Hashes a new password, with `--bcrypt-cost`.
+pub async fn hash(password: String, cost: u32) -> Result<String, Status> {
+    let hashing = HASHING.acquire().await;
+    let hashed = run_blocking(move || {
+        let _turn = hashing;
+        passwords::hash(&password, cost)
+    });
+    let hashed = hashed.await.map_err(|error| Status::internal(format!("hashing did not complete: {error}")))?;
+    hashed.map_err(|error| Status::unknown(error.to_string()))
+}

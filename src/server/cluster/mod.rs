@@ -1,0 +1,9 @@
+//! The member's part in its cluster, between the [`Node`](super::node::Node) and the transport.
+//!
+//! ```text
+//! reconfigure    changes members and transfers leadership
+//! peer_handler   answers peers, and passes their messages to the member
+//! ```
+
+pub(crate) mod peer_handler;
+pub(crate) mod reconfigure;

@@ -1,0 +1,66 @@
+//! What the health and version endpoints read from the member.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::time::Instant;
+
+use super::{AlarmType, Answer, Health};
+use crate::mvcc::read::{RangeOptions, Read};
+use crate::server::auth::caller::Caller;
+use crate::server::node::{Consistency, Node};
+use crate::server::telemetry::metrics::METRICS;
+use crate::server::telemetry::metrics::requests::Op;
+
+impl Health for Node {
+    fn has_leader(&self) -> bool {
+        self.status().leader != 0
+    }
+
+    fn alarms(&self) -> Vec<(u64, AlarmType)> {
+        self.raised_alarms().iter().map(|a| (a.member_id, a.alarm())).collect()
+    }
+
+    fn full_disk(&self) -> Option<String> {
+        self.disk_space.lacking().map(|(_, place)| place)
+    }
+
+    fn is_learner(&self) -> bool {
+        Node::is_learner(self)
+    }
+
+    fn cluster_version(&self) -> Option<String> {
+        self.membership().version().map(str::to_owned)
+    }
+
+    fn storage_version(&self) -> Option<String> {
+        Some(self.membership().storage_version().to_string())
+    }
+
+    fn serializable_read(&self) -> Answer<'_> {
+        probe(self, Consistency::Serializable)
+    }
+
+    fn linearizable_read(&self) -> Answer<'_> {
+        probe(self, Consistency::Linearizable)
+    }
+}
+
+fn probe(node: &Node, consistency: Consistency) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+    Box::pin(async move {
+        let began = Instant::now();
+        let read = read_health_key(node, consistency).await;
+        METRICS.requests.served(Op::Range, read.is_ok(), began);
+        read
+    })
+}
+
+/// Reads the key `health`, as etcd's health check does. The key need not exist, because any result shows that the
+/// store answers.
+async fn read_health_key(node: &Node, consistency: Consistency) -> Result<(), String> {
+    let view = node.view(&Caller::Member, consistency).await.map_err(|e| e.to_string())?;
+    METRICS.ranged();
+    let began = Instant::now();
+    let read = view.range(b"health", b"", RangeOptions { limit: 1, ..Default::default() });
+    METRICS.requests.ranged(read.is_ok(), began);
+    read.map(drop).map_err(|e| e.to_string())
+}

@@ -1,0 +1,346 @@
+//! A registry passes the requests of one thread to the member's threads, and the answers back to the tasks that
+//! wait for them. Each thread that serves clients has its own registry.
+//!
+//! Each request must be handed to consensus, and its answer must be handed back. If this were done
+//! separately for each request, it would be most of a request's cost. So both directions use batches. The task
+//! [`Registry::run`] runs after the tasks that have submitted requests, and sends all these requests in one message.
+//! The member sends its answers in batches too, and [`Registry::run`] gives them to the waiting tasks. All these
+//! tasks run on one thread, so other threads do not contend for the registry's locks.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc, oneshot};
+
+use super::threads::{Mailbox, RealClock};
+use crate::member::apply::{self, Reply, Response};
+use crate::member::error::EtcdError;
+use crate::member::raft::{Input, Proposal, ReadRequest};
+use crate::mvcc::View;
+use crate::ports::clock::{Clock, Instant};
+use crate::server::pool::workers::Workers;
+
+/// The number of low bits in a request's id that contain the number of its registry.
+const REGISTRY_BITS: u32 = 6;
+pub const MAX_REGISTRIES: usize = 1 << REGISTRY_BITS;
+
+pub type Result<T> = std::result::Result<T, EtcdError>;
+
+thread_local! {
+    static HERE: RefCell<Option<Arc<Registry>>> = const { RefCell::new(None) };
+}
+
+/// The requests of one thread that wait for an answer from the member.
+pub struct Registry {
+    number: u64,
+    next: AtomicU64,
+    requests: Waiting<Response>,
+    reads: Waiting<Granted>,
+    out: Mutex<Vec<Input>>,
+    submitted: Notify,
+    mailbox: Mailbox,
+    clock: RealClock,
+    /// Sends answers to the task [`Registry::run`]. `None` in the registry that [`Registry::outside`] creates. It
+    /// has no such task, so the member's threads pass the answers to the waiting requests themselves.
+    answers: Option<mpsc::UnboundedSender<Answers>>,
+}
+
+type Waiting<T> = Mutex<HashMap<u64, Entry<T>, BuildHasherDefault<IdHasher>>>;
+
+struct Entry<T> {
+    sender: oneshot::Sender<Result<T>>,
+    expires: Instant,
+}
+
+/// The interval at which a registry looks for expired requests. One periodic check is cheaper than a timer for each
+/// request.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A batch of answers to requests of one registry.
+pub enum Answers {
+    Replies(Vec<Reply>),
+    Reads { ids: Vec<u64>, granted: Granted },
+}
+
+/// The answer to a linearizable read.
+#[derive(Clone)]
+pub struct Granted {
+    /// A view that is new enough for the read.
+    pub view: Arc<View>,
+    /// The term that this member leads, or `None` if it is not the leader. The leadership was confirmed by a
+    /// read-index round that began after the read had arrived.
+    pub led: Option<u64>,
+}
+
+/// The receiving end of the channel for a registry's answers. The caller must pass it to [`Registry::run`].
+pub struct Inbox(mpsc::UnboundedReceiver<Answers>);
+
+impl Registry {
+    /// Creates the registry that is shared by all threads without a registry of their own.
+    pub fn outside(mailbox: Mailbox, clock: RealClock) -> Arc<Registry> {
+        Arc::new(Registry::new(0, mailbox, clock, None))
+    }
+
+    /// Creates the registry of a thread that serves clients. The numbers of these registries start at 1.
+    pub fn of_worker(number: usize, mailbox: Mailbox, clock: RealClock) -> (Arc<Registry>, Inbox) {
+        assert!((1..MAX_REGISTRIES).contains(&number), "a registry's number fits its bits");
+        let (answers, inbox) = mpsc::unbounded_channel();
+        (Arc::new(Registry::new(number as u64, mailbox, clock, Some(answers))), Inbox(inbox))
+    }
+
+    fn new(
+        number: u64,
+        mailbox: Mailbox,
+        clock: RealClock,
+        answers: Option<mpsc::UnboundedSender<Answers>>,
+    ) -> Registry {
+        Registry {
+            number,
+            next: AtomicU64::new(1),
+            requests: Mutex::default(),
+            reads: Mutex::default(),
+            out: Mutex::default(),
+            submitted: Notify::new(),
+            mailbox,
+            clock,
+            answers,
+        }
+    }
+
+    /// The registry of the calling thread, if it has its own.
+    pub fn here() -> Option<Arc<Registry>> {
+        HERE.with_borrow(Clone::clone)
+    }
+
+    /// Makes this the registry of the calling thread, and passes on requests and answers until the runtime shuts
+    /// down.
+    pub async fn run(self: Arc<Registry>, mut inbox: Inbox) {
+        HERE.set(Some(self.clone()));
+        let mut expiry = tokio::time::interval(EXPIRY_INTERVAL);
+        expiry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                _ = self.submitted.notified() => {
+                    let inputs = std::mem::take(&mut *self.out.lock());
+                    self.mailbox.step(inputs);
+                }
+                answers = inbox.0.recv() => match answers {
+                    Some(answers) => self.complete(answers),
+                    None => return,
+                },
+                _ = expiry.tick() => self.expire(),
+            }
+        }
+    }
+
+    /// Returns a new request id. Its low bits are the number of this registry. Its other bits count up from `first`,
+    /// which is different for each member and each boot.
+    pub fn next_id(&self, first: u64) -> u64 {
+        let count = self.next.fetch_add(1, Ordering::Relaxed);
+        (first.wrapping_add(count) << REGISTRY_BITS) | self.number
+    }
+
+    pub fn number(&self) -> usize {
+        self.number as usize
+    }
+
+    /// The number of the registry that created this id.
+    pub fn of_id(id: u64) -> usize {
+        (id & (MAX_REGISTRIES as u64 - 1)) as usize
+    }
+
+    /// Submits a proposal, and waits until it is applied or the time `until` has passed.
+    pub async fn propose(&self, id: u64, proposal: Proposal, until: Instant) -> Result<Response> {
+        let wait = Wait::new(&self.requests, id, until);
+        self.submit(Input::Propose(proposal));
+        self.wait(wait).await
+    }
+
+    /// Submits a membership change, and waits until it is applied or has expired.
+    pub async fn propose_conf_change(&self, id: u64, change: Proposal) -> Result<Response> {
+        let wait = Wait::new(&self.requests, id, change.expires);
+        self.submit(Input::ProposeConfChange(change));
+        self.wait(wait).await
+    }
+
+    /// Sends a request directly to the apply thread, without a log entry. Waits until it is answered or the time
+    /// `expires` has passed.
+    pub async fn ask(&self, id: u64, input: apply::Input, expires: Instant) -> Result<Response> {
+        let wait = Wait::new(&self.requests, id, expires);
+        self.mailbox.apply(input);
+        self.wait(wait).await
+    }
+
+    /// Submits a linearizable read, and waits until there is a view that is new enough for it, or the read has
+    /// expired.
+    pub async fn read(&self, read: ReadRequest) -> Result<Granted> {
+        let wait = Wait::new(&self.reads, read.id, read.expires);
+        self.submit(Input::Read(read));
+        self.wait(wait).await
+    }
+
+    /// Passes answers to the requests that wait for them. Called by the member's threads.
+    pub fn answer(&self, answers: Answers) {
+        match &self.answers {
+            Some(worker) => drop(worker.send(answers)),
+            None => self.complete(answers),
+        }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.requests.lock().is_empty() && self.reads.lock().is_empty()
+    }
+
+    /// Ends all waiting requests with [`EtcdError::Stopped`].
+    pub fn cancel_all(&self) {
+        self.requests.lock().clear();
+        self.reads.lock().clear();
+    }
+
+    async fn wait<T>(&self, wait: Wait<'_, T>) -> Result<T> {
+        if self.answers.is_some() {
+            return wait.answer().await;
+        }
+        // This registry has no task that looks for expired requests, so each of its requests has its own timer.
+        let limit = Duration::from_millis(wait.expires.saturating_since(self.clock.now()));
+        tokio::time::timeout(limit, wait.answer()).await.unwrap_or(Err(EtcdError::Timeout))
+    }
+
+    fn expire(&self) {
+        let now = self.clock.now();
+        expire(&mut self.requests.lock(), now);
+        expire(&mut self.reads.lock(), now);
+    }
+
+    fn submit(&self, input: Input) {
+        if self.answers.is_none() {
+            self.mailbox.consensus(input);
+            return;
+        }
+        let mut out = self.out.lock();
+        out.push(input);
+        if out.len() == 1 {
+            self.submitted.notify_one();
+        }
+    }
+
+    fn complete(&self, answers: Answers) {
+        // If a request has no entry any more, the request has timed out or its client has disconnected. Then the
+        // answer is dropped.
+        match answers {
+            Answers::Replies(replies) => {
+                let mut waiting = self.requests.lock();
+                for reply in replies {
+                    if let Some(entry) = waiting.remove(&reply.id) {
+                        let _ = entry.sender.send(reply.result);
+                    }
+                }
+            }
+            Answers::Reads { ids, granted } => {
+                let mut waiting = self.reads.lock();
+                for id in ids {
+                    if let Some(entry) = waiting.remove(&id) {
+                        let _ = entry.sender.send(Ok(granted.clone()));
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn expire<T>(waiting: &mut HashMap<u64, Entry<T>, BuildHasherDefault<IdHasher>>, now: Instant) {
+    for (_, entry) in waiting.extract_if(|_, entry| entry.expires <= now) {
+        let _ = entry.sender.send(Err(EtcdError::Timeout));
+    }
+}
+
+/// A request that waits for its answer. Dropping this value removes the request from the registry.
+struct Wait<'a, T> {
+    waiting: &'a Waiting<T>,
+    id: u64,
+    expires: Instant,
+    receiver: oneshot::Receiver<Result<T>>,
+    answered: bool,
+}
+
+impl<'a, T> Wait<'a, T> {
+    fn new(waiting: &'a Waiting<T>, id: u64, expires: Instant) -> Wait<'a, T> {
+        let (sender, receiver) = oneshot::channel();
+        waiting.lock().insert(id, Entry { sender, expires });
+        Wait { waiting, id, expires, receiver, answered: false }
+    }
+
+    /// Waits for the answer. Returns `Stopped` if the member stops before it has answered.
+    async fn answer(mut self) -> Result<T> {
+        let answer = (&mut self.receiver).await;
+        self.answered = true;
+        answer.unwrap_or(Err(EtcdError::Stopped))
+    }
+}
+
+impl<T> Drop for Wait<'_, T> {
+    fn drop(&mut self) {
+        if !self.answered {
+            self.waiting.lock().remove(&self.id);
+        }
+    }
+}
+
+/// Groups answers by the number of the registry whose requests wait for them.
+pub struct Sorted<T>(BTreeMap<usize, Vec<T>>);
+
+impl<T> Default for Sorted<T> {
+    fn default() -> Sorted<T> {
+        Sorted(BTreeMap::new())
+    }
+}
+
+impl<T> Sorted<T> {
+    pub fn push(&mut self, registry: usize, item: T) {
+        self.0.entry(registry).or_default().push(item);
+    }
+
+    pub fn drain(&mut self) -> impl Iterator<Item = (usize, Vec<T>)> + use<T> {
+        std::mem::take(&mut self.0).into_iter()
+    }
+}
+
+/// Hashes a request id: multiplies it by an odd constant, and exchanges the halves of the product. All ids of a
+/// registry have the same low bits, and so have their products. But a hash map needs hashes that differ at both
+/// ends: it chooses the bucket by the lowest bits, and compares the seven highest bits before it compares the keys.
+/// The exchange moves the middle bits, which differ, to both ends.
+#[derive(Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, _: &[u8]) {
+        unreachable!("ids are u64");
+    }
+
+    fn write_u64(&mut self, id: u64) {
+        self.0 = id.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32);
+    }
+}
+
+/// Creates a registry for each of the first `MAX_REGISTRIES - 1` of the threads that serve clients, and one
+/// that all other threads share. The registries are ordered by number; the shared one is the first.
+pub(crate) fn open_registries(workers: &Workers, mailbox: &Mailbox, clock: RealClock) -> Vec<Arc<Registry>> {
+    let mut registries = vec![Registry::outside(mailbox.clone(), clock)];
+    for handle in workers.handles().iter().take(MAX_REGISTRIES - 1) {
+        let (registry, inbox) = Registry::of_worker(registries.len(), mailbox.clone(), clock);
+        handle.spawn(registry.clone().run(inbox));
+        registries.push(registry);
+    }
+    registries
+}

@@ -1,0 +1,160 @@
+//! Finds out what the members run that have not announced a [`Generation`] of log entries. These are etcds, or early
+//! releases of Lockstep.
+//!
+//! An etcd announces nothing, but applies changes of users, and txns of any depth. An early Lockstep does not, although
+//! it reports the version of an etcd. So these members are asked when a client's request depends on it. With
+//! authentication enabled, an etcd must also decide about permissions as this release does, or the members' data would
+//! diverge.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tracing::warn;
+
+use super::Node;
+use crate::interop::release::Release;
+use crate::member::auth::Auth;
+use crate::member::membership::generation::Generation;
+use crate::member::membership::{Member, Membership};
+use crate::server::peer::{self, Peers};
+
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time between two looks at the members that have not announced anything.
+const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The program of a member that has not announced anything.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Program {
+    /// An etcd of this release.
+    Etcd(String),
+    EarlyLockstep,
+}
+
+/// What each member ran when it last answered. A member that does not answer is most likely stopped for a short time,
+/// and users can still be changed.
+#[derive(Debug, Default)]
+pub struct Programs(Mutex<BTreeMap<u64, Program>>);
+
+/// Checks that every member can apply changes of users, and decides about permissions as this one does. The error
+/// names the others.
+pub(crate) async fn check_knows_users(node: &Node) -> Result<(), String> {
+    let (mut early, mut silent, mut old) = (Vec::new(), Vec::new(), Vec::new());
+    for (member, program) in ask_programs(node, Generation::Users).await {
+        match program {
+            Some(Program::Etcd(release)) if Release::of(&release).check_txn_rights().is_ok() => {}
+            Some(Program::Etcd(release)) => old.push(format!("{} (etcd {release})", member.shown())),
+            Some(Program::EarlyLockstep) => early.push(member.shown()),
+            // Any release could be started as this member.
+            None if member.client_urls.is_empty() => early.push(member.shown()),
+            None => silent.push(member.shown()),
+        }
+    }
+    if !early.is_empty() {
+        return Err(format!(
+            "lockstep: these members run a release that knows no users, or have not started yet: {}; upgrade them \
+             first",
+            early.join(", ")
+        ));
+    }
+    if !old.is_empty() {
+        return Err(format!(
+            "lockstep: these members decide differently about permissions: {}; upgrade them to etcd 3.5.30, \
+             3.6.11, 3.7.0 or newer first",
+            old.join(", ")
+        ));
+    }
+    if !silent.is_empty() {
+        return Err(format!(
+            "lockstep: these members do not answer, and may run a release that knows no users: {}; start them \
+             first",
+            silent.join(", ")
+        ));
+    }
+    Ok(())
+}
+
+/// Whether every member can decode txns that are nested more deeply than
+/// [`MAX_TXN_DEPTH`](crate::member::check::MAX_TXN_DEPTH).
+pub(crate) async fn all_decode_nested_txns(node: &Node) -> bool {
+    let asked = ask_programs(node, Generation::NestedTxns).await;
+    asked.iter().all(|(_, program)| matches!(program, Some(Program::Etcd(_))))
+}
+
+/// The members that have not announced this generation, and what they run, if that is known.
+async fn ask_programs(node: &Node, generation: Generation) -> Vec<(Member, Option<Program>)> {
+    let membership = node.membership();
+    let others = membership.without(generation).filter(|member| member.id != node.member_id);
+    let others: Vec<Member> = others.cloned().collect();
+    let asking = others.iter().map(|member| ask_program(node.peers(), member));
+    let answers = futures_util::future::join_all(asking).await;
+    let mut known = node.programs.0.lock();
+    let remember = |(member, answer): (Member, Option<Program>)| {
+        if let Some(program) = &answer {
+            known.insert(member.id, program.clone());
+        }
+        let program = answer.or_else(|| known.get(&member.id).cloned());
+        (member, program)
+    };
+    others.into_iter().zip(answers).map(remember).collect()
+}
+
+/// Learns what the started members run before a client's request depends on it, and warns if authentication gets
+/// enabled while an etcd decides differently about permissions. Runs until the member stops.
+pub async fn look_after(node: Arc<Node>) {
+    let mut stopping = node.watch_stopping();
+    let mut was_enabled = node.auth().is_enabled();
+    loop {
+        tokio::select! {
+            _ = tokio::time::sleep(LOOK_INTERVAL) => {}
+            _ = stopping.changed() => return,
+        }
+        let (auth, membership) = (node.auth(), node.membership());
+        let is_unknown = |member: &Member| !node.programs.0.lock().contains_key(&member.id);
+        let mut started = membership.without(Generation::Users).filter(|member| !member.client_urls.is_empty());
+        if started.any(|member| member.id != node.member_id && is_unknown(member)) {
+            ask_programs(&node, Generation::Users).await;
+        }
+        if !was_enabled && let Err(error) = check_permissions(node.peers(), node.member_id, &auth, &membership).await {
+            warn!(%error, "members may decide differently about requests");
+        }
+        was_enabled = auth.is_enabled();
+    }
+}
+
+/// With authentication enabled, checks that no member but `own_id` runs an etcd that decides differently about
+/// permissions. Members that do not answer are skipped. The error is for an operator who starts this member.
+pub(crate) async fn check_permissions(
+    peers: Peers<'_>,
+    own_id: u64,
+    auth: &Auth,
+    membership: &Membership,
+) -> Result<(), String> {
+    if !auth.is_enabled() {
+        return Ok(());
+    }
+    let ask = |member: Member| async move {
+        match peers.version(&member.peer_urls, ASK_TIMEOUT).await {
+            Ok(versions) if Release::of(&versions.server).check_txn_rights().is_err() => Err(format!(
+                "member {:x} at {} runs etcd {}, which does not check all permissions in txns, and authentication is \
+                 enabled: its data and that of this lockstepd could differ. Upgrade it to etcd 3.5.30, 3.6.11, 3.7.0 \
+                 or newer, then start this member again",
+                member.id,
+                member.peer_urls.join(","),
+                versions.server
+            )),
+            _ => Ok(()),
+        }
+    };
+    // Before its first announcement, this member is among those without it.
+    let others = membership.without(Generation::Users).filter(|member| member.id != own_id);
+    futures_util::future::try_join_all(others.cloned().map(ask)).await.map(drop)
+}
+
+async fn ask_program(peers: Peers<'_>, member: &Member) -> Option<Program> {
+    let urls = peers.urls(&member.peer_urls, "the version", ASK_TIMEOUT).await;
+    let versions = peer::get_version(peers.dialer, &urls, ASK_TIMEOUT).await.ok()?;
+    let is_etcd = peer::has_downgrades(peers.dialer, &urls, ASK_TIMEOUT).await?;
+    Some(if is_etcd { Program::Etcd(versions.server) } else { Program::EarlyLockstep })
+}

@@ -1,0 +1,4 @@
+//! The threads that serve clients, and the threads for their blocking work.
+
+pub(crate) mod blocking;
+pub mod workers;

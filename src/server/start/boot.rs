@@ -1,0 +1,198 @@
+//! Boots the member from its disks. A new member first finds its cluster, and a returning one checks its peers.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tracing::{info, warn};
+
+use super::disks::Disks;
+use super::running::request_timeout;
+use crate::member::boot::{self, Booted};
+use crate::member::membership::Member;
+use crate::net::dialer::Dialer;
+use crate::ports::dice::SeededDice;
+use crate::ports::disk::Disk;
+use crate::server::cluster::peer_handler::{ForeignCluster, ask_peers};
+use crate::server::config::Config;
+use crate::server::discovery::{self, Error};
+use crate::server::jobs::{corruption, versions};
+use crate::server::peer::{self, RemoteMember};
+use crate::{ETCD_VERSION, VERSION, mvcc, wal};
+
+/// The memory for recent log entries, from which followers that lag slightly are served. Others are served from the
+/// files of the log.
+const LOG_CACHE_BYTES: u64 = 8 << 20;
+/// When this member joins a cluster: the time limit for each peer URL to return the cluster's members.
+const JOIN_LIMIT: Duration = Duration::from_secs(10);
+
+/// Boots the member. If it joins a cluster, also returns the other members of that cluster.
+pub(super) async fn boot_member(
+    config: &Config,
+    dialer: &Dialer,
+    disks: &mut Disks,
+) -> Result<(Booted, Vec<RemoteMember>), Error> {
+    let (disk, wal_disk) = (disks.data.clone(), disks.wal.clone());
+    let wal_dir = match &config.wal_dir {
+        Some(dir) => {
+            let name = dir.file_name().ok_or_else(|| "--wal-dir names no directory".to_owned())?;
+            name.to_string_lossy().into_owned()
+        }
+        None => boot::WAL_DIR.to_owned(),
+    };
+    let is_new = !wal::Wal::exists(&*wal_disk, &wal_dir).map_err(|e| e.to_string())?;
+    let mut boot_config = boot::Config {
+        member_id: 0,
+        cluster_id: 0,
+        initial_members: Vec::new(),
+        joins: false,
+        force_new_cluster: config.force_new_cluster,
+        wal_dir,
+        wal: wal::Options { sync: !config.unsafe_no_fsync, ..Default::default() },
+        store: mvcc::Options::default(),
+        raft: boot::RaftConfig {
+            election_ticks: (config.election_ms / config.heartbeat_ms) as usize,
+            heartbeat_ticks: 1,
+            pre_vote: config.pre_vote,
+            check_quorum: true,
+            log_cache_bytes: LOG_CACHE_BYTES,
+            log_slack_entries: config.snapshot_count.clamp(1, 100_000),
+            log_catch_up_entries: config.snapshot_catchup_entries.min(100_000),
+            dice: Arc::new(SeededDice::new(random_seed())),
+        },
+    };
+    let mut remotes = Vec::new();
+    if is_new {
+        remotes = identify_cluster(config, dialer, &mut boot_config).await?;
+    }
+    disks.lock_log(config)?;
+    let path = format!("{}/{}", disk_root(config), boot::STORE_PATH);
+    let started = Instant::now();
+    let mut booted = boot_blocking(&disk, &wal_disk, &boot_config).await?;
+    if matches!(booted, Err(boot::Error::NotBootstrapped)) {
+        // An earlier boot created the log, but crashed before it wrote the first entries.
+        remotes = identify_cluster(config, dialer, &mut boot_config).await?;
+        booted = boot_blocking(&disk, &wal_disk, &boot_config).await?;
+    }
+    let booted = booted.map_err(|e| e.to_string())?;
+    info!(path = %path, took = ?started.elapsed(), "opened backend db");
+    if let Some(repaired) = &booted.repaired {
+        warn!(repaired = %repaired, "repaired the torn tail of the write-ahead log");
+    }
+    let status = booted.consensus.status();
+    info!(
+        "local-member-id" = %hex(booted.member_id),
+        "cluster-id" = %hex(booted.cluster_id),
+        "is-new" = booted.is_new,
+        "boot-epoch" = booted.epoch,
+        "raft-term" = status.term,
+        "commit-index" = status.commit,
+        "lockstep-version" = VERSION,
+        "etcd-version" = ETCD_VERSION,
+        "starting local member"
+    );
+    Ok((booted, remotes))
+}
+
+/// Sets the ids of this member and of the cluster in `boot_config`. For a new cluster, the ids and the initial
+/// members come from the flags or from discovery, and the returned list is empty. If this member joins a cluster, the
+/// ids come from the running members, and the other members are returned.
+async fn identify_cluster(
+    config: &Config,
+    dialer: &Dialer,
+    boot_config: &mut boot::Config,
+) -> Result<Vec<RemoteMember>, Error> {
+    let config = &discovery::find_members(config, dialer).await?;
+    if !config.joins {
+        identify_initial_members(config, dialer, boot_config).await?;
+        return Ok(Vec::new());
+    }
+    let urls = config.peers_to_ask()?;
+    let existing = peer::get_cluster_from_peers(dialer, &urls, JOIN_LIMIT).await.map_err(|error| {
+        tracing::debug!(%error, "no peer URL returned the members of the cluster");
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
+            .to_owned()
+    })?;
+    let (asked, of) = (config.clone(), existing.clone());
+    let joined = tokio::task::spawn_blocking(move || asked.join(&of)).await;
+    boot_config.member_id = joined.map_err(|e| e.to_string())??;
+    boot_config.cluster_id = existing.cluster_id;
+    boot_config.joins = true;
+    let others: Vec<RemoteMember> = existing.members.into_iter().filter(|m| m.id != boot_config.member_id).collect();
+    versions::check_versions(peer::Peers { dialer, cluster_id: boot_config.cluster_id }, &others).await?;
+    // Asks the other members whether this member has ever run. If so, its votes and acknowledgements were lost with
+    // its data, and it must not join.
+    let known = others.iter().map(|m| Member { id: m.id, peer_urls: m.peer_urls.clone(), ..Default::default() });
+    let known: Vec<Member> = known.collect();
+    ask_peers(dialer, boot_config.member_id, boot_config.cluster_id, known.iter(), ForeignCluster::Refuse).await?;
+    Ok(others)
+}
+
+/// Determines the initial members from the flags.
+async fn identify_initial_members(
+    config: &Config,
+    dialer: &Dialer,
+    boot_config: &mut boot::Config,
+) -> Result<(), String> {
+    let asked = config.clone();
+    let bootstrap = tokio::task::spawn_blocking(move || asked.bootstrap()).await.map_err(|e| e.to_string())??;
+    let initial_members = bootstrap.members.iter().map(|m| Member {
+        id: m.id,
+        name: m.name.clone(),
+        peer_urls: m.peer_urls.clone(),
+        ..Default::default()
+    });
+    boot_config.member_id = bootstrap.local_id;
+    boot_config.cluster_id = bootstrap.cluster_id;
+    boot_config.initial_members = initial_members.collect();
+    // Asks the peers that already run whether they know this member as started. Perhaps none of them runs yet. So
+    // `PeerHandler` asks again later, and drops all raft messages until then.
+    let foreign = ForeignCluster::Tolerate { token: &config.initial_cluster_token };
+    ask_peers(dialer, boot_config.member_id, boot_config.cluster_id, boot_config.initial_members.iter(), foreign)
+        .await?;
+    Ok(())
+}
+
+/// Checks that the other members run releases that this one can work with. Members that do not answer are skipped.
+/// The check is needed because this member's data may have been imported from an etcd member whose cluster is still
+/// running. It is repeated at every boot until this member has announced to the cluster which entries it can apply.
+pub(super) async fn check_peers(peers: peer::Peers<'_>, booted: &Booted) -> Result<(), String> {
+    let membership = booted.applier.membership();
+    if membership.has_announced(booted.member_id) {
+        return Ok(());
+    }
+    let others = membership.members().filter(|m| m.id != booted.member_id);
+    versions::check_releases(peers, others.cloned()).await
+}
+
+/// `--initial-corrupt-check`: compares this member's data with that of its peers before this member takes part in
+/// the cluster.
+pub(super) async fn check_initially(config: &Config, peers: peer::Peers<'_>, booted: &Booted) -> Result<(), String> {
+    let (view, membership) = (booted.applier.view(), booted.applier.membership());
+    corruption::check_initially(view, membership, booted.member_id, peers, request_timeout(config)).await
+}
+
+/// Boots the member on a thread of the blocking pool.
+async fn boot_blocking(
+    disk: &Arc<dyn Disk>,
+    wal_disk: &Arc<dyn Disk>,
+    config: &boot::Config,
+) -> Result<Result<Booted, boot::Error>, String> {
+    let (disk, wal_disk, config) = (disk.clone(), wal_disk.clone(), config.clone());
+    tokio::task::spawn_blocking(move || boot::boot(disk, wal_disk, &config))
+        .await
+        .map_err(|e| format!("booting the member: {e}"))
+}
+
+/// A number that derives from the random source of the operating system, and is different with each call.
+pub(super) fn random_seed() -> u64 {
+    use std::hash::{BuildHasher, Hasher, RandomState};
+    RandomState::new().build_hasher().finish()
+}
+
+pub(super) fn disk_root(config: &Config) -> String {
+    config.data_dir.display().to_string()
+}
+
+pub(super) fn hex(id: u64) -> String {
+    format!("{id:x}")
+}

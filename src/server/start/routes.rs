@@ -1,0 +1,66 @@
+//! Which services and pages the ports for clients and for metrics have.
+
+use std::sync::Arc;
+
+use axum::Router;
+use tracing::warn;
+
+use super::clients;
+use super::running::Running;
+use crate::server::api::{self, Services};
+use crate::server::config::Config;
+use crate::server::connection::direct::Direct;
+use crate::server::connection::kind::unknown_service;
+use crate::server::status::{self, Status};
+use crate::server::telemetry::log;
+use crate::server::telemetry::metrics::METRICS;
+use crate::server::v2::v2v3::V3Keys;
+use crate::server::{http, v2};
+
+/// The gRPC services, and the other pages for clients.
+pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Option<Direct>), Router) {
+    let node = &member.node;
+    let Services { router: services, direct, kv } =
+        api::services(node.clone(), member.reconfigure.clone(), config.max_txn_ops as usize);
+    let mut guarded = http::log_level::router().merge(http::backups::router(member.backups.clone()));
+    if config.enable_pprof || config.log.level == log::LogLevel::Debug {
+        guarded = guarded.merge(http::debug::pprof());
+    }
+    let guarded = guarded.layer(axum::middleware::from_fn_with_state(node.clone(), http::access::root_only));
+    let mut pages = metrics_routes(config, member).merge(http::debug::vars(node.clone())).merge(guarded);
+    if config.enable_status_page {
+        let (name, backups) = (config.name.clone(), member.backups.clone());
+        let status = Arc::new(Status::new(node.clone(), member.transport.clone(), name, backups));
+        tokio::spawn(status.clone().run());
+        pages = pages.merge(status::router(status));
+    }
+    if config.enable_grpc_gateway {
+        // If the gateway calls a service that does not exist, it gets gRPC's error for that.
+        let called = services.clone().fallback(unknown_service);
+        pages = pages.merge(http::gateway::router(called, api::max_message_bytes(node)));
+    }
+    if config.enable_v2 {
+        let stats = Arc::new(v2::stats::Stats::new(config.name.clone(), member.transport.clone()));
+        tokio::spawn(stats.clone().run(node.clone()));
+        let prefix = config.v2v3_prefix.as_deref();
+        let v3_keys = prefix.map(|prefix| V3Keys::new(node.clone(), kv, prefix));
+        pages = pages.merge(v2::router(node.clone(), member.reconfigure.clone(), stats, v3_keys));
+    } else if config.v2v3_prefix.is_some() {
+        warn!("--experimental-enable-v2v3 has no effect without --enable-v2");
+    }
+    pages = http::guarded(pages, clients::access(config));
+    if config.enable_grpc_gateway {
+        pages = pages.layer(axum::middleware::from_fn_with_state(node.clone(), http::access::refuse_named));
+    }
+    ((services, direct), pages)
+}
+
+/// Routes that the client port and `--listen-metrics-urls` share.
+pub(super) fn metrics_routes(config: &Config, member: &Running) -> Router {
+    let Running { node, transport, .. } = member;
+    METRICS.features(&config.feature_gates);
+    if config.extensive_metrics {
+        METRICS.enable_extensive();
+    }
+    http::router(node.clone(), node.request_timeout).merge(http::metrics::router(node.clone(), transport.clone()))
+}

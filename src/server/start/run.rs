@@ -1,0 +1,260 @@
+//! One server process from start to exit: bind the sockets, lock the data directory, boot the member, serve, shut
+//! down.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::{info, warn};
+
+use super::boot::{boot_member, check_initially, check_peers};
+use super::certificates::Certificates;
+use super::clients::Clients;
+use super::disks;
+use super::routes::{client_routes, metrics_routes};
+use super::running::{Running, Shell};
+use super::signals::{Signals, end_by_signal};
+use super::systemd::{self, Systemd};
+use crate::mvcc;
+use crate::net::url::{Url, strings};
+use crate::os::{memory_lock, open_files};
+use crate::server::cluster::peer_handler::REMOVED;
+use crate::server::config::Config;
+use crate::server::connection::app::App;
+use crate::server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
+use crate::server::discovery::Error;
+use crate::server::jobs::versions;
+use crate::server::node::releases;
+use crate::server::node::snapshots::Snapshots;
+use crate::server::node::threads::{self, RealClock};
+use crate::server::pool::workers::Workers;
+use crate::server::telemetry::{log, slow, traces};
+use crate::server::{http, peer};
+
+/// How long a shutdown waits for the clients' streams to end. Watches would go on.
+const STREAMS_LIMIT: Duration = Duration::from_millis(100);
+/// How long a shutdown waits for the answers of requests that are under way. A slow disk may need this time, and a
+/// cluster without a quorum answers nothing.
+const ANSWERS_LIMIT: Duration = Duration::from_secs(2);
+/// How long a shutdown waits for clients to read their last answers.
+const CLOSING_LIMIT: Duration = Duration::from_millis(200);
+/// Delay between the removal of this member and its exit, as in etcd.
+const LEAVE_DELAY: Duration = Duration::from_secs(1);
+/// A member that returns to its cluster reports to systemd that it is ready when it serves clients, or after this
+/// time.
+const RETURN_LIMIT: Duration = Duration::from_secs(30);
+
+/// Runs a server until a signal or its removal from the cluster ends it. The error says why it could not start or
+/// continue.
+pub fn run(config: Config) -> Result<(), Error> {
+    if config.memory_mlock {
+        memory_lock::lock()?;
+    }
+    slow::set_limits(config.slow);
+    let connections = open_files::connections()?;
+    let (mailbox, inbox) = threads::mailbox();
+    let clock = RealClock::start();
+    let workers =
+        Workers::start(open_files::threads()).map_err(|e| format!("starting the threads that serve clients: {e}"))?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|e| format!("starting the thread that serves peers: {e}"))?;
+    let stopped = runtime.block_on(serve(config, Shell { workers, connections, mailbox, inbox, clock }));
+    // This call does not wait for the remaining tasks, so connections that are still open do not delay the exit.
+    runtime.shutdown_background();
+    match stopped? {
+        Stopped::Signal(signal) => end_by_signal(signal),
+        // As in etcd, a removed member exits with status 0, because restarting it would be pointless.
+        Stopped::Removed => {}
+    }
+    Ok(())
+}
+
+/// Why the server stopped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stopped {
+    Signal(i32),
+    /// This member was removed from the cluster.
+    Removed,
+}
+
+/// Serves until the server stops, and returns why.
+async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
+    let (workers, connections) = (shell.workers.clone(), shell.connections);
+    let systemd = Systemd::from_env();
+    systemd.status("starting");
+    let traces = config.traces.as_ref().map(traces::start).transpose()?;
+    let sockets = SocketOptions::from(&config);
+    let certificates = Certificates::load(&config, connections, &systemd)?;
+    let dialer = certificates.dialer(local_address(&config));
+    info!("listen-peer-urls" = ?log::json(&strings(&config.listen_peer_urls)), "configuring peer listeners");
+    let peer_listeners = Listener::bind_all(&config.listen_peer_urls, sockets, certificates.peers.as_ref())?;
+    info!("listen-client-urls" = ?log::json(&strings(&config.listen_client_urls)), "configuring client listeners");
+    let client_listeners = Listener::bind_all(&config.listen_client_urls, sockets, certificates.clients.as_ref())?;
+    let http_listeners = Listener::bind_all(&config.listen_client_http_urls, sockets, certificates.clients.as_ref())?;
+    let metrics_listeners = Listener::bind_all(&config.listen_metrics_urls, sockets, certificates.metrics.as_ref())?;
+
+    let mut disks = disks::open(&config)?;
+    let snapshots = Arc::new(Snapshots::new(disks.data.clone(), mvcc::Options::default()));
+    let (booted, remotes) = boot_member(&config, &dialer, &mut disks).await?;
+    let peers = peer::Peers { dialer: &dialer, cluster_id: booted.cluster_id };
+    if !booted.is_new {
+        check_peers(peers, &booted).await?;
+        let (auth, membership) = (booted.applier.auth(), booted.applier.membership());
+        releases::check_permissions(peers, booted.member_id, auth, membership).await?;
+    }
+    if config.initial_corrupt_check {
+        check_initially(&config, peers, &booted).await?;
+    }
+    let member = Running::start(&config, dialer, booted, remotes, snapshots, shell);
+    let mut signals = Signals::listen()?;
+
+    let peer_stop = member.node.watch_stopping();
+    for listener in peer_listeners {
+        info!(address = %listener.address(), "serving peer traffic");
+        let (transport, mut stop) = (member.transport.clone(), peer_stop.clone());
+        let (listener, file) = listener.into_socket();
+        tokio::spawn(async move {
+            transport.serve(listener, async move { drop(stop.wait_for(|s| *s).await) }).await;
+            drop(file);
+        });
+    }
+    let node = &member.node;
+    // Metrics are served from here on, so that a member that still waits for its cluster can be monitored.
+    for listener in &metrics_listeners {
+        info!(address = %listener.address(), "serving metrics");
+    }
+    let metrics = App::of_pages(metrics_routes(&config, &member).fallback(http::fallback));
+    let options = ServeOptions::new(&config, connections.metrics);
+    let metrics = listen::serve(metrics_listeners, metrics, options, workers.clone(), peer_stop.clone());
+    tokio::spawn(metrics);
+    tokio::spawn(certificates.keep_current(peer_stop.clone(), systemd.clone()));
+    member.start_jobs(&config);
+
+    // As in etcd, clients are served only after this member has published its attributes through raft, which takes
+    // a quorum. Until then, the client port answers health checks and the like, see `Early`.
+    let client_urls = strings(&config.advertise_client_urls);
+    let ports = [client_listeners, http_listeners];
+    let clients = Clients::start(&config, node, client_routes(&config, &member), ports, connections.clients, workers);
+
+    let leaver = node.clone();
+    let removed = async move {
+        leaver.removed().await;
+        // The client that requested the removal gets its response in this time.
+        tokio::time::sleep(LEAVE_DELAY).await;
+    };
+    tokio::pin!(removed);
+    let membership = node.membership();
+    let asked_before = membership.asked(node.member_id);
+    // A new cluster gets its quorum only when the next member is started, so the start of this one is complete. A
+    // member that has published its URLs before returns to a cluster. `systemctl restart` then waits until it serves
+    // clients, so that a restart of one member after the other keeps the quorum.
+    let returns = membership.member(node.member_id).is_some_and(|member| !member.client_urls.is_empty());
+    let mut is_ready = false;
+    let ready_anyway = tokio::time::sleep(if returns { RETURN_LIMIT } else { Duration::ZERO });
+    tokio::pin!(ready_anyway);
+    let mut published = Box::pin(versions::publish(node, &config.name, &client_urls));
+    systemd.status(systemd::WAITING);
+    let first = loop {
+        tokio::select! {
+            biased;
+            _ = &mut removed => break Some(Stopped::Removed),
+            signal = signals.next() => break Some(Stopped::Signal(signal)),
+            _ = &mut ready_anyway, if !is_ready => {
+                systemd.ready(systemd::WAITING);
+                is_ready = true;
+            }
+            _ = &mut published => break None,
+        }
+    };
+    drop(published);
+    if first.is_none()
+        && let Err(error) =
+            releases::check_permissions(node.peers(), node.member_id, &node.auth(), &node.membership()).await
+    {
+        // A member that joins a cluster learns only now whether authentication is enabled there.
+        node.stop();
+        member.stop().await;
+        return Err(error.into());
+    }
+    let stopped = match first {
+        Some(stopped) => stopped,
+        None => {
+            member.peers.mark_known();
+            let (name, urls) = (config.name.clone(), client_urls.clone());
+            tokio::spawn(versions::publish_when_asked(node.clone(), name, urls, asked_before));
+            info!("ready to serve client requests");
+            clients.begin();
+            if !is_ready {
+                systemd.ready("serving clients");
+            }
+            let role = tokio::spawn(systemd.clone().show_role(node.clone()));
+            let stopped = tokio::select! {
+                _ = &mut removed => Stopped::Removed,
+                signal = signals.next() => Stopped::Signal(signal),
+            };
+            role.abort();
+            stopped
+        }
+    };
+    log_stop(stopped);
+    systemd.stopping();
+    signals.exit_on_second();
+    if first.is_none() {
+        member.transfer_leadership().await;
+    }
+    let mut stopping = std::pin::pin!(clients.stop());
+    let answered = async {
+        tokio::time::sleep(STREAMS_LIMIT).await;
+        let _ = tokio::time::timeout(ANSWERS_LIMIT, node.answered()).await;
+    };
+    let has_stopped = tokio::select! {
+        () = &mut stopping => true,
+        () = answered => false,
+    };
+    node.stop();
+    if !has_stopped {
+        let _ = tokio::time::timeout(CLOSING_LIMIT, stopping).await;
+    }
+    member.stop().await;
+    if let Some(traces) = traces {
+        traces.finish().await;
+    }
+    info!(name = %config.name, "data-dir" = %config.data_dir.display(), "closed etcd server");
+    Ok(stopped)
+}
+
+/// With the gate `SetMemberLocalAddr`: the address from which this member connects to others.
+fn local_address(config: &Config) -> Option<IpAddr> {
+    if !config.feature_gates.is_on("SetMemberLocalAddr") {
+        return None;
+    }
+    let urls = strings(&config.initial_advertise_peer_urls);
+    info!(
+        "advertise-peer-urls" = ?log::json(&urls),
+        "searching for a suitable member local address in AdvertisePeerURLs"
+    );
+    let found = config.initial_advertise_peer_urls.iter().find_map(Url::public_ip);
+    match found {
+        Some(address) => info!("LocalAddr" = %address, "setting member local address"),
+        None => warn!(
+            "advertise-peer-urls" = ?log::json(&urls),
+            "unable to set a member local address due to lack of suitable local addresses"
+        ),
+    }
+    found
+}
+
+fn log_stop(stopped: Stopped) {
+    let signal = match stopped {
+        Stopped::Signal(signal) => signal,
+        Stopped::Removed => {
+            warn!(error = REMOVED, "server error");
+            warn!("this member cannot start again; keep its data-dir until you know that the cluster has the data");
+            return;
+        }
+    };
+    let name = if signal == libc::SIGINT { "interrupt" } else { "terminated" };
+    info!(signal = %name, "received signal; shutting down");
+}

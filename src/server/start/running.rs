@@ -1,0 +1,296 @@
+//! Starts and stops a booted member: its threads, its transport and its background jobs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::{info, warn};
+
+use super::boot::{disk_root, hex, random_seed};
+use super::signals::end_process;
+use crate::ETCD_VERSION;
+use crate::member::apply::{Effect, Portions};
+use crate::member::boot::Booted;
+use crate::member::lease::min_ttl_s;
+use crate::member::membership::version::Version;
+use crate::member::nonce::Nonce;
+use crate::member::raft::Input;
+use crate::member::watch::Options as WatchOptions;
+use crate::net::dialer::Dialer;
+use crate::net::url::strings;
+use crate::os::open_files::Connections;
+use crate::ports::network::Network;
+use crate::server::api;
+use crate::server::auth::tokens::Tokens;
+use crate::server::auth::users::Users;
+use crate::server::cluster::peer_handler::{PeerHandler, follow_membership};
+use crate::server::cluster::reconfigure::Reconfigure;
+use crate::server::config::Config;
+use crate::server::jobs::backups::Backups;
+use crate::server::jobs::{cluster_version, compactor, corruption, first_election, quota, v2_expiry, versions};
+use crate::server::node::leases::Leases;
+use crate::server::node::snapshots::Snapshots;
+use crate::server::node::threads::{self, Inbox, Mailbox, MemberParts, MemberThreads, Pace, RealClock};
+use crate::server::node::{self, Node, registry, releases, space, watching};
+use crate::server::peer::{self, RemoteMember};
+use crate::server::pool::workers::Workers;
+use crate::server::telemetry::log::FATAL;
+
+/// Time limit for stopping the member's threads at shutdown.
+const STOP_LIMIT: Duration = Duration::from_millis(1_800);
+/// A leader whose disk has been full for this long transfers its leadership. The disk is also checked at this
+/// interval.
+const STEP_ASIDE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for the leadership transfer at shutdown.
+const TRANSFER_LIMIT: Duration = Duration::from_millis(1_000);
+/// The request timeout is this time plus two election timeouts, as in etcd.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A stream that requires a leader ends after this number of election timeouts without a leader.
+const LEADERLESS_ELECTIONS: u64 = 3;
+
+/// Resources that exist before the member boots.
+pub(super) struct Shell {
+    pub workers: Workers,
+    pub connections: Connections,
+    pub mailbox: Mailbox,
+    pub inbox: Inbox,
+    pub clock: RealClock,
+}
+
+/// The member's threads, and the handles that reach them.
+pub(super) struct Running {
+    pub node: Arc<Node>,
+    pub transport: peer::Transport,
+    pub peers: Arc<PeerHandler>,
+    pub reconfigure: Arc<Reconfigure>,
+    pub backups: Option<Arc<Backups>>,
+    threads: MemberThreads,
+}
+
+impl Running {
+    pub(super) fn start(
+        config: &Config,
+        dialer: Dialer,
+        mut booted: Booted,
+        remotes: Vec<RemoteMember>,
+        snapshots: Arc<Snapshots>,
+        shell: Shell,
+    ) -> Running {
+        let Shell { workers, connections, mailbox, inbox, clock } = shell;
+        let nonce = Nonce(random_seed());
+        booted.consensus.set_nonce(nonce);
+        space::log_quota(config.quota_backend_bytes);
+        booted.applier.set_quota(space::quota(config.quota_backend_bytes));
+        booted.applier.set_max_learners(Some(config.max_learners));
+        booted
+            .applier
+            .set_min_lease_ttl(min_ttl_s(config.election_ms / config.heartbeat_ms.max(1), config.heartbeat_ms));
+        booted.applier.set_portions(Portions {
+            compact_revisions: config.work.compaction_revisions,
+            batch_operations: config.work.batch_operations,
+        });
+        let first = booted.applier.start();
+        let view =
+            first.iter().find_map(|e| if let Effect::Publish { view, .. } = e { Some(view.clone()) } else { None });
+        let (watching, watch_inboxes) = watching::open_watching(&workers, watch_setup(config, &booted), clock);
+        let node = Arc::new(Node::new(node::Parts {
+            member_id: booted.member_id,
+            cluster_id: booted.cluster_id,
+            first_request_id: nonce.first_request_id(booted.member_id, booted.epoch),
+            max_request_bytes: config.max_request_bytes as usize,
+            request_timeout: request_timeout(config),
+            leaderless: Duration::from_millis(LEADERLESS_ELECTIONS * config.election_ms),
+            dialer: dialer.clone(),
+            mailbox: mailbox.clone(),
+            leases: Leases::new(config.election_ms, config.heartbeat_ms),
+            quota: config.quota_backend_bytes,
+            clock,
+            registries: registry::open_registries(&workers, &mailbox, clock),
+            watching,
+            view: view.expect("a member begins by publishing a view"),
+            membership: booted.applier.membership().clone(),
+            status: booted.consensus.status(),
+            stops_on_defrag: config.stops_on_defrag,
+            users: Users::new(
+                booted.applier.auth().clone(),
+                Tokens::new(config.auth_token.clone(), config.auth_token_ttl),
+                config.bcrypt_cost,
+            ),
+        }));
+        watching::serve_watching(&workers, &node, watch_inboxes);
+        // A new cluster starts at term 1 without a vote; a higher term or a vote shows that this member has taken
+        // part. If there are `remotes`, this member is joining a cluster, and has already asked them whether it has
+        // ever run.
+        let status = booted.consensus.status();
+        let took_part = status.term > 1 || status.vote != 0 || !remotes.is_empty();
+        let data_dir = disk_root(config);
+        let fatal = |message: &'static str| -> threads::Fatal {
+            let data_dir = data_dir.clone();
+            Arc::new(move |reason| {
+                tracing::error!(target: FATAL, { "data-dir" = data_dir, reason }, "{message}");
+                end_process(1);
+            })
+        };
+        let excluded = fatal("fatal: shutting down, this member must not take part in the cluster");
+        let handler = Arc::new(PeerHandler::new(mailbox, snapshots.clone(), took_part, excluded));
+        handler.set_node(node.clone());
+        let transport = peer::Transport::new(
+            peer::Config {
+                member_id: booted.member_id,
+                cluster_id: booted.cluster_id,
+                server_version: ETCD_VERSION.to_owned(),
+                min_cluster_version: Version::OLDEST_PEER.to_string(),
+                peer_urls: strings(&config.initial_advertise_peer_urls),
+                max_message_bytes: peer::DEFAULT_MAX_MESSAGE_BYTES,
+                max_connections: connections.peers,
+                dialer,
+                timeouts: config.peer_timeouts,
+            },
+            handler.clone(),
+        );
+        for remote in remotes {
+            transport.add_remote(remote.id, remote.peer_urls);
+        }
+        let reconfigure = Arc::new(Reconfigure {
+            node: node.clone(),
+            transport: transport.clone(),
+            strict: config.strict_reconfig_check,
+            max_learners: config.max_learners,
+            tick: Duration::from_millis(config.heartbeat_ms),
+        });
+        handler.set_reconfigure(reconfigure.clone());
+        let network: Arc<dyn Network> = Arc::new(transport.clone());
+        let pace = Pace {
+            tick: Duration::from_millis(config.heartbeat_ms),
+            commit: config.work.batch_interval,
+            compact: config.work.compaction_pause,
+        };
+        let parts = MemberParts::new(booted, first);
+        let threads = MemberThreads::start(
+            parts,
+            inbox,
+            node.clone(),
+            network,
+            snapshots,
+            clock,
+            pace,
+            fatal("fatal: shutting down to protect acknowledged data"),
+        );
+        let backups = config.backups.clone().map(|schedule| Arc::new(Backups::new(node.clone(), schedule)));
+        Running { node, transport, peers: handler, reconfigure, backups, threads }
+    }
+
+    /// Starts the background jobs, which end when the member stops.
+    pub(super) fn start_jobs(&self, config: &Config) {
+        let node = &self.node;
+        tokio::spawn(follow_membership(node.clone(), self.transport.clone()));
+        tokio::spawn(versions::log_cluster_version(node.clone()));
+        tokio::spawn(cluster_version::decide(node.clone()));
+        tokio::spawn(cluster_version::refuse_older_peers(node.clone(), self.transport.clone()));
+        if let Some(interval) = config.downgrade_check {
+            tokio::spawn(cluster_version::end_downgrades(node.clone(), interval));
+        }
+        if config.auto_promote_learners {
+            let reconfigure = self.reconfigure.clone();
+            tokio::spawn(async move { reconfigure.promote_learners().await });
+        }
+        tokio::spawn(quota::look_after(node.clone(), config.quota_auto_heal));
+        tokio::spawn(v2_expiry::run(node.clone()));
+        tokio::spawn(releases::look_after(node.clone()));
+        tokio::spawn(step_aside(node.clone(), self.transport.clone()));
+        let ticks = (config.election_ms / config.heartbeat_ms, config.initial_election_tick_advance);
+        let tick = Duration::from_millis(config.heartbeat_ms);
+        tokio::spawn(first_election::advance(node.clone(), self.transport.clone(), tick, ticks.0, ticks.1));
+        if config.bootstrap_defrag_bytes > 0 {
+            let (node, store, threshold) = (node.clone(), config.db_path(), config.bootstrap_defrag_bytes);
+            tokio::spawn(async move { node.defragment_at_start(store, threshold).await });
+        }
+        if let Some(interval) = config.compact_hash_check {
+            tokio::spawn(corruption::check_compactions(node.clone(), interval));
+        }
+        if let Some(retention) = config.auto_compaction {
+            tokio::spawn(compactor::run(node.clone(), retention));
+        }
+        if let Some(backups) = &self.backups {
+            tokio::spawn(backups.clone().run());
+        }
+        if config.corrupt_check_ms > 0 {
+            tokio::spawn(corruption::check_every(node.clone(), Duration::from_millis(config.corrupt_check_ms)));
+        }
+    }
+
+    /// Transfers leadership to the voter that has been connected the longest, so that clients need not wait for an
+    /// election.
+    pub(super) async fn transfer_leadership(&self) {
+        let local = self.node.member_id;
+        if self.node.status().leader != local {
+            return;
+        }
+        let Some(to) = transferee(&self.node, &self.transport) else {
+            info!("local-member-id" = %hex(local), "skipped leadership transfer: no other voting member is connected");
+            return;
+        };
+        info!("local-member-id" = %hex(local), "transferee-member-id" = %hex(to), "leadership transfer starting");
+        self.node.mailbox.consensus(Input::Transfer(to));
+        let mut leader = self.node.watch_leader();
+        let moved = tokio::time::timeout(TRANSFER_LIMIT, leader.wait_for(|id| *id != local && *id != 0)).await;
+        match moved {
+            Ok(_) => info!("local-member-id" = %hex(local), "leadership transfer finished"),
+            Err(_) => warn!("local-member-id" = %hex(local), "leadership transfer took too long; stopping without it"),
+        }
+    }
+
+    pub(super) async fn stop(self) {
+        self.node.stop();
+        let threads = self.threads;
+        let threads = tokio::task::spawn_blocking(move || threads.stop());
+        if tokio::time::timeout(STOP_LIMIT, threads).await.is_err() {
+            warn!("the member's threads did not stop in time; acknowledged data is in the log of a majority");
+        }
+        self.transport.stop();
+    }
+}
+
+/// The voter, other than this member, that has been connected the longest.
+fn transferee(node: &Node, transport: &peer::Transport) -> Option<u64> {
+    let membership = node.membership();
+    let voters = membership.members().filter(|m| m.id != node.member_id && !m.is_learner);
+    voters.filter_map(|m| Some((transport.active_since(m.id)?, m.id))).min().map(|(_, id)| id)
+}
+
+/// Transfers leadership to another member while this one cannot write because its disk is full.
+async fn step_aside(node: Arc<Node>, transport: peer::Transport) {
+    let mut stopping = node.watch_stopping();
+    loop {
+        tokio::select! {
+            _ = tokio::time::sleep(STEP_ASIDE_INTERVAL) => {}
+            _ = stopping.changed() => return,
+        }
+        let lacks = node.disk_space.lacking().is_some_and(|(lasting, _)| lasting >= STEP_ASIDE_INTERVAL);
+        if lacks
+            && node.status().leader == node.member_id
+            && let Some(to) = transferee(&node, &transport)
+        {
+            info!("transferee-member-id" = %hex(to), "disk full on the leader: leadership transfer starting");
+            node.mailbox.consensus(Input::Transfer(to));
+        }
+    }
+}
+
+fn watch_setup(config: &Config, booted: &Booted) -> watching::Setup {
+    watching::Setup {
+        options: WatchOptions {
+            progress_interval_ms: config.watch_progress_interval_ms,
+            fragment_bytes: (config.max_request_bytes as usize).saturating_add(api::GRPC_OVERHEAD_BYTES),
+            ..WatchOptions::default()
+        },
+        // The seed for the jitter of progress notifications. It differs between members, and between two boots of the
+        // same member.
+        seed: booted.member_id ^ booted.epoch,
+        leaderless_ms: LEADERLESS_ELECTIONS * config.election_ms,
+    }
+}
+
+pub(super) fn request_timeout(config: &Config) -> Duration {
+    REQUEST_TIMEOUT + Duration::from_millis(2 * config.election_ms)
+}

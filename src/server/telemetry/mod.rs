@@ -1,0 +1,22 @@
+//! What a process reports about itself. Every other part may report here, so nothing here reads their state.
+//!
+//! ```text
+//! log, log_file   the log in zap's formats, and its rotation
+//! metrics         the counters of `/metrics`
+//! traces          spans for an OpenTelemetry collector
+//! profile         CPU profiles
+//! slow            warnings about slow requests
+//! slow_requests   the last slow requests, for the status page
+//! stages          the stage in which a slow request spent its time
+//! request_text    requests as text, without their values
+//! ```
+
+pub mod log;
+pub mod log_file;
+pub mod metrics;
+pub(crate) mod profile;
+pub mod request_text;
+pub(crate) mod slow;
+pub(crate) mod slow_requests;
+pub(crate) mod stages;
+pub mod traces;
