@@ -1,72 +1,73 @@
 //! Lockstep, a replacement for etcd: deterministic state machines, which are tested in simulation.
 //!
-//! A module depends only on modules below it in this list, which `tests/tidy.rs` enforces:
+//! This crate is the library's supported API. A path that a release has offered here keeps compiling in every later
+//! release. The crates behind it, such as `lockstep-core` and `lockstep-server`, make no such promise.
 //!
-//! ```text
-//! proxy/              etcd's proxies, which use the server's connections, pages and log
-//! server/   ctl/      the asynchronous code: sockets, files, clocks, threads
-//! offline/            tools for data directories of stopped members and for certificates, used by `ctl`
-//! client/             a client of etcd's API, used by `ctl` and `proxy`, and by `server` for discovery
-//! net/                addresses and connections
-//! os/                 the operating system: files, limits, error texts
-//! pflag.rs            command lines as those of etcdctl and of etcd's proxies
-//! golang/             Go's text formats, as etcd and etcdctl print them
-//! member/             one member as synchronous state machines: step(now, input) -> effects
-//! interop/            etcd's files: its database, snapshots and write-ahead log
-//! mvcc/               revisions, the key index and views; the store, which uses redb
-//! wal/                the write-ahead log
-//! ports/              Clock, Network, Disk, Dice: a member's interfaces to its environment
-//! ```
+//! | to | use | feature |
+//! | --- | --- | --- |
+//! | drive a member from an event loop of your own | [`member`], with your own [`ports`] | |
+//! | use the store or the log alone | [`mvcc`], [`wal`] | |
+//! | read and write etcd's files | [`interop`] | |
+//! | build and read etcd's messages | [`proto`] | |
+//! | run a server or a proxy in your process | [`server`], [`proxy`] | `server` |
+//! | call a cluster | [`client`], with connections from [`net`] | `server` or `ctl` |
+//! | run a command of `lockstepctl` | [`ctl`] | `ctl` |
+//! | restore, import or inspect a data directory | [`offline`] | `ctl` |
 //!
-//! Every module may use [`calendar`] for dates, and [`mod@mutation`] and [`marks`], with which the simulator checks how
-//! thorough its tests are. Without the feature `simulation`, the last two add nothing to the program.
+//! Both features are on by default. Without them, the library has no clock, socket or thread. The crate `lockstep-sim`
+//! simulates whole clusters.
 
-#[macro_use]
-pub mod mutation;
-mod mutation_groups;
-#[macro_use]
-pub mod marks;
+mod released;
 
-pub mod base64;
-pub mod calendar;
+#[doc(inline)]
+pub use lockstep_core::{CLUSTER_VERSION, ETCD_VERSION, VERSION, mvcc, ports, wal};
 #[cfg(any(feature = "server", feature = "ctl"))]
-#[allow(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod client;
-#[cfg(feature = "ctl")]
-#[allow(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod ctl;
-#[cfg(any(feature = "server", feature = "ctl"))]
-#[allow(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod golang;
-pub mod interop;
-pub mod member;
-pub mod mvcc;
-#[cfg(any(feature = "server", feature = "ctl"))]
-#[allow(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod net;
-#[cfg(feature = "ctl")]
-#[allow(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod offline;
-#[cfg(any(feature = "server", feature = "ctl"))]
-#[allow(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod os;
-#[cfg(any(feature = "server", feature = "ctl"))]
-#[allow(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod pflag;
-pub mod ports;
-#[cfg(feature = "server")]
-#[allow(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod proxy;
-#[cfg(feature = "server")]
-#[allow(clippy::disallowed_types, clippy::disallowed_methods)]
-pub mod server;
-pub mod wal;
-
+#[doc(inline)]
+pub use lockstep_host::{client, net};
 pub use lockstep_proto as proto;
 
-/// The etcd release whose API, errors and defaults this build implements.
-pub const ETCD_VERSION: &str = "3.7.5";
-/// The cluster version when all members run this build.
-pub const CLUSTER_VERSION: &str = "3.7.0";
-/// The version of Lockstep itself.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+#[cfg(feature = "ctl")]
+pub use self::released::offline;
+#[doc(hidden)]
+pub use self::released::top::*;
+pub use self::released::{interop, member};
+
+/// The commands of `lockstepctl`.
+#[cfg(feature = "ctl")]
+pub mod ctl {
+    pub use lockstep_ctl::{code, program_name, run};
+
+    #[doc(hidden)]
+    pub use crate::released::ctl::*;
+}
+
+/// etcd's proxies.
+#[cfg(feature = "server")]
+pub mod proxy {
+    pub use lockstep_proxy::{main, v2};
+
+    #[doc(hidden)]
+    pub use crate::released::proxy::*;
+}
+
+/// One member with a real clock, real sockets and real files.
+#[cfg(feature = "server")]
+pub mod server {
+    pub use lockstep_server::start::run;
+
+    #[doc(hidden)]
+    pub use crate::released::server::*;
+
+    /// Reads flags, variables and files.
+    pub mod config {
+        pub use lockstep_server::config::{Config, Failed, Loaded, Note, Stop, load};
+
+        #[doc(hidden)]
+        pub use crate::released::config::*;
+    }
+
+    /// From the arguments of a process to its exit code.
+    pub mod start {
+        pub use lockstep_server::start::{main, main_of};
+    }
+}

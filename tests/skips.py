@@ -1,4 +1,4 @@
-"""Reports a test that does not run, by the rule of tests/it/util/skip.rs."""
+"""Reports a test that does not run, by the rule of tests/core/util/skip.rs."""
 
 import os
 import pathlib

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::server::config::file;
+use lockstep_server::config::file;
 use lockstep_fuzz::encodings;
 
 fuzz_target!(|data: &[u8]| encodings::check(data, read));

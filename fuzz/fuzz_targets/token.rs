@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::server::tokens::claims::{Claims, Unverified};
+use lockstep_server::auth::tokens::claims::{Claims, Unverified};
 
 fuzz_target!(|data: &[u8]| {
     if let Some(token) = std::str::from_utf8(data).ok().and_then(Unverified::parse) {

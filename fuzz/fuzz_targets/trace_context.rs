@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::server::traces::context::{TraceParent, trace_state};
+use lockstep_server::telemetry::traces::context::{TraceParent, trace_state};
 
 fuzz_target!(|data: &[u8]| {
     if let Some(parent) = TraceParent::parse(data) {

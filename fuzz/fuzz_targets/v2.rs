@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use libfuzzer_sys::fuzz_target;
 use lockstep::member::v2::{Rows, State};
-use lockstep::server::http::v2::form::{Form, is_form, unescape};
+use lockstep_server::v2::form::{Form, is_form};
+use lockstep::golang::unescape_url as unescape;
 use lockstep_proto::etcdserverpb::V2Request;
 use prost::Message;
 

@@ -34,3 +34,7 @@ pub mod v3electionpb {
 pub mod health {
     include!("generated/grpc.health.v1.rs");
 }
+
+/// The error of a call.
+#[cfg(feature = "grpc")]
+pub use tonic::Status;

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use lockstep::ports::dice::Dice;
+use lockstep_core::ports::dice::Dice;
 
-use crate::fault::{Words, parse_time_us, print_time};
 use crate::random::{Purpose, Random};
+use crate::words::{Words, parse_time_us, print_time};
 
 /// A point of a run at which a choice is made. Each comment says what the value of the choice means. Times are in
 /// microseconds, and all numbers are counted from 1.

@@ -7,12 +7,12 @@
 //! temporary offset ([`Clock::shift`]) or make the clock jump permanently ([`Clock::jump`]). Faults of the same
 //! type add up, and a fault that ends undoes only its own effect.
 //!
-//! Readings never go back, as the contract of the port requires ([`lockstep::ports::clock`]). When a fault sets the
-//! clock back, the clock stands still until its new time has caught up with the last reading.
+//! Readings never go back, as the contract of the port requires ([`lockstep_core::ports::clock`]). When a fault sets
+//! the clock back, the clock stands still until its new time has caught up with the last reading.
 //!
 //! A reading depends only on the virtual time and the faults before it, never on who reads the clock or how often.
 
-use lockstep::ports::clock::Instant;
+use lockstep_core::ports::clock::Instant;
 
 /// The reading at the start of a run. It is greater than any offset by which a fault sets a clock back, so that
 /// readings stay positive.

@@ -19,8 +19,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::fault::Words;
 use crate::ops::{LeaseOp, LockOp, OpAnswer, UserOp, V2Op, WatchOp};
+use crate::words::Words;
 
 /// Stands for "no such key" in scenario files and traces. It is not allowed as a value.
 const ABSENT: &str = "-";

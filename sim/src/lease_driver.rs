@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep::member::lease::{Change, Effect, Keeper, Renewal, Settings, TimeToLive};
-use lockstep::member::raft::Status;
-use lockstep::ports::clock::Instant;
+use lockstep_core::member::lease::{Change, Effect, Keeper, Renewal, Settings, TimeToLive};
+use lockstep_core::member::raft::Status;
+use lockstep_core::ports::clock::Instant;
 
 /// A lease keeper with the state of the thread that drives it.
 pub struct Keeping {
@@ -51,7 +51,7 @@ impl Keeping {
     /// revoke or checkpoint a lease. Must be called at regular intervals.
     pub fn beat(&mut self, now: Instant, status: &Status) {
         let is_news =
-            self.keeper.leads() != (status.role == lockstep::member::raft::Role::Leader).then_some(status.term);
+            self.keeper.leads() != (status.role == lockstep_core::member::raft::Role::Leader).then_some(status.term);
         self.is_due |= is_news || self.keeper.wake_at(now).is_some_and(|at| at <= now);
     }
 

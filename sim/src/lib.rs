@@ -10,7 +10,7 @@
 //! disk      an in-memory disk with realistic crashes          disk/
 //! member    one member, driven stage by stage                 member/ watch_driver.rs lease_driver.rs
 //! quiet     a cluster for tests of a single failure           quiet_cluster.rs
-//! scripted  a cluster that only a script drives               scripted_cluster.rs   (the scripts in tests/it/core)
+//! scripted  a cluster that only a script drives               scripted_cluster.rs   (tests/core/scripts)
 //! scenario  runs as text files, and their minimization        scenario.rs shrink/
 //! explain   pictures of runs                                  explain/ timeline.rs
 //! notation  etcd's notation for messages and entries          notation.rs
@@ -31,6 +31,7 @@ pub mod fault;
 pub mod history;
 pub mod knobs;
 pub mod lease_driver;
+pub mod links;
 pub mod marks;
 pub mod member;
 pub mod network;
@@ -52,5 +53,6 @@ pub mod shrink;
 pub mod timeline;
 pub mod trace;
 pub mod watch_driver;
+pub mod words;
 pub mod workload;
 pub mod world;

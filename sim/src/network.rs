@@ -31,8 +31,8 @@ use std::collections::BTreeMap;
 use lockstep_proto::raftpb::{Message, MessageType};
 
 use crate::choices::{Choices, Point};
-use crate::fault::links::Links;
 use crate::knobs::Knobs;
+use crate::links::Links;
 use crate::random::Random;
 
 /// What happens to a message that is sent.

@@ -6,13 +6,13 @@
 
 use std::fmt::Write;
 
-use lockstep::member::raft::{Persist, Role, Stamp, Status};
+use lockstep_core::member::raft::{Persist, Role, Stamp, Status};
 use lockstep_proto::etcdserverpb::{Compare, InternalRaftRequest, RequestOp, ResponseOp, request_op, response_op};
 use lockstep_proto::raftpb::{ConfChange, Entry, EntryType, HardState, Message, MessageType};
 use prost::Message as _;
 
-use lockstep::member::apply::Response;
-use lockstep::member::error::EtcdError;
+use lockstep_core::member::apply::Response;
+use lockstep_core::member::error::EtcdError;
 
 /// If a message has more entries than this, only its first and last entry are printed, and the number of entries
 /// between them.

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use lockstep::member::apply::Response;
-use lockstep::member::error::EtcdError;
-use lockstep::member::raft::{Input, Role, Stamp};
-use lockstep::mvcc::read::{RangeOptions, Read};
-use lockstep::ports::clock::Instant;
+use lockstep_core::member::apply::Response;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::raft::{Input, Role, Stamp};
+use lockstep_core::mvcc::read::{RangeOptions, Read};
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::mvccpb::KeyValue;
 use lockstep_proto::raftpb::Message;

@@ -3,10 +3,10 @@
 //! The requests are exactly those that a client library sends, without any additional information for the
 //! simulator. A response that does not match its request is a bug of the product and ends the run.
 
-use lockstep::member::apply::Response;
-use lockstep::member::error::{Code, EtcdError};
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::{Error, RangeOptions, Read};
+use lockstep_core::member::apply::Response;
+use lockstep_core::member::error::{Code, EtcdError};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{Error, RangeOptions, Read};
 use lockstep_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp,
     ResponseHeader, TxnRequest, TxnResponse, compare, request_op, response_op,

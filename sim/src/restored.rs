@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use lockstep::interop::restore::NewCluster;
-use lockstep::interop::store::{self, Export, For};
-use lockstep::member::boot::{self, STORE_PATH, WAL_DIR};
-use lockstep::member::nonce::Nonce;
-use lockstep::member::raft::Stamp;
-use lockstep::ports::disk::Disk;
-use lockstep::wal::{Metadata, Wal};
+use lockstep_core::interop::restore::NewCluster;
+use lockstep_core::interop::store::{self, Export, For};
+use lockstep_core::member::boot::{self, STORE_PATH, WAL_DIR};
+use lockstep_core::member::nonce::Nonce;
+use lockstep_core::member::raft::Stamp;
+use lockstep_core::ports::disk::Disk;
+use lockstep_core::wal::{Metadata, Wal};
 use lockstep_proto::raftpb::{Entry, HardState};
 
 use crate::disk::MemDisk;

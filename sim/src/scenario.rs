@@ -23,12 +23,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
-use lockstep::mutation::Mutation;
+use lockstep_core::mutation::Mutation;
 
 use crate::choices::{Exception, Point};
-use crate::fault::{self, Fault, Words, parse_time_us};
+use crate::fault::{self, Fault};
 use crate::history::Operation;
 use crate::knobs::Knobs;
+use crate::words::{Words, parse_time_us};
 use crate::workload;
 
 /// The largest cluster that a scenario may have.

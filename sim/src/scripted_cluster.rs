@@ -1,7 +1,7 @@
 //! A cluster that only a script drives: every tick, delivery, fsync and crash is a command.
 //!
 //! [`ScriptedCluster::run`] executes one command and returns what happened, in etcd's notation. The scripts in
-//! `tests/it/core` use it; [`ScriptedCluster::HELP`] documents the commands.
+//! `tests/core/scripts` use it; [`ScriptedCluster::HELP`] documents the commands.
 //!
 //! After each command, the consensus stage of each affected member processes its inputs at once, without a command
 //! of its own. The other steps of a member are commands: append, fsync, apply, and the store's commit. So a script
@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write;
 use std::sync::Arc;
 
-use lockstep::member::membership::{ChangeContext, Member};
-use lockstep::member::raft::{Input, Role};
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::{RangeOptions, Read};
-use lockstep::ports::clock::Instant;
-use lockstep::ports::dice::SeededDice;
+use lockstep_core::member::membership::{ChangeContext, Member};
+use lockstep_core::member::raft::{Input, Role};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{RangeOptions, Read};
+use lockstep_core::ports::clock::Instant;
+use lockstep_core::ports::dice::SeededDice;
 use lockstep_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestOp, TxnRequest, compare,
     request_op,
@@ -568,7 +568,7 @@ quiet COMMAND                  without output";
         let to = self.down(id)?.member.disk().clone();
         let below = |file: &String| file.starts_with(path);
         for file in to.files().iter().filter(|f| below(f)) {
-            lockstep::ports::disk::Disk::remove(&to, file).map_err(|e| e.to_string())?;
+            lockstep_core::ports::disk::Disk::remove(&to, file).map_err(|e| e.to_string())?;
         }
         for file in from.files().iter().filter(|f| below(f)) {
             let contents = from.contents(file).map_err(|e| e.to_string())?;

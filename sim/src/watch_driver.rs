@@ -8,11 +8,11 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use lockstep::member::apply::Change;
-use lockstep::member::watch::{Effect, Input, Options, Response, StreamId, Totals, Watchers};
-use lockstep::mvcc::View;
-use lockstep::ports::clock::Instant;
-use lockstep::sometimes;
+use lockstep_core::member::apply::Change;
+use lockstep_core::member::watch::{Effect, Input, Options, Response, StreamId, Totals, Watchers};
+use lockstep_core::mvcc::View;
+use lockstep_core::ports::clock::Instant;
+use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::WatchRequest;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;

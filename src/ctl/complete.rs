@@ -4,9 +4,9 @@
 //!
 //! Candidates come from the command tree and the flag tables; no server is contacted.
 
-use super::flags::{Flag, Kind};
-use super::tree::{self, Command};
+use crate::flags::{Flag, Kind};
 use crate::offline::pki::issue;
+use crate::tree::{self, Command};
 
 /// The hidden command that the completion scripts run.
 pub const COMMAND: &str = "__complete";

@@ -1,13 +1,14 @@
 //! `--discovery-srv`: finds the endpoints of a cluster in DNS.
 
-use super::client::runtime;
-use super::flags::Flags;
-use super::{Failure, code, say_error};
-use crate::client::discovery::discover;
+use lockstep_host::client::discovery::discover;
+
+use crate::client::runtime;
+use crate::flags::Flags;
+use crate::{Failure, code, say_error};
 
 /// Returns the endpoints in the DNS records of `--discovery-srv`. Without this flag, or if all of them are ignored,
 /// returns the values of `--endpoints`.
-pub fn endpoints(flags: &Flags) -> Result<Vec<String>, Failure> {
+pub(crate) fn endpoints(flags: &Flags) -> Result<Vec<String>, Failure> {
     let domain = flags.text("discovery-srv");
     if !domain.is_empty() {
         let found = discovered(&domain, &flags.text("discovery-srv-name"), flags.bool("insecure-discovery"));
@@ -21,7 +22,7 @@ pub fn endpoints(flags: &Flags) -> Result<Vec<String>, Failure> {
 
 /// Returns the endpoints in the records of `domain`. Unless `accepts_insecure` is set, ignores those without TLS, and
 /// says so.
-pub fn discovered(domain: &str, name: &str, accepts_insecure: bool) -> Result<Vec<String>, String> {
+pub(crate) fn discovered(domain: &str, name: &str, accepts_insecure: bool) -> Result<Vec<String>, String> {
     let found = runtime().block_on(discover(domain, name))?;
     let mut found: Vec<String> = found.into_iter().map(|found| found.endpoint).collect();
     found.retain(|endpoint| {

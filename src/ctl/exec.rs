@@ -6,11 +6,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus, Stdio};
 
+use lockstep_host::golang::quote;
+use lockstep_host::os::errno_text;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::{Failure, code};
-use crate::golang::quote;
-use crate::os::errno_text;
+use crate::{Failure, code};
 
 /// A failed command.
 #[derive(Debug)]

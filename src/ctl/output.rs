@@ -18,8 +18,8 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::{emit, say_error};
 use crate::offline::file::reason;
+use crate::{emit, say_error};
 
 /// A chain of more symbolic links than this is considered a cycle.
 const LINKS_MAX: usize = 40;

@@ -7,8 +7,9 @@ use std::io::IsTerminal;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::say_error_bytes;
-use crate::golang::human_bytes;
+use lockstep_host::golang::human_bytes;
+
+use crate::say_error_bytes;
 
 /// The time between two updates of a display.
 pub const REFRESH: Duration = Duration::from_millis(200);

@@ -6,10 +6,11 @@
 //!
 //! The tree has only names, flag tables, texts and function pointers. The functions are in `commands/`.
 
-use super::flags::{Flag, Kind};
-use super::{Action, Failure, emit};
-use crate::golang::quote;
-use crate::os::text::distance;
+use lockstep_host::golang::quote;
+use lockstep_host::os::text::distance;
+
+use crate::flags::{Flag, Kind};
+use crate::{Action, Failure, emit};
 
 /// A command, or a group of commands.
 #[derive(Debug)]
@@ -147,8 +148,8 @@ pub fn help_topic(root: &'static Command, program: &str, words: &[Vec<u8>]) -> R
         Ok(found) => emit(help(&found.path, program).as_bytes()),
         Err(_) => {
             let topic = words.iter().map(|word| format!("`{}`", String::from_utf8_lossy(word)));
-            super::say_error(&format!("Unknown help topic [{}]", topic.collect::<Vec<_>>().join(" ")));
-            super::say_error_bytes(help(&[root], program).as_bytes());
+            crate::say_error(&format!("Unknown help topic [{}]", topic.collect::<Vec<_>>().join(" ")));
+            crate::say_error_bytes(help(&[root], program).as_bytes());
         }
     }
     Ok(())
@@ -168,8 +169,8 @@ pub fn help(path: &[&'static Command], program: &str) -> String {
     if path.len() == 1 {
         text.push_str(&format!(
             "VERSION:\n\t{}\n\nAPI VERSION:\n\t{}\n\n",
-            super::version(program),
-            super::API_VERSION
+            crate::version(program),
+            crate::API_VERSION
         ));
     }
     if !command.children.is_empty() {

@@ -5,18 +5,18 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::golang::format_duration;
-use crate::pflag::{Flag, Flags, Kind, flag_short};
-use crate::server::telemetry::log::{self, LogConfig, LogLevel};
+use lockstep_host::golang::format_duration;
+use lockstep_host::pflag::{Flag, Flags, Kind, flag_short};
+use lockstep_server::telemetry::log::{self, LogConfig, LogLevel};
 
 /// A proxy. Its only command is `start`.
-pub struct Group {
+pub(crate) struct Group {
     pub name: &'static str,
     pub short: &'static str,
     pub start: Command,
 }
 
-pub struct Command {
+pub(crate) struct Command {
     pub short: &'static str,
     pub flags: &'static [Flag],
     /// Runs the proxy until it is stopped.
@@ -39,7 +39,7 @@ impl From<String> for Refusal {
 
 impl Group {
     /// `args` is the whole command line, and `words` what follows the name of the proxy.
-    pub fn execute(&self, args: &[OsString], words: &[Vec<u8>]) -> ExitCode {
+    pub(crate) fn execute(&self, args: &[OsString], words: &[Vec<u8>]) -> ExitCode {
         let program = Path::new(&args[0]).file_name().unwrap_or_default().to_string_lossy().into_owned();
         let (is_start, words) = match position_of_command(words) {
             Some(at) if words[at] == b"start" => (true, [&words[..at], &words[at + 1..]].concat()),
@@ -139,7 +139,7 @@ fn default_of(flag: &Flag) -> String {
 }
 
 /// A duration as the log of etcd has it.
-pub fn shown(duration: std::time::Duration) -> String {
+pub(crate) fn shown(duration: std::time::Duration) -> String {
     format_duration(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 

@@ -7,20 +7,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_host::client::discovery::{Found, discover};
+use lockstep_host::net::dialer::{Address, Dialer};
+use lockstep_host::net::tls::{Client, ClientSettings, Protocol, Settings};
+use lockstep_host::pflag::Flags;
+use lockstep_server::telemetry::log;
 use tracing::{info, warn};
-
-use crate::client::discovery::{Found, discover};
-use crate::net::dialer::{Address, Dialer};
-use crate::net::tls::{Client, ClientSettings, Protocol, Settings};
-use crate::pflag::Flags;
-use crate::server::telemetry::log;
 
 /// How long an endpoint may take to answer.
 const DIAL_LIMIT: Duration = Duration::from_secs(5);
 
 /// Returns the endpoints that the flags of a proxy lead to. `trusted_ca` is the file with the CAs of the cluster. The
 /// list is empty without `--discovery-srv`, and if no endpoint can be used.
-pub async fn endpoints(flags: &Flags, trusted_ca: &str) -> Result<Vec<Found>, String> {
+pub(crate) async fn endpoints(flags: &Flags, trusted_ca: &str) -> Result<Vec<Found>, String> {
     let domain = flags.text("discovery-srv");
     if domain.is_empty() {
         return Ok(Vec::new());

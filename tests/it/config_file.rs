@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use lockstep::server::config::flags::Status;
-use lockstep::server::config::{self, Config, Loaded, Note, Stop};
+use lockstep_server::config::flags::Status;
+use lockstep_server::config::{self, Config, Loaded, Note, Stop};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -11,7 +11,7 @@ use lockstep::net::srv::message::{Query, is_truncated};
 use lockstep::net::srv::resolv_conf::ResolvConf;
 use lockstep::net::srv::{Record, is_domain_name};
 use lockstep::proto::etcdserverpb::{PutRequest, RangeRequest};
-use lockstep::server::config;
+use lockstep_server::config;
 use proptest::collection::vec;
 use proptest::prelude::*;
 

@@ -6,9 +6,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use lockstep::member::membership::ids::{cluster_id, member_id};
-use lockstep::server::config::{self, Config, Note, Stop};
-use lockstep::server::log::{LogFormat, LogLevel, LogOutput};
-use lockstep::server::tokens::Settings;
+use lockstep_server::auth::tokens::Settings;
+use lockstep_server::config::{self, Config, Note, Stop};
+use lockstep_server::telemetry::log::{LogFormat, LogLevel, LogOutput};
 use serde_json::Value;
 
 use crate::util::oracle::Etcd;

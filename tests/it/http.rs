@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep::calendar::http_date;
-use lockstep::server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
-use lockstep::server::http::{self, AlarmType, Answer, Health};
-use lockstep::server::threads::workers::Workers;
+use lockstep_server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
+use lockstep_server::http::{self, AlarmType, Answer, Health};
+use lockstep_server::pool::workers::Workers;
 use tokio::sync::watch;
 
 use crate::util::load::wait_until;
@@ -98,7 +98,7 @@ fn serve(member: Fake) -> Served {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (stop, stopped) = watch::channel(false);
     let _inside = runtime.enter();
-    let url = lockstep::server::config::Url::parse("http://127.0.0.1:0").unwrap();
+    let url = lockstep::net::url::Url::parse("http://127.0.0.1:0").unwrap();
     let listener = Listener::bind(&url, SocketOptions::default()).unwrap();
     let address = listener.address().to_string();
     let app = http::router(Arc::new(member), Duration::from_millis(200)).fallback(http::fallback);

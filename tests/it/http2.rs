@@ -12,10 +12,10 @@ use axum::Router;
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
-use lockstep::server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
-use lockstep::server::threads::workers::Workers;
 use lockstep_http2::hpack::{Decoder, Encoder, Field, Malformed, Name};
 use lockstep_http2::{Answer, Answering, Connection, Head, Options, Received, Service};
+use lockstep_server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
+use lockstep_server::pool::workers::Workers;
 use proptest::prelude::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
@@ -441,7 +441,7 @@ fn literal(first: u8, bits: u8, index: usize, value: &[u8]) -> Vec<u8> {
 fn a_server_accepts_every_authority() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let _inside = runtime.enter();
-    let url = lockstep::server::config::Url::parse("http://127.0.0.1:0").unwrap();
+    let url = lockstep::net::url::Url::parse("http://127.0.0.1:0").unwrap();
     let listener = Listener::bind(&url, SocketOptions::default()).unwrap();
     let address = listener.address().to_string();
     let options = ServeOptions {

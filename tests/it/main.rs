@@ -1,16 +1,9 @@
 //! Integration tests of the public surface: programs, sockets, files. All tests are in one binary, so that only one
 //! binary has to be linked.
-#![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
 mod backups;
 mod big_reads;
-mod calendar;
-mod checkers;
-mod checkers_of_sessions;
 mod config_file;
-mod core;
-mod corruption;
-mod crash_every_op;
 mod ctl_conformance;
 mod ctl_tls;
 mod ctl_v2;
@@ -20,18 +13,12 @@ mod deployments;
 mod differential;
 mod discovery;
 mod disk_contract;
-mod disk_faults;
 mod durability;
-mod entries;
-mod explain;
 mod export;
-mod faults;
 mod flags;
 mod gateway;
-mod go_sort;
 mod health;
 mod hostile_clients;
-mod hostile_peers;
 mod http;
 mod http2;
 mod http_to_https;
@@ -42,7 +29,6 @@ mod kubernetes;
 mod kv;
 mod lease;
 mod limits;
-mod linearizability;
 mod lock;
 mod long_ranges;
 mod membership;
@@ -51,7 +37,6 @@ mod metrics;
 mod mirror;
 mod mixed;
 mod monitoring;
-mod mvcc;
 mod mvcc_oracle;
 mod odd_settings;
 mod offline;
@@ -67,14 +52,11 @@ mod pki;
 mod processes;
 mod proxy;
 mod queue;
-mod read_errors;
 mod recovery;
 mod rotation;
 mod runbook;
-mod scenarios;
 mod server_tls;
 mod sim_program;
-mod simulation;
 mod snapshot;
 mod space;
 mod status;
@@ -86,13 +68,9 @@ mod util;
 mod v2;
 mod v2_data;
 mod wal;
-mod watch;
 mod watch_server;
 mod websocket;
 mod who_leads;
-mod zoo;
 
 #[path = "../released/mod.rs"]
 mod released;
-#[path = "../tidy.rs"]
-mod tidy;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lockstep::server::config::{self, Note};
+use lockstep_server::config::{self, Note};
 
 use crate::util::oracle::Etcd;
 use crate::util::process::{Port, http_get};

@@ -23,12 +23,12 @@ use lockstep::proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
     RangeRequest, StatusRequest,
 };
-use lockstep::server::config;
-use lockstep::server::request_text::text;
 use lockstep_proto::health::health_check_response::ServingStatus;
 use lockstep_proto::health::health_client::HealthClient;
 use lockstep_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use lockstep_proto::schema;
+use lockstep_server::config;
+use lockstep_server::telemetry::request_text::text;
 use proptest::prelude::*;
 use serde_json::Value;
 use tonic::transport::Endpoint;

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use lockstep::server::config::{self, Note, defs, flags::env_name};
+use lockstep_server::config::flags::env_name;
+use lockstep_server::config::{self, Note, defs};
 use tempfile::TempDir;
 
 use crate::util::oracle::missing;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use lockstep::net::dialer::Dialer;
 use lockstep::proto::raftpb::{Entry, Message, MessageType};
-use lockstep::server::peer::{
+use lockstep_server::peer::{
     Chunks, Config, Handler, Listener, PeerUrl, RemoteMember, Taking, Timeouts, Transport, get_cluster_from_peers,
     get_version,
 };

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use lockstep::net::dialer::Dialer;
 use lockstep::proto::etcdserverpb::InternalRaftRequest;
 use lockstep::proto::raftpb::{Entry, Message, MessageType};
-use lockstep::server::peer::{
+use lockstep_server::peer::{
     Chunks, Config, Handler, Taking, Timeouts, Transport, get_cluster_from_peers, get_version,
 };
 use prost::Message as _;

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::hmac;
-use lockstep::server::passwords::{self, HashError};
-use lockstep::server::tokens::claims::{Claims, Unverified, encode};
-use lockstep::server::tokens::{AssignError, Owner, Settings, Tokens};
+use lockstep_server::auth::passwords::{self, HashError};
+use lockstep_server::auth::tokens::claims::{Claims, Unverified, encode};
+use lockstep_server::auth::tokens::{AssignError, Owner, Settings, Tokens};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use rcgen::{

@@ -15,8 +15,8 @@
 //! the store, such as members and conf state, are compared only at the end, by [`super::hash_kv`]. Data that a
 //! damaged disk makes unreadable is skipped.
 
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::{Read, Revision};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{Read, Revision};
 
 use super::digest::Digest;
 use super::{Checker, Objection, PerMember, Seen, object};

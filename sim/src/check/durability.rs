@@ -21,8 +21,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep::mvcc::read::{Error, RangeOptions, Read, Revision};
-use lockstep::mvcc::{Row, View};
+use lockstep_core::mvcc::read::{Error, RangeOptions, Read, Revision};
+use lockstep_core::mvcc::{Row, View};
 use lockstep_proto::raftpb::Entry;
 
 use super::expected_log::Mirror;

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use lockstep::member::raft::{Role, Status};
+use lockstep_core::member::raft::{Role, Status};
 use lockstep_proto::raftpb::HardState;
 
 use super::{Checker, Objection, PerMember, Seen, is_majority, object};

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use lockstep::member::raft::Persist;
+use lockstep_core::member::raft::Persist;
 use lockstep_proto::raftpb::Entry;
 
 /// The terms of a log's entries from the index `first` on. Earlier entries were released from the log or replaced

@@ -4,7 +4,7 @@
 //! Only a world with the knob `former_clients` has such a past. Within one cluster, [`super::at_most_once`] finds
 //! repeated request ids.
 
-use lockstep::member::raft::Stamp;
+use lockstep_core::member::raft::Stamp;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::{Entry, EntryType};
 use prost::Message;

@@ -8,8 +8,8 @@
 //! Only members with the same applied index are compared; [`super::liveness`] checks that all members have the same
 //! applied index. [`super::applied_hash`] compares hashes during the run.
 
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::{Error, Read};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{Error, Read};
 
 use super::{Checker, Objection, Seen, object};
 

@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::{RangeOptions, Read};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{RangeOptions, Read};
 
 use super::{Checker, Objection, Seen, object_naming};
 use crate::history::{Operation, Outcome};

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use lockstep::member::raft::{Role, Status};
+use lockstep_core::member::raft::{Role, Status};
 
 use super::expected_log::Terms;
 use super::{Checker, Objection, PerMember, Seen, object};

@@ -20,11 +20,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use lockstep::member::raft::{Role, Status};
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::{RangeOptions, Read};
-use lockstep::ports::clock::Instant;
-use lockstep::sometimes;
+use lockstep_core::member::raft::{Role, Status};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{RangeOptions, Read};
+use lockstep_core::ports::clock::Instant;
+use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use lockstep_proto::raftpb::Entry;
 use prost::Message;

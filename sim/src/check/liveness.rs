@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write;
 
-use lockstep::member::raft::{Role, Status};
+use lockstep_core::member::raft::{Role, Status};
 
 use super::voters::Newest;
 use super::{Checker, Objection, PerMember, Seen, object};

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use lockstep::sometimes;
+use lockstep_core::sometimes;
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::{Checker, Objection, Seen, object_naming};

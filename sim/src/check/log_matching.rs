@@ -8,7 +8,7 @@
 //! the index. This costs one lookup for each entry. Entries that were released from a log, or replaced by a
 //! snapshot, are not compared.
 
-use lockstep::member::raft::Persist;
+use lockstep_core::member::raft::Persist;
 use lockstep_proto::raftpb::Entry;
 
 use super::digest::Digest;

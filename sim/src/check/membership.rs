@@ -20,8 +20,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep::member::membership::{ChangeContext, DEFAULT_MAX_LEARNERS, Membership};
-use lockstep::member::raft::{Persist, Role, Status};
+use lockstep_core::member::membership::{ChangeContext, DEFAULT_MAX_LEARNERS, Membership};
+use lockstep_core::member::raft::{Persist, Role, Status};
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message};
 use prost::Message as _;
 
@@ -103,7 +103,7 @@ impl Model {
     }
 
     fn of(membership: &Membership) -> Model {
-        let known = |member: &lockstep::member::membership::Member| Known {
+        let known = |member: &lockstep_core::member::membership::Member| Known {
             peer_urls: member.peer_urls.clone(),
             is_learner: member.is_learner,
         };

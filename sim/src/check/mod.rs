@@ -40,11 +40,11 @@
 use std::fmt;
 use std::sync::Arc;
 
-use lockstep::member::membership::Membership;
-use lockstep::member::raft::{Persist, Status};
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::Error;
-use lockstep::ports::clock::Instant;
+use lockstep_core::member::membership::Membership;
+use lockstep_core::member::raft::{Persist, Status};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Error;
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::AlarmMember;
 use lockstep_proto::mvccpb::{Event, KeyValue};
 use lockstep_proto::raftpb::{Entry, HardState, Message};

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeSet;
 
-use lockstep::member::error::EtcdError;
+use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest, request_op};
 use lockstep_proto::raftpb::{Entry, EntryType};
 use prost::Message;

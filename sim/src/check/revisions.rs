@@ -19,8 +19,8 @@
 
 use std::collections::BTreeMap;
 
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::Read;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Read;
 
 use super::writes;
 use super::{Checker, Objection, PerMember, Seen, object, object_naming};

@@ -16,10 +16,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep::member::error::EtcdError;
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::Read;
-use lockstep::sometimes;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Read;
+use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::mvccpb::KeyValue;
 use lockstep_proto::raftpb::{Entry, EntryType};

@@ -17,8 +17,8 @@
 //! majority of the voters from before the member's last step, or of those from after it. [`super::membership`]
 //! checks the configuration itself.
 
-use lockstep::member::raft::{Persist, Role, Status};
-use lockstep::wal::SnapshotMark;
+use lockstep_core::member::raft::{Persist, Role, Status};
+use lockstep_core::wal::SnapshotMark;
 use lockstep_proto::raftpb::Entry;
 
 use super::expected_log::Mirror;

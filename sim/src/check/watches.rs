@@ -32,8 +32,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::Read;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Read;
 use lockstep_proto::mvccpb::event::EventType;
 use lockstep_proto::mvccpb::{Event, KeyValue};
 

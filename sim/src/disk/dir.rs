@@ -15,14 +15,14 @@ pub(super) enum Change {
 }
 
 impl Change {
-    pub fn inode(&self) -> Option<&u64> {
+    pub(super) fn inode(&self) -> Option<&u64> {
         match self {
             Change::Link(_, inode) | Change::Rename(_, _, inode) => Some(inode),
             Change::Unlink(_) => None,
         }
     }
 
-    pub fn apply(&self, names: &mut BTreeMap<String, u64>) {
+    pub(super) fn apply(&self, names: &mut BTreeMap<String, u64>) {
         match self {
             Change::Link(name, inode) => _ = names.insert(name.clone(), *inode),
             Change::Unlink(name) => _ = names.remove(name),
@@ -44,21 +44,21 @@ pub(super) struct Dir {
 }
 
 impl Dir {
-    pub fn link(&mut self, name: &str, inode: u64) {
+    pub(super) fn link(&mut self, name: &str, inode: u64) {
         self.change(Change::Link(name.to_owned(), inode));
     }
 
-    pub fn change(&mut self, change: Change) {
+    pub(super) fn change(&mut self, change: Change) {
         change.apply(&mut self.live);
         self.pending.push(change);
     }
 
-    pub fn is_changed(&self) -> bool {
+    pub(super) fn is_changed(&self) -> bool {
         !self.pending.is_empty()
     }
 
     /// Makes all pending changes durable. Returns whether there were any.
-    pub fn sync(&mut self) -> bool {
+    pub(super) fn sync(&mut self) -> bool {
         let changed = self.is_changed();
         for change in self.pending.drain(..) {
             change.apply(&mut self.durable);

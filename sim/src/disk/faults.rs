@@ -59,7 +59,7 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    pub fn take_sync_failure(&mut self, path: &str) -> bool {
+    pub(super) fn take_sync_failure(&mut self, path: &str) -> bool {
         let Some((pattern, times)) = &mut self.sync else { return false };
         if !path.contains(pattern.as_str()) {
             return false;
@@ -71,7 +71,7 @@ impl Faults {
         true
     }
 
-    pub fn take_once(&mut self, what: Once, path: &str) -> bool {
+    pub(super) fn take_once(&mut self, what: Once, path: &str) -> bool {
         let is_it = |(armed, pattern): &mut (Once, String)| *armed == what && path.contains(pattern.as_str());
         let is_taken = self.once.take_if(is_it).is_some();
         // When a write-back is lost, the write itself returns no error. Only the next sync reports the loss.

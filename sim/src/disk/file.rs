@@ -7,7 +7,7 @@ use std::fmt;
 use std::io;
 use std::sync::MutexGuard;
 
-use lockstep::ports::disk::DiskFile;
+use lockstep_core::ports::disk::DiskFile;
 
 use super::faults::{Corruption, FailedSync, Once};
 use super::misdirected::Patches;
@@ -37,16 +37,16 @@ pub(super) struct File {
 }
 
 impl File {
-    pub fn durable(contents: &[u8]) -> File {
+    pub(super) fn durable(contents: &[u8]) -> File {
         File { live: contents.to_vec(), durable: contents.to_vec(), ..File::default() }
     }
 
-    pub fn len(&self) -> u64 {
+    pub(super) fn len(&self) -> u64 {
         self.live.len() as u64
     }
 
     /// Reads `len` bytes, or up to the end of the file if `len` is `None`. Corruption is included in the result.
-    pub fn read(&self, offset: u64, len: Option<u64>) -> io::Result<Vec<u8>> {
+    pub(super) fn read(&self, offset: u64, len: Option<u64>) -> io::Result<Vec<u8>> {
         let mut out = vec![0; len.unwrap_or_else(|| self.len().saturating_sub(offset)) as usize];
         self.read_into(offset, &mut out)?;
         Ok(out)
@@ -63,7 +63,7 @@ impl File {
         Ok(())
     }
 
-    pub fn write(&mut self, offset: u64, data: &[u8]) {
+    pub(super) fn write(&mut self, offset: u64, data: &[u8]) {
         let pending = Pending::Write { offset: offset as usize, data: data.to_vec() };
         pending.apply(&mut self.live);
         self.pending.push(pending);
@@ -72,7 +72,7 @@ impl File {
         self.patches.cut(offset..end);
     }
 
-    pub fn set_len(&mut self, len: u64) {
+    pub(super) fn set_len(&mut self, len: u64) {
         set_len(&mut self.live, len as usize);
         self.pending.push(Pending::SetLen(len as usize));
         self.corruption.retain(|corruption| corruption.offset < len);
@@ -87,7 +87,7 @@ impl File {
     }
 
     /// Turns the lost write into an ordinary pending one again.
-    pub fn write_lost(&mut self) {
+    pub(super) fn write_lost(&mut self) {
         if let Some(lost) = self.lost.take() {
             self.pending.insert(0, lost);
         }
@@ -95,7 +95,7 @@ impl File {
 
     /// Makes all pending changes durable, in whole sectors. Changes that an earlier failed sync has dropped are not
     /// pending any more, so they are not written again.
-    pub fn sync(&mut self) {
+    pub(super) fn sync(&mut self) {
         for pending in self.pending.drain(..) {
             match pending {
                 Pending::SetLen(len) => set_len(&mut self.durable, len),
@@ -126,7 +126,7 @@ impl File {
 }
 
 impl Pending {
-    pub fn apply(&self, bytes: &mut Vec<u8>) {
+    pub(super) fn apply(&self, bytes: &mut Vec<u8>) {
         match self {
             Pending::SetLen(len) => set_len(bytes, *len),
             Pending::Write { offset, data } => {
@@ -139,14 +139,14 @@ impl Pending {
         }
     }
 
-    pub fn len_after(&self, len: usize) -> usize {
+    pub(super) fn len_after(&self, len: usize) -> usize {
         match self {
             Pending::SetLen(len) => *len,
             Pending::Write { offset, data } => len.max(offset + data.len()),
         }
     }
 
-    pub fn sectors(&self) -> std::ops::Range<usize> {
+    pub(super) fn sectors(&self) -> std::ops::Range<usize> {
         match self {
             Pending::Write { offset, data } if !data.is_empty() => {
                 offset / SECTOR_BYTES as usize..(offset + data.len()).div_ceil(SECTOR_BYTES as usize)
@@ -165,7 +165,7 @@ pub(super) struct MemFile {
 }
 
 impl MemFile {
-    pub fn new(disk: MemDisk, inode: u64, incarnation: u64, path: &str) -> MemFile {
+    pub(super) fn new(disk: MemDisk, inode: u64, incarnation: u64, path: &str) -> MemFile {
         MemFile { disk, inode, incarnation, path: path.to_owned() }
     }
 

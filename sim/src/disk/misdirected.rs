@@ -13,7 +13,7 @@
 //! machine crashes after the first sync. The log then lacks a write that was reported as durable. To prove that it
 //! was durable, the log appends a mark after each sync, but this mark becomes durable only with the second sync.
 //! Without the mark, no single machine can distinguish the missing write from one that a power failure has torn
-//! (`src/wal/mod.rs`). So without the delay, the fault could be an undetectable loss of synced data.
+//! (`src/core/wal/mod.rs`). So without the delay, the fault could be an undetectable loss of synced data.
 
 use std::io;
 use std::ops::Range;
@@ -48,7 +48,7 @@ pub(super) struct MisdirectedWrite {
 pub(super) struct Patches(Vec<(u64, Vec<u8>)>);
 
 impl Patches {
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -57,7 +57,7 @@ impl Patches {
         self.0.push((offset, bytes));
     }
 
-    pub fn cut(&mut self, range: Range<u64>) {
+    pub(super) fn cut(&mut self, range: Range<u64>) {
         for (offset, bytes) in std::mem::take(&mut self.0) {
             let place = |at: u64| (at.max(offset) - offset).min(bytes.len() as u64) as usize;
             let (before, after) = (&bytes[..place(range.start)], &bytes[place(range.end)..]);
@@ -71,7 +71,7 @@ impl Patches {
     }
 
     /// Copies the patches into `out`, which contains the bytes of the file from the offset `from` on.
-    pub fn show(&self, from: u64, out: &mut [u8]) {
+    pub(super) fn show(&self, from: u64, out: &mut [u8]) {
         let end = from + out.len() as u64;
         for (offset, bytes) in &self.0 {
             let (first, last) = ((*offset).max(from), (offset + bytes.len() as u64).min(end));

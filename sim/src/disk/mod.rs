@@ -50,7 +50,7 @@ use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use lockstep::ports::disk::{Disk, DiskFile, Open};
+use lockstep_core::ports::disk::{Disk, DiskFile, Open};
 
 use self::dir::{Change, Dir};
 pub use self::faults::{FailedSync, Once};

@@ -60,7 +60,7 @@ fn ask(choose: Choose, bound: usize) -> usize {
 }
 
 impl Dir {
-    pub fn crash(&mut self, loss: Loss, choose: Choose) {
+    pub(super) fn crash(&mut self, loss: Loss, choose: Choose) {
         let pending = std::mem::take(&mut self.pending);
         let prefix = if loss == Loss::Prefix { ask(choose, pending.len() + 1) } else { 0 };
         for (position, change) in pending.iter().enumerate() {
@@ -79,7 +79,7 @@ impl Dir {
 }
 
 impl File {
-    pub fn crash(&mut self, loss: Loss, choose: Choose) {
+    pub(super) fn crash(&mut self, loss: Loss, choose: Choose) {
         match loss {
             Loss::Everything => {}
             Loss::Nothing => self.sync(),

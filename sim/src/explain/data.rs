@@ -34,7 +34,7 @@ use crate::timeline::{Arrow, Bar, ProcessRun, RoleChange, Span, Timeline};
 /// If the trace is longer than this, lines that the picture does not refer to are omitted, the earliest first.
 const LINES_BYTES: usize = 4_500_000;
 
-pub fn json(scenario_name: &str, report: &Report, timeline: &Timeline) -> String {
+pub(super) fn json(scenario_name: &str, report: &Report, timeline: &Timeline) -> String {
     let members = members(timeline);
     let lane = |id: u64| members.binary_search(&id).expect("every member has a lane");
     let kinds = names(timeline.messages.iter().map(|arrow| arrow.kind));
@@ -127,12 +127,12 @@ pub fn json(scenario_name: &str, report: &Report, timeline: &Timeline) -> String
 
 /// All faults, in the order in which the page lists them. The page's table of faults and its script identify a
 /// fault by its index in this list.
-pub fn faults(timeline: &Timeline) -> Vec<&Bar> {
+pub(super) fn faults(timeline: &Timeline) -> Vec<&Bar> {
     sorted(&timeline.faults, |fault: &Bar| (fault.from_us, fault.line))
 }
 
 /// All members that need a lane: the initial members, and every other member that an event names.
-pub fn members(timeline: &Timeline) -> Vec<u64> {
+pub(super) fn members(timeline: &Timeline) -> Vec<u64> {
     let mut ids: BTreeSet<u64> = (1..=timeline.members).collect();
     ids.extend(timeline.roles.iter().map(|change| change.member));
     ids.extend(timeline.processes.iter().map(|run| run.member));
@@ -144,7 +144,7 @@ pub fn members(timeline: &Timeline) -> Vec<u64> {
 
 /// Number of an operation -> when its span ends in the picture. If the outcome of the operation is unknown, its
 /// span ends when the client sends its next request, because the client has given up by then.
-pub fn ends(timeline: &Timeline) -> BTreeMap<u64, u64> {
+pub(super) fn ends(timeline: &Timeline) -> BTreeMap<u64, u64> {
     let mut next: BTreeMap<u64, u64> = BTreeMap::new();
     let mut ends = BTreeMap::new();
     for span in sorted(&timeline.operations, |span: &Span| (span.from_us, span.number)).into_iter().rev() {
@@ -156,7 +156,7 @@ pub fn ends(timeline: &Timeline) -> BTreeMap<u64, u64> {
 
 /// The median delay of the messages that arrived. A message that did not arrive counts as lost only if it was sent
 /// more than this delay before the end of the run. Otherwise it may still have been in flight.
-pub fn usual_delay_us(timeline: &Timeline) -> u64 {
+pub(super) fn usual_delay_us(timeline: &Timeline) -> u64 {
     let mut delays: Vec<u64> =
         timeline.messages.iter().filter_map(|arrow| Some(arrow.arrived_us?.saturating_sub(arrow.sent_us))).collect();
     delays.sort_unstable();
@@ -164,7 +164,7 @@ pub fn usual_delay_us(timeline: &Timeline) -> u64 {
 }
 
 /// A word for the outcome of an operation. It selects the colour of the operation and its text in the legend.
-pub fn outcome_word(outcome: Option<&Outcome>) -> &'static str {
+pub(super) fn outcome_word(outcome: Option<&Outcome>) -> &'static str {
     match outcome {
         Some(Outcome::Done { .. } | Outcome::Answer { .. }) => "done",
         Some(Outcome::Read { .. }) => "read",
@@ -173,7 +173,7 @@ pub fn outcome_word(outcome: Option<&Outcome>) -> &'static str {
     }
 }
 
-pub fn sorted<T, K: Ord>(items: &[T], key: impl Fn(&T) -> K) -> Vec<&T> {
+pub(super) fn sorted<T, K: Ord>(items: &[T], key: impl Fn(&T) -> K) -> Vec<&T> {
     let mut items: Vec<&T> = items.iter().collect();
     items.sort_by_key(|item| key(item));
     items

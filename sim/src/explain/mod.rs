@@ -19,14 +19,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use sha2::{Digest, Sha256};
+pub use svg::svg;
+pub use text::text;
 
-use crate::fault::print_time;
 use crate::history::Operation;
 use crate::report::{Report, Verdict};
 use crate::timeline::{Span, Timeline};
-
-pub use svg::svg;
-pub use text::text;
+use crate::words::print_time;
 
 const STYLE: &str = include_str!("explain.css");
 /// The script of the page, in three files. They are joined and wrapped in one function, which keeps their names

@@ -12,9 +12,9 @@
 use std::collections::BTreeMap;
 
 use super::{data, mark, push};
-use crate::fault::print_time;
 use crate::report::{Report, Verdict};
 use crate::timeline::{ProcessRun, Span, Timeline};
+use crate::words::print_time;
 
 const COLUMNS: usize = 120;
 /// At most this many events are shown: the last ones of the run, which ends with the failure if there is one.

@@ -17,8 +17,9 @@ use std::fmt;
 
 use super::crash::down_us;
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind, Words};
+use super::{DrawContext, Fault, Kind};
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const WAL: Kind = Kind {

@@ -21,8 +21,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Fault;
 use super::change::{Change, MOST_MEMBERS, What};
-use super::{Fault, print_members};
+use crate::words::print_members;
 
 /// The kinds of fault that count as damage: a member may need help to recover from them.
 const DAMAGE: &[&str] =

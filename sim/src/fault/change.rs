@@ -24,14 +24,15 @@
 
 use std::fmt;
 
-use lockstep::member::membership::{ChangeContext, Member};
-use lockstep::member::raft::Input;
+use lockstep_core::member::membership::{ChangeContext, Member};
+use lockstep_core::member::raft::Input;
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType};
 
 use super::crash::running;
 use super::links::{self, present};
-use super::{DrawContext, Fault, Kind, Words};
+use super::{DrawContext, Fault, Kind};
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const ADD: Kind = Kind { name: "add", draw: draw_add, parse: |words| parse("add", words) };

@@ -14,8 +14,9 @@ use std::fmt;
 
 use crate::fault::links::{self, lasting, permille};
 use crate::fault::timed::{Effect, Timed};
-use crate::fault::{DrawContext, Fault, Kind, Words};
+use crate::fault::{DrawContext, Fault, Kind};
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "clock-drift", draw, parse };

@@ -16,8 +16,9 @@ use std::fmt;
 
 use crate::fault::links::{self, lasting, time_after};
 use crate::fault::timed::{Effect, Timed};
-use crate::fault::{DrawContext, Fault, Kind, Words, print_time};
+use crate::fault::{DrawContext, Fault, Kind};
 use crate::random::Random;
+use crate::words::{Words, print_time};
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "clock-offset", draw, parse };

@@ -10,9 +10,10 @@
 //! were held.
 
 use crate::fault::timed_links::{self, LinkEffect};
-use crate::fault::{DrawContext, Fault, Kind, Words};
+use crate::fault::{DrawContext, Fault, Kind};
 use crate::network::Network;
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "clog", draw, parse };

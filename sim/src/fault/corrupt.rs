@@ -21,8 +21,9 @@ use std::fmt;
 use super::bit_flip::{REPAIR_US, used_place};
 use super::crash::{down_us, for_us};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind, Words};
+use super::{DrawContext, Fault, Kind};
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "corrupt", draw, parse };

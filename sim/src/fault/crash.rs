@@ -22,9 +22,10 @@ use std::fmt;
 
 use super::crash_inside::{CrashInside, Place};
 use super::links::present;
-use super::{DrawContext, Fault, Kind, Words, print_time};
+use super::{DrawContext, Fault, Kind};
 use crate::disk::Loss;
 use crate::random::Random;
+use crate::words::{Words, print_time};
 use crate::world::World;
 
 pub const CRASH: Kind =

@@ -14,9 +14,10 @@
 use std::fmt;
 
 use super::crash::{down_us, for_us};
-use super::{DrawContext, Fault, Kind, Words, print_time};
+use super::{DrawContext, Fault, Kind};
 use crate::disk::Loss;
 use crate::random::Random;
+use crate::words::{Words, print_time};
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "crash-all", draw, parse };

@@ -26,9 +26,10 @@
 use std::fmt;
 
 use super::crash::{down_us, for_us, parse_loss, pick_up, running};
-use super::{DrawContext, Fault, Kind, Words, print_time};
+use super::{DrawContext, Fault, Kind};
 use crate::disk::Loss;
 use crate::random::Random;
+use crate::words::{Words, print_time};
 use crate::world::{PowerCut, World};
 
 pub const OPERATION: Kind = Kind {
@@ -103,7 +104,13 @@ pub(super) struct CrashInside {
 impl CrashInside {
     /// `implied` is the loss that the name of the kind implies. It is `None` if the scenario line states the loss
     /// separately; the caller must then set `loss`.
-    pub fn new(kind: &'static str, member: u64, place: Place, implied: Option<Loss>, down_us: u64) -> CrashInside {
+    pub(super) fn new(
+        kind: &'static str,
+        member: u64,
+        place: Place,
+        implied: Option<Loss>,
+        down_us: u64,
+    ) -> CrashInside {
         let loss = implied.unwrap_or(Loss::Everything);
         CrashInside { kind, member, place, loss, loss_is_implied: implied.is_some(), down_us }
     }

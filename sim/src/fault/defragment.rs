@@ -10,8 +10,9 @@
 use std::fmt;
 
 use crate::fault::links::{self, present};
-use crate::fault::{DrawContext, Fault, Kind, Words};
+use crate::fault::{DrawContext, Fault, Kind};
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "defragment", draw, parse };

@@ -11,9 +11,10 @@
 //! So the recorded scenario has a line for each copy, like `message 1->2 #17 again 30ms`. A replay duplicates
 //! messages only as these lines say, and the `duplicate` line has no effect.
 
-use crate::fault::{DrawContext, Fault, Kind, Words, links, timed_links};
+use crate::fault::{DrawContext, Fault, Kind, links, timed_links};
 use crate::network::Window;
 use crate::random::Random;
+use crate::words::Words;
 
 pub const KIND: Kind = Kind { name: "duplicate", draw, parse };
 

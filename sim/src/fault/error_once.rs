@@ -25,9 +25,10 @@ use std::fmt;
 use super::crash::{down_us, for_us, pick_up};
 use super::fsync_error::{Place, WHERE, parse_place};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind, Words};
+use super::{DrawContext, Fault, Kind};
 use crate::disk::Once;
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "error-once", draw, parse };

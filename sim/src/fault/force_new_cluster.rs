@@ -10,9 +10,10 @@
 use std::fmt;
 
 use super::links::present;
-use super::{DrawContext, Fault, Kind, Words};
+use super::{DrawContext, Fault, Kind};
 use crate::fault::links;
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "force-new-cluster", draw, parse };

@@ -17,9 +17,10 @@ use std::fmt;
 
 use super::crash::{down_us, for_us, pick_up};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind, Words};
+use super::{DrawContext, Fault, Kind};
 use crate::disk::FailedSync;
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "fsync-error", draw, parse };

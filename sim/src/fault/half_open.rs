@@ -10,12 +10,13 @@
 //! are sent later arrive. If the link is also cut ([`super::partition`]), the sender does not notice the cut while
 //! the connection is half-open.
 
-use lockstep::member::raft::Input;
+use lockstep_core::member::raft::Input;
 
 use crate::fault::timed_links::{self, LinkEffect};
-use crate::fault::{DrawContext, Fault, Kind, Words};
+use crate::fault::{DrawContext, Fault, Kind};
 use crate::network::Network;
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "half-open", draw, parse };

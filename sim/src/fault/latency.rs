@@ -8,9 +8,10 @@
 //! the receiver's process ends before they arrive.
 
 use crate::fault::timed_links::{self, LinkEffect};
-use crate::fault::{DrawContext, Fault, Kind, Words, links, print_time};
+use crate::fault::{DrawContext, Fault, Kind, links};
 use crate::network::Network;
 use crate::random::Random;
+use crate::words::{Words, print_time};
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "latency", draw, parse };

@@ -16,8 +16,9 @@
 use std::fmt;
 
 use super::links::present;
-use super::{DrawContext, Fault, Kind, Words};
+use super::{DrawContext, Fault, Kind};
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "out", draw: |_, _| None, parse: |words| Ok(Box::new(LeftOut::parse(words)?)) };

@@ -5,34 +5,18 @@
 //! least half of the cases. Durations range over several orders of magnitude. They are whole milliseconds, so that
 //! scenario lines are easy to read.
 
-use std::fmt;
-
-use crate::fault::{DrawContext, Words, print_members};
+use crate::fault::DrawContext;
+#[doc(hidden)]
+pub use crate::links::Links;
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 /// The longest time that a scenario line may state. A longer time is probably a typing error, and simulating it
 /// would take hours.
 const LONGEST_US: u64 = 86_400 * 1_000_000;
 
-/// Directed links: `1->2`, `3->1,2`, `*->3`, where `*` is every member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Links {
-    from: Ends,
-    to: Ends,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Ends {
-    Everyone,
-    These(Vec<u64>),
-}
-
 impl Links {
-    pub fn between(from: &[u64], to: &[u64]) -> Links {
-        Links { from: Ends::These(from.to_vec()), to: Ends::These(to.to_vec()) }
-    }
-
     /// Draws one link, all links from a member, all links to a member, or rarely every link.
     pub fn draw(random: &mut Random, sight: &DrawContext) -> Option<Links> {
         let one = anyone(random, sight)?;
@@ -49,60 +33,6 @@ impl Links {
             6 | 7 => Links::between(&others, &one),
             _ => Links::between(&sight.members, &sight.members),
         })
-    }
-
-    pub fn parse(words: &mut Words) -> Result<Links, String> {
-        let word = words.word("links like 1->2, 3->* or 1,2->3")?;
-        let links = word.split_once("->").and_then(|(from, to)| Some(Links { from: ends(from)?, to: ends(to)? }));
-        links.ok_or_else(|| format!("{word:?} is not links like 1->2, 3->* or 1,2->3"))
-    }
-
-    pub fn covers(&self, from: u64, to: u64) -> bool {
-        from != to && self.from.has(from) && self.to.has(to)
-    }
-
-    /// Lists the single links that `self` stands for in a cluster of the members `ids`, as pairs of sender and
-    /// receiver.
-    pub fn pairs(&self, ids: &[u64]) -> Vec<(u64, u64)> {
-        let all = ids.iter().flat_map(|from| ids.iter().map(move |to| (*from, *to)));
-        all.filter(|(from, to)| self.covers(*from, *to)).collect()
-    }
-
-    /// The members that are named explicitly, and not by `*`.
-    pub fn members(&self) -> Vec<u64> {
-        let mut members = Vec::new();
-        for ends in [&self.from, &self.to] {
-            if let Ends::These(ids) = ends {
-                members.extend(ids);
-            }
-        }
-        members.sort_unstable();
-        members.dedup();
-        members
-    }
-}
-
-impl Ends {
-    fn has(&self, id: u64) -> bool {
-        match self {
-            Ends::Everyone => true,
-            Ends::These(ids) => ids.contains(&id),
-        }
-    }
-}
-
-impl fmt::Display for Links {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}->{}", self.from, self.to)
-    }
-}
-
-impl fmt::Display for Ends {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Ends::Everyone => out.write_str("*"),
-            Ends::These(ids) => out.write_str(&print_members(ids)),
-        }
     }
 }
 
@@ -177,12 +107,4 @@ fn leader_or(random: &mut Random, sight: &DrawContext, others: &[u64]) -> Option
     }
     let wants_leader = random.permille(500) && !leaders.is_empty();
     Some(*random.pick(if wants_leader { &leaders } else { others }))
-}
-
-fn ends(text: &str) -> Option<Ends> {
-    if text == "*" {
-        return Some(Ends::Everyone);
-    }
-    let ids: Option<Vec<u64>> = text.split(',').map(|id| id.parse().ok().filter(|id| *id > 0)).collect();
-    ids.map(Ends::These)
 }

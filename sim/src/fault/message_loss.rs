@@ -10,9 +10,10 @@
 //! line for each lost message, like `message 1->2 #17 lost`. A replay loses messages only as these lines say, and
 //! the `loss` line has no effect.
 
-use crate::fault::{DrawContext, Fault, Kind, Words, links, timed_links};
+use crate::fault::{DrawContext, Fault, Kind, links, timed_links};
 use crate::network::Window;
 use crate::random::Random;
+use crate::words::Words;
 
 pub const KIND: Kind = Kind { name: "loss", draw, parse };
 

@@ -21,11 +21,12 @@ use std::fmt;
 
 use super::bit_flip::REPAIR_US;
 use super::crash::{down_us, for_us, pick_up};
-use super::fsync_error::{Place, parse_place};
+use super::fsync_error::{self, Place, parse_place};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind, Words, fsync_error};
+use super::{DrawContext, Fault, Kind};
 use crate::disk::SECTOR_BYTES;
 use crate::random::Random;
+use crate::words::Words;
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "misdirect", draw, parse };

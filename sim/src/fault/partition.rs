@@ -19,9 +19,11 @@
 
 use std::fmt;
 
-use crate::fault::links::{self, Links, lasting, shuffled};
-use crate::fault::{DrawContext, Fault, Kind, Words, print_members, print_time};
+use crate::fault::links::{self, lasting, shuffled};
+use crate::fault::{DrawContext, Fault, Kind};
+use crate::links::Links;
 use crate::random::Random;
+use crate::words::{Words, print_members, print_time};
 use crate::world::World;
 
 pub const ONE_WAY: Kind = Kind { name: "one-way", draw: draw_one_way, parse: parse_one_way };

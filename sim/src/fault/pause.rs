@@ -12,8 +12,9 @@
 use std::fmt;
 
 use crate::fault::links::{self, lasting, present};
-use crate::fault::{DrawContext, Fault, Kind, Words, print_time};
+use crate::fault::{DrawContext, Fault, Kind};
 use crate::random::Random;
+use crate::words::{Words, print_time};
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "pause", draw, parse };

@@ -10,9 +10,10 @@
 //! delayed message, like `message 1->2 #17 late 30ms`. A replay delays messages only as these lines say, and the
 //! `reorder` line has no effect.
 
-use crate::fault::{DrawContext, Fault, Kind, Words, links, timed_links};
+use crate::fault::{DrawContext, Fault, Kind, links, timed_links};
 use crate::network::Window;
 use crate::random::Random;
+use crate::words::Words;
 
 pub const KIND: Kind = Kind { name: "reorder", draw, parse };
 

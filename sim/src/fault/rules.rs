@@ -21,10 +21,12 @@ use std::fmt;
 
 use lockstep_proto::raftpb::MessageType;
 
-use crate::fault::links::{self, Links, lasting, time_after};
-use crate::fault::{DrawContext, Fault, Kind, Words, print_time};
+use crate::fault::links::{self, lasting, time_after};
+use crate::fault::{DrawContext, Fault, Kind};
+use crate::links::Links;
 use crate::network::{Act, Rule};
 use crate::random::Random;
+use crate::words::{Words, print_time};
 use crate::world::World;
 
 pub const DROP: Kind = Kind { name: "drop", draw: |_, _| None, parse: parse_drop };

@@ -11,8 +11,9 @@ use std::fmt;
 
 use super::crash::{down_us, for_us, pick_up};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind, Words, print_time};
+use super::{DrawContext, Fault, Kind};
 use crate::random::Random;
+use crate::words::{Words, print_time};
 use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "slow-disk", draw, parse };

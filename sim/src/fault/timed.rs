@@ -3,12 +3,13 @@
 
 use std::fmt;
 
+use super::Fault;
 use super::links::present;
-use super::{Fault, print_time};
+use crate::words::print_time;
 use crate::world::World;
 
 /// The effect of a fault on its member, and how the effect is undone.
-pub trait Effect: fmt::Display + fmt::Debug + 'static {
+pub(super) trait Effect: fmt::Display + fmt::Debug + 'static {
     /// Whether the member's disk counts as faulty while the fault lasts. If so, the member may stop, or refuse to
     /// start.
     const DAMAGES_DISK: bool = true;
@@ -22,14 +23,14 @@ pub trait Effect: fmt::Display + fmt::Debug + 'static {
 }
 
 #[derive(Debug)]
-pub struct Timed<E> {
+pub(super) struct Timed<E> {
     member: u64,
     effect: E,
     for_us: u64,
 }
 
 impl<E: Effect> Timed<E> {
-    pub fn boxed(member: u64, effect: E, for_us: u64) -> Box<dyn Fault> {
+    pub(super) fn boxed(member: u64, effect: E, for_us: u64) -> Box<dyn Fault> {
         Box::new(Timed { member, effect, for_us })
     }
 }

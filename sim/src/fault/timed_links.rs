@@ -3,14 +3,16 @@
 
 use std::fmt;
 
-use crate::fault::links::{Links, duration_us, lasting};
-use crate::fault::{DrawContext, Fault, Words, duplicate, message_loss, print_time, reorder};
+use crate::fault::links::{duration_us, lasting};
+use crate::fault::{DrawContext, Fault, duplicate, message_loss, reorder};
+use crate::links::Links;
 use crate::network::{Network, Window};
 use crate::random::Random;
+use crate::words::{Words, print_time};
 use crate::world::World;
 
 /// The effect of a fault on each of its links, and how the effect is undone.
-pub trait LinkEffect: fmt::Debug + 'static {
+pub(super) trait LinkEffect: fmt::Debug + 'static {
     fn kind(&self) -> &'static str;
 
     /// The words of the scenario line between the links and the duration, like `by 50ms`.
@@ -33,7 +35,7 @@ struct TimedLinks<E> {
     lasts_us: u64,
 }
 
-pub fn draw<E: LinkEffect>(
+pub(super) fn draw<E: LinkEffect>(
     random: &mut Random,
     sight: &DrawContext,
     effect: impl FnOnce(&mut Random) -> E,
@@ -43,7 +45,7 @@ pub fn draw<E: LinkEffect>(
     Some(Box::new(TimedLinks { links, effect, lasts_us: duration_us(random, sight) }))
 }
 
-pub fn parse<E: LinkEffect>(
+pub(super) fn parse<E: LinkEffect>(
     words: &mut Words,
     effect: impl FnOnce(&mut Words) -> Result<E, String>,
 ) -> Result<Box<dyn Fault>, String> {

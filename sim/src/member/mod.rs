@@ -8,24 +8,26 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use lockstep::member::apply::{self, Applier, Response};
-use lockstep::member::auth::{Auth, Identity};
-use lockstep::member::boot::{self, Booted};
-use lockstep::member::error::EtcdError;
-use lockstep::member::lease;
-use lockstep::member::membership::{Member, Membership};
-use lockstep::member::nonce::Nonce;
-use lockstep::member::raft::{Consensus, Effect, Fetch, Input, Persist, Proposal, ReadRequest, SnapshotMeta, Status};
-use lockstep::member::snapshot;
-use lockstep::member::v2::Notice;
-use lockstep::member::watch;
-use lockstep::mvcc::read::Read;
-use lockstep::mvcc::{self, Backend, Batch, View};
-use lockstep::ports::clock::Instant;
-use lockstep::ports::dice::SeededDice;
-use lockstep::ports::disk::Disk;
-use lockstep::wal::{self, Wal};
-use lockstep::{mutation, sometimes};
+use lockstep_core::member::apply::{self, Applier, Response};
+use lockstep_core::member::auth::{Auth, Identity};
+use lockstep_core::member::boot::{self, Booted};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::lease;
+use lockstep_core::member::membership::{Member, Membership};
+use lockstep_core::member::nonce::Nonce;
+use lockstep_core::member::raft::{
+    Consensus, Effect, Fetch, Input, Persist, Proposal, ReadRequest, SnapshotMeta, Status,
+};
+use lockstep_core::member::snapshot;
+use lockstep_core::member::v2::Notice;
+use lockstep_core::member::watch;
+use lockstep_core::mvcc::read::Read;
+use lockstep_core::mvcc::{self, Backend, Batch, View};
+use lockstep_core::ports::clock::Instant;
+use lockstep_core::ports::dice::SeededDice;
+use lockstep_core::ports::disk::Disk;
+use lockstep_core::wal::{self, Wal};
+use lockstep_core::{mutation, sometimes};
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, PutResponse, RequestHeader, ResponseHeader,

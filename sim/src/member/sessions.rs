@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use lockstep::member::apply;
-use lockstep::member::auth::Identity;
-use lockstep::member::lease::{self, Renewal, TimeToLive};
-use lockstep::member::membership::ids;
-use lockstep::member::raft::{Input, Proposal, ReadRequest};
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::Read;
-use lockstep::ports::clock::Instant;
+use lockstep_core::member::apply;
+use lockstep_core::member::auth::Identity;
+use lockstep_core::member::lease::{self, Renewal, TimeToLive};
+use lockstep_core::member::membership::ids;
+use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Read;
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, WatchRequest};
 use prost::Message;
 

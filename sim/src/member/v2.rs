@@ -1,13 +1,13 @@
-//! The v2 API of a member, driven as `src/server/node/v2.rs` and `src/server/jobs/v2_expiry.rs` drive it: clients ask the
-//! apply machine, which has the tree, and the leader removes expired nodes through the log.
+//! The v2 API of a member, driven as `src/server/node/v2.rs` and `src/server/jobs/v2_expiry.rs` drive it: clients ask
+//! the apply machine, which has the tree, and the leader removes expired nodes through the log.
 
-use lockstep::member::apply::v2::Question;
-use lockstep::member::apply::{self, Response};
-use lockstep::member::auth::Identity;
-use lockstep::member::raft::{Input, Proposal, Role};
-use lockstep::member::v2::{Answer, Found, expiry_request};
-use lockstep::mutation;
-use lockstep::ports::clock::Instant;
+use lockstep_core::member::apply::v2::Question;
+use lockstep_core::member::apply::{self, Response};
+use lockstep_core::member::auth::Identity;
+use lockstep_core::member::raft::{Input, Proposal, Role};
+use lockstep_core::member::v2::{Answer, Found, expiry_request};
+use lockstep_core::mutation;
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use prost::Message;
 
@@ -26,7 +26,7 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    pub fn changed(&mut self, next: Option<i64>) {
+    pub(super) fn changed(&mut self, next: Option<i64>) {
         if self.next != next {
             *self = Expiry { next, proposed: None };
         }

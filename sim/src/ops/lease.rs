@@ -13,13 +13,13 @@
 
 use std::fmt;
 
-use lockstep::member::apply::Response;
+use lockstep_core::member::apply::Response;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 
 use super::OpAnswer;
 use super::lock::word;
-use crate::fault::{Words, print_time};
 use crate::history::Outcome;
+use crate::words::{Words, print_time};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LeaseOp {

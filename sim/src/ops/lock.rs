@@ -19,18 +19,18 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use lockstep::member::apply::Response;
-use lockstep::mutation;
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::{Error, RangeOptions, Read};
+use lockstep_core::member::apply::Response;
+use lockstep_core::mutation;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{Error, RangeOptions, Read};
 use lockstep_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare,
     request_op, response_op,
 };
 
 use super::{OpAnswer, prefix_end};
-use crate::fault::Words;
 use crate::history::Outcome;
+use crate::words::Words;
 
 /// The create revisions of the contenders' keys, as the clients know them.
 pub type Entries = BTreeMap<String, i64>;

@@ -16,7 +16,7 @@
 
 use std::fmt;
 
-use lockstep::member::apply::Response;
+use lockstep_core::member::apply::Response;
 use lockstep_proto::authpb::{Permission, UserAddOptions, permission};
 use lockstep_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest,
@@ -27,8 +27,8 @@ use lockstep_proto::etcdserverpb::{
 use super::OpAnswer;
 use super::lock::word;
 use super::watch::{print_end, range_end};
-use crate::fault::Words;
 use crate::history::Outcome;
+use crate::words::Words;
 
 /// The client that is the user `root`.
 pub const ADMIN: u64 = 1;

@@ -18,14 +18,14 @@
 
 use std::fmt;
 
-use lockstep::member::apply::Response;
-use lockstep::member::v2::{Answer, Error, Event, Found, Image, KEYS, Watch};
+use lockstep_core::member::apply::Response;
+use lockstep_core::member::v2::{Answer, Error, Event, Found, Image, KEYS, Watch};
 use lockstep_proto::etcdserverpb::V2Request;
 
 use super::OpAnswer;
 use super::lock::word;
-use crate::fault::Words;
 use crate::history::Outcome;
+use crate::words::Words;
 
 /// The longest TTL that a scenario may request.
 const MOST_TTL_S: u64 = 86_400;

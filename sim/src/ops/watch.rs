@@ -22,7 +22,7 @@ use lockstep_proto::etcdserverpb::watch_create_request::FilterType;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest};
 
-use crate::fault::{Words, print_time};
+use crate::words::{Words, print_time};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WatchOp {

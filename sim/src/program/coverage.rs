@@ -7,7 +7,7 @@ use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
 use std::time::Instant;
 
-use lockstep::mutation;
+use lockstep_core::mutation;
 
 use super::options::{Seeds, WorldArgs, jobs, parse_jobs, parse_seeds};
 use super::output::Keep;

@@ -120,13 +120,13 @@ impl From<io::Error> for CommandError {
 
 impl Console<'_> {
     /// The program's name, version and source revision, with which each printed report begins.
-    pub fn version(&self) -> String {
+    pub(crate) fn version(&self) -> String {
         let commit = self.commit.map_or_else(String::new, |commit| format!(" ({commit})"));
-        format!("lockstep-sim {}{commit}", lockstep::VERSION)
+        format!("lockstep-sim {}{commit}", lockstep_core::VERSION)
     }
 
     /// The comment lines at the top of a recorded scenario.
-    pub fn record_head(&self, repro: &str) -> Vec<String> {
+    pub(crate) fn record_head(&self, repro: &str) -> Vec<String> {
         vec![format!("recorded by {} from: {repro}", self.version())]
     }
 

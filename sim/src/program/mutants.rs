@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use lockstep::mutation::{self, Mutation};
+use lockstep_core::mutation::{self, Mutation};
 use serde_json::json;
 
 use super::options::{Seeds, jobs, parse_budget, parse_jobs, parse_mutation, parse_seeds, parse_until_ms, write_file};
@@ -21,10 +21,10 @@ use super::pool::{InOrder, Update, each};
 use super::progress_bar::Progress;
 use super::shrink::{Small, smaller};
 use super::{CommandError, Console, Outcome, save};
-use crate::fault::print_time;
 use crate::knobs::{Knobs, Profile};
 use crate::report::Verdict;
 use crate::scenario::Scenario;
+use crate::words::print_time;
 use crate::world::Options;
 
 /// If at most this many kinds of fault trigger a mutant, all of them are enabled in every seed. If there are more,

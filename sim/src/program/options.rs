@@ -7,12 +7,13 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use lockstep::mutation::Mutation;
+use lockstep_core::mutation::Mutation;
 
 use super::CommandError;
-use crate::fault::{self, parse_time_us, print_time};
+use crate::fault;
 use crate::knobs::{Knobs, Profile};
 use crate::scenario::Scenario;
+use crate::words::{parse_time_us, print_time};
 use crate::world::Options;
 
 /// The kind of cluster that each seed simulates.
@@ -43,7 +44,7 @@ pub(crate) struct WorldArgs {
 
 impl WorldArgs {
     /// The knobs of a seed.
-    pub fn draw(&self, seed: u64) -> Knobs {
+    pub(super) fn draw(&self, seed: u64) -> Knobs {
         let mut knobs = Knobs::draw(seed, self.members, self.until, self.profile);
         for (name, value) in &self.knobs {
             knobs.set(name, *value).expect("the parser has checked the name");
@@ -51,13 +52,13 @@ impl WorldArgs {
         knobs
     }
 
-    pub fn options(&self) -> Options {
+    pub(super) fn options(&self) -> Options {
         let without: BTreeSet<String> = self.without.iter().cloned().collect();
         Options { without, mutation: self.mutation, ..Options::default() }
     }
 
     /// The options that determine the run of a seed, as they are written on the command line.
-    pub fn line(&self) -> String {
+    pub(super) fn line(&self) -> String {
         let mut line = format!("--members {} --until {}", self.members, print_time(self.until * 1_000));
         if self.profile != Profile::default() {
             line += &format!(" --profile {}", self.profile.name());
@@ -75,7 +76,7 @@ impl WorldArgs {
     }
 
     /// The command line that reproduces the run.
-    pub fn repro(&self, seed: u64) -> String {
+    pub(super) fn repro(&self, seed: u64) -> String {
         format!("lockstep-sim run --seed {seed} {}", self.line())
     }
 }
@@ -88,7 +89,7 @@ pub(crate) struct Seeds {
 }
 
 impl Seeds {
-    pub fn count(self) -> u64 {
+    pub(super) fn count(self) -> u64 {
         (self.last - self.first).saturating_add(1)
     }
 }

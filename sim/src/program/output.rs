@@ -30,7 +30,7 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    pub fn seed(seed: u64, knobs: Knobs) -> Source {
+    pub(super) fn seed(seed: u64, knobs: Knobs) -> Source {
         Source::Seed { seed, knobs: Box::new(knobs) }
     }
 }
@@ -137,7 +137,7 @@ pub(crate) fn cpu_time(clock: libc::clockid_t) -> Duration {
 
 impl Row {
     /// The result as a JSON object, for other programs. The set of keys is stable.
-    pub fn json(&self, repro: &str) -> String {
+    pub(super) fn json(&self, repro: &str) -> String {
         let checker = match &self.verdict {
             Verdict::Ok => None,
             Verdict::Fail { checker, .. } | Verdict::Unknown { checker, .. } => Some(*checker),
@@ -155,7 +155,7 @@ impl Row {
     }
 
     /// Prints faults, operations, figures, verdict, and the command that reproduces the run.
-    pub fn print(&self, out: &mut dyn Write, repro: &str) -> io::Result<()> {
+    pub(super) fn print(&self, out: &mut dyn Write, repro: &str) -> io::Result<()> {
         let simulated_s = self.simulated_us as f64 / 1e6;
         writeln!(out, "faults      {}", counts(self.faults.iter().map(|(kind, count)| (*kind, *count))))?;
         if !self.refused.is_empty() {
@@ -180,7 +180,7 @@ impl Row {
         writeln!(out, "again       {repro}")
     }
 
-    pub fn print_verdict(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(super) fn print_verdict(&self, out: &mut dyn Write) -> io::Result<()> {
         match &self.verdict {
             Verdict::Ok => writeln!(out, "verdict     ok"),
             Verdict::Unknown { checker, story } => writeln!(out, "verdict     unknown: {checker}: {story}"),
@@ -236,7 +236,7 @@ pub(crate) fn first_difference<'a>(left: &'a str, right: &'a str) -> Option<Diff
 }
 
 impl Difference<'_> {
-    pub fn print(&self, out: &mut dyn Write, left: &str, right: &str) -> io::Result<()> {
+    pub(super) fn print(&self, out: &mut dyn Write, left: &str, right: &str) -> io::Result<()> {
         let width = left.len().max(right.len());
         for line in &self.before {
             writeln!(out, "  {:width$}  {line}", "both")?;

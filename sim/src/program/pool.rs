@@ -84,12 +84,12 @@ pub(crate) struct InOrder<T> {
 }
 
 impl<T> InOrder<T> {
-    pub fn new(seeds: Seeds) -> InOrder<T> {
+    pub(super) fn new(seeds: Seeds) -> InOrder<T> {
         InOrder { next: Some(seeds.first), early: BTreeMap::new() }
     }
 
     /// Adds the result of a seed. Returns all results that are now next in order.
-    pub fn put(&mut self, seed: u64, found: T) -> Vec<(u64, T)> {
+    pub(super) fn put(&mut self, seed: u64, found: T) -> Vec<(u64, T)> {
         self.early.insert(seed, found);
         let mut ready = Vec::new();
         while let Some(next) = self.next
@@ -102,7 +102,7 @@ impl<T> InOrder<T> {
     }
 
     /// The results that were held back because the result of an earlier seed never arrived.
-    pub fn rest(self) -> impl Iterator<Item = (u64, T)> {
+    pub(super) fn rest(self) -> impl Iterator<Item = (u64, T)> {
         self.early.into_iter()
     }
 }

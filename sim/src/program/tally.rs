@@ -44,7 +44,7 @@ struct Group {
 }
 
 impl Tally {
-    pub fn add(&mut self, seed: u64, row: &Row) {
+    pub(super) fn add(&mut self, seed: u64, row: &Row) {
         self.runs += 1;
         self.simulated_us += row.simulated_us;
         self.events += row.events;
@@ -74,21 +74,21 @@ impl Tally {
 
     /// Whether more runs had the verdict `unknown` than is acceptable. A checker returns `unknown` when it exhausts
     /// its budget. If this happens often, too little was checked, and the range of seeds does not count as passed.
-    pub fn too_many_unknown(&self) -> bool {
+    pub(super) fn too_many_unknown(&self) -> bool {
         self.unknown * RUNS_AN_UNKNOWN > self.runs
     }
 
-    pub fn has_passed(&self) -> bool {
+    pub(super) fn has_passed(&self) -> bool {
         self.failed == 0 && !self.too_many_unknown()
     }
 
-    pub fn median_acknowledged(&self) -> u64 {
+    pub(super) fn median_acknowledged(&self) -> u64 {
         let mut sorted = self.acknowledged.clone();
         sorted.sort_unstable();
         sorted.get(sorted.len() / 2).copied().unwrap_or(0)
     }
 
-    pub fn print(&self, out: &mut dyn Write, wall: Duration, repro: &dyn Fn(u64) -> String) -> io::Result<()> {
+    pub(super) fn print(&self, out: &mut dyn Write, wall: Duration, repro: &dyn Fn(u64) -> String) -> io::Result<()> {
         let Tally { runs, passed, failed, unknown, .. } = self;
         writeln!(out, "seeds       {runs}: {passed} passed, {failed} failed, {unknown} unknown")?;
         if self.too_many_unknown() {
@@ -137,7 +137,7 @@ impl Tally {
     }
 
     /// The required marks that were hit in fewer than `seeds` seeds.
-    pub fn missed_marks(&self, seeds: u64) -> Vec<&'static str> {
+    pub(super) fn missed_marks(&self, seeds: u64) -> Vec<&'static str> {
         let hit = |mark: &str| self.marks.get(mark).map_or(0, |hits| hits.seeds);
         crate::marks::REQUIRED.iter().copied().filter(|mark| hit(mark) < seeds).collect()
     }

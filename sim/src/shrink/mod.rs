@@ -17,9 +17,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::choices::{Exception, Point};
-use crate::fault::print_time;
 use crate::knobs::Knobs;
 use crate::scenario::{Event, Expect, Scenario, What};
+use crate::words::print_time;
 
 mod members;
 mod plainer;

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::{Hunt, is_fault, plain_knobs, set_safety};
-use crate::fault::{Fault, parse_time_us, print_time};
+use crate::fault::Fault;
 use crate::history::Operation;
 use crate::knobs::Knobs;
 use crate::scenario::{Scenario, What, parse_fault};
+use crate::words::{parse_time_us, print_time};
 
 /// In a scenario with more events than this, times and operations are not simplified one by one, because each
 /// attempt costs a run.

@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use lockstep::member::apply::Response;
-use lockstep::member::auth::Identity;
-use lockstep::member::error::EtcdError;
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::Error;
+use lockstep_core::member::apply::Response;
+use lockstep_core::member::auth::Identity;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Error;
 
 use super::{Class, Failure, Phase, What, World};
 use crate::check::Seen;
@@ -68,7 +68,7 @@ struct Pending {
 }
 
 impl Clients {
-    pub fn new(knobs: &Knobs, seed: Option<u64>) -> Clients {
+    pub(super) fn new(knobs: &Knobs, seed: Option<u64>) -> Clients {
         let users = (knobs.users > 0).then_some(&workload::users::KIND);
         let v2 = (knobs.v2 > 0).then_some(&workload::v2::KIND);
         let kinds = workload::KINDS.iter().filter(|kind| knobs.work.contains(kind.name)).chain(users).chain(v2);

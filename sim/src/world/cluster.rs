@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use lockstep::member::membership::Membership;
+use lockstep_core::member::membership::Membership;
 use lockstep_proto::raftpb::{ConfChange, Entry, EntryType};
 use prost::Message;
 
@@ -62,7 +62,7 @@ pub(super) enum Place {
 }
 
 impl Cluster {
-    pub fn new(members: u64) -> Cluster {
+    pub(super) fn new(members: u64) -> Cluster {
         // The log begins with one bootstrap entry for each initial member, so the last bootstrap entry has the index
         // `members`.
         let initial = Config { index: members, voters: (1..=members).collect(), learners: BTreeSet::new() };
@@ -73,12 +73,12 @@ impl Cluster {
         self.history.last().expect("the initial configuration is there")
     }
 
-    pub fn belongs(&self, id: u64) -> bool {
+    pub(super) fn belongs(&self, id: u64) -> bool {
         let newest = self.newest();
         newest.voters.contains(&id) || newest.learners.contains(&id)
     }
 
-    pub fn is_voter(&self, id: u64) -> bool {
+    pub(super) fn is_voter(&self, id: u64) -> bool {
         self.newest().voters.contains(&id)
     }
 
@@ -89,7 +89,7 @@ impl Cluster {
     }
 
     /// Records the log indexes at which requested changes were committed.
-    pub fn committed(&mut self, entries: &[Entry]) {
+    pub(super) fn committed(&mut self, entries: &[Entry]) {
         for entry in entries.iter().filter(|entry| entry.r#type() == EntryType::EntryConfChange) {
             let Ok(change) = ConfChange::decode(entry.data.clone().unwrap_or_default()) else { continue };
             if let Some(open) = self.open.iter_mut().find(|open| open.id == change.id()) {
@@ -99,7 +99,7 @@ impl Cluster {
     }
 
     /// A member has applied all entries up to `index`, so changes up to this index are no longer pending.
-    pub fn applied(&mut self, index: u64) {
+    pub(super) fn applied(&mut self, index: u64) {
         self.open.retain(|open| open.index.is_none_or(|at| at > index));
     }
 }

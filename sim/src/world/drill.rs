@@ -5,9 +5,9 @@
 //! was visible and durable on the original member, and accept a write. A revision that is visible before the member's
 //! own fsync depends on the other members. The simulated cluster is not affected.
 
-use lockstep::member::apply::Response;
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::{Read, Revision};
+use lockstep_core::member::apply::Response;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType, EntryType};
 use prost::Message;
 

@@ -7,14 +7,14 @@
 
 use std::collections::BTreeMap;
 
-use lockstep::member::lease::{Renewal, TimeToLive};
+use lockstep_core::member::lease::{Renewal, TimeToLive};
 
 use super::{Failure, Happening, What, World};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::history::Outcome;
 use crate::ops::{LeaseOp, OpAnswer};
-use lockstep::sometimes;
+use lockstep_core::sometimes;
 
 /// The pause between two attempts to reach the leader.
 const PAUSE_US: u64 = 50_000;

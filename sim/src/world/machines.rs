@@ -7,14 +7,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep::member::boot::RaftConfig;
-use lockstep::member::lease;
-use lockstep::member::nonce::Nonce;
-use lockstep::member::raft::{Input, Role, Status};
-use lockstep::member::watch;
-use lockstep::mvcc::read::{Read, Revision};
-use lockstep::mvcc::{Row, View};
-use lockstep::ports::clock::Instant;
+use lockstep_core::member::boot::RaftConfig;
+use lockstep_core::member::nonce::Nonce;
+use lockstep_core::member::raft::{Input, Role, Status};
+use lockstep_core::member::{lease, watch};
+use lockstep_core::mvcc::read::{Read, Revision};
+use lockstep_core::mvcc::{Row, View};
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::AlarmMember;
 use lockstep_proto::raftpb::{Message, MessageType};
 
@@ -24,12 +23,11 @@ use crate::check::Seen;
 use crate::choices::{ElectionDice, Point, Stage};
 use crate::clock::Clock;
 use crate::disk::Loss;
-use crate::fault::print_time;
 use crate::knobs::Knobs;
 use crate::member::{Event, Setup, SimMember};
 use crate::network::{Arrival, Fate, Released};
-use crate::restored;
-use crate::{notation, timeline};
+use crate::words::print_time;
+use crate::{notation, restored, timeline};
 
 const TICK_US: u64 = 100_000;
 const COMPACT_PAUSE_US: u64 = 10_000;

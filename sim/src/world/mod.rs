@@ -28,6 +28,7 @@ mod machines;
 mod operator;
 mod restored;
 mod schedule;
+mod swarm;
 mod v2;
 mod watches;
 
@@ -36,11 +37,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use lockstep::marks;
-use lockstep::member::v2::Notice;
-use lockstep::member::watch::Response;
-use lockstep::mutation::{self, Mutation};
-use lockstep::mvcc::View;
+use lockstep_core::marks;
+use lockstep_core::member::v2::Notice;
+use lockstep_core::member::watch::Response;
+use lockstep_core::mutation::{self, Mutation};
+use lockstep_core::mvcc::View;
 use lockstep_proto::raftpb::Message;
 
 use crate::check::{self, Checker, Seen};

@@ -6,7 +6,7 @@
 //! The operator makes no random decisions: it polls at fixed times, and its actions depend only on the state of the
 //! members. When the liveness phase begins, the quota is lifted, as if the operator had provided more disk space.
 
-use lockstep::mvcc::read::Read;
+use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmRequest, CompactionRequest, InternalRaftRequest};
 

@@ -35,7 +35,7 @@ struct Lasting {
 }
 
 impl FaultSchedule {
-    pub fn new(seed: Option<u64>) -> FaultSchedule {
+    pub(super) fn new(seed: Option<u64>) -> FaultSchedule {
         FaultSchedule {
             random: seed.map(|seed| Random::new(seed, Purpose::Process)),
             budget: Budget::default(),
@@ -47,7 +47,7 @@ impl FaultSchedule {
     }
 
     /// Whether this member is left out of the liveness phase.
-    pub fn is_out(&self, id: u64) -> bool {
+    pub(super) fn is_out(&self, id: u64) -> bool {
         self.out.contains_key(&id)
     }
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use lockstep::member::apply::v2::Question;
-use lockstep::member::auth::Identity;
-use lockstep::member::error::EtcdError;
-use lockstep::member::v2::Notice;
-use lockstep::ports::clock::Instant;
+use lockstep_core::member::apply::v2::Question;
+use lockstep_core::member::auth::Identity;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::v2::Notice;
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 
 use super::clients::refused;

@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep::member::auth::{Identity, WatchedKeys};
-use lockstep::member::watch::{Response, What as Sent};
-use lockstep::mvcc::read::Read;
-use lockstep::sometimes;
+use lockstep_core::member::auth::{Identity, WatchedKeys};
+use lockstep_core::member::watch::{Response, What as Sent};
+use lockstep_core::mvcc::read::Read;
+use lockstep_core::sometimes;
 use lockstep_proto::mvccpb::Event;
 
 use super::{Failure, What, World};

@@ -3,8 +3,8 @@
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmRequest, AlarmResponse};
 
-use crate::ctl::client::Client;
-use crate::ctl::{Context, Failure, code};
+use crate::client::Client;
+use crate::{Context, Failure, code};
 
 pub fn list(context: &mut Context) -> Result<(), Failure> {
     no_arguments(context, "alarm list command accepts no arguments")?;

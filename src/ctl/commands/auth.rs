@@ -5,8 +5,8 @@ use lockstep_proto::etcdserverpb::{
 };
 
 use super::texts;
-use crate::ctl::client::Client;
-use crate::ctl::{Context, Failure, emit};
+use crate::client::Client;
+use crate::{Context, Failure, emit};
 
 /// The name of the user who may do everything, and of the role that gives this right.
 const ROOT: &str = "root";

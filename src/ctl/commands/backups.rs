@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use lockstep_host::golang::human_bytes;
 use serde_json::{Value, json};
 
 use super::snapshot::{failed, path_of};
-use crate::ctl::client::{Client, Settings, runtime};
-use crate::ctl::{Context, Failure, code, say_error};
-use crate::golang::human_bytes;
+use crate::client::{Client, Settings, runtime};
 use crate::offline::backups;
+use crate::{Context, Failure, code, say_error};
 
 pub static LIST_LONG: &str = "Without a folder, lists the backups in the --backup-dir of every server at the endpoints.
 ";

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use lockstep_host::golang::quote;
+use lockstep_host::net::dialer::Socket;
 use lockstep_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
@@ -15,12 +17,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::widen;
-use crate::ctl::client::{Client, Log, Settings, never, runtime};
-use crate::ctl::flags::{Flag, Flags, Kind, flag};
-use crate::ctl::progress::{Bar, REFRESH};
-use crate::ctl::{Context, Failure, code, emit};
-use crate::golang::quote;
-use crate::net::dialer::Socket;
+use crate::client::{Client, Log, Settings, never, runtime};
+use crate::flags::{Flag, Flags, Kind, flag};
+use crate::progress::{Bar, REFRESH};
+use crate::{Context, Failure, code, emit};
 
 pub static PERF_FLAGS: &[Flag] = &[
     flag("load", Kind::Text, "s", "the load: s(small), m(medium), l(large), xl(xLarge)"),

@@ -8,10 +8,10 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::snapshot::{RestoreProgress, bump, failed, path_of};
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::{Context, Failure, code, emit};
+use crate::flags::{Flag, Kind, flag};
 use crate::offline::restore::{StoreHashes, sums};
 use crate::offline::{self, Event, Request};
+use crate::{Context, Failure, code, emit};
 
 pub static RESTORE_FLAGS: &[Flag] = &[
     flag("initial-cluster", Kind::Text, "", "the members of the new cluster: name=peerURL,name=peerURL"),

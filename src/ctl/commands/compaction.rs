@@ -1,11 +1,11 @@
 //! `compaction`: removes the history before a revision.
 
+use lockstep_host::golang::parse_int;
 use lockstep_proto::etcdserverpb::CompactionRequest;
 
-use crate::ctl::client::Client;
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::{Context, Failure, code, emit};
-use crate::golang::parse_int;
+use crate::client::Client;
+use crate::flags::{Flag, Kind, flag};
+use crate::{Context, Failure, code, emit};
 
 pub static FLAGS: &[Flag] =
     &[flag("physical", Kind::Bool, "false", "wait until the old revisions are removed from the store")];

@@ -1,9 +1,10 @@
 //! `completion`: prints a script with which a shell asks this program for completions (see
-//! [`crate::ctl::complete`]).
+//! [`crate::complete`]).
 
-use crate::ctl::complete::{COMMAND, SHELLS};
-use crate::ctl::{Context, Failure, code, emit};
-use crate::golang::quote;
+use lockstep_host::golang::quote;
+
+use crate::complete::{COMMAND, SHELLS};
+use crate::{Context, Failure, code, emit};
 
 pub static LONG: &str = "In bash:
 

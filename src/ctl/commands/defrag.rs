@@ -3,13 +3,14 @@
 
 use std::time::Instant;
 
+use lockstep_host::golang::format_duration;
+
 use super::endpoint::endpoints;
 use super::offline;
 use super::snapshot::path_of;
-use crate::ctl::client::{Client, runtime};
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::{Context, Failure, code, emit, say_error};
-use crate::golang::format_duration;
+use crate::client::{Client, runtime};
+use crate::flags::{Flag, Kind, flag};
+use crate::{Context, Failure, code, emit, say_error};
 
 pub static FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "defragment the data directory of a stopped member, instead of the endpoints"),

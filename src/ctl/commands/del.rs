@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use lockstep_host::golang::quote;
 use lockstep_proto::etcdserverpb::DeleteRangeRequest;
 
 use super::widen;
-use crate::ctl::client::Client;
-use crate::ctl::flags::{Flag, Flags, Kind, flag};
-use crate::ctl::{Context, Failure, code, say_error};
-use crate::golang::quote;
+use crate::client::Client;
+use crate::flags::{Flag, Flags, Kind, flag};
+use crate::{Context, Failure, code, say_error};
 
 pub static FLAGS: &[Flag] = &[
     flag("prefix", Kind::Bool, "false", "delete every key that begins with the given one"),

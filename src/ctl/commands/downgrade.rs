@@ -3,8 +3,8 @@
 use lockstep_proto::etcdserverpb::DowngradeRequest;
 use lockstep_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
-use crate::ctl::client::Client;
-use crate::ctl::{Context, Failure, code};
+use crate::client::Client;
+use crate::{Context, Failure, code};
 
 pub fn validate(context: &mut Context) -> Result<(), Failure> {
     let version = version(context)?;

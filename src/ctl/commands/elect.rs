@@ -1,14 +1,14 @@
 //! `elect`: campaigns in an election, and leads until a signal arrives. With `-l`, only watches the leader.
 
+use lockstep_host::client::concurrency::{Contender, observe};
+use lockstep_host::client::lease::{Session, TTL_DEFAULT_S};
 use lockstep_proto::etcdserverpb::RangeRequest;
 use tokio::sync::mpsc;
 
-use crate::client::concurrency::{Contender, observe};
-use crate::client::lease::{Session, TTL_DEFAULT_S};
-use crate::ctl::client::{Client, never, runtime};
-use crate::ctl::exec::Signals;
-use crate::ctl::flags::{Flag, Kind, flag_short};
-use crate::ctl::{Context, Failure, code};
+use crate::client::{Client, never, runtime};
+use crate::exec::Signals;
+use crate::flags::{Flag, Kind, flag_short};
+use crate::{Context, Failure, code};
 
 pub static FLAGS: &[Flag] = &[flag_short("listen", 'l', Kind::Bool, "false", "watch the election only")];
 

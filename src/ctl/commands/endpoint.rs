@@ -3,15 +3,14 @@
 
 use std::time::Instant;
 
+use lockstep_host::golang::format_duration;
 use lockstep_proto::etcdserverpb::{AlarmType, HashKvRequest};
 use tokio::task::JoinSet;
 
-use crate::ctl::client::{Client, Log, Settings, runtime};
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::printer::Health;
-use crate::ctl::security;
-use crate::ctl::{Context, Failure, code, say_error};
-use crate::golang::format_duration;
+use crate::client::{Client, Log, Settings, runtime};
+use crate::flags::{Flag, Kind, flag};
+use crate::printer::Health;
+use crate::{Context, Failure, code, say_error, security};
 
 pub static SHARED: &[Flag] =
     &[flag("cluster", Kind::Bool, "false", "use the endpoints of every member in the cluster's list")];

@@ -1,12 +1,13 @@
 //! `export`: converts the data directory of a stopped member to one of etcd, for the same member of the same cluster.
 
+use lockstep_core::member::membership::version::Version;
+
 use super::offline::compaction;
 use super::snapshot::{failed, path_of};
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::progress::Flow;
-use crate::ctl::{Context, Failure, code, emit};
-use crate::member::membership::version::Version;
+use crate::flags::{Flag, Kind, flag};
 use crate::offline::export::{Request, export};
+use crate::progress::Flow;
+use crate::{Context, Failure, code, emit};
 
 pub static FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "the data directory of the stopped lockstepd, which is only read"),

@@ -4,10 +4,10 @@ use lockstep_proto::etcdserverpb::RangeRequest;
 use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::widen;
-use crate::ctl::client::Client;
-use crate::ctl::flags::{Flag, Flags, Kind, flag};
-use crate::ctl::printer::Format;
-use crate::ctl::{Context, Failure, code};
+use crate::client::Client;
+use crate::flags::{Flag, Flags, Kind, flag};
+use crate::printer::Format;
+use crate::{Context, Failure, code};
 
 pub static FLAGS: &[Flag] = &[
     flag("consistency", Kind::Text, "l", "linearizable (l) or serializable (s) read"),
@@ -65,7 +65,7 @@ pub fn request(flags: &Flags) -> Result<RangeRequest, Failure> {
         b"s" => true,
         b"l" => false,
         other => {
-            let text = format!("unknown consistency flag {}", crate::golang::quote(other));
+            let text = format!("unknown consistency flag {}", lockstep_host::golang::quote(other));
             return Err(Failure::new(code::BAD_FEATURE, text));
         }
     };

@@ -5,10 +5,10 @@
 use super::offline::compaction;
 use super::snapshot::{failed, path_of};
 use super::{import_check, import_prepare};
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::progress::Flow;
-use crate::ctl::{Context, Failure, code, emit, say_error};
+use crate::flags::{Flag, Kind, flag};
 use crate::offline::import::{Event, Request, import};
+use crate::progress::Flow;
+use crate::{Context, Failure, code, emit, say_error};
 
 pub static FLAGS: &[Flag] = &[
     flag("from-etcd", Kind::Text, "", "the data directory of the stopped etcd, which is only read"),

@@ -3,17 +3,17 @@
 
 use std::path::Path;
 
+use lockstep_core::interop::release::Release;
+use lockstep_host::golang::human_bytes;
+use lockstep_host::os::background::lower_priority;
 use lockstep_proto::etcdserverpb::ResponseHeader;
 
 use super::import_check::{SAFE_TO_KILL, explain_denial, free_for};
 use super::snapshot::{Arriving, failed, path_of};
-use crate::ctl::client::{Client, Settings, never, runtime, stream_error};
-use crate::ctl::progress::Flow;
-use crate::ctl::{Context, Failure, code, emit};
-use crate::golang::human_bytes;
-use crate::interop::release::Release;
+use crate::client::{Client, Settings, never, runtime, stream_error};
 use crate::offline::prepared::{self, Origin, Preparation};
-use crate::os::background::lower_priority;
+use crate::progress::Flow;
+use crate::{Context, Failure, code, emit};
 
 /// The flags of `import` that `--prepare` does not accept.
 const OF_AN_IMPORT: [&str; 4] = ["from-etcd", "from-wal-dir", "wal-dir", "ignore-v2-keys"];
@@ -22,7 +22,7 @@ const OF_AN_IMPORT: [&str; 4] = ["from-etcd", "from-wal-dir", "wal-dir", "ignore
 /// have to wait meanwhile.
 const WINDOW_BYTES: u32 = 65_535;
 
-pub fn run(context: &mut Context) -> Result<(), Failure> {
+pub(super) fn run(context: &mut Context) -> Result<(), Failure> {
     let refused = |text: String| Failure::new(code::BAD_ARGS, text);
     if let Some(name) = OF_AN_IMPORT.iter().find(|name| context.flags.changed(name)) {
         return Err(refused(format!("--prepare reads from a running etcd: use --{name} for the import afterwards")));

@@ -1,11 +1,12 @@
 //! `lease grant | revoke | timetolive | list | keep-alive`: grants, revokes, shows and renews leases.
 
-use crate::client::lease::{keep_alive, keep_alive_once};
-use crate::ctl::client::{Client, runtime};
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::printer::Format;
-use crate::ctl::{Context, Failure, code, emit};
-use crate::golang::{hex16, parse_int};
+use lockstep_host::client::lease::{keep_alive, keep_alive_once};
+use lockstep_host::golang::{hex16, parse_int};
+
+use crate::client::{Client, runtime};
+use crate::flags::{Flag, Kind, flag};
+use crate::printer::Format;
+use crate::{Context, Failure, code, emit};
 
 pub static TIMETOLIVE_FLAGS: &[Flag] =
     &[flag("keys", Kind::Bool, "false", "show the keys that are attached to the lease")];

@@ -1,14 +1,14 @@
 //! `lock`: holds a named lock until a signal arrives, or while a command runs.
 
+use lockstep_host::client::concurrency::Contender;
+use lockstep_host::client::lease::{Session, TTL_DEFAULT_S};
+use lockstep_host::golang::now_iso8601;
 use lockstep_proto::etcdserverpb::RangeRequest;
 
-use crate::client::concurrency::Contender;
-use crate::client::lease::{Session, TTL_DEFAULT_S};
-use crate::ctl::client::{Client, never, runtime};
-use crate::ctl::exec::{self, Signals, Variables};
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::{Context, Failure, code, say_error};
-use crate::golang::now_iso8601;
+use crate::client::{Client, never, runtime};
+use crate::exec::{self, Signals, Variables};
+use crate::flags::{Flag, Kind, flag};
+use crate::{Context, Failure, code, say_error};
 
 pub static FLAGS: &[Flag] =
     &[flag("ttl", Kind::Int, "10", "TTL of the lock's lease in seconds, after which a crashed holder loses the lock")];

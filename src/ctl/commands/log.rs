@@ -1,15 +1,16 @@
 //! `log dump`: prints the write-ahead log of a stopped member, entry by entry, in the format of etcd's
 //! `etcd-dump-logs`.
 
+use lockstep_core::base64;
+use lockstep_core::wal::Recovered;
+use lockstep_host::golang::{json_string, quote};
+
 use super::offline::wait_for;
 use super::snapshot::{failed, path_of};
-use crate::base64;
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::printer::Format;
-use crate::ctl::{Context, Failure, code, emit_live};
-use crate::golang::{json_string, quote};
+use crate::flags::{Flag, Kind, flag};
 use crate::offline::log_dump::{Line, Value, What, Words, dump};
-use crate::wal::Recovered;
+use crate::printer::Format;
+use crate::{Context, Failure, code, emit_live};
 
 pub static DUMP_FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "the data directory of a stopped member"),

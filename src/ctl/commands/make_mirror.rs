@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use lockstep_host::client::credentials::needs_login;
 use lockstep_proto::etcdserverpb::watch_client::WatchClient;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{
@@ -30,11 +31,10 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};
 
 use super::widen;
-use crate::client::credentials::needs_login;
-use crate::ctl::client::{Client, Log, RETRY_PAUSE, is_transient, runtime, stream_error};
-use crate::ctl::flags::{Flag, Flags, Kind, flag};
-use crate::ctl::progress::REFRESH;
-use crate::ctl::{Context, Failure, code, emit_live, say_error};
+use crate::client::{Client, Log, RETRY_PAUSE, is_transient, runtime, stream_error};
+use crate::flags::{Flag, Flags, Kind, flag};
+use crate::progress::REFRESH;
+use crate::{Context, Failure, code, emit_live, say_error};
 
 pub static FLAGS: &[Flag] = &[
     flag("prefix", Kind::Text, "", "mirror only the keys with this prefix"),

@@ -1,12 +1,12 @@
 //! `member add | remove | update | list | promote`: shows and changes the members of the cluster.
 
+use lockstep_host::golang::{parse_id, quote};
 use lockstep_proto::etcdserverpb::{MemberAddRequest, MemberUpdateRequest};
 
-use crate::ctl::client::Client;
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::printer::Format;
-use crate::ctl::{Context, Failure, code, emit};
-use crate::golang::{parse_id, quote};
+use crate::client::Client;
+use crate::flags::{Flag, Kind, flag};
+use crate::printer::Format;
+use crate::{Context, Failure, code, emit};
 
 pub static ADD_FLAGS: &[Flag] = &[
     flag("peer-urls", Kind::Text, "", "comma-separated peer URLs of the new member"),

@@ -4,11 +4,11 @@
 
 use super::offline::wait_for;
 use super::snapshot::{failed, log, path_of};
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::progress::Flow;
-use crate::ctl::{Context, Failure, code, emit, say_error};
+use crate::flags::{Flag, Kind, flag};
 use crate::offline::migrate::{self, Error, Request, migrate};
 use crate::offline::transformer;
+use crate::progress::Flow;
+use crate::{Context, Failure, code, emit, say_error};
 
 pub static FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "the data directory of the stopped member"),

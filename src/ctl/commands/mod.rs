@@ -42,9 +42,9 @@ pub mod version;
 pub mod watch;
 
 use bytes::Bytes;
+use lockstep_core::mvcc::read::prefix_end;
 
-use crate::ctl::{Context, Failure, code};
-use crate::mvcc::read::prefix_end;
+use crate::{Context, Failure, code};
 
 /// The key and range end of a request, according to the flags `--prefix` and `--from-key`.
 fn widen(key: &[u8], end: Option<&[u8]>, prefix: bool, from_key: bool) -> (Bytes, Bytes) {

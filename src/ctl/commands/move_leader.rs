@@ -1,8 +1,9 @@
 //! `move-leader`: transfers the leadership to another member. The leader has to be among the endpoints.
 
-use crate::ctl::client::{Client, Log};
-use crate::ctl::{Context, Failure, code};
-use crate::golang::parse_id;
+use lockstep_host::golang::parse_id;
+
+use crate::client::{Client, Log};
+use crate::{Context, Failure, code};
 
 pub fn run(context: &mut Context) -> Result<(), Failure> {
     let [target] = context.flags.args.as_slice() else {

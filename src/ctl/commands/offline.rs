@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use lockstep_host::golang::human_bytes;
+
 use super::snapshot::{failed, path_of};
-use crate::ctl::flags::{Flag, Flags, Kind, flag};
-use crate::ctl::{Context, Failure, code, emit, say_error};
-use crate::golang::human_bytes;
+use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::inspect::is_in_use;
 use crate::offline::maintain;
+use crate::{Context, Failure, code, emit, say_error};
 
 pub static HASHKV_FLAGS: &[Flag] = &[
     flag("rev", Kind::Int, "0", "maximum revision to hash (default: latest revision)"),

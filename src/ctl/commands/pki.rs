@@ -1,21 +1,21 @@
 //! `pki`: makes, renews, revokes, shows and checks certificates. The work is done in `offline/pki/`.
 
+use lockstep_host::net::dialer::{Address, Dialer};
+use lockstep_host::net::stream::Stream;
+use lockstep_host::net::tls::details::{File, RevocationList};
+use lockstep_host::net::tls::{Protocol, date, now_s};
 use serde_json::{Value, json};
 
 use super::pki_member::{self, member};
 use super::snapshot::failed;
-use crate::ctl::client::{Settings, runtime};
-use crate::ctl::flags::{Flag, Flags, Kind as Of, flag};
-use crate::ctl::printer::Format;
-use crate::ctl::{Context, Failure, code, emit};
-use crate::net::dialer::{Address, Dialer};
-use crate::net::stream::Stream;
-use crate::net::tls::details::{File, RevocationList};
-use crate::net::tls::{Protocol, date, now_s};
+use crate::client::{Settings, runtime};
+use crate::flags::{Flag, Flags, Kind as Of, flag};
 use crate::offline::pki::authority::{self, Choice};
 use crate::offline::pki::check::{Finding, Level, check as check_files, days_left, describe};
 use crate::offline::pki::issue::{self, Kind};
 use crate::offline::pki::{Made, files, renew, revoke};
+use crate::printer::Format;
+use crate::{Context, Failure, code, emit};
 
 /// Parts of the errors of connections, and what to do about them.
 const WAYS_OUT: [(&str, &str); 5] = [

@@ -5,15 +5,16 @@
 use std::fs::File;
 use std::io::BufReader;
 
-use crate::ctl::flags::{Flag, Flags, Kind, flag};
-use crate::net::tls::{ServerSettings, Settings};
-use crate::net::url;
-use crate::offline::pki::member::Port;
-use crate::os::errno_text;
-use crate::os::text::read_all;
-use crate::os::yaml::{self, Node, Value};
+use lockstep_host::net::tls::{ServerSettings, Settings};
+use lockstep_host::net::url;
+use lockstep_host::os::errno_text;
+use lockstep_host::os::text::read_all;
+use lockstep_host::os::yaml::{self, Node, Value};
 
-pub static FLAGS: &[Flag] = &[
+use crate::flags::{Flag, Flags, Kind, flag};
+use crate::offline::pki::member::Port;
+
+pub(super) static FLAGS: &[Flag] = &[
     flag("config-file", Kind::Text, "", "configuration file of lockstepd"),
     flag("listen-client-urls", Kind::Text, "", "flag of lockstepd"),
     flag("advertise-client-urls", Kind::Text, "", "flag of lockstepd"),
@@ -48,7 +49,7 @@ const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 /// Returns the ports of the member whose configuration the user has given. `None`: there is none.
-pub fn member(flags: &mut Flags) -> Result<Option<Vec<Port>>, String> {
+pub(super) fn member(flags: &mut Flags) -> Result<Option<Vec<Port>>, String> {
     let mut line =
         flags.before_dash.map(|start| known_flags(&flags.args[start..])).map(|words| parse(&words)).transpose()?;
     let is_line = line.is_some();

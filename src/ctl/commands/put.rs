@@ -2,12 +2,12 @@
 
 use std::io::Read;
 
+use lockstep_host::golang::parse_int;
 use lockstep_proto::etcdserverpb::PutRequest;
 
-use crate::ctl::client::Client;
-use crate::ctl::flags::{Flag, Flags, Kind, flag};
-use crate::ctl::{Context, Failure, code};
-use crate::golang::parse_int;
+use crate::client::Client;
+use crate::flags::{Flag, Flags, Kind, flag};
+use crate::{Context, Failure, code};
 
 pub static FLAGS: &[Flag] = &[
     flag("lease", Kind::Text, "0", "id of the lease (in hexadecimal) to attach to the key"),

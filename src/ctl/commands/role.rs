@@ -8,9 +8,9 @@ use lockstep_proto::etcdserverpb::{
 };
 
 use super::{text, texts, widen};
-use crate::ctl::client::Client;
-use crate::ctl::flags::{Flag, Flags, Kind, flag};
-use crate::ctl::{Context, Failure, code};
+use crate::client::Client;
+use crate::flags::{Flag, Flags, Kind, flag};
+use crate::{Context, Failure, code};
 
 pub static GRANT_FLAGS: &[Flag] = &[
     flag("prefix", Kind::Bool, "false", "permit every key that begins with the given one"),

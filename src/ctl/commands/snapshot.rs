@@ -6,23 +6,22 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use lockstep_core::interop::etcd::REVISIONS;
+use lockstep_core::interop::sha256::Sha256;
+use lockstep_core::interop::snapshot::{self, DIGEST_BYTES, Sum};
+use lockstep_host::golang::{format_duration, human_bytes, log_string, now_iso8601};
+use lockstep_proto::etcdserverpb::SnapshotResponse;
 use tokio::time::timeout_at;
 use tonic::Streaming;
 
-use lockstep_proto::etcdserverpb::SnapshotResponse;
-
 use super::offline::wait_for;
-use crate::ctl::client::{Client, never, runtime, stream_error};
-use crate::ctl::flags::{Flag, Flags, Kind, flag};
-use crate::ctl::output::Output;
-use crate::ctl::progress::Flow;
-use crate::ctl::{Context, Failure, code, say_error};
-use crate::golang::{format_duration, human_bytes, log_string, now_iso8601};
-use crate::interop::etcd::REVISIONS;
-use crate::interop::sha256::Sha256;
-use crate::interop::snapshot::{self, DIGEST_BYTES, Sum};
+use crate::client::{Client, never, runtime, stream_error};
+use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::maintain::status_of_file;
 use crate::offline::{self, Event, Request};
+use crate::output::Output;
+use crate::progress::Flow;
+use crate::{Context, Failure, code, say_error};
 
 pub static STATUS_LONG: &str = "With --write-out=simple it is a line of comma-separated items:
 hash, revision, total keys, total size.

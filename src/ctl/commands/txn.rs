@@ -7,13 +7,13 @@
 
 use std::io::{BufRead, IsTerminal};
 
+use lockstep_host::os::text::{Lines, trim};
 use lockstep_proto::etcdserverpb::TxnRequest;
 
 use super::txn_text::{parse_compare, parse_request};
-use crate::ctl::client::Client;
-use crate::ctl::flags::{Flag, Kind, flag_short};
-use crate::ctl::{Context, Failure, code, emit};
-use crate::os::text::{Lines, trim};
+use crate::client::Client;
+use crate::flags::{Flag, Kind, flag_short};
+use crate::{Context, Failure, code, emit};
 
 pub static FLAGS: &[Flag] = &[flag_short("interactive", 'i', Kind::Bool, "false", "prompt for each section")];
 

@@ -3,23 +3,23 @@
 //! etcdctl parses compares with Go's `Sscanf`. If a compare is refused, etcdctl's error shows which parts of the
 //! line were parsed before the failure. The error of this program shows the same parts.
 
+use lockstep_host::golang::{parse_int, quote, unquote};
+use lockstep_host::os::text::{look_alike, strip_space};
 use lockstep_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::{Compare, RequestOp};
 
 use super::{del, get, put};
-use crate::ctl::flags::Flags;
-use crate::ctl::{Failure, code, program_help};
-use crate::golang::{parse_int, quote, unquote};
-use crate::os::text::{look_alike, strip_space};
+use crate::flags::Flags;
+use crate::{Failure, code, program_help};
 
 /// Parses a line of the first section, which is a compare.
-pub fn parse_compare(line: &[u8]) -> Result<Compare, Failure> {
+pub(super) fn parse_compare(line: &[u8]) -> Result<Compare, Failure> {
     compare(line).map_err(|failure| explained(failure, line))
 }
 
 /// Parses a line of the second or third section, which is a request.
-pub fn parse_request(line: &[u8]) -> Result<RequestOp, Failure> {
+pub(super) fn parse_request(line: &[u8]) -> Result<RequestOp, Failure> {
     request(line).map_err(|failure| explained(failure, line))
 }
 
@@ -174,7 +174,7 @@ fn request(line: &[u8]) -> Result<RequestOp, Failure> {
 
 /// Splits a line into words. A word is `"double quoted"` with Go's escapes, `'single quoted'` without escapes, or
 /// any other text up to the next space. An opening quote without a closing quote is ignored.
-pub fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
+pub(super) fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
     let mut words = Vec::new();
     let mut at = 0;
     while at < line.len() {

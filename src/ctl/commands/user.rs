@@ -7,10 +7,10 @@ use lockstep_proto::etcdserverpb::{
 };
 
 use super::{text, texts};
-use crate::ctl::client::Client;
-use crate::ctl::flags::{Flag, Flags, Kind, flag};
-use crate::ctl::login::{not_empty, prompt_for_line, read_line};
-use crate::ctl::{Context, Failure, code, emit};
+use crate::client::Client;
+use crate::flags::{Flag, Flags, Kind, flag};
+use crate::login::{not_empty, prompt_for_line, read_line};
+use crate::{Context, Failure, code, emit};
 
 const INTERACTIVE: Flag =
     flag("interactive", Kind::Bool, "true", "ask twice for the password; if false, read it once from standard input");

@@ -1,6 +1,6 @@
 //! `version`: prints the versions of this program and of the API. It contacts no server.
 
-use crate::ctl::{API_VERSION, Context, Failure, emit, version};
+use crate::{API_VERSION, Context, Failure, emit, version};
 
 pub fn run(context: &mut Context) -> Result<(), Failure> {
     let program = &context.program;

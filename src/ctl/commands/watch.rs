@@ -1,20 +1,20 @@
 //! `watch`: prints the events of keys. The command line describes one watch; with `-i`, each line of standard input
 //! describes a watch.
 
+use lockstep_host::client::watch::{Watched, Watches};
+use lockstep_host::golang::quote;
+use lockstep_host::os::text::{Lines, trim};
 use lockstep_proto::etcdserverpb::WatchCreateRequest;
 use lockstep_proto::mvccpb::event::EventType;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
 use super::txn_text::words;
 use super::widen;
-use crate::client::watch::{Watched, Watches};
-use crate::ctl::client::{Client, runtime};
-use crate::ctl::exec::{self, Variables};
-use crate::ctl::flags::{Flag, Flags, Kind, flag, flag_short};
-use crate::ctl::printer::Printer;
-use crate::ctl::{Context, Failure, code, emit_live, say_error};
-use crate::golang::quote;
-use crate::os::text::{Lines, trim};
+use crate::client::{Client, runtime};
+use crate::exec::{self, Variables};
+use crate::flags::{Flag, Flags, Kind, flag, flag_short};
+use crate::printer::Printer;
+use crate::{Context, Failure, code, emit_live, say_error};
 
 pub static FLAGS: &[Flag] = &[
     flag_short("interactive", 'i', Kind::Bool, "false", "read watches from standard input, one per line"),

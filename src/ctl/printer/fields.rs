@@ -2,6 +2,10 @@
 
 use std::fmt::Write;
 
+use lockstep_core::interop::status::Status;
+use lockstep_core::mvcc::HashKv;
+use lockstep_host::client::watch::Watched;
+use lockstep_host::golang::{hex16, quote};
 use lockstep_proto::etcdserverpb::response_op::Response;
 use lockstep_proto::etcdserverpb::{
     AlarmResponse, AuthRoleGetResponse, AuthRoleListResponse, DeleteRangeResponse, HashKvResponse, LeaseGrantResponse,
@@ -12,10 +16,6 @@ use lockstep_proto::mvccpb::KeyValue;
 
 use super::Health;
 use super::simple::alarm_name;
-use crate::client::watch::Watched;
-use crate::golang::{hex16, quote};
-use crate::interop::status::Status;
-use crate::mvcc::HashKv;
 
 /// The output under construction.
 struct Fields {
@@ -68,7 +68,7 @@ impl Fields {
     }
 }
 
-pub fn range(hex: bool, response: &RangeResponse) -> String {
+pub(super) fn range(hex: bool, response: &RangeResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     response.kvs.iter().for_each(|kv| out.pair("", kv));
@@ -77,14 +77,14 @@ pub fn range(hex: bool, response: &RangeResponse) -> String {
     out.text
 }
 
-pub fn put(hex: bool, response: &PutResponse) -> String {
+pub(super) fn put(hex: bool, response: &PutResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     response.prev_kv.iter().for_each(|kv| out.pair("Prev", kv));
     out.text
 }
 
-pub fn delete_range(hex: bool, response: &DeleteRangeResponse) -> String {
+pub(super) fn delete_range(hex: bool, response: &DeleteRangeResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     out.line("Deleted", response.deleted);
@@ -92,7 +92,7 @@ pub fn delete_range(hex: bool, response: &DeleteRangeResponse) -> String {
     out.text
 }
 
-pub fn txn(hex: bool, response: &TxnResponse) -> String {
+pub(super) fn txn(hex: bool, response: &TxnResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     out.line("Succeeded", response.succeeded);
@@ -108,7 +108,7 @@ pub fn txn(hex: bool, response: &TxnResponse) -> String {
     out.text
 }
 
-pub fn watch(hex: bool, watched: &Watched) -> String {
+pub(super) fn watch(hex: bool, watched: &Watched) -> String {
     let mut out = Fields::new(hex);
     out.header(&Some(watched.header));
     for event in &watched.events {
@@ -119,7 +119,7 @@ pub fn watch(hex: bool, watched: &Watched) -> String {
     out.text
 }
 
-pub fn lease_grant(hex: bool, response: &LeaseGrantResponse) -> String {
+pub(super) fn lease_grant(hex: bool, response: &LeaseGrantResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     out.lease("ID", response.id);
@@ -128,13 +128,13 @@ pub fn lease_grant(hex: bool, response: &LeaseGrantResponse) -> String {
 }
 
 /// A response that has only a header.
-pub fn header(hex: bool, header: &Option<ResponseHeader>) -> String {
+pub(super) fn header(hex: bool, header: &Option<ResponseHeader>) -> String {
     let mut out = Fields::new(hex);
     out.header(header);
     out.text
 }
 
-pub fn lease_keep_alive(hex: bool, response: &LeaseKeepAliveResponse) -> String {
+pub(super) fn lease_keep_alive(hex: bool, response: &LeaseKeepAliveResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     out.lease("ID", response.id);
@@ -142,7 +142,7 @@ pub fn lease_keep_alive(hex: bool, response: &LeaseKeepAliveResponse) -> String 
     out.text
 }
 
-pub fn lease_time_to_live(hex: bool, response: &LeaseTimeToLiveResponse) -> String {
+pub(super) fn lease_time_to_live(hex: bool, response: &LeaseTimeToLiveResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     out.lease("ID", response.id);
@@ -152,14 +152,14 @@ pub fn lease_time_to_live(hex: bool, response: &LeaseTimeToLiveResponse) -> Stri
     out.text
 }
 
-pub fn leases(hex: bool, response: &LeaseLeasesResponse) -> String {
+pub(super) fn leases(hex: bool, response: &LeaseLeasesResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     response.leases.iter().for_each(|lease| out.lease("ID", lease.id));
     out.text
 }
 
-pub fn member_list(hex: bool, response: &MemberListResponse) -> String {
+pub(super) fn member_list(hex: bool, response: &MemberListResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     for member in &response.members {
@@ -173,7 +173,7 @@ pub fn member_list(hex: bool, response: &MemberListResponse) -> String {
     out.text
 }
 
-pub fn role_get(hex: bool, response: &AuthRoleGetResponse) -> String {
+pub(super) fn role_get(hex: bool, response: &AuthRoleGetResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     for permission in &response.perm {
@@ -185,7 +185,7 @@ pub fn role_get(hex: bool, response: &AuthRoleGetResponse) -> String {
     out.text
 }
 
-pub fn role_list(hex: bool, response: &AuthRoleListResponse) -> String {
+pub(super) fn role_list(hex: bool, response: &AuthRoleListResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     out.text.push_str("\"Roles\" :");
@@ -194,7 +194,7 @@ pub fn role_list(hex: bool, response: &AuthRoleListResponse) -> String {
     out.text
 }
 
-pub fn alarm(hex: bool, response: &AlarmResponse) -> String {
+pub(super) fn alarm(hex: bool, response: &AlarmResponse) -> String {
     let mut out = Fields::new(hex);
     out.header(&response.header);
     for alarm in &response.alarms {
@@ -205,7 +205,7 @@ pub fn alarm(hex: bool, response: &AlarmResponse) -> String {
     out.text
 }
 
-pub fn health(list: &[Health]) -> String {
+pub(super) fn health(list: &[Health]) -> String {
     let mut out = Fields::new(false);
     for health in list {
         out.quoted("Endpoint", health.endpoint.as_bytes());
@@ -217,7 +217,7 @@ pub fn health(list: &[Health]) -> String {
     out.text
 }
 
-pub fn status(hex: bool, list: &[(String, StatusResponse)]) -> String {
+pub(super) fn status(hex: bool, list: &[(String, StatusResponse)]) -> String {
     let mut out = Fields::new(hex);
     for (endpoint, status) in list {
         out.header(&status.header);
@@ -240,7 +240,7 @@ pub fn status(hex: bool, list: &[(String, StatusResponse)]) -> String {
     out.text
 }
 
-pub fn hashkv(hex: bool, list: &[(String, HashKvResponse)]) -> String {
+pub(super) fn hashkv(hex: bool, list: &[(String, HashKvResponse)]) -> String {
     let mut out = Fields::new(hex);
     for (endpoint, answer) in list {
         out.header(&answer.header);
@@ -252,7 +252,7 @@ pub fn hashkv(hex: bool, list: &[(String, HashKvResponse)]) -> String {
     out.text
 }
 
-pub fn snapshot_status(status: &Status) -> String {
+pub(super) fn snapshot_status(status: &Status) -> String {
     let mut out = Fields::new(false);
     out.line("Hash", status.hash);
     out.line("Revision", status.revision);
@@ -262,7 +262,7 @@ pub fn snapshot_status(status: &Status) -> String {
     out.text
 }
 
-pub fn hash_kv_of_file(hash: &HashKv) -> String {
+pub(super) fn hash_kv_of_file(hash: &HashKv) -> String {
     let mut out = Fields::new(false);
     out.line("Hash", hash.hash);
     out.line("Hash revision", hash.hash_revision);

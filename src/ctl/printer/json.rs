@@ -1,6 +1,11 @@
 //! The format `--write-out=json`: one line of JSON, which equals Go's encoding of etcd's structs. Fields are in the
 //! order of the struct, most fields are left out if their value is zero, and bytes are in base64.
 
+use lockstep_core::base64;
+use lockstep_core::interop::status::Status;
+use lockstep_core::mvcc::HashKv;
+use lockstep_host::client::watch::Watched;
+use lockstep_host::golang::json_string;
 use lockstep_proto::authpb::Permission;
 use lockstep_proto::etcdserverpb::response_op::Response;
 use lockstep_proto::etcdserverpb::{
@@ -11,14 +16,9 @@ use lockstep_proto::etcdserverpb::{
 use lockstep_proto::mvccpb::{Event, KeyValue};
 
 use super::Health;
-use crate::base64;
-use crate::client::watch::Watched;
-use crate::golang::json_string;
-use crate::interop::status::Status;
-use crate::mvcc::HashKv;
 
 /// Terminates a document with a newline.
-pub fn line(document: String) -> Vec<u8> {
+pub(super) fn line(document: String) -> Vec<u8> {
     (document + "\n").into_bytes()
 }
 
@@ -80,12 +80,12 @@ impl Object {
     }
 }
 
-pub fn range(response: &RangeResponse) -> String {
+pub(super) fn range(response: &RangeResponse) -> String {
     let object = Object::new().header(&response.header).list("kvs", pairs(&response.kvs));
     object.truth("more", response.more).number("count", response.count).end()
 }
 
-pub fn put(response: &PutResponse) -> String {
+pub(super) fn put(response: &PutResponse) -> String {
     let object = Object::new().header(&response.header);
     match &response.prev_kv {
         Some(kv) => object.field("prev_kv", pair(kv)).end(),
@@ -93,12 +93,12 @@ pub fn put(response: &PutResponse) -> String {
     }
 }
 
-pub fn delete_range(response: &DeleteRangeResponse) -> String {
+pub(super) fn delete_range(response: &DeleteRangeResponse) -> String {
     let object = Object::new().header(&response.header).number("deleted", response.deleted);
     object.list("prev_kvs", pairs(&response.prev_kvs)).end()
 }
 
-pub fn txn(response: &TxnResponse) -> String {
+pub(super) fn txn(response: &TxnResponse) -> String {
     let answer = |answer: &ResponseOp| {
         let response = match &answer.response {
             Some(Response::ResponseRange(response)) => Object::new().field("response_range", range(response)).end(),
@@ -117,7 +117,7 @@ pub fn txn(response: &TxnResponse) -> String {
 
 /// Encodes a response to a watch, or the error that has ended the watch. Most errors come without a header; then the
 /// header is printed as `{}` and the events as `null`.
-pub fn watch(watched: &Watched) -> String {
+pub(super) fn watch(watched: &Watched) -> String {
     let event = |event: &Event| {
         let object = Object::new().number("type", event.r#type);
         let object = event.kv.iter().fold(object, |object, kv| object.field("kv", pair(kv)));
@@ -135,21 +135,21 @@ pub fn watch(watched: &Watched) -> String {
         .end()
 }
 
-pub fn lease_grant(response: &LeaseGrantResponse) -> String {
+pub(super) fn lease_grant(response: &LeaseGrantResponse) -> String {
     let object = Object::new().header_fields(&response.header).field("ID", response.id.to_string());
     object.field("TTL", response.ttl.to_string()).field("Error", json_string(response.error.as_bytes())).end()
 }
 
-pub fn lease_revoke(response: &LeaseRevokeResponse) -> String {
+pub(super) fn lease_revoke(response: &LeaseRevokeResponse) -> String {
     header(&response.header)
 }
 
-pub fn lease_keep_alive(response: &LeaseKeepAliveResponse) -> String {
+pub(super) fn lease_keep_alive(response: &LeaseKeepAliveResponse) -> String {
     let object = Object::new().header_fields(&response.header).field("ID", response.id.to_string());
     object.field("TTL", response.ttl.to_string()).end()
 }
 
-pub fn lease_time_to_live(response: &LeaseTimeToLiveResponse) -> String {
+pub(super) fn lease_time_to_live(response: &LeaseTimeToLiveResponse) -> String {
     let keys = response.keys.iter().map(|key| format!("\"{}\"", base64::encode(key))).collect();
     let keys = if response.keys.is_empty() { "null".to_string() } else { array(keys) };
     Object::new()
@@ -161,14 +161,19 @@ pub fn lease_time_to_live(response: &LeaseTimeToLiveResponse) -> String {
         .end()
 }
 
-pub fn leases(response: &LeaseLeasesResponse) -> String {
+pub(super) fn leases(response: &LeaseLeasesResponse) -> String {
     let ids = response.leases.iter().map(|lease| Object::new().field("id", lease.id.to_string()).end());
     Object::new().header_fields(&response.header).field("leases", array(ids.collect())).end()
 }
 
 /// Encodes a response about the membership: the header, the added member if there is one, and all members. With
 /// `--hex`, the ids in the header and the ids of the members are in hexadecimal.
-pub fn membership(hex: bool, header: &Option<ResponseHeader>, added: &Option<Member>, members: &[Member]) -> String {
+pub(super) fn membership(
+    hex: bool,
+    header: &Option<ResponseHeader>,
+    added: &Option<Member>,
+    members: &[Member],
+) -> String {
     let object = match (hex, header) {
         (false, _) => Object::new().header(header),
         (true, None) => Object::new().field("header", "null".to_owned()),
@@ -198,16 +203,16 @@ fn hex_id(id: u64) -> String {
     format!("\"{id:x}\"")
 }
 
-pub fn downgrade(response: &DowngradeResponse) -> String {
+pub(super) fn downgrade(response: &DowngradeResponse) -> String {
     Object::new().header(&response.header).text("version", &response.version).end()
 }
 
-pub fn auth_status(response: &AuthStatusResponse) -> String {
+pub(super) fn auth_status(response: &AuthStatusResponse) -> String {
     let object = Object::new().header(&response.header).truth("enabled", response.enabled);
     object.number("authRevision", response.auth_revision).end()
 }
 
-pub fn role_get(response: &AuthRoleGetResponse) -> String {
+pub(super) fn role_get(response: &AuthRoleGetResponse) -> String {
     let permission = |permission: &Permission| {
         let object = Object::new().number("permType", permission.perm_type);
         object.bytes("key", &permission.key).bytes("range_end", &permission.range_end).end()
@@ -217,23 +222,23 @@ pub fn role_get(response: &AuthRoleGetResponse) -> String {
 }
 
 /// Encodes a response with a list of names, which has the name `field`.
-pub fn names(header: &Option<ResponseHeader>, field: &str, names: &[String]) -> String {
+pub(super) fn names(header: &Option<ResponseHeader>, field: &str, names: &[String]) -> String {
     Object::new().header(header).list(field, strings(names)).end()
 }
 
 /// Encodes a response that has only a header.
-pub fn header(header: &Option<ResponseHeader>) -> String {
+pub(super) fn header(header: &Option<ResponseHeader>) -> String {
     Object::new().header(header).end()
 }
 
-pub fn alarm(response: &AlarmResponse) -> String {
+pub(super) fn alarm(response: &AlarmResponse) -> String {
     let alarms = response.alarms.iter();
     let alarms =
         alarms.map(|alarm| Object::new().number("memberID", alarm.member_id).number("alarm", alarm.alarm).end());
     Object::new().header(&response.header).list("alarms", alarms.collect()).end()
 }
 
-pub fn health(list: &[Health]) -> String {
+pub(super) fn health(list: &[Health]) -> String {
     let item = |health: &Health| {
         Object::new()
             .field("endpoint", json_string(health.endpoint.as_bytes()))
@@ -245,7 +250,7 @@ pub fn health(list: &[Health]) -> String {
     array(list.iter().map(item).collect())
 }
 
-pub fn status(list: &[(String, StatusResponse)]) -> String {
+pub(super) fn status(list: &[(String, StatusResponse)]) -> String {
     let item = |(endpoint, status): &(String, StatusResponse)| {
         let object = Object::new()
             .header(&status.header)
@@ -269,7 +274,7 @@ pub fn status(list: &[(String, StatusResponse)]) -> String {
     array(list.iter().map(item).collect())
 }
 
-pub fn hashkv(list: &[(String, HashKvResponse)]) -> String {
+pub(super) fn hashkv(list: &[(String, HashKvResponse)]) -> String {
     let item = |(endpoint, answer): &(String, HashKvResponse)| {
         let object = Object::new()
             .header(&answer.header)
@@ -282,7 +287,7 @@ pub fn hashkv(list: &[(String, HashKvResponse)]) -> String {
 }
 
 /// Encodes the status of a snapshot. Fields whose value is zero are printed too, unlike in most responses.
-pub fn snapshot_status(status: &Status) -> String {
+pub(super) fn snapshot_status(status: &Status) -> String {
     Object::new()
         .field("hash", status.hash.to_string())
         .field("revision", status.revision.to_string())
@@ -292,7 +297,7 @@ pub fn snapshot_status(status: &Status) -> String {
         .end()
 }
 
-pub fn hash_kv_of_file(hash: &HashKv) -> String {
+pub(super) fn hash_kv_of_file(hash: &HashKv) -> String {
     Object::new()
         .field("hash", hash.hash.to_string())
         .field("hashRevision", hash.hash_revision.to_string())

@@ -8,6 +8,10 @@ mod protobuf;
 mod simple;
 mod table;
 
+use lockstep_core::interop::status::Status;
+use lockstep_core::mvcc::HashKv;
+use lockstep_host::client::watch::Watched;
+use lockstep_host::golang::human_bytes;
 use lockstep_proto::etcdserverpb::{
     AlarmResponse, AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserAddResponse,
     AuthUserGetResponse, AuthUserListResponse, DeleteRangeResponse, DowngradeResponse, HashKvResponse,
@@ -17,11 +21,7 @@ use lockstep_proto::etcdserverpb::{
 };
 
 pub use self::table::columns;
-use super::{Failure, code, emit, emit_live, say_error_bytes};
-use crate::client::watch::Watched;
-use crate::golang::human_bytes;
-use crate::interop::status::Status;
-use crate::mvcc::HashKv;
+use crate::{Failure, code, emit, emit_live, say_error_bytes};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {

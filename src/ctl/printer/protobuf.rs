@@ -3,21 +3,21 @@
 //! etcdctl keeps responses about leases in Go types of its own. Most of these types encode only the header, so
 //! etcdctl prints only the header. The type for a revocation cannot be encoded at all, so etcdctl fails.
 
+use lockstep_host::client::watch::Watched;
 use lockstep_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use prost::Message;
 
-use crate::client::watch::Watched;
-use crate::ctl::{Failure, code};
+use crate::{Failure, code};
 
-pub fn message(message: &impl Message) -> Vec<u8> {
+pub(super) fn message(message: &impl Message) -> Vec<u8> {
     message.encode_to_vec()
 }
 
-pub fn header(header: &Option<ResponseHeader>) -> Vec<u8> {
+pub(super) fn header(header: &Option<ResponseHeader>) -> Vec<u8> {
     header.unwrap_or_default().encode_to_vec()
 }
 
-pub fn watch(watched: &Watched) -> Vec<u8> {
+pub(super) fn watch(watched: &Watched) -> Vec<u8> {
     let response = WatchResponse {
         header: Some(watched.header),
         canceled: watched.canceled,
@@ -30,6 +30,6 @@ pub fn watch(watched: &Watched) -> Vec<u8> {
 
 /// Returns the error with which etcdctl refuses to print the revocation of a lease. The text is etcdctl's, but
 /// without the memory address at its end.
-pub fn refused_revoke() -> Failure {
+pub(super) fn refused_revoke() -> Failure {
     Failure::new(code::BAD_FEATURE, "marshal unsupported for type *clientv3.LeaseRevokeResponse")
 }

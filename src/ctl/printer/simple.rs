@@ -1,5 +1,8 @@
 //! The default format: one line for each key, each value and each row of a list. Commas separate the cells of a row.
 
+use lockstep_core::mvcc::read::prefix_end;
+use lockstep_host::client::watch::Watched;
+use lockstep_host::golang::hex16;
 use lockstep_proto::authpb::Permission;
 use lockstep_proto::authpb::permission::Type;
 use lockstep_proto::etcdserverpb::response_op::Response;
@@ -11,29 +14,26 @@ use lockstep_proto::etcdserverpb::{
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::{Health, Printer, Rows};
-use crate::client::watch::Watched;
-use crate::golang::hex16;
-use crate::mvcc::read::prefix_end;
 
-pub fn range(printer: &Printer, response: &RangeResponse) -> Vec<u8> {
+pub(super) fn range(printer: &Printer, response: &RangeResponse) -> Vec<u8> {
     let mut out = Vec::new();
     response.kvs.iter().for_each(|kv| pair(printer, &mut out, kv));
     out
 }
 
-pub fn put(printer: &Printer, response: &PutResponse) -> Vec<u8> {
+pub(super) fn put(printer: &Printer, response: &PutResponse) -> Vec<u8> {
     let mut out = b"OK\n".to_vec();
     response.prev_kv.iter().for_each(|kv| pair(printer, &mut out, kv));
     out
 }
 
-pub fn delete_range(printer: &Printer, response: &DeleteRangeResponse) -> Vec<u8> {
+pub(super) fn delete_range(printer: &Printer, response: &DeleteRangeResponse) -> Vec<u8> {
     let mut out = format!("{}\n", response.deleted).into_bytes();
     response.prev_kvs.iter().for_each(|kv| pair(printer, &mut out, kv));
     out
 }
 
-pub fn txn(printer: &Printer, response: &TxnResponse) -> Vec<u8> {
+pub(super) fn txn(printer: &Printer, response: &TxnResponse) -> Vec<u8> {
     let mut out = if response.succeeded { b"SUCCESS\n".to_vec() } else { b"FAILURE\n".to_vec() };
     for answer in &response.responses {
         out.push(b'\n');
@@ -48,7 +48,7 @@ pub fn txn(printer: &Printer, response: &TxnResponse) -> Vec<u8> {
     out
 }
 
-pub fn watch(printer: &Printer, watched: &Watched) -> Vec<u8> {
+pub(super) fn watch(printer: &Printer, watched: &Watched) -> Vec<u8> {
     let mut out = Vec::new();
     for event in &watched.events {
         out.extend(format!("{}\n", event.r#type().as_str_name()).bytes());
@@ -57,19 +57,19 @@ pub fn watch(printer: &Printer, watched: &Watched) -> Vec<u8> {
     out
 }
 
-pub fn lease_grant(response: &LeaseGrantResponse) -> Vec<u8> {
+pub(super) fn lease_grant(response: &LeaseGrantResponse) -> Vec<u8> {
     format!("lease {} granted with TTL({}s)\n", hex16(response.id), response.ttl).into()
 }
 
-pub fn lease_revoke(id: i64) -> Vec<u8> {
+pub(super) fn lease_revoke(id: i64) -> Vec<u8> {
     format!("lease {} revoked\n", hex16(id)).into()
 }
 
-pub fn lease_keep_alive(response: &LeaseKeepAliveResponse) -> Vec<u8> {
+pub(super) fn lease_keep_alive(response: &LeaseKeepAliveResponse) -> Vec<u8> {
     format!("lease {} keepalived with TTL({})\n", hex16(response.id), response.ttl).into()
 }
 
-pub fn lease_time_to_live(response: &LeaseTimeToLiveResponse, keys: bool) -> Vec<u8> {
+pub(super) fn lease_time_to_live(response: &LeaseTimeToLiveResponse, keys: bool) -> Vec<u8> {
     let (id, granted, left) = (hex16(response.id), response.granted_ttl, response.ttl);
     if granted == 0 && left == -1 {
         return format!("lease {id} already expired\n").into();
@@ -84,19 +84,19 @@ pub fn lease_time_to_live(response: &LeaseTimeToLiveResponse, keys: bool) -> Vec
     out
 }
 
-pub fn leases(response: &LeaseLeasesResponse) -> Vec<u8> {
+pub(super) fn leases(response: &LeaseLeasesResponse) -> Vec<u8> {
     let ids = response.leases.iter().map(|lease| hex16(lease.id) + "\n");
     format!("found {} leases\n{}", response.leases.len(), ids.collect::<String>()).into()
 }
 
-pub fn member(id: u64, done: &str, header: &Option<ResponseHeader>) -> String {
+pub(super) fn member(id: u64, done: &str, header: &Option<ResponseHeader>) -> String {
     let cluster = header.unwrap_or_default().cluster_id;
     format!("Member {id:16x} {done} cluster {cluster:16x}\n")
 }
 
 /// Formats alarms as Go prints protobuf messages, without fields whose value is zero. Go separates fields by one or
 /// two spaces, chosen at random for each build of etcdctl; this function always writes one.
-pub fn alarms(response: &AlarmResponse) -> Vec<u8> {
+pub(super) fn alarms(response: &AlarmResponse) -> Vec<u8> {
     let line = |alarm: &AlarmMember| {
         let member = (alarm.member_id != 0).then(|| format!("memberID:{}", alarm.member_id));
         let kind = (alarm.alarm != 0).then(|| format!("alarm:{}", alarm_name(alarm.alarm)));
@@ -105,17 +105,17 @@ pub fn alarms(response: &AlarmResponse) -> Vec<u8> {
     response.alarms.iter().map(line).collect::<String>().into()
 }
 
-pub fn alarm_name(alarm: i32) -> String {
+pub(super) fn alarm_name(alarm: i32) -> String {
     AlarmType::try_from(alarm).map_or_else(|_| alarm.to_string(), |known| known.as_str_name().to_string())
 }
 
 /// One name in each line.
-pub fn names(names: &[String]) -> String {
+pub(super) fn names(names: &[String]) -> String {
     names.iter().map(|name| format!("{name}\n")).collect()
 }
 
 /// The keys that a role may read, and those that it may write. The role `root` may use all keys without a permission.
-pub fn role_get(name: &str, response: &AuthRoleGetResponse) -> Vec<u8> {
+pub(super) fn role_get(name: &str, response: &AuthRoleGetResponse) -> Vec<u8> {
     let mut out = format!("Role {name}\n").into_bytes();
     for (title, kind) in [("KV Read:\n", Type::Read), ("KV Write:\n", Type::Write)] {
         out.extend(title.bytes());
@@ -142,7 +142,7 @@ fn permitted(Permission { key, range_end, .. }: &Permission) -> Vec<u8> {
 }
 
 /// The message after the permission for a key or a range was revoked from a role.
-pub fn revoked_permission(role: &str, key: &[u8], range_end: &[u8]) -> Vec<u8> {
+pub(super) fn revoked_permission(role: &str, key: &[u8], range_end: &[u8]) -> Vec<u8> {
     let (kind, keys) = if range_end.is_empty() { ("key", key.to_vec()) } else { ("range", span(key, range_end)) };
     let mut out = format!("Permission of {kind} ").into_bytes();
     out.extend(keys);
@@ -156,13 +156,13 @@ fn span(key: &[u8], range_end: &[u8]) -> Vec<u8> {
     [b"[", key, b", ", end, bracket].concat()
 }
 
-pub fn rows(rows: &Rows) -> Vec<u8> {
+pub(super) fn rows(rows: &Rows) -> Vec<u8> {
     rows.iter().flat_map(|row| (row.join(", ") + "\n").into_bytes()).collect()
 }
 
 /// Returns the lines for healthy endpoints, which belong on standard output, and the lines for unhealthy endpoints,
 /// which belong on standard error.
-pub fn health(list: &[Health]) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn health(list: &[Health]) -> (Vec<u8>, Vec<u8>) {
     let (mut well, mut ill) = (String::new(), String::new());
     for Health { endpoint, took, error, .. } in list {
         if error.is_empty() {

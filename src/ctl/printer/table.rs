@@ -8,7 +8,7 @@ use std::fmt::Write;
 const TAB: &str = "    ";
 
 /// Draws `rows` under the headers `head`.
-pub fn draw(head: &[&str], rows: &[Vec<String>]) -> String {
+pub(super) fn draw(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<Vec<String>> = head.iter().map(|title| vec![title.to_uppercase()]).collect();
     let rows: Vec<Vec<Vec<String>>> = rows.iter().map(|row| row.iter().map(|cell| lines(cell)).collect()).collect();
     let width = |column: usize| {

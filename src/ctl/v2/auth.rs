@@ -1,14 +1,14 @@
 //! The commands about authentication, users and roles.
 
+use lockstep_core::member::v2::path::clean_with_slash;
+use lockstep_host::golang::json_string;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::client::{Client, Limit, Retry, expect, or_default, parse};
 use super::http::{Request, Response};
 use super::{Call, Exit};
-use crate::ctl::{emit, login};
-use crate::golang::json_string;
-use crate::member::v2::path::clean_with_slash;
+use crate::{emit, login};
 
 #[derive(Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default)]
@@ -64,11 +64,11 @@ impl Change {
     }
 }
 
-pub fn enable(call: &Call) -> Result<(), Exit> {
+pub(super) fn enable(call: &Call) -> Result<(), Exit> {
     switch(call, "PUT", "Enabled")
 }
 
-pub fn disable(call: &Call) -> Result<(), Exit> {
+pub(super) fn disable(call: &Call) -> Result<(), Exit> {
     switch(call, "DELETE", "Disabled")
 }
 
@@ -78,7 +78,7 @@ fn switch(call: &Call, method: &'static str, done: &str) -> Result<(), Exit> {
     say(format!("Authentication {done}"))
 }
 
-pub fn user_list(call: &Call) -> Result<(), Exit> {
+pub(super) fn user_list(call: &Call) -> Result<(), Exit> {
     #[derive(Deserialize)]
     struct Users {
         #[serde(default, deserialize_with = "or_default")]
@@ -90,7 +90,7 @@ pub fn user_list(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-pub fn user_add(call: &Call) -> Result<(), Exit> {
+pub(super) fn user_add(call: &Call) -> Result<(), Exit> {
     let (mut client, argument) = with_user(call)?;
     let (name, password) = match argument.split_once(':') {
         Some((name, password)) => (name.to_owned(), password.to_owned()),
@@ -100,7 +100,7 @@ pub fn user_add(call: &Call) -> Result<(), Exit> {
     say(format!("User {name} created"))
 }
 
-pub fn user_get(call: &Call) -> Result<(), Exit> {
+pub(super) fn user_get(call: &Call) -> Result<(), Exit> {
     let (mut client, name) = with_user(call)?;
     let user: User = query(&mut client, &Request::new("GET", path("users", &name)))?;
     // etcdctl prints a further space for each role that the server has described in full.
@@ -112,24 +112,24 @@ pub fn user_get(call: &Call) -> Result<(), Exit> {
     say(format!("User: {}\nRoles: {spaces}{}", user.user, roles.collect::<Vec<_>>().join(" ")))
 }
 
-pub fn user_remove(call: &Call) -> Result<(), Exit> {
+pub(super) fn user_remove(call: &Call) -> Result<(), Exit> {
     let (mut client, name) = with_user(call)?;
     change(&mut client, &Request::new("DELETE", path("users", &name)))?;
     say(format!("User {name} removed"))
 }
 
-pub fn user_passwd(call: &Call) -> Result<(), Exit> {
+pub(super) fn user_passwd(call: &Call) -> Result<(), Exit> {
     let (mut client, name) = with_user(call)?;
     let body = user_with_password(&name, &new_password()?);
     query::<User>(&mut client, &put(path("users", &name), body))?;
     say("Password updated".to_owned())
 }
 
-pub fn user_grant(call: &Call) -> Result<(), Exit> {
+pub(super) fn user_grant(call: &Call) -> Result<(), Exit> {
     change_roles(call, Change::Grant)
 }
 
-pub fn user_revoke(call: &Call) -> Result<(), Exit> {
+pub(super) fn user_revoke(call: &Call) -> Result<(), Exit> {
     change_roles(call, Change::Revoke)
 }
 
@@ -145,7 +145,7 @@ fn change_roles(call: &Call, how: Change) -> Result<(), Exit> {
     say(format!("User {name} updated"))
 }
 
-pub fn role_list(call: &Call) -> Result<(), Exit> {
+pub(super) fn role_list(call: &Call) -> Result<(), Exit> {
     #[derive(Deserialize)]
     struct Roles {
         #[serde(default, deserialize_with = "or_default")]
@@ -160,7 +160,7 @@ pub fn role_list(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-pub fn role_add(call: &Call) -> Result<(), Exit> {
+pub(super) fn role_add(call: &Call) -> Result<(), Exit> {
     let (mut client, name) = with_role(call)?;
     if query::<Role>(&mut client, &Request::new("GET", path("roles", &name))).is_ok() {
         return Err(Exit::plain(format!("Role {name} already exists")));
@@ -169,7 +169,7 @@ pub fn role_add(call: &Call) -> Result<(), Exit> {
     say(format!("Role {name} created"))
 }
 
-pub fn role_get(call: &Call) -> Result<(), Exit> {
+pub(super) fn role_get(call: &Call) -> Result<(), Exit> {
     let (mut client, name) = with_role(call)?;
     let Role { role, permissions } = query(&mut client, &Request::new("GET", path("roles", &name)))?;
     let lines = |paths: &[String]| paths.iter().map(|path| format!("\t{path}\n")).collect::<String>();
@@ -178,17 +178,17 @@ pub fn role_get(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-pub fn role_remove(call: &Call) -> Result<(), Exit> {
+pub(super) fn role_remove(call: &Call) -> Result<(), Exit> {
     let (mut client, name) = with_role(call)?;
     change(&mut client, &Request::new("DELETE", path("roles", &name)))?;
     say(format!("Role {name} removed"))
 }
 
-pub fn role_grant(call: &Call) -> Result<(), Exit> {
+pub(super) fn role_grant(call: &Call) -> Result<(), Exit> {
     change_permissions(call, Change::Grant)
 }
 
-pub fn role_revoke(call: &Call) -> Result<(), Exit> {
+pub(super) fn role_revoke(call: &Call) -> Result<(), Exit> {
     change_permissions(call, Change::Revoke)
 }
 

@@ -7,16 +7,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{Call, Exit, code, settings};
-use crate::ctl::client::{Client, Log, Settings, runtime};
-use crate::ctl::commands::snapshot::{download, path_of};
-use crate::ctl::flags::Flags;
-use crate::ctl::printer::Printer;
-use crate::ctl::progress::Flow;
-use crate::ctl::{Context, GLOBAL, say_error};
+use crate::client::{Client, Log, Settings, runtime};
+use crate::commands::snapshot::{download, path_of};
+use crate::flags::Flags;
 use crate::offline::inspect::{is_in_use, member_of};
 use crate::offline::{Event, Request, restore};
+use crate::printer::Printer;
+use crate::progress::Flow;
+use crate::{Context, GLOBAL, say_error};
 
-pub fn run(call: &Call) -> Result<(), Exit> {
+pub(super) fn run(call: &Call) -> Result<(), Exit> {
     let path = |name: &str| Some(call.flags.bytes(name)).filter(|path| !path.is_empty()).map(path_of);
     let (Some(data_dir), Some(backup_dir)) = (path("data-dir"), path("backup-dir")) else {
         return Err(failed("backup requires --data-dir and --backup-dir"));
@@ -106,7 +106,7 @@ fn v3_settings(call: &Call) -> Result<Settings, Exit> {
     Settings::read(&mut Context { program, flags, inherited, printer }).map_err(of_v3)
 }
 
-fn of_v3(failure: crate::ctl::Failure) -> Exit {
+fn of_v3(failure: crate::Failure) -> Exit {
     failed(failure.message.unwrap_or_default())
 }
 

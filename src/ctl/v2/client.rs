@@ -10,26 +10,26 @@ use tokio::time::timeout;
 use super::http::{Connector, Endpoint, Failure, Request, Response};
 use super::settings::Settings;
 use super::{Call, Exit, code};
-use crate::ctl::client::runtime;
-use crate::ctl::say_error;
+use crate::client::runtime;
+use crate::say_error;
 
 /// The error of a body that is not the answer of an etcd.
 const NOT_ETCD: &str = "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint";
 
 /// Why a request has failed.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Error {
+pub(super) enum Error {
     /// No endpoint has answered. There is one error for each.
     Cluster(Vec<Failure>),
     One(Failure),
 }
 
 impl Error {
-    pub fn other(text: impl Into<String>) -> Error {
+    pub(super) fn other(text: impl Into<String>) -> Error {
         Error::One(Failure::other(text))
     }
 
-    pub fn not_etcd() -> Error {
+    pub(super) fn not_etcd() -> Error {
         Error::other(NOT_ETCD)
     }
 
@@ -54,14 +54,14 @@ impl fmt::Display for Error {
 }
 
 /// A line for each failure.
-pub fn numbered(separator: &str, failures: &[Failure]) -> String {
+pub(super) fn numbered(separator: &str, failures: &[Failure]) -> String {
     let lines = (0..).zip(failures).map(|(at, failure)| format!("{separator}error #{at}: {}\n", failure.text));
     lines.collect()
 }
 
 /// Which endpoints may get a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retry {
+pub(super) enum Retry {
     All,
     /// Only one: if its answer is lost, a second attempt would find the key already created or deleted.
     Once,
@@ -69,13 +69,13 @@ pub enum Retry {
 
 /// How long a request may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Limit {
+pub(super) enum Limit {
     Total,
     None,
 }
 
 #[derive(Debug)]
-pub struct Client {
+pub(super) struct Client {
     endpoints: Vec<Endpoint>,
     /// The endpoint that has answered last.
     pinned: usize,
@@ -86,7 +86,7 @@ pub struct Client {
 /// A member, as `/v2/members` describes it.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Member {
+pub(super) struct Member {
     pub id: String,
     pub name: String,
     #[serde(rename = "peerURLs", deserialize_with = "or_default")]
@@ -98,7 +98,7 @@ pub struct Member {
 impl Client {
     /// Returns a client for this command line. Unless `--no-sync` is given, it uses the endpoints that the members
     /// publish.
-    pub fn open(call: &Call) -> Result<Client, Exit> {
+    pub(super) fn open(call: &Call) -> Result<Client, Exit> {
         let mut client = Client::without_sync(call)?;
         let is_debug = client.connector.report.is_some();
         if !call.global.is("no-sync") {
@@ -128,14 +128,14 @@ impl Client {
     }
 
     /// Returns a client that uses the endpoints of the command line.
-    pub fn without_sync(call: &Call) -> Result<Client, Exit> {
+    pub(super) fn without_sync(call: &Call) -> Result<Client, Exit> {
         let Settings { mut endpoints, connector, authorization } = Settings::read(&call.global)?;
         shuffle(&mut endpoints);
         Ok(Client { endpoints, pinned: 0, connector, authorization })
     }
 
     /// With `--debug`, prints the endpoints.
-    pub fn show_endpoints(&self) {
+    pub(super) fn show_endpoints(&self) {
         if self.connector.report.is_some() {
             say_error(&format!("Cluster-Endpoints: {}", self.shown(", ")));
         }
@@ -167,7 +167,7 @@ impl Client {
         Ok(true)
     }
 
-    pub fn members(&mut self, limit: Limit) -> Result<Vec<Member>, Error> {
+    pub(super) fn members(&mut self, limit: Limit) -> Result<Vec<Member>, Error> {
         #[derive(Deserialize)]
         struct Members {
             #[serde(default, deserialize_with = "or_default")]
@@ -179,7 +179,7 @@ impl Client {
     }
 
     /// Sends a request to the endpoints, beginning with the one that has answered last.
-    pub fn send(&mut self, request: &Request, retry: Retry, limit: Limit) -> Result<Response, Error> {
+    pub(super) fn send(&mut self, request: &Request, retry: Retry, limit: Limit) -> Result<Response, Error> {
         runtime().block_on(async {
             if limit == Limit::None {
                 return self.try_endpoints(request, retry).await;
@@ -194,7 +194,7 @@ impl Client {
     }
 
     /// Requests a page of one member, without logging in. Such requests are not printed with `--debug`.
-    pub fn page(&self, url: &str) -> Result<Response, String> {
+    pub(super) fn page(&self, url: &str) -> Result<Response, String> {
         let endpoint = Endpoint::parse(url)?;
         let mut connector = Connector { report: None, ..self.connector.clone() };
         connector.prepare(std::slice::from_ref(&endpoint))?;
@@ -236,7 +236,7 @@ impl Client {
 }
 
 /// Checks the status of a response.
-pub fn expect(response: &Response, statuses: &[u16]) -> Result<(), Error> {
+pub(super) fn expect(response: &Response, statuses: &[u16]) -> Result<(), Error> {
     match response.status {
         status if statuses.contains(&status) => Ok(()),
         status => Err(Error::other(format!("unexpected status code {status}"))),
@@ -244,7 +244,7 @@ pub fn expect(response: &Response, statuses: &[u16]) -> Result<(), Error> {
 }
 
 /// Parses a body. The errors for text that is not JSON at all are those of Go.
-pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(body).map_err(|why| {
         Error::other(match String::from_utf8_lossy(body).trim_start().chars().next() {
             None => "unexpected end of JSON input".to_owned(),
@@ -255,7 +255,7 @@ pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
 }
 
 /// Reads `null` as the default value, because a Go program writes it for an empty list.
-pub fn or_default<'a, D: Deserializer<'a>, T: Deserialize<'a> + Default>(from: D) -> Result<T, D::Error> {
+pub(super) fn or_default<'a, D: Deserializer<'a>, T: Deserialize<'a> + Default>(from: D) -> Result<T, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
 

@@ -3,15 +3,15 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use lockstep_host::golang::{json_string, quote};
+use lockstep_host::net::url::Url;
 use serde::Deserialize;
 
 use super::client::{Client, Error, Limit, Member, Retry, expect, parse};
 use super::http::{Request, Response};
 use super::watch::end_on_interrupt;
 use super::{Call, Exit, code};
-use crate::ctl::{emit, emit_live};
-use crate::golang::{json_string, quote};
-use crate::net::url::Url;
+use crate::{emit, emit_live};
 
 /// The time between two checks of `cluster-health --forever`.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -23,7 +23,7 @@ struct Refusal {
     message: String,
 }
 
-pub fn list(call: &Call) -> Result<(), Exit> {
+pub(super) fn list(call: &Call) -> Result<(), Exit> {
     if !call.args.is_empty() {
         return Err(Exit::plain("No arguments accepted"));
     }
@@ -42,7 +42,7 @@ pub fn list(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-pub fn add(call: &Call) -> Result<(), Exit> {
+pub(super) fn add(call: &Call) -> Result<(), Exit> {
     if call.args.len() != 2 {
         return Err(Exit::plain("Provide a name and a single member peerURL"));
     }
@@ -64,7 +64,7 @@ pub fn add(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-pub fn remove(call: &Call) -> Result<(), Exit> {
+pub(super) fn remove(call: &Call) -> Result<(), Exit> {
     if call.args.len() != 1 {
         return Err(Exit::plain("Provide a single member ID"));
     }
@@ -93,7 +93,7 @@ pub fn remove(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-pub fn update(call: &Call) -> Result<(), Exit> {
+pub(super) fn update(call: &Call) -> Result<(), Exit> {
     if call.args.len() != 2 {
         let example = "0xabcd http://example.com,http://example1.com";
         return Err(Exit::plain(format!("Provide an ID and a list of comma separated peerURL ({example})")));
@@ -106,7 +106,7 @@ pub fn update(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-pub fn health(call: &Call) -> Result<(), Exit> {
+pub(super) fn health(call: &Call) -> Result<(), Exit> {
     let is_forever = call.flags.is("forever");
     if is_forever {
         end_on_interrupt();

@@ -5,10 +5,10 @@
 //! global flags stand before the command. A command's flags may stand between its arguments, and a word that is not
 //! one of its flags is an argument there, even if it begins with a dash.
 
-use crate::golang::{NumberError, int, parse_bool, parse_duration, quote};
+use lockstep_host::golang::{NumberError, int, parse_bool, parse_duration, quote};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(super) enum Kind {
     Switch,
     Text,
     Number,
@@ -18,7 +18,7 @@ pub enum Kind {
 }
 
 #[derive(Debug)]
-pub struct Flag {
+pub(super) struct Flag {
     /// The first name is the one by which commands ask for the value.
     pub names: &'static [&'static str],
     pub kind: Kind,
@@ -26,29 +26,34 @@ pub struct Flag {
     pub help: &'static str,
 }
 
-pub const fn flag(names: &'static [&'static str], kind: Kind, default: &'static str, help: &'static str) -> Flag {
+pub(super) const fn flag(
+    names: &'static [&'static str],
+    kind: Kind,
+    default: &'static str,
+    help: &'static str,
+) -> Flag {
     Flag { names, kind, default, help }
 }
 
 /// The flags of a command, with the values that were given.
 #[derive(Debug)]
-pub struct Values {
+pub(super) struct Values {
     known: &'static [Flag],
     /// The names and texts, in their order on the command line. All texts are valid.
     given: Vec<(&'static str, Vec<u8>)>,
 }
 
 impl Values {
-    pub fn new(known: &'static [Flag]) -> Values {
+    pub(super) fn new(known: &'static [Flag]) -> Values {
         Values { known, given: Vec::new() }
     }
 
-    pub fn known(&self) -> &'static [Flag] {
+    pub(super) fn known(&self) -> &'static [Flag] {
         self.known
     }
 
     /// Reads flags up to the first word that is none, or up to `--`. Returns the words after them.
-    pub fn parse(&mut self, args: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
+    pub(super) fn parse(&mut self, args: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
         let mut rest = args;
         while let Some((word, tail)) = rest.split_first().filter(|(word, _)| word.len() > 1 && word[0] == b'-') {
             rest = tail;
@@ -91,29 +96,29 @@ impl Values {
         Ok(rest.to_vec())
     }
 
-    pub fn is(&self, name: &str) -> bool {
+    pub(super) fn is(&self, name: &str) -> bool {
         parse_bool(self.bytes(name)) == Ok(true)
     }
 
     /// The last value that was given, or the default.
-    pub fn bytes(&self, name: &str) -> &[u8] {
+    pub(super) fn bytes(&self, name: &str) -> &[u8] {
         self.all(name).last().unwrap_or_else(|| self.flag(name).default.as_bytes())
     }
 
-    pub fn text(&self, name: &str) -> String {
+    pub(super) fn text(&self, name: &str) -> String {
         String::from_utf8_lossy(self.bytes(name)).into_owned()
     }
 
-    pub fn number(&self, name: &str) -> i64 {
+    pub(super) fn number(&self, name: &str) -> i64 {
         int(&self.text(name), 0).unwrap_or_default()
     }
 
     /// The duration in nanoseconds, which may be negative.
-    pub fn duration(&self, name: &str) -> i64 {
+    pub(super) fn duration(&self, name: &str) -> i64 {
         parse_duration(&self.text(name)).unwrap_or_default()
     }
 
-    pub fn list(&self, name: &str) -> Vec<String> {
+    pub(super) fn list(&self, name: &str) -> Vec<String> {
         let texts = self.all(name).map(|text| String::from_utf8_lossy(text).into_owned());
         texts.flat_map(|text| text.split(',').map(str::to_owned).collect::<Vec<_>>()).collect()
     }
@@ -131,7 +136,7 @@ impl Values {
 
 /// Moves the flags of a command before its arguments, as etcdctl does. The word after a flag moves with it, even if the
 /// flag takes no value: `rm a --recursive b` deletes `b`.
-pub fn reorder(known: &[Flag], args: &[Vec<u8>]) -> Vec<Vec<u8>> {
+pub(super) fn reorder(known: &[Flag], args: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let (mut first, mut rest) = (Vec::new(), Vec::new());
     let mut is_after_flag = false;
     for (at, arg) in args.iter().enumerate() {
@@ -155,7 +160,7 @@ pub fn reorder(known: &[Flag], args: &[Vec<u8>]) -> Vec<Vec<u8>> {
 }
 
 /// Whether a word is one of these flags, with or without a value.
-pub fn is_flag(known: &[Flag], word: &[u8]) -> bool {
+pub(super) fn is_flag(known: &[Flag], word: &[u8]) -> bool {
     let body = word.strip_prefix(b"--").or_else(|| word.strip_prefix(b"-"));
     let name = body.and_then(|body| body.split(|&byte| byte == b'=').next());
     name.is_some_and(|name| find(known, name).is_some())

@@ -2,10 +2,10 @@
 
 use super::Command;
 use super::flags::{Flag, Kind};
-use crate::ctl::version;
+use crate::version;
 
 /// Returns the help of the last command in `path`.
-pub fn text(program: &str, path: &[&'static Command]) -> String {
+pub(super) fn text(program: &str, path: &[&'static Command]) -> String {
     let command = path[path.len() - 1];
     let names: Vec<&str> = path.iter().skip(1).map(|command| command.name).collect();
     let title = [&[program], names.as_slice()].concat().join(" ");

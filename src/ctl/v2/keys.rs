@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
+use lockstep_core::member::v2::path::clean_with_slash;
+
 use super::client::{Client, Limit, Retry};
 use super::http::{Body, Request};
 use super::node::{Node, Response};
 use super::{Call, Exit, code};
-use crate::ctl::emit;
-use crate::member::v2::path::clean_with_slash;
+use crate::emit;
 
-pub fn set(call: &Call) -> Result<(), Exit> {
+pub(super) fn set(call: &Call) -> Result<(), Exit> {
     let mut client = Client::open(call)?;
     let (mut request, form) = write_of(call)?;
     compare(call, &mut request, "swap-with-value", "swap-with-index");
@@ -18,7 +19,7 @@ pub fn set(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-pub fn mk(call: &Call) -> Result<(), Exit> {
+pub(super) fn mk(call: &Call) -> Result<(), Exit> {
     let mut client = Client::open(call)?;
     let (mut request, form) = write_of(call)?;
     let retry = if call.flags.is("in-order") {
@@ -32,7 +33,7 @@ pub fn mk(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-pub fn update(call: &Call) -> Result<(), Exit> {
+pub(super) fn update(call: &Call) -> Result<(), Exit> {
     let mut client = Client::open(call)?;
     let (mut request, form) = write_of(call)?;
     request.query.insert("prevExist", b"true".to_vec());
@@ -40,19 +41,19 @@ pub fn update(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-pub fn mkdir(call: &Call) -> Result<(), Exit> {
+pub(super) fn mkdir(call: &Call) -> Result<(), Exit> {
     write_directory(call, Some("false"), Retry::Once)
 }
 
-pub fn setdir(call: &Call) -> Result<(), Exit> {
+pub(super) fn setdir(call: &Call) -> Result<(), Exit> {
     write_directory(call, None, Retry::All)
 }
 
-pub fn updatedir(call: &Call) -> Result<(), Exit> {
+pub(super) fn updatedir(call: &Call) -> Result<(), Exit> {
     write_directory(call, Some("true"), Retry::All)
 }
 
-pub fn rm(call: &Call) -> Result<(), Exit> {
+pub(super) fn rm(call: &Call) -> Result<(), Exit> {
     let mut client = Client::open(call)?;
     let mut request = Request::new("DELETE", path(key(call)?));
     compare(call, &mut request, "with-value", "with-index");
@@ -64,14 +65,14 @@ pub fn rm(call: &Call) -> Result<(), Exit> {
     delete(call, &mut client, request)
 }
 
-pub fn rmdir(call: &Call) -> Result<(), Exit> {
+pub(super) fn rmdir(call: &Call) -> Result<(), Exit> {
     let mut client = Client::open(call)?;
     let mut request = Request::new("DELETE", path(key(call)?));
     request.query.insert("dir", b"true".to_vec());
     delete(call, &mut client, request)
 }
 
-pub fn get(call: &Call) -> Result<(), Exit> {
+pub(super) fn get(call: &Call) -> Result<(), Exit> {
     let mut client = Client::open(call)?;
     let response = read(call, &mut client, key(call)?, false)?;
     if response.node.dir {
@@ -81,7 +82,7 @@ pub fn get(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-pub fn ls(call: &Call) -> Result<(), Exit> {
+pub(super) fn ls(call: &Call) -> Result<(), Exit> {
     let mut client = Client::open(call)?;
     let key = call.args.first().map_or(&b"/"[..], Vec::as_slice);
     let response = read(call, &mut client, key, call.flags.is("recursive"))?;
@@ -105,12 +106,12 @@ fn list(node: &Node, slash: &str, text: &mut String) {
 }
 
 /// The key in the first argument.
-pub fn key(call: &Call) -> Result<&[u8], Exit> {
+pub(super) fn key(call: &Call) -> Result<&[u8], Exit> {
     call.args.first().map(Vec::as_slice).ok_or_else(|| Exit::error(code::ERROR, "key required"))
 }
 
 /// The path of a key in the API, without duplicate slashes and without `.` and `..`. A slash at the end stays.
-pub fn path(key: &[u8]) -> Vec<u8> {
+pub(super) fn path(key: &[u8]) -> Vec<u8> {
     let slash: &[u8] = if key.is_empty() || key.starts_with(b"/") { b"" } else { b"/" };
     clean_with_slash(&[b"/v2/keys", slash, key].concat())
 }

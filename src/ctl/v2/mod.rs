@@ -30,19 +30,20 @@ mod watch;
 
 use std::ffi::OsString;
 
+use lockstep_host::client::http;
+
 use self::client::Error;
 use self::flags::{Flag, Kind, Values, flag};
-use super::flags::to_bytes;
-use super::{CHILDREN, emit, say_error_bytes, version};
-use crate::client::http;
+use crate::flags::to_bytes;
+use crate::{CHILDREN, emit, say_error_bytes, version};
 
 /// The exit codes of the v2 commands.
 mod code {
-    pub const ERROR: u8 = 1;
-    pub const BAD_CONNECTION: u8 = 2;
-    pub const NO_HELP: u8 = 3;
-    pub const SERVER_ERROR: u8 = 4;
-    pub const NOT_HEALTHY: u8 = 5;
+    pub(super) const ERROR: u8 = 1;
+    pub(super) const BAD_CONNECTION: u8 = 2;
+    pub(super) const NO_HELP: u8 = 3;
+    pub(super) const SERVER_ERROR: u8 = 4;
+    pub(super) const NOT_HEALTHY: u8 = 5;
 }
 
 /// The failure of a command: the exit code, and the exact text for standard error.
@@ -111,7 +112,7 @@ impl Call {
 }
 
 /// Runs one command line (`args` without the program's name) under the name `program`, and returns the exit code.
-pub fn run(program: &str, args: impl IntoIterator<Item = OsString>) -> u8 {
+pub(crate) fn run(program: &str, args: impl IntoIterator<Item = OsString>) -> u8 {
     // SAFETY: the program has no other threads yet.
     unsafe {
         // As in etcdctl, a command that `exec-watch` runs does not inherit the choice of the API.

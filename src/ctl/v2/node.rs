@@ -1,14 +1,14 @@
 //! Responses about keys: a node of the tree, its former state, and how both are printed.
 
+use lockstep_host::golang::json_string;
 use serde::Deserialize;
 
 use super::client::{Error, or_default, parse};
 use super::http;
-use crate::ctl::{emit_live, say_error};
-use crate::golang::json_string;
+use crate::{emit_live, say_error};
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-pub struct Response {
+pub(super) struct Response {
     #[serde(default)]
     pub action: String,
     pub node: Node,
@@ -21,7 +21,7 @@ pub struct Response {
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Node {
+pub(super) struct Node {
     pub key: String,
     pub dir: bool,
     pub value: String,
@@ -48,7 +48,7 @@ struct Refusal {
 impl Response {
     /// Reads the answer to a request. Returns `None` if there is no body, which means that a watch has ended without a
     /// change.
-    pub fn read(response: &http::Response) -> Result<Option<Response>, Error> {
+    pub(super) fn read(response: &http::Response) -> Result<Option<Response>, Error> {
         if !matches!(response.status, 200 | 201) {
             let Refusal { code, message, cause, index } = parse(&response.body).map_err(|_| Error::not_etcd())?;
             return Err(Error::other(format!("{code}: {message} ({cause}) [{index}]")));
@@ -61,7 +61,7 @@ impl Response {
     }
 
     /// Prints the response in one of the formats of `--output`.
-    pub fn print(&self, format: &str) {
+    pub(super) fn print(&self, format: &str) {
         let Response { action, node, former, index } = self;
         let is_deletion = action == "delete";
         let former_value = former.as_ref().map(|former| format!("PrevNode.Value: {}\n", former.value));

@@ -3,20 +3,21 @@
 
 use std::time::Duration;
 
+use lockstep_host::golang::base64;
+use lockstep_host::net::dialer::Dialer;
+use lockstep_host::net::tls::{self, ClientSettings};
+
 use super::Exit;
 use super::flags::Values;
 use super::http::{Connector, Endpoint};
-use crate::ctl::{discovery, login, say_error};
-use crate::golang::base64;
-use crate::net::dialer::Dialer;
-use crate::net::tls::{self, ClientSettings};
+use crate::{discovery, login, say_error};
 
 /// The maximum time for connecting, if the whole command may take longer.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 
 #[derive(Debug)]
-pub struct Settings {
+pub(super) struct Settings {
     pub endpoints: Vec<Endpoint>,
     pub connector: Connector,
     /// The value of the header `Authorization`.
@@ -24,7 +25,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn read(global: &Values) -> Result<Settings, Exit> {
+    pub(super) fn read(global: &Values) -> Result<Settings, Exit> {
         let endpoints = endpoints(global)?;
         let connector = connector(global, &endpoints).map_err(Exit::plain)?;
         let user = setting(global, "username");
@@ -44,7 +45,7 @@ impl Settings {
 }
 
 /// The value of a global flag. If it is not set, its variable `ETCDCTL_*` is used.
-pub fn setting(global: &Values, name: &str) -> String {
+pub(super) fn setting(global: &Values, name: &str) -> String {
     match global.text(name) {
         text if text.is_empty() => variable(name),
         text => text,
@@ -57,7 +58,7 @@ fn variable(name: &str) -> String {
 }
 
 /// Returns the endpoints that DNS names for `--discovery-srv`. If there are none, returns those of the flags.
-pub fn endpoints(global: &Values) -> Result<Vec<Endpoint>, Exit> {
+pub(super) fn endpoints(global: &Values) -> Result<Vec<Endpoint>, Exit> {
     let mut found = Vec::new();
     let domain = setting(global, "discovery-srv");
     if !domain.is_empty() {

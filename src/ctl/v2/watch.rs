@@ -6,11 +6,11 @@ use super::http::Request;
 use super::keys::{key, path};
 use super::node::Response;
 use super::{Call, Exit, code};
-use crate::ctl::client::runtime;
-use crate::ctl::exec::{self, Variables};
-use crate::ctl::{emit_live, say_error, say_error_bytes};
+use crate::client::runtime;
+use crate::exec::{self, Variables};
+use crate::{emit_live, say_error, say_error_bytes};
 
-pub fn watch(call: &Call) -> Result<(), Exit> {
+pub(super) fn watch(call: &Call) -> Result<(), Exit> {
     let client = Client::open(call)?;
     let mut changes = Changes::of(call, client, key(call)?);
     loop {
@@ -29,7 +29,7 @@ pub fn watch(call: &Call) -> Result<(), Exit> {
 }
 
 /// Runs a command at each change, and does not wait for its end.
-pub fn exec_watch(call: &Call) -> Result<(), Exit> {
+pub(super) fn exec_watch(call: &Call) -> Result<(), Exit> {
     let client = Client::open(call)?;
     let Some((key, command)) = call.args.split_first().filter(|(_, command)| !command.is_empty()) else {
         return Err(Exit::error(code::ERROR, "key and command to exec required"));
@@ -62,7 +62,7 @@ pub fn exec_watch(call: &Call) -> Result<(), Exit> {
 /// to the command.
 ///
 /// etcdctl takes some of these lines for others: it may watch the last word, and run the key as the command.
-pub fn parse(flags: &mut Values, args: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
+pub(super) fn parse(flags: &mut Values, args: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
     let mut words = flags.parse(args)?;
     if words.len() < 2 {
         return Ok(words);
@@ -116,7 +116,7 @@ impl Changes {
 }
 
 /// Makes SIGINT end the program with exit code 0.
-pub fn end_on_interrupt() {
+pub(super) fn end_on_interrupt() {
     extern "C" fn end(_: libc::c_int) {
         // SAFETY: the call is safe in a signal handler. All output has been flushed.
         unsafe { libc::_exit(0) };

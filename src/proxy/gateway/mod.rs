@@ -16,24 +16,24 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_host::net::dialer::Address;
+use lockstep_host::net::srv::Record;
+use lockstep_host::net::url::Url;
+use lockstep_host::os::open_files;
+use lockstep_host::pflag::{Flag, Flags, Kind, flag};
+use lockstep_server::connection::accept::accept_all;
+use lockstep_server::connection::listen::{Listener, SocketOptions};
+use lockstep_server::pool::workers::Workers;
+use lockstep_server::start::systemd::Systemd;
+use lockstep_server::telemetry::log;
 use tokio::sync::{Semaphore, watch};
 use tracing::info;
 
 use self::remotes::{Remote, Remotes};
-use super::command::Refusal;
-use super::discovery;
-use crate::net::dialer::Address;
-use crate::net::srv::Record;
-use crate::net::url::Url;
-use crate::os::open_files;
-use crate::pflag::{Flag, Flags, Kind, flag};
-use crate::server::connection::accept::accept_all;
-use crate::server::connection::listen::{Listener, SocketOptions};
-use crate::server::pool::workers::Workers;
-use crate::server::start::systemd::Systemd;
-use crate::server::telemetry::log;
+use crate::command::Refusal;
+use crate::discovery;
 
-pub const FLAGS: &[Flag] = &[
+pub(crate) const FLAGS: &[Flag] = &[
     flag("listen-addr", Kind::Text, "127.0.0.1:23790", "listen address"),
     flag("discovery-srv", Kind::Text, "", "DNS domain used to bootstrap initial cluster"),
     flag("discovery-srv-name", Kind::Text, "", "service name to query when using DNS discovery"),
@@ -52,7 +52,7 @@ pub const FLAGS: &[Flag] = &[
 const RETRY_DELAY_OF_ZERO: Duration = Duration::from_secs(300);
 
 /// Runs the gateway. Returns only if it cannot start.
-pub fn run(flags: &Flags) -> Result<(), Refusal> {
+pub(crate) fn run(flags: &Flags) -> Result<(), Refusal> {
     let workers = Workers::start(open_files::threads()).map_err(|error| error.to_string())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     // Each client takes two descriptors: one for its connection, and one for that to the member.

@@ -18,7 +18,7 @@ thread_local! {
 }
 
 /// Returns when both sides have closed their connection for writing, or after an error.
-pub async fn relay<A, B>(client: &mut A, member: &mut B) -> io::Result<()>
+pub(super) async fn relay<A, B>(client: &mut A, member: &mut B) -> io::Result<()>
 where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,

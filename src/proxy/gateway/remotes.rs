@@ -10,25 +10,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use lockstep_host::net::dialer::{Address, Dialer, Socket};
+use lockstep_host::net::srv::Record;
+use lockstep_host::net::stream::Stream;
+use lockstep_host::net::tls::Protocol;
 use tracing::{info, warn};
 
-use crate::net::dialer::{Address, Dialer, Socket};
-use crate::net::srv::Record;
-use crate::net::stream::Stream;
-use crate::net::tls::Protocol;
-use crate::proxy::command::shown;
+use crate::command::shown;
 
 /// A member that does not answer within this time has failed. The client waits for the next one meanwhile.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
 
-pub struct Remote {
+pub(super) struct Remote {
     pub address: Address,
     priority: u16,
     weight: u16,
     has_failed: AtomicBool,
 }
 
-pub struct Remotes {
+pub(super) struct Remotes {
     all: Vec<Remote>,
     retry_delay: Duration,
     /// The number of connections so far.
@@ -36,7 +36,7 @@ pub struct Remotes {
 }
 
 impl Remote {
-    pub fn new(record: &Record) -> Remote {
+    pub(super) fn new(record: &Record) -> Remote {
         let target = &record.target;
         let host = if target.contains(':') { format!("[{target}]") } else { target.clone() };
         let socket = Socket::Tcp(format!("{host}:{}", record.port));
@@ -56,12 +56,12 @@ impl Remote {
 }
 
 impl Remotes {
-    pub fn new(all: Vec<Remote>, retry_delay: Duration) -> Remotes {
+    pub(super) fn new(all: Vec<Remote>, retry_delay: Duration) -> Remotes {
         Remotes { all, retry_delay, turn: AtomicUsize::new(0) }
     }
 
     /// Opens a connection to the first member that can be reached.
-    pub async fn connect(&self) -> Option<Stream> {
+    pub(super) async fn connect(&self) -> Option<Stream> {
         for remote in self.order() {
             match remote.dial().await {
                 Ok(stream) => {
@@ -80,7 +80,7 @@ impl Remotes {
     }
 
     /// Tries the members that have failed, again and again.
-    pub async fn reactivate(self: Arc<Remotes>) {
+    pub(super) async fn reactivate(self: Arc<Remotes>) {
         loop {
             tokio::time::sleep(self.retry_delay).await;
             for at in 0..self.all.len() {

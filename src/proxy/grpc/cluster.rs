@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use lockstep_core::mvcc::read::prefix_end;
+use lockstep_host::client::Client;
+use lockstep_host::client::lease::Session;
 use lockstep_proto::etcdserverpb::{
     LeaseRevokeRequest, LeaseRevokeResponse, Member, MemberListRequest, MemberListResponse, PutRequest, RangeRequest,
 };
@@ -20,16 +23,13 @@ use super::caller::Caller;
 use super::kv::store::Store;
 use super::raw::encode;
 use super::upstream::{Repeat, Upstream};
-use crate::client::Client;
-use crate::client::lease::Session;
-use crate::mvcc::read::prefix_end;
 
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long each of the proxy's leases may delay the end of the process.
 const LEAVE_LIMIT: Duration = Duration::from_millis(500);
 
-pub struct Cluster {
+pub(super) struct Cluster {
     store: Arc<Store>,
     /// The URL at which clients reach this proxy. Empty: clients see the real members.
     url: String,
@@ -37,7 +37,7 @@ pub struct Cluster {
 }
 
 /// `--resolver-prefix` and `--resolver-ttl`.
-pub struct Registration {
+pub(super) struct Registration {
     pub prefix: String,
     pub ttl_s: i64,
     pub url: String,
@@ -66,12 +66,12 @@ struct Metadata {
 }
 
 impl Cluster {
-    pub fn new(store: Arc<Store>, url: String, registration: Option<Arc<Registration>>) -> Cluster {
+    pub(super) fn new(store: Arc<Store>, url: String, registration: Option<Arc<Registration>>) -> Cluster {
         Cluster { store, url, registration }
     }
 
     /// Answers `MemberList`.
-    pub async fn members(&self, caller: &Caller, message: Bytes) -> Result<Bytes, Status> {
+    pub(super) async fn members(&self, caller: &Caller, message: Bytes) -> Result<Bytes, Status> {
         if self.url.is_empty() {
             return self.store.upstream.call(caller, MEMBER_LIST, message, Repeat::Yes).await;
         }
@@ -103,7 +103,7 @@ impl Registration {
     }
 
     /// Keeps this proxy registered.
-    pub async fn keep(self: Arc<Registration>) {
+    pub(super) async fn keep(self: Arc<Registration>) {
         loop {
             match self.register().await {
                 Ok(mut session) => {
@@ -132,7 +132,7 @@ impl Registration {
 }
 
 /// Revokes the leases of this proxy before it ends, so that no client looks for it, and nobody waits for its keys.
-pub async fn leave(upstream: &Upstream, leases: impl IntoIterator<Item = i64>) {
+pub(super) async fn leave(upstream: &Upstream, leases: impl IntoIterator<Item = i64>) {
     const PATH: &str = "/etcdserverpb.Lease/LeaseRevoke";
     for id in leases.into_iter().filter(|id| *id != 0) {
         let (caller, request) = (Caller::default(), LeaseRevokeRequest { id });
@@ -143,7 +143,7 @@ pub async fn leave(upstream: &Upstream, leases: impl IntoIterator<Item = i64>) {
 }
 
 /// `--endpoints-auto-sync-interval`: uses the endpoints that the members advertise.
-pub async fn follow_members(upstream: Arc<Upstream>, interval: Duration) {
+pub(super) async fn follow_members(upstream: Arc<Upstream>, interval: Duration) {
     loop {
         sleep(interval).await;
         let request = MemberListRequest::default();

@@ -1,9 +1,8 @@
 //! The flags of `grpc-proxy start`, with etcd's help texts, and what they must not be.
 
-use crate::net::tls::Settings;
-use crate::pflag::{Flag, Flags, Kind, flag};
-
 use Kind::{Bool, Count, Count32, Duration, Int, List, Text};
+use lockstep_host::net::tls::Settings;
+use lockstep_host::pflag::{Flag, Flags, Kind, flag};
 
 #[rustfmt::skip]
 pub const FLAGS: &[Flag] = &[

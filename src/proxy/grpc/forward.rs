@@ -62,15 +62,15 @@ const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 /// The pause before an election is observed at another member.
 const OBSERVE_PAUSE: Duration = Duration::from_millis(20);
 
-pub type Responses = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
+pub(super) type Responses = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
-pub struct Forward {
+pub(super) struct Forward {
     pub upstream: Arc<Upstream>,
     pub namespace: Namespace,
 }
 
 impl Forward {
-    pub async fn call(&self, path: &'static str, caller: &Caller, message: Bytes) -> Result<Bytes, Status> {
+    pub(super) async fn call(&self, path: &'static str, caller: &Caller, message: Bytes) -> Result<Bytes, Status> {
         let repeat = if is_repeatable(path, &message)? { Repeat::Yes } else { Repeat::No };
         let message = self.outward(path, message)?;
         match self.upstream.try_call(caller, path, message.clone(), repeat).await {
@@ -91,7 +91,12 @@ impl Forward {
         Ok(encode(&LeaseRevokeResponse { header: left.header }))
     }
 
-    pub async fn stream(&self, path: &'static str, caller: &Caller, message: Bytes) -> Result<Responses, Status> {
+    pub(super) async fn stream(
+        &self,
+        path: &'static str,
+        caller: &Caller,
+        message: Bytes,
+    ) -> Result<Responses, Status> {
         let message = self.outward(path, message)?;
         if path == OBSERVE {
             return Ok(self.observe(caller.clone(), message));

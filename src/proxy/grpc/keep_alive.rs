@@ -46,14 +46,14 @@ struct Renewal {
 
 type Keeper = UnboundedSender<Renewal>;
 
-pub struct KeepAlives {
+pub(super) struct KeepAlives {
     upstream: Arc<Upstream>,
     /// By the rights of the clients, whether they need a leader, and the group of the lease.
     keepers: SharedTasks<(Rights, bool, u64), Renewal>,
 }
 
 impl KeepAlives {
-    pub fn new(upstream: Arc<Upstream>) -> KeepAlives {
+    pub(super) fn new(upstream: Arc<Upstream>) -> KeepAlives {
         KeepAlives { upstream, keepers: SharedTasks::default() }
     }
 
@@ -65,7 +65,7 @@ impl KeepAlives {
     }
 
     /// Opens a stream without a check of its token. If it has one, it shares nothing with other streams.
-    pub fn open(self: &Arc<KeepAlives>, request: Request<Streaming<Bytes>>) -> KeepAliveStream {
+    pub(super) fn open(self: &Arc<KeepAlives>, request: Request<Streaming<Bytes>>) -> KeepAliveStream {
         let caller = Caller::of(&request);
         let (answers, answered) = unbounded_channel();
         KeepAliveStream {
@@ -94,7 +94,7 @@ impl KeepAlives {
 }
 
 /// One client's stream.
-pub struct KeepAliveStream {
+pub(super) struct KeepAliveStream {
     all: Arc<KeepAlives>,
     caller: Caller,
     /// Whether it uses the keepers of other streams.

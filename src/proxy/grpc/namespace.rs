@@ -1,6 +1,9 @@
 //! `--namespace`: every key of a client gets this prefix on its way to the cluster, and loses it on its way back.
 
 use bytes::Bytes;
+use lockstep_core::member::check;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::read::prefix_end;
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::response_op::Response;
 use lockstep_proto::etcdserverpb::{
@@ -8,10 +11,6 @@ use lockstep_proto::etcdserverpb::{
     TxnResponse,
 };
 use lockstep_proto::mvccpb::KeyValue;
-
-use crate::member::check;
-use crate::member::error::EtcdError;
-use crate::mvcc::read::prefix_end;
 
 /// The prefix. It is empty without `--namespace`, and then nothing changes.
 #[derive(Clone, Debug, Default)]

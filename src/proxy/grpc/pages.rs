@@ -8,26 +8,26 @@ use axum::extract::State;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use lockstep_host::client::Client;
+use lockstep_host::client::channel::Dialing;
 use lockstep_proto::etcdserverpb::watch_client::WatchClient;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
+use lockstep_server::http::health::health_page;
+use lockstep_server::http::{debug, fallback, only, plain};
+use lockstep_server::telemetry::metrics::METRICS;
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
 
 use super::caller::Caller;
 use super::kv::store::Store;
-use crate::client::Client;
-use crate::client::channel::Dialing;
-use crate::server::http::health::health_page;
-use crate::server::http::{debug, fallback, only, plain};
-use crate::server::telemetry::metrics::METRICS;
 
 /// How long a read of the cluster may take.
 const READ_LIMIT: Duration = Duration::from_secs(1);
 const WATCH_LIMIT: Duration = Duration::from_secs(3);
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub struct Pages {
+pub(super) struct Pages {
     pub store: Arc<Store>,
     pub to_members: Dialing,
     /// A client of this proxy, at the URL that other clients use. `None`: there is no such URL.
@@ -35,7 +35,7 @@ pub struct Pages {
 }
 
 impl Pages {
-    pub fn router(self: Arc<Pages>, has_pprof: bool) -> Router {
+    pub(super) fn router(self: Arc<Pages>, has_pprof: bool) -> Router {
         let pages = Router::new()
             .route(
                 "/health",

@@ -3,21 +3,20 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use lockstep_proto::schema::Method;
+use lockstep_server::telemetry::request_text::text;
 use tracing::info;
-
-use crate::server::telemetry::request_text::text;
 
 static IS_ON: AtomicBool = AtomicBool::new(false);
 
-pub fn enable() {
+pub(super) fn enable() {
     IS_ON.store(true, Ordering::Relaxed);
 }
 
-pub fn are_logged() -> bool {
+pub(super) fn are_logged() -> bool {
     IS_ON.load(Ordering::Relaxed)
 }
 
-pub fn received(path: &str, message: &[u8]) {
+pub(super) fn received(path: &str, message: &[u8]) {
     if let Some((method, [service, name])) = logged(path) {
         let content = text(method.input, message);
         info!(
@@ -29,7 +28,7 @@ pub fn received(path: &str, message: &[u8]) {
     }
 }
 
-pub fn returned(path: &str, message: &[u8]) {
+pub(super) fn returned(path: &str, message: &[u8]) {
     if let Some((method, [service, name])) = logged(path) {
         let content = text(method.output, message);
         info!(
@@ -41,7 +40,7 @@ pub fn returned(path: &str, message: &[u8]) {
     }
 }
 
-pub fn failed(path: &str, status: &tonic::Status) {
+pub(super) fn failed(path: &str, status: &tonic::Status) {
     if let Some((_, [service, name])) = logged(path) {
         info!(
             "grpc.response.error" = status.message(),

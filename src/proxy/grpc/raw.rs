@@ -2,15 +2,14 @@
 //! not know reach the other side, too.
 
 use bytes::Bytes;
+pub(super) use lockstep_server::wire::raw::Raw;
 use prost::Message;
 use tonic::Status;
 
-pub use crate::server::wire::raw::Raw;
-
-pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+pub(super) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
-pub fn encode(message: &impl Message) -> Bytes {
+pub(super) fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }

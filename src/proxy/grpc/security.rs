@@ -4,18 +4,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_host::client::channel::{Dialing, Security};
+use lockstep_host::net::dialer::Dialer;
+use lockstep_host::net::tls::{Reload, Server, ServerSettings, Settings, self_signed};
+use lockstep_host::pflag::Flags;
 use tracing::warn;
 
 use super::flags::{duration, listener};
-use crate::client::channel::{Dialing, Security};
-use crate::net::dialer::Dialer;
-use crate::net::tls::{Reload, Server, ServerSettings, Settings, self_signed};
-use crate::pflag::Flags;
 
 const DIAL_LIMIT: Duration = Duration::from_secs(5);
 
 /// Prepares connections to the members.
-pub fn to_members(flags: &Flags, endpoints: &[String]) -> Result<Dialing, String> {
+pub(super) fn to_members(flags: &Flags, endpoints: &[String]) -> Result<Dialing, String> {
     let skips_verification = flags.bool("insecure-skip-tls-verify");
     let security = Security {
         cert_file: flags.text("cert"),
@@ -51,7 +51,7 @@ pub fn to_members(flags: &Flags, endpoints: &[String]) -> Result<Dialing, String
 }
 
 /// The certificate for clients. `None`: the proxy speaks without TLS. `host` is that of `--listen-addr`.
-pub fn for_clients(flags: &Flags, host: &str) -> Result<Option<(Arc<Server>, Settings)>, String> {
+pub(super) fn for_clients(flags: &Flags, host: &str) -> Result<Option<(Arc<Server>, Settings)>, String> {
     let mut common = listener(flags);
     if [&common.cert_file, &common.key_file, &common.trusted_ca_file].iter().all(|file| file.is_empty()) {
         if !flags.bool("auto-tls") {
@@ -68,12 +68,12 @@ pub fn for_clients(flags: &Flags, host: &str) -> Result<Option<(Arc<Server>, Set
 }
 
 /// The same certificate for `--metrics-addr`. As in etcd, a client there must come from an address in its certificate.
-pub fn for_metrics(common: &Settings) -> Result<Arc<Server>, String> {
+pub(super) fn for_metrics(common: &Settings) -> Result<Arc<Server>, String> {
     Server::new(ServerSettings { common: common.clone(), ..ServerSettings::default() }).map(Arc::new)
 }
 
 /// Prepares connections from the proxy to itself.
-pub fn to_itself(own: Option<&Settings>, url: &str) -> Result<Dialing, String> {
+pub(super) fn to_itself(own: Option<&Settings>, url: &str) -> Result<Dialing, String> {
     let mut dialing = Dialing {
         dialer: Dialer { timeout: Some(DIAL_LIMIT), ..Dialer::default() },
         is_tls: false,

@@ -11,6 +11,8 @@ use axum::routing::post;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use lockstep_proto::schema::METHODS;
+use lockstep_server::api;
+use lockstep_server::connection::kind::unknown_service;
 use tonic::server::Grpc;
 use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
@@ -23,8 +25,6 @@ use super::kv::Kv;
 use super::payloads;
 use super::raw::Raw;
 use super::watch::{WatchCodec, Watches};
-use crate::server::api;
-use crate::server::connection::kind::unknown_service;
 
 const KV: &str = "/etcdserverpb.KV/";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -32,7 +32,7 @@ const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const AUTH_ENABLE: &str = "/etcdserverpb.Auth/AuthEnable";
 pub(super) const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
-pub struct Services {
+pub(super) struct Services {
     pub kv: Kv,
     pub watches: Watches,
     pub keep_alives: Arc<KeepAlives>,
@@ -43,7 +43,7 @@ pub struct Services {
 }
 
 impl Services {
-    pub fn router(self: Arc<Services>) -> Router {
+    pub(super) fn router(self: Arc<Services>) -> Router {
         let mut router = Router::new();
         for method in METHODS {
             let (services, path) = (self.clone(), method.path);

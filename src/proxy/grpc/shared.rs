@@ -13,7 +13,7 @@ use super::upstream::{Repeat, Upstream};
 
 /// Running tasks, by what their clients have in common. A task receives commands from its clients, and ends when the
 /// last of them has dropped its sender.
-pub struct SharedTasks<K, C>(Mutex<Running<K, C>>);
+pub(super) struct SharedTasks<K, C>(Mutex<Running<K, C>>);
 
 struct Running<K, C> {
     tasks: HashMap<K, WeakUnboundedSender<C>>,
@@ -29,7 +29,7 @@ impl<K, C> Default for SharedTasks<K, C> {
 
 impl<K: Eq + Hash, C> SharedTasks<K, C> {
     /// Returns the task for `key`. If there is none, `start` starts it.
-    pub fn get(&self, key: K, start: impl FnOnce(&K) -> UnboundedSender<C>) -> UnboundedSender<C> {
+    pub(super) fn get(&self, key: K, start: impl FnOnce(&K) -> UnboundedSender<C>) -> UnboundedSender<C> {
         let mut running = self.0.lock();
         if let Some(task) = running.tasks.get(&key).and_then(WeakUnboundedSender::upgrade) {
             return task;

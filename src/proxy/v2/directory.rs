@@ -6,23 +6,22 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
+use lockstep_host::os::errno_text;
+use lockstep_host::os::replace::Replacement;
+use lockstep_server::config::Config;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
-
-use crate::os::errno_text;
-use crate::os::replace::Replacement;
-use crate::server::config::Config;
 
 const PROXY_DIR: &str = "proxy";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(super) enum Kind {
     Member,
     Proxy,
 }
 
 /// Returns the kind of server that has used the data directory. `None`: no server has.
-pub fn kind(config: &Config) -> Result<Option<Kind>, String> {
+pub(super) fn kind(config: &Config) -> Result<Option<Kind>, String> {
     let has_proxy = config.data_dir.join(PROXY_DIR).exists();
     let has_log = config.wal_path().exists();
     if has_proxy && has_log {
@@ -37,13 +36,13 @@ pub fn kind(config: &Config) -> Result<Option<Kind>, String> {
 
 /// Removes what the start of a member has created before it learned that its cluster is full. This never removes data:
 /// it leaves a directory with other files as it is.
-pub fn forget_member(config: &Config) {
+pub(super) fn forget_member(config: &Config) {
     let dir = config.member_dir();
     let _ = fs::remove_file(dir.join("lock")).and_then(|()| fs::remove_dir(dir));
 }
 
 /// The file with the peer URLs of the members, by which a restarted proxy finds its cluster.
-pub struct ClusterFile(PathBuf);
+pub(super) struct ClusterFile(PathBuf);
 
 #[derive(Deserialize, Serialize)]
 struct Content {
@@ -53,7 +52,7 @@ struct Content {
 
 impl ClusterFile {
     /// Creates the directory of the file.
-    pub fn open(config: &Config) -> Result<ClusterFile, String> {
+    pub(super) fn open(config: &Config) -> Result<ClusterFile, String> {
         let dir = config.data_dir.join(PROXY_DIR);
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
         created.map_err(|error| format!("cannot create {}: {}", dir.display(), errno_text(&error)))?;
@@ -61,7 +60,7 @@ impl ClusterFile {
     }
 
     /// `None`: there is no file yet.
-    pub fn read(&self) -> Result<Option<Vec<String>>, String> {
+    pub(super) fn read(&self) -> Result<Option<Vec<String>>, String> {
         let path = self.name();
         let text = match fs::read(&self.0) {
             Ok(text) => text,
@@ -73,14 +72,14 @@ impl ClusterFile {
         Ok(Some(content.peer_urls.unwrap_or_default()))
     }
 
-    pub fn write(&self, peer_urls: &[String]) -> Result<(), String> {
+    pub(super) fn write(&self, peer_urls: &[String]) -> Result<(), String> {
         let text = serde_json::to_vec(&Content { peer_urls: Some(peer_urls.to_vec()) });
         let text = text.map_err(|error| error.to_string())?;
         let written = Replacement::write(&self.0, &text, 0o600).and_then(Replacement::finish);
         written.map_err(|error| format!("write {}: {}", self.name(), errno_text(&error)))
     }
 
-    pub fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         self.0.display().to_string()
     }
 }

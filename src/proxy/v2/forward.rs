@@ -16,6 +16,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
 use http_body_util::Full;
+use lockstep_server::connection::app::{App, Pings};
+use lockstep_server::connection::limits::Account;
+use lockstep_server::http;
+use lockstep_server::http::access::Access;
+use lockstep_server::telemetry::metrics::METRICS;
+use lockstep_server::v2::read_body;
 use serde_json::json;
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -23,12 +29,6 @@ use tracing::{debug, warn};
 use super::member::{Answer, Failure, Member};
 use super::members::Members;
 use super::watch::{self, Watch};
-use crate::server::connection::app::{App, Pings};
-use crate::server::connection::limits::Account;
-use crate::server::http;
-use crate::server::http::access::Access;
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::v2::read_body;
 
 /// The size of the longest request. A member accepts no longer form.
 const REQUEST_BYTES_MAX: usize = 12 << 20;
@@ -68,7 +68,7 @@ struct Proxy {
 
 /// A request that can be sent to several members.
 #[derive(Clone)]
-pub struct Asked {
+pub(super) struct Asked {
     pub method: Method,
     /// Path and query.
     pub target: Uri,
@@ -76,7 +76,7 @@ pub struct Asked {
     pub body: Bytes,
 }
 
-pub fn app(members: Arc<Members>, access: Access, is_readonly: bool) -> App {
+pub(super) fn app(members: Arc<Members>, access: Access, is_readonly: bool) -> App {
     let id = RandomState::new().hash_one("via");
     let via = HeaderValue::try_from(format!("1.1 lockstep-{id:016x}")).expect("it has only letters and digits");
     let pages = Router::new().route("/v2/config/local/proxy", any(endpoints)).fallback(answer);
@@ -240,7 +240,7 @@ impl Proxy {
 }
 
 impl Asked {
-    pub fn request(&self) -> axum::http::Request<Full<Bytes>> {
+    pub(super) fn request(&self) -> axum::http::Request<Full<Bytes>> {
         let mut request = axum::http::Request::new(Full::new(self.body.clone()));
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = self.target.clone();

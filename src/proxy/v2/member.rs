@@ -13,17 +13,16 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body as _, Incoming};
+use lockstep_host::client::http::{keep_alive, reason};
+use lockstep_host::net::dialer::{Address, Dialer};
+use lockstep_host::net::http1::Connection;
+use lockstep_host::net::limited::Limited;
+use lockstep_host::net::tls::Protocol;
+use lockstep_server::config::proxy::ProxyFlags;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
-
-use crate::client::http::{keep_alive, reason};
-use crate::net::dialer::{Address, Dialer};
-use crate::net::http1::Connection;
-use crate::net::limited::Limited;
-use crate::net::tls::Protocol;
-use crate::server::config::proxy::ProxyFlags;
 
 /// The number of idle connections that are kept for each member, as in etcd.
 const IDLE_MAX: usize = 128;
@@ -35,12 +34,12 @@ const CHECK_LIMIT: Duration = Duration::from_secs(3);
 const SILENT: &str = "the member does not answer";
 
 /// How members are reached.
-pub struct Upstream {
+pub(super) struct Upstream {
     pub dialer: Dialer,
     pub flags: ProxyFlags,
 }
 
-pub struct Member {
+pub(super) struct Member {
     pub url: String,
     address: Address,
     upstream: Arc<Upstream>,
@@ -54,7 +53,7 @@ pub struct Member {
 
 /// Why there is no response.
 #[derive(Debug)]
-pub enum Failure {
+pub(super) enum Failure {
     /// The member has not received the request.
     Unsent(String),
     /// The member may have processed the request.
@@ -62,7 +61,7 @@ pub enum Failure {
 }
 
 impl Member {
-    pub fn start(url: String, upstream: Arc<Upstream>) -> Arc<Member> {
+    pub(super) fn start(url: String, upstream: Arc<Upstream>) -> Arc<Member> {
         let member = Arc::new(Member {
             address: Address::of(&url, false),
             url,
@@ -77,12 +76,12 @@ impl Member {
     }
 
     /// Whether the member has not failed within `--proxy-failure-wait`.
-    pub fn is_available(&self) -> bool {
+    pub(super) fn is_available(&self) -> bool {
         self.failed.lock().is_none_or(|at| at.elapsed() >= self.upstream.flags.failure_wait)
     }
 
     /// Makes requests prefer other members for a while.
-    pub fn fail(&self, error: &str) {
+    pub(super) fn fail(&self, error: &str) {
         if self.is_available() {
             info!(endpoint = self.url, error, "marked endpoint unavailable");
         }
@@ -90,7 +89,7 @@ impl Member {
     }
 
     /// Sends a request, and waits for the head of the response.
-    pub async fn send(self: &Arc<Member>, request: Request<Full<Bytes>>) -> Result<Response<Answer>, Failure> {
+    pub(super) async fn send(self: &Arc<Member>, request: Request<Full<Bytes>>) -> Result<Response<Answer>, Failure> {
         let open = Open::new(self);
         let mut silent = self.silent.subscribe();
         let mut request = request;
@@ -180,7 +179,7 @@ impl Drop for Open {
 }
 
 /// The body of a response. At its end, the connection can be used again.
-pub struct Answer {
+pub(super) struct Answer {
     body: Incoming,
     connection: Option<Connection>,
     silent: watch::Receiver<()>,
@@ -203,7 +202,7 @@ impl Answer {
     }
 
     /// The next bytes. `None` is the end. After an error, there is nothing more.
-    pub async fn chunk(&mut self) -> Option<Result<Bytes, String>> {
+    pub(super) async fn chunk(&mut self) -> Option<Result<Bytes, String>> {
         loop {
             let frame = tokio::select! {
                 biased;
@@ -229,7 +228,7 @@ impl Answer {
     }
 
     /// Reads the first bytes, up to about `limit`. `true`: these are all.
-    pub async fn start(&mut self, limit: usize) -> Result<(Bytes, bool), String> {
+    pub(super) async fn start(&mut self, limit: usize) -> Result<(Bytes, bool), String> {
         let mut start = BytesMut::new();
         while start.len() < limit {
             match self.chunk().await {
@@ -241,7 +240,7 @@ impl Answer {
     }
 
     /// The body for the client, which begins with `start`.
-    pub fn into_body(self, start: Bytes) -> Body {
+    pub(super) fn into_body(self, start: Bytes) -> Body {
         let chunks = stream::unfold((Some(start), Some(self)), |(start, answer)| async move {
             if let Some(start) = start.filter(|start| !start.is_empty()) {
                 return Some((Ok(start), (None, answer)));

@@ -7,22 +7,22 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_host::net::dialer::Dialer;
+use lockstep_server::peer::{ClusterError, RemoteCluster, get_cluster_from_peers};
+use lockstep_server::telemetry::log;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::directory::ClusterFile;
 use super::member::{Member, Upstream};
-use crate::net::dialer::Dialer;
-use crate::server::peer::{ClusterError, RemoteCluster, get_cluster_from_peers};
-use crate::server::telemetry::log;
 
 /// How long each peer URL may take to return the members, as in etcd.
 const ASK_LIMIT: Duration = Duration::from_secs(10);
 /// The time between two attempts while no member is known, and the shortest interval of updates.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-pub struct Members {
+pub(super) struct Members {
     upstream: Arc<Upstream>,
     /// For the peer URLs, at which the members list themselves.
     to_peers: Dialer,
@@ -35,7 +35,7 @@ pub struct Members {
 }
 
 impl Members {
-    pub fn new(upstream: Upstream, to_peers: Dialer, mut peer_urls: Vec<String>, file: ClusterFile) -> Members {
+    pub(super) fn new(upstream: Upstream, to_peers: Dialer, mut peer_urls: Vec<String>, file: ClusterFile) -> Members {
         peer_urls.sort();
         Members {
             upstream: Arc::new(upstream),
@@ -49,7 +49,7 @@ impl Members {
     }
 
     /// The members in the order in which a request tries them: first those that have not failed.
-    pub fn in_order(&self) -> Vec<Arc<Member>> {
+    pub(super) fn in_order(&self) -> Vec<Arc<Member>> {
         let mut all = self.all.lock().clone();
         // The sort is stable.
         all.sort_by_key(|member| !member.is_available());
@@ -57,7 +57,7 @@ impl Members {
     }
 
     /// Asks the members who they are.
-    pub async fn update(&self) {
+    pub(super) async fn update(&self) {
         let known = self.peer_urls.lock().clone();
         let found = match self.ask(&known).await {
             Ok(found) => {
@@ -117,7 +117,7 @@ impl Members {
     }
 
     /// Keeps the list up to date.
-    pub async fn follow(self: Arc<Members>, interval: Duration) {
+    pub(super) async fn follow(self: Arc<Members>, interval: Duration) {
         loop {
             let is_empty = self.all.lock().is_empty();
             sleep(if is_empty { RETRY_INTERVAL } else { interval.max(RETRY_INTERVAL) }).await;

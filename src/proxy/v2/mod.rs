@@ -16,13 +16,13 @@ mod members;
 mod start;
 mod watch;
 
+use lockstep_server::config::Config;
+use lockstep_server::config::proxy::Mode;
+use lockstep_server::discovery::Error;
+use lockstep_server::start::run as run_member;
 use tracing::{info, warn};
 
 use self::directory::Kind;
-use crate::server::config::Config;
-use crate::server::config::proxy::Mode;
-use crate::server::discovery::Error;
-use crate::server::start::run as run_member;
 
 /// Runs a member or a proxy, until it is stopped. As in etcd, a data directory that has been used decides which of the
 /// two. Otherwise the flags do, and a member for which there is no place in its cluster becomes a proxy.

@@ -2,6 +2,18 @@
 
 use std::sync::Arc;
 
+use lockstep_host::net::dialer::Dialer;
+use lockstep_host::os::open_files::{self, Connections};
+use lockstep_server::config::Config;
+use lockstep_server::config::proxy::Mode;
+use lockstep_server::connection::listen::{Listener, ServeOptions, SocketOptions, serve};
+use lockstep_server::discovery;
+use lockstep_server::http::access::Access;
+use lockstep_server::pool::workers::Workers;
+use lockstep_server::start::certificates::Certificates;
+use lockstep_server::start::signals::{Signals, end_by_signal};
+use lockstep_server::start::systemd::Systemd;
+use lockstep_server::telemetry::log;
 use tokio::sync::watch::channel;
 use tracing::{info, warn};
 
@@ -9,21 +21,9 @@ use super::directory::ClusterFile;
 use super::forward;
 use super::member::Upstream;
 use super::members::Members;
-use crate::net::dialer::Dialer;
-use crate::os::open_files::{self, Connections};
-use crate::server::config::Config;
-use crate::server::config::proxy::Mode;
-use crate::server::connection::listen::{Listener, ServeOptions, SocketOptions, serve};
-use crate::server::discovery;
-use crate::server::http::access::Access;
-use crate::server::pool::workers::Workers;
-use crate::server::start::certificates::Certificates;
-use crate::server::start::signals::{Signals, end_by_signal};
-use crate::server::start::systemd::Systemd;
-use crate::server::telemetry::log;
 
 /// Runs the proxy until a signal ends it.
-pub fn run(config: &Config) -> Result<(), String> {
+pub(super) fn run(config: &Config) -> Result<(), String> {
     info!("v2 API proxy starting");
     let threads = open_files::threads();
     let connections = open_files::connections()?;

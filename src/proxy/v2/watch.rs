@@ -11,6 +11,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
+use lockstep_host::golang::parse_bool;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
@@ -18,7 +19,6 @@ use tracing::debug;
 use super::forward::Asked;
 use super::member::{Answer, Failure};
 use super::members::Members;
-use crate::golang::parse_bool;
 
 /// How long a watch may be without a member before its client is told.
 const RESUME_LIMIT: Duration = Duration::from_secs(30);
@@ -26,7 +26,7 @@ const RESUME_PAUSE: Duration = Duration::from_millis(200);
 /// After its event, the rest of a response should arrive in this time. The connection can then be used again.
 const END_LIMIT: Duration = Duration::from_secs(1);
 
-pub struct Watch {
+pub(super) struct Watch {
     members: Arc<Members>,
     asked: Asked,
     /// Whether the client wants all events, and not only the next one.
@@ -54,7 +54,7 @@ struct Node {
 }
 
 /// Whether the answer to this request comes only with the next event.
-pub fn is_watch(asked: &Asked) -> bool {
+pub(super) fn is_watch(asked: &Asked) -> bool {
     asked.method == Method::GET && asked.target.path().starts_with("/v2/keys") && flag(&asked.target, "wait")
 }
 
@@ -77,7 +77,7 @@ fn next_event(target: &Uri, since: u64) -> Option<Uri> {
 
 impl Watch {
     /// `answer` is the body of the first member's response, and `headers` are its headers.
-    pub fn new(members: Arc<Members>, asked: Asked, headers: &HeaderMap, answer: Answer) -> Watch {
+    pub(super) fn new(members: Arc<Members>, asked: Asked, headers: &HeaderMap, answer: Answer) -> Watch {
         let wanted = value(&asked.target, "waitIndex").and_then(|index| index.parse().ok()).filter(|index| *index > 0);
         let index = headers.get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
         Watch {
@@ -92,7 +92,7 @@ impl Watch {
         }
     }
 
-    pub fn into_body(self) -> Body {
+    pub(super) fn into_body(self) -> Body {
         Body::from_stream(stream::unfold(self, |mut watch| async move {
             let event = watch.next().await?;
             watch.is_over |= event.is_err();

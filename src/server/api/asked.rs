@@ -5,23 +5,23 @@ use std::sync::OnceLock;
 use std::time::Instant;
 
 use bytes::Bytes;
+use lockstep_core::member::apply::Response as Applied;
+use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use lockstep_proto::schema;
 use prost::Message;
 use tonic::{Response, Status};
 
-use crate::member::apply::Response as Applied;
-use crate::member::error::EtcdError;
-use crate::server::auth::caller::{Caller, Source};
-use crate::server::auth::denied;
-use crate::server::connection::limits::Account;
-use crate::server::node::Node;
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::telemetry::request_text::text;
-use crate::server::telemetry::slow::{self, Outcome, Sizes};
-use crate::server::telemetry::stages::{self, Stage};
+use crate::auth::caller::{Caller, Source};
+use crate::auth::denied;
+use crate::connection::limits::Account;
+use crate::node::Node;
+use crate::telemetry::metrics::METRICS;
+use crate::telemetry::request_text::text;
+use crate::telemetry::slow::{self, Outcome, Sizes};
+use crate::telemetry::stages::{self, Stage};
 
-pub struct Asked {
+pub(super) struct Asked {
     pub caller: Caller,
     /// The path of the method, such as `/etcdserverpb.KV/Put`.
     method: &'static str,
@@ -32,19 +32,19 @@ pub struct Asked {
 }
 
 impl Asked {
-    pub fn new(caller: Caller, method: &'static str, source: &impl Source) -> Asked {
+    pub(super) fn new(caller: Caller, method: &'static str, source: &impl Source) -> Asked {
         let (reading, account) = (OnceLock::new(), source.account().cloned());
         Asked { caller, method, began: Instant::now(), reading, account }
     }
 
     /// Reports that the request was denied, and returns the error. `request` describes its content.
-    pub fn deny(&self, error: EtcdError, request: impl FnOnce() -> String) -> EtcdError {
+    pub(super) fn deny(&self, error: EtcdError, request: impl FnOnce() -> String) -> EtcdError {
         denied::report(&self.caller, self.account.as_ref(), self.method, error, request);
         error
     }
 
     /// Reports a range that took long.
-    pub fn ranged(&self, request: &pb::RangeRequest, answer: &Result<Response<pb::RangeResponse>, Status>) {
+    pub(super) fn ranged(&self, request: &pb::RangeRequest, answer: &Result<Response<pb::RangeResponse>, Status>) {
         self.read("read-only range ", answer.as_ref().map(Response::get_ref), |outcome, sizes| {
             outcome.request = text(&schema::ETCDSERVERPB_RANGEREQUEST, &request.encode_to_vec());
             sizes.request = (0, request.encoded_len() as i64);
@@ -60,7 +60,7 @@ impl Asked {
     }
 
     /// Reports a txn without writes that took long.
-    pub fn read_txn(&self, request: &pb::TxnRequest, answer: &Result<pb::TxnResponse, Status>) {
+    pub(super) fn read_txn(&self, request: &pb::TxnRequest, answer: &Result<pb::TxnResponse, Status>) {
         self.read("read-only txn ", answer.as_ref(), |outcome, sizes| {
             outcome.request = text(&schema::ETCDSERVERPB_TXNREQUEST, &request.encode_to_vec());
             sizes.request = (0, request.encoded_len() as i64);
@@ -99,7 +99,7 @@ impl Asked {
     }
 
     /// Reports a write that took long. `entry` is the data of its log entry.
-    pub fn proposed(&self, node: &Node, entry: &Bytes, answer: &Result<Applied, EtcdError>) {
+    pub(super) fn proposed(&self, node: &Node, entry: &Bytes, answer: &Result<Applied, EtcdError>) {
         if !slow::is_slow_answer(self.began.elapsed()) || !slow::may_write() {
             return;
         }

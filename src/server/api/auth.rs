@@ -4,6 +4,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use lockstep_core::member::apply::Response as Applied;
+use lockstep_core::member::auth::{Auth as Rules, Change, Identity, ROOT};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Read;
 use lockstep_proto::authpb;
 use lockstep_proto::etcdserverpb::{self as pb, InternalAuthenticateRequest, InternalRaftRequest, auth_server};
 use lockstep_proto::method::Method;
@@ -12,19 +17,14 @@ use tonic::{Request, Response, Status};
 
 use super::kv::unexpected;
 use super::status;
-use crate::member::apply::Response as Applied;
-use crate::member::auth::{Auth as Rules, Change, Identity, ROOT};
-use crate::member::error::EtcdError;
-use crate::mvcc::View;
-use crate::mvcc::read::Read;
-use crate::server::auth::caller::Caller;
-use crate::server::auth::denied::{deny, deny_message};
-use crate::server::auth::login_limits::address_of;
-use crate::server::auth::logins::{Attempt, hash};
-use crate::server::connection::limits::Account;
-use crate::server::node::releases::check_knows_users;
-use crate::server::node::{Consistency, Node};
-use crate::server::pool::blocking::run_blocking;
+use crate::auth::caller::Caller;
+use crate::auth::denied::{deny, deny_message};
+use crate::auth::login_limits::address_of;
+use crate::auth::logins::{Attempt, hash};
+use crate::connection::limits::Account;
+use crate::node::releases::check_knows_users;
+use crate::node::{Consistency, Node};
+use crate::pool::blocking::run_blocking;
 
 pub struct Auth {
     pub node: Arc<Node>,

@@ -18,23 +18,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::member::apply::range;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Error;
 use lockstep_proto::etcdserverpb::compare::CompareTarget;
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
-use crate::member::apply::range;
-use crate::mvcc::View;
-use crate::mvcc::read::Error;
-use crate::server::connection::limits::{Account, Expected, exhausted};
+use crate::connection::limits::{Account, Expected, exhausted};
 
 /// The unit in which memory is acquired.
 const UNIT_BYTES: u64 = 1 << 10;
 /// The size of each pool.
 const POOL_BYTES: u64 = 256 << 20;
 /// An amount up to this size needs no permit, because every open request takes about as much memory anyway.
-pub const FREE_BYTES: u64 = 64 << 10;
+pub(crate) const FREE_BYTES: u64 = 64 << 10;
 /// An answer up to this size is charged to its connection only when it exists.
 const UNEXPECTED_BYTES: u64 = 1 << 10;
 /// Memory for a selected row of which only the revision is remembered.
@@ -136,7 +136,7 @@ fn units(bytes: u64) -> u32 {
 }
 
 /// Estimates the memory for selecting the rows of a range.
-pub fn selecting_bytes(view: &View, req: &RangeRequest) -> Result<u64, Error> {
+pub(crate) fn selecting_bytes(view: &View, req: &RangeRequest) -> Result<u64, Error> {
     if req.count_only || req.range_end.is_empty() {
         return Ok(0);
     }
@@ -151,7 +151,7 @@ pub fn selecting_bytes(view: &View, req: &RangeRequest) -> Result<u64, Error> {
 
 /// Whether a txn may need so much memory that computing [`txn_bytes`] is worthwhile. Most txns read only one key,
 /// and need little memory.
-pub fn txn_may_be_long(req: &TxnRequest) -> bool {
+pub(crate) fn txn_may_be_long(req: &TxnRequest) -> bool {
     fn reads(ops: &[RequestOp]) -> usize {
         ops.iter().fold(0, |sum, op| {
             sum.saturating_add(match &op.request {
@@ -170,7 +170,7 @@ pub fn txn_may_be_long(req: &TxnRequest) -> bool {
 
 /// An upper bound for the size of the keys and values that a txn holds in memory, whichever branch it takes. It is
 /// computed from the rows in `view`.
-pub fn txn_bytes(view: &View, req: &TxnRequest) -> Result<u64, Error> {
+pub(crate) fn txn_bytes(view: &View, req: &TxnRequest) -> Result<u64, Error> {
     let mut compared = 0;
     for c in req.compare.iter().filter(|c| !c.range_end.is_empty()) {
         let from_index = [CompareTarget::Version, CompareTarget::Create, CompareTarget::Mod].map(|t| t as i32);
@@ -199,7 +199,7 @@ pub fn txn_bytes(view: &View, req: &TxnRequest) -> Result<u64, Error> {
 }
 
 /// The size of the pairs that a deletion returns.
-pub fn delete_bytes(view: &View, req: &DeleteRangeRequest) -> Result<u64, Error> {
+pub(crate) fn delete_bytes(view: &View, req: &DeleteRangeRequest) -> Result<u64, Error> {
     if !req.prev_kv {
         return Ok(0);
     }
@@ -207,7 +207,7 @@ pub fn delete_bytes(view: &View, req: &DeleteRangeRequest) -> Result<u64, Error>
 }
 
 /// The encoded size of the rows that a range reads.
-pub fn rows_bytes(view: &View, req: &RangeRequest) -> Result<u64, Error> {
+pub(crate) fn rows_bytes(view: &View, req: &RangeRequest) -> Result<u64, Error> {
     let (revisions, _) = view.locate(&req.key, &req.range_end, req.revision, range::rows_wanted(req))?;
     let mut sum = 0;
     view.with_rows(&revisions, |_, row| {

@@ -18,6 +18,9 @@ use axum::response::Response;
 use bytes::{BufMut, Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::Frame;
+use lockstep_core::member::apply::range::{self, Selection};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{Error, Revision};
 use lockstep_proto::etcdserverpb as pb;
 use parking_lot::Mutex;
 use prost::Message;
@@ -27,11 +30,8 @@ use tonic::Status;
 use super::budget::{Budget, Permit};
 use super::held_view::HeldView;
 use super::store_status;
-use crate::member::apply::range::{self, Selection};
-use crate::mvcc::View;
-use crate::mvcc::read::{Error, Revision};
-use crate::server::node::Node;
-use crate::server::pool::blocking::{BlockingJob, run_blocking};
+use crate::node::Node;
+use crate::pool::blocking::{BlockingJob, run_blocking};
 
 /// A chunk ends with the row that reaches this size. A client that does not read its answer occupies the memory of
 /// one chunk, in addition to its permits.
@@ -85,7 +85,7 @@ impl Rest {
 }
 
 /// The body of an answer. It replaces the body that tonic would make from a complete message.
-pub struct LongAnswer {
+pub(super) struct LongAnswer {
     /// Chunks that are ready to be sent.
     ready: VecDeque<Bytes>,
     later: Later,
@@ -103,7 +103,7 @@ enum Later {
 impl LongAnswer {
     /// Selects the rows of the answer, and reads as many of them as the budget allows. `permit` provides the memory
     /// for the selection. The inner error refuses an answer that is too long for a gRPC message. Blocks the thread.
-    pub fn prepare(
+    pub(super) fn prepare(
         node: Arc<Node>,
         budget: &Budget,
         mut permit: Permit,
@@ -154,7 +154,7 @@ impl LongAnswer {
 
     /// Encodes an answer that exists as a complete message. `permit` provides the memory for that message. Blocks
     /// the thread.
-    pub fn whole<M: Message>(message: M, mut permit: Permit) -> Result<LongAnswer, Status> {
+    pub(super) fn whole<M: Message>(message: M, mut permit: Permit) -> Result<LongAnswer, Status> {
         let len = message.encoded_len();
         check_length(len as u64)?;
         let bytes = encoded(&message, len);
@@ -170,18 +170,18 @@ impl LongAnswer {
     }
 
     /// An answer that is encoded already, with its prefix of gRPC.
-    pub fn ready(message: Bytes) -> LongAnswer {
+    pub(super) fn ready(message: Bytes) -> LongAnswer {
         LongAnswer { ready: [message].into(), later: Later::Trailers(Status::ok("")), tail: Bytes::new() }
     }
 
     /// The answer that a response carries.
-    pub fn of<M>(response: &mut tonic::Response<M>) -> Option<LongAnswer> {
+    pub(super) fn of<M>(response: &mut tonic::Response<M>) -> Option<LongAnswer> {
         response.extensions_mut().remove::<Substitute>()?.0.lock().take()
     }
 
     /// Returns a response with an empty message for tonic. The response's extensions carry this answer to
     /// [`substitute_body`].
-    pub fn into_response<M: Default>(self) -> tonic::Response<M> {
+    pub(super) fn into_response<M: Default>(self) -> tonic::Response<M> {
         let mut response = tonic::Response::new(M::default());
         response.extensions_mut().insert(Substitute(Arc::new(Mutex::new(Some(self)))));
         response
@@ -244,7 +244,7 @@ fn charged(bytes: Bytes, permit: Permit) -> Bytes {
 }
 
 /// Refuses messages that are too long, with grpc-go's error.
-pub fn check_length(bytes: u64) -> Result<(), Status> {
+pub(super) fn check_length(bytes: u64) -> Result<(), Status> {
     if bytes <= MESSAGE_LIMIT_BYTES {
         return Ok(());
     }
@@ -253,7 +253,7 @@ pub fn check_length(bytes: u64) -> Result<(), Status> {
 }
 
 /// A message with its header. `len` is its encoded length.
-pub fn encoded(message: &impl Message, len: usize) -> Bytes {
+pub(super) fn encoded(message: &impl Message, len: usize) -> Bytes {
     let mut bytes = framed(len as u64, len);
     // Encoding cannot fail, because a `BytesMut` grows as needed.
     let _ = message.encode(&mut bytes);
@@ -274,7 +274,7 @@ fn framed(len: u64, more: usize) -> BytesMut {
 struct Substitute(Arc<Mutex<Option<LongAnswer>>>);
 
 /// If the response carries a [`LongAnswer`], makes it the response's body.
-pub fn substitute_body(mut response: Response) -> Response {
+pub(super) fn substitute_body(mut response: Response) -> Response {
     if let Some(Substitute(answer)) = response.extensions_mut().remove()
         && let Some(answer) = answer.lock().take()
     {

@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, header};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::Member;
+use lockstep_host::net::url::Url;
 use lockstep_proto::etcdserverpb::{self as pb, cluster_server};
 use tonic::{Request, Response, Status};
 
 use super::status;
-use crate::member::error::EtcdError;
-use crate::member::membership::Member;
-use crate::net::url::Url;
-use crate::server::cluster::reconfigure::Reconfigure;
-use crate::server::node::{Consistency, Node};
+use crate::cluster::reconfigure::Reconfigure;
+use crate::node::{Consistency, Node};
 
 const LEADER_NEEDS_TOKEN: &str = "lockstep: the leader is an etcd, and cannot identify the user of a certificate \
                                   through another member; send the promotion to the leader, or log in with a password";
 
-pub struct Cluster {
+pub(super) struct Cluster {
     pub node: Arc<Node>,
     pub reconfigure: Arc<Reconfigure>,
 }

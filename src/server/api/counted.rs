@@ -20,18 +20,18 @@ use tokio::time::Sleep;
 use tonic::{Code, Status};
 
 use super::gzip;
-use crate::server::connection::limits::{Account, exhausted};
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::telemetry::metrics::calls::MethodMetrics;
-use crate::server::telemetry::slow::{self, Sizes};
-use crate::server::telemetry::stages::{self, Stage};
+use crate::connection::limits::{Account, exhausted};
+use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::calls::MethodMetrics;
+use crate::telemetry::slow::{self, Sizes};
+use crate::telemetry::stages::{self, Stage};
 
-pub async fn count(State(max_message): State<usize>, request: Request, next: Next) -> Response {
+pub(super) async fn count(State(max_message): State<usize>, request: Request, next: Next) -> Response {
     counted(max_message, request, |request| next.run(request)).await
 }
 
 /// Counts a call that `answer` answers.
-pub async fn counted<F: Future<Output = Response>>(
+pub(super) async fn counted<F: Future<Output = Response>>(
     max_message: usize,
     mut request: Request,
     answer: impl FnOnce(Request) -> F,
@@ -78,7 +78,7 @@ fn unknown_method(path: &str) -> Option<Status> {
 }
 
 /// A call in progress. If it is dropped without a code, the client has gone away and the call counts as cancelled.
-pub struct Call {
+pub(super) struct Call {
     of: &'static MethodMetrics,
     began: Instant,
     pub code: Option<Code>,
@@ -93,7 +93,7 @@ impl Call {
     }
 
     /// Begins a call whose only message, of `bytes`, has arrived.
-    pub fn begin(of: &'static MethodMetrics, headers: &HeaderMap, account: Account, bytes: usize) -> Call {
+    pub(super) fn begin(of: &'static MethodMetrics, headers: &HeaderMap, account: Account, bytes: usize) -> Call {
         let call = Call::new(of, headers, Some(account));
         of.received.inc();
         METRICS.grpc_received_bytes.inc_by(bytes as u64);
@@ -101,14 +101,14 @@ impl Call {
     }
 
     /// Ends the call with a message of `bytes`.
-    pub fn sent(mut self, bytes: usize) {
+    pub(super) fn sent(mut self, bytes: usize) {
         self.of.sent.inc();
         METRICS.grpc_sent_bytes.inc_by(bytes as u64);
         self.code = Some(Code::Ok);
     }
 
     /// Counts the messages of the response, and ends the call with it.
-    pub fn answer_with(self, response: Response) -> Response {
+    pub(super) fn answer_with(self, response: Response) -> Response {
         response.map(|body| {
             let messages = Messages::new(&self.of.sent, &METRICS.grpc_sent_bytes);
             Body::new(Counted { body, messages, call: Some(self), held: None })
@@ -147,10 +147,10 @@ struct Messages {
 
 /// The length of a gRPC message's header. The first byte says whether the message is compressed, and the other four
 /// are the message's length.
-pub const HEAD_BYTES: usize = 5;
+pub(super) const HEAD_BYTES: usize = 5;
 /// A request's decoder has a buffer that grows to the size of the longest message, and is kept until the request's
 /// body is dropped. A buffer up to this size is not charged to the connection.
-pub const KEPT_BYTES: usize = 16 << 10;
+pub(super) const KEPT_BYTES: usize = 16 << 10;
 
 impl Messages {
     fn new(count: &'static IntCounter, bytes: &'static IntCounter) -> Messages {

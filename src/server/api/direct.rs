@@ -17,11 +17,11 @@ use tower::Service;
 
 use super::chunked_range::{LongAnswer, encoded};
 use super::{counted, finish, gzip, keep_alive, kv, lease};
-use crate::server::auth::caller::Client;
-use crate::server::connection::direct::{Call, DirectServices, KEEP_ALIVE, ShortCall};
-use crate::server::connection::limits::{self, Account};
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::telemetry::metrics::calls::MethodMetrics;
+use crate::auth::caller::Client;
+use crate::connection::direct::{Call, DirectServices, KEEP_ALIVE, ShortCall};
+use crate::connection::limits::{self, Account};
+use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::calls::MethodMetrics;
 
 const GRPC: &str = "application/grpc";
 /// The headers of a call that is answered here are no larger. Larger ones are charged to their connection.

@@ -1,16 +1,16 @@
 //! Downgrades of the cluster, as the operator requests them. The checks, their order and the answers are etcd's, with
 //! two additions. A target below the oldest release that can run beside Lockstep is invalid. And `cancel` also ends the
-//! move of a cluster from etcd to Lockstep, see [`version`](crate::member::membership::version).
+//! move of a cluster from etcd to Lockstep, see [`version`](lockstep_core::member::membership::version).
 
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::version::Version;
 use lockstep_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use lockstep_proto::etcdserverpb::{DowngradeInfoSetRequest, DowngradeRequest, InternalRaftRequest};
 use tracing::warn;
 
-use crate::member::error::EtcdError;
-use crate::member::membership::version::Version;
-use crate::server::auth::caller::Caller;
-use crate::server::jobs::cluster_version::ask_members;
-use crate::server::node::Node;
+use crate::auth::caller::Caller;
+use crate::jobs::cluster_version::ask_members;
+use crate::node::Node;
 
 /// Returns the cluster version. The leader changes it only later.
 pub(crate) async fn downgrade(node: &Node, caller: &Caller, request: &DowngradeRequest) -> Result<Version, EtcdError> {

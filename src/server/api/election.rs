@@ -3,6 +3,8 @@
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::read::prefix_end;
 use lockstep_proto::etcdserverpb::request_op::Request as Op;
 use lockstep_proto::etcdserverpb::{PutRequest, ResponseHeader, TxnRequest};
 use lockstep_proto::mvccpb::event::EventType;
@@ -17,14 +19,12 @@ use tonic::{Request, Response, Status};
 use super::ops::{created_at, first_pair, op, revision_of};
 use super::queue::{Answers, Queues, Session, first_created, leave, prefix_of, without_code};
 use super::status;
-use crate::member::error::EtcdError;
-use crate::mvcc::read::prefix_end;
 
 /// Number of answers that are buffered for an observer. If the buffer is full, the next answer waits until the
 /// observer has read one.
 const OBSERVER_ANSWERS: usize = 16;
 
-pub struct Election {
+pub(super) struct Election {
     pub queues: Queues,
 }
 

@@ -18,14 +18,14 @@ use prost::bytes::{Buf, Bytes, BytesMut};
 use tonic::Status;
 
 use super::counted::{HEAD_BYTES, KEPT_BYTES};
-use crate::server::connection::limits::{Account, exhausted};
+use crate::connection::limits::{Account, exhausted};
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// Longer messages are sent uncompressed: compressing them would delay the other clients of this thread.
 const LONGEST_COMPRESSED: usize = 256 << 10;
 
 /// Whether a request is compressed with gzip, the only encoding that is supported.
-pub fn is_used(headers: &HeaderMap) -> Result<bool, Status> {
+pub(super) fn is_used(headers: &HeaderMap) -> Result<bool, Status> {
     match headers.get(ENCODING).map(HeaderValue::as_bytes) {
         None | Some(b"" | b"identity") => Ok(false),
         Some(b"gzip") => Ok(true),
@@ -37,13 +37,13 @@ pub fn is_used(headers: &HeaderMap) -> Result<bool, Status> {
 }
 
 /// A request's body with its messages inflated, each to at most `limit` bytes.
-pub fn inflated(headers: &mut HeaderMap, body: Body, limit: usize, account: Option<Account>) -> Body {
+pub(super) fn inflated(headers: &mut HeaderMap, body: Body, limit: usize, account: Option<Account>) -> Body {
     headers.remove(ENCODING);
     Body::new(Inflated { body, limit, account, kept: 0, partial: BytesMut::new(), plain: 0 })
 }
 
 /// An answer's body with its messages compressed.
-pub fn compressed(headers: &mut HeaderMap, body: Body) -> Body {
+pub(super) fn compressed(headers: &mut HeaderMap, body: Body) -> Body {
     if headers.contains_key("grpc-status") {
         // An error has no message to compress.
         return body;

@@ -11,9 +11,9 @@ use lockstep_proto::health::{
 };
 use tonic::{Request, Response, Status};
 
-use crate::server::node::Node;
+use crate::node::Node;
 
-pub struct Health {
+pub(super) struct Health {
     pub node: Arc<Node>,
 }
 

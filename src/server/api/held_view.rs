@@ -8,16 +8,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::mvcc::View;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use crate::mvcc::View;
-use crate::server::node::Node;
+use crate::node::Node;
 
 /// How long a view is held before it is released.
 const LIMIT: Duration = Duration::from_secs(30);
 
-pub struct HeldView {
+pub(super) struct HeldView {
     node: Arc<Node>,
     held: Arc<Mutex<Option<Arc<View>>>>,
     /// Releases the view after [`LIMIT`].
@@ -27,14 +27,14 @@ pub struct HeldView {
 impl HeldView {
     /// This function and [`HeldView::get`] must be called within the server's tokio runtime, because both start a
     /// timer.
-    pub fn new(node: Arc<Node>, view: Arc<View>) -> HeldView {
+    pub(super) fn new(node: Arc<Node>, view: Arc<View>) -> HeldView {
         let held = Arc::new(Mutex::new(Some(view)));
         let timer = release_later(held.clone());
         HeldView { node, held, timer }
     }
 
     /// Returns the view from which the next chunk is to be read.
-    pub fn get(&mut self) -> Arc<View> {
+    pub(super) fn get(&mut self) -> Arc<View> {
         let mut held = self.held.lock();
         if let Some(view) = &*held {
             return view.clone();

@@ -10,6 +10,7 @@ use axum::body::Body;
 use bytes::BufMut;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
+use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb as pb;
 use prost::Message;
 use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
@@ -20,19 +21,18 @@ use super::lease_forwarder::Forwarder;
 use super::lease_rights::Rights;
 use super::status;
 use super::stream_codec::{StreamCodec, buffers};
-use crate::member::error::EtcdError;
-use crate::server::auth::users::Proof;
-use crate::server::node::admission::wants_leader;
-use crate::server::telemetry::traces::{Parent, calls, requests as spans};
+use crate::auth::users::Proof;
+use crate::node::admission::wants_leader;
+use crate::telemetry::traces::{Parent, calls, requests as spans};
 
 /// Maximum number of keep-alives of one stream that are renewed together.
 const BATCH: usize = 256;
 
-pub type Answers = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
+pub(super) type Answers = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
 type Requests = Streaming<pb::LeaseKeepAliveRequest>;
 
 /// Answers a call that has skipped the router. The generated service cannot use a [`StreamCodec`].
-pub async fn answer(
+pub(super) async fn answer(
     forwarder: Forwarder,
     max_request: usize,
     request: http::Request<Body>,
@@ -43,7 +43,7 @@ pub async fn answer(
         .await
 }
 
-pub async fn open(forwarder: Forwarder, request: Request<Requests>) -> Result<Answers, Status> {
+pub(super) async fn open(forwarder: Forwarder, request: Request<Requests>) -> Result<Answers, Status> {
     let node = forwarder.node.clone();
     let caller = node.admit(&request).await?;
     let caller = Proof::of(&request).name(caller);

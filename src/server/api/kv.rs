@@ -3,6 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use lockstep_core::member::apply::{Response as Applied, kv, range, txn};
+use lockstep_core::member::check;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::generation::Generation;
+use lockstep_core::mvcc::read::{Error as StoreError, Overtaken, RangeOptions, Read};
+use lockstep_core::mvcc::{View, read_newest};
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, kv_server};
 use lockstep_proto::schema;
 use parking_lot::Mutex;
@@ -14,22 +20,16 @@ use super::budget::{self, Budget, Permit};
 use super::chunked_range::{self, LongAnswer};
 use super::range_stream::RangeStream;
 use super::{status, store_status};
-use crate::member::apply::{Response as Applied, kv, range, txn};
-use crate::member::check;
-use crate::member::error::EtcdError;
-use crate::member::membership::generation::Generation;
-use crate::mvcc::read::{Error as StoreError, Overtaken, RangeOptions, Read};
-use crate::mvcc::{View, read_newest};
-use crate::server::auth::caller::{Caller, Source};
-use crate::server::auth::denied::deny_message;
-use crate::server::connection::limits::Account;
-use crate::server::node::releases::all_decode_nested_txns;
-use crate::server::node::{Consistency, Encoded, Node};
-use crate::server::pool::blocking::run_blocking;
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::telemetry::metrics::requests::Op;
-use crate::server::telemetry::request_text::text;
-use crate::server::telemetry::traces::{Span, requests as spans};
+use crate::auth::caller::{Caller, Source};
+use crate::auth::denied::deny_message;
+use crate::connection::limits::Account;
+use crate::node::releases::all_decode_nested_txns;
+use crate::node::{Consistency, Encoded, Node};
+use crate::pool::blocking::run_blocking;
+use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::requests::Op;
+use crate::telemetry::request_text::text;
+use crate::telemetry::traces::{Span, requests as spans};
 
 pub struct Kv {
     pub node: Arc<Node>,

@@ -3,6 +3,10 @@
 
 use std::sync::Arc;
 
+use lockstep_core::member::apply::Response as Applied;
+use lockstep_core::member::auth::Auth;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::ids;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, lease_server};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -10,17 +14,13 @@ use super::kv::unexpected;
 use super::lease_forwarder::Forwarder;
 use super::lease_rights::permit_lease;
 use super::{keep_alive, status};
-use crate::member::apply::Response as Applied;
-use crate::member::auth::Auth;
-use crate::member::error::EtcdError;
-use crate::member::membership::ids;
-use crate::server::auth::caller::Source;
-use crate::server::auth::denied::deny_message;
-use crate::server::node::Node;
-use crate::server::peer::LeaseClient;
-use crate::server::pool::blocking::run_blocking;
+use crate::auth::caller::Source;
+use crate::auth::denied::deny_message;
+use crate::node::Node;
+use crate::peer::LeaseClient;
+use crate::pool::blocking::run_blocking;
 
-pub struct Lease {
+pub(super) struct Lease {
     pub node: Arc<Node>,
     pub leader: LeaseClient,
 }
@@ -35,7 +35,7 @@ impl Lease {
 
 /// The calls that may skip the layers of HTTP.
 impl Lease {
-    pub async fn answer_grant(
+    pub(super) async fn answer_grant(
         &self,
         source: &(impl Source + Sync),
         mut grant: pb::LeaseGrantRequest,
@@ -58,7 +58,7 @@ impl Lease {
         }
     }
 
-    pub async fn answer_revoke(
+    pub(super) async fn answer_revoke(
         &self,
         source: &(impl Source + Sync),
         revoke: pb::LeaseRevokeRequest,

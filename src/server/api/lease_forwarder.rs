@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb as pb;
 use tokio::time::Instant;
 
-use crate::member::error::EtcdError;
-use crate::server::node::Node;
-use crate::server::node::leases::Unable;
-use crate::server::peer::{LeaseClient, LeaseError};
+use crate::node::Node;
+use crate::node::leases::Unable;
+use crate::peer::{LeaseClient, LeaseError};
 
 /// Maximum number of keep-alives of one stream that are forwarded to the leader at a time.
 const FORWARDED: usize = 16;
@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Sends requests about leases to the leader, which may be this member.
 #[derive(Clone)]
-pub struct Forwarder {
+pub(super) struct Forwarder {
     pub node: Arc<Node>,
     pub leader: LeaseClient,
 }
@@ -39,7 +39,7 @@ enum LeaseReply {
 
 impl Forwarder {
     /// Returns the TTL of each lease; 0 for a lease that does not exist.
-    pub async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>, EtcdError> {
+    pub(super) async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>, EtcdError> {
         let deadline = self.deadline();
         // The usual case at the leader saves the timer of `send`, because a renewal has its own time limit.
         if self.node.status().leader == self.node.member_id {
@@ -55,7 +55,7 @@ impl Forwarder {
         }
     }
 
-    pub async fn time_to_live(
+    pub(super) async fn time_to_live(
         &self,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<Option<pb::LeaseTimeToLiveResponse>, EtcdError> {

@@ -6,21 +6,21 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
+use lockstep_core::member::auth::{Auth, Identity};
+use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb::LeaseKeepAliveRequest;
 use lockstep_proto::method::Method;
 use prost::Message;
 
-use crate::member::auth::{Auth, Identity};
-use crate::member::error::EtcdError;
-use crate::server::auth::caller::Caller;
-use crate::server::auth::denied::deny_message;
-use crate::server::connection::limits::Account;
-use crate::server::node::Node;
+use crate::auth::caller::Caller;
+use crate::auth::denied::deny_message;
+use crate::connection::limits::Account;
+use crate::node::Node;
 
 /// The maximum number of leases that a stream remembers. They take 3 KiB.
 const MAX_PERMITTED: usize = 64;
 
-pub struct Rights {
+pub(super) struct Rights {
     caller: Caller,
     /// The account of the client's connection, if there is one.
     account: Option<Account>,
@@ -29,12 +29,12 @@ pub struct Rights {
 }
 
 impl Rights {
-    pub fn new(caller: Caller, account: Option<Account>) -> Rights {
+    pub(super) fn new(caller: Caller, account: Option<Account>) -> Rights {
         Rights { caller, account, permitted: BTreeMap::new() }
     }
 
     /// Fails unless the user may renew all of these leases.
-    pub async fn permit(&mut self, node: &Node, leases: &[i64]) -> Result<(), EtcdError> {
+    pub(super) async fn permit(&mut self, node: &Node, leases: &[i64]) -> Result<(), EtcdError> {
         let known = leases.iter().map(|lease| (*lease, node.lease_changes(*lease)));
         let unknown: Vec<_> = known.filter(|(lease, changes)| self.permitted.get(lease) != Some(changes)).collect();
         if unknown.is_empty() {

@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use super::ops::first_pair;
 use super::queue::{Contender, Queues, Session, first_created, prefix_of, without_code};
 
-pub struct Lock {
+pub(super) struct Lock {
     pub queues: Queues,
 }
 

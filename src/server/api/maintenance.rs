@@ -4,6 +4,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use lockstep_core::ETCD_VERSION;
+use lockstep_core::member::apply::Response as Applied;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::read::{Error as StoreError, Read};
+use lockstep_core::mvcc::{View, read_newest};
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, maintenance_server};
 use tonic::{Request, Response, Status};
@@ -12,19 +17,14 @@ use super::downgrade::downgrade;
 use super::kv::unexpected;
 use super::snapshot::{SnapshotStream, Snapshots};
 use super::{status, store_status};
-use crate::ETCD_VERSION;
-use crate::member::apply::Response as Applied;
-use crate::member::error::EtcdError;
-use crate::mvcc::read::{Error as StoreError, Read};
-use crate::mvcc::{View, read_newest};
-use crate::server::auth::denied::{deny, deny_message};
-use crate::server::cluster::reconfigure::Reconfigure;
-use crate::server::node::space::reported_quota;
-use crate::server::node::{Consistency, Node};
-use crate::server::pool::blocking::run_blocking;
-use crate::server::telemetry::metrics::METRICS;
+use crate::auth::denied::{deny, deny_message};
+use crate::cluster::reconfigure::Reconfigure;
+use crate::node::space::reported_quota;
+use crate::node::{Consistency, Node};
+use crate::pool::blocking::run_blocking;
+use crate::telemetry::metrics::METRICS;
 
-pub struct Maintenance {
+pub(super) struct Maintenance {
     node: Arc<Node>,
     reconfigure: Arc<Reconfigure>,
     snapshots: Snapshots,
@@ -143,7 +143,7 @@ impl maintenance_server::Maintenance for Maintenance {
 }
 
 impl Maintenance {
-    pub fn new(node: Arc<Node>, reconfigure: Arc<Reconfigure>) -> Maintenance {
+    pub(super) fn new(node: Arc<Node>, reconfigure: Arc<Reconfigure>) -> Maintenance {
         Maintenance { node, reconfigure, snapshots: Snapshots::default() }
     }
 
@@ -162,6 +162,8 @@ impl Maintenance {
 /// that serve only gRPC.
 fn with_version<T>(message: T) -> Response<T> {
     let mut response = Response::new(message);
-    response.metadata_mut().insert("lockstep-version", crate::VERSION.parse().expect("a version has plain characters"));
+    response
+        .metadata_mut()
+        .insert("lockstep-version", lockstep_core::VERSION.parse().expect("a version has plain characters"));
     response
 }

@@ -32,6 +32,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::response::Response;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::read::Error as StoreError;
 use lockstep_proto::etcdserverpb::auth_server::AuthServer;
 use lockstep_proto::etcdserverpb::cluster_server::ClusterServer;
 use lockstep_proto::etcdserverpb::kv_server::KvServer;
@@ -43,13 +45,11 @@ use lockstep_proto::v3lockpb::lock_server::LockServer;
 use tonic::{Code, Status};
 
 pub use self::budget::Permit;
-use crate::member::error::EtcdError;
-use crate::mvcc::read::Error as StoreError;
-use crate::server::cluster::reconfigure::Reconfigure;
-use crate::server::connection::direct::Direct;
-use crate::server::node::Node;
-use crate::server::peer::LeaseClient;
-use crate::server::telemetry::traces;
+use crate::cluster::reconfigure::Reconfigure;
+use crate::connection::direct::Direct;
+use crate::node::Node;
+use crate::peer::LeaseClient;
+use crate::telemetry::traces;
 
 /// As in etcd, a gRPC message may be longer than `--max-request-bytes` by this much.
 pub(super) const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
@@ -147,13 +147,7 @@ pub fn as_grpc_go(status: Status) -> Status {
 }
 
 pub(super) fn status(error: EtcdError) -> Status {
-    Status::new(Code::from_i32(error.code().number()), error.message())
-}
-
-impl From<EtcdError> for Status {
-    fn from(error: EtcdError) -> Status {
-        status(error)
-    }
+    error.into()
 }
 
 fn store_status(error: StoreError) -> Status {

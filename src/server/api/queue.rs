@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::read::prefix_end;
 use lockstep_proto::etcdserverpb::kv_server::Kv as _;
 use lockstep_proto::etcdserverpb::lease_server::Lease as _;
 use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -26,19 +28,17 @@ use super::kv::Kv;
 use super::lease::Lease;
 use super::ops::{created_at, first_pair, op, revision_of};
 use super::watch::WatchStream;
-use crate::member::error::EtcdError;
-use crate::mvcc::read::prefix_end;
-use crate::server::auth::caller::Caller;
-use crate::server::auth::users::Proof;
-use crate::server::node::Node;
-use crate::server::telemetry::traces::calls;
+use crate::auth::caller::Caller;
+use crate::auth::users::Proof;
+use crate::node::Node;
+use crate::telemetry::traces::calls;
 
 /// TTL of the lease that is granted if the request has no lease.
 const LEASE_TTL_S: i64 = 60;
 
 /// The services that `Lock` and `Election` call.
 #[derive(Clone)]
-pub struct Queues {
+pub(super) struct Queues {
     pub node: Arc<Node>,
     pub kv: Arc<Kv>,
     pub lease: Arc<Lease>,
@@ -47,13 +47,13 @@ pub struct Queues {
 /// One caller's access to the queues. The session sends its requests to the other services on behalf of this
 /// caller.
 #[derive(Clone)]
-pub struct Session {
+pub(super) struct Session {
     queues: Queues,
     caller: Caller,
 }
 
 /// A contender in a queue, which owns one key.
-pub struct Contender {
+pub(super) struct Contender {
     session: Session,
     prefix: Bytes,
     pub key: Bytes,
@@ -75,7 +75,7 @@ enum OnDrop {
 
 impl Queues {
     /// Starts a client's session, if its request can be served.
-    pub async fn admit<T>(&self, request: &Request<T>) -> Result<Session, Status> {
+    pub(super) async fn admit<T>(&self, request: &Request<T>) -> Result<Session, Status> {
         let caller = self.node.admit(request).await.map_err(|error| match error {
             EtcdError::InvalidAuthToken => without_code(error.into()),
             error => error.into(),
@@ -93,14 +93,14 @@ impl Session {
         request
     }
 
-    pub async fn get(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+    pub(super) async fn get(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         Ok(self.queues.kv.range(self.request(request)).await?.into_inner())
     }
 
     /// Makes a request again each time it has timed out. While there is a leader, a timeout means that the member is
     /// very busy, and a contender must not lose its place because of that. The request must have the same result if it
     /// is carried out twice.
-    pub async fn outlast<A, F>(&self, ask: impl Fn() -> F) -> Result<A, Status>
+    pub(super) async fn outlast<A, F>(&self, ask: impl Fn() -> F) -> Result<A, Status>
     where
         F: Future<Output = Result<A, Status>>,
     {
@@ -113,18 +113,18 @@ impl Session {
         }
     }
 
-    pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
+    pub(super) async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
         Ok(self.queues.kv.txn(self.request(request)).await?.into_inner())
     }
 
-    pub async fn delete(&self, key: Bytes) -> Result<pb::DeleteRangeResponse, Status> {
+    pub(super) async fn delete(&self, key: Bytes) -> Result<pb::DeleteRangeResponse, Status> {
         let request = pb::DeleteRangeRequest { key, ..Default::default() };
         Ok(self.queues.kv.delete_range(self.request(request)).await?.into_inner())
     }
 
     /// Returns `lease`, the lease id of a client's request. If it is 0, grants a new lease and returns the id of
     /// that lease.
-    pub async fn lease(&self, lease: i64) -> Result<i64, Status> {
+    pub(super) async fn lease(&self, lease: i64) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
         }
@@ -133,7 +133,7 @@ impl Session {
     }
 
     /// Watches a key, or a range, from a revision on.
-    pub fn watch(
+    pub(super) fn watch(
         &self,
         key: Bytes,
         range_end: Bytes,
@@ -150,7 +150,7 @@ impl Session {
 
     /// Enters the queue of `name`. Each lease has at most one key in the queue. This function creates the key of
     /// `lease`, or finds it if it exists already. The range `also` is read in the same txn.
-    pub async fn enter(
+    pub(super) async fn enter(
         &self,
         name: &[u8],
         lease: i64,
@@ -195,13 +195,13 @@ impl Session {
 impl Contender {
     /// Waits until no key in the queue is older than this contender's key. From the start of this call until
     /// [`Contender::keep`] is called, dropping the contender deletes its key.
-    pub async fn wait(&mut self) -> Result<(), Status> {
+    pub(super) async fn wait(&mut self) -> Result<(), Status> {
         self.on_drop = OnDrop::DeleteKey;
         self.wait_for_older().await
     }
 
     /// From now on, dropping the contender does not delete its key. Called when the client holds the lock or leads.
-    pub fn keep(&mut self) {
+    pub(super) fn keep(&mut self) {
         self.on_drop = OnDrop::KeepKey;
     }
 
@@ -231,7 +231,7 @@ impl Contender {
 
     /// Deletes the contender's key. If the key was deleted and created again since the contender entered the queue,
     /// the new key is kept.
-    pub async fn leave(&mut self) {
+    pub(super) async fn leave(&mut self) {
         self.on_drop = OnDrop::DeleteKey;
         if leave(&self.session, self.key.clone(), self.revision).await.is_ok() {
             self.on_drop = OnDrop::KeepKey;
@@ -240,7 +240,7 @@ impl Contender {
 }
 
 /// Deletes `key` if it was created at `revision`.
-pub async fn leave(session: &Session, key: Bytes, revision: i64) -> Result<pb::TxnResponse, Status> {
+pub(super) async fn leave(session: &Session, key: Bytes, revision: i64) -> Result<pb::TxnResponse, Status> {
     let compare = vec![created_at(&key, revision)];
     let delete = pb::DeleteRangeRequest { key, ..Default::default() };
     session
@@ -266,7 +266,7 @@ impl Drop for Contender {
 }
 
 /// The request that reads the oldest key under a prefix.
-pub fn first_created(prefix: &Bytes) -> pb::RangeRequest {
+pub(super) fn first_created(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),
@@ -278,13 +278,13 @@ pub fn first_created(prefix: &Bytes) -> pb::RangeRequest {
 }
 
 /// The prefix of all keys in the queue of a name.
-pub fn prefix_of(name: &[u8]) -> Bytes {
+pub(super) fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
 /// Replaces the code of an error by `Unknown`. In etcd, `Lock` and `Election` call the server through an internal
 /// client, which loses the code.
-pub fn without_code(status: Status) -> Status {
+pub(super) fn without_code(status: Status) -> Status {
     Status::new(Code::Unknown, status.message())
 }
 
@@ -295,4 +295,4 @@ fn hex(id: i64) -> String {
 }
 
 /// A stream of answers, which a separate task sends.
-pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(super) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

@@ -8,6 +8,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use lockstep_core::member::apply::range::{self, Selection};
+use lockstep_core::mvcc::read::Error;
+use lockstep_core::mvcc::{View, decode_row};
 use lockstep_proto::etcdserverpb as pb;
 use prost::Message;
 use tonic::Status;
@@ -15,11 +18,8 @@ use tonic::Status;
 use super::budget::Permit;
 use super::held_view::HeldView;
 use super::store_status;
-use crate::member::apply::range::{self, Selection};
-use crate::mvcc::read::Error;
-use crate::mvcc::{View, decode_row};
-use crate::server::node::Node;
-use crate::server::pool::blocking::{BlockingJob, run_blocking};
+use crate::node::Node;
+use crate::pool::blocking::{BlockingJob, run_blocking};
 
 const FIRST_CHUNK_KEYS: usize = 10;
 

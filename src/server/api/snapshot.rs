@@ -12,6 +12,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use lockstep_core::interop::snapshot::DIGEST_BYTES;
+use lockstep_core::interop::store::Error;
+use lockstep_core::member::membership::version::Version;
 use lockstep_proto::etcdserverpb::SnapshotResponse;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout_at;
@@ -20,12 +23,9 @@ use tonic::Status;
 use tracing::{info, warn};
 
 use super::{store_status, too_many_requests};
-use crate::interop::snapshot::DIGEST_BYTES;
-use crate::interop::store::Error;
-use crate::member::membership::version::Version;
-use crate::server::node::Node;
-use crate::server::node::snapshots::export;
-use crate::server::telemetry::metrics::METRICS;
+use crate::node::Node;
+use crate::node::snapshots::export;
+use crate::telemetry::metrics::METRICS;
 
 /// The size of a blob, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -39,10 +39,10 @@ const MAX_CONCURRENT: usize = 4;
 
 type Blob = Result<SnapshotResponse, Status>;
 
-pub type SnapshotStream = ReceiverStream<Blob>;
+pub(super) type SnapshotStream = ReceiverStream<Blob>;
 
 /// Sends snapshots, and limits their number.
-pub struct Snapshots {
+pub(super) struct Snapshots {
     permits: Arc<Semaphore>,
 }
 
@@ -54,7 +54,7 @@ impl Default for Snapshots {
 
 impl Snapshots {
     /// Starts to send a snapshot of the newest view.
-    pub fn send(&self, node: &Arc<Node>) -> Result<SnapshotStream, Status> {
+    pub(super) fn send(&self, node: &Arc<Node>) -> Result<SnapshotStream, Status> {
         let permit = self.permits.clone().try_acquire_owned().map_err(|_| too_many_requests())?;
         let (written, blobs) = mpsc::channel(BLOBS);
         let (sent, stream) = mpsc::channel(BLOBS);

@@ -8,17 +8,17 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, Encoder};
 
 /// Buffers that begin with `bytes`. tonic's begin with 8 KiB, which is too much for many thousands of streams. It also
 /// uses them from end to end, so those of a hundred streams do not stay in the processor's cache.
-pub fn buffers(bytes: usize) -> BufferSettings {
+pub(super) fn buffers(bytes: usize) -> BufferSettings {
     /// So many bytes of encoded answers are sent without waiting for more.
     const FLUSH_BYTES: usize = 32 << 10;
     BufferSettings::new(bytes, FLUSH_BYTES)
 }
 
 /// Encodes answers with `E`, and decodes requests of the type `R` with a buffer like that of `E`.
-pub struct StreamCodec<E, R>(E, PhantomData<R>);
+pub(super) struct StreamCodec<E, R>(E, PhantomData<R>);
 
 impl<E, R> StreamCodec<E, R> {
-    pub fn new(encoder: E) -> Self {
+    pub(super) fn new(encoder: E) -> Self {
         StreamCodec(encoder, PhantomData)
     }
 }

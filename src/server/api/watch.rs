@@ -15,6 +15,8 @@ use std::task::{Context, Poll};
 use bytes::BufMut;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::watch::{self, StreamId, What};
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use prost::Message;
@@ -25,14 +27,12 @@ use tonic::{Request, Response, Status, Streaming};
 use super::status;
 use super::stream_codec::{StreamCodec, buffers};
 use super::watch_rights::Rights;
-use crate::member::error::EtcdError;
-use crate::member::watch::{self, StreamId, What};
-use crate::server::auth::caller::Caller;
-use crate::server::auth::users::Proof;
-use crate::server::connection::limits::Account;
-use crate::server::node::Node;
-use crate::server::node::admission::wants_leader;
-use crate::server::node::watching::{Taken, Watching};
+use crate::auth::caller::Caller;
+use crate::auth::users::Proof;
+use crate::connection::limits::Account;
+use crate::node::Node;
+use crate::node::admission::wants_leader;
+use crate::node::watching::{Taken, Watching};
 
 /// A response before it is encoded.
 #[derive(Clone, Debug)]

@@ -1,17 +1,17 @@
 //! The user of a watch stream, and what it may watch.
 
+use lockstep_core::member::auth::{Denied, Identity, WatchedKeys};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::watch::Response;
 use lockstep_proto::etcdserverpb::WatchRequest;
 
-use crate::member::auth::{Denied, Identity, WatchedKeys};
-use crate::member::error::EtcdError;
-use crate::member::watch::Response;
-use crate::server::auth::caller::Caller;
-use crate::server::auth::denied::deny_message;
-use crate::server::auth::users::Proof;
-use crate::server::connection::limits::Account;
-use crate::server::node::Node;
+use crate::auth::caller::Caller;
+use crate::auth::denied::deny_message;
+use crate::auth::users::Proof;
+use crate::connection::limits::Account;
+use crate::node::Node;
 
-pub struct Rights {
+pub(super) struct Rights {
     caller: Caller,
     proof: Proof,
     keys: WatchedKeys,
@@ -20,13 +20,18 @@ pub struct Rights {
 }
 
 impl Rights {
-    pub fn new(node: &Node, caller: Caller, proof: Proof) -> Rights {
+    pub(super) fn new(node: &Node, caller: Caller, proof: Proof) -> Rights {
         let checked = node.auth_changes();
         Rights { caller: proof.name(caller), proof, keys: WatchedKeys::default(), checked }
     }
 
     /// `account` is that of the client's connection, if there is one.
-    pub fn permit(&mut self, node: &Node, account: Option<&Account>, request: &WatchRequest) -> Result<(), EtcdError> {
+    pub(super) fn permit(
+        &mut self,
+        node: &Node,
+        account: Option<&Account>,
+        request: &WatchRequest,
+    ) -> Result<(), EtcdError> {
         // Users may change between these lines. The identity must not be older than the users that it is checked with.
         let auth = node.auth();
         let identified = node.identify_again(&self.caller, &self.proof);
@@ -37,12 +42,12 @@ impl Rights {
     }
 
     /// Must be called with each response.
-    pub fn follow(&mut self, response: &Response) {
+    pub(super) fn follow(&mut self, response: &Response) {
         self.keys.follow(response);
     }
 
     /// Checks all watches again if users or roles have changed.
-    pub fn check(&mut self, node: &Node, account: Option<&Account>) -> Result<(), EtcdError> {
+    pub(super) fn check(&mut self, node: &Node, account: Option<&Account>) -> Result<(), EtcdError> {
         let changes = node.auth_changes();
         if std::mem::replace(&mut self.checked, changes) == changes {
             return Ok(());

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
+use lockstep_core::member::auth::Identity;
 use lockstep_proto::etcdserverpb::RequestHeader;
 
-use crate::member::auth::Identity;
-use crate::server::connection::limits::Account;
+use crate::connection::limits::Account;
 
-/// The origin of a proposal or a read. [`Node`](crate::server::node::Node) requires a caller for each of them, so that no
+/// The origin of a proposal or a read. [`Node`](crate::node::Node) requires a caller for each of them, so that no
 /// code path can bypass a check of permissions.
 ///
 /// Membership changes have no caller, because etcd's log entries for them do not name a user. The services check them.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use lockstep_core::member::error::EtcdError;
 use lockstep_proto::method::Method;
 use lockstep_proto::schema;
 use parking_lot::Mutex;
@@ -13,10 +14,9 @@ use prost::Message;
 use tonic::Request;
 
 use super::caller::Caller;
-use crate::member::error::EtcdError;
-use crate::server::connection::limits::Account;
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::telemetry::request_text::text;
+use crate::connection::limits::Account;
+use crate::telemetry::metrics::METRICS;
+use crate::telemetry::request_text::text;
 
 /// How many denials of the same kind are logged for one user in a minute.
 const LINES: u64 = 10;
@@ -28,12 +28,12 @@ const MAX_LOGGED: usize = 100;
 type Logged = BTreeMap<(String, &'static str), (Instant, u64)>;
 
 /// Reports that a request was denied, and returns the error.
-pub fn deny<T: Method + Message>(caller: &Caller, request: &Request<T>, error: EtcdError) -> EtcdError {
+pub(crate) fn deny<T: Method + Message>(caller: &Caller, request: &Request<T>, error: EtcdError) -> EtcdError {
     deny_message(caller, request.extensions().get(), request.get_ref(), error)
 }
 
 /// Like [`deny`]. `account` is that of the client's connection, if there is one.
-pub fn deny_message<T: Method + Message>(
+pub(crate) fn deny_message<T: Method + Message>(
     caller: &Caller,
     account: Option<&Account>,
     request: &T,
@@ -46,7 +46,7 @@ pub fn deny_message<T: Method + Message>(
 
 /// Reports that a request was denied. `method` is its path, in the v2 API after the method of HTTP. It is empty if the
 /// client's token is not valid. `request` describes the content.
-pub fn report(
+pub(crate) fn report(
     caller: &Caller,
     account: Option<&Account>,
     method: &str,

@@ -7,15 +7,14 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use aws_lc_rs::hmac;
+use lockstep_core::base64;
 use parking_lot::Mutex;
-
-use crate::base64;
 
 /// Beyond this number of correct or of wrong passwords, all of that kind are forgotten.
 const MOST_PASSWORDS: usize = 10_000;
 
 /// The results of earlier checks.
-pub struct KnownPasswords {
+pub(crate) struct KnownPasswords {
     key: hmac::Key,
     correct: Mutex<BTreeSet<Code>>,
     /// With the address that has sent each. For other addresses, a user's former password is a guess like any other.
@@ -24,7 +23,7 @@ pub struct KnownPasswords {
 
 /// Stands for a password of a user. Only this process can compute it, so the time of a comparison reveals nothing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Code([u8; 32]);
+pub(crate) struct Code([u8; 32]);
 
 impl Default for KnownPasswords {
     fn default() -> KnownPasswords {
@@ -37,7 +36,7 @@ impl Default for KnownPasswords {
 
 impl KnownPasswords {
     /// `hash` is that of the user's password. It is a part of the code, so a new password voids all earlier results.
-    pub fn code(&self, user: &str, hash: &[u8], password: &str) -> Code {
+    pub(crate) fn code(&self, user: &str, hash: &[u8], password: &str) -> Code {
         let mut context = hmac::Context::with_key(&self.key);
         for part in [user.as_bytes(), hash, password.as_bytes()] {
             context.update(&part.len().to_be_bytes());
@@ -46,19 +45,19 @@ impl KnownPasswords {
         Code(context.sign().as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
-    pub fn is_correct(&self, code: Code) -> bool {
+    pub(crate) fn is_correct(&self, code: Code) -> bool {
         self.correct.lock().contains(&code)
     }
 
-    pub fn is_wrong(&self, address: IpAddr, code: Code) -> bool {
+    pub(crate) fn is_wrong(&self, address: IpAddr, code: Code) -> bool {
         self.wrong.lock().contains(&(address, code))
     }
 
-    pub fn add_correct(&self, code: Code) {
+    pub(crate) fn add_correct(&self, code: Code) {
         add(&mut self.correct.lock(), code);
     }
 
-    pub fn add_wrong(&self, address: IpAddr, code: Code) {
+    pub(crate) fn add_wrong(&self, address: IpAddr, code: Code) {
         add(&mut self.wrong.lock(), (address, code));
     }
 }
@@ -71,7 +70,7 @@ fn add<T: Ord>(known: &mut BTreeSet<T>, item: T) {
 }
 
 /// The user and the password in the header `Authorization`. `None` if it has another scheme.
-pub fn credentials(authorization: &[u8]) -> Option<(String, String)> {
+pub(crate) fn credentials(authorization: &[u8]) -> Option<(String, String)> {
     let (scheme, encoded) = authorization.split_at_checked("Basic ".len())?;
     let decoded = scheme.eq_ignore_ascii_case(b"Basic ").then(|| base64::decode(encoded))??;
     let (name, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use lockstep_core::member::error::EtcdError;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
@@ -16,8 +17,7 @@ use tonic::Status;
 use super::known_passwords::KnownPasswords;
 use super::login_limits::LoginLimits;
 use super::passwords;
-use crate::member::error::EtcdError;
-use crate::server::pool::blocking::run_blocking;
+use crate::pool::blocking::run_blocking;
 
 static HASHING: Semaphore = Semaphore::const_new(1);
 
@@ -99,7 +99,7 @@ impl Logins {
 }
 
 /// Hashes a new password, with `--bcrypt-cost`.
-pub async fn hash(password: String, cost: u32) -> Result<String, Status> {
+pub(crate) async fn hash(password: String, cost: u32) -> Result<String, Status> {
     let hashing = HASHING.acquire().await;
     let hashed = run_blocking(move || {
         let _turn = hashing;

@@ -1,4 +1,4 @@
-//! Who sends a request. The rules for what a user may do are in `src/member/auth/`.
+//! Who sends a request. The rules for what a user may do are in `src/core/member/auth/`.
 //!
 //! ```text
 //! caller            the identity that every proposal, read and watch requires

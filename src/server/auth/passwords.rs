@@ -6,8 +6,7 @@
 use std::ops::RangeInclusive;
 
 use bcrypt::{BcryptError, Version};
-
-use crate::base64;
+use lockstep_core::base64;
 
 /// The values that `--bcrypt-cost` can have.
 pub const COSTS: RangeInclusive<u32> = 4..=31;

@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use http::{HeaderMap, HeaderName, header};
+use lockstep_core::member::auth::{Auth, Identity};
 use parking_lot::RwLock;
 
 use super::caller::{Caller, Source};
 use super::logins::Logins;
 use super::tokens::Tokens;
-use crate::member::auth::{Auth, Identity};
-use crate::server::connection::limits::Account;
+use crate::connection::limits::Account;
 
 /// The header of etcd's clients. A name that is parsed only once is found faster.
 static TOKEN: HeaderName = HeaderName::from_static("token");
 
 /// The header by which etcd recognises the calls of a gateway. The name in a certificate does not count in them.
-pub static FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
+pub(crate) static FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
 /// The users of this member's cluster, and their tokens.
 pub struct Users {
@@ -87,16 +87,16 @@ impl Proof {
 }
 
 /// A certificate proves its name whatever happens to users and passwords.
-pub fn certified(name: &Arc<str>) -> Caller {
+pub(crate) fn certified(name: &Arc<str>) -> Caller {
     Caller::User(name.clone(), Identity::LASTING)
 }
 
-pub fn token(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
     let token = headers.get(&TOKEN).or_else(|| headers.get(header::AUTHORIZATION))?.to_str().unwrap_or_default();
     Some(token.strip_prefix("Bearer ").unwrap_or(token))
 }
 
-pub fn name_in_certificate(source: &impl Source) -> Option<&Arc<str>> {
+pub(crate) fn name_in_certificate(source: &impl Source) -> Option<&Arc<str>> {
     // The certificate of a gateway is not that of its clients.
     let is_gateway = || source.headers().contains_key(&FROM_GATEWAY);
     source.account().and_then(Account::user).filter(|_| !is_gateway())

@@ -1,4 +1,4 @@
-//! The member's part in its cluster, between the [`Node`](super::node::Node) and the transport.
+//! The member's part in its cluster, between the [`Node`](crate::node::Node) and the transport.
 //!
 //! ```text
 //! reconfigure    changes members and transfers leadership

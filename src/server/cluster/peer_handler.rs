@@ -7,27 +7,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use lockstep_core::ETCD_VERSION;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::{Member, Membership, ids};
+use lockstep_core::member::raft::{Input, SnapshotMeta};
+use lockstep_core::ports::network::Network;
+use lockstep_core::wal::MAX_DATA_BYTES;
+use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::raftpb;
 use parking_lot::Mutex;
 
 use super::reconfigure::Reconfigure;
-use crate::ETCD_VERSION;
-use crate::member::error::EtcdError;
-use crate::member::membership::{Member, Membership, ids};
-use crate::member::raft::{Input, SnapshotMeta};
-use crate::net::dialer::Dialer;
-use crate::ports::network::Network;
-use crate::server::jobs::{corruption, versions};
-use crate::server::node::Node;
-use crate::server::node::leases::Unable;
-use crate::server::node::snapshots::Snapshots;
-use crate::server::node::threads::{Fatal, Mailbox};
-use crate::server::peer::{self, ClusterError, LeaseAnswer, LeaseQuestion, PromoteAnswer};
-use crate::wal::MAX_DATA_BYTES;
+use crate::jobs::{corruption, versions};
+use crate::node::Node;
+use crate::node::leases::Unable;
+use crate::node::snapshots::Snapshots;
+use crate::node::threads::{Fatal, Mailbox};
+use crate::peer::{self, ClusterError, LeaseAnswer, LeaseQuestion, PromoteAnswer};
 
 /// Handles the transport's callbacks. `set_node` and `set_reconfigure` add the parts that are created after the
 /// handler.
-pub struct PeerHandler {
+pub(crate) struct PeerHandler {
     mailbox: Mailbox,
     node: std::sync::OnceLock<Arc<Node>>,
     reconfigure: std::sync::OnceLock<Arc<Reconfigure>>,
@@ -109,14 +109,14 @@ impl AmnesiaGuard {
 /// How many peers returned the members of this cluster (`answers`), and how many do not know the cluster's members
 /// yet (`newcomers`).
 #[derive(Default)]
-pub struct Asked {
+pub(crate) struct Asked {
     pub answers: usize,
     pub newcomers: usize,
 }
 
 /// What a member with an empty data directory does if the process at a peer URL belongs to another cluster.
 #[derive(Clone, Copy, Debug)]
-pub enum ForeignCluster<'a> {
+pub(crate) enum ForeignCluster<'a> {
     /// The member ignores the other cluster, because messages from it are never accepted.
     Ignore,
     /// The member refuses to start. This is for a member that joins a cluster: all members that it asks must belong
@@ -163,7 +163,7 @@ impl ForeignCluster<'_> {
 
 /// Asks `peers` whether they know this member as started. The error says why this member, whose data directory is
 /// empty, must not take part in the cluster.
-pub async fn ask_peers<'a>(
+pub(crate) async fn ask_peers<'a>(
     dialer: &Dialer,
     member_id: u64,
     cluster_id: u64,
@@ -205,7 +205,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 impl PeerHandler {
     /// `took_part` is true if this member needs no [`AmnesiaGuard`]: its data directory shows that it has voted or
     /// appended an entry, or it is joining a cluster whose members it has already asked.
-    pub fn new(mailbox: Mailbox, snapshots: Arc<Snapshots>, took_part: bool, fatal: Fatal) -> PeerHandler {
+    pub(crate) fn new(mailbox: Mailbox, snapshots: Arc<Snapshots>, took_part: bool, fatal: Fatal) -> PeerHandler {
         let amnesia_guard = (!took_part).then(|| Arc::new(AmnesiaGuard::new(fatal)));
         let (node, reconfigure) = (std::sync::OnceLock::new(), std::sync::OnceLock::new());
         PeerHandler { mailbox, node, reconfigure, amnesia_guard, snapshots }
@@ -216,17 +216,17 @@ impl PeerHandler {
     }
 
     /// Ends the `AmnesiaGuard`, because this process has published its attributes through the log.
-    pub fn mark_known(&self) {
+    pub(crate) fn mark_known(&self) {
         if let Some(amnesia_guard) = &self.amnesia_guard {
             amnesia_guard.confirmed.store(true, Ordering::Release);
         }
     }
 
-    pub fn set_node(&self, node: Arc<Node>) {
+    pub(crate) fn set_node(&self, node: Arc<Node>) {
         let _ = self.node.set(node);
     }
 
-    pub fn set_reconfigure(&self, reconfigure: Arc<Reconfigure>) {
+    pub(crate) fn set_reconfigure(&self, reconfigure: Arc<Reconfigure>) {
         let _ = self.reconfigure.set(reconfigure);
     }
 
@@ -251,7 +251,7 @@ const LAST_WITH_V2_API: &str = "3.5.";
 
 const NOT_STARTED: &str = "the member has not started yet";
 /// The text that a removed member logs, as in etcd.
-pub const REMOVED: &str = "the member has been permanently removed from the cluster";
+pub(crate) const REMOVED: &str = "the member has been permanently removed from the cluster";
 
 /// Whether all proposals that a peer forwards in this message are small enough for a log entry. True for messages
 /// without proposals. Raft has no message that tells the peer of a refusal, so the peer's client gets a timeout. This
@@ -416,7 +416,7 @@ impl peer::Handler for PeerHandler {
 }
 
 /// The body of `GET /version` on the peer port. On the client port, `http/version.rs` returns the same JSON.
-pub fn version_json(membership: &Membership) -> Vec<u8> {
+pub(crate) fn version_json(membership: &Membership) -> Vec<u8> {
     let cluster = membership.version().unwrap_or("not_decided");
     let storage = membership.storage_version().to_string();
     serde_json::json!({ "etcdserver": ETCD_VERSION, "etcdcluster": cluster, "storage": storage }).to_string().into()
@@ -433,7 +433,7 @@ impl Network for peer::Transport {
 const REMOVE_DELAY: Duration = Duration::from_millis(500);
 
 /// Adds, updates and removes the transport's peers whenever the membership changes. Runs until the member stops.
-pub async fn follow_membership(node: Arc<Node>, transport: peer::Transport) {
+pub(crate) async fn follow_membership(node: Arc<Node>, transport: peer::Transport) {
     let mut watch = node.watch_membership();
     let mut known: Arc<Membership> = Arc::default();
     loop {
@@ -472,7 +472,7 @@ fn log_changes(node: &Node, known: &Membership, now: &Membership) {
         return;
     }
     for member in now.members() {
-        let (id, urls) = (format!("{:x}", member.id), crate::server::telemetry::log::json(&member.peer_urls));
+        let (id, urls) = (format!("{:x}", member.id), crate::telemetry::log::json(&member.peer_urls));
         match known.member(member.id) {
             None => tracing::info!(
                 "cluster-id" = %cluster, "local-member-id" = %local, "added-peer-id" = %id,
@@ -498,7 +498,7 @@ fn log_changes(node: &Node, known: &Membership, now: &Membership) {
         let id = format!("{:x}", gone.id);
         tracing::info!(
             "cluster-id" = %cluster, "local-member-id" = %local, "removed-remote-peer-id" = %id,
-            "removed-remote-peer-urls" = ?crate::server::telemetry::log::json(&gone.peer_urls), "removed member"
+            "removed-remote-peer-urls" = ?crate::telemetry::log::json(&gone.peer_urls), "removed member"
         );
     }
 }

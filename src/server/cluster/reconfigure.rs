@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use http::{HeaderMap, HeaderValue, header};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::generation::Generation;
+use lockstep_core::member::membership::{ChangeContext, Member, ids};
+use lockstep_core::member::raft::Input;
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType};
 use tracing::{info, warn};
 
-use crate::member::error::EtcdError;
-use crate::member::membership::generation::Generation;
-use crate::member::membership::{ChangeContext, Member, ids};
-use crate::member::raft::Input;
-use crate::server::auth::caller::Client;
-use crate::server::auth::denied;
-use crate::server::node::Node;
-use crate::server::peer::{self, PromoteAnswer};
-use crate::server::telemetry::metrics::METRICS;
+use crate::auth::caller::Client;
+use crate::auth::denied;
+use crate::node::Node;
+use crate::peer::{self, PromoteAnswer};
+use crate::telemetry::metrics::METRICS;
 
 /// A member counts as healthy after it has been connected for this long.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 
+use lockstep_host::net::initial_cluster::{self, Bootstrap};
+use lockstep_host::net::url::Url;
+
 use super::flags::Note;
 use super::{Config, DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME};
-use crate::net::initial_cluster::{self, Bootstrap};
-use crate::net::url::Url;
-use crate::server::peer::{RemoteCluster, RemoteMember};
+use crate::peer::{RemoteCluster, RemoteMember};
 
 /// Fills in defaults like etcd's `UpdateDefaultClusterFromName`. If `--name` is set and `--initial-cluster` is not,
 /// the initial cluster consists of this member under that name. If the member listens on `0.0.0.0`, advertised URLs

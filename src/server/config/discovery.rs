@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use lockstep_host::client::channel::Security;
+
 use super::DEFAULT_INITIAL_CLUSTER;
 use super::flags::FlagSet;
-use crate::client::channel::Security;
 
 /// Where a new member finds the others.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 
+use lockstep_host::golang;
+use lockstep_host::os::errno_text;
+use lockstep_host::os::text::{distance, look_alike, read_all};
+use lockstep_host::os::yaml::{self, Node, Value};
+
 use super::flags::{FlagDef, FlagSet, Kind, Note, Place};
 use super::{defs, value};
-use crate::golang;
-use crate::os::errno_text;
-use crate::os::text::{distance, look_alike, read_all};
-use crate::os::yaml::{self, Node, Value};
 
 /// The maximum size of a file, and of a list of values after its aliases are replaced.
 const MAX_BYTES: usize = 256 * 1024;

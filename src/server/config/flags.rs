@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::defs;
-use super::value;
-use crate::golang::parse_duration;
+use lockstep_host::golang::parse_duration;
+
+use super::{defs, value};
 
 /// Everything about one flag: its type, its default, whether it works, and its help.
 #[derive(Clone, Copy, Debug)]

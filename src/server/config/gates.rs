@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::value::parse_bool;
-use crate::server::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// The gates that were set, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

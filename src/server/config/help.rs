@@ -2,10 +2,11 @@
 
 use std::fmt::Write as _;
 
+use lockstep_core::{ETCD_VERSION, VERSION};
+
 use super::defs::SECTIONS;
 use super::flags::{FlagDef, Kind, Status};
 use super::gates::{GATES, Gate, Here};
-use crate::{ETCD_VERSION, VERSION};
 
 /// The usage text, which is printed to stderr.
 pub fn usage(program: &str) -> String {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::Config;
-use crate::server::connection::listen::SocketOptions;
-use crate::server::connection::serve::ServeOptions;
+use crate::connection::listen::SocketOptions;
+use crate::connection::serve::ServeOptions;
 
 impl From<&Config> for SocketOptions {
     fn from(config: &Config) -> SocketOptions {

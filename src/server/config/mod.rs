@@ -25,22 +25,22 @@ use std::time::Duration;
 
 pub use flags::{FlagSet, Note, Stop};
 pub use gates::Gates;
+use lockstep_core::wal::MAX_DATA_BYTES;
+use lockstep_host::golang::parse_duration;
+pub use lockstep_host::net::initial_cluster::{Bootstrap, BootstrapMember};
+use lockstep_host::net::url;
+pub use lockstep_host::net::url::{Scheme, Url};
 
 use self::discovery::Discovery;
 use self::proxy::ProxyFlags;
 use self::tls::TlsFlags;
-use crate::golang::parse_duration;
-pub use crate::net::initial_cluster::{Bootstrap, BootstrapMember};
-use crate::net::url;
-pub use crate::net::url::{Scheme, Url};
-use crate::server::auth::{passwords, tokens};
-use crate::server::jobs::backups::Schedule;
-use crate::server::jobs::compactor::Retention;
-use crate::server::peer::{RemoteCluster, Timeouts};
-use crate::server::telemetry::log::LogConfig;
-use crate::server::telemetry::slow::Limits;
-use crate::server::telemetry::traces;
-use crate::wal::MAX_DATA_BYTES;
+use crate::auth::{passwords, tokens};
+use crate::jobs::backups::Schedule;
+use crate::jobs::compactor::Retention;
+use crate::peer::{RemoteCluster, Timeouts};
+use crate::telemetry::log::LogConfig;
+use crate::telemetry::slow::Limits;
+use crate::telemetry::traces;
 
 const DEFAULT_NAME: &str = "default";
 const DEFAULT_INITIAL_CLUSTER: &str = "default=http://localhost:2380";

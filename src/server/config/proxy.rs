@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use lockstep_host::net::url::Url;
+
 use super::discovery;
 use super::flags::FlagSet;
-use crate::net::url::Url;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use lockstep_host::golang::json_scan;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::golang::json_scan;
-use crate::server::telemetry::log::LogOutput;
-use crate::server::telemetry::log_file::Rotation;
+use crate::telemetry::log::LogOutput;
+use crate::telemetry::log_file::Rotation;
 
 const MEGABYTE: u64 = 1 << 20;
 /// The size for `"maxsize": 0`.
@@ -17,7 +17,7 @@ const DEFAULT_MEGABYTES: u64 = 100;
 struct Fields(Vec<(String, Box<RawValue>)>);
 
 /// Checks the outputs, and reads the settings.
-pub fn parse(json: &str, outputs: &[LogOutput]) -> Result<Rotation, String> {
+pub(super) fn parse(json: &str, outputs: &[LogOutput]) -> Result<Rotation, String> {
     let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();
     if files > 1 || matches!(outputs, [LogOutput::Stderr | LogOutput::Stdout]) {
         return Err("--log-outputs requires a single file path when --log-rotate-config-json is defined".to_owned());

@@ -1,9 +1,10 @@
 //! The flags about certificates. The client port and the peer port have the same ones.
 
+use lockstep_host::net::tls::{ClientSettings, ServerSettings, Settings};
+use lockstep_host::net::url::Url;
+
 use super::Config;
 use super::flags::FlagSet;
-use crate::net::tls::{ClientSettings, ServerSettings, Settings};
-use crate::net::url::Url;
 
 /// The values of the flags for one port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,16 +1,17 @@
 //! Checks whether the parsed flags have allowed values and fit together, in etcd's order and with etcd's errors.
 
+use lockstep_host::golang::parse_duration;
+use lockstep_host::net::url;
+
 use super::flags::FlagSet;
 use super::{Config, discovery, gates, rotation, tls, value};
-use crate::golang::parse_duration;
-use crate::net::url;
-use crate::server::telemetry::log::{LogConfig, LogOutput};
-use crate::server::telemetry::traces::MAX_SAMPLING_RATE;
+use crate::telemetry::log::{LogConfig, LogOutput};
+use crate::telemetry::traces::MAX_SAMPLING_RATE;
 
 const MAX_ELECTION_MS: u64 = 50_000;
 
 /// Checks the logging flags. As in etcd, this happens before the other flags are checked.
-pub fn logging(flags: &FlagSet) -> Result<LogConfig, String> {
+pub(super) fn logging(flags: &FlagSet) -> Result<LogConfig, String> {
     match flags.text("logger") {
         "zap" => {}
         "capnslog" => return Err("--logger=capnslog is removed in v3.5".to_string()),
@@ -52,7 +53,7 @@ pub fn logging(flags: &FlagSet) -> Result<LogConfig, String> {
 
 /// Checks all flags except those for logging, as far as this is possible without files, sockets and name
 /// resolution.
-pub fn check(flags: &FlagSet, config: &Config) -> Result<(), String> {
+pub(super) fn check(flags: &FlagSet, config: &Config) -> Result<(), String> {
     discovery::check_fallback(flags)?;
     url::check_bind(&config.listen_peer_urls)?;
     url::check_bind(&config.listen_client_urls)?;
@@ -122,7 +123,7 @@ fn sampling_rate(flags: &FlagSet) -> Result<(), String> {
 
 /// Refuses a backup directory inside the data directory. The backups would be lost together with the data
 /// directory, and would lie among the member's own files.
-pub fn backup_dir(config: &Config) -> Result<(), String> {
+pub(super) fn backup_dir(config: &Config) -> Result<(), String> {
     match &config.backups {
         Some(schedule) if schedule.dir.starts_with(&config.data_dir) => Err(format!(
             "--backup-dir {} lies within the data directory and would be lost with it; choose a directory \

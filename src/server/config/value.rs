@@ -1,9 +1,10 @@
 //! Parses flag values with Go's rules for booleans, numbers and durations, and with Go's error texts.
 
+use lockstep_host::golang::{self, NumberError, parse_duration};
+use lockstep_host::net::url;
+
 use super::flags::Kind;
 use super::gates;
-use crate::golang::{self, NumberError, parse_duration};
-use crate::net::url;
 
 const PARSE_ERROR: &str = "parse error";
 

@@ -4,11 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_host::net::acceptor::{Accepted, Acceptor};
+use lockstep_host::os::errno_text;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
-
-use crate::net::acceptor::{Accepted, Acceptor};
-use crate::os::errno_text;
 
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_secs(1);

@@ -28,7 +28,7 @@ struct Routes {
 /// On which connections of a port a client may not ping as often as it likes. In etcd, those are the connections that
 /// grpc-go serves; Go's HTTP server has no such limit.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pings {
+pub enum Pings {
     Limited,
     LimitedWithoutTls,
     Unlimited,
@@ -54,12 +54,12 @@ impl App {
     }
 
     /// A port for gRPC and for pages. `services` must have the services of `direct`, too.
-    pub(crate) fn of_services(direct: Option<Direct>, services: Router, pages: Router, pings: Pings) -> App {
+    pub fn of_services(direct: Option<Direct>, services: Router, pages: Router, pings: Pings) -> App {
         App(Arc::new(Routes { direct, services: services.fallback(unknown_service), pages, pings }))
     }
 
     /// A port without gRPC.
-    pub(crate) fn of_pages(pages: Router) -> App {
+    pub fn of_pages(pages: Router) -> App {
         App::of_services(None, Router::new(), pages, Pings::Unlimited)
     }
 

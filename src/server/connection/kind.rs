@@ -21,11 +21,11 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub fn of<B>(request: &Request<B>) -> Kind {
+    pub(crate) fn of<B>(request: &Request<B>) -> Kind {
         Kind::decide(request.version(), request.headers())
     }
 
-    pub fn of_head(head: &Head) -> Kind {
+    pub(crate) fn of_head(head: &Head) -> Kind {
         Kind::decide(Version::HTTP_2, &head.headers)
     }
 
@@ -64,7 +64,7 @@ pub(super) fn check_call(method: &Method, headers: &HeaderMap) -> Result<(), Box
 }
 
 /// Answers a call that matches no service.
-pub(crate) async fn unknown_service(request: Request<Body>) -> Response {
+pub async fn unknown_service(request: Request<Body>) -> Response {
     let path = request.uri().path();
     let message = match path.strip_prefix('/').and_then(|p| p.rsplit_once('/')) {
         Some((service, _)) => format!("unknown service {service}"),

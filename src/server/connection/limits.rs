@@ -19,6 +19,7 @@ use axum::http::{HeaderMap, Request, Response, StatusCode};
 use axum::response::IntoResponse;
 use futures_util::future::Either;
 use hyper::body::{Frame, SizeHint};
+use lockstep_core::member::error::EtcdError;
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 use tonic::Status;
@@ -26,8 +27,7 @@ use tower::BoxError;
 
 use super::app::App;
 use super::kind::{Kind, has_grpc_type};
-use crate::member::error::EtcdError;
-use crate::server::wire::date;
+use crate::wire::date;
 
 /// The maximum number of open streams of one connection, if `--max-concurrent-streams` is not set.
 pub const CONNECTION_STREAMS: u32 = 20_000;

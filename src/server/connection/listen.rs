@@ -7,14 +7,14 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use lockstep_host::net::acceptor::Acceptor;
+use lockstep_host::net::tls;
+use lockstep_host::net::url::Url;
+use lockstep_host::os::errno_text;
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
 use super::early::Early;
 pub use super::serve::{ServeOptions, serve};
-use crate::net::acceptor::Acceptor;
-use crate::net::tls;
-use crate::net::url::Url;
-use crate::os::errno_text;
 
 /// The number of connections that may wait for `accept`. The kernel limits this number to `net.core.somaxconn`.
 const BACKLOG: u32 = 4096;
@@ -83,6 +83,12 @@ impl Listener {
     /// Answers connections that are opened before the member serves clients.
     pub fn answering(self, early: &Early) -> Listener {
         Listener { early: Some(early.clone()), ..self }
+    }
+
+    /// The former name of [`Listener::into_socket`].
+    #[doc(hidden)]
+    pub fn into_peer(self) -> (Acceptor, Option<SocketFile>) {
+        self.into_socket()
     }
 
     /// The address of the socket: host and port, or the path of the socket file. If the URL has port 0, the address

@@ -18,7 +18,7 @@ pub mod accept;
 pub mod app;
 pub mod direct;
 pub mod early;
-pub(crate) mod kind;
+pub mod kind;
 pub mod limits;
 pub mod listen;
 mod requests;

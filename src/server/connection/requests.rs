@@ -13,7 +13,7 @@ use super::direct::Call;
 use super::early::Early;
 use super::kind::Kind;
 use super::limits::{Account, Answer};
-use crate::server::telemetry::traces::calls::LocalAddress;
+use crate::telemetry::traces::calls::LocalAddress;
 
 pub(super) struct Requests {
     app: App,
@@ -24,7 +24,12 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub fn new(app: App, early: Option<Early>, account: Account, local_address: Option<LocalAddress>) -> Requests {
+    pub(super) fn new(
+        app: App,
+        early: Option<Early>,
+        account: Account,
+        local_address: Option<LocalAddress>,
+    ) -> Requests {
         Requests { app, early, account, local_address }
     }
 
@@ -32,11 +37,14 @@ impl Requests {
         self.early.as_ref().filter(|early| !early.is_over()).map_or(&self.app, |early| &early.app)
     }
 
-    pub fn account(&self) -> &Account {
+    pub(super) fn account(&self) -> &Account {
         &self.account
     }
 
-    pub fn respond_to<B>(&self, mut request: Request<B>) -> impl Future<Output = Response<Answer>> + Send + use<B>
+    pub(super) fn respond_to<B>(
+        &self,
+        mut request: Request<B>,
+    ) -> impl Future<Output = Response<Answer>> + Send + use<B>
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,

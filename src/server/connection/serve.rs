@@ -16,6 +16,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use lockstep_host::net::acceptor::{Accepted, TLS_CLIENT, TLS_HANDSHAKE};
+use lockstep_host::net::stream::Stream;
 use lockstep_http2::PREFACE;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -28,10 +30,8 @@ use super::limits::{self, Account};
 use super::listen::Listener;
 use super::requests::Requests;
 use super::text::Text;
-use crate::net::acceptor::{Accepted, TLS_CLIENT, TLS_HANDSHAKE};
-use crate::net::stream::Stream;
-use crate::server::pool::workers::Workers;
-use crate::server::telemetry::traces::calls::LocalAddress;
+use crate::pool::workers::Workers;
+use crate::telemetry::traces::calls::LocalAddress;
 
 /// The client of a new connection must show within this time which version of HTTP it uses.
 pub(super) const OPENING_LIMIT: Duration = Duration::from_secs(10);

@@ -5,11 +5,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use axum::body::Bytes;
+use lockstep_host::net::stream::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::limits::Account;
 use super::serve::Presence;
-use crate::net::stream::Stream;
 
 /// How much of a request's head hyper reads before it refuses the request.
 const MAX_HEAD_BYTES: usize = 400 << 10;
@@ -28,7 +28,7 @@ pub(super) struct Text {
 }
 
 impl Text {
-    pub fn new(stream: Stream, received: Bytes, account: Account, presence: Presence) -> Text {
+    pub(super) fn new(stream: Stream, received: Bytes, account: Account, presence: Presence) -> Text {
         Text { stream, received, account, begun: 0, charged: 0, _presence: presence }
     }
 

@@ -7,17 +7,17 @@
 
 use std::net::SocketAddr;
 
+use lockstep_host::net::initial_cluster::address_of;
+use lockstep_host::net::srv;
+use lockstep_host::net::url::{Url, strings};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use crate::net::initial_cluster::address_of;
-use crate::net::srv;
-use crate::net::url::{Url, strings};
-use crate::server::telemetry::log;
+use crate::telemetry::log;
 
 /// Returns the members in the format of `--initial-cluster`. `suffix` is the value of `--discovery-srv-name`; `name`
 /// and `advertised` are the name and the peer URLs of this member, which must be one of them.
-pub async fn members(domain: &str, suffix: &str, name: &str, advertised: &[Url]) -> Result<String, String> {
+pub(super) async fn members(domain: &str, suffix: &str, name: &str, advertised: &[Url]) -> Result<String, String> {
     let members = all(domain, suffix, name, advertised).await?;
     let own = format!("{name}=");
     if !members.iter().any(|member| member.starts_with(&own)) {
@@ -28,7 +28,7 @@ pub async fn members(domain: &str, suffix: &str, name: &str, advertised: &[Url])
 }
 
 /// Returns the members, each as `name=url`. This server need not be one of them.
-pub async fn all(domain: &str, suffix: &str, name: &str, advertised: &[Url]) -> Result<Vec<String>, String> {
+pub(super) async fn all(domain: &str, suffix: &str, name: &str, advertised: &[Url]) -> Result<Vec<String>, String> {
     let suffix = if suffix.is_empty() { String::new() } else { format!("-{suffix}") };
     let mut members = Vec::new();
     let mut errors = Vec::new();

@@ -12,15 +12,15 @@ mod registry;
 mod service;
 mod v2;
 
+use lockstep_host::net::dialer::Dialer;
+use lockstep_host::net::initial_cluster;
+use lockstep_host::net::url::strings;
 use tracing::{info, warn};
 
 use self::registry::Entry;
-use crate::net::dialer::Dialer;
-use crate::net::initial_cluster;
-use crate::net::url::strings;
-use crate::server::config::Config;
-use crate::server::config::discovery::Discovery;
-use crate::server::telemetry::log;
+use crate::config::Config;
+use crate::config::discovery::Discovery;
+use crate::telemetry::log;
 
 /// Why a server does not start, or does not go on.
 #[derive(Debug, thiserror::Error)]

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use lockstep_host::net::initial_cluster;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::Error;
-use crate::net::initial_cluster;
 
 /// The time between two reads of the registry while members are missing. With a watch, a lost connection would not show
 /// in the log.
@@ -18,18 +18,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(256);
 
-pub const SIZE_INVALID: &str = "discovery: size key is bad";
+pub(super) const SIZE_INVALID: &str = "discovery: size key is bad";
 
 /// A member in the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub(super) struct Entry {
     /// The member's ID in hexadecimal digits.
     pub id: String,
     /// The member in the format of `--initial-cluster`.
     pub member: String,
 }
 
-pub enum Failure {
+pub(super) enum Failure {
     /// The service refuses this member.
     Refused(Error),
     /// The service does not answer. It may do so later.
@@ -42,12 +42,12 @@ pub enum Failure {
     },
 }
 
-pub fn refused(error: impl Into<String>) -> Failure {
+pub(super) fn refused(error: impl Into<String>) -> Failure {
     Failure::Refused(Error::Other(error.into()))
 }
 
 /// The keys of one token.
-pub trait Registry {
+pub(super) trait Registry {
     /// etcd's error for a member whose URL is invalid.
     const INVALID_URL: &str;
 
@@ -67,7 +67,7 @@ pub trait Registry {
 /// Waits until all members have registered, and returns them in the format of `--initial-cluster`. `own` is this
 /// member, which registers, too. `None`: this server is a proxy. While the service does not answer, this tries again
 /// without a time limit, as etcd does. `place` is where the service is, for the log.
-pub async fn find<R: Registry>(
+pub(super) async fn find<R: Registry>(
     place: &str,
     open: impl AsyncFn() -> Result<R, Failure>,
     own: Option<&Entry>,

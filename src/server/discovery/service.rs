@@ -7,6 +7,10 @@
 //!
 //! `registry` says what happens with these keys.
 
+use lockstep_host::client::channel::Dialing;
+use lockstep_host::client::credentials::Identity;
+use lockstep_host::client::{Client, Log, Settings, final_text, is_transient, kv};
+use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use lockstep_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use tokio::time::Instant;
@@ -15,11 +19,7 @@ use tracing::{info, warn};
 
 use super::Error;
 use super::registry::{self, Entry, Failure, Registry, SIZE_INVALID, refused};
-use crate::client::channel::Dialing;
-use crate::client::credentials::Identity;
-use crate::client::{Client, Log, Settings, final_text, is_transient, kv};
-use crate::net::dialer::Dialer;
-use crate::server::config::discovery::Service;
+use crate::config::discovery::Service;
 
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
@@ -32,7 +32,7 @@ struct Keys {
 }
 
 /// Finds the members of a new cluster, see [`registry::find`].
-pub async fn find(service: &Service, own: Option<&Entry>) -> Result<String, Error> {
+pub(super) async fn find(service: &Service, own: Option<&Entry>) -> Result<String, Error> {
     let (token, endpoints) = (&service.token, service.endpoints.join(","));
     info!("discovery-token" = token, "discovery-endpoints" = endpoints, "Bootstrapping cluster using v3 discovery.");
     let found = registry::find(&endpoints, async || Keys::open(service).await, own).await;

@@ -11,18 +11,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use lockstep_host::client::http::{Body, Connector, Endpoint, Proxy, Request};
+use lockstep_host::golang::{base64, unescape_url};
+use lockstep_host::net::dialer::Dialer;
+use lockstep_host::net::tls::ClientSettings;
+use lockstep_host::net::url::RawUrl;
 use serde::Deserialize;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::Error;
 use super::registry::{self, Entry, Failure, Registry, SIZE_INVALID, refused};
-use crate::client::http::{Body, Connector, Endpoint, Proxy, Request};
-use crate::golang::{base64, unescape_url};
-use crate::net::dialer::Dialer;
-use crate::net::tls::ClientSettings;
-use crate::net::url::RawUrl;
-use crate::server::config::discovery::UrlService;
+use crate::config::discovery::UrlService;
 
 /// etcd's time limits.
 const DIAL_LIMIT: Duration = Duration::from_secs(30);
@@ -66,7 +66,7 @@ struct Node {
 }
 
 /// Finds the members of a new cluster, see [`registry::find`].
-pub async fn find(service: &UrlService, own: Option<&Entry>) -> Result<String, Error> {
+pub(super) async fn find(service: &UrlService, own: Option<&Entry>) -> Result<String, Error> {
     let url = &service.url;
     info!("discovery-url" = url, "bootstrapping cluster using v2 discovery");
     let found = registry::find(url, async || Keys::open(service).map_err(refused), own).await;

@@ -10,14 +10,14 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use lockstep_core::member::error::EtcdError;
 
 use super::gateway::websocket::is_handshake;
 use super::{after, plain};
-use crate::member::error::EtcdError;
-use crate::server::auth::caller::Client;
-use crate::server::auth::denied;
-use crate::server::connection::limits::Account;
-use crate::server::node::Node;
+use crate::auth::caller::Client;
+use crate::auth::denied;
+use crate::connection::limits::Account;
+use crate::node::Node;
 
 /// The allowed origins (`--cors`) and hosts (`--host-whitelist`). An empty set, or a set with `*`, allows
 /// everything.

@@ -13,7 +13,7 @@ use axum::routing::any;
 use serde_json::{Value, json};
 
 use super::only;
-use crate::server::jobs::backups::{Backup, Backups, Error};
+use crate::jobs::backups::{Backup, Backups, Error};
 
 type Asked = State<Option<Arc<Backups>>>;
 

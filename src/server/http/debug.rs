@@ -11,12 +11,12 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use lockstep_host::os::open_files;
 use serde_json::json;
 
 use super::{plain, query_values};
-use crate::os::open_files;
-use crate::server::node::Node;
-use crate::server::telemetry::profile::Sampling;
+use crate::node::Node;
+use crate::telemetry::profile::Sampling;
 
 /// Profiles that show Go's runtime, which this server does not have.
 const OF_GO: [&str; 8] = ["allocs", "block", "goroutine", "heap", "mutex", "symbol", "threadcreate", "trace"];

@@ -14,8 +14,8 @@ use axum::routing::any;
 use serde::Serialize;
 
 use super::{AlarmType, Answer, Health, only, plain, query_values};
-use crate::server::telemetry::log;
-use crate::server::telemetry::metrics::METRICS;
+use crate::telemetry::log;
+use crate::telemetry::metrics::METRICS;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {

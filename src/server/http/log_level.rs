@@ -10,7 +10,7 @@ use axum::routing::any;
 use serde_json::{Value, json};
 
 use super::only;
-use crate::server::telemetry::log::{self, LogLevel};
+use crate::telemetry::log::{self, LogLevel};
 
 /// The maximum size of a request's body, which is far more than the name of a level needs.
 const MAX_BODY_BYTES: usize = 64 << 10;

@@ -26,9 +26,9 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt;
+pub use lockstep_proto::etcdserverpb::AlarmType;
 
-pub use crate::proto::etcdserverpb::AlarmType;
-use crate::server::connection::kind::{Kind, has_grpc_type, unknown_service};
+use crate::connection::kind::{Kind, has_grpc_type, unknown_service};
 
 /// What the asynchronous methods of [`Health`] return.
 pub type Answer<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
@@ -66,7 +66,7 @@ pub fn guarded(pages: Router, access: access::Access) -> Router {
 }
 
 /// Applies only the check of `Host`, for pages that have no CORS headers.
-pub(crate) fn host_checked(pages: Router, access: access::Access) -> Router {
+pub fn host_checked(pages: Router, access: access::Access) -> Router {
     pages.layer(from_fn_with_state(Arc::new(access), access::check_host))
 }
 

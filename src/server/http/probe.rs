@@ -4,12 +4,13 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Instant;
 
+use lockstep_core::mvcc::read::{RangeOptions, Read};
+
 use super::{AlarmType, Answer, Health};
-use crate::mvcc::read::{RangeOptions, Read};
-use crate::server::auth::caller::Caller;
-use crate::server::node::{Consistency, Node};
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::telemetry::metrics::requests::Op;
+use crate::auth::caller::Caller;
+use crate::node::{Consistency, Node};
+use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::requests::Op;
 
 impl Health for Node {
     fn has_leader(&self) -> bool {

@@ -8,10 +8,10 @@ use axum::extract::State;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use lockstep_core::ETCD_VERSION;
 use serde::Serialize;
 
 use super::{Health, only};
-use crate::ETCD_VERSION;
 
 #[derive(Serialize)]
 struct Versions {

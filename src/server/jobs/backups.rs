@@ -22,18 +22,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use lockstep_core::interop::ReadAt;
+pub use lockstep_core::interop::backup::Backup;
+use lockstep_core::interop::backup::{self, expired};
+use lockstep_host::os::backup_dir::{list, newest_of};
+use lockstep_host::os::disk::free_bytes;
+use lockstep_host::os::errno_text;
 use parking_lot::Mutex;
 use tracing::{error, info, warn};
 
-use crate::interop::ReadAt;
-pub use crate::interop::backup::Backup;
-use crate::interop::backup::{self, expired};
-use crate::os::backup_dir::{list, newest_of};
-use crate::os::disk::free_bytes;
-use crate::os::errno_text;
-use crate::server::node::Node;
-use crate::server::node::snapshots::export;
-use crate::server::telemetry::metrics::METRICS;
+use crate::node::Node;
+use crate::node::snapshots::export;
+use crate::telemetry::metrics::METRICS;
 
 /// Prefix of the file name of a backup that is being written.
 const UNFINISHED: &str = ".tmp-";

@@ -1,18 +1,18 @@
 //! The cluster version. The leader decides on it, by the rules in
-//! [`version`](crate::member::membership::version). Every member uses it to refuse peers that it would stop.
+//! [`version`](lockstep_core::member::membership::version). Every member uses it to refuse peers that it would stop.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockstep_core::member::membership::version::{Decision, Report, Version};
+use lockstep_core::member::membership::{Member, Membership};
 use lockstep_proto::etcdserverpb::{ClusterVersionSetRequest, DowngradeInfoSetRequest, InternalRaftRequest};
 use tracing::{error, info};
 
 use super::versions::VERSION_TIMEOUT;
-use crate::member::membership::version::{Decision, Report, Version};
-use crate::member::membership::{Member, Membership};
-use crate::server::node::Node;
-use crate::server::peer::Transport;
+use crate::node::Node;
+use crate::peer::Transport;
 
 /// The time between two checks of the members' versions, as in etcd.
 const INTERVAL: Duration = Duration::from_secs(4);
@@ -21,7 +21,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// On the leader, raises the cluster version to the release that every member supports, or lowers it to the target of a
 /// downgrade.
-pub async fn decide(node: Arc<Node>) {
+pub(crate) async fn decide(node: Arc<Node>) {
     let mut leader = node.watch_leader();
     let mut stopping = node.watch_stopping();
     let mut before = Decision::Stay;
@@ -79,7 +79,7 @@ fn log(membership: &Membership, decision: Decision) {
 }
 
 /// On the leader, ends a downgrade when all members run its target. `interval` is `--downgrade-check-time`.
-pub async fn end_downgrades(node: Arc<Node>, interval: Duration) {
+pub(crate) async fn end_downgrades(node: Arc<Node>, interval: Duration) {
     let mut stopping = node.watch_stopping();
     while tokio::time::timeout(interval, stopping.changed()).await.is_err() {
         let leads = node.status().leader == node.member_id;
@@ -100,7 +100,7 @@ pub async fn end_downgrades(node: Arc<Node>, interval: Duration) {
 }
 
 /// What all members report, including this one.
-pub async fn ask_members(node: &Node) -> Vec<Option<Report>> {
+pub(crate) async fn ask_members(node: &Node) -> Vec<Option<Report>> {
     let membership = node.membership();
     let ask = |member: &Member| {
         let (id, peer_urls, is_lockstep) = (member.id, member.peer_urls.clone(), membership.has_announced(member.id));
@@ -122,7 +122,7 @@ pub async fn ask_members(node: &Node) -> Vec<Option<Report>> {
 /// A member that has been away may know a cluster version that was lowered since. If it refused the new releases, it
 /// would never learn of that. So it refuses them only while it knows the newest version: after a linearizable read, and
 /// until it loses its leader.
-pub async fn refuse_older_peers(node: Arc<Node>, transport: Transport) {
+pub(crate) async fn refuse_older_peers(node: Arc<Node>, transport: Transport) {
     let (mut leader, mut membership) = (node.watch_leader(), node.watch_membership());
     let mut stopping = node.watch_stopping();
     loop {

@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use tracing::{info, warn};
 
-use crate::member::error::EtcdError;
-use crate::mvcc::read::Read;
-use crate::server::auth::caller::Caller;
-use crate::server::node::Node;
+use crate::auth::caller::Caller;
+use crate::node::Node;
 
 /// How much of the history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

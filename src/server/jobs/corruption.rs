@@ -7,19 +7,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::Membership;
+use lockstep_core::mvcc::read::{Error as StoreError, Read};
+use lockstep_core::mvcc::{HashKv, View, read_newest};
 use lockstep_proto::etcdserverpb::AlarmType;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use tracing::{info, warn};
 
-use crate::member::error::EtcdError;
-use crate::member::membership::Membership;
-use crate::mvcc::read::{Error as StoreError, Read};
-use crate::mvcc::{HashKv, View, read_newest};
-use crate::server::auth::caller::Caller;
-use crate::server::node::space::alarm_request;
-use crate::server::node::{Consistency, Node};
-use crate::server::peer::{HashError, PeerHash, Peers};
-use crate::server::pool::blocking::run_blocking;
+use crate::auth::caller::Caller;
+use crate::node::space::alarm_request;
+use crate::node::{Consistency, Node};
+use crate::peer::{HashError, PeerHash, Peers};
+use crate::pool::blocking::run_blocking;
 
 /// The hash of a peer, or why there is none.
 struct PeerAnswer {
@@ -109,7 +109,7 @@ pub(crate) async fn check_initially(
 }
 
 /// Compares the hashes of all members periodically, while this member is the leader. Runs until the member stops.
-pub async fn check_every(node: Arc<Node>, interval: Duration) {
+pub(crate) async fn check_every(node: Arc<Node>, interval: Duration) {
     let local = format!("{:x}", node.member_id);
     info!("local-member-id" = %local, interval = ?interval, "enabled corruption checking");
     let mut stopping = node.watch_stopping();
@@ -195,7 +195,7 @@ async fn check(node: &Arc<Node>) -> Result<(), String> {
 
 /// With the gate `CompactHashCheck`: compares the hashes that the members have kept of their last compactions,
 /// periodically and while this member is the leader. Runs until the member stops.
-pub async fn check_compactions(node: Arc<Node>, interval: Duration) {
+pub(crate) async fn check_compactions(node: Arc<Node>, interval: Duration) {
     let mut stopping = node.watch_stopping();
     // The revision of the last compaction whose hash was the same on all members.
     let mut checked = 0;

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::member::raft::Input;
 use tracing::info;
 
-use crate::member::raft::Input;
-use crate::server::node::Node;
-use crate::server::peer::Transport;
+use crate::node::Node;
+use crate::peer::Transport;
 
 /// How long the connections to other members may take. Later, the election timeout has passed anyway, or most members
 /// are down.
@@ -21,7 +21,13 @@ const TICKS_LEFT: u64 = 2;
 
 /// Advances the election timer as soon as this member is connected to a quorum, unless there is a leader. `tick` is
 /// the heartbeat interval.
-pub async fn advance(node: Arc<Node>, transport: Transport, tick: Duration, election_ticks: u64, is_enabled: bool) {
+pub(crate) async fn advance(
+    node: Arc<Node>,
+    transport: Transport,
+    tick: Duration,
+    election_ticks: u64,
+    is_enabled: bool,
+) {
     let connected = async {
         let mut is_announced = false;
         loop {

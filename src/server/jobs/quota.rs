@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb as pb;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use tracing::{info, warn};
 
-use crate::mvcc::read::Read;
-use crate::server::auth::caller::Caller;
-use crate::server::node::Node;
-use crate::server::node::space::alarm_request;
+use crate::auth::caller::Caller;
+use crate::node::Node;
+use crate::node::space::alarm_request;
 
 /// When the store has reached this percentage of its quota, the member warns.
 const WARN_PERCENT: u64 = 80;
@@ -23,7 +23,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Warns when the quota is nearly used up. With `heals` (`--quota-auto-heal`), the leader also compacts the store
 /// after a NOSPACE alarm, and then disarms the alarm.
-pub async fn look_after(node: Arc<Node>, heals: bool) {
+pub(crate) async fn look_after(node: Arc<Node>, heals: bool) {
     let Some(quota_bytes) = node.quota_bytes() else { return };
     let mut stopping = node.watch_stopping();
     let (mut warned, mut compacted) = (false, false);

@@ -5,13 +5,13 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::member::membership::generation::Generation;
+use lockstep_core::member::v2::expiry_request;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use tokio::time::{sleep, timeout};
 
-use crate::member::membership::generation::Generation;
-use crate::member::v2::expiry_request;
-use crate::server::node::Node;
-use crate::server::node::v2::now_ns;
+use crate::node::Node;
+use crate::node::v2::now_ns;
 
 /// The clock is read again after this time at the latest, because it may have been set. An entry that was lost is
 /// proposed again after the same time.
@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs until the member stops. Does nothing while no key has a TTL.
-pub async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>) {
     let (mut expiry, mut leader, mut stopping) = (node.v2.watch_expiry(), node.watch_leader(), node.watch_stopping());
     loop {
         let (next, leads) = (*expiry.borrow_and_update(), *leader.borrow_and_update() == node.member_id);

@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::generation::Generation;
+use lockstep_core::member::membership::version::Version;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use tracing::{info, warn};
 
-use crate::member::error::EtcdError;
-use crate::member::membership::Member;
-use crate::member::membership::generation::Generation;
-use crate::member::membership::version::Version;
-use crate::server::auth::caller::Caller;
-use crate::server::node::Node;
-use crate::server::peer::{self, Peers};
+use crate::auth::caller::Caller;
+use crate::node::Node;
+use crate::peer::{self, Peers};
 
 pub(super) const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
@@ -25,7 +25,7 @@ const PUBLISH_PATIENCE: Duration = Duration::from_secs(1);
 /// that it can apply. Returns when this member has applied the entry. Clients are not served before that. A proposal
 /// is lost if it is sent to a leader that has just lost its leadership, which is common while members join. So the
 /// proposal is repeated after a short time; a duplicate is harmless.
-pub async fn publish(node: &Node, name: &str, client_urls: &[String]) {
+pub(crate) async fn publish(node: &Node, name: &str, client_urls: &[String]) {
     let asks = node.membership().lacks_announcements(node.member_id);
     publish_as(node, name, client_urls, asks).await;
 }
@@ -34,7 +34,7 @@ pub async fn publish(node: &Node, name: &str, client_urls: &[String]) {
 /// member asks when it starts and its store lacks the generations of other members. This happens, for example, after
 /// an earlier release has run on that store, because such a release does not save generations. `asked_before` is how
 /// often other members had asked before this member last published.
-pub async fn publish_when_asked(node: Arc<Node>, name: String, client_urls: Vec<String>, mut asked_before: u64) {
+pub(crate) async fn publish_when_asked(node: Arc<Node>, name: String, client_urls: Vec<String>, mut asked_before: u64) {
     let mut membership = node.watch_membership();
     let mut stopping = node.watch_stopping();
     loop {
@@ -93,7 +93,7 @@ async fn publish_as(node: &Node, name: &str, client_urls: &[String], asks: bool)
 }
 
 /// Logs the cluster version when it is first known, and whenever it changes.
-pub async fn log_cluster_version(node: Arc<Node>) {
+pub(crate) async fn log_cluster_version(node: Arc<Node>) {
     let mut watch = node.watch_membership();
     let mut known: Option<String> = None;
     loop {

@@ -2,6 +2,8 @@
 
 use futures_util::future::{Either, ready};
 use http::HeaderMap;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb as pb;
 use lockstep_proto::method::Method;
 use prost::Message;
@@ -9,10 +11,8 @@ use tonic::Request;
 
 use super::Node;
 use super::users::Identifying;
-use crate::member::error::EtcdError;
-use crate::mvcc::read::Read;
-use crate::server::auth::caller::{Caller, Source};
-use crate::server::auth::denied::{deny, deny_message};
+use crate::auth::caller::{Caller, Source};
+use crate::auth::denied::{deny, deny_message};
 
 impl Node {
     pub(crate) fn header(&self, revision: i64) -> Option<pb::ResponseHeader> {

@@ -3,12 +3,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::member::apply::Change;
+use lockstep_core::member::apply::Change;
 
 /// The number of counters is 2 to the power of this. Leases share them, so that they need no memory of their own.
 const COUNTERS_BITS: u32 = 10;
 
-pub struct Attachments {
+pub(super) struct Attachments {
     of_leases: Vec<AtomicU64>,
     /// Counts the installed snapshots, which can change the keys of all leases.
     of_all: AtomicU64,
@@ -23,19 +23,19 @@ impl Default for Attachments {
 
 impl Attachments {
     /// Must be called before the puts are answered.
-    pub fn follow(&self, changes: &[Change]) {
+    pub(super) fn follow(&self, changes: &[Change]) {
         for kv in changes.iter().flat_map(|change| &change.events).filter(|kv| kv.lease != 0) {
             self.counter(kv.lease).fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Must be called when the store was replaced by that of a snapshot.
-    pub fn replace(&self) {
+    pub(super) fn replace(&self) {
         self.of_all.fetch_add(1, Ordering::Relaxed);
     }
 
     /// A number that is different if a key was attached to this lease since the last call.
-    pub fn count(&self, lease: i64) -> u64 {
+    pub(super) fn count(&self, lease: i64) -> u64 {
         self.counter(lease).load(Ordering::Relaxed) + self.of_all.load(Ordering::Relaxed)
     }
 

@@ -12,17 +12,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::lease::{Change, Counts, Effect, Keeper, Renewal, Settings, TimeToLive, min_ttl_s};
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::member::error::EtcdError;
-use crate::member::lease::{Change, Counts, Effect, Keeper, Renewal, Settings, TimeToLive, min_ttl_s};
-use crate::ports::clock::Instant;
-use crate::server::node::Node;
+use crate::node::Node;
 
 /// The leases of a member.
-pub struct Leases {
+pub(crate) struct Leases {
     /// The minimum TTL. If a client asks for a shorter TTL, the lease gets the minimum.
     pub min_ttl_s: i64,
     keeper: Mutex<Keeper>,
@@ -51,7 +51,7 @@ const LIST_LEASES: usize = 4_096;
 const OPEN: i64 = i64::MIN;
 
 impl Leases {
-    pub fn new(election_ms: u64, heartbeat_ms: u64) -> Leases {
+    pub(crate) fn new(election_ms: u64, heartbeat_ms: u64) -> Leases {
         Leases {
             min_ttl_s: min_ttl_s(election_ms / heartbeat_ms.max(1), heartbeat_ms),
             keeper: Mutex::new(Keeper::new(Settings::new(election_ms))),
@@ -61,7 +61,7 @@ impl Leases {
     }
 
     /// Passes changes of leases to the keeper. Called by the apply thread.
-    pub fn changed(&self, now: Instant, changes: &[Change]) {
+    pub(crate) fn changed(&self, now: Instant, changes: &[Change]) {
         if changes.is_empty() {
             return;
         }
@@ -79,13 +79,13 @@ impl Leases {
 
     /// The number of leases, and counters of grants, renewals, revocations and expiries since the process started.
     /// For the metrics.
-    pub fn counts(&self) -> (usize, Counts) {
+    pub(crate) fn counts(&self) -> (usize, Counts) {
         let keeper = self.keeper.lock();
         (keeper.len(), keeper.counts())
     }
 
     /// The ids of all leases. On the leader they are ordered by expiry time, on other members by id.
-    pub fn list(&self) -> Vec<i64> {
+    pub(crate) fn list(&self) -> Vec<i64> {
         let mut all = Vec::new();
         loop {
             let after = all.last().map(|(_, id)| *id);
@@ -179,7 +179,7 @@ impl Node {
 }
 
 /// Drives the keeper until the member stops.
-pub fn run(node: Arc<Node>) {
+pub(crate) fn run(node: Arc<Node>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     // Building this runtime cannot fail, because it has only timers, and opens no file or socket.
     runtime.expect("a runtime without sockets").block_on(keep(node));

@@ -15,29 +15,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use lockstep_core::member::apply::{self, Reply, Response};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
+use lockstep_core::mvcc::View;
+use lockstep_core::ports::clock::{Clock, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::threads::{Mailbox, RealClock};
-use crate::member::apply::{self, Reply, Response};
-use crate::member::error::EtcdError;
-use crate::member::raft::{Input, Proposal, ReadRequest};
-use crate::mvcc::View;
-use crate::ports::clock::{Clock, Instant};
-use crate::server::pool::workers::Workers;
+use crate::pool::workers::Workers;
 
 /// The number of low bits in a request's id that contain the number of its registry.
 const REGISTRY_BITS: u32 = 6;
-pub const MAX_REGISTRIES: usize = 1 << REGISTRY_BITS;
+pub(crate) const MAX_REGISTRIES: usize = 1 << REGISTRY_BITS;
 
-pub type Result<T> = std::result::Result<T, EtcdError>;
+pub(crate) type Result<T> = std::result::Result<T, EtcdError>;
 
 thread_local! {
     static HERE: RefCell<Option<Arc<Registry>>> = const { RefCell::new(None) };
 }
 
 /// The requests of one thread that wait for an answer from the member.
-pub struct Registry {
+pub(crate) struct Registry {
     number: u64,
     next: AtomicU64,
     requests: Waiting<Response>,
@@ -63,14 +63,14 @@ struct Entry<T> {
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A batch of answers to requests of one registry.
-pub enum Answers {
+pub(crate) enum Answers {
     Replies(Vec<Reply>),
     Reads { ids: Vec<u64>, granted: Granted },
 }
 
 /// The answer to a linearizable read.
 #[derive(Clone)]
-pub struct Granted {
+pub(crate) struct Granted {
     /// A view that is new enough for the read.
     pub view: Arc<View>,
     /// The term that this member leads, or `None` if it is not the leader. The leadership was confirmed by a
@@ -79,16 +79,16 @@ pub struct Granted {
 }
 
 /// The receiving end of the channel for a registry's answers. The caller must pass it to [`Registry::run`].
-pub struct Inbox(mpsc::UnboundedReceiver<Answers>);
+pub(crate) struct Inbox(mpsc::UnboundedReceiver<Answers>);
 
 impl Registry {
     /// Creates the registry that is shared by all threads without a registry of their own.
-    pub fn outside(mailbox: Mailbox, clock: RealClock) -> Arc<Registry> {
+    pub(crate) fn outside(mailbox: Mailbox, clock: RealClock) -> Arc<Registry> {
         Arc::new(Registry::new(0, mailbox, clock, None))
     }
 
     /// Creates the registry of a thread that serves clients. The numbers of these registries start at 1.
-    pub fn of_worker(number: usize, mailbox: Mailbox, clock: RealClock) -> (Arc<Registry>, Inbox) {
+    pub(crate) fn of_worker(number: usize, mailbox: Mailbox, clock: RealClock) -> (Arc<Registry>, Inbox) {
         assert!((1..MAX_REGISTRIES).contains(&number), "a registry's number fits its bits");
         let (answers, inbox) = mpsc::unbounded_channel();
         (Arc::new(Registry::new(number as u64, mailbox, clock, Some(answers))), Inbox(inbox))
@@ -114,13 +114,13 @@ impl Registry {
     }
 
     /// The registry of the calling thread, if it has its own.
-    pub fn here() -> Option<Arc<Registry>> {
+    pub(crate) fn here() -> Option<Arc<Registry>> {
         HERE.with_borrow(Clone::clone)
     }
 
     /// Makes this the registry of the calling thread, and passes on requests and answers until the runtime shuts
     /// down.
-    pub async fn run(self: Arc<Registry>, mut inbox: Inbox) {
+    pub(crate) async fn run(self: Arc<Registry>, mut inbox: Inbox) {
         HERE.set(Some(self.clone()));
         let mut expiry = tokio::time::interval(EXPIRY_INTERVAL);
         expiry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -142,29 +142,29 @@ impl Registry {
 
     /// Returns a new request id. Its low bits are the number of this registry. Its other bits count up from `first`,
     /// which is different for each member and each boot.
-    pub fn next_id(&self, first: u64) -> u64 {
+    pub(crate) fn next_id(&self, first: u64) -> u64 {
         let count = self.next.fetch_add(1, Ordering::Relaxed);
         (first.wrapping_add(count) << REGISTRY_BITS) | self.number
     }
 
-    pub fn number(&self) -> usize {
+    pub(crate) fn number(&self) -> usize {
         self.number as usize
     }
 
     /// The number of the registry that created this id.
-    pub fn of_id(id: u64) -> usize {
+    pub(crate) fn of_id(id: u64) -> usize {
         (id & (MAX_REGISTRIES as u64 - 1)) as usize
     }
 
     /// Submits a proposal, and waits until it is applied or the time `until` has passed.
-    pub async fn propose(&self, id: u64, proposal: Proposal, until: Instant) -> Result<Response> {
+    pub(crate) async fn propose(&self, id: u64, proposal: Proposal, until: Instant) -> Result<Response> {
         let wait = Wait::new(&self.requests, id, until);
         self.submit(Input::Propose(proposal));
         self.wait(wait).await
     }
 
     /// Submits a membership change, and waits until it is applied or has expired.
-    pub async fn propose_conf_change(&self, id: u64, change: Proposal) -> Result<Response> {
+    pub(crate) async fn propose_conf_change(&self, id: u64, change: Proposal) -> Result<Response> {
         let wait = Wait::new(&self.requests, id, change.expires);
         self.submit(Input::ProposeConfChange(change));
         self.wait(wait).await
@@ -172,7 +172,7 @@ impl Registry {
 
     /// Sends a request directly to the apply thread, without a log entry. Waits until it is answered or the time
     /// `expires` has passed.
-    pub async fn ask(&self, id: u64, input: apply::Input, expires: Instant) -> Result<Response> {
+    pub(crate) async fn ask(&self, id: u64, input: apply::Input, expires: Instant) -> Result<Response> {
         let wait = Wait::new(&self.requests, id, expires);
         self.mailbox.apply(input);
         self.wait(wait).await
@@ -180,26 +180,26 @@ impl Registry {
 
     /// Submits a linearizable read, and waits until there is a view that is new enough for it, or the read has
     /// expired.
-    pub async fn read(&self, read: ReadRequest) -> Result<Granted> {
+    pub(crate) async fn read(&self, read: ReadRequest) -> Result<Granted> {
         let wait = Wait::new(&self.reads, read.id, read.expires);
         self.submit(Input::Read(read));
         self.wait(wait).await
     }
 
     /// Passes answers to the requests that wait for them. Called by the member's threads.
-    pub fn answer(&self, answers: Answers) {
+    pub(crate) fn answer(&self, answers: Answers) {
         match &self.answers {
             Some(worker) => drop(worker.send(answers)),
             None => self.complete(answers),
         }
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.requests.lock().is_empty() && self.reads.lock().is_empty()
     }
 
     /// Ends all waiting requests with [`EtcdError::Stopped`].
-    pub fn cancel_all(&self) {
+    pub(crate) fn cancel_all(&self) {
         self.requests.lock().clear();
         self.reads.lock().clear();
     }
@@ -294,7 +294,7 @@ impl<T> Drop for Wait<'_, T> {
 }
 
 /// Groups answers by the number of the registry whose requests wait for them.
-pub struct Sorted<T>(BTreeMap<usize, Vec<T>>);
+pub(crate) struct Sorted<T>(BTreeMap<usize, Vec<T>>);
 
 impl<T> Default for Sorted<T> {
     fn default() -> Sorted<T> {
@@ -303,11 +303,11 @@ impl<T> Default for Sorted<T> {
 }
 
 impl<T> Sorted<T> {
-    pub fn push(&mut self, registry: usize, item: T) {
+    pub(crate) fn push(&mut self, registry: usize, item: T) {
         self.0.entry(registry).or_default().push(item);
     }
 
-    pub fn drain(&mut self) -> impl Iterator<Item = (usize, Vec<T>)> + use<T> {
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = (usize, Vec<T>)> + use<T> {
         std::mem::take(&mut self.0).into_iter()
     }
 }

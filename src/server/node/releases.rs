@@ -10,15 +10,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::interop::release::Release;
+use lockstep_core::member::auth::Auth;
+use lockstep_core::member::membership::generation::Generation;
+use lockstep_core::member::membership::{Member, Membership};
 use parking_lot::Mutex;
 use tracing::warn;
 
 use super::Node;
-use crate::interop::release::Release;
-use crate::member::auth::Auth;
-use crate::member::membership::generation::Generation;
-use crate::member::membership::{Member, Membership};
-use crate::server::peer::{self, Peers};
+use crate::peer::{self, Peers};
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two looks at the members that have not announced anything.
@@ -35,7 +35,7 @@ enum Program {
 /// What each member ran when it last answered. A member that does not answer is most likely stopped for a short time,
 /// and users can still be changed.
 #[derive(Debug, Default)]
-pub struct Programs(Mutex<BTreeMap<u64, Program>>);
+pub(crate) struct Programs(Mutex<BTreeMap<u64, Program>>);
 
 /// Checks that every member can apply changes of users, and decides about permissions as this one does. The error
 /// names the others.
@@ -76,7 +76,7 @@ pub(crate) async fn check_knows_users(node: &Node) -> Result<(), String> {
 }
 
 /// Whether every member can decode txns that are nested more deeply than
-/// [`MAX_TXN_DEPTH`](crate::member::check::MAX_TXN_DEPTH).
+/// [`MAX_TXN_DEPTH`](lockstep_core::member::check::MAX_TXN_DEPTH).
 pub(crate) async fn all_decode_nested_txns(node: &Node) -> bool {
     let asked = ask_programs(node, Generation::NestedTxns).await;
     asked.iter().all(|(_, program)| matches!(program, Some(Program::Etcd(_))))
@@ -102,7 +102,7 @@ async fn ask_programs(node: &Node, generation: Generation) -> Vec<(Member, Optio
 
 /// Learns what the started members run before a client's request depends on it, and warns if authentication gets
 /// enabled while an etcd decides differently about permissions. Runs until the member stops.
-pub async fn look_after(node: Arc<Node>) {
+pub(crate) async fn look_after(node: Arc<Node>) {
     let mut stopping = node.watch_stopping();
     let mut was_enabled = node.auth().is_enabled();
     loop {

@@ -9,22 +9,22 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use lockstep_core::interop::ReadAt;
+use lockstep_core::interop::store::{Error, Export, For};
+use lockstep_core::interop::v2_store::V2Store;
+use lockstep_core::member::boot::SNAP_DIR;
+use lockstep_core::member::raft::SnapshotMeta;
+use lockstep_core::member::snapshot;
+use lockstep_core::mvcc::read::{Error as StoreError, Read};
+use lockstep_core::mvcc::{self, Backend, Store, View};
+use lockstep_core::ports::disk::{Disk, DiskFile, Open, read_with_retry};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use super::Node;
-use crate::interop::ReadAt;
-use crate::interop::store::{Error, Export, For};
-use crate::interop::v2_store::V2Store;
-use crate::member::boot::SNAP_DIR;
-use crate::member::raft::SnapshotMeta;
-use crate::member::snapshot;
-use crate::mvcc::read::{Error as StoreError, Read};
-use crate::mvcc::{self, Backend, Store, View};
-use crate::ports::disk::{Disk, DiskFile, Open, read_with_retry};
-use crate::server::peer::Chunks;
-use crate::server::telemetry::metrics::METRICS;
+use crate::peer::Chunks;
+use crate::telemetry::metrics::METRICS;
 
 /// The size of a chunk of a snapshot that is being sent.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -236,7 +236,7 @@ impl Write for ToChunks {
 
 /// Prepares an export of the store for a client or a backup. If a compaction has meanwhile removed something that
 /// the view needs, the export is prepared again from a newer view.
-pub fn export(node: &Node) -> Result<Export, Error> {
+pub(crate) fn export(node: &Node) -> Result<Export, Error> {
     let mut view = node.local_view();
     loop {
         match Export::new(view.clone(), For::Restore) {

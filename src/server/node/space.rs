@@ -6,17 +6,17 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
+use lockstep_core::member::apply::command::Command;
+use lockstep_core::member::apply::{Input as ApplyInput, Response, alarm};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::ports::clock::Instant;
+use lockstep_host::golang::human_bytes;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{self as pb, AlarmMember, AlarmType, InternalRaftRequest};
 use tracing::{info, warn};
 
 use super::Node;
-use crate::golang::human_bytes;
-use crate::member::apply::command::Command;
-use crate::member::apply::{Input as ApplyInput, Response, alarm};
-use crate::member::error::EtcdError;
-use crate::ports::clock::Instant;
-use crate::server::auth::caller::Caller;
+use crate::auth::caller::Caller;
 
 /// The quota if `--quota-backend-bytes` is 0.
 const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
@@ -26,7 +26,7 @@ const MAX_QUOTA_BYTES: i64 = 8 << 30;
 const DEFRAGMENTED_PERCENT: u64 = 160;
 
 /// The quota in effect for a value of `--quota-backend-bytes`. A negative value means no quota.
-pub fn quota(flag: i64) -> Option<u64> {
+pub(crate) fn quota(flag: i64) -> Option<u64> {
     match flag {
         0 => Some(DEFAULT_QUOTA_BYTES as u64),
         flag => u64::try_from(flag).ok(),
@@ -35,11 +35,11 @@ pub fn quota(flag: i64) -> Option<u64> {
 
 /// The quota as `Status` and the metric `etcd_server_quota_backend_bytes` report it. Without a quota, they report
 /// the flag's negative value.
-pub fn reported_quota(flag: i64) -> i64 {
+pub(crate) fn reported_quota(flag: i64) -> i64 {
     if flag == 0 { DEFAULT_QUOTA_BYTES } else { flag }
 }
 
-pub fn log_quota(flag: i64) {
+pub(crate) fn log_quota(flag: i64) {
     let name = "v3-applier";
     match flag {
         ..0 => info!("quota-name" = name, "quota-size-bytes" = flag, "disabled backend quota"),

@@ -1,23 +1,23 @@
-//! Finds out who sends a request, and whether that user may do it. `src/member/auth/` has the rules.
+//! Finds out who sends a request, and whether that user may do it. `src/core/member/auth/` has the rules.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, Ready, ready};
+use lockstep_core::member::apply::Response as Applied;
+use lockstep_core::member::auth::{Auth, Identity};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use prost::Message;
 
 use super::Node;
-use crate::member::apply::Response as Applied;
-use crate::member::auth::{Auth, Identity};
-use crate::member::error::EtcdError;
-use crate::ports::clock::Instant;
-use crate::server::auth::caller::{Caller, Source};
-use crate::server::auth::denied;
-use crate::server::auth::users::{Proof, certified, name_in_certificate, token};
+use crate::auth::caller::{Caller, Source};
+use crate::auth::denied;
+use crate::auth::users::{Proof, certified, name_in_certificate, token};
 
 /// The result of [`Node::identify`], which is nearly always known at once.
-pub type Identifying<'a> = Either<Ready<Result<Caller, EtcdError>>, BoxFuture<'a, Result<Caller, EtcdError>>>;
+pub(crate) type Identifying<'a> = Either<Ready<Result<Caller, EtcdError>>, BoxFuture<'a, Result<Caller, EtcdError>>>;
 
 impl Node {
     pub fn auth(&self) -> Arc<Auth> {

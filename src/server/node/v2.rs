@@ -1,4 +1,4 @@
-//! Requests and watches of the v2 API, between the pages in `http/v2/` and the apply thread, which has the tree.
+//! Requests and watches of the v2 API, between the pages in `src/server/v2/` and the apply thread, which has the tree.
 //!
 //! Writes go through the log. Reads ask the apply thread, those with `quorum` after a read-index round. The apply
 //! thread passes the events of each watcher to a queue of limited length. A client that does not read its stream so
@@ -11,24 +11,24 @@ use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::Stream;
+use lockstep_core::member::apply::v2::{News, Question};
+use lockstep_core::member::apply::{Input, Response};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::generation::Generation;
+use lockstep_core::member::v2::{Answer, Code, Counts, Error, Event, Watch};
 use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest, V2Request};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::Node;
-use crate::member::apply::v2::{News, Question};
-use crate::member::apply::{Input, Response};
-use crate::member::error::EtcdError;
-use crate::member::membership::generation::Generation;
-use crate::member::v2::{Answer, Code, Counts, Error, Event, Watch};
-use crate::server::auth::caller::Caller;
-use crate::server::connection::limits::Account;
+use crate::auth::caller::Caller;
+use crate::connection::limits::Account;
 
 /// The number of events that may wait for a client, as in etcd.
 const QUEUE: usize = 100;
 
 /// The watchers of this member's clients, and what the apply thread has reported last.
-pub struct V2 {
+pub(crate) struct V2 {
     queues: Mutex<HashMap<u64, Queue>>,
     next_expiry: watch::Sender<Option<i64>>,
     counts: Mutex<Counts>,
@@ -102,17 +102,17 @@ impl Default for V2 {
 }
 
 impl V2 {
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         *self.counts.lock()
     }
 
     /// The time at which the next key expires, in nanoseconds of Unix time.
-    pub fn watch_expiry(&self) -> watch::Receiver<Option<i64>> {
+    pub(crate) fn watch_expiry(&self) -> watch::Receiver<Option<i64>> {
         self.next_expiry.subscribe()
     }
 
     /// Ends all watches.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         for (_, queue) in self.queues.lock().drain() {
             let _ = queue.events.try_send(None);
         }
@@ -138,11 +138,11 @@ fn event_bytes(event: &Event) -> usize {
 }
 
 /// The current time, in nanoseconds of Unix time.
-pub fn now_ns() -> i64 {
+pub(crate) fn now_ns() -> i64 {
     unix_ns(SystemTime::now())
 }
 
-pub fn unix_ns(time: SystemTime) -> i64 {
+pub(crate) fn unix_ns(time: SystemTime) -> i64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64)
 }
 

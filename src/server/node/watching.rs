@@ -16,6 +16,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
+use lockstep_core::member::apply::Change;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::watch::{Effect, Input, Options, Response, StreamId, Totals, Watchers, What};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Read;
+use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_proto::etcdserverpb::WatchRequest;
 use parking_lot::Mutex;
 use rand_chacha::ChaCha8Rng;
@@ -24,14 +30,8 @@ use tokio::sync::{Notify, mpsc};
 
 use super::registry::{MAX_REGISTRIES, Registry};
 use super::threads::RealClock;
-use crate::member::apply::Change;
-use crate::member::error::EtcdError;
-use crate::member::watch::{Effect, Input, Options, Response, StreamId, Totals, Watchers, What};
-use crate::mvcc::View;
-use crate::mvcc::read::Read;
-use crate::ports::clock::{Clock, Instant};
-use crate::server::node::Node;
-use crate::server::pool::workers::Workers;
+use crate::node::Node;
+use crate::pool::workers::Workers;
 
 /// The settings that the [`Watching`]s of all threads share.
 #[derive(Clone, Copy, Debug)]

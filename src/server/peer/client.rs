@@ -12,14 +12,14 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use lockstep_host::net::dialer::Dialer;
+use lockstep_host::net::http1::{self, Connection};
 use serde::Deserialize;
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::conn::{PeerUrl, connect, request};
 use super::identity::{X_ETCD_CLUSTER_ID, parse_hex, text};
-use crate::net::dialer::Dialer;
-use crate::net::http1::{self, Connection};
 
 /// The size limit of the responses that `read_body` reads.
 const MAX_ANSWER_BYTES: usize = 1024 * 1024;
@@ -196,7 +196,7 @@ pub(super) enum RequestError {
 }
 
 impl RequestError {
-    pub fn refused(status: StatusCode, body: &[u8]) -> RequestError {
+    pub(super) fn refused(status: StatusCode, body: &[u8]) -> RequestError {
         const SHOWN: usize = 256;
         let body = String::from_utf8_lossy(&body[..body.len().min(SHOWN)]).trim_end().to_owned();
         match status {
@@ -214,18 +214,18 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub async fn open(dialer: &Dialer, url: &PeerUrl) -> Result<Link, RequestError> {
+    pub(super) async fn open(dialer: &Dialer, url: &PeerUrl) -> Result<Link, RequestError> {
         Ok(Link { host: url.host(), connection: Connection::new(connect(dialer, url).await?).await? })
     }
 
     /// Waits until the last request has ended, and returns whether another one can be sent. Returns false if the
     /// peer has closed the connection.
-    pub async fn is_usable(&mut self) -> bool {
+    pub(super) async fn is_usable(&mut self) -> bool {
         self.connection.is_usable().await
     }
 
     /// Sends one request, and waits for the status and the headers of its response.
-    pub async fn send(
+    pub(super) async fn send(
         &mut self,
         method: Method,
         path: &str,

@@ -1,5 +1,5 @@
-//! Connections between members: parses the URL of a peer, and dials the peer. The sockets come from [`crate::net`]. All
-//! other files under `peer/` dial through `connect`.
+//! Connections between members: parses the URL of a peer, and dials the peer. The sockets come from
+//! [`lockstep_host::net`]. All other files under `peer/` dial through `connect`.
 
 use std::fmt;
 use std::io;
@@ -7,11 +7,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Method, Request};
+use lockstep_host::net::dialer::{Address, Dialer, Socket};
+use lockstep_host::net::limited::Limited;
+use lockstep_host::net::tls::Protocol;
 use tokio::time::timeout;
-
-use crate::net::dialer::{Address, Dialer, Socket};
-use crate::net::limited::Limited;
-use crate::net::tls::Protocol;
 
 /// The default time after which a connection is closed if its peer accepts no data.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(5);

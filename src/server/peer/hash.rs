@@ -10,6 +10,8 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
+use lockstep_core::member::membership::Member;
+use lockstep_host::net::dialer::Dialer;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -19,8 +21,6 @@ use super::conn::PeerUrl;
 use super::http::{Answer, collect};
 use super::identity::{Incompatible, X_ETCD_CLUSTER_ID, hex_value, text};
 use super::own::{Peers, check_cluster};
-use crate::member::membership::Member;
-use crate::net::dialer::Dialer;
 
 pub(super) const PATH: &str = "/members/hashkv";
 const MAX_REQUEST_BYTES: usize = 4 * 1024;
@@ -106,7 +106,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
 
 impl Peers<'_> {
     /// Asks a member for its hash. Tries its URLs one after the other, and returns the first hash that is its own.
-    pub async fn hash_kv(self, member: &Member, revision: i64, limit: Duration) -> Result<PeerHash, HashError> {
+    pub(crate) async fn hash_kv(self, member: &Member, revision: i64, limit: Duration) -> Result<PeerHash, HashError> {
         first_hash(self.dialer, Some((self.cluster_id, member.id)), &member.peer_urls, revision, limit).await
     }
 }

@@ -21,6 +21,8 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use lockstep_host::net::acceptor::{Accepted, Acceptor, TLS_CLIENT, TLS_HANDSHAKE};
+use lockstep_host::net::limited::Limited;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -33,9 +35,7 @@ use super::identity::{
 use super::outbox::{StreamBody, StreamKind};
 use super::snapshot::{self, Failure};
 use super::{READ_TIMEOUT, Refusal, Shared, client, hash, lease, probe, promote};
-use crate::net::acceptor::{Accepted, Acceptor, TLS_CLIENT, TLS_HANDSHAKE};
-use crate::net::limited::Limited;
-use crate::server::wire::date;
+use crate::wire::date;
 
 /// A joining etcd asks here whether a downgrade is enabled. If so, it joins only while the cluster version is still one
 /// above its own release, and then stops when it learns that version. If not, it joins once the version is lowered to

@@ -2,11 +2,10 @@
 //! sockets nor clocks.
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
-
+use lockstep_core::member::membership::version::Version;
 use parking_lot::RwLock;
 
 use super::Config;
-use crate::member::membership::version::Version;
 
 pub(super) const X_SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
 pub(super) const X_SERVER_VERSION: HeaderName = HeaderName::from_static("x-server-version");
@@ -52,7 +51,7 @@ pub(super) enum Incompatible {
 }
 
 impl Identity {
-    pub fn new(config: &Config) -> Identity {
+    pub(super) fn new(config: &Config) -> Identity {
         Identity {
             member_id: config.member_id,
             cluster_id: config.cluster_id,
@@ -64,7 +63,7 @@ impl Identity {
     }
 
     /// Replaces the oldest release of a peer that this member accepts. Returns whether it has changed.
-    pub fn set_oldest(&self, version: Version) -> bool {
+    pub(super) fn set_oldest(&self, version: Version) -> bool {
         let mut oldest = self.oldest.write();
         let changed = oldest.version != version;
         if changed {
@@ -74,16 +73,16 @@ impl Identity {
     }
 
     /// The member's id as it appears in the log and on the wire.
-    pub fn member(&self) -> String {
+    pub(super) fn member(&self) -> String {
         hex(self.member_id)
     }
 
-    pub fn cluster(&self) -> HeaderValue {
+    pub(super) fn cluster(&self) -> HeaderValue {
         hex_value(self.cluster_id)
     }
 
     /// The headers of requests that carry a raft message or open a stream.
-    pub fn headers(&self) -> HeaderMap {
+    pub(super) fn headers(&self) -> HeaderMap {
         let mut headers = HeaderMap::with_capacity(8);
         headers.insert(X_SERVER_FROM, hex_value(self.member_id));
         headers.insert(X_SERVER_VERSION, self.server_version.clone());
@@ -95,14 +94,14 @@ impl Identity {
         headers
     }
 
-    pub fn accepts(&self, release: Version) -> bool {
+    pub(super) fn accepts(&self, release: Version) -> bool {
         release >= self.oldest.read().version
     }
 
     /// Decides whether to accept a peer, by etcd's rule. The peer must run at least the oldest version that this
     /// member accepts, this member must run at least the oldest version that the peer accepts, and both must belong
     /// to the same cluster.
-    pub fn check(&self, headers: &HeaderMap) -> Result<(), Incompatible> {
+    pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Incompatible> {
         let remote_min = release(headers, &X_MIN_CLUSTER_VERSION);
         match (release(headers, &X_SERVER_VERSION), remote_min) {
             (Some(remote), Some(remote_min)) if self.accepts(remote) && remote_min <= self.version => {}

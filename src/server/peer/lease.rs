@@ -15,6 +15,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
+use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
@@ -29,7 +30,6 @@ use super::client::{Link, RequestError, read_body_up_to, within};
 use super::conn::PeerUrl;
 use super::http::{Answer, BodyError, collect};
 use super::own::Peers;
-use crate::net::dialer::Dialer;
 
 pub(super) const RENEW_PATH: &str = "/leases";
 pub(super) const INTERNAL_PATH: &str = "/leases/internal";

@@ -50,6 +50,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use lockstep_core::member::membership::version::Version;
+pub use lockstep_host::net::acceptor::Acceptor as Listener;
+use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::raftpb::{Message, MessageType};
 use parking_lot::RwLock;
 use tokio::runtime::Handle;
@@ -61,19 +64,15 @@ pub use self::client::{
 };
 pub use self::conn::{PeerUrl, UrlError};
 pub use self::hash::{HashError, HashFuture, PeerHash, get_hash_kv};
+use self::identity::{Identity, hex};
 pub use self::lease::{LeaseAnswer, LeaseClient, LeaseError, LeaseFuture, LeaseQuestion};
 pub(crate) use self::own::Peers;
 pub use self::promote::{PromoteAnswer, PromoteFuture, promote};
 pub(crate) use self::promote::{has_caught_up, promote_as};
 pub use self::remote::{Latency, PeerReport, PeerStats};
+use self::remote::{Remote, Sent};
 pub use self::snapshot::{Chunks, Taking, V2StoreFuture};
 pub use self::snapshot_metrics::TransferReport;
-pub use crate::net::acceptor::Acceptor as Listener;
-
-use self::identity::{Identity, hex};
-use self::remote::{Remote, Sent};
-use crate::member::membership::version::Version;
-use crate::net::dialer::Dialer;
 
 /// The default of [`Timeouts::read`]. This is also the time limit for raft messages by POST and for other small
 /// requests to a peer.
@@ -118,7 +117,7 @@ pub struct Config {
 }
 
 /// The default limit for a message from a peer. etcd accepts 512 MiB. Here, 64 MiB are enough for the largest log
-/// entry ([`MAX_DATA_BYTES`](crate::wal::MAX_DATA_BYTES)), and a message with several entries is much smaller.
+/// entry ([`MAX_DATA_BYTES`](lockstep_core::wal::MAX_DATA_BYTES)), and a message with several entries is much smaller.
 pub const DEFAULT_MAX_MESSAGE_BYTES: usize = 64 * 1024 * 1024;
 
 /// The transport's callbacks into the member. They are called on tokio's threads, so they must not block.

@@ -44,10 +44,10 @@ pub(super) enum StreamKind {
 }
 
 impl StreamKind {
-    pub const ALL: [StreamKind; 2] = [StreamKind::MsgApp, StreamKind::Message];
+    pub(super) const ALL: [StreamKind; 2] = [StreamKind::MsgApp, StreamKind::Message];
 
     /// The stream's name in the URL.
-    pub fn path(self) -> &'static str {
+    pub(super) fn path(self) -> &'static str {
         match self {
             StreamKind::MsgApp => "msgapp",
             StreamKind::Message => "message",
@@ -55,7 +55,7 @@ impl StreamKind {
     }
 
     /// The stream's name in the log.
-    pub fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             StreamKind::MsgApp => "stream MsgApp v2",
             StreamKind::Message => "stream Message",
@@ -99,7 +99,7 @@ struct Attached {
 
 impl Outbox {
     /// Queues a message, which is sent after the next call of [`Outbox::wake`].
-    pub fn push(&self, message: &mut Message) -> Pushed {
+    pub(super) fn push(&self, message: &mut Message) -> Pushed {
         let bytes = weight(message);
         let mut state = self.state.lock();
         if !state.attached {
@@ -114,7 +114,7 @@ impl Outbox {
     }
 
     /// Wakes the task of the connection if the queue contains messages.
-    pub fn wake(&self) {
+    pub(super) fn wake(&self) {
         let waker = {
             let mut state = self.state.lock();
             if state.queue.is_empty() { None } else { state.waker.take() }
@@ -125,7 +125,7 @@ impl Outbox {
     }
 
     /// Calls `act` if no connection is attached. None can be attached before `act` returns.
-    pub fn if_detached(&self, act: impl FnOnce()) {
+    pub(super) fn if_detached(&self, act: impl FnOnce()) {
         let state = self.state.lock();
         if !state.attached {
             act();
@@ -133,7 +133,7 @@ impl Outbox {
     }
 
     /// Ends the connection, if there is one.
-    pub fn close(&self) {
+    pub(super) fn close(&self) {
         let waker = self.state.lock().reset();
         if let Some(waker) = waker {
             waker.wake();
@@ -211,7 +211,7 @@ pub(super) struct StreamBody {
 
 impl StreamBody {
     /// Attaches a connection to the peer's queue.
-    pub fn attach(shared: Arc<Shared>, peer: Arc<Remote>, kind: StreamKind) -> StreamBody {
+    pub(super) fn attach(shared: Arc<Shared>, peer: Arc<Remote>, kind: StreamKind) -> StreamBody {
         let Attached { generation, replaced, lost } = peer.outbox(kind).attach();
         let (local, remote) = (shared.identity.member(), peer.hex());
         if replaced {
@@ -239,7 +239,7 @@ impl StreamBody {
     }
 
     /// Returns the bytes of the next write, or `None` when the connection was replaced or the peer removed.
-    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
+    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
         if self.batch.is_empty() {
             let taken = self.peer.outbox(self.kind).poll_take(self.generation, &mut self.batch, cx);
             if taken == Poll::Ready(false) {

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::HeaderMap;
+use lockstep_host::net::dialer::Dialer;
 use tracing::warn;
 
 use super::client::{ClusterError, RequestError, Versions, get, get_version};
 use super::conn::PeerUrl;
 use super::identity::{X_ETCD_CLUSTER_ID, parse_hex, text};
-use crate::net::dialer::Dialer;
 
 /// How a member reaches the other members of its cluster.
 #[derive(Clone, Copy)]
@@ -25,7 +25,7 @@ pub(crate) struct Peers<'a> {
 impl Peers<'_> {
     /// Those of a member's URLs at which something answers that does not belong to another cluster. The log
     /// says for the others that this member has failed to get `what`.
-    pub async fn urls(self, urls: &[String], what: &str, limit: Duration) -> Vec<String> {
+    pub(crate) async fn urls(self, urls: &[String], what: &str, limit: Duration) -> Vec<String> {
         let checks = join_all(urls.iter().map(|url| self.check(url, limit))).await;
         let kept = urls.iter().zip(checks).filter_map(|(url, check)| match check {
             Ok(()) => Some(url.clone()),
@@ -38,7 +38,7 @@ impl Peers<'_> {
     }
 
     /// Asks the member with these peer URLs for its versions.
-    pub async fn version(self, urls: &[String], limit: Duration) -> Result<Versions, ClusterError> {
+    pub(crate) async fn version(self, urls: &[String], limit: Duration) -> Result<Versions, ClusterError> {
         match self.urls(urls, "the version", limit).await {
             own if own.is_empty() => {
                 let last = "no member of this cluster answers".to_owned();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use lockstep_core::calendar::Civil;
 use serde::Deserialize;
 use tokio::time::sleep;
 use tracing::warn;
@@ -12,7 +13,6 @@ use tracing::warn;
 use super::client::{RequestError, get};
 use super::remote::Remote;
 use super::{READ_TIMEOUT, Shared};
-use crate::calendar::Civil;
 
 /// The interval of the probes, as in etcd.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);

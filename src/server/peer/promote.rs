@@ -13,12 +13,12 @@ use std::time::Duration;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
+use lockstep_host::net::dialer::Dialer;
 
 use super::Shared;
 use super::client::{RequestError, get, post};
 use super::conn::PeerUrl;
 use super::http::{Answer, only, with_cluster_id};
-use crate::net::dialer::Dialer;
 
 pub(super) const PREFIX: &str = "/members/promote/";
 pub(super) const PROGRESS_PREFIX: &str = "/members/caught-up/";
@@ -92,7 +92,7 @@ pub(super) async fn serve_progress(shared: &Arc<Shared>, request: Request<Incomi
 }
 
 /// Asks the leader, which has these peer URLs, whether a learner has caught up.
-pub async fn has_caught_up(dialer: &Dialer, urls: &[String], id: u64, limit: Duration) -> Result<bool, String> {
+pub(crate) async fn has_caught_up(dialer: &Dialer, urls: &[String], id: u64, limit: Duration) -> Result<bool, String> {
     let mut last = NO_URL.to_owned();
     for url in urls {
         let Ok(parsed) = url.parse::<PeerUrl>() else { continue };
@@ -112,7 +112,7 @@ pub async fn promote(dialer: &Dialer, urls: &[String], id: u64, limit: Duration)
 
 /// Asks the member with these peer URLs to promote a learner, for the client that has sent `token`. Tries the URLs one
 /// after the other, and returns the first answer that is not a failure.
-pub async fn promote_as(
+pub(crate) async fn promote_as(
     dialer: &Dialer,
     urls: &[String],
     id: u64,

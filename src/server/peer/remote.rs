@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use lockstep_core::member::membership::version::Version;
 use lockstep_proto::raftpb::{Message, MessageType};
 use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramOpts, exponential_buckets};
@@ -18,7 +19,6 @@ use super::outbox::{Outbox, Pushed, StreamKind};
 use super::snapshot_metrics::{TransferReport, Transfers};
 use super::status::PeerStatus;
 use super::{Shared, pipeline, probe, reader, snapshot};
-use crate::member::membership::version::Version;
 
 /// The minimum time between two log lines about dropped messages to the same peer, because a full queue can drop
 /// thousands of messages.
@@ -59,7 +59,7 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    pub fn add(&mut self, round_trip: Duration) {
+    pub(super) fn add(&mut self, round_trip: Duration) {
         let time = round_trip.as_secs_f64();
         self.minimum = if self.count == 0.0 { time } else { self.minimum.min(time) };
         self.maximum = self.maximum.max(time);
@@ -138,7 +138,7 @@ pub(super) enum Sent {
 impl Remote {
     /// Starts the tasks that serve another member. Without `streams`, only the pipeline and the transfer of
     /// snapshots are started.
-    pub fn start(shared: &Arc<Shared>, id: u64, urls: Vec<String>, streams: bool) -> Arc<Remote> {
+    pub(super) fn start(shared: &Arc<Shared>, id: u64, urls: Vec<String>, streams: bool) -> Arc<Remote> {
         let (pipeline, queued) = mpsc::channel(pipeline::QUEUE_MESSAGES);
         let (snapshots, queued_snapshots) = mpsc::channel(snapshot::QUEUE_MESSAGES);
         let peer = Arc::new(Remote {
@@ -173,7 +173,7 @@ impl Remote {
 
     /// Starts the streams of a member that had only a pipeline until now. The pipeline continues, so that queued
     /// messages, such as a new member's first proposal, are not lost.
-    pub fn start_streams(self: &Arc<Remote>, shared: &Arc<Shared>) {
+    pub(super) fn start_streams(self: &Arc<Remote>, shared: &Arc<Shared>) {
         if self.streams.swap(true, Ordering::SeqCst) {
             return;
         }
@@ -184,19 +184,19 @@ impl Remote {
         tasks.push(shared.runtime.spawn(probe::run(shared.clone(), self.clone())).abort_handle());
     }
 
-    pub fn id(&self) -> u64 {
+    pub(super) fn id(&self) -> u64 {
         self.id
     }
 
-    pub fn hex(&self) -> String {
+    pub(super) fn hex(&self) -> String {
         hex(self.id)
     }
 
-    pub fn has_streams(&self) -> bool {
+    pub(super) fn has_streams(&self) -> bool {
         self.streams.load(Ordering::SeqCst)
     }
 
-    pub fn outbox(&self, kind: StreamKind) -> &Outbox {
+    pub(super) fn outbox(&self, kind: StreamKind) -> &Outbox {
         match kind {
             StreamKind::MsgApp => &self.msgapp,
             StreamKind::Message => &self.message,
@@ -204,7 +204,7 @@ impl Remote {
     }
 
     /// Replaces the URLs of the peer. URLs that cannot be used are logged and left out.
-    pub fn set_urls(&self, urls: Vec<String>) {
+    pub(super) fn set_urls(&self, urls: Vec<String>) {
         let mut usable = Vec::with_capacity(urls.len());
         for url in urls {
             match url.parse::<PeerUrl>() {
@@ -218,7 +218,7 @@ impl Remote {
     /// Queues a message as etcd does. Appends use the `msgapp` stream, or the `message` stream if only that one is
     /// attached. Other messages use the `message` stream. If no stream for the message is attached, the pipeline
     /// sends it.
-    pub fn push(&self, mut message: Message) -> Sent {
+    pub(super) fn push(&self, mut message: Message) -> Sent {
         let kind = message.r#type();
         let streams: &[&Outbox] = match kind {
             // A snapshot message is sent with its database, by a POST of its own.
@@ -248,18 +248,18 @@ impl Remote {
     }
 
     /// Wakes the streams, which then send the queued messages.
-    pub fn wake(&self) {
+    pub(super) fn wake(&self) {
         self.msgapp.wake();
         self.message.wake();
     }
 
-    pub fn count_received(&self, message: &Message) {
+    pub(super) fn count_received(&self, message: &Message) {
         if message.r#type() == MessageType::MsgApp {
             self.counters.received_appends.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    pub fn stats(&self) -> PeerStats {
+    pub(super) fn stats(&self) -> PeerStats {
         let counters = &self.counters;
         let round_trip = counters.round_trip.load(Ordering::Relaxed);
         PeerStats {
@@ -274,7 +274,7 @@ impl Remote {
         }
     }
 
-    pub fn report(&self) -> PeerReport {
+    pub(super) fn report(&self) -> PeerReport {
         PeerReport {
             id: self.hex(),
             stats: self.stats(),
@@ -287,27 +287,27 @@ impl Remote {
     }
 
     /// Reports to raft that queued messages were lost with their connection.
-    pub fn lost_messages(&self, shared: &Shared) {
+    pub(super) fn lost_messages(&self, shared: &Shared) {
         self.counters.sent_failures.fetch_add(1, Ordering::Relaxed);
         shared.handler.unreachable(self.id);
     }
 
-    pub fn release(&self) -> Option<Version> {
+    pub(super) fn release(&self) -> Option<Version> {
         *self.release.lock()
     }
 
-    pub fn set_release(&self, release: Option<Version>) {
+    pub(super) fn set_release(&self, release: Option<Version>) {
         *self.release.lock() = release;
     }
 
     /// Closes the streams that this member writes. The peer may open them again.
-    pub fn close_streams(&self) {
+    pub(super) fn close_streams(&self) {
         self.msgapp.close();
         self.message.close();
     }
 
     /// Ends the peer's tasks and closes its connections.
-    pub fn stop(&self) {
+    pub(super) fn stop(&self) {
         self.tasks.lock().drain(..).for_each(|task| task.abort());
         self.close_streams();
         info!("local-member-id" = %self.local, "remote-peer-id" = %self.hex(), "stopped remote peer");
@@ -341,13 +341,13 @@ pub(super) struct UrlPicker {
 }
 
 impl UrlPicker {
-    pub fn pick(&self) -> Option<PeerUrl> {
+    pub(super) fn pick(&self) -> Option<PeerUrl> {
         let urls = self.urls.lock();
         urls.0.get(urls.1).cloned()
     }
 
     /// Switches to the next URL after `url` has failed. Does nothing if another task has already switched.
-    pub fn unreachable(&self, url: &PeerUrl) {
+    pub(super) fn unreachable(&self, url: &PeerUrl) {
         let mut urls = self.urls.lock();
         if urls.0.get(urls.1) == Some(url) {
             urls.1 = (urls.1 + 1) % urls.0.len();

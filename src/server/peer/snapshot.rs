@@ -20,6 +20,7 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
+use lockstep_host::net::http1::Connection;
 use lockstep_proto::raftpb::Message;
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
@@ -33,7 +34,6 @@ use super::conn::{connect, request};
 use super::identity::hex;
 use super::remote::Remote;
 use super::{READ_TIMEOUT, Refusal, Shared};
-use crate::net::http1::Connection;
 
 /// The database of a snapshot in chunks. An error ends the transfer.
 pub type Chunks = mpsc::Receiver<io::Result<Bytes>>;

@@ -35,12 +35,12 @@ impl TransferReport {
 
 impl Transfers {
     /// The metrics of snapshots that are sent to this peer.
-    pub fn to(peer: u64) -> Transfers {
+    pub(super) fn to(peer: u64) -> Transfers {
         Transfers::new("send", "To", peer)
     }
 
     /// The metrics of snapshots that are received from this peer.
-    pub fn from(peer: u64) -> Transfers {
+    pub(super) fn from(peer: u64) -> Transfers {
         Transfers::new("receive", "From", peer)
     }
 
@@ -53,12 +53,12 @@ impl Transfers {
     }
 
     /// Counts a transfer as in progress, until [`Transfer::end`] is called or the returned `Transfer` is dropped.
-    pub fn begin(&self) -> Transfer<'_> {
+    pub(super) fn begin(&self) -> Transfer<'_> {
         self.under_way.fetch_add(1, Ordering::Relaxed);
         Transfer { of: self, since: Instant::now() }
     }
 
-    pub fn report(&self) -> TransferReport {
+    pub(super) fn report(&self) -> TransferReport {
         TransferReport {
             seconds: self.seconds.clone(),
             under_way: self.under_way.load(Ordering::Relaxed),
@@ -74,7 +74,7 @@ pub(super) struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    pub fn end(self, ok: bool) {
+    pub(super) fn end(self, ok: bool) {
         match ok {
             true => self.of.seconds.observe(self.since.elapsed().as_secs_f64()),
             false => drop(self.of.failed.fetch_add(1, Ordering::Relaxed)),

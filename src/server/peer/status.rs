@@ -16,25 +16,25 @@ pub(super) struct PeerStatus {
 }
 
 impl PeerStatus {
-    pub fn new(peer: String) -> PeerStatus {
+    pub(super) fn new(peer: String) -> PeerStatus {
         PeerStatus { peer, state: Mutex::new((false, Instant::now())), disconnected: AtomicU64::new(0) }
     }
 
-    pub fn since(&self) -> Option<Instant> {
+    pub(super) fn since(&self) -> Option<Instant> {
         let (is_active, since) = self.state();
         is_active.then_some(since)
     }
 
-    pub fn state(&self) -> (bool, Instant) {
+    pub(super) fn state(&self) -> (bool, Instant) {
         *self.state.lock()
     }
 
     /// How often the peer became inactive.
-    pub fn disconnected(&self) -> u64 {
+    pub(super) fn disconnected(&self) -> u64 {
         self.disconnected.load(Ordering::Relaxed)
     }
 
-    pub fn activate(&self) {
+    pub(super) fn activate(&self) {
         let mut state = self.state.lock();
         if !state.0 {
             *state = (true, Instant::now());
@@ -44,7 +44,7 @@ impl PeerStatus {
 
     /// Marks the peer as inactive. `source` and `action` become part of the log line, as in etcd: with the source
     /// "stream Message" and the action "dial", it says "failed to dial 8e9e05c52164694d on stream Message (...)".
-    pub fn deactivate(&self, source: &str, action: &str, reason: &str) {
+    pub(super) fn deactivate(&self, source: &str, action: &str, reason: &str) {
         let was_active = {
             let mut state = self.state.lock();
             let was_active = state.0;

@@ -12,14 +12,14 @@ use std::task::{Context, Poll};
 use tokio::task::{JoinError, JoinHandle};
 
 /// The maximum number of jobs that one pool runs at the same time.
-pub const MOST: usize = 4;
+pub(crate) const MOST: usize = 4;
 
 /// A handle to a job that runs or waits in the queue. Awaiting the handle returns the result of the job. Dropping
 /// the handle cancels the job if it has not begun.
 #[derive(Debug)]
-pub struct BlockingJob<T>(JoinHandle<T>);
+pub(crate) struct BlockingJob<T>(JoinHandle<T>);
 
-pub fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> BlockingJob<T> {
+pub(crate) fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> BlockingJob<T> {
     BlockingJob(tokio::task::spawn_blocking(work))
 }
 

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lockstep_core::member::boot::{self, Booted};
+use lockstep_core::member::membership::Member;
+use lockstep_core::ports::dice::SeededDice;
+use lockstep_core::ports::disk::Disk;
+use lockstep_core::{ETCD_VERSION, VERSION, mvcc, wal};
+use lockstep_host::net::dialer::Dialer;
 use tracing::{info, warn};
 
 use super::disks::Disks;
 use super::running::request_timeout;
-use crate::member::boot::{self, Booted};
-use crate::member::membership::Member;
-use crate::net::dialer::Dialer;
-use crate::ports::dice::SeededDice;
-use crate::ports::disk::Disk;
-use crate::server::cluster::peer_handler::{ForeignCluster, ask_peers};
-use crate::server::config::Config;
-use crate::server::discovery::{self, Error};
-use crate::server::jobs::{corruption, versions};
-use crate::server::peer::{self, RemoteMember};
-use crate::{ETCD_VERSION, VERSION, mvcc, wal};
+use crate::cluster::peer_handler::{ForeignCluster, ask_peers};
+use crate::config::Config;
+use crate::discovery::{self, Error};
+use crate::jobs::{corruption, versions};
+use crate::peer::{self, RemoteMember};
 
 /// The memory for recent log entries, from which followers that lag slightly are served. Others are served from the
 /// files of the log.

@@ -6,21 +6,21 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::calendar::Civil;
+use lockstep_host::net::dialer::Dialer;
+use lockstep_host::net::tls::{Client, LoadedCertificate, Reload, Server, ServerSettings, self_signed};
+use lockstep_host::net::url::Url;
+use lockstep_host::os::open_files::Connections;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
 use super::systemd::Systemd;
-use crate::calendar::Civil;
-use crate::net::dialer::Dialer;
-use crate::net::tls::{Client, LoadedCertificate, Reload, Server, ServerSettings, self_signed};
-use crate::net::url::Url;
-use crate::os::open_files::Connections;
-use crate::server::config::Config;
-use crate::server::config::tls::TlsFlags;
-use crate::server::telemetry::log;
-use crate::server::telemetry::metrics::METRICS;
+use crate::config::Config;
+use crate::config::tls::TlsFlags;
+use crate::telemetry::log;
+use crate::telemetry::metrics::METRICS;
 
 /// How often the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -93,7 +93,7 @@ impl Certificates {
     }
 
     /// The certificates of `grpc-proxy`: for its clients, for its metrics, and for its connections to members.
-    pub(crate) fn of_grpc_proxy(
+    pub fn of_grpc_proxy(
         clients: Option<Arc<Server>>,
         metrics: Option<Arc<Server>>,
         outgoing: Option<Arc<Client>>,

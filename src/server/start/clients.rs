@@ -7,15 +7,15 @@ use axum::Router;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::server::config::Config;
-use crate::server::connection::app::{App, Pings};
-use crate::server::connection::direct::Direct;
-use crate::server::connection::early::Early;
-use crate::server::connection::listen::{Announcement, Listener, ServeOptions, serve};
-use crate::server::http;
-use crate::server::http::access::Access;
-use crate::server::node::Node;
-use crate::server::pool::workers::Workers;
+use crate::config::Config;
+use crate::connection::app::{App, Pings};
+use crate::connection::direct::Direct;
+use crate::connection::early::Early;
+use crate::connection::listen::{Announcement, Listener, ServeOptions, serve};
+use crate::http;
+use crate::http::access::Access;
+use crate::node::Node;
+use crate::pool::workers::Workers;
 
 /// Time limit for requests that are in flight at shutdown. The caller of [`Clients::stop`] has a shorter one.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ impl Clients {
     /// Accepts connections, and answers only what [`Early`] allows. `listeners` are those of `--listen-client-urls` and
     /// of `--listen-client-http-urls`. If there are any of the latter, the former serve only gRPC. `routes` are the
     /// gRPC services, and the other pages.
-    pub fn start(
+    pub(super) fn start(
         config: &Config,
         node: &Arc<Node>,
         ((services, direct), pages): ((Router, Option<Direct>), Router),
@@ -63,13 +63,13 @@ impl Clients {
     }
 
     /// Answers all requests from now on.
-    pub fn begin(&self) {
+    pub(super) fn begin(&self) {
         self.ports.iter().for_each(Announcement::log);
         self.serving.send_replace(true);
     }
 
     /// Accepts no connections and requests any more. The future completes when the requests in flight have ended.
-    pub fn stop(self) -> impl Future<Output = ()> {
+    pub(super) fn stop(self) -> impl Future<Output = ()> {
         self.stop.send_replace(true);
         async move { drop(self.done.await) }
     }

@@ -5,15 +5,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use lockstep_core::member::boot;
+use lockstep_core::ports::disk::Disk;
+use lockstep_host::os::disk::{DirLock, LogLock, RealDisk};
 use tracing::warn;
 
-use crate::member::boot;
-use crate::os::disk::{DirLock, LogLock, RealDisk};
-use crate::ports::disk::Disk;
-use crate::server::config::Config;
+use crate::config::Config;
 
 /// The disk of the data directory, and the disk of the log. Both are the same unless `--wal-dir` is set.
-pub struct Disks {
+pub(super) struct Disks {
     pub data: Arc<dyn Disk>,
     pub wal: Arc<dyn Disk>,
     _lock: DirLock,
@@ -23,13 +23,13 @@ pub struct Disks {
 impl Disks {
     /// Locks the directory of the log, and creates it if it is missing. Call this just before the boot: a start that
     /// ends earlier must leave no directory that stands in the way of a restore or an import.
-    pub fn lock_log(&mut self, config: &Config) -> Result<(), String> {
+    pub(super) fn lock_log(&mut self, config: &Config) -> Result<(), String> {
         self.log_lock = Some(LogLock::to_write(&config.wal_path()).map_err(|error| error.to_string())?);
         Ok(())
     }
 }
 
-pub fn open(config: &Config) -> Result<Disks, String> {
+pub(super) fn open(config: &Config) -> Result<Disks, String> {
     let open = |path: &Path| -> Result<Arc<dyn Disk>, String> {
         let disk = RealDisk::new(path).map_err(|e| format!("cannot use the data directory {}: {e}", path.display()))?;
         Ok(Arc::new(disk))

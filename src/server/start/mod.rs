@@ -27,11 +27,12 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
+use lockstep_core::wal::MAX_DATA_BYTES;
+
 pub use self::run::run;
-use crate::server::auth::passwords;
-use crate::server::config::{self, Config, Failed, Loaded, Note, Stop, help};
-use crate::server::telemetry::log::{self, FATAL, LogConfig};
-use crate::wal::MAX_DATA_BYTES;
+use crate::auth::passwords;
+use crate::config::{self, Config, Failed, Loaded, Note, Stop, help};
+use crate::telemetry::log::{self, FATAL, LogConfig};
 
 /// Reads the configuration, starts logging, and runs the member until it stops.
 pub fn main(args: impl Iterator<Item = OsString>, env: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {

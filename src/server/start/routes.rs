@@ -7,15 +7,15 @@ use tracing::warn;
 
 use super::clients;
 use super::running::Running;
-use crate::server::api::{self, Services};
-use crate::server::config::Config;
-use crate::server::connection::direct::Direct;
-use crate::server::connection::kind::unknown_service;
-use crate::server::status::{self, Status};
-use crate::server::telemetry::log;
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::v2::v2v3::V3Keys;
-use crate::server::{http, v2};
+use crate::api::{self, Services};
+use crate::config::Config;
+use crate::connection::direct::Direct;
+use crate::connection::kind::unknown_service;
+use crate::status::{self, Status};
+use crate::telemetry::log;
+use crate::telemetry::metrics::METRICS;
+use crate::v2::v2v3::V3Keys;
+use crate::{http, v2};
 
 /// The gRPC services, and the other pages for clients.
 pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Option<Direct>), Router) {

@@ -5,6 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::mvcc;
+use lockstep_host::net::url::{Url, strings};
+use lockstep_host::os::{memory_lock, open_files};
 use tracing::{info, warn};
 
 use super::boot::{boot_member, check_initially, check_peers};
@@ -15,21 +18,18 @@ use super::routes::{client_routes, metrics_routes};
 use super::running::{Running, Shell};
 use super::signals::{Signals, end_by_signal};
 use super::systemd::{self, Systemd};
-use crate::mvcc;
-use crate::net::url::{Url, strings};
-use crate::os::{memory_lock, open_files};
-use crate::server::cluster::peer_handler::REMOVED;
-use crate::server::config::Config;
-use crate::server::connection::app::App;
-use crate::server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
-use crate::server::discovery::Error;
-use crate::server::jobs::versions;
-use crate::server::node::releases;
-use crate::server::node::snapshots::Snapshots;
-use crate::server::node::threads::{self, RealClock};
-use crate::server::pool::workers::Workers;
-use crate::server::telemetry::{log, slow, traces};
-use crate::server::{http, peer};
+use crate::cluster::peer_handler::REMOVED;
+use crate::config::Config;
+use crate::connection::app::App;
+use crate::connection::listen::{self, Listener, ServeOptions, SocketOptions};
+use crate::discovery::Error;
+use crate::jobs::versions;
+use crate::node::releases;
+use crate::node::snapshots::Snapshots;
+use crate::node::threads::{self, RealClock};
+use crate::pool::workers::Workers;
+use crate::telemetry::{log, slow, traces};
+use crate::{http, peer};
 
 /// How long a shutdown waits for the clients' streams to end. Watches would go on.
 const STREAMS_LIMIT: Duration = Duration::from_millis(100);

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use lockstep_host::os::errno_text;
 use rustix::time::{ClockId, clock_gettime};
 use tracing::{debug, error, info};
 
-use crate::os::errno_text;
-use crate::server::node::Node;
+use crate::node::Node;
 
 /// The status text while there is no leader.
 pub const WAITING: &str = "waiting for quorum";

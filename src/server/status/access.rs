@@ -8,23 +8,23 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use lockstep_core::member::error::EtcdError;
 use tokio::time::timeout;
 
 use super::Status;
-use crate::member::error::EtcdError;
-use crate::server::auth::caller::{Caller, Client};
-use crate::server::auth::denied;
-use crate::server::auth::known_passwords::credentials;
-use crate::server::auth::login_limits::address_of;
-use crate::server::auth::logins::Attempt;
-use crate::server::connection::limits::Account;
-use crate::server::http::plain;
+use crate::auth::caller::{Caller, Client};
+use crate::auth::denied;
+use crate::auth::known_passwords::credentials;
+use crate::auth::login_limits::address_of;
+use crate::auth::logins::Attempt;
+use crate::connection::limits::Account;
+use crate::http::plain;
 
 /// How long the page waits for news about a token that another member has issued. Without a leader, none come.
 const TOKEN_LIMIT: Duration = Duration::from_secs(1);
 
 /// Middleware that requires the role `root` while authentication is enabled.
-pub async fn root_only(State(status): State<Arc<Status>>, request: Request, next: Next) -> Response {
+pub(super) async fn root_only(State(status): State<Arc<Status>>, request: Request, next: Next) -> Response {
     let (head, body) = request.into_parts();
     let error = match status.admit_root(&head).await {
         Ok(()) => return next.run(Request::from_parts(head, body)).await,

@@ -12,10 +12,10 @@ const HEIGHT: f64 = 100.0;
 const PRESENT_MS: u64 = 30_000;
 
 /// Age, median and 99th percentile in milliseconds.
-pub type Point = (u64, Option<f64>, Option<f64>);
+pub(super) type Point = (u64, Option<f64>, Option<f64>);
 
 /// The latencies of one kind of work.
-pub struct Chart {
+pub(super) struct Chart {
     pub title: &'static str,
     /// The oldest is the first.
     pub points: Vec<Point>,
@@ -26,7 +26,7 @@ pub struct Chart {
 }
 
 impl Chart {
-    pub fn draw(&self, html: &mut Html) {
+    pub(super) fn draw(&self, html: &mut Html) {
         let values = self.points.iter().flat_map(|(_, p50, p99)| [*p50, *p99]).flatten();
         let scale_ms = round_up(values.fold(self.least_scale_ms, f64::max));
         html.raw("<figure><figcaption><b>").text(self.title).raw("</b> ");
@@ -77,7 +77,7 @@ fn round_up(value: f64) -> f64 {
     steps.into_iter().find(|step| *step >= value * 0.999).unwrap_or(value)
 }
 
-pub fn ms(value: f64) -> String {
+pub(super) fn ms(value: f64) -> String {
     match value {
         1_000.0.. => format!("{} s", short(value / 1_000.0)),
         _ => format!("{} ms", short(value)),

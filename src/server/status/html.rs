@@ -3,21 +3,21 @@
 use std::fmt::{Display, Write};
 
 #[derive(Default)]
-pub struct Html(String);
+pub(super) struct Html(String);
 
 impl Html {
-    pub fn raw(&mut self, markup: &'static str) -> &mut Html {
+    pub(super) fn raw(&mut self, markup: &'static str) -> &mut Html {
         self.0.push_str(markup);
         self
     }
 
     /// Appends text between tags, or within a quoted attribute.
-    pub fn text(&mut self, text: impl Display) -> &mut Html {
+    pub(super) fn text(&mut self, text: impl Display) -> &mut Html {
         write!(Escaped(&mut self.0), "{text}").expect("a string takes everything");
         self
     }
 
-    pub fn finish(self) -> String {
+    pub(super) fn finish(self) -> String {
         self.0
     }
 }

@@ -11,14 +11,14 @@ use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 
-use crate::server::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::METRICS;
 
-pub const INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const INTERVAL: Duration = Duration::from_secs(10);
 /// The time that the ring covers.
-pub const COVERED: Duration = Duration::from_secs(600);
-pub const POINTS: usize = (COVERED.as_secs() / INTERVAL.as_secs()) as usize;
+pub(super) const COVERED: Duration = Duration::from_secs(600);
+pub(super) const POINTS: usize = (COVERED.as_secs() / INTERVAL.as_secs()) as usize;
 
-pub struct Latencies(Mutex<Ring>);
+pub(super) struct Latencies(Mutex<Ring>);
 
 struct Ring {
     /// The histograms at the end of the last interval.
@@ -28,14 +28,14 @@ struct Ring {
 
 /// The latencies of one interval. `None`: there was nothing to measure.
 #[derive(Clone, Copy, Debug)]
-pub struct Point {
+pub(super) struct Point {
     pub ended: Instant,
     pub fsync: Option<Quantiles>,
     pub apply: Option<Quantiles>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Quantiles {
+pub(super) struct Quantiles {
     pub p50_s: f64,
     pub p99_s: f64,
 }
@@ -61,7 +61,7 @@ impl Default for Latencies {
 
 impl Latencies {
     /// Ends an interval.
-    pub fn tick(&self) {
+    pub(super) fn tick(&self) {
         let now = Counts::now();
         let mut ring = self.0.lock();
         let point = now.since(&ring.before);
@@ -73,7 +73,7 @@ impl Latencies {
     }
 
     /// All points, oldest first. The last one is that of the interval in progress.
-    pub fn points(&self) -> Vec<Point> {
+    pub(super) fn points(&self) -> Vec<Point> {
         let now = Counts::now();
         let ring = self.0.lock();
         ring.points.iter().copied().chain([now.since(&ring.before)]).collect()

@@ -32,13 +32,13 @@ use parking_lot::Mutex;
 
 use self::latencies::Latencies;
 use self::report::Report;
-use crate::server::http::only;
-use crate::server::jobs::backups::Backups;
-use crate::server::node::Node;
-use crate::server::peer::Transport;
-use crate::server::telemetry::stages;
+use crate::http::only;
+use crate::jobs::backups::Backups;
+use crate::node::Node;
+use crate::peer::Transport;
+use crate::telemetry::stages;
 
-pub struct Status {
+pub(crate) struct Status {
     node: Arc<Node>,
     transport: Transport,
     /// `--name`. The membership has it, too, but only once this member has joined.
@@ -50,14 +50,14 @@ pub struct Status {
 }
 
 impl Status {
-    pub fn new(node: Arc<Node>, transport: Transport, name: String, backups: Option<Arc<Backups>>) -> Status {
+    pub(crate) fn new(node: Arc<Node>, transport: Transport, name: String, backups: Option<Arc<Backups>>) -> Status {
         let now = Instant::now();
         stages::ELECTION.begin(now);
         Status { node, transport, name, backups, latencies: Latencies::default(), leader: Mutex::new((0, now)) }
     }
 
     /// Follows the leader and the latencies, until the member stops.
-    pub async fn run(self: Arc<Status>) {
+    pub(crate) async fn run(self: Arc<Status>) {
         let (mut leader, mut stopping) = (self.node.watch_leader(), self.node.watch_stopping());
         let first = tokio::time::Instant::now() + latencies::INTERVAL;
         let mut intervals = tokio::time::interval_at(first, latencies::INTERVAL);
@@ -88,7 +88,7 @@ impl Status {
 }
 
 /// Serves both pages to everybody while there are no users, and otherwise to those with the role `root`.
-pub fn router(status: Arc<Status>) -> Router {
+pub(crate) fn router(status: Arc<Status>) -> Router {
     let pages = Router::new().route("/status", any(page)).route("/status.json", any(json)).with_state(status.clone());
     pages.layer(axum::middleware::from_fn_with_state(status, access::root_only))
 }

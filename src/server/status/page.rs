@@ -2,19 +2,19 @@
 
 use std::sync::LazyLock;
 
+use lockstep_core::base64;
+use lockstep_host::golang::human_bytes;
 use sha2::{Digest, Sha256};
 
 use super::chart::{Chart, ms};
 use super::html::Html;
 use super::problems::{Severity, shown, span};
 use super::report::{BackupReport, LatencyReport, MemberReport, Report};
-use crate::base64;
-use crate::golang::human_bytes;
 
 const STYLE: &str = include_str!("style.css");
 
 /// Even if markup got into the page, a browser would run and load nothing but [`STYLE`].
-pub static POLICY: LazyLock<String> = LazyLock::new(|| {
+pub(super) static POLICY: LazyLock<String> = LazyLock::new(|| {
     let style = base64::encode(&Sha256::digest(STYLE));
     format!(
         "default-src 'none'; style-src 'sha256-{style}'; img-src data:; base-uri 'none'; form-action 'none'; \
@@ -22,7 +22,7 @@ pub static POLICY: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-pub fn html(report: &Report) -> String {
+pub(super) fn html(report: &Report) -> String {
     let mut html = Html::default();
     let (class, state) = match report.severity {
         Severity::Ok => ("ok", "Healthy"),

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use lockstep_host::golang::human_bytes;
 use serde::Serialize;
 
 use super::report::{MemberReport, Report};
-use crate::golang::human_bytes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Severity {
+pub(super) enum Severity {
     Ok,
     /// The cluster serves its clients, but needs attention.
     Warning,
@@ -18,7 +18,7 @@ pub enum Severity {
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Problem {
+pub(super) struct Problem {
     pub severity: Severity,
     pub text: String,
 }
@@ -29,7 +29,7 @@ const HIGH_PERCENT: u64 = 80;
 const HIGH_LAG_ENTRIES: u64 = 5_000;
 
 /// `backup_interval` is that of scheduled backups, if there are any. The worst problems come first.
-pub fn problems(report: &Report, backup_interval: Option<Duration>) -> Vec<Problem> {
+pub(super) fn problems(report: &Report, backup_interval: Option<Duration>) -> Vec<Problem> {
     let mut found = Vec::new();
     let mut add = |severity, text| found.push(Problem { severity, text });
     let voters: Vec<&MemberReport> = report.members.iter().filter(|member| member.role != "learner").collect();
@@ -85,12 +85,12 @@ pub fn problems(report: &Report, backup_interval: Option<Duration>) -> Vec<Probl
     found
 }
 
-pub fn shown(member: &MemberReport) -> &str {
+pub(super) fn shown(member: &MemberReport) -> &str {
     if member.name.is_empty() { &member.id } else { &member.name }
 }
 
 /// A time span in its largest unit, such as `12 s` or `3 days`.
-pub fn span(ms: u64) -> String {
+pub(super) fn span(ms: u64) -> String {
     let seconds = ms / 1_000;
     match seconds {
         0..120 => format!("{seconds} s"),

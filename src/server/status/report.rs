@@ -3,19 +3,19 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use lockstep_core::calendar::Civil;
+use lockstep_core::member::membership::{Member, Membership};
 use serde::Serialize;
 
 use super::Status;
 use super::latencies::{self, Point, Quantiles};
 use super::problems::{Problem, Severity, problems};
-use crate::calendar::Civil;
-use crate::member::membership::{Member, Membership};
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::telemetry::slow_requests::{self, SlowRequest};
+use crate::telemetry::metrics::METRICS;
+use crate::telemetry::slow_requests::{self, SlowRequest};
 
 /// Ids are in hexadecimal, and times in UTC.
 #[derive(Serialize)]
-pub struct Report {
+pub(super) struct Report {
     pub time: String,
     pub severity: Severity,
     pub problems: Vec<Problem>,
@@ -40,7 +40,7 @@ pub struct Report {
 }
 
 #[derive(Serialize)]
-pub struct MemberReport {
+pub(super) struct MemberReport {
     pub id: String,
     pub name: String,
     pub role: &'static str,
@@ -51,14 +51,14 @@ pub struct MemberReport {
 }
 
 #[derive(Serialize)]
-pub struct AlarmReport {
+pub(super) struct AlarmReport {
     pub alarm: &'static str,
     pub member_id: String,
     pub member_name: String,
 }
 
 #[derive(Serialize)]
-pub struct BackupReport {
+pub(super) struct BackupReport {
     pub last_time: Option<String>,
     pub last_age_ms: Option<u64>,
     pub last_size_bytes: u64,
@@ -67,7 +67,7 @@ pub struct BackupReport {
 }
 
 #[derive(Serialize)]
-pub struct LatencyReport {
+pub(super) struct LatencyReport {
     pub age_ms: u64,
     pub fsync_p50_ms: Option<f64>,
     pub fsync_p99_ms: Option<f64>,
@@ -76,7 +76,7 @@ pub struct LatencyReport {
 }
 
 #[derive(Serialize)]
-pub struct SlowReport {
+pub(super) struct SlowReport {
     pub time: String,
     pub took_ms: f64,
     pub stage: &'static str,
@@ -86,7 +86,7 @@ pub struct SlowReport {
 }
 
 impl Report {
-    pub fn of(status: &Status) -> Report {
+    pub(super) fn of(status: &Status) -> Report {
         let node = &status.node;
         let (raft, view, membership) = (node.status(), node.local_view(), node.membership());
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -101,7 +101,7 @@ impl Report {
             time: utc(now_s),
             severity: Severity::Ok,
             problems: Vec::new(),
-            version: crate::VERSION,
+            version: lockstep_core::VERSION,
             cluster_id: hex(node.cluster_id),
             member_id: hex(node.member_id),
             member_name: status.name.clone(),
@@ -125,7 +125,7 @@ impl Report {
         report
     }
 
-    pub fn leader(&self) -> Option<&MemberReport> {
+    pub(super) fn leader(&self) -> Option<&MemberReport> {
         self.members.iter().find(|member| Some(&member.id) == self.leader_id.as_ref())
     }
 }
@@ -211,7 +211,7 @@ impl SlowReport {
 }
 
 /// The time that the latencies cover, in milliseconds.
-pub const COVERED_MS: u64 = latencies::COVERED.as_secs() * 1_000;
+pub(super) const COVERED_MS: u64 = latencies::COVERED.as_secs() * 1_000;
 
 fn hex(id: u64) -> String {
     format!("{id:x}")

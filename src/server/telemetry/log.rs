@@ -19,6 +19,8 @@ use std::str::FromStr;
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use lockstep_core::calendar::Civil;
+use lockstep_host::os::errno_text;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::field::{Field, Visit};
@@ -28,8 +30,6 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::{Registry, reload};
 
 use super::log_file::{LogFile, Rotation, Trouble};
-use crate::calendar::Civil;
-use crate::os::errno_text;
 
 /// The target of events that are printed with zap's level `fatal`. Such an event is the last line before the
 /// process exits.

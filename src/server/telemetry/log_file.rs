@@ -19,10 +19,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use lockstep_core::calendar::Civil;
+use lockstep_host::os::errno_text;
 use parking_lot::Mutex;
-
-use crate::calendar::Civil;
-use crate::os::errno_text;
 
 /// The length of the time in a file's name.
 const STAMP_BYTES: usize = "2006-01-02T15-04-05.000".len();

@@ -30,7 +30,7 @@ const SAMPLE_WORDS: usize = 1 + NAME_WORDS + MAX_FRAMES;
 const MAX_SAMPLES: usize = 32 << 10;
 
 /// A profile that is being taken. Dropping it ends the profile.
-pub struct Sampling {
+pub(crate) struct Sampling {
     recording: *mut Recording,
     began: Instant,
     began_at: SystemTime,
@@ -53,7 +53,7 @@ static IN_HANDLER: AtomicUsize = AtomicUsize::new(0);
 
 impl Sampling {
     /// Starts a profile of about this length. The error says why none can be taken now.
-    pub fn start(length: Duration) -> Result<Sampling, String> {
+    pub(crate) fn start(length: Duration) -> Result<Sampling, String> {
         // The unwinder loads its data when it is first used, which must not happen in a signal handler.
         backtrace::trace(|_| true);
         let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
@@ -71,7 +71,7 @@ impl Sampling {
 
     /// Ends the profile, and returns it as compressed protobuf. Looking up the names of functions may take seconds,
     /// so do not call this on a thread that serves clients.
-    pub fn finish(self) -> std::io::Result<Vec<u8>> {
+    pub(crate) fn finish(self) -> std::io::Result<Vec<u8>> {
         self.halt();
         // SAFETY: the recording is freed in `drop`, not before.
         let samples = unsafe { &*self.recording }.samples();

@@ -3,10 +3,9 @@
 
 use std::fmt::Write;
 
+use lockstep_host::golang::quote;
 use lockstep_proto::schema::{Field, Kind, Message};
 use prost::encoding::{WireType, decode_key, decode_varint};
-
-use crate::golang::quote;
 
 /// A text is cut after about this many bytes.
 const MOST_BYTES: usize = 4 << 10;

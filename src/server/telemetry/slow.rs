@@ -4,6 +4,8 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use lockstep_core::calendar::Civil;
+use lockstep_core::member::apply::Reply;
 use lockstep_proto::raftpb::{Entry, EntryType};
 use lockstep_proto::schema;
 use parking_lot::Mutex;
@@ -12,8 +14,6 @@ use tracing::warn;
 use super::request_text::text;
 use super::slow_requests;
 use super::stages::Stage;
-use crate::calendar::Civil;
-use crate::member::apply::Reply;
 
 /// The limits of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,23 +27,23 @@ static LIMITS: OnceLock<Limits> = OnceLock::new();
 const LINES_PER_S: u64 = 1_000;
 
 /// Sets the limits. Only the first call has an effect.
-pub fn set_limits(limits: Limits) {
+pub(crate) fn set_limits(limits: Limits) {
     let _ = LIMITS.set(limits);
 }
 
 /// Whether applying an entry, or a read, was slow.
-pub fn is_slow_apply(took: Duration) -> bool {
+pub(crate) fn is_slow_apply(took: Duration) -> bool {
     LIMITS.get().is_some_and(|limits| took > limits.apply)
 }
 
 /// Whether a client has waited long for its answer.
-pub fn is_slow_answer(took: Duration) -> bool {
+pub(crate) fn is_slow_answer(took: Duration) -> bool {
     LIMITS.get().is_some_and(|limits| took > limits.unary)
 }
 
 /// What a request was, and what came of it.
 #[derive(Clone, Debug, Default)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     pub request: String,
     /// The size of the response in bytes, and for a range the number of its keys.
     pub response: String,
@@ -52,7 +52,7 @@ pub struct Outcome {
 
 impl Outcome {
     /// Describes an applied log entry and the answer to its request.
-    pub fn of(entry: &Entry, reply: Option<&Reply>) -> Outcome {
+    pub(crate) fn of(entry: &Entry, reply: Option<&Reply>) -> Outcome {
         let request = match entry.r#type() {
             EntryType::EntryNormal => {
                 text(&schema::ETCDSERVERPB_INTERNALRAFTREQUEST, entry.data.as_deref().unwrap_or_default())
@@ -70,7 +70,7 @@ impl Outcome {
 
 /// Reports a log entry that took long to apply, or a slow read, if [`may_write`] allows it. `prefix` is empty for a log
 /// entry. `stage` is what took the time.
-pub fn applied(took: Duration, stage: Stage, prefix: &'static str, outcome: &Outcome) {
+pub(crate) fn applied(took: Duration, stage: Stage, prefix: &'static str, outcome: &Outcome) {
     let limit = LIMITS.get().map_or(Duration::ZERO, |limits| limits.apply);
     let Outcome { request, response, error } = outcome;
     slow_requests::applied(took, stage, prefix, request, error.as_deref());
@@ -92,7 +92,7 @@ pub fn applied(took: Duration, stage: Stage, prefix: &'static str, outcome: &Out
 
 /// Sizes of a request and its response. -1 stands for an unknown number, as in etcd.
 #[derive(Clone, Copy, Debug)]
-pub struct Sizes {
+pub(crate) struct Sizes {
     /// The number of keys that the request writes, and its size.
     pub request: (i64, i64),
     /// The number of keys in the response, and its size.
@@ -100,12 +100,12 @@ pub struct Sizes {
 }
 
 impl Sizes {
-    pub const UNKNOWN: Sizes = Sizes { request: (-1, -1), response: (-1, -1) };
+    pub(crate) const UNKNOWN: Sizes = Sizes { request: (-1, -1), response: (-1, -1) };
 }
 
 /// Reports a request whose client has waited long, if [`may_write`] allows it. `method` is its path, such as
 /// `/etcdserverpb.KV/Put`, and `stage` is what took the time. The log does not say the error, as in etcd.
-pub fn answered(
+pub(crate) fn answered(
     began: Instant,
     stage: Stage,
     remote: &str,
@@ -134,7 +134,7 @@ pub fn answered(
 
 /// Whether one more request may be reported in this second. Ask this before the request is described, which takes time.
 /// The first line after a flood says how many were left out.
-pub fn may_write() -> bool {
+pub(crate) fn may_write() -> bool {
     static WRITTEN: Mutex<(Option<Instant>, u64)> = Mutex::new((None, 0));
     let mut written = WRITTEN.lock();
     if written.0.is_none_or(|second| second.elapsed() >= Duration::from_secs(1)) {

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::stages::Stage;
 
 #[derive(Clone, Debug)]
-pub struct SlowRequest {
+pub(crate) struct SlowRequest {
     pub ended: SystemTime,
     pub took: Duration,
     pub stage: Stage,
@@ -24,13 +24,13 @@ static LAST: Mutex<VecDeque<SlowRequest>> = Mutex::new(VecDeque::new());
 const KEPT: usize = 20;
 const MOST_CHARS: usize = 300;
 
-pub fn last() -> Vec<SlowRequest> {
+pub(crate) fn last() -> Vec<SlowRequest> {
     LAST.lock().iter().cloned().collect()
 }
 
 /// Remembers a log entry that took long to apply, or a read. `prefix` and `text` are what the log says about it. The
 /// prefix is empty for a log entry.
-pub fn applied(took: Duration, stage: Stage, prefix: &str, text: &str, error: Option<&str>) {
+pub(crate) fn applied(took: Duration, stage: Stage, prefix: &str, text: &str, error: Option<&str>) {
     let (method, request) = match prefix.trim_end().rsplit(' ').next() {
         None | Some("") => split(text),
         Some(read) => (title(read), cut(text)),
@@ -40,7 +40,7 @@ pub fn applied(took: Duration, stage: Stage, prefix: &str, text: &str, error: Op
 
 /// Remembers a request whose client has waited long. `path` is that of its method. If a stage of the same request has
 /// been remembered already, this replaces it.
-pub fn answered(took: Duration, stage: Stage, path: &str, text: &str, error: Option<&str>) {
+pub(crate) fn answered(took: Duration, stage: Stage, path: &str, text: &str, error: Option<&str>) {
     let (ended, request) = (SystemTime::now(), cut(text));
     let began = ended - took;
     let method = path.rsplit('/').next().unwrap_or_default().to_owned();

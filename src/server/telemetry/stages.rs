@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// There was no leader.
     Election,
     /// This member made its log durable.
@@ -30,7 +30,7 @@ pub enum Stage {
 }
 
 impl Stage {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Stage::Election => "election",
             Stage::Fsync => "fsync",
@@ -44,7 +44,7 @@ impl Stage {
 }
 
 /// Work for which requests wait, one piece after the other.
-pub struct Work {
+pub(crate) struct Work {
     /// When the work in progress began, in nanoseconds since [`START`]. 0: there is none.
     began_ns: AtomicU64,
     /// Beginning and end of past work that has taken at least [`NOTED`].
@@ -54,10 +54,10 @@ pub struct Work {
 }
 
 /// The fsyncs of the log. A request waits for the one that is in progress when it arrives, and for its own.
-pub static FSYNC: Work = Work::new(2);
-pub static APPLY: Work = Work::new(usize::MAX);
+pub(crate) static FSYNC: Work = Work::new(2);
+pub(crate) static APPLY: Work = Work::new(usize::MAX);
 /// The times without a leader.
-pub static ELECTION: Work = Work::new(usize::MAX);
+pub(crate) static ELECTION: Work = Work::new(usize::MAX);
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
@@ -70,12 +70,12 @@ impl Work {
         Work { began_ns: AtomicU64::new(0), past: Mutex::new(VecDeque::new()), most_awaited }
     }
 
-    pub fn begin(&self, at: Instant) {
+    pub(crate) fn begin(&self, at: Instant) {
         self.began_ns.store(since_start(at).max(1), Ordering::Relaxed);
     }
 
     /// Ends the work that began last, and took this long.
-    pub fn end(&self, took: Duration) {
+    pub(crate) fn end(&self, took: Duration) {
         let began_ns = self.began_ns.swap(0, Ordering::Relaxed);
         if took >= NOTED && began_ns != 0 {
             let mut past = self.past.lock();
@@ -106,7 +106,7 @@ fn since_start(at: Instant) -> u64 {
 
 /// The stage that took most of the time of a write, or of another request that goes through the log. `rest` is the
 /// stage of the time in which this member had nothing to do for it.
-pub fn of_write(began: Instant, rest: Stage) -> Stage {
+pub(crate) fn of_write(began: Instant, rest: Stage) -> Stage {
     longest(
         began,
         Instant::now(),
@@ -117,7 +117,7 @@ pub fn of_write(began: Instant, rest: Stage) -> Stage {
 
 /// The stage that took most of the time of a read. `reading` is when the read from the store began; `None` if the
 /// request did not get so far.
-pub fn of_read(began: Instant, reading: Option<Instant>) -> Stage {
+pub(crate) fn of_read(began: Instant, reading: Option<Instant>) -> Stage {
     let now = Instant::now();
     let reading = reading.unwrap_or(now);
     if now.saturating_duration_since(reading) > reading.saturating_duration_since(began) {

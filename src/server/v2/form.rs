@@ -1,6 +1,6 @@
 //! Reads the fields of a request as Go's `Request.ParseForm` does, with the same errors.
 
-use crate::golang::unescape_url;
+use lockstep_host::golang::unescape_url;
 
 /// The fields of a request. Those of the body come before those of the URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,6 +9,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::{Stream, StreamExt, stream};
+use lockstep_core::member::v2::{Action, Code, Error, Event, KEYS, path};
+use lockstep_host::golang::{parse_bool, uint};
 use lockstep_proto::etcdserverpb::V2Request;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -19,12 +21,10 @@ use super::print::{self, Listing, Nodes};
 use super::source::Watching;
 use super::v2v3::EventStream;
 use super::{Api, allow, read_body};
-use crate::golang::{parse_bool, uint};
-use crate::member::v2::{Action, Code, Error, Event, KEYS, path};
-use crate::server::api::Permit;
-use crate::server::connection::limits::Account;
-use crate::server::http::drain;
-use crate::server::node::v2::{Lost, Wanted, now_ns};
+use crate::api::Permit;
+use crate::connection::limits::Account;
+use crate::http::drain;
+use crate::node::v2::{Lost, Wanted, now_ns};
 
 /// Go reads a form only up to this size.
 const MOST_FORM_BYTES: usize = 10 << 20;

@@ -3,16 +3,16 @@
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::Member;
+use lockstep_host::golang::{json_scan, parse_id};
+use lockstep_host::net::url::Url;
 use serde_json::{Value, json as value};
 
 use super::{Api, allow, json, read_body};
-use crate::golang::{json_scan, parse_id};
-use crate::member::error::EtcdError;
-use crate::member::membership::Member;
-use crate::net::url::Url;
-use crate::server::auth::caller::Caller;
-use crate::server::connection::limits::Account;
-use crate::server::http::{drain, plain};
+use crate::auth::caller::Caller;
+use crate::connection::limits::Account;
+use crate::http::{drain, plain};
 
 const MOST_BYTES: usize = 1 << 20;
 

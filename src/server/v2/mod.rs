@@ -31,15 +31,15 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use http_body_util::BodyExt;
+use lockstep_core::member::v2::path;
+use lockstep_host::golang::{escape_path, unescape_url};
 
 use self::stats::Stats;
 use self::v2v3::V3Keys;
-use crate::golang::{escape_path, unescape_url};
-use crate::member::v2::path;
-use crate::server::cluster::reconfigure::Reconfigure;
-use crate::server::connection::limits::Account;
-use crate::server::http::{access, after, drain, fallback, plain};
-use crate::server::node::Node;
+use crate::cluster::reconfigure::Reconfigure;
+use crate::connection::limits::Account;
+use crate::http::{access, after, drain, fallback, plain};
+use crate::node::Node;
 
 /// A request fails if no bytes of its body arrive for this long.
 const IDLE_LIMIT: Duration = Duration::from_secs(60);

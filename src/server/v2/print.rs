@@ -3,9 +3,9 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::golang::json_string;
-use crate::golang::v2::{begin, end};
-use crate::member::v2::{Content, Error, Event, Found, Image, KEYS, Node, path, ttl_s};
+use lockstep_core::member::v2::{Content, Error, Event, Found, Image, KEYS, Node, path, ttl_s};
+use lockstep_host::golang::json_string;
+use lockstep_host::golang::v2::{begin, end};
 
 /// A long answer is printed in chunks of about this size.
 const CHUNK_BYTES: usize = 64 << 10;

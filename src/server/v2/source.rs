@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use lockstep_core::member::apply::v2::Question;
+use lockstep_core::member::v2::{Answer, Error, Event, Found};
 use lockstep_proto::etcdserverpb::V2Request;
 
 use super::Api;
 use super::v2v3::EventStream;
-use crate::member::apply::v2::Question;
-use crate::member::v2::{Answer, Error, Event, Found};
-use crate::server::api::Permit;
-use crate::server::connection::limits::Account;
-use crate::server::node::v2::Wanted;
+use crate::api::Permit;
+use crate::connection::limits::Account;
+use crate::node::v2::Wanted;
 
 /// The start of a watch.
-pub struct Watching {
+pub(super) struct Watching {
     /// The tree's index.
     pub index: u64,
     /// An event of the past, after which the watch has no others.

@@ -5,17 +5,17 @@ use std::time::{Duration, SystemTime};
 
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
+use lockstep_core::member::apply::v2::Question;
+use lockstep_core::member::v2::{Answer, Tally};
+use lockstep_host::golang::v2::time;
+use lockstep_host::golang::{format_duration, json_string};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Api, allow, json};
-use crate::golang::v2::time;
-use crate::golang::{format_duration, json_string};
-use crate::member::apply::v2::Question;
-use crate::member::v2::{Answer, Tally};
-use crate::server::node::Node;
-use crate::server::node::v2::unix_ns;
-use crate::server::peer::{PeerStats, Transport};
+use crate::node::Node;
+use crate::node::v2::unix_ns;
+use crate::peer::{PeerStats, Transport};
 
 /// The interval over which rates are computed.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -49,13 +49,13 @@ struct Rates {
 }
 
 impl Stats {
-    pub fn new(name: String, transport: Transport) -> Stats {
+    pub(crate) fn new(name: String, transport: Transport) -> Stats {
         let now = SystemTime::now();
         Stats { name, started: now, transport, leader: Mutex::new((0, now)), rates: Mutex::default() }
     }
 
     /// Follows the leader and measures rates, until the member stops.
-    pub async fn run(self: Arc<Stats>, node: Arc<Node>) {
+    pub(crate) async fn run(self: Arc<Stats>, node: Arc<Node>) {
         let (mut leader, mut stopping) = (node.watch_leader(), node.watch_stopping());
         let (mut before, mut measured) = (Traffic::default(), Instant::now());
         loop {

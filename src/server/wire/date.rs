@@ -4,10 +4,9 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::http::{HeaderMap, HeaderValue, header};
+use lockstep_core::calendar::http_date;
 
-use crate::calendar::http_date;
-
-pub fn add(headers: &mut HeaderMap) {
+pub(crate) fn add(headers: &mut HeaderMap) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
     if let Ok(date) = HeaderValue::try_from(http_date(now as i64)) {
         headers.insert(header::DATE, date);

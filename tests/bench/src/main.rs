@@ -5,8 +5,6 @@
 //! use little CPU, because client and server share the CPUs of the machine. The only code of Lockstep that this
 //! program uses is the generated protobuf types.
 
-#![allow(clippy::disallowed_types, clippy::disallowed_methods)]
-
 mod args;
 mod client;
 mod compare;
@@ -50,7 +48,7 @@ load: one run against servers that are up; prints JSON
   --fill               write every key once before the run (reads need keys to find)
 
 compare: starts A and B in turn on the same disk, round after round; prints Markdown, or writes it to --out
-  --a PATH --b PATH    programs that take etcd's flags (etcd 3.7.5 of the oracles, target/release/lockstepd)
+  --a PATH --b PATH    programs that take etcd's flags (etcd 3.7.5 of the oracles, target/dist/lockstepd)
   --a-name N --b-name N
   --rounds N           (5; the tables show medians)   --quick: one short round, fewer cells
   --ops LIST           put,linearizable,serializable

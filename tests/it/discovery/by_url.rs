@@ -2,8 +2,8 @@
 //! cluster, and reports the same errors.
 
 use lockstep::net::initial_cluster::bootstrap_of;
-use lockstep::server::config;
-use lockstep::server::config::proxy::Mode;
+use lockstep_server::config;
+use lockstep_server::config::proxy::Mode;
 
 use super::{check_cluster, discover_with};
 use crate::flags::complaint;

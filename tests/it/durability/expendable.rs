@@ -9,7 +9,7 @@ use lockstep::mvcc::read::Write;
 use lockstep::mvcc::{Backend, Options, Store};
 use lockstep::os::disk::RealDisk;
 use lockstep::os::disk_space::DiskSpace;
-use lockstep::server::threads::full_disk;
+use lockstep_server::node::threads::full_disk;
 
 use crate::util::load::wait_until;
 use crate::util::volume::Volume;

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lockstep::calendar::Civil;
 use lockstep::proto::etcdserverpb::PutRequest;
-use lockstep::server::log_file::{LogFile, Rotation};
+use lockstep_server::telemetry::log_file::{LogFile, Rotation};
 use serde_json::Value;
 
 use super::refusal;

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use lockstep::proto::etcdserverpb::PutRequest;
-use lockstep::server::connection::early::has_request;
+use lockstep_server::connection::early::has_request;
 use proptest::prelude::*;
 use serde_json::Value;
 

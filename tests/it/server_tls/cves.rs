@@ -11,9 +11,9 @@ use lockstep::net::dialer::{Address, Dialer};
 use lockstep::net::tls::{self, ServerSettings};
 use lockstep::net::url;
 use lockstep::os::open_files;
-use lockstep::server::config;
-use lockstep::server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
-use lockstep::server::threads::workers::Workers;
+use lockstep_server::config;
+use lockstep_server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
+use lockstep_server::pool::workers::Workers;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 

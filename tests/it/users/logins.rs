@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use lockstep::base64;
 use lockstep::proto::etcdserverpb::*;
-use lockstep::server::login_limits::{LoginLimits, MAX_ADDRESSES, address_of};
+use lockstep_server::auth::login_limits::{LoginLimits, MAX_ADDRESSES, address_of};
 use proptest::prelude::*;
 
 use super::{FLAGS, add_user, change_password, error, put, with_alice};

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use axum::extract::Request;
 use axum::routing::post;
-use lockstep::server::traces::messages::{Attribute, EXPORT_PATH, ExportRequest, ExportResponse, SpanRecord, Value};
+use lockstep_server::telemetry::traces::messages::{
+    Attribute, EXPORT_PATH, ExportRequest, ExportResponse, SpanRecord, Value,
+};
 use parking_lot::{Condvar, Mutex};
 use tokio::runtime::Runtime;
 use tonic::server::{Grpc, UnaryService};

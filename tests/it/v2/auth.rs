@@ -1,6 +1,6 @@
 //! Users of the v2 API: the same requests go to a real etcd 3.4 and to `lockstepd`.
 
-use lockstep::server::http::v2::auth::records::{Permissions, Role, User};
+use lockstep_server::v2::auth::records::{Permissions, Role, User};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -2,7 +2,7 @@
 //! closing the connection or by ending, and keys that clients of the v3 API write.
 
 use lockstep::proto::etcdserverpb::{CompactionRequest, PutRequest};
-use lockstep::server::v2v3::layout::Layout;
+use lockstep_server::v2::v2v3::layout::Layout;
 use proptest::prelude::*;
 
 use super::client::{Connection, Response, ask};

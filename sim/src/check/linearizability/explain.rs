@@ -30,7 +30,7 @@ const NAMED: usize = 6;
 
 /// Explains why there is no valid order. `failed` contains the groups of keys whose operations cannot be ordered.
 /// `aside` contains the revisions that changed only keys that other checkers judge.
-pub fn explain(records: &[Record], aside: &BTreeSet<i64>, failed: &[Vec<&str>], budget: u64) -> Objection {
+pub(super) fn explain(records: &[Record], aside: &BTreeSet<i64>, failed: &[Vec<&str>], budget: u64) -> Objection {
     let mut why = Why {
         records,
         aside,
@@ -93,7 +93,7 @@ pub fn explain(records: &[Record], aside: &BTreeSet<i64>, failed: &[Vec<&str>], 
 /// Builds the objection to the answer of the operation `at`; `what` describes this answer. `others` are the other
 /// operations that are involved. The text ends with the numbers of all these operations, so that pictures of the
 /// run can highlight them.
-pub fn objection(records: &[Record], place: &'static str, at: usize, others: &[usize], what: &str) -> Objection {
+pub(super) fn objection(records: &[Record], place: &'static str, at: usize, others: &[usize], what: &str) -> Objection {
     let record = &records[at];
     let numbers: BTreeSet<u64> = others.iter().chain([&at]).map(|at| records[*at].number).collect();
     let numbers: Vec<String> = numbers.iter().map(u64::to_string).collect();
@@ -103,7 +103,7 @@ pub fn objection(records: &[Record], place: &'static str, at: usize, others: &[u
 
 /// Describes operations, for example as
 /// `operation 12 of client 1 (put k=1.7 at revision 40, asked at 2.000s, answered at 2.100s)`.
-pub fn names(records: &[Record], which: &[usize]) -> String {
+pub(super) fn names(records: &[Record], which: &[usize]) -> String {
     let name = |record: &Record| {
         format!("operation {} of client {} ({}, {})", record.number, record.client, claim(record, None), times(record))
     };
@@ -302,7 +302,7 @@ fn until(records: &[Record], position: usize) -> Vec<Hold> {
 
 /// Describes what an operation did according to its answer, for example `read k=1.4 at revision 40`. If `only` is
 /// set, the result of a range request is reduced to this key.
-pub fn claim(record: &Record, only: Option<&str>) -> String {
+pub(super) fn claim(record: &Record, only: Option<&str>) -> String {
     let pair = |(key, value): &(String, Option<String>)| format!("{key}={}", value.as_deref().unwrap_or("-"));
     let pairs = |found: &[(String, Option<String>)]| found.iter().map(pair).collect::<Vec<_>>().join(" ");
     let outcome = record.answer.as_ref().map(|answer| &answer.outcome);
@@ -344,7 +344,7 @@ pub fn claim(record: &Record, only: Option<&str>) -> String {
     if revision == 0 { what } else { format!("{what} at revision {revision}") }
 }
 
-pub fn times(record: &Record) -> String {
+pub(super) fn times(record: &Record) -> String {
     let seconds = |us: u64| format!("{}.{:03}s", us / 1_000_000, us / 1_000 % 1_000);
     match record.answer.as_ref().filter(|_| record.is_settled()) {
         Some(answer) if record.is_refused() => {

@@ -17,7 +17,7 @@ use crate::history::{Operation, Outcome};
 
 /// What an operation read and wrote if it took effect.
 #[derive(Clone, Debug)]
-pub struct Footprint<'a> {
+pub(super) struct Footprint<'a> {
     pub saw: Vec<Saw<'a>>,
     /// The interval of a range request. The keys in this interval that are not in `saw` did not exist.
     pub interval: Option<(&'a str, &'a str)>,
@@ -27,14 +27,14 @@ pub struct Footprint<'a> {
 }
 
 #[derive(Clone, Debug)]
-pub struct Saw<'a> {
+pub(super) struct Saw<'a> {
     pub key: &'a str,
     pub what: What<'a>,
     pub version: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What<'a> {
+pub(super) enum What<'a> {
     Value(&'a str),
     Nothing,
     /// Any value. If an unanswered delete took effect, it has found one, because deleting a missing key changes
@@ -45,7 +45,7 @@ pub enum What<'a> {
 impl<'a> Footprint<'a> {
     /// What the operation read and wrote, according to its response; `Err` if that response is impossible. `None` if
     /// the operation was refused, or its outcome is unknown.
-    pub fn answered(operation: &'a Operation, outcome: &'a Outcome) -> Result<Option<Footprint<'a>>, String> {
+    pub(super) fn answered(operation: &'a Operation, outcome: &'a Outcome) -> Result<Option<Footprint<'a>>, String> {
         use Operation as O;
         let mut footprint = Footprint { saw: Vec::new(), interval: None, wrote: Vec::new(), revision: 0 };
         match (operation, outcome) {
@@ -105,7 +105,7 @@ impl<'a> Footprint<'a> {
     /// What an operation without an answer read and wrote, if it took effect; `None` for operations that write
     /// nothing. A txn whose compare fails changes nothing. For the search, this is the same as a txn that never
     /// takes effect. So `saw` contains the values with which the txn compares.
-    pub fn unanswered(operation: &'a Operation) -> Option<Footprint<'a>> {
+    pub(super) fn unanswered(operation: &'a Operation) -> Option<Footprint<'a>> {
         let saw = |key, what| Saw { key, what, version: None };
         let (saw, wrote) = match operation {
             Operation::Put { key, value } => (vec![], vec![(key.as_str(), Some(value.as_str()))]),
@@ -125,11 +125,11 @@ impl<'a> Footprint<'a> {
     }
 
     /// The keys in `saw` and in `wrote`.
-    pub fn keys(&self) -> impl Iterator<Item = &'a str> {
+    pub(super) fn keys(&self) -> impl Iterator<Item = &'a str> {
         self.saw.iter().map(|saw| saw.key).chain(self.wrote.iter().map(|(key, _)| *key))
     }
 
-    pub fn touches(&self, keys: &[&str]) -> bool {
+    pub(super) fn touches(&self, keys: &[&str]) -> bool {
         let has = |key: &str| keys.binary_search(&key).is_ok();
         self.keys().any(has) || self.interval.is_some_and(|(key, end)| keys.iter().any(|k| key <= *k && *k < end))
     }
@@ -164,14 +164,14 @@ impl<'a> Footprint<'a> {
 }
 
 impl<'a> What<'a> {
-    pub fn of(value: &'a Option<String>) -> What<'a> {
+    pub(super) fn of(value: &'a Option<String>) -> What<'a> {
         value.as_deref().map_or(What::Nothing, What::Value)
     }
 }
 
 /// An operation with its place in time. `asked` and `answered` are positions in the sequence of the run's events.
 #[derive(Clone, Debug)]
-pub struct Case<'a> {
+pub(super) struct Case<'a> {
     /// The index of the operation in the checker's records.
     pub record: usize,
     pub asked: usize,
@@ -183,7 +183,7 @@ pub struct Case<'a> {
 
 /// The cases of all keys, and what is computed from all of them together.
 #[derive(Debug)]
-pub struct Whole<'a> {
+pub(super) struct Whole<'a> {
     pub cases: Vec<Case<'a>>,
     /// For each case, the highest revision that was returned before its request.
     floors: Vec<i64>,
@@ -193,7 +193,7 @@ pub struct Whole<'a> {
 
 impl<'a> Whole<'a> {
     /// `aside` contains the revisions of writes that are not in this history.
-    pub fn new(cases: Vec<Case<'a>>, aside: &BTreeSet<i64>) -> Whole<'a> {
+    pub(super) fn new(cases: Vec<Case<'a>>, aside: &BTreeSet<i64>) -> Whole<'a> {
         Whole { floors: floors(&cases), taken: taken(&cases, aside), cases }
     }
 }
@@ -201,21 +201,21 @@ impl<'a> Whole<'a> {
 /// The state of a key. `value` is a number that stands for the key's value, or [`NOTHING`] if the key does not
 /// exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cell {
+pub(super) struct Cell {
     pub value: u32,
     pub version: u32,
 }
 
-pub const NOTHING: u32 = 0;
+pub(super) const NOTHING: u32 = 0;
 /// Stands for all values of a key that no operation of the problem reads or compares with. No operation can
 /// distinguish these values.
 const UNSEEN: u32 = 1;
 /// Stands for any value, in a step that only needs the key to exist.
-pub const SOMETHING: u32 = u32::MAX;
+pub(super) const SOMETHING: u32 = u32::MAX;
 
 /// A `Case` whose keys and values are replaced by numbers.
 #[derive(Clone, Debug)]
-pub struct Step {
+pub(super) struct Step {
     pub asked: usize,
     pub answered: Option<usize>,
     pub revision: i64,
@@ -235,7 +235,7 @@ pub struct Step {
 
 impl Step {
     /// Whether the revision of the step is known.
-    pub fn ranked(&self) -> bool {
+    pub(super) fn ranked(&self) -> bool {
         self.revision != 0
     }
 }
@@ -243,7 +243,7 @@ impl Step {
 /// What the remaining steps with a known revision need from one key. The reader is the next of these steps that
 /// reads the key.
 #[derive(Clone, Debug, Default)]
-pub struct Ahead {
+pub(super) struct Ahead {
     /// The number of puts with a known revision before the reader.
     pub puts: u32,
     /// The value that the last of these `puts` writes; `None` if there are no such puts.
@@ -255,7 +255,7 @@ pub struct Ahead {
 
 /// A group of keys, and all operations on them.
 #[derive(Debug, Default)]
-pub struct Problem {
+pub(super) struct Problem {
     pub steps: Vec<Step>,
     pub keys: usize,
     /// The steps with a known revision, in the order of their revisions.
@@ -277,7 +277,7 @@ pub struct Problem {
 impl Problem {
     /// Builds the problem for a group of keys. `keys` must be sorted. A case that touches one of these keys must
     /// not touch keys of other groups.
-    pub fn new(whole: &Whole<'_>, keys: &[&str]) -> Problem {
+    pub(super) fn new(whole: &Whole<'_>, keys: &[&str]) -> Problem {
         Problem::without(whole, keys, &vec![false; whole.cases.len()])
     }
 
@@ -287,7 +287,7 @@ impl Problem {
     ///
     /// `explain` needs this, because it treats most answered operations as unanswered. With all these unanswered
     /// writes, the search would take too long.
-    pub fn lean(whole: &Whole<'_>, keys: &[&str]) -> Problem {
+    pub(super) fn lean(whole: &Whole<'_>, keys: &[&str]) -> Problem {
         Problem::without(whole, keys, &droppable(&whole.cases, keys))
     }
 
@@ -352,7 +352,7 @@ impl Problem {
     }
 
     /// Returns `revision` if it has no known writer, otherwise the next revision without a known writer.
-    pub fn untold_from(&self, revision: i64) -> i64 {
+    pub(super) fn untold_from(&self, revision: i64) -> i64 {
         let run = self.taken.partition_point(|(first, _)| *first <= revision);
         match run.checked_sub(1).map(|run| self.taken[run]) {
             Some((_, last)) if last >= revision => last + 1,
@@ -426,7 +426,7 @@ fn floors(cases: &[Case<'_>]) -> Vec<i64> {
 }
 
 /// The revision of an empty store.
-pub const FIRST_REVISION: i64 = 1;
+pub(super) const FIRST_REVISION: i64 = 1;
 
 fn taken(cases: &[Case<'_>], aside: &BTreeSet<i64>) -> Vec<(i64, i64)> {
     let writes = cases.iter().filter(|case| !case.footprint.wrote.is_empty());

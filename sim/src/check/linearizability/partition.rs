@@ -10,7 +10,7 @@ use crate::history::Operation;
 /// Returns the groups of keys that are connected by operations. The keys of a group are sorted, and groups are
 /// ordered by their first key. A transfer connects its keys. A range request connects the keys of its interval that
 /// occur in the history; other keys never exist.
-pub fn groups<'a>(operations: impl Iterator<Item = &'a Operation> + Clone) -> Vec<Vec<&'a str>> {
+pub(super) fn groups<'a>(operations: impl Iterator<Item = &'a Operation> + Clone) -> Vec<Vec<&'a str>> {
     let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
     for operation in operations.clone() {
         for key in named(operation) {

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use super::model::{Cell, FIRST_REVISION, NOTHING, Problem, SOMETHING};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(super) enum Verdict {
     Linearizable,
     Not,
     /// The budget was exhausted before the search had found a valid order, or had proved that there is none.
@@ -25,7 +25,7 @@ pub enum Verdict {
 
 /// Searches for a valid order. `budget` is the number of steps that may be tried; the steps that were tried are
 /// deducted from it.
-pub fn search(problem: &Problem, budget: &mut u64) -> Verdict {
+pub(super) fn search(problem: &Problem, budget: &mut u64) -> Verdict {
     Search::new(problem).run(budget)
 }
 

@@ -15,8 +15,8 @@
 
 use std::collections::BTreeMap;
 
-use lockstep::member::raft::{Persist, Role, Status};
-use lockstep::ports::clock::Instant;
+use lockstep_core::member::raft::{Persist, Role, Status};
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::{Entry, EntryType};
 use prost::Message;

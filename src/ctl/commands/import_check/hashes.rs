@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockstep_host::client::{Client, Log, Retry, Settings, maintenance};
 use lockstep_proto::etcdserverpb::{HashKvRequest, HashKvResponse};
 use tokio::time::{Instant, sleep};
 
 use super::survey::{Cluster, Member, connect};
-use crate::client::{Client, Log, Retry, Settings, maintenance};
 
 const ATTEMPTS_MAX: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(100);
@@ -19,7 +19,7 @@ const NOT_THERE: [&str; 2] = ["required revision has been compacted", "required 
 
 /// The result of a comparison.
 #[derive(Debug)]
-pub enum Compared {
+pub(super) enum Compared {
     /// The revision, and the hash of each member by its ID.
     At(i64, Vec<(u64, u32)>),
     /// Why the data could not be compared.
@@ -27,7 +27,7 @@ pub enum Compared {
 }
 
 impl Compared {
-    pub fn hash(&self, id: u64) -> Option<u32> {
+    pub(super) fn hash(&self, id: u64) -> Option<u32> {
         let Compared::At(_, hashes) = self else { return None };
         hashes.iter().find(|(member, _)| *member == id).map(|(_, hash)| *hash)
     }
@@ -35,7 +35,7 @@ impl Compared {
 
 /// Compares all members that can be asked. Learners answer no such requests. Returns `None` if there is no member to
 /// ask, or no leader: the token of a user may need one.
-pub async fn compare(settings: &Settings, cluster: &Cluster, limit: Duration) -> Option<Compared> {
+pub(super) async fn compare(settings: &Settings, cluster: &Cluster, limit: Duration) -> Option<Compared> {
     if !cluster.has_leader() {
         return None;
     }

@@ -17,24 +17,25 @@ mod verdict;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use lockstep_host::os::disk::free_bytes;
+
 use self::survey::Users;
-pub use self::survey::explain_denial;
-pub use self::verdict::SAFE_TO_KILL;
+pub(super) use self::survey::explain_denial;
+pub(super) use self::verdict::SAFE_TO_KILL;
 use self::verdict::judge;
 use super::snapshot::path_of;
-use crate::ctl::client::{Settings, runtime};
-use crate::ctl::flags::Flags;
-use crate::ctl::progress::waiting;
-use crate::ctl::{Context, Failure, code};
+use crate::client::{Settings, runtime};
+use crate::flags::Flags;
 use crate::offline::prepared;
-use crate::os::disk::free_bytes;
+use crate::progress::waiting;
+use crate::{Context, Failure, code};
 
 /// The flags of `import` that `--check` does not accept.
 const OF_AN_IMPORT: [&str; 5] = ["prepare", "from-etcd", "from-wal-dir", "wal-dir", "ignore-v2-keys"];
 /// The time limit for hashing all data, unless the user has set another one. Large stores take minutes.
 const HASH_LIMIT: Duration = Duration::from_secs(600);
 
-pub fn run(context: &mut Context) -> Result<(), Failure> {
+pub(super) fn run(context: &mut Context) -> Result<(), Failure> {
     if let Some(name) = OF_AN_IMPORT.iter().find(|name| context.flags.changed(name)) {
         let text = format!("--check looks at a running cluster: use it without --{name}");
         return Err(Failure::new(code::BAD_ARGS, text));
@@ -78,7 +79,7 @@ fn shell_word(text: &str) -> String {
 
 /// The free space for the directory that an import on this machine would make.
 #[derive(Debug)]
-pub struct Room {
+pub(super) struct Room {
     pub dir: PathBuf,
     pub free_bytes: u64,
     /// Why an import would refuse the directory, if it would.
@@ -90,7 +91,7 @@ fn room(dir: PathBuf) -> Result<Room, Failure> {
 }
 
 /// The free bytes for a directory that may not exist yet.
-pub fn free_for(dir: &Path) -> Result<u64, Failure> {
+pub(super) fn free_for(dir: &Path) -> Result<u64, Failure> {
     let exists = |dir: &&Path| !dir.as_os_str().is_empty() && dir.exists();
     let existing = dir.ancestors().find(exists).unwrap_or(Path::new("."));
     free_bytes(existing)

@@ -2,19 +2,19 @@
 
 use std::fmt::Write;
 
+use lockstep_host::golang::human_bytes;
 use serde_json::{Value, json};
 
 use super::hashes::Compared;
 use super::survey::{Cluster, Member, Users};
 use super::verdict::{Leader, Next, Verdict, version};
-use crate::ctl::printer::{Format, Printer};
-use crate::ctl::{Failure, emit};
-use crate::golang::human_bytes;
+use crate::printer::{Format, Printer};
+use crate::{Failure, emit};
 
 const HEAD: [&str; 6] = ["member", "program", "role", "db size", "hash", "endpoint"];
 
 /// `access` are the flags for certificates and users that the commands of the next step need, too.
-pub fn print(
+pub(super) fn print(
     printer: &Printer,
     access: &str,
     cluster: &Cluster,

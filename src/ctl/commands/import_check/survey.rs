@@ -1,6 +1,9 @@
 //! Finds all members of a cluster, and asks each of them for its state.
 
 use futures_util::future::join_all;
+use lockstep_core::interop::release::Release;
+use lockstep_host::client::channel::{Failed, connect_once};
+use lockstep_host::client::{Client, Log, Retry, Settings, cluster, maintenance};
 use lockstep_proto::etcdserverpb::auth_client::AuthClient;
 use lockstep_proto::etcdserverpb::{
     AuthStatusRequest, Member as Listed, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
@@ -8,11 +11,8 @@ use lockstep_proto::etcdserverpb::{
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::client::channel::{Failed, connect_once};
-use crate::client::{Client, Log, Retry, Settings, cluster, maintenance};
-use crate::ctl::flags::Flags;
-use crate::ctl::{Failure, code, security};
-use crate::interop::release::Release;
+use crate::flags::Flags;
+use crate::{Failure, code, security};
 
 /// The header by which a Lockstep server tells its version in the response to `Status`.
 const VERSION_HEADER: &str = "lockstep-version";
@@ -31,7 +31,7 @@ const DENIALS: [&str; 8] = [
 
 /// What is known about a cluster.
 #[derive(Debug)]
-pub struct Cluster {
+pub(super) struct Cluster {
     /// In the order of their names.
     pub members: Vec<Member>,
     pub users: Users,
@@ -39,7 +39,7 @@ pub struct Cluster {
 
 /// Whether authentication is enabled.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Users {
+pub(super) enum Users {
     Disabled,
     Enabled,
     /// It is enabled, and the user of this command may not see enough. The text is the server's error.
@@ -49,7 +49,7 @@ pub enum Users {
 }
 
 #[derive(Debug)]
-pub struct Member {
+pub(super) struct Member {
     pub id: u64,
     /// Empty if the member was added and has never started.
     pub name: String,
@@ -60,7 +60,7 @@ pub struct Member {
 }
 
 #[derive(Clone, Debug)]
-pub struct State {
+pub(super) struct State {
     pub endpoint: String,
     pub status: StatusResponse,
     /// Lockstep's version, or `None` if the member is an etcd.
@@ -76,36 +76,36 @@ pub struct State {
 
 impl Cluster {
     /// Whether any member knows a leader.
-    pub fn has_leader(&self) -> bool {
+    pub(super) fn has_leader(&self) -> bool {
         self.members.iter().filter_map(Member::state).any(|state| state.status.leader != 0)
     }
 }
 
 impl Member {
     /// The name, or another way to name a member that has none yet.
-    pub fn shown(&self) -> String {
+    pub(super) fn shown(&self) -> String {
         if self.name.is_empty() { format!("{:x}", self.id) } else { self.name.clone() }
     }
 
-    pub fn state(&self) -> Option<&State> {
+    pub(super) fn state(&self) -> Option<&State> {
         self.state.as_ref().ok()
     }
 
-    pub fn is_lockstep(&self) -> bool {
+    pub(super) fn is_lockstep(&self) -> bool {
         self.state().is_some_and(|state| state.lockstep.is_some())
     }
 
-    pub fn leads(&self) -> bool {
+    pub(super) fn leads(&self) -> bool {
         self.state().is_some_and(|state| state.status.leader == self.id)
     }
 }
 
 impl State {
-    pub fn member_id(&self) -> u64 {
+    pub(super) fn member_id(&self) -> u64 {
         self.status.header.unwrap_or_default().member_id
     }
 
-    pub fn revision(&self) -> i64 {
+    pub(super) fn revision(&self) -> i64 {
         self.status.header.unwrap_or_default().revision
     }
 
@@ -115,7 +115,7 @@ impl State {
 }
 
 /// Asks the given endpoints for the members, and then every member. Fails if no endpoint answers.
-pub async fn survey(settings: &mut Settings, flags: &Flags) -> Result<Cluster, Failure> {
+pub(super) async fn survey(settings: &mut Settings, flags: &Flags) -> Result<Cluster, Failure> {
     let unreachable = |why: String| Failure::new(code::BAD_CONNECTION, why);
     let given = settings.endpoints.clone();
     let login = Client::new(settings, given.clone(), Log::Command).map_err(unreachable)?.log_in().await;
@@ -173,12 +173,12 @@ fn hint(endpoint: &str, why: &str) -> &'static str {
     }
 }
 
-pub fn is_denied(why: &str) -> bool {
+pub(super) fn is_denied(why: &str) -> bool {
     DENIALS.iter().any(|denial| why.contains(denial))
 }
 
 /// Adds the way out to an error if the user has too few rights.
-pub fn explain_denial(why: String) -> String {
+pub(crate) fn explain_denial(why: String) -> String {
     if is_denied(&why) { format!("{why}: use --user with a user who has the role root") } else { why }
 }
 
@@ -261,7 +261,7 @@ async fn ask(settings: &Settings, endpoint: &str) -> Result<State, String> {
 
 /// Tries to connect once. Where nobody listens, this fails at once, whereas a call waits for a server until its
 /// deadline.
-pub async fn connect(settings: &Settings, endpoint: &str) -> Result<(), String> {
+pub(super) async fn connect(settings: &Settings, endpoint: &str) -> Result<(), String> {
     let connected = timeout(settings.command_timeout, connect_once(&settings.dialing, endpoint)).await;
     connected.map_err(|_| "no answer".to_owned())?.map(drop).map_err(reason)
 }
@@ -294,8 +294,9 @@ async fn users(settings: &Settings, members: &[Member]) -> Users {
     let voters = members.iter().filter(|member| !member.is_learner).filter_map(Member::state);
     let endpoints = voters.filter(|state| state.read_error.is_none()).map(|state| state.endpoint.clone()).collect();
     let Ok(client) = Client::new(settings, endpoints, Log::Command) else { return Users::Unknown };
-    let send =
-        async |channel: crate::client::Channel, request| AuthClient::new(channel.service).auth_status(request).await;
+    let send = async |channel: lockstep_host::client::Channel, request| {
+        AuthClient::new(channel.service).auth_status(request).await
+    };
     match client.call(client.deadline(), Retry::Yes, AuthStatusRequest {}, send).await {
         Ok(status) if status.enabled => Users::Enabled,
         Ok(_) => Users::Disabled,

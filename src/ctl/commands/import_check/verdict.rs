@@ -3,18 +3,19 @@
 
 use std::collections::BTreeMap;
 
+use lockstep_core::CLUSTER_VERSION;
+use lockstep_core::interop::release::Release;
+use lockstep_host::golang::human_bytes;
+
 use super::Room;
 use super::hashes::Compared;
 use super::survey::{Cluster, Member, State, Users, is_denied};
-use crate::CLUSTER_VERSION;
-use crate::golang::human_bytes;
-use crate::interop::release::Release;
 use crate::offline::pki::check::{Finding, Level};
 
 /// The oldest release whose members can run in a cluster with Lockstep.
 const OLDEST: Release = Release(3, 5, 0);
 /// The first release after 3.5.0 that does not lose data when it is killed.
-pub const SAFE_TO_KILL: Release = Release(3, 5, 3);
+pub(crate) const SAFE_TO_KILL: Release = Release(3, 5, 3);
 /// A member that is further behind may need a snapshot from the leader.
 const ENTRIES_BEHIND_MAX: u64 = 5_000;
 /// From this part of the quota on, the alarm NOSPACE may be raised while members are exchanged.
@@ -31,7 +32,7 @@ const ALARMS: [(&str, &str); 2] = [
 
 /// The step that the operator takes next.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Next {
+pub(super) enum Next {
     /// Solve the errors.
     Repair,
     /// Exchange this member. `prepare` is its endpoint if the import should be prepared.
@@ -46,20 +47,20 @@ pub enum Next {
 
 /// How to transfer the leadership before the leader is exchanged.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Leader {
+pub(super) struct Leader {
     pub endpoint: String,
     /// The ID of the member that should lead next.
     pub successor: u64,
 }
 
 #[derive(Debug)]
-pub struct Verdict {
+pub(super) struct Verdict {
     pub findings: Vec<Finding>,
     pub next: Next,
 }
 
 impl Verdict {
-    pub fn is_ready(&self) -> bool {
+    pub(super) fn is_ready(&self) -> bool {
         self.next != Next::Repair
     }
 }
@@ -85,7 +86,7 @@ impl OfMembers {
     }
 }
 
-pub fn judge(cluster: &Cluster, compared: Option<&Compared>, room: Option<&Room>) -> Verdict {
+pub(super) fn judge(cluster: &Cluster, compared: Option<&Compared>, room: Option<&Room>) -> Verdict {
     let (mut findings, mut of_members) = (Vec::new(), OfMembers::default());
     users(cluster, &mut findings);
     quorum(cluster, &mut findings);
@@ -342,7 +343,7 @@ fn next(cluster: &Cluster) -> Next {
 }
 
 /// The cluster version, from the leader if it answers.
-pub fn version(cluster: &Cluster) -> Option<&str> {
+pub(super) fn version(cluster: &Cluster) -> Option<&str> {
     let known =
         cluster.members.iter().filter(|member| member.state().is_some_and(|state| state.cluster_version.is_some()));
     known.max_by_key(|member| member.leads())?.state()?.cluster_version.as_deref()

@@ -3,26 +3,26 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use lockstep_core::base64;
+use lockstep_host::client::{Retry, cluster, maintenance};
 use lockstep_proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use crate::base64;
-use crate::client::{Retry, cluster, maintenance};
-use crate::ctl::client::{Client, Log, Settings};
-use crate::ctl::flags::Flags;
-use crate::ctl::security;
+use crate::client::{Client, Log, Settings};
+use crate::flags::Flags;
+use crate::security;
 
 /// What the member at an endpoint has answered: the fields of `/status.json`, or as many as are known.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub(super) struct Answer {
     pub endpoint: String,
     pub status: Result<Value, String>,
 }
 
 impl Answer {
-    pub fn json(&self) -> Value {
+    pub(super) fn json(&self) -> Value {
         match &self.status {
             Ok(status) => json!({ "endpoint": self.endpoint, "status": status }),
             Err(error) => json!({ "endpoint": self.endpoint, "error": error }),
@@ -30,13 +30,13 @@ impl Answer {
     }
 
     /// The id of the member. `None` if it has not answered.
-    pub fn member_id(&self) -> Option<&str> {
+    pub(super) fn member_id(&self) -> Option<&str> {
         self.status.as_ref().ok()?["member_id"].as_str()
     }
 }
 
 /// The members to ask.
-pub struct Members<'a> {
+pub(super) struct Members<'a> {
     settings: Settings,
     flags: &'a Flags,
     /// With `--cluster`, URLs of members at none of the given endpoints.
@@ -44,13 +44,13 @@ pub struct Members<'a> {
 }
 
 impl Members<'_> {
-    pub fn new(settings: Settings, flags: &Flags) -> Members<'_> {
+    pub(super) fn new(settings: Settings, flags: &Flags) -> Members<'_> {
         Members { settings, flags, found: Vec::new() }
     }
 
     /// Asks all members. With `--cluster`, these are also those that the answers name. A list of members from the
     /// log would need a quorum.
-    pub async fn ask(&mut self, limit: Duration) -> Vec<Answer> {
+    pub(super) async fn ask(&mut self, limit: Duration) -> Vec<Answer> {
         let known = [&self.settings.endpoints[..], &self.found].concat();
         let mut answers = self.ask_at(&known, limit).await;
         if self.flags.bool("cluster") {
@@ -115,20 +115,20 @@ fn others(answers: &[Answer]) -> Vec<String> {
 }
 
 /// What the members have answered.
-pub fn statuses(answers: &[Answer]) -> impl Iterator<Item = &Value> {
+pub(super) fn statuses(answers: &[Answer]) -> impl Iterator<Item = &Value> {
     answers.iter().filter_map(|answer| answer.status.as_ref().ok())
 }
 
 /// The members in a status.
-pub fn members(status: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn members(status: &Value) -> impl Iterator<Item = &Value> {
     status["members"].as_array().into_iter().flatten()
 }
 
-pub fn texts(list: &Value) -> impl Iterator<Item = &str> + Clone {
+pub(super) fn texts(list: &Value) -> impl Iterator<Item = &str> + Clone {
     list.as_array().map_or(&[][..], Vec::as_slice).iter().filter_map(Value::as_str)
 }
 
-pub fn without_scheme(url: &str) -> &str {
+pub(super) fn without_scheme(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, rest)| rest)
 }
 

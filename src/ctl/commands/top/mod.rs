@@ -18,11 +18,11 @@ use tokio::time::{Instant, sleep_until};
 
 use self::ask::{Answer, Members};
 use self::screen::Screen;
-use crate::ctl::client::{Settings, runtime};
-use crate::ctl::flags::{Flag, Kind, flag};
-use crate::ctl::printer::Format;
-use crate::ctl::progress::terminal_size;
-use crate::ctl::{Context, Failure, code, emit, say_error};
+use crate::client::{Settings, runtime};
+use crate::flags::{Flag, Kind, flag};
+use crate::printer::Format;
+use crate::progress::terminal_size;
+use crate::{Context, Failure, code, emit, say_error};
 
 pub static FLAGS: &[Flag] = &[flag("once", Kind::Bool, "false", "print one table and end")];
 pub static LONG: &str =

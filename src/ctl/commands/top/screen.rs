@@ -7,8 +7,8 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::ctl::emit;
-use crate::ctl::progress::terminal_size;
+use crate::emit;
+use crate::progress::terminal_size;
 
 /// Opens the alternate screen, which has no history, and hides the cursor.
 const OPEN: &[u8] = b"\x1b[?1049h\x1b[?25l";
@@ -16,13 +16,13 @@ const CLOSE: &[u8] = b"\x1b[?25h\x1b[?1049l";
 /// The keys that end the display. The last one is Ctrl-C.
 const KEYS: &[u8] = b"qQ\x03";
 
-pub struct Screen {
+pub(super) struct Screen {
     /// The settings of the terminal before. `None` if standard input is none.
     saved: Option<Termios>,
 }
 
 impl Screen {
-    pub fn open() -> Screen {
+    pub(super) fn open() -> Screen {
         let saved = tcgetattr(stdin()).ok();
         if let Some(mut terminal) = saved.clone() {
             // Keys arrive at once and are not shown. Ctrl-C and Ctrl-Z are keys, too: a stopped program could not
@@ -35,7 +35,7 @@ impl Screen {
     }
 
     /// Replaces the display. `lines` receives the number of columns.
-    pub fn draw(&self, lines: impl FnOnce(usize) -> Vec<String>) {
+    pub(super) fn draw(&self, lines: impl FnOnce(usize) -> Vec<String>) {
         let (columns, rows) = terminal_size(libc::STDOUT_FILENO).unwrap_or((80, 24));
         let mut lines = lines(columns);
         lines.truncate(rows);
@@ -55,7 +55,7 @@ impl Drop for Screen {
 }
 
 /// Waits until the user leaves, or a signal asks the program to end.
-pub async fn left() {
+pub(super) async fn left() {
     tokio::select! {
         _ = key() => {}
         _ = signalled(SignalKind::interrupt()) => {}

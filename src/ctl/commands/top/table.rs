@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use lockstep_host::golang::{human_bytes, quote};
 use serde_json::Value;
 
 use super::ask::{Answer, members, statuses, texts, without_scheme};
-use crate::ctl::printer::{Rows, columns};
-use crate::golang::{human_bytes, quote};
+use crate::printer::{Rows, columns};
 
-pub const HEAD: [&str; 8] = ["member", "role", "state", "behind", "data", "quota", "fsync p99", "apply p99"];
+pub(super) const HEAD: [&str; 8] = ["member", "role", "state", "behind", "data", "quota", "fsync p99", "apply p99"];
 /// With a space between the columns, these are 79.
 const WIDTHS: [usize; 8] = [16, 8, 11, 7, 7, 5, 9, 9];
 const SLOW_HEAD: [&str; 5] = ["time", "member", "took", "stage", "slow request"];
@@ -21,7 +21,7 @@ const PRESENT_MS: u64 = 30_000;
 const UNKNOWN: &str = "-";
 
 /// The whole display, with lines of at most `width` columns.
-pub fn lines(answers: &[Answer], width: usize) -> Vec<String> {
+pub(super) fn lines(answers: &[Answer], width: usize) -> Vec<String> {
     let mut lines = vec![summary(answers)];
     lines.extend(backup(answers));
     lines.extend(problems(answers).iter().take(MOST_PROBLEMS).flat_map(|problem| wrap(&format!("! {problem}"), width)));
@@ -38,7 +38,7 @@ pub fn lines(answers: &[Answer], width: usize) -> Vec<String> {
 }
 
 /// A row for each member, by name.
-pub fn rows(answers: &[Answer]) -> Rows {
+pub(super) fn rows(answers: &[Answer]) -> Rows {
     let mut rows: Rows = answers.iter().map(|answer| row(answer, answers)).collect();
     // Members of which no endpoint is known.
     let shown: BTreeSet<String> = rows.iter().map(|row| row[0].clone()).collect();

@@ -13,11 +13,10 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use parking_lot::Mutex;
-
-use crate::member::error::EtcdError;
 
 /// How long an answer is used.
 pub const LIFETIME: Duration = Duration::from_secs(5);

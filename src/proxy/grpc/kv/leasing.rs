@@ -29,8 +29,8 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use super::store::{Store, revision};
-use crate::proxy::grpc::caller::Caller;
-use crate::proxy::grpc::namespace::Namespace;
+use crate::grpc::caller::Caller;
+use crate::grpc::namespace::Namespace;
 
 const REVOKE: &[u8] = b"REVOKE";
 /// A key that was given up is not acquired again for this long.

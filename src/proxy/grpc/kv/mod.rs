@@ -18,6 +18,7 @@ use bytes::Bytes;
 use lockstep_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
 };
+use lockstep_server::telemetry::metrics::METRICS;
 use prost::Message;
 use tonic::Status;
 
@@ -26,7 +27,6 @@ use self::leasing::Leasing;
 use self::store::{Store, only_reads, revision};
 use super::caller::Caller;
 use super::raw::{decode, encode};
-use crate::server::telemetry::metrics::METRICS;
 
 pub struct Kv {
     store: Arc<Store>,

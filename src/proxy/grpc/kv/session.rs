@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lockstep_host::client::lease::{TTL_DEFAULT_S, keep_alive};
+use lockstep_host::client::watch::Watches;
+use lockstep_host::client::{Client, never};
 use lockstep_proto::etcdserverpb::WatchCreateRequest;
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::leasing::Leasing;
-use crate::client::lease::{TTL_DEFAULT_S, keep_alive};
-use crate::client::watch::Watches;
-use crate::client::{Client, never};
 
 const PAUSE: Duration = Duration::from_secs(1);
 

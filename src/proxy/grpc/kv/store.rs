@@ -12,9 +12,9 @@ use lockstep_proto::etcdserverpb::{
 use tonic::{Code, Status};
 use tracing::{info, warn};
 
-use crate::proxy::grpc::caller::Caller;
-use crate::proxy::grpc::namespace::Namespace;
-use crate::proxy::grpc::upstream::{Repeat, Upstream};
+use crate::grpc::caller::Caller;
+use crate::grpc::namespace::Namespace;
+use crate::grpc::upstream::{Repeat, Upstream};
 
 const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
 

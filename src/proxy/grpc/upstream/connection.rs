@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::fate::{Fate, is_members_fault, unsent};
-use crate::proxy::grpc::raw::Raw;
+use crate::grpc::raw::Raw;
 
 /// A call that has waited for this long is a reason to check the member.
 const PATIENCE: Duration = Duration::from_secs(1);

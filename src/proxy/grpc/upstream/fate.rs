@@ -5,12 +5,11 @@ use std::error::Error;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_host::client::channel::Closed;
 use tonic::{Code, Status};
 
-use crate::client::channel::Closed;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub(crate) enum Fate {
     /// The member has answered with this error.
     Answered,
     /// No member has processed the call.
@@ -21,7 +20,7 @@ pub enum Fate {
 
 impl Fate {
     /// The errors of members have no source. All others come from the connection.
-    pub fn of(status: &Status) -> Fate {
+    pub(crate) fn of(status: &Status) -> Fate {
         let mut cause = status.source();
         if cause.is_none() {
             return Fate::Answered;
@@ -46,26 +45,26 @@ fn is_unprocessed(error: &h2::Error) -> bool {
 }
 
 /// The error of a call for which there was no connection.
-pub fn unsent(why: impl Into<String>) -> Status {
+pub(crate) fn unsent(why: impl Into<String>) -> Status {
     let mut status = Status::unavailable(why);
     status.set_source(Arc::new(Closed));
     status
 }
 
 /// Whether a member has refused the call because of its own state, and another member may answer it.
-pub fn is_members_fault(status: &Status) -> bool {
+pub(crate) fn is_members_fault(status: &Status) -> bool {
     matches!(status.message(), "etcdserver: no leader" | "etcdserver: rpc not supported for learner")
 }
 
 /// Whether another member may answer, if the call can be repeated. As in etcd, locks and elections end with `Unknown`
 /// when their member stops.
-pub fn may_pass_elsewhere(status: &Status) -> bool {
+pub(crate) fn may_pass_elsewhere(status: &Status) -> bool {
     status.code() == Code::Unavailable || status.message() == "etcdserver: server stopped"
 }
 
 /// The error as clients see it. The headers of the member's response are left out, because they belong to the
 /// connection.
-pub fn for_client(status: Status) -> Status {
+pub(crate) fn for_client(status: Status) -> Status {
     let mut cause: &dyn Error = &status;
     while let Some(deeper) = cause.source() {
         cause = deeper;

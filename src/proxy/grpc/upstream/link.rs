@@ -12,8 +12,8 @@ use tonic::{Code, Response, Status, Streaming};
 use super::connection::Connection;
 use super::fate::{self, Fate};
 use super::{ATTEMPTS_MAX, Repeat, Upstream};
-use crate::proxy::grpc::caller::Caller;
-use crate::proxy::grpc::raw::Raw;
+use crate::grpc::caller::Caller;
+use crate::grpc::raw::Raw;
 
 /// How many responses may wait for their receiver.
 const WAITING_MAX: usize = 64;

@@ -12,15 +12,18 @@
 //! A call goes to another member if no member has processed it, or if it may be repeated. Other calls fail with
 //! `Unavailable`, because the member that has failed may have carried them out.
 
-pub mod connection;
-pub mod fate;
-pub mod link;
+pub(super) mod connection;
+pub(super) mod fate;
+pub(super) mod link;
 
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use lockstep_host::client::channel::{Dialing, Failed, connect_once};
+use lockstep_server::pool::workers::Workers;
+use lockstep_server::telemetry::log;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
@@ -33,9 +36,6 @@ use self::connection::Connection;
 use self::fate::{Fate, for_client, is_members_fault, may_pass_elsewhere};
 use super::caller::Caller;
 use super::raw::{decode, encode};
-use crate::client::channel::{Dialing, Failed, connect_once};
-use crate::server::pool::workers::Workers;
-use crate::server::telemetry::log;
 
 /// How long a call waits for a member that can be reached.
 const FIND_LIMIT: Duration = Duration::from_secs(5);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use lockstep_proto::etcdserverpb::WatchRequest;
+use lockstep_server::telemetry::metrics::METRICS;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tonic::{Code, Status};
@@ -15,13 +16,12 @@ use tonic::{Code, Status};
 use super::PATH;
 use super::merger::{Merger, StreamId};
 use super::outbox::Outbox;
-use crate::proxy::grpc::caller::Caller;
-use crate::proxy::grpc::namespace::Namespace;
-use crate::proxy::grpc::raw::{decode, encode};
-use crate::proxy::grpc::upstream::Upstream;
-use crate::proxy::grpc::upstream::fate::{Fate, for_client};
-use crate::proxy::grpc::upstream::link::Link;
-use crate::server::telemetry::metrics::METRICS;
+use crate::grpc::caller::Caller;
+use crate::grpc::namespace::Namespace;
+use crate::grpc::raw::{decode, encode};
+use crate::grpc::upstream::Upstream;
+use crate::grpc::upstream::fate::{Fate, for_client};
+use crate::grpc::upstream::link::Link;
 
 const TICK: Duration = Duration::from_secs(1);
 /// How often the member is asked how far it is, in ticks.

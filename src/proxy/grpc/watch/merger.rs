@@ -14,17 +14,17 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
+use lockstep_core::member::error::EtcdError;
+use lockstep_host::client::credentials::needs_login;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use lockstep_server::telemetry::metrics::METRICS;
 use tonic::Status;
 
 use super::outbox::{Frame, Outbox, Shared};
-use crate::client::credentials::needs_login;
-use crate::member::error::EtcdError;
-use crate::proxy::grpc::namespace::Namespace;
-use crate::server::telemetry::metrics::METRICS;
+use crate::grpc::namespace::Namespace;
 
 /// The number of a client's stream.
 pub type StreamId = u64;

@@ -19,7 +19,10 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::Stream;
+use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb::{ResponseHeader, WatchRequest};
+use lockstep_server::api::watch::WatchMemory;
+use lockstep_server::connection::limits::Account;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic::{Request, Status, Streaming};
 
@@ -32,9 +35,6 @@ use super::payloads;
 use super::raw::{Raw, decode};
 use super::shared::{SharedTasks, may_share};
 use super::upstream::Upstream;
-use crate::member::error::EtcdError;
-use crate::server::api::watch::WatchMemory;
-use crate::server::connection::limits::Account;
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
 /// Even if there are always more responses, the next request is read after this many of them.

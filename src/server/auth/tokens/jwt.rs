@@ -4,6 +4,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
+use lockstep_host::golang::parse_duration;
+use lockstep_host::net::tls::now_s;
+use lockstep_host::os::errno_text;
 use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 
@@ -11,9 +14,6 @@ use super::claims::{Claims, Unverified, encode};
 use super::settings::{INVALID_OPTIONS, Refusal};
 use super::signature::{Key, KeyFile, Method};
 use super::{AssignError, Owner};
-use crate::golang::parse_duration;
-use crate::net::tls::now_s;
-use crate::os::errno_text;
 
 const OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 const DEFAULT_TTL_S: i64 = 5 * 60;

@@ -22,7 +22,7 @@ use std::time::Duration;
 pub use settings::{Refusal, Settings};
 
 use self::simple::Kept;
-use crate::server::telemetry::log;
+use crate::telemetry::log;
 
 /// The tokens of one member.
 #[derive(Debug)]
@@ -46,7 +46,8 @@ pub struct Owner {
 /// Why a user with the correct password gets no token. The texts are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AssignError {
-    /// `--auth-token` is empty. etcd's clients receive [`AuthFailed`](crate::member::error::EtcdError::AuthFailed).
+    /// `--auth-token` is empty. etcd's clients receive
+    /// [`AuthFailed`](lockstep_core::member::error::EtcdError::AuthFailed).
     #[error("auth: authentication failed, invalid user ID or password")]
     Off,
     /// This member has only the public key.

@@ -7,9 +7,9 @@ use aws_lc_rs::signature::{
     self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair, ParsedPublicKey, RsaKeyPair, RsaParameters,
     RsaSignatureEncoding, RsaSubjectPublicKey, VerificationAlgorithm,
 };
+use lockstep_host::net::tls::pem;
 
 use super::settings::Refusal;
-use crate::net::tls::pem;
 
 const MISSING_KEY: &str = "auth: missing key data";
 const KEY_MISMATCH: &str = "auth: public and private keys don't match";
@@ -18,7 +18,7 @@ const NOT_PEM: &str = "invalid key: Key must be a PEM encoded PKCS1 or PKCS8 key
 const RSA: &str = "an RSA key of 2048 to 8192 bits";
 
 /// A value of the option `sign-method`.
-pub struct Method {
+pub(super) struct Method {
     pub name: &'static str,
     algorithm: Algorithm,
     /// The kind of key that it needs.
@@ -63,34 +63,34 @@ const fn method(name: &'static str, algorithm: Algorithm, needs: &'static str) -
 }
 
 /// A key for signing and verifying, or only for verifying.
-pub enum Key {
+pub(super) enum Key {
     Secret(Box<hmac::Key>),
     Pair { private: Option<PrivateKey>, public: ParsedPublicKey },
 }
 
-pub enum PrivateKey {
+pub(super) enum PrivateKey {
     Rsa(RsaKeyPair, &'static RsaSignatureEncoding),
     Ecdsa(EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
 }
 
 /// A key file that is not empty.
-pub struct KeyFile<'a> {
+pub(super) struct KeyFile<'a> {
     pub path: &'a str,
     pub content: Vec<u8>,
 }
 
 impl Method {
-    pub fn find(name: &str) -> Option<&'static Method> {
+    pub(super) fn find(name: &str) -> Option<&'static Method> {
         METHODS.iter().find(|method| method.name == name)
     }
 
-    pub fn names() -> String {
+    pub(super) fn names() -> String {
         METHODS.iter().map(|method| method.name).collect::<Vec<_>>().join(", ")
     }
 
     /// Reads the key for this method. The public key may be missing if there is a private one, and the other way round.
-    pub fn key(&self, private: Option<KeyFile<'_>>, public: Option<KeyFile<'_>>) -> Result<Key, Refusal> {
+    pub(super) fn key(&self, private: Option<KeyFile<'_>>, public: Option<KeyFile<'_>>) -> Result<Key, Refusal> {
         let Method { name, algorithm, needs } = self;
         let algorithm = match algorithm {
             Secret(algorithm) => {
@@ -200,14 +200,14 @@ impl PrivateKey {
 
 impl Key {
     /// Returns `None` if this is only a public key.
-    pub fn sign(&self, message: &[u8]) -> Option<Result<Vec<u8>, Unspecified>> {
+    pub(super) fn sign(&self, message: &[u8]) -> Option<Result<Vec<u8>, Unspecified>> {
         match self {
             Key::Secret(key) => Some(Ok(hmac::sign(key, message).as_ref().to_vec())),
             Key::Pair { private, .. } => private.as_ref().map(|key| key.sign(message)),
         }
     }
 
-    pub fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
+    pub(super) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
         match self {
             Key::Secret(key) => hmac::verify(key, message, signature).is_ok(),
             Key::Pair { public, .. } => public.verify_sig(message, signature).is_ok(),

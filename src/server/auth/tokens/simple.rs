@@ -22,7 +22,7 @@ const MAX_TOKENS: usize = 100_000;
 const CHECKS: usize = 2;
 
 /// The tokens that are valid on this member.
-pub struct Kept {
+pub(super) struct Kept {
     ttl: Duration,
     state: Mutex<State>,
 }
@@ -45,12 +45,12 @@ struct Token {
 }
 
 impl Kept {
-    pub fn new(ttl: Duration) -> Kept {
+    pub(super) fn new(ttl: Duration) -> Kept {
         Kept { ttl, state: Mutex::default() }
     }
 
     /// Keeps a token for this user, and returns it.
-    pub fn assign(&self, user: &str, prefix: &str, index: u64) -> String {
+    pub(super) fn assign(&self, user: &str, prefix: &str, index: u64) -> String {
         let now = Instant::now();
         let mut state = self.state.lock();
         state.remove_expired(now, self.ttl);
@@ -64,7 +64,7 @@ impl Kept {
         format!("{prefix}.{index}")
     }
 
-    pub fn owner(&self, token: &str) -> Option<Owner> {
+    pub(super) fn owner(&self, token: &str) -> Option<Owner> {
         let (prefix, index) = parse(token)?;
         let now = Instant::now();
         let mut state = self.state.lock();
@@ -81,14 +81,14 @@ impl Kept {
         None
     }
 
-    pub fn forget(&self, user: &str) {
+    pub(super) fn forget(&self, user: &str) {
         let mut state = self.state.lock();
         for index in state.users.remove(user).unwrap_or_default() {
             state.tokens.remove(&index);
         }
     }
 
-    pub fn clear(&self) {
+    pub(super) fn clear(&self) {
         *self.state.lock() = State::default();
     }
 }
@@ -140,7 +140,7 @@ impl Token {
 }
 
 /// The random letters of a new token.
-pub fn new_prefix() -> String {
+pub(super) fn new_prefix() -> String {
     let mut prefix = String::with_capacity(PREFIX_LETTERS);
     while prefix.len() < PREFIX_LETTERS {
         let mut bytes = [0; PREFIX_LETTERS];
@@ -153,7 +153,7 @@ pub fn new_prefix() -> String {
 }
 
 /// Splits a token into its secret prefix and its index. There is only one way to write an index: `07` is none.
-pub fn parse(token: &str) -> Option<(&str, u64)> {
+pub(super) fn parse(token: &str) -> Option<(&str, u64)> {
     let (prefix, digits) = token.split_once('.')?;
     let is_plain = matches!(digits.as_bytes(), [b'0'] | [b'1'..=b'9', ..]);
     Some((prefix, digits.parse().ok().filter(|_| is_plain)?))

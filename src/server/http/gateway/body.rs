@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, HttpBody};
+use lockstep_host::golang::json_scan::{Scanner, Step};
 use lockstep_proto::schema::Message;
 use prost::bytes::{Buf, Bytes, BytesMut};
 use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::decode;
-use crate::golang::json_scan::{Scanner, Step};
 
 /// The maximum size of the unfinished bodies of all connections together.
-pub const ALL_BODIES_BYTES: usize = 256 << 20;
+pub(super) const ALL_BODIES_BYTES: usize = 256 << 20;
 /// How many bytes of each body are not charged to the budget.
 const FREE_BYTES: usize = 16 << 10;
 /// A request fails if no bytes of its body arrive for this long. On a websocket, this applies only within a value.
@@ -24,12 +24,12 @@ const IDLE_LIMIT: Duration = Duration::from_secs(60);
 
 /// The memory budget of all unfinished bodies.
 #[derive(Debug)]
-pub struct Budget {
+pub(super) struct Budget {
     left: AtomicUsize,
 }
 
 impl Budget {
-    pub fn new(bytes: usize) -> Arc<Budget> {
+    pub(super) fn new(bytes: usize) -> Arc<Budget> {
         Arc::new(Budget { left: AtomicUsize::new(bytes) })
     }
 }
@@ -67,14 +67,14 @@ impl Drop for Permit {
 }
 
 /// Why there is no next value.
-pub enum Stop {
+pub(super) enum Stop {
     /// The body has ended.
     End,
     Failed(Status),
 }
 
 /// The JSON values of a request's body.
-pub struct Values {
+pub(super) struct Values {
     body: BodyDataStream,
     message: &'static Message,
     /// The maximum size of a value.
@@ -91,7 +91,7 @@ pub struct Values {
 }
 
 impl Values {
-    pub fn new(body: Body, message: &'static Message, limit: usize, budget: Arc<Budget>) -> Values {
+    pub(super) fn new(body: Body, message: &'static Message, limit: usize, budget: Arc<Budget>) -> Values {
         let announced = body.size_hint().upper().and_then(|n| usize::try_from(n).ok());
         Values {
             body: body.into_data_stream(),
@@ -107,14 +107,14 @@ impl Values {
     }
 
     /// Lets the client pause between two values for any time.
-    pub fn allow_pauses(&mut self) {
+    pub(super) fn allow_pauses(&mut self) {
         self.pause = Duration::MAX;
     }
 
     /// Reads the next JSON value and converts it to the bytes of its protobuf message. An error in the JSON has
     /// Go's text and the code `Unknown`. A caller that reports this error to the client must replace the code by
     /// `InvalidArgument`.
-    pub async fn next(&mut self) -> Result<Bytes, Stop> {
+    pub(super) async fn next(&mut self) -> Result<Bytes, Stop> {
         loop {
             loop {
                 self.scanned += self.scanner.ordinary(&self.buffer[self.scanned..]);
@@ -141,7 +141,7 @@ impl Values {
                         ))));
                     }
                     if !self.permit.grow_to(size) {
-                        return Err(Stop::Failed(crate::server::connection::limits::exhausted()));
+                        return Err(Stop::Failed(crate::connection::limits::exhausted()));
                     }
                     self.buffer.extend_from_slice(&more);
                 }

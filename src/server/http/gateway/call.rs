@@ -17,21 +17,21 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status, Streaming};
 use tower::ServiceExt;
 
-use crate::server::wire::raw::Raw;
+use crate::wire::raw::Raw;
 
 /// The length of the header of a gRPC message: 1 byte that says whether the message is compressed, and 4 bytes for
 /// the message's length.
 const HEAD_BYTES: usize = 5;
 
 /// The answer of a unary method. So far, only the header of its message has been read.
-pub struct Unread {
+pub(crate) struct Unread {
     body: Body,
     read: BytesMut,
     pub length: u64,
 }
 
 /// Calls a unary method.
-pub async fn call_once(
+pub(crate) async fn call_once(
     services: Router,
     method: &'static Method,
     metadata: MetadataMap,
@@ -67,7 +67,7 @@ pub async fn call_once(
 
 impl Unread {
     /// The next bytes of the message.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         if !self.read.is_empty() {
             return Ok(Some(self.read.split().freeze()));
         }
@@ -75,7 +75,7 @@ impl Unread {
     }
 
     /// The complete message.
-    pub async fn whole(mut self) -> Result<Bytes, Status> {
+    pub(crate) async fn whole(mut self) -> Result<Bytes, Status> {
         let mut message = BytesMut::new();
         while let Some(more) = self.next().await? {
             message.extend_from_slice(&more);
@@ -102,7 +102,7 @@ impl Unread {
 }
 
 /// Calls a streaming method and returns the stream of answers.
-pub async fn call(
+pub(crate) async fn call(
     services: Router,
     method: &'static Method,
     metadata: MetadataMap,

@@ -7,11 +7,10 @@
 //! A field that is `null` counts as absent. The services check each message, whether it comes from here or from a
 //! gRPC client, so this module does not repeat their checks.
 
+use lockstep_core::base64;
+use lockstep_host::golang::json_scan;
 use lockstep_proto::schema::{Field, Kind, Message};
 use prost::encoding::{WireType, encode_key, encode_varint};
-
-use crate::base64;
-use crate::golang::json_scan;
 
 /// The maximum nesting of messages. It is the same as in prost, which decodes the result.
 const MAX_MESSAGES: usize = 100;

@@ -6,8 +6,8 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::server::auth::users::FROM_GATEWAY;
-use crate::server::connection::limits::Account;
+use crate::auth::users::FROM_GATEWAY;
+use crate::connection::limits::Account;
 
 /// The request headers that grpc-gateway regards as permanent headers of HTTP. They are forwarded with the prefix
 /// `grpcgateway-`.
@@ -52,7 +52,7 @@ const RESERVED: [&str; 9] = [
 ];
 
 /// Returns the metadata of the call, and the time limit that the header `grpc-timeout` sets.
-pub fn of(headers: &HeaderMap, account: Option<&Account>) -> Result<(MetadataMap, Option<Duration>), Status> {
+pub(super) fn of(headers: &HeaderMap, account: Option<&Account>) -> Result<(MetadataMap, Option<Duration>), Status> {
     let limit = match headers.get("grpc-timeout").map(|v| v.to_str().unwrap_or_default()).filter(|v| !v.is_empty()) {
         Some(text) => {
             Some(duration(text).ok_or_else(|| Status::invalid_argument(format!("invalid grpc-timeout: {text}")))?)

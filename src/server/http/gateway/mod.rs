@@ -35,9 +35,9 @@ use self::call::Unread;
 use self::print::Printer;
 use self::websocket::FromWebsocket;
 use super::after;
-use crate::server::connection::limits::Account;
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::telemetry::traces::calls::LocalAddress;
+use crate::connection::limits::Account;
+use crate::telemetry::metrics::METRICS;
+use crate::telemetry::traces::calls::LocalAddress;
 
 /// A request's JSON may be this many times as large as the message that it describes, because of base64 and white
 /// space.

@@ -13,7 +13,7 @@ use prost::encoding::{DecodeContext, WireType, decode_varint, skip_field};
 use super::encode::{self, WireValue};
 
 /// An incremental converter of one message.
-pub struct Printer {
+pub(super) struct Printer {
     /// The messages that have begun and not ended, the outermost first.
     open: Vec<Open>,
     /// The received bytes of a field that is not complete yet.
@@ -40,14 +40,14 @@ enum Stop {
 
 impl Printer {
     /// Begins to print a message whose encoded length is `bytes`.
-    pub fn new(message: &'static Message, bytes: u64, out: &mut Vec<u8>) -> Printer {
+    pub(super) fn new(message: &'static Message, bytes: u64, out: &mut Vec<u8>) -> Printer {
         out.push(b'{');
         Printer { open: vec![Open { message, left: bytes, last: None, in_list: false }], kept: BytesMut::new() }
     }
 
     /// Adds the next bytes of the message, and prints all fields that are now complete. Returns `None` if the bytes
     /// are malformed.
-    pub fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    pub(super) fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
         let mut kept = std::mem::take(&mut self.kept);
         kept.extend_from_slice(bytes);
         let outcome = loop {
@@ -69,7 +69,7 @@ impl Printer {
     }
 
     /// Whether the complete message was printed.
-    pub fn is_done(&self) -> bool {
+    pub(super) fn is_done(&self) -> bool {
         self.open.is_empty()
     }
 

@@ -26,6 +26,7 @@ use futures_util::stream::{self, SplitSink, SplitStream};
 use futures_util::{FutureExt, SinkExt, Stream, StreamExt};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
+use lockstep_host::golang;
 use prost::bytes::Buf;
 use sha1::{Digest, Sha1};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -40,9 +41,8 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::super::{after, plain};
-use crate::golang;
-use crate::server::connection::limits::{self, Account};
-use crate::server::connection::serve::Upgrading;
+use crate::connection::limits::{self, Account};
+use crate::connection::serve::Upgrading;
 
 /// The text that a server appends to the client's key, to prove that it understands websockets.
 const PROOF: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -60,16 +60,16 @@ type Socket = WebSocketStream<Charged>;
 
 /// An extension of requests that came through a websocket.
 #[derive(Clone, Copy)]
-pub struct FromWebsocket;
+pub(crate) struct FromWebsocket;
 
 /// Whether a request asks for a websocket.
-pub fn is_handshake(headers: &HeaderMap) -> bool {
+pub(crate) fn is_handshake(headers: &HeaderMap) -> bool {
     has_token(headers, header::CONNECTION, "upgrade") && has_token(headers, header::UPGRADE, "websocket")
 }
 
 /// Answers the handshakes of websockets, and passes on all other requests. `max_message_bytes` is the largest message
 /// that a client may send.
-pub async fn accept(State(max_message_bytes): State<usize>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn accept(State(max_message_bytes): State<usize>, mut request: Request, next: Next) -> Response {
     if !is_handshake(request.headers()) {
         return next.run(request).await;
     }

@@ -10,9 +10,9 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 
-use crate::server::node::Node;
-use crate::server::peer::Transport;
-use crate::server::telemetry::metrics::{METRICS, Metrics};
+use crate::node::Node;
+use crate::peer::Transport;
+use crate::telemetry::metrics::{METRICS, Metrics};
 
 pub fn router(node: Arc<Node>, transport: Transport) -> Router {
     Router::new().route("/metrics", any(page)).with_state((node, transport))

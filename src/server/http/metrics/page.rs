@@ -1,18 +1,18 @@
 //! Metrics whose values are read only when a client requests `/metrics`: from the member and its peers.
 
+use lockstep_core::mvcc::read::Read;
+use lockstep_core::{CLUSTER_VERSION, ETCD_VERSION, VERSION};
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, IntCounterVec, IntGaugeVec, Opts};
 
-use crate::mvcc::read::Read;
-use crate::server::node::Node;
-use crate::server::node::space::reported_quota;
-use crate::server::peer::{PeerReport, TransferReport};
-use crate::server::telemetry::metrics::process::{Families, counter, gauge};
-use crate::{CLUSTER_VERSION, ETCD_VERSION, VERSION};
+use crate::node::Node;
+use crate::node::space::reported_quota;
+use crate::peer::{PeerReport, TransferReport};
+use crate::telemetry::metrics::process::{Families, counter, gauge};
 
 /// Metrics of the member's current state.
-pub fn member(node: &Node) -> Families {
+pub(super) fn member(node: &Node) -> Families {
     let status = node.status();
     let view = node.local_view();
     let membership = node.membership();
@@ -161,7 +161,7 @@ pub fn member(node: &Node) -> Families {
 }
 
 /// Metrics of the traffic with each peer. As in etcd, a member without peers does not export these metrics.
-pub fn peers(local: &str, reports: &[PeerReport]) -> Families {
+pub(super) fn peers(local: &str, reports: &[PeerReport]) -> Families {
     let counters = |name: &str, help: &str, label: &str, value: fn(&PeerReport) -> u64| {
         let vec = IntCounterVec::new(Opts::new(name, help), &[label]).expect("the name is well-formed");
         reports.iter().for_each(|report| vec.with_label_values(&[&report.id]).inc_by(value(report)));

@@ -4,21 +4,21 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Instant as StdInstant;
 
+use lockstep_core::member::apply::{self, Applier, Reply, Timing};
+use lockstep_core::member::raft::Input;
+use lockstep_core::mvcc::Store;
+use lockstep_core::mvcc::read::Read;
+use lockstep_host::os::queue::Receiver;
 use lockstep_proto::raftpb::Entry;
 
 use super::hashing::Hashing;
 use super::{Fatal, Mailbox, Pace, ToApply, ToBackend};
-use crate::member::apply::{self, Applier, Reply, Timing};
-use crate::member::raft::Input;
-use crate::mvcc::Store;
-use crate::mvcc::read::Read;
-use crate::os::queue::Receiver;
-use crate::server::node::Node;
-use crate::server::node::snapshots::Snapshots;
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::telemetry::slow::{self, Outcome};
-use crate::server::telemetry::stages::{self, Stage};
-use crate::server::telemetry::traces::passage;
+use crate::node::Node;
+use crate::node::snapshots::Snapshots;
+use crate::telemetry::metrics::METRICS;
+use crate::telemetry::slow::{self, Outcome};
+use crate::telemetry::stages::{self, Stage};
+use crate::telemetry::traces::passage;
 
 pub(super) struct ApplyThread {
     pub(super) applier: Applier,

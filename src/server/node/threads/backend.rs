@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant as StdInstant};
 
+use lockstep_core::member::apply;
+use lockstep_core::mvcc::read::Error as StoreError;
+use lockstep_core::mvcc::{Backend, Batch, Reopened};
+use lockstep_host::os::disk_space::DiskSpace;
+use lockstep_host::os::queue::Sender;
+
 use super::{Fatal, ToApply, ToBackend, full_disk};
-use crate::member::apply;
-use crate::mvcc::read::Error as StoreError;
-use crate::mvcc::{Backend, Batch, Reopened};
-use crate::os::disk_space::DiskSpace;
-use crate::os::queue::Sender;
-use crate::server::node::snapshots::Snapshots;
-use crate::server::telemetry::metrics::METRICS;
+use crate::node::snapshots::Snapshots;
+use crate::telemetry::metrics::METRICS;
 
 /// A defragmentation pauses between its steps, so that other work can use the disk and the processor. A pause is
 /// twice as long as the step before it, but at least `DEFRAGMENT_PAUSE` and at most `DEFRAGMENT_LONGEST_PAUSE`.

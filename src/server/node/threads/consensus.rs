@@ -11,18 +11,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant as StdInstant};
 
+use lockstep_core::member::apply;
+use lockstep_core::member::raft::{Consensus, Effect, Input};
+use lockstep_core::ports::clock::Clock;
+use lockstep_core::ports::network::Network;
+use lockstep_host::os::queue::{Receiver, Sender};
 use parking_lot::Mutex;
 
 use super::{Fatal, RealClock, ToApply, ToConsensus, ToLog};
-use crate::member::apply;
-use crate::member::raft::{Consensus, Effect, Input};
-use crate::os::queue::{Receiver, Sender};
-use crate::ports::clock::Clock;
-use crate::ports::network::Network;
-use crate::server::node::Node;
-use crate::server::node::snapshots::Snapshots;
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::telemetry::traces::passage;
+use crate::node::Node;
+use crate::node::snapshots::Snapshots;
+use crate::telemetry::metrics::METRICS;
+use crate::telemetry::traces::passage;
 
 /// The consensus machine and its inputs, for all threads that do its steps.
 pub(super) struct Steps {

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use crate::mvcc::read::Error;
-use crate::mvcc::{Backend, Batch, Committed};
-use crate::os::disk_space::{DiskSpace, Work};
+use lockstep_core::mvcc::read::Error;
+use lockstep_core::mvcc::{Backend, Batch, Committed};
+use lockstep_host::os::disk_space::{DiskSpace, Work};
 
 /// Like [`Backend::commit`], but waits while the disk is full. Writes to the copy of a defragmentation do not wait: the
 /// copy is abandoned instead.

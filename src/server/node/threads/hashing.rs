@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use lockstep_core::mvcc::{HashKv, Pass, View};
 use parking_lot::Mutex;
 use tracing::{info, warn};
-
-use crate::mvcc::{HashKv, Pass, View};
 
 /// The number of hashes that are kept, as in etcd.
 const KEPT: usize = 10;
@@ -43,7 +42,7 @@ pub(super) struct Hashing(Option<(Pass, JoinHandle<()>)>);
 impl Hashing {
     /// Returns whether the history has been hashed for `pass`, so that the pass may begin. Begins to hash it if that
     /// has not been done yet. `view` must have the revision of the pass.
-    pub fn is_done(&mut self, pass: Pass, view: Arc<View>, hashes: &CompactionHashes) -> bool {
+    pub(super) fn is_done(&mut self, pass: Pass, view: Arc<View>, hashes: &CompactionHashes) -> bool {
         if let Some((hashed, thread)) = &self.0
             && *hashed == pass
         {

@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant as StdInstant};
 
+use lockstep_core::member::raft::{Fetch, Input};
+use lockstep_core::wal::{Spare, Wal};
+use lockstep_host::os::disk_space::{DiskSpace, Work};
+use lockstep_host::os::queue::Receiver;
+
 use super::{Fatal, Mailbox, ToLog};
-use crate::member::raft::{Fetch, Input};
-use crate::os::disk_space::{DiskSpace, Work};
-use crate::os::queue::Receiver;
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::telemetry::stages;
-use crate::server::telemetry::traces::passage;
-use crate::wal::{Spare, Wal};
+use crate::telemetry::metrics::METRICS;
+use crate::telemetry::stages;
+use crate::telemetry::traces::passage;
 
 pub(super) struct LogThread {
     pub(super) wal: Wal,
@@ -73,7 +74,7 @@ impl LogThread {
         }
     }
 
-    fn work(&mut self, waiting: &mut Vec<ToLog>) -> Result<(), crate::wal::Error> {
+    fn work(&mut self, waiting: &mut Vec<ToLog>) -> Result<(), lockstep_core::wal::Error> {
         let entries = entries_of(waiting);
         let mut persisted = None;
         let mut fetches = Vec::new();

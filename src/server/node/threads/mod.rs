@@ -29,6 +29,15 @@ use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant as StdInstant};
 
+use lockstep_core::member::apply::{Applier, Effect, Input as ApplyInput};
+use lockstep_core::member::boot::Booted;
+use lockstep_core::member::raft::{Consensus, Fetch, Input, Persist};
+use lockstep_core::mvcc::{Backend, Batch, Store};
+use lockstep_core::ports::clock::{Clock, Instant};
+use lockstep_core::ports::network::Network;
+use lockstep_core::wal::{Spare, Wal};
+use lockstep_host::os::queue::{Receiver, Sender, queue};
+
 use self::apply::ApplyThread;
 use self::backend::BackendThread;
 use self::consensus::{Machine, Steps};
@@ -37,15 +46,7 @@ use self::hashing::Hashing;
 use self::log::LogThread;
 use super::leases;
 use super::snapshots::Snapshots;
-use crate::member::apply::{Applier, Effect, Input as ApplyInput};
-use crate::member::boot::Booted;
-use crate::member::raft::{Consensus, Fetch, Input, Persist};
-use crate::mvcc::{Backend, Batch, Store};
-use crate::os::queue::{Receiver, Sender, queue};
-use crate::ports::clock::{Clock, Instant};
-use crate::ports::network::Network;
-use crate::server::node::Node;
-use crate::wal::{Spare, Wal};
+use crate::node::Node;
 
 /// The machine's monotonic clock, in milliseconds since the process started.
 #[derive(Clone, Copy, Debug)]

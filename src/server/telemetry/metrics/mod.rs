@@ -2,8 +2,8 @@
 //! that dashboards and alerts for etcd work unchanged.
 //!
 //! Counters are relaxed atomics in the static [`METRICS`]. Values that the member keeps anyway, such as its leader,
-//! its log indexes and the size of its store, are read only when a client requests `/metrics`. Only code under
-//! `server/` updates metrics; the state machines under `member/` do not use them.
+//! its log indexes and the size of its store, are read only when a client requests `/metrics`. Only the
+//! server updates metrics; the core does not use them.
 
 mod always_zero;
 pub mod calls;
@@ -14,6 +14,8 @@ pub mod requests;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use lockstep_core::member::apply::{Change, Operations};
+use lockstep_core::member::lease::Change as LeaseChange;
 use prometheus::{
     Encoder, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
 };
@@ -21,8 +23,6 @@ use prometheus::{
 use self::calls::Calls;
 use self::maker::Maker;
 use self::requests::Requests;
-use crate::member::apply::{Change, Operations};
-use crate::member::lease::Change as LeaseChange;
 
 /// The kinds of denied requests: the values of that metric's label.
 const DENIED_KINDS: [&str; 8] = ["read", "write", "txn", "watch", "lease", "administration", "login", "token"];

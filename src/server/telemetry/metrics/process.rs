@@ -1,12 +1,11 @@
 //! Metrics that are read from the operating system when a client requests `/metrics`.
 
+use lockstep_host::os::open_files;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Counter, Gauge, Opts};
 
-use crate::os::open_files;
-
-pub type Families = Vec<MetricFamily>;
+pub(crate) type Families = Vec<MetricFamily>;
 
 pub(crate) fn gauge(name: &str, help: &str, value: f64, label: Option<(&str, &str)>) -> Families {
     let mut opts = Opts::new(name, help);

@@ -7,13 +7,13 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use lockstep_core::member::apply::{Reply, Response};
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramVec};
 
 use super::maker::Maker;
-use crate::member::apply::{Reply, Response};
 
 /// The type of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

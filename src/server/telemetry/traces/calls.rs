@@ -13,6 +13,7 @@ use axum::response::Response;
 use futures_util::future::Either;
 use http::HeaderMap;
 use hyper::body::{Frame, SizeHint};
+use lockstep_host::net::stream::Stream;
 use lockstep_proto::schema::Method;
 use prost::bytes::Bytes;
 use tonic::{Code, Status};
@@ -20,8 +21,7 @@ use tonic::{Code, Status};
 use super::context::{SAMPLED, TraceParent, trace_state};
 use super::messages::{self, Attribute};
 use super::{Parent, Span, TRACER, Trace, Tracer};
-use crate::net::stream::Stream;
-use crate::server::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::METRICS;
 
 tokio::task_local! {
     /// The span of the call that the current task serves.

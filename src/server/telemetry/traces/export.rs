@@ -14,6 +14,9 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
+use lockstep_core::VERSION;
+use lockstep_host::net::dialer::{Address, Dialer, Socket};
+use lockstep_host::net::tls::Protocol;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
@@ -27,11 +30,8 @@ use super::messages::{
     Attribute, EXPORT_PATH, ExportRequest, ExportResponse, Resource, ResourceSpans, Scope, ScopeSpans, SpanRecord,
     retry_delay,
 };
-use crate::VERSION;
-use crate::net::dialer::{Address, Dialer, Socket};
-use crate::net::tls::Protocol;
-use crate::server::telemetry::metrics::METRICS;
-use crate::server::wire::raw::Raw;
+use crate::telemetry::metrics::METRICS;
+use crate::wire::raw::Raw;
 
 /// The maximum number of spans in the queue. A span takes a few hundred bytes, and at most 5 KiB.
 const QUEUE_SPANS: usize = 8_192;

@@ -12,6 +12,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use lockstep_core::member::apply::Reply;
+use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb::RequestHeader;
 use lockstep_proto::raftpb::Entry;
 use parking_lot::Mutex;
@@ -19,8 +21,6 @@ use prost::Message;
 
 use super::messages::Attribute;
 use super::{Span, TRACER};
-use crate::member::apply::Reply;
-use crate::member::error::EtcdError;
 
 /// The recorded proposals that wait for an answer, by request id.
 #[derive(Default)]

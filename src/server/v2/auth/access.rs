@@ -4,29 +4,29 @@ use std::sync::Arc;
 
 use axum::http::request::Parts;
 use axum::http::{Method, header};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::v2::{Code, Content, Error, Found, Node, path};
 use serde_json::Value;
 
 use super::records::{GUEST, ROOT, Role, User};
-use crate::member::error::EtcdError;
-use crate::member::v2::{Code, Content, Error, Found, Node, path};
-use crate::server::api::Permit;
-use crate::server::auth::caller::Caller;
-use crate::server::auth::denied;
-use crate::server::auth::known_passwords::credentials;
-use crate::server::auth::login_limits::address_of;
-use crate::server::auth::logins::Attempt;
-use crate::server::connection::limits::Account;
-use crate::server::v2::Api;
+use crate::api::Permit;
+use crate::auth::caller::Caller;
+use crate::auth::denied;
+use crate::auth::known_passwords::credentials;
+use crate::auth::login_limits::address_of;
+use crate::auth::logins::Attempt;
+use crate::connection::limits::Account;
+use crate::v2::Api;
 
 /// The directory of the tree that has the users, as in etcd.
-pub const DIRECTORY: &str = "/2";
+pub(crate) const DIRECTORY: &str = "/2";
 
 /// The users and roles in the tree at one index.
-pub struct Users(Option<Arc<Node>>);
+pub(crate) struct Users(Option<Arc<Node>>);
 
 impl Users {
     /// `found` is the result of a read of [`DIRECTORY`], which is missing until there is a user.
-    pub fn new(found: Result<(Found, Permit), Error>) -> Result<Users, Error> {
+    pub(crate) fn new(found: Result<(Found, Permit), Error>) -> Result<Users, Error> {
         match found {
             Ok((found, _)) => Ok(Users(Some(found.node))),
             Err(error) if error.code == Code::KeyNotFound => Ok(Users(None)),
@@ -34,20 +34,20 @@ impl Users {
         }
     }
 
-    pub fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.node(&["enabled"]).and_then(json) == Some(Value::Bool(true))
     }
 
     /// Whether the directories exist in which users and roles are created.
-    pub fn has_directories(&self) -> bool {
+    pub(crate) fn has_directories(&self) -> bool {
         self.node(&["enabled"]).is_some()
     }
 
-    pub fn user(&self, name: &str) -> Option<User> {
+    pub(crate) fn user(&self, name: &str) -> Option<User> {
         User::parse(&json(self.node(&["users", name])?)?).map(User::complete)
     }
 
-    pub fn role(&self, name: &str) -> Option<Role> {
+    pub(crate) fn role(&self, name: &str) -> Option<Role> {
         if name == ROOT {
             return Some(Role::root());
         }
@@ -55,13 +55,13 @@ impl Users {
     }
 
     /// The names of all `users` or `roles`. Names that begin with `_` are hidden, like keys.
-    pub fn names(&self, kind: &str) -> Vec<String> {
+    pub(crate) fn names(&self, kind: &str) -> Vec<String> {
         let names = self.node(&[kind]).into_iter().flat_map(|node| node.nodes().keys());
         names.filter(|name| !path::is_hidden(name)).map(|name| String::from_utf8_lossy(name).into_owned()).collect()
     }
 
     /// The index at which a node was last changed.
-    pub fn modified(&self, names: &[&str]) -> u64 {
+    pub(crate) fn modified(&self, names: &[&str]) -> u64 {
         self.node(names).map_or(0, |node| node.modified)
     }
 
@@ -79,7 +79,7 @@ fn json(node: &Arc<Node>) -> Option<Value> {
 }
 
 /// The client that has sent a request.
-pub struct Client<'a> {
+pub(crate) struct Client<'a> {
     /// The request without its body.
     pub head: &'a Parts,
     pub api: &'a Api,
@@ -95,7 +95,7 @@ enum Identity {
 
 impl Client<'_> {
     /// Whether the user may read and change users and members.
-    pub async fn is_root(&self, users: &Users) -> bool {
+    pub(crate) async fn is_root(&self, users: &Users) -> bool {
         if !users.is_enabled() {
             return true;
         }
@@ -110,7 +110,7 @@ impl Client<'_> {
     }
 
     /// Whether the user may read or write `key`, which is the path after `/v2/keys`.
-    pub async fn may_access(&self, users: &Users, key: &[u8], is_recursive: bool) -> bool {
+    pub(crate) async fn may_access(&self, users: &Users, key: &[u8], is_recursive: bool) -> bool {
         if !users.is_enabled() {
             return true;
         }

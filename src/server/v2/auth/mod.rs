@@ -13,6 +13,9 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
+use lockstep_core::base64;
+use lockstep_core::member::v2::{Code, Error};
+use lockstep_host::golang::json_string;
 use lockstep_proto::etcdserverpb::V2Request;
 use serde_json::Value;
 
@@ -20,12 +23,9 @@ use self::access::{Client, DIRECTORY, Users};
 use self::records::{GUEST, ROOT, Role, User};
 use super::form::Form;
 use super::{Api, allow, json, print, read_body};
-use crate::base64;
-use crate::golang::json_string;
-use crate::member::v2::{Code, Error};
-use crate::server::auth::logins::hash;
-use crate::server::connection::limits::Account;
-use crate::server::http::{drain, fallback};
+use crate::auth::logins::hash;
+use crate::connection::limits::Account;
+use crate::http::{drain, fallback};
 
 const MOST_BYTES: usize = 1 << 20;
 

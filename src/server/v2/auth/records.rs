@@ -1,9 +1,8 @@
 //! Users and roles as the tree keeps them and as clients send them: JSON with etcd's fields. This file has what a
 //! change does to them, and which keys a role allows.
 
+use lockstep_host::golang::json_string;
 use serde_json::Value;
-
-use crate::golang::json_string;
 
 /// The role that allows everything. It always exists, and cannot be changed.
 pub const ROOT: &str = "root";

@@ -9,9 +9,8 @@
 //! The number makes one range of all nodes that are equally far below a directory.
 
 use bytes::Bytes;
-
-use crate::member::v2::path;
-use crate::mvcc::read::prefix_end;
+use lockstep_core::member::v2::path;
+use lockstep_core::mvcc::read::prefix_end;
 
 #[derive(Clone, Debug)]
 pub struct Layout {

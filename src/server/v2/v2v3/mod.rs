@@ -20,14 +20,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use lockstep_core::member::v2::{Code, Error, Image};
 use lockstep_proto::mvccpb::KeyValue;
 use tonic::Status;
 
 use self::layout::Layout;
 pub use self::watch::EventStream;
-use crate::member::v2::{Code, Error, Image};
-use crate::server::api::kv::Kv;
-use crate::server::node::Node;
+use crate::api::kv::Kv;
+use crate::node::Node;
 
 /// The keys of the v2 API in the v3 store.
 pub struct V3Keys {

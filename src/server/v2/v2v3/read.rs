@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use lockstep_core::member::v2::{Code, Content, Error, Found, KEYS, Node, Nodes, path};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{Error as StoreError, RangeOptions, Read};
 use lockstep_proto::etcdserverpb::RangeRequest;
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::layout::Layout;
 use super::{V3Keys, index, refused};
-use crate::member::v2::{Code, Content, Error, Found, KEYS, Node, Nodes, path};
-use crate::mvcc::View;
-use crate::mvcc::read::{Error as StoreError, RangeOptions, Read};
-use crate::server::api::{Permit, budget};
+use crate::api::{Permit, budget};
 
 /// A node, if it exists, and the tree's index.
 type Known = (Option<Node>, u64);

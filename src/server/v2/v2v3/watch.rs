@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::v2::{Action, Code, Error, Event, path};
+use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use lockstep_proto::mvccpb::event::EventType;
@@ -11,15 +14,12 @@ use lockstep_proto::mvccpb::{self, KeyValue};
 
 use super::layout::Layout;
 use super::{V3Keys, image, index, refused};
-use crate::member::error::EtcdError;
-use crate::member::v2::{Action, Code, Error, Event, path};
-use crate::mvcc::read::Read;
-use crate::server::api::ops::revision_of;
-use crate::server::api::watch::{Frame, WatchStream};
-use crate::server::auth::caller::Caller;
-use crate::server::auth::users::Proof;
-use crate::server::connection::limits::Account;
-use crate::server::node::v2::{Lost, Wanted};
+use crate::api::ops::revision_of;
+use crate::api::watch::{Frame, WatchStream};
+use crate::auth::caller::Caller;
+use crate::auth::users::Proof;
+use crate::connection::limits::Account;
+use crate::node::v2::{Lost, Wanted};
 
 /// The events of one watcher. Dropping this value ends the watch.
 pub type EventStream = BoxStream<'static, Result<Arc<Event>, Lost>>;

@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::v2::{Action, Code, Error, Event, Image, KEYS, path};
+use lockstep_host::golang::v2;
 use lockstep_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep_proto::etcdserverpb::kv_server::Kv as _;
 use lockstep_proto::etcdserverpb::request_op::Request as Op;
@@ -17,12 +20,9 @@ use lockstep_proto::mvccpb::KeyValue;
 use tonic::Request;
 
 use super::{V3Keys, image, index, refused};
-use crate::golang::v2;
-use crate::member::error::EtcdError;
-use crate::member::v2::{Action, Code, Error, Event, Image, KEYS, path};
-use crate::server::api::ops::{first_pair, op, revision_of};
-use crate::server::auth::caller::Caller;
-use crate::server::node::v2::now_ns;
+use crate::api::ops::{first_pair, op, revision_of};
+use crate::auth::caller::Caller;
+use crate::node::v2::now_ns;
 
 /// A path can have this many names, including the one of the root. With `--max-txn-ops` at its default, etcd has the
 /// same limit.

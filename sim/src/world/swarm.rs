@@ -1,0 +1,114 @@
+//! Draws the knobs of a run from its seed.
+
+use std::collections::BTreeSet;
+
+use crate::fault;
+use crate::knobs::{Knobs, LEAST_PHASE_MS, Profile};
+use crate::random::{Purpose, Random};
+
+/// This many in a thousand runs have membership changes.
+const CHANGES_PERMILLE: u64 = 600;
+
+/// This many in a thousand runs have users.
+const USERS_PERMILLE: u64 = 300;
+
+/// This many in a thousand runs have clients of the v2 API.
+const V2_PERMILLE: u64 = 300;
+
+/// This many in a thousand runs start from the snapshot of another cluster.
+const RESTORED_PERMILLE: u64 = 250;
+
+impl Knobs {
+    pub fn draw(seed: u64, members: u64, until_ms: u64, profile: Profile) -> Knobs {
+        let mut random = Random::new(seed, Purpose::Knobs);
+        let r = &mut random;
+        let phase_ms = (until_ms / 6).max(LEAST_PHASE_MS).min(until_ms / 3);
+        let plain = Knobs {
+            safety_ms: until_ms - 2 * phase_ms,
+            core_ms: phase_ms,
+            rest_ms: phase_ms,
+            ..Knobs::plain(members, until_ms)
+        };
+        let drawn = Knobs {
+            clients: r.between(3, 8),
+            delay_us: *r.pick(&[50, 200, 1_000, 5_000]),
+            late_permille: *r.pick(&[0, 5, 50, 200]),
+            late_most_us: *r.pick(&[1_000, 20_000, 500_000]),
+            fsync_us: *r.pick(&[50, 500, 2_000, 8_000]),
+            slow_fsync_permille: *r.pick(&[0, 20, 100]),
+            slow_fsync_most_us: *r.pick(&[5_000, 50_000]),
+            stage_us: *r.pick(&[5, 50, 500]),
+            late_stage_permille: *r.pick(&[0, 20, 100]),
+            late_stage_most_us: *r.pick(&[500, 5_000, 50_000]),
+            store_commit_ms: *r.pick(&[100, 300, 1_000, 5_000]),
+            segment_bytes: *r.pick(&[4_096, 16_384, 65_536]),
+            log_cache_bytes: *r.pick(&[1, 4_096, 1 << 20]),
+            log_slack_entries: *r.pick(&[0, 1, 10, 100, 10_000]),
+            store_cache_bytes: *r.pick(&[1 << 18, 1 << 20]),
+            think_most_ms: *r.pick(&[50, 100, 200]),
+            request_timeout_ms: *r.pick(&[500, 1_000, 2_000, 5_000]),
+            retries: *r.pick(&[0, 1, 3]),
+            fault_every_ms: *r.pick(&[500, 1_000, 2_000]),
+            fault_most_ms: *r.pick(&[1_000, 3_000, 6_000]),
+            faults: some_of(
+                r,
+                fault::drawable_kinds().map(|kind| kind.name).filter(|name| !fault::change::is_one(name)),
+            ),
+            work: some_of(r, crate::workload::KINDS.iter().map(|kind| kind.name))
+                .into_iter()
+                .chain(["registers".to_owned()])
+                .collect(),
+            watch_stream_bytes: *r.pick(&[256, 2_048, 1 << 20]),
+            watch_fragment_bytes: *r.pick(&[100, 300, 2 << 20]),
+            watch_catch_up_rows: *r.pick(&[1, 8, 512]),
+            watch_progress_ms: *r.pick(&[500, 2_000, 10_000]),
+            lease_checkpoint_ms: *r.pick(&[300, 1_000, 300_000]),
+            log_catch_up_entries: *r.pick(&[0, 20, 5_000]),
+            quota_bytes: *r.pick(&[0, 0, 20_000, 40_000, 80_000]),
+            install_most_ms: *r.pick(&[0, 1_000, 4_000]),
+            ..plain.clone()
+        };
+        let drawn = if r.permille(RESTORED_PERMILLE) {
+            // One initial member may start empty, but only if the others are a majority, because only they have the
+            // restored data.
+            let without = if members >= 3 && r.permille(500) { r.between(1, members) } else { 0 };
+            Knobs { restored_puts: r.between(1, 60), restored_without: without, ..drawn }
+        } else {
+            drawn
+        };
+        // All membership changes are enabled together, because most of them depend on others: a promotion, for
+        // example, needs a learner.
+        let drawn = if r.permille(CHANGES_PERMILLE) {
+            let changes = fault::drawable_kinds().map(|kind| kind.name).filter(|name| fault::change::is_one(name));
+            let faults = drawn.faults.iter().cloned().chain(changes.map(str::to_owned)).collect();
+            Knobs { spares: r.between(2, 4), faults, ..drawn }
+        } else {
+            drawn
+        };
+        let drawn = Knobs { users: u64::from(r.permille(USERS_PERMILLE)), ..drawn };
+        let drawn = Knobs { v2: u64::from(r.permille(V2_PERMILLE)), ..drawn };
+        let drawn = Knobs { former_clients: if drawn.restored_puts > 0 { r.between(5, 40) } else { 0 }, ..drawn };
+        match profile {
+            Profile::Swarm => drawn,
+            Profile::Calm => Knobs { clients: drawn.clients, ..plain },
+            Profile::Lite => Knobs {
+                spares: drawn.spares,
+                fault_every_ms: 4_000,
+                fault_most_ms: 1_500,
+                faults: drawn.faults,
+                ..plain
+            },
+        }
+    }
+}
+
+/// Draws a subset of the names that is never empty. It contains each name with a probability of one half.
+fn some_of(random: &mut Random, names: impl Iterator<Item = &'static str>) -> BTreeSet<String> {
+    let names: Vec<&str> = names.collect();
+    let mut chosen: BTreeSet<String> =
+        names.iter().filter(|_| random.permille(500)).map(|name| (*name).to_owned()).collect();
+    if chosen.is_empty() {
+        chosen.insert((*random.pick(&names)).to_owned());
+    }
+    chosen
+}

@@ -1,0 +1,41 @@
+//! The deterministic core of a member: consensus, log and store as synchronous state machines. The server drives them
+//! from threads, and the simulator from one event loop.
+//!
+//! Nothing here has a clock, a file, a socket, a thread or a random number that was not seeded. The crate depends on no
+//! library that offers them, and `src/core/clippy.toml` and `tests/tidy.rs` ban those of `std`.
+//!
+//! A module uses only modules below it in this list, which `tests/tidy.rs` enforces:
+//!
+//! ```text
+//! member    one member as synchronous state machines: step(now, input) -> effects
+//! interop   etcd's files: its database, snapshots and write-ahead log
+//! mvcc      revisions, the key index and views; the store, which uses redb
+//! wal       the write-ahead log
+//! ports     Clock, Network, Disk, Dice: a member's interfaces to its environment
+//! ```
+//!
+//! Every module may use [`calendar`] for dates, [`base64`], and [`mod@mutation`] and [`marks`], with which the
+//! simulator checks how thorough its tests are. Without the feature `simulation`, the last two add nothing to the
+//! program.
+#![forbid(unsafe_code)]
+
+#[macro_use]
+pub mod mutation;
+mod mutation_groups;
+#[macro_use]
+pub mod marks;
+
+pub mod base64;
+pub mod calendar;
+pub mod interop;
+pub mod member;
+pub mod mvcc;
+pub mod ports;
+pub mod wal;
+
+/// The etcd release whose API, errors and defaults this build implements.
+pub const ETCD_VERSION: &str = "3.7.5";
+/// The cluster version when all members run this build.
+pub const CLUSTER_VERSION: &str = "3.7.0";
+/// The version of Lockstep itself.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,0 +1,969 @@
+//! The consensus state machine: passes inputs to raft-rs, and returns effects.
+//!
+//! Safety depends on the order of effects and disk writes. An effect that depends on durable state (a vote, an
+//! acknowledgement of entries, a new leader's first message) is held back until [`Input::Persisted`] reports that
+//! the [`Persist`] with this state is durable. But a leader sends its appends while its own write of the same
+//! entries is still in progress (Ongaro's thesis, section 10.2.1).
+//!
+//! Persists are numbered and completed in order, and many may be in flight. `RawNode::advance` and `advance_append`
+//! are never called, because they would mark every persist in flight as durable.
+
+mod early;
+mod forwarded;
+mod pair;
+mod release;
+mod status;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_proto::raftpb;
+use raft::eraftpb::{self, MessageType};
+use raft::{RawNode, ReadOnlyOption, StateRole};
+
+use self::early::Early;
+pub use self::status::{Role, Status};
+use super::changes::Changes;
+use super::followers::Followers;
+use super::inbound;
+use super::log::{Fetch, Log};
+pub use super::reads::ReadRequest;
+use super::reads::Reads;
+use super::stamp::{AcceptedStamps, Stamp};
+use super::translate as tr;
+use super::wrong;
+use crate::member::nonce::Nonce;
+use crate::ports::clock::Instant;
+use crate::ports::dice::Dice;
+use crate::wal::{self, SnapshotMark, Wal};
+
+/// Settings that are fixed for the lifetime of the process.
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub id: u64,
+    /// The minimal election time-out. The actual time-out is random, from `[election_ticks, 2 * election_ticks)`.
+    pub election_ticks: usize,
+    pub heartbeat_ticks: usize,
+    pub pre_vote: bool,
+    pub check_quorum: bool,
+    /// How many bytes of applied entries are kept in memory for followers. Entries that are not applied yet are
+    /// always kept.
+    pub log_cache_bytes: u64,
+    /// How many entries the log keeps below the store's durable index, for followers that lag a little.
+    pub log_slack_entries: u64,
+    /// How many entries the log keeps beyond `log_slack_entries` for followers that respond, so that they can catch up
+    /// from the log. A follower that does not respond, or lags further, is sent a snapshot.
+    pub log_catch_up_entries: u64,
+    /// The boot epoch. It must be durable, and greater than in all earlier boots of this member.
+    pub epoch: u64,
+    /// Source of the random election time-outs.
+    pub dice: Arc<dyn Dice>,
+}
+
+/// The state that boot read from disk.
+#[derive(Clone, Debug, Default)]
+pub struct Recovered {
+    pub hard_state: raftpb::HardState,
+    /// The voters and learners as of `applied`.
+    pub conf_state: raftpb::ConfState,
+    /// The store's durable consistent index.
+    pub applied: u64,
+    /// Index and term of the last released entry: consensus reads only later entries from the write-ahead log.
+    pub truncated: (u64, u64),
+    /// The first index and the term of each run of consecutive entries with the same term in the write-ahead log.
+    pub term_runs: Vec<(u64, u64)>,
+    pub last_index: u64,
+    /// The newest entries, including at least all entries above `applied`.
+    pub entries: Vec<raftpb::Entry>,
+    /// Removed members, as of `applied`.
+    pub removed: Vec<u64>,
+}
+
+/// A request to append an entry to the log. The result is known when the entry is applied. A lost proposal has no
+/// result.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Proposal {
+    /// A marshalled `InternalRaftRequest`, or `ConfChange`.
+    pub data: Bytes,
+    /// If the proposal is still queued at this time, it is dropped: no client waits for the result any more.
+    pub expires: Instant,
+    /// If set, the proposal is appended only while this member leads this term. If it does not lead this term, the
+    /// proposal is dropped, and not forwarded.
+    pub term: Option<u64>,
+}
+
+/// Inputs of the consensus machine.
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// One tick has passed. In a server, a tick is the heartbeat interval.
+    Tick,
+    Message(Box<raftpb::Message>),
+    Propose(Proposal),
+    /// A membership change. It is queued until it may be proposed.
+    ProposeConfChange(Proposal),
+    Read(ReadRequest),
+    /// The [`Persist`] with this number and all earlier ones are durable.
+    Persisted(u64),
+    /// The apply machine has applied all entries up to this index.
+    Applied(u64),
+    /// The store is durable up to this index, so a restart does not need the log up to this index.
+    StoreDurable(u64),
+    /// The log up to this index must not be sent to followers, so a follower that needs it is sent a snapshot. The log
+    /// sets a cluster version there that was lowered since, and that would stop an older etcd.
+    ObsoleteLog(u64),
+    /// The apply machine accepted this membership change.
+    ConfChange(raftpb::ConfChange),
+    /// The members that are listed as removed in the snapshot that was just installed.
+    Removed(Vec<u64>),
+    Fetched {
+        id: u64,
+        entries: Vec<raftpb::Entry>,
+    },
+    Unreachable(u64),
+    /// A connection with this member has ended, so its process may have ended, too.
+    Disconnected(u64),
+    /// The result of [`Effect::TakeSnapshot`].
+    Snapshot(SnapshotMeta),
+    /// The transfer of a snapshot to the member `to` has ended.
+    SnapshotSent {
+        to: u64,
+        ok: bool,
+    },
+    /// Transfer leadership to the member with this id.
+    Transfer(u64),
+}
+
+/// What the caller of [`Consensus::step`] must do, in the order given.
+#[derive(Clone, Debug)]
+pub enum Effect {
+    Send(Vec<raftpb::Message>),
+    Persist(Persist),
+    /// Committed entries, for the apply machine.
+    Apply(Vec<raftpb::Entry>),
+    /// For the apply machine: the index up to which this member's log is durable, while later entries are applied.
+    /// `None` if all entries to apply are durable here, as after boot.
+    LogDurable(Option<u64>),
+    /// These reads may be answered from a view that contains all entries up to `index`. `led` is the current term if
+    /// this member leads it. The read-index round that confirmed the leadership began after the reads had arrived.
+    ReadReady {
+        reads: Vec<ReadRequest>,
+        index: u64,
+        led: Option<u64>,
+    },
+    Fetch(Fetch),
+    /// A follower needs entries that the log has released. Keep a view of the store as a snapshot, and report its
+    /// metadata with [`Input::Snapshot`].
+    TakeSnapshot,
+    /// Drop the snapshot that is kept since [`Effect::TakeSnapshot`]. No further transfer of it will start.
+    DropSnapshot,
+    /// The log now durably starts after the received snapshot with this index. Replace the member's store by the
+    /// store of the snapshot.
+    Install {
+        index: u64,
+    },
+    /// Consensus does not accept the received snapshot with this index. Delete its file.
+    SnapshotRefused {
+        index: u64,
+    },
+    /// No member needs the log up to `index`. Delete the segments that contain only such entries.
+    Release {
+        index: u64,
+    },
+    /// Fatal error: the member must stop, because its log lacks entries that it has acknowledged.
+    Stop(String),
+}
+
+/// Data to append to the write-ahead log and to make durable.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Persist {
+    pub number: u64,
+    /// If set, the log restarts after this snapshot, and `entries` follow the snapshot.
+    pub snapshot: Option<SnapshotMark>,
+    pub hard_state: raftpb::HardState,
+    pub entries: Vec<raftpb::Entry>,
+}
+
+impl Persist {
+    /// Appends the data to the log. The data is durable after the next sync of the log.
+    pub fn append_to(&self, wal: &mut Wal) -> Result<(), wal::Error> {
+        if let Some(mark) = self.snapshot {
+            wal.append_snapshot(mark)?;
+        }
+        wal.append(Some(&self.hard_state), &self.entries)
+    }
+}
+
+/// The log position and the membership of the state that a snapshot holds.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SnapshotMeta {
+    pub index: u64,
+    pub term: u64,
+    pub conf_state: raftpb::ConfState,
+}
+
+impl SnapshotMeta {
+    /// The metadata of the snapshot in a `MsgSnap`; `None` for any other message.
+    pub fn of(message: &raftpb::Message) -> Option<SnapshotMeta> {
+        let meta = message.snapshot.as_ref().filter(|_| message.r#type() == raftpb::MessageType::MsgSnap)?;
+        let meta = meta.metadata.as_ref()?;
+        let conf_state = meta.conf_state.clone().unwrap_or_default();
+        Some(SnapshotMeta { index: meta.index(), term: meta.term(), conf_state })
+    }
+}
+
+/// The maximal total size of the proposals in one message. A larger proposal is sent in a message of its own.
+const PROPOSE_BYTES: usize = 4 << 20;
+const MAX_MESSAGE_BYTES: u64 = 1 << 20;
+const MAX_INFLIGHT_MESSAGES: usize = 512;
+
+/// The consensus state machine of one member.
+pub struct Consensus {
+    config: Config,
+    node: RawNode<Log>,
+    /// The random election time-out in ticks, and (in `drawn_for`) the term and role for which it was drawn.
+    election_timeout: usize,
+    drawn_for: (u64, StateRole),
+    sequence: u64,
+    accepted_stamps: AcceptedStamps,
+    reads: Reads,
+    proposals: VecDeque<Proposal>,
+    changes: Changes,
+    /// The `Ready`s of raft-rs that are not complete yet, oldest first.
+    unpersisted: VecDeque<UnpersistedReady>,
+    /// The newest term and vote that had to be persisted, and (in `latest_vote_persist`) the number of that
+    /// persist.
+    latest_vote: (u64, u64),
+    latest_vote_persist: u64,
+    leader: u64,
+    /// The last term that this member has led since it was started.
+    led: u64,
+    /// A connection with the leader has ended, and it has not led since. What is forwarded to it now would probably be
+    /// lost.
+    leader_is_lost: bool,
+    applied: u64,
+    early: Early,
+    store_durable: u64,
+    /// See [`Input::ObsoleteLog`].
+    obsolete: u64,
+    /// The index of a snapshot that was accepted and is not installed yet.
+    installing: Option<u64>,
+    /// [`Effect::TakeSnapshot`] was emitted, and [`Input::Snapshot`] has not arrived yet.
+    snapshot_requested: bool,
+    followers: Followers,
+    log_slack_bytes: u64,
+    stopped: bool,
+}
+
+/// A `Ready` of raft-rs that is complete once its persist and all earlier ones are durable. Only then may `messages`
+/// be sent.
+struct UnpersistedReady {
+    number: u64,
+    /// Whether this `Ready` has data to persist. If not, it is complete as soon as the previous `Ready` is complete.
+    writes: bool,
+    install: Option<u64>,
+    messages: Vec<raftpb::Message>,
+}
+
+impl Consensus {
+    pub fn new(config: Config, recovered: Recovered) -> Result<Consensus, String> {
+        assert!(config.id != 0 && config.epoch != 0, "a member has an id and an epoch");
+        let mut hard_state = tr::hard_state_in(&recovered.hard_state);
+        if mutation!(VoteForgotten) {
+            hard_state.vote = 0;
+        }
+        // A hard state that only advances the commit index is not synced. So after a crash, the commit index in the
+        // log may be lower than the index up to which the store has applied entries. These entries were committed,
+        // so the commit index is raised.
+        let was_committed = recovered.applied.max(recovered.truncated.0);
+        if hard_state.commit < was_committed && !mutation!(CommitNotRaised) {
+            sometimes!("commit raised at boot to what the store had applied");
+            hard_state.commit = was_committed;
+        }
+        if hard_state.commit > recovered.last_index {
+            return Err(format!(
+                "the write-ahead log ends at entry {}, but entries up to {} were committed: the log was truncated or \
+                 belongs to another member; restore the member from a backup, or remove it from the cluster and add it \
+                 again",
+                recovered.last_index, hard_state.commit
+            ));
+        }
+        let raft_config = raft::Config {
+            id: config.id,
+            election_tick: config.election_ticks,
+            heartbeat_tick: config.heartbeat_ticks,
+            applied: recovered.applied,
+            // The mutation `CommitOfOldTerm` needs messages with only one entry. With larger messages, a new
+            // leader's own entry always arrives together with the older entries before it.
+            max_size_per_msg: if mutation!(CommitOfOldTerm) { 0 } else { MAX_MESSAGE_BYTES },
+            max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
+            check_quorum: config.check_quorum && !mutation!(NoCheckQuorum) && !mutation!(NoPreVote),
+            pre_vote: config.pre_vote && !mutation!(NoPreVote),
+            read_only_option: if mutation!(LeaseReads) { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe },
+            // With this option, raft-rs adds entries to a queued append at the wrong log position; see
+            // `src/core/member/raft/mod.rs`.
+            batch_append: mutation!(BatchAppend),
+            ..Default::default()
+        };
+        let log = Log::new(
+            hard_state,
+            tr::conf_state_in(&recovered.conf_state),
+            recovered.truncated,
+            recovered.term_runs,
+            recovered.last_index,
+            recovered.entries.into_iter().map(tr::entry_in).collect(),
+            config.log_cache_bytes,
+        );
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        let node =
+            RawNode::new(&raft_config, log, &logger).map_err(|e| format!("raft refuses the state on disk: {e}"))?;
+        let mut consensus = Consensus {
+            drawn_for: (node.raft.term, node.raft.state),
+            node,
+            election_timeout: 0,
+            sequence: 0,
+            accepted_stamps: AcceptedStamps::default(),
+            reads: Reads::default(),
+            proposals: VecDeque::new(),
+            changes: Changes::new(recovered.removed),
+            unpersisted: VecDeque::new(),
+            latest_vote: (recovered.hard_state.term(), recovered.hard_state.vote()),
+            latest_vote_persist: 0,
+            leader: 0,
+            led: 0,
+            leader_is_lost: false,
+            applied: recovered.applied,
+            early: Early::at(recovered.applied),
+            store_durable: recovered.applied,
+            obsolete: 0,
+            installing: None,
+            snapshot_requested: false,
+            followers: Followers::default(),
+            log_slack_bytes: release::SLACK_BYTES,
+            stopped: false,
+            config,
+        };
+        consensus.draw_election_timeout();
+        consensus.after_raft();
+        Ok(consensus)
+    }
+
+    /// Sets the sizes of the log's entries, as boot has found them. Each item is a chunk of consecutive entries: the
+    /// index of its last entry, and its size in bytes.
+    pub fn learn_log_sizes(&mut self, chunks: impl IntoIterator<Item = (u64, u64)>) {
+        self.node.mut_store().learn_sizes(chunks);
+    }
+
+    /// Makes the stamps of this process differ from those of any other with the same member id and boot epoch. Call
+    /// this before the first step.
+    pub fn set_nonce(&mut self, nonce: Nonce) {
+        self.sequence = nonce.first_sequence();
+    }
+
+    /// Replaces the limit `SLACK_BYTES` of 128 MiB, which is too large for a test.
+    #[doc(hidden)]
+    pub fn set_log_slack_bytes(&mut self, bytes: u64) {
+        self.log_slack_bytes = bytes;
+    }
+
+    /// Processes inputs in order and returns the resulting effects, in order.
+    pub fn step(&mut self, now: Instant, inputs: impl IntoIterator<Item = Input>) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        for input in inputs {
+            if self.stopped {
+                return effects;
+            }
+            self.take(now, input, &mut effects);
+        }
+        self.propose(now);
+        self.propose_changes(now);
+        self.start_read_round();
+        self.handle_readies(&mut effects);
+        self.pass_early(&mut effects);
+        // Entries that were applied early may have become durable in this step.
+        self.report_applied();
+        effects
+    }
+
+    pub fn status(&self) -> Status {
+        let raft = &self.node.raft;
+        Status {
+            id: self.config.id,
+            term: raft.term,
+            vote: raft.vote,
+            leader: raft.leader_id,
+            role: match raft.state {
+                StateRole::Follower => Role::Follower,
+                StateRole::PreCandidate => Role::PreCandidate,
+                StateRole::Candidate => Role::Candidate,
+                StateRole::Leader => Role::Leader,
+            },
+            commit: raft.raft_log.committed,
+            applied: self.applied,
+            last_index: raft.raft_log.last_index(),
+            transferee: raft.lead_transferee.unwrap_or(0),
+        }
+    }
+
+    /// The term of a log entry; `None` if the entry is released or beyond the end of the log.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        self.node.raft.raft_log.term(index).ok()
+    }
+
+    /// The match index of each member, as the leader knows it; empty on other members.
+    pub fn progress(&self) -> Vec<(u64, u64)> {
+        let raft = &self.node.raft;
+        if raft.state != StateRole::Leader {
+            return Vec::new();
+        }
+        raft.prs().iter().map(|(id, progress)| (*id, progress.matched)).collect()
+    }
+
+    /// The voters of the current configuration, ascending.
+    pub fn voters(&self) -> Vec<u64> {
+        let mut ids: Vec<u64> = self.node.raft.prs().conf().voters().ids().iter().collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    fn take(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
+        match input {
+            Input::Tick => self.tick(now, effects),
+            Input::Message(message) => self.receive(*message, effects),
+            Input::Propose(proposal) => self.proposals.push_back(proposal),
+            Input::ProposeConfChange(change) => self.changes.push(change),
+            Input::Read(read) => self.reads.push(read),
+            Input::Persisted(number) => self.persisted(number, effects),
+            Input::Applied(index) => {
+                assert!(index >= self.applied, "applied goes back from {} to {index}", self.applied);
+                self.applied = index;
+                self.installing = self.installing.filter(|installing| *installing > index);
+                // Report at once, so that a queued membership change can be proposed in this step.
+                self.report_applied();
+            }
+            Input::StoreDurable(index) => {
+                self.store_durable = index;
+                self.release(effects);
+            }
+            Input::ObsoleteLog(index) => {
+                self.obsolete = index;
+                // The store of an earlier snapshot has the former cluster version.
+                if self.node.mut_store().prepared.index().is_some_and(|kept| kept <= index) {
+                    self.drop_snapshot(effects);
+                }
+                self.release(effects);
+            }
+            // Ignore this change, because the accepted snapshot is newer and brings its own membership.
+            Input::ConfChange(_) if self.is_installing() => {
+                sometimes!("conf change of before the snapshot left out");
+            }
+            Input::ConfChange(change) => {
+                if let Some(change) = tr::conf_change_in(&change)
+                    && let Some(change) = self.changes.applied(change, &self.node.raft)
+                {
+                    self.apply_conf_change(&change);
+                    if mutation!(LeaderLeavesAtOnce) {
+                        wrong::step_down_if_removed(&mut self.node.raft);
+                    }
+                }
+            }
+            Input::Removed(ids) => self.changes.learn_removed(ids),
+            Input::Fetched { id, entries } => {
+                let entries = entries.into_iter().map(tr::entry_in).collect();
+                if let Some((first, context)) = self.node.mut_store().fetched(id, entries) {
+                    self.node.on_entries_fetched(context);
+                    self.send_to_followers_at(first);
+                    self.node.mut_store().drop_fetched();
+                }
+            }
+            Input::Unreachable(peer) => self.node.report_unreachable(peer),
+            Input::Disconnected(peer) => self.leader_is_lost |= peer == self.node.raft.leader_id,
+            Input::Snapshot(meta) => {
+                self.snapshot_requested = false;
+                if meta.index <= self.obsolete || !self.node.mut_store().prepare(tr::snapshot_meta_in(&meta)) {
+                    // While the snapshot was taken, the log released some of the entries that follow it. So a
+                    // follower could not continue from this snapshot.
+                    effects.push(Effect::DropSnapshot);
+                }
+            }
+            Input::SnapshotSent { to, ok } => self.snapshot_sent(now, to, ok, effects),
+            Input::Transfer(to) => self.node.transfer_leader(to),
+        }
+        self.after_raft();
+    }
+
+    fn tick(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        self.followers.tick(now, &self.node.raft, self.catch_up_floor(self.applied));
+        self.drop_idle_snapshot(effects);
+        // raft-rs asserts that the only voter of a cluster has persisted its whole log when it campaigns. So such a
+        // voter waits until its log is persisted.
+        let raft = &self.node.raft;
+        let is_persisted = raft.raft_log.persisted == raft.raft_log.last_index();
+        let is_sole_voter = raft.prs().is_singleton() && raft.promotable();
+        if self.must_not_campaign() {
+            // This member does not campaign while it installs a snapshot. But its election timer must advance:
+            // raft-rs refuses to vote for another member until the timer has expired.
+            let elapsed = raft.election_elapsed + 1;
+            sometimes!(elapsed >= self.election_timeout, "no leader was known while a snapshot was installed");
+            self.node.raft.election_elapsed = elapsed;
+        } else if !is_sole_voter || raft.state == StateRole::Leader {
+            self.node.tick();
+        } else if is_persisted {
+            // The only voter campaigns at once, because there is no other leader to wait for.
+            let _ = self.node.campaign();
+        }
+        if let Some(to) = self.changes.next_transferee(&self.node.raft) {
+            self.node.raft.abort_leader_transfer();
+            self.node.transfer_leader(to);
+        }
+        let patience_ticks = (self.config.election_ticks / 2).max(1) as u64;
+        self.reads.tick(now, patience_ticks);
+        let waiting = self.proposals.len();
+        self.proposals.retain(|p| p.expires > now);
+        sometimes!(self.proposals.len() < waiting, "proposal expired before there was a leader");
+    }
+
+    fn receive(&mut self, message: raftpb::Message, effects: &mut Vec<Effect>) {
+        let Ok(mut inbound) = tr::message_in(message) else { return };
+        if inbound.get_msg_type() == MessageType::MsgSnapshot {
+            return self.receive_snapshot(inbound, effects);
+        }
+        if !inbound::is_sound(&inbound, &self.node.raft) {
+            sometimes!("message refused that no correct peer sends");
+            return;
+        }
+        if self.changes.refuses(&inbound) && !mutation!(RemovedMemberHeard) {
+            sometimes!("message of a removed member refused");
+            return;
+        }
+        // A leader that has crashed and returned does not lead any more, and sends neither of these.
+        let is_leaders = matches!(inbound.get_msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat);
+        if is_leaders && inbound.from == self.node.raft.leader_id {
+            self.leader_is_lost = false;
+        }
+        match inbound.get_msg_type() {
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
+                if mutation!(LearnerRefusesToVote) && !self.node.raft.promotable() =>
+            {
+                return;
+            }
+            MessageType::MsgPropose if !mutation!(ProposalTwice) && !self.accept_stamp(&inbound.context) => {
+                sometimes!("proposal dropped as a repeat");
+                return;
+            }
+            MessageType::MsgPropose if inbound.term != 0 => {
+                // A forwarded proposal contains the term of the leader to which it was sent. Only that leader knows
+                // which stamps it has accepted. The leader of another term might append a second copy of the
+                // proposal, even if that leader is the same member after a restart.
+                let raft = &self.node.raft;
+                if (inbound.term, StateRole::Leader) != (raft.term, raft.state) {
+                    if inbound.term == self.led {
+                        return self.pass_on(inbound);
+                    }
+                    sometimes!("proposal dropped that was for another leader");
+                    return;
+                }
+                inbound.term = 0;
+            }
+            MessageType::MsgReadIndex if !mutation!(StockReadIndex) && !self.accept_stamp(&inbound.entries[0].data) => {
+                sometimes!("read index dropped as a repeat");
+                return;
+            }
+            MessageType::MsgReadIndex if mutation!(ReadIndexBeforeOwnCommit) => {
+                wrong::read_index_at_once(&mut self.node.raft, inbound);
+                return;
+            }
+            // `StockReadIndex` only shows in a round of heartbeats, so it switches this shortcut off.
+            MessageType::MsgReadIndex if self.is_majority_with_reader(&inbound) && !mutation!(StockReadIndex) => {
+                return self.answer_read_index(inbound);
+            }
+            MessageType::MsgReadIndex => self.stamp_read_of_etcd(&mut inbound),
+            MessageType::MsgTimeoutNow if self.must_not_campaign() => {
+                sometimes!("leadership refused while a snapshot was installed");
+                return;
+            }
+            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
+                if inbound.term == self.node.raft.term && self.node.raft.state == StateRole::Leader =>
+            {
+                self.followers.responded(inbound.from);
+            }
+            MessageType::MsgHeartbeat
+                if inbound.term >= self.node.raft.term && inbound.commit > self.node.raft.raft_log.last_index() =>
+            {
+                self.stop(
+                    format!(
+                        "leader {:x} says that this member has acknowledged entry {}, but its log ends at {}: was \
+                         the data directory truncated, lost or restored from an old copy? remove the member from the \
+                         cluster and add it again",
+                        inbound.from,
+                        inbound.commit,
+                        self.node.raft.raft_log.last_index()
+                    ),
+                    effects,
+                );
+                return;
+            }
+            _ => {}
+        }
+        if inbound.get_msg_type() == MessageType::MsgPropose && self.node.raft.state == StateRole::Leader {
+            self.changes.take_from(&mut inbound, &self.node.raft);
+            if inbound.entries.is_empty() {
+                return;
+            }
+            if self.node.raft.lead_transferee.is_some() {
+                return self.pass_on(inbound);
+            }
+        }
+        let queued = self.node.raft.msgs.len();
+        // An error means that raft-rs ignores the message, for example because the sender was removed from the
+        // cluster.
+        let _ = self.node.step(inbound);
+        self.bind_proposals_to_term(queued);
+        if mutation!(CommitOfOldTerm) {
+            wrong::commit_whatever_a_majority_has(&mut self.node.raft);
+        }
+        if mutation!(CommitWithoutMajority) {
+            wrong::commit_with_one_copy_too_few(&mut self.node.raft);
+        }
+    }
+
+    /// Keeps forwarded proposals for the next leader, because this one transfers its leadership, or has just lost it.
+    /// Nobody has appended them: they were sent only to this member, which knows all stamps of the term that it has
+    /// led.
+    fn pass_on(&mut self, message: eraftpb::Message) {
+        let entries = message.entries.into_iter();
+        let requests = entries.filter(|entry| entry.get_entry_type() == eraftpb::EntryType::EntryNormal);
+        self.proposals.extend(requests.map(|entry| Proposal {
+            data: entry.data,
+            expires: Instant(u64::MAX),
+            term: None,
+        }));
+    }
+
+    /// Handles a `MsgSnap`. The caller has already written the received store to a separate file. The caller passes
+    /// on the next snapshot only after this one is installed or refused.
+    fn receive_snapshot(&mut self, message: eraftpb::Message, effects: &mut Vec<Effect>) {
+        let index = message.get_snapshot().get_metadata().index;
+        let is_sound = inbound::is_sound(&message, &self.node.raft);
+        if is_sound {
+            let _ = self.node.step(message);
+        }
+        let accepted = self.node.raft.raft_log.unstable_snapshot().as_ref().map(|snap| snap.get_metadata().index);
+        if accepted != Some(index) {
+            sometimes!(is_sound, "snapshot came that was of no use");
+            effects.push(Effect::SnapshotRefused { index });
+        }
+    }
+
+    /// Whether a snapshot was accepted, but its store has not replaced this member's store yet. raft-rs takes the
+    /// snapshot's members as soon as it gets the message, but `installing` is set only at the end of that step.
+    fn is_installing(&self) -> bool {
+        self.installing.is_some() || self.node.raft.raft_log.unstable_snapshot().is_some()
+    }
+
+    /// While a snapshot is installed, raft-rs must not campaign: it would look for the entries between the applied
+    /// index and the snapshot, and panic because the log does not have them.
+    fn must_not_campaign(&self) -> bool {
+        self.is_installing() && !mutation!(CampaignsWhileInstalling)
+    }
+
+    /// Sends the entries that were just fetched, which begin at `first`, to every follower that waits for them.
+    /// raft-rs itself retries only the follower that caused the fetch.
+    fn send_to_followers_at(&mut self, first: u64) {
+        let raft = &mut self.node.raft;
+        if raft.state != StateRole::Leader {
+            return;
+        }
+        let waits = raft.prs().iter().filter(|(id, progress)| **id != raft.id && progress.next_idx == first);
+        let mut waiting: Vec<u64> = waits.map(|(id, _)| *id).collect();
+        waiting.sort_unstable();
+        for id in waiting {
+            // raft-rs sends nothing here if it still waits for a response of this follower.
+            raft.send_append(id);
+        }
+    }
+
+    /// Whether the request with this stamp is new, and not a repeat. Requests of etcd members have no stamp, and
+    /// always count as new.
+    fn accept_stamp(&mut self, bytes: &[u8]) -> bool {
+        Stamp::decode(bytes).is_none_or(|stamp| self.accepted_stamps.accept(stamp))
+    }
+
+    fn stamp(&mut self) -> Stamp {
+        self.sequence += 1;
+        Stamp { member: self.config.id, epoch: self.config.epoch, sequence: self.sequence }
+    }
+
+    fn is_ours(&self, stamp: &Stamp) -> bool {
+        stamp.member == self.config.id && (stamp.epoch == self.config.epoch || mutation!(PreviousBootAnswers))
+    }
+
+    /// Appends all waiting proposals to the log, or forwards them to the leader, in as few messages as possible.
+    /// While there is no leader, or no connection to it, the proposals stay in the queue.
+    fn propose(&mut self, now: Instant) {
+        self.drop_proposals_of_other_terms();
+        sometimes!(!self.proposals.is_empty() && self.node.raft.leader_id == 0, "proposal waited for a leader");
+        while !self.proposals.is_empty() && self.node.raft.leader_id != 0 && !self.leader_is_lost && !self.stopped {
+            let mut bytes = 0;
+            let mut count = 0;
+            let mut message = eraftpb::Message::default();
+            for proposal in &self.proposals {
+                bytes += proposal.data.len();
+                if count > 0 && bytes > PROPOSE_BYTES {
+                    break;
+                }
+                count += 1;
+                message.entries.push(eraftpb::Entry { data: proposal.data.clone(), ..Default::default() });
+            }
+            message.set_msg_type(MessageType::MsgPropose);
+            message.from = self.config.id;
+            message.context = self.stamp().encode();
+            if self.node.raft.step(message).is_err() {
+                // There is no leader any more, or leadership is being transferred. The proposals wait for the next
+                // leader.
+                sometimes!("proposal refused by raft waited for its next chance");
+                self.proposals.retain(|p| p.expires > now);
+                break;
+            }
+            self.proposals.drain(..count);
+            sometimes!(count > 1, "several proposals went into one message");
+            sometimes!(self.node.raft.leader_id != self.config.id, "proposal forwarded to the leader");
+        }
+        self.after_raft();
+    }
+
+    /// Appends queued membership changes to the log, or forwards them to the leader, one at a time.
+    fn propose_changes(&mut self, now: Instant) {
+        if self.leader_is_lost {
+            return;
+        }
+        let (id, epoch, sequence) = (self.config.id, self.config.epoch, &mut self.sequence);
+        self.changes.propose(now, &mut self.node.raft, || {
+            *sequence += 1;
+            Stamp { member: id, epoch, sequence: *sequence }.encode()
+        });
+        self.after_raft();
+    }
+
+    fn apply_conf_change(&mut self, change: &eraftpb::ConfChange) {
+        self.node.apply_conf_change(change).expect("raft can make every change that apply accepts");
+    }
+
+    fn drop_proposals_of_other_terms(&mut self) {
+        let raft = &self.node.raft;
+        let led = (raft.state == StateRole::Leader).then_some(raft.term);
+        let waiting = self.proposals.len();
+        self.proposals.retain(|p| p.term.is_none() || p.term == led || mutation!(RevokedAfterStall));
+        sometimes!(self.proposals.len() < waiting, "proposal dropped that was bound to another term");
+    }
+
+    fn start_read_round(&mut self) {
+        let raft = &self.node.raft;
+        let is_leader = raft.state == StateRole::Leader;
+        let knows_commit = !is_leader || raft.commit_to_current_term() || mutation!(ReadIndexBeforeOwnCommit);
+        if raft.leader_id == 0 || !knows_commit || self.stopped {
+            return;
+        }
+        let next = self.sequence + 1;
+        if let Some(sequence) = self.reads.start_round(|| next) {
+            let stamp = self.stamp();
+            assert_eq!(stamp.sequence, sequence);
+            if mutation!(ReadIndexBeforeOwnCommit) {
+                wrong::read_index_at_once(&mut self.node.raft, wrong::read_index_request(stamp.encode()));
+            } else {
+                self.node.read_index(stamp.encode().to_vec());
+            }
+            self.after_raft();
+        }
+    }
+
+    /// Must be called after every call into raft-rs. Restores the election time-out, which raft-rs may have
+    /// replaced by a random one of its own, and handles a change of the leader.
+    fn after_raft(&mut self) {
+        let raft = &self.node.raft;
+        if raft.election_elapsed == 0 {
+            // Draw a time-out only once per term and role, because the time-out must not change with every
+            // heartbeat.
+            if (raft.term, raft.state) != self.drawn_for {
+                self.drawn_for = (raft.term, raft.state);
+                self.draw_election_timeout();
+            }
+            self.node.raft.set_randomized_election_timeout(self.election_timeout);
+        }
+        if let Some(change) = self.changes.take_own_removal(&self.node.raft) {
+            self.apply_conf_change(&change);
+        }
+        if self.node.raft.state == StateRole::Leader {
+            self.led = self.node.raft.term;
+        }
+        let leader = self.node.raft.leader_id;
+        if leader != self.leader {
+            sometimes!(leader == self.config.id, "election won");
+            sometimes!(self.leader == self.config.id && leader == 0, "leader stepped down and knew no successor");
+            sometimes!(self.leader == self.config.id && leader != 0, "leader learnt that it was deposed");
+            self.leader = leader;
+            self.leader_is_lost = false;
+            self.reads.restart();
+        }
+        if mutation!(ConfChangeUnguarded) {
+            self.node.raft.pending_conf_index = 0;
+        }
+    }
+
+    fn draw_election_timeout(&mut self) {
+        let ticks = self.config.election_ticks as u64;
+        self.election_timeout = (ticks + self.config.dice.roll(self.config.id, ticks)) as usize;
+    }
+
+    fn handle_readies(&mut self, effects: &mut Vec<Effect>) {
+        while self.node.has_ready() && !self.stopped {
+            let mut ready = self.node.ready();
+            let number = ready.number();
+            if let Some(state) = ready.hs()
+                && self.latest_vote != (state.term, state.vote)
+            {
+                self.latest_vote = (state.term, state.vote);
+                self.latest_vote_persist = number;
+            }
+            // A leader sends the messages from `take_messages` before its own write is durable. But if its term or
+            // vote has just changed, they must wait until the new term and vote are durable.
+            let vote_is_durable = self.latest_vote_persist < number
+                && self.unpersisted.front().is_none_or(|h| h.number > self.latest_vote_persist);
+            let mut at_once = self.outbound(&ready.take_messages());
+            if mutation!(AppendsReversed) {
+                at_once.reverse();
+            }
+            let mut held = self.outbound(ready.persisted_messages());
+            let writes = if mutation!(VoteNotDurable) { !ready.entries().is_empty() } else { ready.must_sync() };
+            sometimes!(!vote_is_durable && !at_once.is_empty(), "new leader's messages waited for its term's fsync");
+            let is_early = vote_is_durable && writes && !at_once.is_empty();
+            sometimes!(is_early, "leader's append left before its own fsync");
+            if vote_is_durable {
+                // raft-rs holds back all messages of a follower, but requests say nothing about the follower's log.
+                at_once.extend(held.extract_if(.., |message| is_request(message)));
+            } else {
+                held.splice(0..0, std::mem::take(&mut at_once));
+            }
+            if !at_once.is_empty() {
+                effects.push(Effect::Send(at_once));
+            }
+            for state in ready.take_read_states() {
+                // Skip late answers to the read-index rounds of another member, or of an earlier process of this
+                // member. Those rounds may have the same sequence numbers as the rounds of this process.
+                let Some(stamp) = Stamp::decode(&state.request_ctx).filter(|stamp| self.is_ours(stamp)) else {
+                    sometimes!("answer to a read of an earlier boot dropped");
+                    continue;
+                };
+                let reads = self.reads.finish(stamp.sequence);
+                sometimes!(reads.is_empty(), "read index came after its round was given up");
+                if !reads.is_empty() {
+                    // All rounds are abandoned when the leader changes. So a round that finishes was started in the
+                    // current term.
+                    let raft = &self.node.raft;
+                    let led = (raft.state == StateRole::Leader).then_some(raft.term);
+                    effects.push(Effect::ReadReady { reads, index: state.index, led });
+                }
+            }
+            let meta = ready.snapshot().get_metadata();
+            let snapshot = (meta.index > 0).then_some(SnapshotMark { index: meta.index, term: meta.term });
+            if writes {
+                if let Some(mark) = snapshot {
+                    sometimes!("snapshot accepted from the leader");
+                    self.drop_snapshot(effects);
+                    self.installing = Some(mark.index);
+                    self.early = Early::at(mark.index);
+                    self.node.mut_store().restart_after(mark);
+                }
+                let entries = ready.entries();
+                self.node.mut_store().append(entries);
+                let hard_state = tr::hard_state_out(&self.node.raft.hard_state());
+                let entries = entries.iter().map(tr::entry_out).collect();
+                effects.push(Effect::Persist(Persist { number, snapshot, hard_state, entries }));
+            }
+            let install = snapshot.map(|mark| mark.index);
+            self.early.pass_durable(&ready.take_committed_entries(), effects);
+            self.node.advance_append_async(ready);
+            let waits = writes || !self.unpersisted.is_empty();
+            // The mutation `AckBeforeFsync` does not wait until entries are durable, but still waits for a new term
+            // or vote. The mutation `VoteNotDurable` skips that wait too.
+            if waits && (self.latest_vote_persist == number || !mutation!(AckBeforeFsync)) {
+                sometimes!(writes && self.unpersisted.len() > 1, "three writes of a member were in flight at once");
+                self.unpersisted.push_back(UnpersistedReady { number, writes, install, messages: held });
+            } else {
+                self.node.on_persist_ready(number);
+                effects.extend(install.map(|index| Effect::Install { index }));
+                if !held.is_empty() {
+                    effects.push(Effect::Send(held));
+                }
+            }
+            self.after_raft();
+        }
+        for fetch in self.node.mut_store().take_fetches() {
+            effects.push(Effect::Fetch(fetch));
+        }
+        if self.node.mut_store().prepared.take_wanted() && !self.snapshot_requested {
+            self.snapshot_requested = true;
+            effects.push(Effect::TakeSnapshot);
+        }
+    }
+
+    fn persisted(&mut self, number: u64, effects: &mut Vec<Effect>) {
+        let mut done = 0;
+        let mut messages = Vec::new();
+        let mut installs = Vec::new();
+        let is_done =
+            |held: &UnpersistedReady| held.number <= number || !held.writes || mutation!(FsyncCoversLaterWrites);
+        while self.unpersisted.front().is_some_and(is_done) {
+            let held = self.unpersisted.pop_front().expect("checked");
+            done = held.number;
+            messages.extend(held.messages);
+            installs.extend(held.install);
+        }
+        if done > 0 {
+            self.node.on_persist_ready(done);
+        }
+        effects.extend(installs.into_iter().map(|index| Effect::Install { index }));
+        if !messages.is_empty() {
+            effects.push(Effect::Send(messages));
+        }
+        self.release(effects);
+    }
+
+    fn outbound(&mut self, messages: &[eraftpb::Message]) -> Vec<raftpb::Message> {
+        let term = self.node.raft.term;
+        messages
+            .iter()
+            .map(|message| {
+                let mut out = tr::message_out(message);
+                mark_answer(message);
+                match message.get_msg_type() {
+                    // This member's own proposals are forwarded at the end of a step, in which the term stays.
+                    MessageType::MsgPropose if message.term == 0 => out.term = Some(term),
+                    MessageType::MsgReadIndexResp => forwarded::remove_added_stamp(&mut out),
+                    _ => {}
+                }
+                out
+            })
+            .collect()
+    }
+
+    fn stop(&mut self, reason: String, effects: &mut Vec<Effect>) {
+        self.stopped = true;
+        effects.push(Effect::Stop(reason));
+    }
+}
+
+/// Whether a message forwards proposals or reads to the leader.
+fn is_request(message: &raftpb::Message) -> bool {
+    matches!(message.r#type(), raftpb::MessageType::MsgProp | raftpb::MessageType::MsgReadIndex)
+}
+
+fn mark_answer(message: &eraftpb::Message) {
+    match message.get_msg_type() {
+        MessageType::MsgAppendResponse if message.reject => sometimes!("append refused because of a gap or a conflict"),
+        MessageType::MsgRequestVoteResponse if message.reject => sometimes!("vote refused"),
+        MessageType::MsgRequestVoteResponse => sometimes!("vote granted"),
+        MessageType::MsgRequestPreVoteResponse if message.reject => sometimes!("pre-vote refused"),
+        _ => {}
+    }
+}

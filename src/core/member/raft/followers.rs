@@ -1,0 +1,89 @@
+//! What a leader records about its followers in addition to raft-rs: when each follower last responded, and which
+//! part of the log it still needs.
+//!
+//! raft-rs records which followers were active, but clears this record at every quorum check. So it does not know
+//! when a follower last responded.
+//!
+//! raft-rs also does not know that a follower needs the log after a snapshot that it has just received. If that
+//! part of the log were released, the follower would need another snapshot, and then another, for as long as
+//! clients write. etcd has `releaseDelayAfterSnapshot` for this case.
+
+use std::collections::BTreeMap;
+
+use raft::{ProgressState, Raft, StateRole};
+
+use super::log::Log;
+use crate::ports::clock::Instant;
+
+/// How long the log after a snapshot is kept for a follower that has received the snapshot and does not catch up.
+/// The value is the same as in etcd.
+const CATCH_UP_MS: u64 = 30_000;
+
+/// What this member knows about its followers while it leads; empty on other members.
+#[derive(Debug, Default)]
+pub(super) struct Followers {
+    ticks: u64,
+    known: BTreeMap<u64, Follower>,
+}
+
+#[derive(Debug)]
+struct Follower {
+    /// The tick of the follower's last response. Before the first response, it is the tick at which the leader
+    /// began to track the follower.
+    last_response: u64,
+    /// Set when the follower has received a snapshot: the log after this index is kept for the follower until this
+    /// time.
+    after_snapshot: Option<(u64, Instant)>,
+}
+
+impl Followers {
+    /// Handles a tick. Stops keeping the log after a snapshot for followers that have caught up to
+    /// `catch_up_floor`, or that received the snapshot `CATCH_UP_MS` ago.
+    pub(super) fn tick(&mut self, now: Instant, raft: &Raft<Log>, catch_up_floor: u64) {
+        self.ticks += 1;
+        if raft.state != StateRole::Leader {
+            self.known.clear();
+            return;
+        }
+        let prs = raft.prs();
+        self.known.retain(|id, _| prs.get(*id).is_some());
+        for (id, progress) in prs.iter() {
+            let follower =
+                self.known.entry(*id).or_insert(Follower { last_response: self.ticks, after_snapshot: None });
+            let is_catching_up = |(_, until): &(u64, Instant)| progress.matched < catch_up_floor && now < *until;
+            follower.after_snapshot = follower.after_snapshot.filter(is_catching_up);
+        }
+    }
+
+    /// Records that a follower has responded to this leader.
+    pub(super) fn responded(&mut self, id: u64) {
+        let ticks = self.ticks;
+        self.known.entry(id).or_insert(Follower { last_response: ticks, after_snapshot: None }).last_response = ticks;
+    }
+
+    /// Records that a follower has received a snapshot and needs the log after this snapshot next.
+    pub(super) fn received_snapshot(&mut self, now: Instant, id: u64, raft: &Raft<Log>) {
+        let Some(progress) = raft.prs().get(id).filter(|_| raft.state == StateRole::Leader) else { return };
+        self.responded(id);
+        if let Some(follower) = self.known.get_mut(&id) {
+            let from = progress.pending_snapshot.max(progress.matched);
+            follower.after_snapshot = Some((from, Instant(now.0 + CATCH_UP_MS)));
+        }
+    }
+
+    /// The index up to which no follower needs the log, or `None` if no follower needs any part of the log. A
+    /// follower that has responded within the last `patience_ticks` needs the entries after its match index. But
+    /// entries up to `catch_up_floor` are not kept for it: if it needs them, it is sent a snapshot.
+    pub(super) fn needed(&self, raft: &Raft<Log>, catch_up_floor: u64, patience_ticks: u64) -> Option<u64> {
+        let needed = raft.prs().iter().filter_map(|(id, progress)| {
+            let follower = self.known.get(id);
+            let responds = follower.is_none_or(|follower| self.ticks - follower.last_response <= patience_ticks);
+            match follower.and_then(|follower| follower.after_snapshot) {
+                _ if progress.state == ProgressState::Snapshot => Some(progress.pending_snapshot),
+                Some((from, _)) => Some(progress.matched.max(from)),
+                None => responds.then(|| progress.matched.max(catch_up_floor)),
+            }
+        });
+        needed.min()
+    }
+}

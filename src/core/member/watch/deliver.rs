@@ -1,0 +1,216 @@
+//! A round: consecutive revisions that are sent to watchers together, and the responses that report them.
+//!
+//! A group is all watchers of the same key or range. Watchers of a group that also have the same options receive the
+//! same responses, which are composed once for all of them. If a watcher wants the previous version of a key, this
+//! version is read from the view, at the revision before the event.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use lockstep_proto::mvccpb::{Event, KeyValue, event::EventType};
+use prost::Message;
+
+use super::groups::Groups;
+use super::response::Events;
+use crate::mvcc::View;
+use crate::mvcc::read::{Error, RangeOptions, Read};
+
+/// The options of a watcher that change its responses. They may differ between the watchers of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Wants {
+    pub no_put: bool,
+    pub no_delete: bool,
+    pub prev_kv: bool,
+    pub fragment: bool,
+}
+
+/// The events of one response.
+#[derive(Clone, Debug)]
+pub(super) struct Chunk {
+    /// The revision of the first event.
+    pub first: i64,
+    /// The revision of the last event.
+    pub last: i64,
+    pub events: Arc<Events>,
+    /// Whether the response continues in another fragment.
+    pub more: bool,
+    /// Identifies this chunk: no other chunk has the same number.
+    pub number: u64,
+}
+
+/// When the events of a response have `RESPONSE_BYTES` bytes, or come from `RESPONSE_REVISIONS` revisions, the next
+/// revision begins a new response.
+const RESPONSE_BYTES: usize = 512 << 10;
+const RESPONSE_REVISIONS: usize = 1_000;
+/// The maximum size of a response without its events: a header of four numbers, the watch id and flags.
+const REST_BYTES: usize = 64;
+
+pub(super) struct Round<'a> {
+    view: &'a View,
+    changes: Vec<Changed>,
+    /// For each group, the positions in `changes` of the changes to its keys.
+    touched: BTreeMap<usize, Vec<usize>>,
+    made: BTreeMap<(usize, Wants, usize), Arc<[Chunk]>>,
+    fragment_bytes: usize,
+    /// The number of chunks made so far, in all rounds.
+    chunks_made: u64,
+}
+
+struct Changed {
+    kv: KeyValue,
+    /// `None` until the previous version of the key has been read; `Some(None)` if there is no previous version.
+    prev: Option<Option<KeyValue>>,
+}
+
+impl<'a> Round<'a> {
+    /// `changes` are in the order of their revisions; a deletion has version 0.
+    pub(super) fn new(
+        view: &'a View,
+        changes: impl Iterator<Item = KeyValue>,
+        groups: &Groups,
+        fragment_bytes: usize,
+        chunks_made: u64,
+    ) -> Round<'a> {
+        let mut touched: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        let mut kept = Vec::new();
+        for kv in changes {
+            let mut is_watched = false;
+            groups.of_key(&kv.key, |group| {
+                touched.entry(group).or_default().push(kept.len());
+                is_watched = true;
+            });
+            if is_watched {
+                kept.push(Changed { kv, prev: None });
+            }
+        }
+        Round { view, changes: kept, touched, made: BTreeMap::new(), fragment_bytes, chunks_made }
+    }
+
+    /// The groups whose keys have changed.
+    pub(super) fn groups(&self) -> Vec<usize> {
+        self.touched.keys().copied().collect()
+    }
+
+    /// The number of chunks made in all rounds, including this one.
+    pub(super) fn chunks_made(&self) -> u64 {
+        self.chunks_made
+    }
+
+    /// Returns the responses for a watcher of this group that has received everything before the revision `from`.
+    pub(super) fn chunks(&mut self, group: usize, wants: Wants, from: i64) -> Result<Arc<[Chunk]>, Error> {
+        let Some(touched) = self.touched.get(&group) else { return Ok(Arc::default()) };
+        let start = touched.partition_point(|i| self.changes[*i].kv.mod_revision < from);
+        if let Some(made) = self.made.get(&(group, wants, start)) {
+            return Ok(made.clone());
+        }
+        let mut chunks =
+            ChunkBuilder { fragment_bytes: wants.fragment.then_some(self.fragment_bytes), ..ChunkBuilder::default() };
+        for i in &touched[start..] {
+            let changed = &mut self.changes[*i];
+            let is_delete = changed.kv.version == 0;
+            if is_delete && wants.no_delete || !is_delete && wants.no_put {
+                continue;
+            }
+            let prev_kv = if wants.prev_kv { changed.prev(self.view)? } else { None };
+            let r#type = if is_delete { EventType::Delete } else { EventType::Put };
+            chunks.add(Event { r#type: r#type.into(), kv: Some(changed.kv.clone()), prev_kv });
+        }
+        chunks.cut();
+        for chunk in &mut chunks.done {
+            self.chunks_made += 1;
+            chunk.number = self.chunks_made;
+        }
+        let made: Arc<[Chunk]> = chunks.done.into();
+        self.made.insert((group, wants, start), made.clone());
+        Ok(made)
+    }
+}
+
+impl Changed {
+    /// Returns the previous version of the key. `None` if this change created the key, or if a compaction removed
+    /// that version.
+    fn prev(&mut self, view: &View) -> Result<Option<KeyValue>, Error> {
+        if let Some(known) = &self.prev {
+            return Ok(known.clone());
+        }
+        let is_create = self.kv.version != 0 && self.kv.create_revision == self.kv.mod_revision;
+        let before = RangeOptions { rev: self.kv.mod_revision - 1, ..Default::default() };
+        let prev = match is_create {
+            true => None,
+            false => match view.range(&self.kv.key, b"", before) {
+                Ok(mut found) => found.kvs.pop(),
+                Err(error @ Error::Storage(_)) => return Err(error),
+                Err(Error::Compacted | Error::FutureRev | Error::Overtaken) => None,
+            },
+        };
+        self.prev = Some(prev.clone());
+        Ok(prev)
+    }
+}
+
+/// Distributes events over responses. A revision is split only for watchers that accept fragments.
+#[derive(Default)]
+struct ChunkBuilder {
+    done: Vec<Chunk>,
+    events: Vec<Event>,
+    bytes: usize,
+    revisions: usize,
+    fragment_bytes: Option<usize>,
+}
+
+impl ChunkBuilder {
+    fn add(&mut self, event: Event) {
+        if self.events.last().is_none_or(|last| revision(last) != revision(&event)) {
+            if self.bytes >= RESPONSE_BYTES || self.revisions >= RESPONSE_REVISIONS {
+                self.cut();
+            }
+            self.revisions += 1;
+        }
+        self.bytes += len(&event);
+        self.events.push(event);
+    }
+
+    /// Makes a response from the collected events. A large response is split into fragments, if the watcher accepts
+    /// them.
+    fn cut(&mut self) {
+        let events = std::mem::take(&mut self.events);
+        let bytes = std::mem::take(&mut self.bytes);
+        self.revisions = 0;
+        match self.fragment_bytes {
+            Some(limit) if REST_BYTES + bytes >= limit => self.cut_fragments(events, limit),
+            _ if events.is_empty() => {}
+            _ => self.push(events, false),
+        }
+    }
+
+    /// Puts as many events into each fragment as stay below the limit, but at least one.
+    fn cut_fragments(&mut self, events: Vec<Event>, limit: usize) {
+        let mut part: Vec<Event> = Vec::new();
+        let mut bytes = REST_BYTES;
+        for event in events {
+            let len = len(&event);
+            if !part.is_empty() && bytes + len >= limit {
+                self.push(std::mem::take(&mut part), true);
+                bytes = REST_BYTES;
+            }
+            bytes += len;
+            part.push(event);
+        }
+        self.push(part, false);
+    }
+
+    fn push(&mut self, events: Vec<Event>, more: bool) {
+        let (first, last) = (events.first().map_or(0, revision), events.last().map_or(0, revision));
+        self.done.push(Chunk { first, last, events: Arc::new(Events::new(events)), more, number: 0 });
+    }
+}
+
+fn revision(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+/// The size that the event adds to a response.
+fn len(event: &Event) -> usize {
+    let len = event.encoded_len();
+    1 + prost::length_delimiter_len(len) + len
+}

@@ -1,0 +1,95 @@
+//! Groups of watchers. All watchers of the same key, or of the same range, are one group, because they receive the
+//! same events.
+//!
+//! A group lists only its synced watchers, so that a change costs nothing for watchers that are behind. The group
+//! exists as long as it has any watcher, synced or not. When a watcher is removed from the list, the last watcher
+//! of the list moves to its position, which takes constant time.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use slab::Slab;
+
+use super::intervals::{Intervals, Range};
+
+/// The key or the range that a watcher watches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Keys {
+    One(Bytes),
+    Range(Range),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Groups {
+    groups: Slab<Group>,
+    ones: BTreeMap<Bytes, usize>,
+    ranges: Intervals,
+}
+
+#[derive(Debug)]
+struct Group {
+    keys: Keys,
+    watchers: usize,
+    synced: Vec<usize>,
+}
+
+impl Groups {
+    /// Adds a watcher to the group of its keys, and returns the index of the group.
+    pub(super) fn join(&mut self, keys: Keys) -> usize {
+        let known = match &keys {
+            Keys::One(key) => self.ones.get(key).copied(),
+            Keys::Range(range) => self.ranges.get(range),
+        };
+        let group = known.unwrap_or_else(|| {
+            let group = self.groups.insert(Group { keys: keys.clone(), watchers: 0, synced: Vec::new() });
+            match keys {
+                Keys::One(key) => drop(self.ones.insert(key, group)),
+                Keys::Range(range) => self.ranges.insert(range, group),
+            }
+            group
+        });
+        self.groups[group].watchers += 1;
+        group
+    }
+
+    /// Removes a watcher from its group. The watcher must not be in the synced list any more.
+    pub(super) fn leave(&mut self, group: usize) {
+        self.groups[group].watchers -= 1;
+        if self.groups[group].watchers > 0 {
+            return;
+        }
+        let gone = self.groups.remove(group);
+        assert!(gone.synced.is_empty(), "a group without watchers has no synced ones");
+        match gone.keys {
+            Keys::One(key) => drop(self.ones.remove(&key)),
+            Keys::Range(range) => self.ranges.remove(&range),
+        }
+    }
+
+    pub(super) fn synced(&self, group: usize) -> &[usize] {
+        &self.groups[group].synced
+    }
+
+    /// Adds a watcher to the synced list of its group, and returns its position in the list.
+    pub(super) fn add_synced(&mut self, group: usize, watcher: usize) -> usize {
+        let synced = &mut self.groups[group].synced;
+        synced.push(watcher);
+        synced.len() - 1
+    }
+
+    /// Removes the watcher at this position of the synced list. Returns the watcher that has moved to this
+    /// position, if any.
+    pub(super) fn remove_synced(&mut self, group: usize, place: usize) -> Option<usize> {
+        let synced = &mut self.groups[group].synced;
+        synced.swap_remove(place);
+        synced.get(place).copied()
+    }
+
+    /// Calls `f` with the index of every group that watches this key.
+    pub(super) fn of_key(&self, key: &[u8], mut f: impl FnMut(usize)) {
+        if let Some(group) = self.ones.get(key) {
+            f(*group);
+        }
+        self.ranges.stab(key, &mut f);
+    }
+}

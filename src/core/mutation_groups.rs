@@ -1,0 +1,139 @@
+//! Lists that several deliberate bugs of [`crate::mutation`] share: checkers that find them, faults that trigger them,
+//! and knobs.
+
+/// Checkers that can find a bug that loses acknowledged data or makes two logs diverge.
+pub(crate) const LOST: &[&str] = &[
+    "election-safety",
+    "state-machine-safety",
+    "leader-completeness",
+    "log-matching",
+    "durability",
+    "linearizability",
+    "stale-reads",
+    "invariant-sum",
+    "applied-hash",
+    "hash-kv",
+    "revisions",
+    "process",
+    "panic",
+];
+
+/// Checkers that can find a bug that lets a term have two leaders.
+pub(crate) const TWO_LEADERS: &[&str] = &[
+    "election-safety",
+    "state-machine-safety",
+    "leader-completeness",
+    "log-matching",
+    "durability",
+    "linearizability",
+    "applied-hash",
+    "hash-kv",
+    "panic",
+];
+
+/// Checkers that can find a bug by which members that have applied the same entries have different states.
+pub(crate) const DIVERGED: &[&str] = &[
+    "applied-hash",
+    "hash-kv",
+    "durability",
+    "linearizability",
+    "stale-reads",
+    "invariant-sum",
+    "revisions",
+    "process",
+    "panic",
+];
+
+/// Checkers that can find a bug by which a member serves values that were never written to its store.
+pub(crate) const CORRUPTED: &[&str] =
+    &["applied-hash", "hash-kv", "durability", "linearizability", "stale-reads", "invariant-sum", "revisions"];
+
+/// Checkers that can find a bug by which a linearizable read misses an acknowledged write.
+pub(crate) const STALE: &[&str] = &["linearizability", "stale-reads"];
+
+/// Checkers that can find the loss of data that was acknowledged to a client, or by a member to its leader. The loss
+/// shows in what clients read, or when the member restarts.
+pub(crate) const FORGOTTEN: &[&str] =
+    &["durability", "linearizability", "stale-reads", "invariant-sum", "revisions", "process", "panic"];
+
+/// Many requests of several users.
+pub(crate) const USERS: [(&str, u64); 3] = [("users", 1), ("clients", 8), ("think_most_ms", 50)];
+
+/// Many requests of the v2 API.
+pub(crate) const V2: [(&str, u64); 3] = [("v2", 1), ("clients", 8), ("think_most_ms", 50)];
+
+/// Faults by which a disk loses unsynced data: power cuts, and `force-new-cluster`, which simulates a power cut.
+pub(crate) const POWER: &[&str] = &[
+    "crash",
+    "crash-all",
+    "crash-torn",
+    "crash-prefix",
+    "crash-in-operation",
+    "crash-in-commit",
+    "crash-after-defragment",
+    "crash-before-dir-sync",
+    "force-new-cluster",
+];
+
+/// Faults that end a process, which is started again later. The process loses the data that it had not written yet
+/// and, in a power cut, also the data that was not synced.
+pub(crate) const RESTARTS: &[&str] = &joined::<{ POWER.len() + 11 }>(
+    POWER,
+    &[
+        "kill",
+        "restart",
+        "full",
+        "fsync-error",
+        "error-once",
+        "read-error",
+        "rot-wal",
+        "rot-store",
+        "corrupt",
+        "misdirect",
+        "out",
+    ],
+);
+
+/// Faults by which a member is down, slow or cut off for so long that another member may be elected.
+pub(crate) const ABSENCES: &[&str] = &joined::<{ RESTARTS.len() + 16 }>(
+    RESTARTS,
+    &[
+        "pause",
+        "slow-start",
+        "slow-disk",
+        "clock-offset",
+        "clock-drift",
+        "clock-jump",
+        "loss",
+        "latency",
+        "reorder",
+        "one-way",
+        "isolate",
+        "split",
+        "bridge",
+        "ring",
+        "clog",
+        "half-open",
+    ],
+);
+
+/// Faults that change the membership.
+pub(crate) const CHANGES: &[&str] = &["add", "learner", "promote", "remove", "update", "replace"];
+
+/// Faults after which a member may start from its disk, or from a snapshot.
+pub(crate) const BOOTS: &[&str] = &joined::<{ ABSENCES.len() + CHANGES.len() }>(ABSENCES, CHANGES);
+
+/// Faults after which another member may lead.
+pub(crate) const LEADER_CHANGES: &[&str] = &joined::<{ BOOTS.len() + 1 }>(BOOTS, &["move-leader"]);
+
+/// Concatenates two lists. A wrong length `N` is a compile-time error.
+const fn joined<const N: usize>(first: &[&'static str], second: &[&'static str]) -> [&'static str; N] {
+    assert!(N == first.len() + second.len());
+    let mut all = [""; N];
+    let mut at = 0;
+    while at < N {
+        all[at] = if at < first.len() { first[at] } else { second[at - first.len()] };
+        at += 1;
+    }
+    all
+}

@@ -1,0 +1,768 @@
+//! redb over the `Disk` port: opens the file, commits each batch in one durable transaction, and provides the read
+//! transactions of views.
+//!
+//! In production, only the backend thread uses [`Backend`]; in the simulator, the event loop does. redb spawns no
+//! threads and reads no clock, and all its I/O goes through [`Blocks`], so a simulated disk can crash in the middle
+//! of a commit.
+
+use std::any::Any;
+use std::io;
+use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use redb::{
+    Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend,
+    TableDefinition, TableError, WriteTransaction,
+};
+
+use super::blocks::{Blocks, Poison, directory};
+use super::damage;
+use super::defrag::{self, Copy, Old};
+use super::lost::Lost;
+use super::overlay::{Bucket, BucketEntry, Overlay, Seq};
+use super::read::{Error, Revision};
+use super::row::{ROW_KEY_LEN, Row, RowKey, Rows, is_tombstone, parse_row_key, row_key};
+use super::store::Options;
+use crate::ports::disk::{Disk, DiskFile, Open, read_with_retry};
+
+/// The newest version of the store's format, that is, of its tables and their contents. Files with a newer version are
+/// refused. Version 2 has the table [`Bucket::V2`].
+pub const FORMAT: u32 = 2;
+/// The version of a store without that table. Older releases can open such a store.
+const FORMAT_WITHOUT_V2: u32 = 1;
+
+pub const META_CONSISTENT_INDEX: &[u8] = b"consistent_index";
+pub const META_TERM: &[u8] = b"term";
+pub(super) const META_SCHEDULED_COMPACT: &[u8] = b"scheduledCompactRev";
+pub(super) const META_FINISHED_COMPACT: &[u8] = b"finishedCompactRev";
+
+type RowTable = TableDefinition<'static, &'static [u8; ROW_KEY_LEN], &'static [u8]>;
+type BucketTable = TableDefinition<'static, &'static [u8], &'static [u8]>;
+pub(super) type BucketReader = ReadOnlyTable<&'static [u8], &'static [u8]>;
+pub(super) type BucketWriter<'txn> = redb::Table<'txn, &'static [u8], &'static [u8]>;
+
+pub(super) const ROWS: RowTable = TableDefinition::new("key");
+/// The table with the format version. etcd has no such bucket, so this table is never part of a hash or a snapshot.
+const ABOUT: BucketTable = TableDefinition::new("lockstep");
+const ABOUT_FORMAT: &[u8] = b"format";
+
+const REDB_MAGIC: &[u8] = b"redb\x1a\x0a\xa9\x0d\x0a";
+/// The offset of the magic number in bbolt's first meta page.
+const BBOLT_MAGIC_AT: usize = 16;
+const BBOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
+const MIN_FILE_BYTES: u64 = 4096;
+/// When a compaction cannot remove a row because of a damaged page, it leaves that row and this many rows on either
+/// side. Removing these neighbours could make redb merge their pages with the damaged one. If the next attempt fails
+/// too, it leaves four times as many rows, and so on.
+const LEFT_AROUND: usize = 64;
+/// Rows are added to the tree in runs of this size. redb's cursor would collect a megabyte in buffers that grow, and
+/// the allocator would keep 10 MiB for them.
+const APPENDED_BYTES: usize = 32 << 10;
+/// The size of redb's cache while an empty store is created.
+const NEW_CACHE_BYTES: usize = 1 << 20;
+
+pub(super) const fn table(bucket: Bucket) -> BucketTable {
+    TableDefinition::new(bucket.name())
+}
+
+/// Why a store cannot be opened. Every text includes the next step for the operator.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    #[error("{doing} the store {path}: {source}; check the disk and the permissions of the data directory")]
+    Io { path: String, doing: &'static str, source: io::Error },
+    #[error(
+        "the store {path} is an etcd (bbolt) database; convert it with `lockstepctl import --from-etcd`, or \
+         restore a snapshot of it"
+    )]
+    Bbolt { path: String },
+    #[error(
+        "{path} is not a lockstep store ({detail}); move the file away, then restore the member from a snapshot, or \
+         remove it from the cluster and add it again with another data directory"
+    )]
+    NotAStore { path: String, detail: String },
+    #[error(
+        "the store {path} has format {found}, but this release supports only formats up to {known}; use the newer \
+         release that wrote it"
+    )]
+    Newer { path: String, found: u32, known: u32 },
+    #[error(
+        "the store {path} is damaged ({detail}); keep the file for inspection, then restore the member from a \
+         snapshot, or remove it from the cluster and add it again with another data directory"
+    )]
+    Damaged { path: String, detail: String },
+}
+
+/// A batch of changes that is complete and ready to be committed.
+#[derive(Debug)]
+pub struct Batch {
+    pub(super) overlay: Arc<Overlay>,
+    /// Rows to delete for a compaction. Some of them may be new rows of this batch.
+    pub(super) deletes: Vec<Revision>,
+    pub(super) consistent_index: u64,
+    pub(super) term: u64,
+    /// The sequence number of the last change in the batch.
+    pub(super) seq: Seq,
+}
+
+impl Batch {
+    /// The consistent index that is durable once this batch is committed.
+    pub fn consistent_index(&self) -> u64 {
+        self.consistent_index
+    }
+
+    /// The number of rows that a compaction deletes in this batch.
+    pub fn compacted_rows(&self) -> u64 {
+        self.deletes.len() as u64
+    }
+}
+
+/// The result of a durable commit, to be passed to `Store::committed`.
+#[derive(Debug)]
+pub struct Committed {
+    pub(super) reader: Arc<Reader>,
+    pub(super) consistent_index: u64,
+    pub(super) live: Live,
+    pub(super) seq: Seq,
+}
+
+/// The number and the total size of the entries in redb's tables. The file may be longer, because it also has free
+/// pages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Live {
+    pub entries: u64,
+    pub bytes: u64,
+}
+
+impl Live {
+    /// The size that a new file with only these entries would have, rounded up to whole pages.
+    pub(super) fn size_bytes(&self) -> u64 {
+        const ENTRY: u64 = 8;
+        const EMPTY_FILE: u64 = 20 * 1024;
+        EMPTY_FILE + (self.bytes + self.entries * ENTRY).next_multiple_of(4096)
+    }
+
+    pub(super) fn add(&mut self, key: usize, value: usize) {
+        self.entries += 1;
+        self.bytes += (key + value) as u64;
+    }
+
+    pub(super) fn remove(&mut self, key: usize, value: usize) {
+        self.entries -= 1;
+        self.bytes -= (key + value) as u64;
+    }
+}
+
+/// redb's access to the store's file.
+#[derive(Debug)]
+pub(super) struct DiskBackend(pub Blocks);
+
+impl StorageBackend for DiskBackend {
+    fn len(&self) -> io::Result<u64> {
+        self.0.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write(offset, data)
+    }
+}
+
+/// Rows that a compaction could not remove.
+#[derive(Debug)]
+struct Damage {
+    left_rows: usize,
+    error: String,
+}
+
+/// The part of an open store that writes to the file. It does one commit at a time, and after a failed commit it
+/// refuses all further ones.
+#[derive(Debug)]
+pub struct Backend {
+    /// `None` only while the backend is being dropped, or replaced by its successor.
+    pub(super) db: Option<Database>,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) path: String,
+    pub(super) file: Blocks,
+    pub(super) options: Options,
+    pub(super) live: Live,
+    damage: Option<Damage>,
+    is_damage_news: bool,
+    pub(super) failed: bool,
+    /// The damaged parts of the file that reads have found. Every reader holds a reference, so the reference count
+    /// also tells whether the file still has readers.
+    pub(super) readers: Arc<Lost>,
+    /// Replaced files of the store that still have readers.
+    pub(super) old: Arc<Mutex<Vec<Old>>>,
+    pub(super) copy: Option<Copy>,
+    /// Why the copy of a defragmentation was abandoned. The next defragmentation step returns this error.
+    pub(super) copy_error: Option<Error>,
+}
+
+/// What to do with the pages of a store before it is used.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Pages {
+    Check,
+    Trust,
+}
+
+impl Backend {
+    /// Opens the file, or creates it if it is missing. A crash during the creation leaves only a temporary file.
+    pub(super) fn open(disk: &Arc<dyn Disk>, path: &str, options: Options, pages: Pages) -> Result<Backend, OpenError> {
+        let io = |doing| move |source| OpenError::Io { path: path.to_string(), doing, source };
+        if !disk.exists(path).map_err(io("looking for"))? {
+            create(disk, path)?;
+        }
+        let blocks = Blocks::held(disk, path).map_err(io("opening"))?;
+        check_magic(blocks.file(), path)?;
+        let backend = open_blocks(disk, blocks, path, options, pages)?;
+        backend.check_format()?;
+        Ok(backend)
+    }
+
+    /// Accepts the opened store. Opening a store may repair its file. The writes of this repair are held in memory
+    /// until this call, so a store that is refused stays unchanged on disk. The first commit also accepts the
+    /// store.
+    pub fn keep(&mut self) -> Result<(), Error> {
+        let kept = self.file.release().and_then(|()| defrag::remove_leftover(&*self.disk, &self.path));
+        kept.map_err(|error| Error::Storage(format!("writing to the store {}: {error}", self.path)))
+    }
+
+    /// Whether an error has made it uncertain which changes are durable. All further commits then fail.
+    pub fn has_failed(&self) -> bool {
+        self.failed
+    }
+
+    /// Returns a log message about rows that recent commits could not remove because of a damaged page. Returns
+    /// `None` if there were no such rows since the last call.
+    pub fn take_damage(&mut self) -> Option<String> {
+        let damage = self.damage.as_ref().filter(|_| std::mem::take(&mut self.is_damage_news))?;
+        Some(format!(
+            "{}; compaction leaves {} rows around the damaged page, and all tombstones: their space is not freed",
+            damage.error, damage.left_rows
+        ))
+    }
+
+    /// The length of the file.
+    pub fn file_bytes(&self) -> u64 {
+        self.file.len().unwrap_or(0)
+    }
+
+    /// Commits a batch and its consistent index in one durable transaction.
+    pub fn commit(&mut self, batch: &Batch) -> Result<Committed, Error> {
+        let committed = self.commit_to_store(batch)?;
+        self.follow_commit(batch);
+        Ok(committed)
+    }
+
+    /// The part of [`Backend::commit`] that must succeed. [`Backend::follow_commit`] must come next.
+    pub fn commit_to_store(&mut self, batch: &Batch) -> Result<Committed, Error> {
+        if self.failed {
+            return Err(Error::Storage(format!("the store {} failed before: restart the member", self.path)));
+        }
+        let result = guarded(|| {
+            // A caller that commits has accepted the store, so the held writes go to the file now.
+            self.file.release().map_err(redb::Error::Io)?;
+            let live = self.write(batch)?;
+            Ok((live, self.reader()?))
+        });
+        match result {
+            Ok((live, reader)) => {
+                self.live = live;
+                let reader = Arc::new(reader);
+                Ok(Committed { reader, consistent_index: batch.consistent_index, live, seq: batch.seq })
+            }
+            Err(error) => {
+                sometimes!("commit of the store failed");
+                let error = error.to_string();
+                self.failed = true;
+                Err(Error::Storage(format!("committing to the store {}: {error}; restart the member", self.path)))
+            }
+        }
+    }
+
+    /// The part of [`Backend::commit`] that may fail: it writes only to files that the store can do without.
+    pub fn follow_commit(&mut self, batch: &Batch) {
+        self.repeat_in_copy(batch);
+        self.old.lock().retain(Old::is_read);
+    }
+
+    /// Blocks all further access to the file, including the writes that redb makes when its database is dropped.
+    pub fn poison(&self) {
+        self.file.poison().set();
+        self.old.lock().iter().for_each(Old::poison);
+    }
+
+    /// A handle with the same effect as [`Backend::poison`], for callers without access to the backend.
+    pub fn poison_handle(&self) -> Poison {
+        self.file.poison().clone()
+    }
+
+    pub(super) fn path(&self) -> &str {
+        &self.path
+    }
+
+    pub(super) fn set_live(&mut self, live: Live) {
+        self.live = live;
+    }
+
+    pub(super) fn reader(&self) -> Result<Reader, redb::Error> {
+        let txn = self.db().begin_read()?;
+        let rows = txn.open_table(ROWS)?;
+        let mut buckets = Vec::with_capacity(Bucket::EVERY.len());
+        for bucket in Bucket::EVERY {
+            buckets.extend(read_bucket(&txn, bucket)?);
+        }
+        Ok(Reader { rows, buckets, file: self.readers.clone() })
+    }
+
+    pub(super) fn db(&self) -> &Database {
+        self.db.as_ref().expect("the backend is being dropped")
+    }
+
+    /// Writes a batch. If rows that a compaction deletes are on or next to an unreadable page, these rows stay in
+    /// the file, and the rest of the batch is written.
+    fn write(&mut self, batch: &Batch) -> Result<Live, redb::Error> {
+        let mut deletes = batch.deletes.clone();
+        deletes.sort_unstable();
+        let mut around = LEFT_AROUND;
+        loop {
+            let (at, error) = match self.attempt(batch, &deletes)? {
+                Ok(live) => return Ok(live),
+                Err(met) => met,
+            };
+            sometimes!("rows left by a compaction because of a damaged page");
+            // Rows that the batch itself adds are not in the file yet, so they cannot be on the unreadable page.
+            // Only the rows before them in `deletes` may stay in the file.
+            let stored = deletes.partition_point(|&revision| batch.overlay.row(revision).is_none());
+            let upto = stored.min(at + around);
+            let left = deletes.drain(at.saturating_sub(around).min(upto)..upto).count();
+            if left == 0 {
+                return Err(redb::Error::Io(error));
+            }
+            around *= 4;
+            let damage = self.damage.get_or_insert_with(|| Damage { left_rows: 0, error: String::new() });
+            damage.left_rows += left;
+            damage.error = error.to_string();
+            self.is_damage_news = true;
+        }
+    }
+
+    /// Commits a batch in one transaction. If a page cannot be read while rows are deleted, aborts the transaction,
+    /// and returns the position in `deletes` that was reached, and the error.
+    fn attempt(&self, batch: &Batch, deletes: &[Revision]) -> Result<Result<Live, (usize, io::Error)>, redb::Error> {
+        let mut live = self.live;
+        let mut txn = self.db().begin_write()?;
+        txn.set_durability(Durability::Immediate)?;
+        if mutation!(ConsistentIndexApart) {
+            self.write_index(batch, &txn, &mut live)?;
+            txn.commit()?;
+            txn = self.db().begin_write()?;
+        }
+        // The number of new rows that this batch also compacts. They are never written.
+        let mut unwritten = 0;
+        batch.overlay.with_rows(|new| {
+            let mut stored = Vec::new();
+            for row in new.iter() {
+                if deletes.binary_search(&row.revision).is_ok() && !self.keeps(&row.value) {
+                    sometimes!("row compacted before it was ever stored");
+                    unwritten += 1;
+                } else {
+                    live.add(ROW_KEY_LEN, row.value.len());
+                    stored.push(row);
+                }
+            }
+            append_rows(&txn, stored.into_iter().map(|row| (row_key(row.revision), &*row.value)))
+        })?;
+        let mut at = 0;
+        let removed = damage::removing(|| -> Result<(), redb::Error> {
+            let mut rows = txn.open_table(ROWS)?;
+            for (n, &revision) in deletes.iter().enumerate() {
+                at = n;
+                let key = row_key(revision);
+                if self.damage.is_some()
+                    && let Some(row) = rows.get(&key)?.filter(|row| self.keeps(row.value()))
+                {
+                    // The tombstone stays in the file, but no longer counts towards the store's size. Otherwise
+                    // this member would reach the quota before the others.
+                    live.remove(ROW_KEY_LEN, row.value().len());
+                    continue;
+                }
+                match rows.remove(&key)? {
+                    Some(old) => live.remove(ROW_KEY_LEN, old.value().len()),
+                    None => unwritten -= 1,
+                }
+            }
+            Ok(())
+        });
+        match removed {
+            Ok(removed) => removed?,
+            Err(error) => {
+                txn.abort()?;
+                return Ok(Err((at, error)));
+            }
+        }
+        assert_eq!(unwritten, 0, "compaction takes only rows that exist");
+        for (bucket, entries) in batch.overlay.buckets() {
+            let mut target = write_bucket(&txn, bucket)?;
+            for (key, value) in entries {
+                set(&mut target, &key, value.as_deref(), &mut live)?;
+            }
+        }
+        self.write_index(batch, &txn, &mut live)?;
+        txn.commit()?;
+        Ok(Ok(live))
+    }
+
+    pub(super) fn forget_damage(&mut self) {
+        (self.damage, self.is_damage_news) = (None, false);
+    }
+
+    /// Whether this row is a tombstone that must be kept. Once a compaction has left any row in the file, all
+    /// tombstones are kept: if the tombstone of that row's key were removed, the key would exist again after the
+    /// next start.
+    fn keeps(&self, row: &[u8]) -> bool {
+        self.damage.is_some() && is_tombstone(row)
+    }
+
+    fn write_index(&self, batch: &Batch, txn: &WriteTransaction, live: &mut Live) -> Result<(), redb::Error> {
+        let mut meta = txn.open_table(table(Bucket::Meta))?;
+        set(&mut meta, META_CONSISTENT_INDEX, Some(&batch.consistent_index.to_be_bytes()), live)?;
+        set(&mut meta, META_TERM, Some(&batch.term.to_be_bytes()), live)
+    }
+
+    fn check_format(&self) -> Result<(), OpenError> {
+        let path = || self.path.clone();
+        let found = self.format().map_err(|e| OpenError::NotAStore { path: path(), detail: e.to_string() })?;
+        match found {
+            Some(FORMAT_WITHOUT_V2..=FORMAT) => Ok(()),
+            Some(found) if found > FORMAT => Err(OpenError::Newer { path: path(), found, known: FORMAT }),
+            _ => Err(OpenError::NotAStore { path: path(), detail: "it has no format version".to_string() }),
+        }
+    }
+
+    fn format(&self) -> Result<Option<u32>, redb::Error> {
+        let about = self.db().begin_read()?.open_table(ABOUT)?;
+        let format = about.get(ABOUT_FORMAT)?;
+        Ok(format.and_then(|f| Some(u32::from_be_bytes(f.value().try_into().ok()?))))
+    }
+}
+
+impl Drop for Backend {
+    /// redb reads and writes the file when the database is dropped. This may panic if the file is corrupt, and the
+    /// panic must not disturb a shutdown.
+    fn drop(&mut self) {
+        close(self.copy.take().map(Copy::into_db));
+        close(self.db.take());
+    }
+}
+
+pub(super) fn close(db: Option<Database>) {
+    let _ = catch_unwind(AssertUnwindSafe(|| drop(db)));
+}
+
+/// A redb read transaction with its tables open. redb cannot reuse the pages of the transaction's snapshot, so a
+/// reader should be short-lived.
+pub(super) struct Reader {
+    rows: ReadOnlyTable<&'static [u8; ROW_KEY_LEN], &'static [u8]>,
+    /// In the order of [`Bucket::EVERY`]. The last one may be missing.
+    buckets: Vec<BucketReader>,
+    /// The damaged parts of the file. A replaced file stays open while a reader holds this reference.
+    file: Arc<Lost>,
+}
+
+impl std::fmt::Debug for Reader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Reader")
+    }
+}
+
+impl Reader {
+    /// The damaged parts of the file that reads have found.
+    pub(super) fn lost(&self) -> &Lost {
+        &self.file
+    }
+
+    pub(super) fn row(&self, revision: Revision) -> Result<Option<Bytes>, Error> {
+        self.with_row(revision, Bytes::copy_from_slice)
+    }
+
+    /// Calls `f` with a row, without copying it.
+    pub(super) fn with_row<T>(&self, revision: Revision, f: impl FnOnce(&[u8]) -> T) -> Result<Option<T>, Error> {
+        read_guarded(|| {
+            let found = self.rows.get(&row_key(revision))?;
+            Ok(found.map(|value| f(value.value())))
+        })
+    }
+
+    /// Calls `f` with every row from `from` on whose main revision is at most `upto`, until `f` returns `false`.
+    pub(super) fn for_each_row(
+        &self,
+        from: Revision,
+        upto: i64,
+        mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let from = row_key(from);
+        let range = (Bound::Included(&from), Bound::<&[u8; ROW_KEY_LEN]>::Unbounded);
+        read_guarded(|| {
+            for entry in self.rows.range::<&[u8; ROW_KEY_LEN]>(range)? {
+                let (key, value) = entry?;
+                let revision = parse_row_key(key.value()).ok_or(Trouble::Shape("a row key is not a revision"))?;
+                if revision.main > upto || !f(revision, value.value()).map_err(Trouble::Ours)? {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    pub(super) fn rows_from(&self, from: Revision, upto: i64, into: &mut Rows) -> Result<(), Error> {
+        self.for_each_row(from, upto, |revision, value| {
+            Ok(into.push(Row { revision, value: Bytes::copy_from_slice(value) }))
+        })
+    }
+
+    /// Whether the store has this bucket.
+    pub(super) fn has(&self, bucket: Bucket) -> bool {
+        self.buckets.len() > bucket as usize
+    }
+
+    pub(super) fn entry(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let Some(table) = self.buckets.get(bucket as usize) else { return Ok(None) };
+        read_guarded(|| {
+            let found = table.get(key)?;
+            Ok(found.map(|value| value.value().to_vec()))
+        })
+    }
+
+    pub(super) fn entries(&self, bucket: Bucket) -> Result<Vec<BucketEntry>, Error> {
+        let Some(table) = self.buckets.get(bucket as usize) else { return Ok(Vec::new()) };
+        read_guarded(|| {
+            let mut entries = Vec::new();
+            for entry in table.iter()? {
+                let (key, value) = entry?;
+                entries.push((key.value().to_vec(), value.value().to_vec()));
+            }
+            Ok(entries)
+        })
+    }
+}
+
+/// An error in a function that calls redb: an error of redb, data of an unexpected shape, or an error of our own.
+pub(super) enum Trouble {
+    Redb(redb::Error),
+    Shape(&'static str),
+    Ours(Error),
+}
+
+impl<E: Into<redb::Error>> From<E> for Trouble {
+    fn from(error: E) -> Trouble {
+        Trouble::Redb(error.into())
+    }
+}
+
+/// Runs `f`, which calls redb. The file may have been corrupted since it was opened, and redb checks what it reads
+/// with assertions. So a panic is converted to an error, and the member can stop in an orderly way.
+pub(super) fn guarded<T>(f: impl FnOnce() -> Result<T, Trouble>) -> Result<T, Error> {
+    match catch_unwind(AssertUnwindSafe(f)) {
+        Ok(Ok(result)) => Ok(result),
+        Ok(Err(Trouble::Redb(error))) => Err(Error::Storage(error.to_string())),
+        Ok(Err(Trouble::Shape(what))) => Err(Error::Storage(what.to_string())),
+        Ok(Err(Trouble::Ours(error))) => Err(error),
+        Err(panic) => {
+            sometimes!("corruption noticed in a running store");
+            Err(Error::Storage(match damage::error_in(&*panic) {
+                Some(error) => error.to_string(),
+                None => format!("the file is damaged: {}", panic_text(&*panic)),
+            }))
+        }
+    }
+}
+
+/// Like [`guarded`], for an `f` that only reads. If a page cannot be read, only this call fails. With [`guarded`],
+/// redb would consider the whole file unusable.
+pub(super) fn read_guarded<T>(f: impl FnOnce() -> Result<T, Trouble>) -> Result<T, Error> {
+    guarded(|| damage::reading(f))
+}
+
+fn panic_text(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+    text.unwrap_or("redb panicked").to_string()
+}
+
+/// Runs `f`, which opens a file with arbitrary contents. If `f` panics, the file is damaged, and an error is
+/// returned.
+pub(super) fn guard_damage<T>(path: &str, f: impl FnOnce() -> Result<T, OpenError>) -> Result<T, OpenError> {
+    let opened = catch_unwind(AssertUnwindSafe(f))
+        .unwrap_or_else(|panic| Err(OpenError::Damaged { path: path.to_string(), detail: panic_text(&*panic) }));
+    sometimes!(matches!(opened, Err(OpenError::Damaged { .. })), "damaged store refused");
+    opened
+}
+
+fn set(table: &mut BucketWriter<'_>, key: &[u8], value: Option<&[u8]>, live: &mut Live) -> Result<(), redb::Error> {
+    let old = match value {
+        Some(value) => {
+            live.add(key.len(), value.len());
+            table.insert(key, value)?
+        }
+        None => table.remove(key)?,
+    };
+    if let Some(old) = old {
+        live.remove(key.len(), old.value().len());
+    }
+    Ok(())
+}
+
+/// Creates an empty store under a temporary name, and renames it once it is complete and durable.
+fn create(disk: &Arc<dyn Disk>, path: &str) -> Result<(), OpenError> {
+    let io = |doing| move |source| OpenError::Io { path: path.to_string(), doing, source };
+    let temporary = format!("{path}.creating");
+    let directory = directory(path);
+    if !directory.is_empty() {
+        disk.create_dir_all(directory).map_err(io("creating the directory of"))?;
+    }
+    if disk.exists(&temporary).map_err(io("looking for an unfinished copy of"))? {
+        sometimes!("half-made store made anew");
+        disk.remove(&temporary).map_err(io("removing an unfinished copy of"))?;
+    }
+    let blocks = Blocks::direct(disk, &temporary, Open::CreateNew).map_err(io("creating"))?;
+    let made = create_tables(&blocks, NEW_CACHE_BYTES).and_then(|db| Ok(db.close()?));
+    made.map_err(|e| OpenError::Io { path: path.to_string(), doing: "creating", source: io::Error::other(e) })?;
+    blocks.file().sync_data().map_err(io("creating"))?;
+    disk.rename(&temporary, path).map_err(io("renaming"))?;
+    disk.sync_dir(directory).map_err(io("syncing the directory of"))
+}
+
+/// Creates an empty store in a new file.
+pub(super) fn create_tables(blocks: &Blocks, cache_bytes: usize) -> Result<Database, redb::Error> {
+    let mut builder = Database::builder();
+    builder.set_cache_size(cache_bytes);
+    let db = builder.create_with_backend(DiskBackend(blocks.clone()))?;
+    let txn = db.begin_write()?;
+    begin(&txn)?;
+    txn.commit()?;
+    Ok(db)
+}
+
+/// Creates the tables that every store has, and records the format.
+pub(super) fn begin(txn: &WriteTransaction) -> Result<(), redb::Error> {
+    txn.open_table(ROWS)?;
+    for bucket in Bucket::ALL {
+        txn.open_table(table(bucket))?;
+    }
+    txn.open_table(ABOUT)?.insert(ABOUT_FORMAT, &FORMAT_WITHOUT_V2.to_be_bytes()[..])?;
+    Ok(())
+}
+
+/// Adds rows after the newest row of the store. They must arrive in the order of their revisions. Unlike single
+/// insertions, this searches the tree only once for many rows, and fills each page at once.
+pub(super) fn append_rows<'a>(
+    txn: &WriteTransaction,
+    rows: impl Iterator<Item = (RowKey, &'a [u8])>,
+) -> Result<(), redb::Error> {
+    let (mut rows, mut table) = (rows.peekable(), txn.open_table(ROWS)?);
+    while rows.peek().is_some() {
+        let (mut end, mut bytes) = (table.upper_bound_mut(Bound::<&RowKey>::Unbounded)?, 0);
+        while bytes < APPENDED_BYTES
+            && let Some((key, value)) = rows.next()
+        {
+            end.insert_before(&key, value)?;
+            bytes += value.len();
+        }
+        end.close()?;
+    }
+    Ok(())
+}
+
+/// Opens a bucket for writing. The first write to [`Bucket::V2`] creates the table, and raises the version of the
+/// format: an older release would open the store without this table, and would lose it.
+pub(super) fn write_bucket(txn: &WriteTransaction, bucket: Bucket) -> Result<BucketWriter<'_>, redb::Error> {
+    if bucket == Bucket::V2 {
+        let (mut about, format) = (txn.open_table(ABOUT)?, FORMAT.to_be_bytes());
+        let is_recorded = about.get(ABOUT_FORMAT)?.is_some_and(|known| known.value() == format);
+        if !is_recorded {
+            about.insert(ABOUT_FORMAT, &format[..])?;
+        }
+    }
+    Ok(txn.open_table(table(bucket))?)
+}
+
+/// Opens a bucket for reading. Returns `None` if the store does not have it.
+pub(super) fn read_bucket(txn: &ReadTransaction, bucket: Bucket) -> Result<Option<BucketReader>, redb::Error> {
+    match txn.open_table(table(bucket)) {
+        Ok(table) => Ok(Some(table)),
+        Err(TableError::TableDoesNotExist(_)) if bucket == Bucket::V2 => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Checks the magic number before redb does, so that the error can name the kind of file.
+fn check_magic(file: &dyn DiskFile, path: &str) -> Result<(), OpenError> {
+    let io = |source| OpenError::Io { path: path.to_string(), doing: "reading", source };
+    let not = |detail: String| Err(OpenError::NotAStore { path: path.to_string(), detail });
+    let len = file.len().map_err(io)?;
+    let mut start = vec![0; len.min(64) as usize];
+    read_with_retry(file, 0, &mut start).map_err(io)?;
+    if start.get(BBOLT_MAGIC_AT..BBOLT_MAGIC_AT + 4) == Some(&BBOLT_MAGIC) {
+        return Err(OpenError::Bbolt { path: path.to_string() });
+    }
+    if !start.starts_with(REDB_MAGIC) {
+        return not(format!("its {len} bytes do not start with redb's magic number"));
+    }
+    if len < MIN_FILE_BYTES {
+        return not(format!("it has only {len} bytes"));
+    }
+    Ok(())
+}
+
+fn open_blocks(
+    disk: &Arc<dyn Disk>,
+    blocks: Blocks,
+    path: &str,
+    options: Options,
+    pages: Pages,
+) -> Result<Backend, OpenError> {
+    let io = |source| OpenError::Io { path: path.to_string(), doing: "opening", source };
+    let backend = DiskBackend(blocks.clone());
+    let mut builder = Database::builder();
+    builder.set_cache_size(options.cache_bytes_for(blocks.len().map_err(io)?));
+    // redb checks all pages now, so that a corrupt page is found before it is served. This takes 0.5 s for a
+    // million rows. The member must read all rows at its start anyway.
+    builder.set_check_integrity_on_open(pages == Pages::Check && !mutation!(CorruptPageAccepted));
+    match builder.create_with_backend(backend) {
+        Ok(db) => Ok(Backend {
+            db: Some(db),
+            disk: disk.clone(),
+            path: path.to_string(),
+            file: blocks,
+            options,
+            live: Live::default(),
+            damage: None,
+            is_damage_news: false,
+            failed: false,
+            readers: Arc::default(),
+            old: Arc::default(),
+            copy: None,
+            copy_error: None,
+        }),
+        Err(redb::DatabaseError::Storage(redb::StorageError::Io(source))) => Err(io(source)),
+        Err(redb::DatabaseError::UpgradeRequired(found)) => {
+            let detail = format!("redb file format {found}, which only older releases can read");
+            Err(OpenError::NotAStore { path: path.to_string(), detail })
+        }
+        Err(error) => Err(OpenError::Damaged { path: path.to_string(), detail: error.to_string() }),
+    }
+}

@@ -1,0 +1,173 @@
+//! An overlay holds the changes of one batch in memory until redb has them. The writer adds changes to the overlay,
+//! and views read them.
+//!
+//! A view shares the overlay with the writer, so publishing a view copies nothing. But the view ignores changes
+//! that are newer than itself. These are rows with a higher revision than the view's, and changes of buckets with a
+//! higher sequence number than the view's.
+//!
+//! An overlay does not record which rows a compaction deletes. A view that may still read such a row finds it in
+//! its redb transaction or in one of its overlays.
+//!
+//! Each method releases its lock before it returns.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+
+use super::read::Revision;
+use super::row::{Row, Rows};
+
+/// The tables other than the key history. Except for the last one, they have the names of etcd's buckets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Bucket {
+    Alarm,
+    Auth,
+    AuthRoles,
+    AuthUsers,
+    Cluster,
+    Lease,
+    Members,
+    MembersRemoved,
+    Meta,
+    /// The keys of the v2 API. A store has this table only after the first write to it.
+    V2,
+}
+
+impl Bucket {
+    /// The buckets that a store can have. Those that every store has come first, in the order of their names.
+    pub const EVERY: [Bucket; 10] = [
+        Bucket::Alarm,
+        Bucket::Auth,
+        Bucket::AuthRoles,
+        Bucket::AuthUsers,
+        Bucket::Cluster,
+        Bucket::Lease,
+        Bucket::Members,
+        Bucket::MembersRemoved,
+        Bucket::Meta,
+        Bucket::V2,
+    ];
+
+    /// The buckets that every store has.
+    pub const ALL: [Bucket; 9] = *Bucket::EVERY.first_chunk().expect("there are more");
+
+    /// The name of the bucket, in the store and in snapshots.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Bucket::Alarm => "alarm",
+            Bucket::Auth => "auth",
+            Bucket::AuthRoles => "authRoles",
+            Bucket::AuthUsers => "authUsers",
+            Bucket::Cluster => "cluster",
+            Bucket::Lease => "lease",
+            Bucket::Members => "members",
+            Bucket::MembersRemoved => "members_removed",
+            Bucket::Meta => "meta",
+            Bucket::V2 => "lockstepV2",
+        }
+    }
+}
+
+/// A key of a bucket and its value.
+pub type BucketEntry = (Vec<u8>, Vec<u8>);
+
+/// A key of a bucket and its new value. `None` means that the key is deleted.
+pub(super) type BucketChange = (Bytes, Option<Bytes>);
+
+/// The sequence number of a change, counted since the store was opened.
+pub(super) type Seq = u64;
+
+/// The changes of one batch.
+#[derive(Debug, Default)]
+pub(super) struct Overlay {
+    rows: RwLock<Vec<Row>>,
+    buckets: RwLock<BTreeMap<Bucket, Entries>>,
+}
+
+type Entries = BTreeMap<Bytes, Chain>;
+
+/// The successive values of one entry, oldest first, with the sequence numbers of their changes. `None` means that
+/// the entry is deleted.
+type Chain = Vec<(Seq, Option<Bytes>)>;
+
+impl Overlay {
+    pub(super) fn push_row(&self, row: Row) {
+        let mut rows = self.rows.write();
+        debug_assert!(rows.last().is_none_or(|last| last.revision < row.revision), "rows of a batch ascend");
+        rows.push(row);
+    }
+
+    pub(super) fn row(&self, revision: Revision) -> Option<Bytes> {
+        let rows = self.rows.read();
+        let at = rows.binary_search_by_key(&revision, |r| r.revision).ok()?;
+        Some(rows[at].value.clone())
+    }
+
+    /// Adds the rows from revision `from` on to `into`, until `into` is full. Stops after the rows of the main
+    /// revision `upto`.
+    pub(super) fn rows_from(&self, from: Revision, upto: i64, into: &mut Rows) {
+        if into.more {
+            return;
+        }
+        let rows = self.rows.read();
+        let start = rows.partition_point(|r| r.revision < from);
+        for row in rows[start..].iter().take_while(|r| r.revision.main <= upto) {
+            if !into.push(row.clone()) {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn with_rows<T>(&self, f: impl FnOnce(&[Row]) -> T) -> T {
+        f(&self.rows.read())
+    }
+
+    /// Records a change of an entry. `published` is the sequence number of the last published view. If the previous
+    /// change of the entry has a higher number, no view can see that change, and the new one replaces it.
+    pub(super) fn set(&self, bucket: Bucket, key: &[u8], value: Option<Bytes>, seq: Seq, published: Seq) {
+        let mut buckets = self.buckets.write();
+        let entries = buckets.entry(bucket).or_default();
+        match entries.get_mut(key) {
+            Some(chain) => match chain.last_mut() {
+                Some(last) if last.0 > published => *last = (seq, value),
+                _ => chain.push((seq, value)),
+            },
+            None => drop(entries.insert(Bytes::copy_from_slice(key), vec![(seq, value)])),
+        }
+    }
+
+    /// The last change of a key up to the sequence number `seq`. `None` if this batch has no such change, and
+    /// `Some(None)` if the change deletes the key.
+    pub(super) fn entry(&self, bucket: Bucket, key: &[u8], seq: Seq) -> Option<Option<Bytes>> {
+        let buckets = self.buckets.read();
+        newest(buckets.get(&bucket)?.get(key)?, seq)
+    }
+
+    /// For each entry of a bucket that this batch changes, the last change up to the sequence number `seq`, in key
+    /// order.
+    pub(super) fn entries(&self, bucket: Bucket, seq: Seq) -> Vec<BucketChange> {
+        let buckets = self.buckets.read();
+        let Some(entries) = buckets.get(&bucket) else {
+            return Vec::new();
+        };
+        entries.iter().filter_map(|(k, chain)| Some((k.clone(), newest(chain, seq)?))).collect()
+    }
+
+    /// Whether this batch changes a bucket, up to the sequence number `seq`.
+    pub(super) fn changes(&self, bucket: Bucket, seq: Seq) -> bool {
+        let buckets = self.buckets.read();
+        buckets.get(&bucket).is_some_and(|entries| entries.values().any(|chain| chain[0].0 <= seq))
+    }
+
+    /// For each bucket that this batch changes, the last change of each changed entry. The buckets are in the order
+    /// of [`Bucket::EVERY`].
+    pub(super) fn buckets(&self) -> Vec<(Bucket, Vec<BucketChange>)> {
+        let touched: Vec<Bucket> = self.buckets.read().keys().copied().collect();
+        touched.into_iter().map(|b| (b, self.entries(b, Seq::MAX))).collect()
+    }
+}
+
+fn newest(chain: &Chain, seq: Seq) -> Option<Option<Bytes>> {
+    chain.iter().rev().find(|(s, _)| *s <= seq).map(|(_, value)| value.clone())
+}

@@ -1,0 +1,166 @@
+//! A row of the table `key`: one revision of one key, encoded as in etcd.
+//!
+//! As in etcd, a row key consists of 17 bytes (main, `_`, sub), and the value of a row is a marshalled `KeyValue`.
+//! Only tombstones differ. etcd marks a tombstone with an eighteenth byte in the row key. Here, all row keys have
+//! the same length, and a row is a tombstone if its `KeyValue` has only the field `key`. Values are parsed in
+//! place, without copies.
+
+use bytes::{Buf, Bytes};
+use lockstep_proto::mvccpb::KeyValue;
+use prost::Message;
+use prost::encoding::encoded_len_varint;
+
+use super::read::{Error, Revision};
+
+pub(super) const ROW_KEY_LEN: usize = 17;
+
+/// The key of a row: the main revision in big-endian order, `_`, and the sub revision in big-endian order.
+pub(super) type RowKey = [u8; ROW_KEY_LEN];
+
+/// One revision of one key, as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Row {
+    pub revision: Revision,
+    /// The marshalled `KeyValue`.
+    pub value: Bytes,
+}
+
+/// Rows in the order of their revisions. Their number and size are limited.
+#[derive(Clone, Debug, Default)]
+pub struct Rows {
+    pub rows: Vec<Row>,
+    /// Whether a limit was reached, so that there may be more rows.
+    pub more: bool,
+    left: usize,
+    left_bytes: usize,
+}
+
+impl Rows {
+    pub(super) fn at_most(limit: usize, limit_bytes: usize) -> Rows {
+        Rows { rows: Vec::new(), more: limit == 0, left: limit, left_bytes: limit_bytes }
+    }
+
+    /// Adds a row unless a limit was reached. Returns whether another row fits.
+    pub(super) fn push(&mut self, row: Row) -> bool {
+        if self.more {
+            return false;
+        }
+        self.left -= 1;
+        self.left_bytes = self.left_bytes.saturating_sub(row.value.len());
+        self.rows.push(row);
+        self.more = self.left == 0 || self.left_bytes == 0;
+        !self.more
+    }
+}
+
+/// The fields of a stored `KeyValue` except its value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Header<'a> {
+    pub key: &'a [u8],
+    pub create_revision: i64,
+    pub mod_revision: i64,
+    pub version: i64,
+    pub lease: i64,
+    /// Whether the row records a deletion.
+    pub tombstone: bool,
+}
+
+impl Row {
+    /// Decodes the row's `KeyValue`. For a tombstone, the result has only the key and, as in etcd's events, the
+    /// revision of the deletion.
+    pub fn decode(&self) -> Result<KeyValue, Error> {
+        let mut kv = decode_row(self.revision, self.value.clone())?;
+        kv.mod_revision = self.revision.main;
+        Ok(kv)
+    }
+
+    pub fn is_tombstone(&self) -> bool {
+        is_tombstone(&self.value)
+    }
+}
+
+pub fn row_key(revision: Revision) -> RowKey {
+    let mut key = [b'_'; ROW_KEY_LEN];
+    key[..8].copy_from_slice(&revision.main.to_be_bytes());
+    key[9..].copy_from_slice(&revision.sub.to_be_bytes());
+    key
+}
+
+/// The revision in a row key, or `None` if the bytes are not a row key.
+pub fn parse_row_key(key: &[u8]) -> Option<Revision> {
+    let key: &RowKey = key.try_into().ok()?;
+    let main = i64::from_be_bytes(key[..8].try_into().ok()?);
+    let sub = i64::from_be_bytes(key[9..].try_into().ok()?);
+    (key[8] == b'_' && main >= 0 && (0..=i64::from(u32::MAX)).contains(&sub)).then_some(Revision { main, sub })
+}
+
+pub(super) fn encode(kv: &KeyValue) -> Bytes {
+    kv.encode_to_vec().into()
+}
+
+/// Returns `kv` with a key and a value that are slices of `row`, its encoding. Those of a request may be slices of a
+/// buffer with many log entries, which they would keep in memory.
+pub(super) fn sharing(row: &Bytes, kv: KeyValue) -> KeyValue {
+    let key_at = 1 + encoded_len_varint(kv.key.len() as u64);
+    let value_end = row.len() - if kv.lease == 0 { 0 } else { 1 + encoded_len_varint(kv.lease as u64) };
+    let key = if kv.key.is_empty() { Bytes::new() } else { row.slice(key_at..key_at + kv.key.len()) };
+    let value = row.slice(value_end - kv.value.len()..value_end);
+    debug_assert!(key == kv.key && value == kv.value, "fields are encoded in the order of their numbers");
+    KeyValue { key, value, ..kv }
+}
+
+/// Decodes the row of a revision. The result shares the memory of `Bytes`, and copies from a slice.
+pub fn decode_row(revision: Revision, value: impl Buf) -> Result<KeyValue, Error> {
+    KeyValue::decode(value).map_err(|error| damaged_row(revision, error))
+}
+
+pub(crate) fn damaged_row(revision: Revision, why: impl std::fmt::Display) -> Error {
+    Error::Storage(format!("the row of revision {}.{} is damaged: {why}", revision.main, revision.sub))
+}
+
+/// Whether a stored `KeyValue` is a tombstone, which has no field after the key.
+pub fn is_tombstone(value: &[u8]) -> bool {
+    let Some((&0x0a, mut rest)) = value.split_first() else {
+        return value.is_empty();
+    };
+    varint(&mut rest).is_some_and(|len| rest.len() as u64 == len)
+}
+
+/// Parses the fields of a stored `KeyValue` except its value. Returns `None` if the bytes are not a `KeyValue`.
+pub fn header(value: &[u8]) -> Option<Header<'_>> {
+    let mut header = Header { tombstone: is_tombstone(value), ..Header::default() };
+    let mut rest = value;
+    while let Some((&tag, after)) = rest.split_first() {
+        rest = after;
+        let number = varint(&mut rest)?;
+        match tag {
+            0x0a => header.key = take(&mut rest, number)?,
+            0x10 => header.create_revision = number as i64,
+            0x18 => header.mod_revision = number as i64,
+            0x20 => header.version = number as i64,
+            0x2a => drop(take(&mut rest, number)?),
+            0x30 => header.lease = number as i64,
+            _ => return None,
+        }
+    }
+    Some(header)
+}
+
+fn take<'a>(rest: &mut &'a [u8], len: u64) -> Option<&'a [u8]> {
+    let (taken, after) = rest.split_at_checked(usize::try_from(len).ok()?)?;
+    *rest = after;
+    Some(taken)
+}
+
+fn varint(rest: &mut &[u8]) -> Option<u64> {
+    let mut number = 0u64;
+    for shift in (0..64).step_by(7) {
+        let (&byte, after) = rest.split_first()?;
+        *rest = after;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}

@@ -1,0 +1,407 @@
+//! A view: an immutable snapshot of the store at one revision, for any number of readers on any thread.
+//!
+//! A view holds only references: to the shared key index (filtered by revision), to the batches that redb did not
+//! have yet when the view was published, and to one redb read transaction. Later writes and compactions do not
+//! change the results of a view. But a compaction may have removed index entries that a read needs. Such a read
+//! fails with [`Error::Compacted`] if the request specified the revision, and otherwise with [`Error::Overtaken`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_proto::mvccpb::KeyValue;
+
+use super::backend::{Live, META_CONSISTENT_INDEX, META_TERM, Reader};
+use super::index::{Described, Index, KeyRange, Pruned};
+use super::lost::explain;
+use super::overlay::{Bucket, BucketChange, BucketEntry, Overlay, Seq};
+use super::read::{Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
+use super::row::{Row, Rows, decode_row};
+
+/// At least this many consecutive rows are read with one scan. For fewer, a scan gains little.
+const SCANNED_ROWS: usize = 4;
+
+/// The places from which values are read: redb as of one commit, and the batches after that commit, oldest first.
+#[derive(Clone, Debug)]
+pub(super) struct Base {
+    pub reader: Arc<Reader>,
+    pub overlays: Vec<Arc<Overlay>>,
+}
+
+/// A reader's position in the history of the store. The reader ignores everything in [`Base`] and [`Index`] that is
+/// newer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Stamp {
+    pub rev: i64,
+    pub compact_rev: i64,
+    pub seq: Seq,
+    pub applied_index: u64,
+    pub consistent_index: u64,
+    pub term: u64,
+    pub live: Live,
+}
+
+/// An immutable view of the store. Creating and sharing a view is cheap, but each view pins pages of redb, so drop
+/// it when you are done.
+#[derive(Debug)]
+pub struct View {
+    base: Arc<Base>,
+    index: Arc<Index>,
+    stamp: Stamp,
+}
+
+/// The entries beside the keys, in a store or in a view of one.
+pub trait Buckets {
+    fn entry(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Vec<u8>>, Error>;
+    /// All entries of a bucket, in key order.
+    fn entries(&self, bucket: Bucket) -> Result<Vec<BucketEntry>, Error>;
+}
+
+impl Buckets for View {
+    fn entry(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        self.bucket_get(bucket, key)
+    }
+
+    fn entries(&self, bucket: Bucket) -> Result<Vec<BucketEntry>, Error> {
+        self.bucket_scan(bucket)
+    }
+}
+
+impl View {
+    pub(super) fn new(base: Arc<Base>, index: Arc<Index>, stamp: Stamp) -> View {
+        View { base, index, stamp }
+    }
+
+    /// The index of the last log entry whose changes this view contains.
+    pub fn applied_index(&self) -> u64 {
+        self.stamp.applied_index
+    }
+
+    /// The consistent index that the store had when this view was published.
+    pub fn consistent_index(&self) -> u64 {
+        self.stamp.consistent_index
+    }
+
+    /// The term of the log entry at the consistent index.
+    pub fn term(&self) -> u64 {
+        self.stamp.term
+    }
+
+    /// The size that the store's file would have without free pages, rounded up to whole pages. It is computed from
+    /// the number and the size of all entries. The quota and `dbSize` use this size.
+    pub fn size_bytes(&self) -> u64 {
+        self.stamp.live.size_bytes()
+    }
+
+    /// The total size of all entries in the store, including their keys.
+    pub fn size_in_use_bytes(&self) -> u64 {
+        self.stamp.live.bytes
+    }
+
+    /// The number of keys in the key index. The index is shared, so this number is that of the newest state of the
+    /// store, not of this view.
+    pub fn key_count(&self) -> usize {
+        self.index.len()
+    }
+
+    /// Like [`View::key_count`], without the deleted keys that are not compacted yet.
+    pub fn live_key_count(&self) -> usize {
+        self.index.live()
+    }
+
+    /// At most `limit` rows of this view from `from` on, ordered by revision. Rows that a running compaction
+    /// removes may or may not be included. Fails with `Compacted` if `from` is positive and below the compaction
+    /// revision.
+    pub fn rows(&self, from: Revision, limit: usize) -> Result<Vec<Row>, Error> {
+        self.rows_within(from, limit, usize::MAX).map(|found| found.rows)
+    }
+
+    /// Like [`View::rows`], but also stops when the values have `limit_bytes` bytes in total. Watchers that lag
+    /// behind read their events with this method.
+    pub fn rows_within(&self, from: Revision, limit: usize, limit_bytes: usize) -> Result<Rows, Error> {
+        if from.main > 0 && from.main < self.stamp.compact_rev {
+            return Err(Error::Compacted);
+        }
+        let upto = self.stamp.rev;
+        let mut found = Rows::at_most(limit, limit_bytes);
+        let read = self.base.reader.rows_from(from, upto, &mut found);
+        read.map_err(|error| self.explain(found.rows.last().map_or(from, |row| after(row.revision)), error))?;
+        for overlay in &self.base.overlays {
+            // The rows of an overlay are newer than those in redb and in the previous overlays. So the search
+            // continues after the last row that was found.
+            let next = found.rows.last().map_or(from, |r| after(r.revision));
+            overlay.rows_from(next, upto, &mut found);
+        }
+        Ok(found)
+    }
+
+    /// The revisions of the first `want` keys of a range, in key order, and the number of all keys in the range.
+    /// `rev` has the same meaning as in [`RangeOptions`].
+    pub fn locate(&self, key: &[u8], end: &[u8], rev: i64, want: usize) -> Result<(Vec<Revision>, usize), Error> {
+        locate(&self.index, &self.stamp, KeyRange::new(key, end), rev, want)
+    }
+
+    /// Calls `f` with the stored row at a revision that [`View::locate`] has returned. The row is not copied.
+    pub fn with_row<T>(&self, revision: Revision, f: impl FnOnce(&[u8]) -> T) -> Result<T, Error> {
+        self.base.with_row(revision, f).map_err(|error| self.explain(revision, error))
+    }
+
+    /// Calls `f` with the rows at these revisions, as [`View::with_row`] does, until `f` returns `false`.
+    ///
+    /// Keys that were written in order have consecutive rows. These are read with one search of the tree.
+    pub fn with_rows(
+        &self,
+        revisions: &[Revision],
+        mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let (mut rest, mut goes_on) = (revisions, Ok(true));
+        while goes_on == Ok(true)
+            && let Some(&first) = rest.first()
+        {
+            let before = rest.len();
+            if are_consecutive(rest, SCANNED_ROWS) && self.base.pending_row(first).is_none() {
+                // A scan may fail at a row that is not wanted. If a wanted one is damaged, `with_row` reports it.
+                let _ = self.base.reader.for_each_row(first, i64::MAX, |revision, row| {
+                    if revision != rest[0] {
+                        return Ok(false);
+                    }
+                    let has_next = are_consecutive(rest, 2);
+                    (rest, goes_on) = (&rest[1..], f(revision, row));
+                    Ok(has_next && goes_on == Ok(true))
+                });
+            }
+            if rest.len() == before {
+                (rest, goes_on) = (&rest[1..], self.with_row(first, |row| f(first, row))?);
+            }
+        }
+        goes_on.map(drop)
+    }
+
+    /// Describes the keys that are unreadable, as far as reads have found them.
+    pub fn lost(&self) -> String {
+        self.base.reader.lost().describe(&self.index, self.stamp.rev)
+    }
+
+    /// Adds to the text of a read error which keys are unreadable in this view. `revision` is the position of the
+    /// failed read: the unreadable row is the first one at or after it.
+    pub(super) fn explain(&self, revision: Revision, error: Error) -> Error {
+        explain(&self.base, &self.index, self.stamp.rev, revision, error)
+    }
+
+    /// The buckets that the store has.
+    pub fn buckets(&self) -> impl Iterator<Item = Bucket> + '_ {
+        let Base { reader, overlays } = &*self.base;
+        let has = move |bucket| reader.has(bucket) || overlays.iter().any(|o| o.changes(bucket, self.stamp.seq));
+        Bucket::EVERY.into_iter().filter(move |bucket| has(*bucket))
+    }
+
+    pub fn bucket_get(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        self.base.bucket_get(bucket, key, &self.stamp)
+    }
+
+    /// All entries of a bucket, in key order.
+    pub fn bucket_scan(&self, bucket: Bucket) -> Result<Vec<BucketEntry>, Error> {
+        self.base.bucket_scan(bucket, &self.stamp)
+    }
+
+    pub(super) fn base(&self) -> &Base {
+        &self.base
+    }
+
+    pub(super) fn index(&self) -> &Index {
+        &self.index
+    }
+
+    pub(super) fn stamp(&self) -> &Stamp {
+        &self.stamp
+    }
+}
+
+impl Read for View {
+    fn rev(&self) -> i64 {
+        self.stamp.rev
+    }
+
+    fn compact_rev(&self) -> i64 {
+        self.stamp.compact_rev
+    }
+
+    fn range(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error> {
+        self.base.range(&self.index, &self.stamp, KeyRange::new(key, end), options)
+    }
+}
+
+/// Runs `read` on the newest view, which `view` returns. If a compaction may have removed index entries that `read`
+/// needs, runs `read` again on a fresh view.
+pub fn read_newest<T, E: Overtaken>(
+    mut view: impl FnMut() -> Arc<View>,
+    mut read: impl FnMut(&Arc<View>) -> Result<T, E>,
+) -> Result<T, E> {
+    let mut current = view();
+    loop {
+        match read(&current) {
+            Err(error) if error.is_overtaken() => {
+                let fresh = view();
+                if Arc::ptr_eq(&fresh, &current) || fresh.rev() <= current.rev() {
+                    return Err(error);
+                }
+                current = fresh;
+            }
+            result => return result,
+        }
+    }
+}
+
+impl Base {
+    pub(super) fn range(
+        &self,
+        index: &Index,
+        stamp: &Stamp,
+        range: KeyRange<'_>,
+        options: RangeOptions,
+    ) -> Result<RangeResult, Error> {
+        let want = match options {
+            RangeOptions { count_only: true, .. } => 0,
+            RangeOptions { limit: 0, .. } => usize::MAX,
+            RangeOptions { limit, .. } => limit,
+        };
+        let read = |revision| {
+            let row = self.row(revision).map_err(|error| explain(self, index, stamp.rev, revision, error))?;
+            decode_row(revision, row)
+        };
+        if options.keys_only && want > 0 {
+            let (found, count) = at_revision(stamp, options.rev, |at| index.describe(range, at, want))?;
+            let described = found.into_iter().map(|Described { key, revision, origin }| match origin {
+                Some((create_revision, version)) => {
+                    Ok(KeyValue { key, create_revision, mod_revision: revision.main, version, ..KeyValue::default() })
+                }
+                None => Ok(KeyValue { value: Bytes::new(), lease: 0, ..read(revision)? }),
+            });
+            let kvs = described.collect::<Result<_, Error>>()?;
+            return Ok(RangeResult { kvs, count: count as i64, rev: stamp.rev });
+        }
+        let (revisions, count) = locate(index, stamp, range, options.rev, want)?;
+        let kvs = revisions.into_iter().map(read).collect::<Result<_, _>>()?;
+        Ok(RangeResult { kvs, count: count as i64, rev: stamp.rev })
+    }
+
+    /// The value of the row at `revision`. The revision must come from the key index, so that the row exists.
+    pub(super) fn row(&self, revision: Revision) -> Result<Bytes, Error> {
+        match self.pending_row(revision) {
+            Some(value) => Ok(value),
+            None => self.reader.row(revision)?.ok_or_else(|| missing(revision)),
+        }
+    }
+
+    fn with_row<T>(&self, revision: Revision, f: impl FnOnce(&[u8]) -> T) -> Result<T, Error> {
+        match self.pending_row(revision) {
+            Some(value) => Ok(f(&value)),
+            None => self.reader.with_row(revision, f)?.ok_or_else(|| missing(revision)),
+        }
+    }
+
+    fn pending_row(&self, revision: Revision) -> Option<Bytes> {
+        let value = self.overlays.iter().rev().find_map(|overlay| overlay.row(revision))?;
+        sometimes!(self.overlays.len() > 1, "value read from memory while the store was committing");
+        Some(value)
+    }
+
+    pub(super) fn bucket_get(&self, bucket: Bucket, key: &[u8], stamp: &Stamp) -> Result<Option<Vec<u8>>, Error> {
+        if let Some(value) = own_meta(bucket, stamp).and_then(|own| own.into_iter().find(|(k, _)| *k == key)) {
+            return Ok(Some(value.1.to_vec()));
+        }
+        for overlay in self.overlays.iter().rev() {
+            if let Some(value) = overlay.entry(bucket, key, stamp.seq) {
+                return Ok(value.map(Vec::from));
+            }
+        }
+        self.reader.entry(bucket, key)
+    }
+
+    pub(super) fn bucket_scan(&self, bucket: Bucket, stamp: &Stamp) -> Result<Vec<BucketEntry>, Error> {
+        let mut entries = self.reader.entries(bucket)?;
+        for overlay in &self.overlays {
+            let changes = overlay.entries(bucket, stamp.seq);
+            if !changes.is_empty() {
+                entries = merge(entries, changes);
+            }
+        }
+        if let Some(own) = own_meta(bucket, stamp) {
+            let own = own.map(|(k, v)| (Bytes::from_static(k), Some(Bytes::copy_from_slice(&v))));
+            entries = merge(entries, own.into());
+        }
+        Ok(entries)
+    }
+}
+
+/// The revisions of the first `want` keys of a range at revision `rev`, in key order, and the number of all keys in
+/// the range.
+fn locate(
+    index: &Index,
+    stamp: &Stamp,
+    range: KeyRange<'_>,
+    rev: i64,
+    want: usize,
+) -> Result<(Vec<Revision>, usize), Error> {
+    at_revision(stamp, rev, |at| index.revisions(range, at, want))
+}
+
+/// Runs the index query `ask` for a read at `rev`, which has the same meaning as in [`RangeOptions`]. Fails if that
+/// revision is compacted, or is newer than the reader, whose position is `stamp`.
+fn at_revision<T>(stamp: &Stamp, rev: i64, ask: impl FnOnce(i64) -> Result<T, Pruned>) -> Result<T, Error> {
+    let newest = rev <= 0;
+    let at = if newest { stamp.rev } else { rev };
+    if at > stamp.rev {
+        return Err(Error::FutureRev);
+    }
+    if at < stamp.compact_rev {
+        sometimes!("read below the compaction refused");
+        return Err(Error::Compacted);
+    }
+    let overtaken = if newest { Error::Overtaken } else { Error::Compacted };
+    ask(at).map_err(|Pruned| {
+        sometimes!("view overtaken by a compaction");
+        overtaken
+    })
+}
+
+fn missing(revision: Revision) -> Error {
+    Error::Storage(format!("the row of revision {}.{} is missing", revision.main, revision.sub))
+}
+
+/// Whether each of the first `count` revisions is probably that of the row after the one before. This is not certain
+/// for the first row of a transaction, because the transaction before may have more rows.
+fn are_consecutive(revisions: &[Revision], count: usize) -> bool {
+    let follows = |pair: &[Revision]| [after(pair[0]), Revision { main: pair[0].main + 1, sub: 0 }].contains(&pair[1]);
+    revisions.get(..count).is_some_and(|first| first.windows(2).all(follows))
+}
+
+/// The lowest revision that is higher than `revision`.
+pub(super) fn after(revision: Revision) -> Revision {
+    Revision { main: revision.main, sub: revision.sub + 1 }
+}
+
+/// The entries of the bucket `Meta` that are read from the stamp: the consistent index and its term. They change
+/// with every log entry, so they are not recorded as changes of the batch. The backend adds them when it commits
+/// the batch.
+fn own_meta(bucket: Bucket, stamp: &Stamp) -> Option<[(&'static [u8], [u8; 8]); 2]> {
+    let own = [(META_CONSISTENT_INDEX, stamp.consistent_index.to_be_bytes()), (META_TERM, stamp.term.to_be_bytes())];
+    (bucket == Bucket::Meta && stamp.consistent_index > 0).then_some(own)
+}
+
+/// Merges `changes` into `entries`. Both are in key order. A change replaces the entry with the same key, or
+/// deletes it if the change is `None`.
+fn merge(entries: Vec<BucketEntry>, changes: Vec<BucketChange>) -> Vec<BucketEntry> {
+    let mut merged = Vec::with_capacity(entries.len() + changes.len());
+    let mut entries = entries.into_iter().peekable();
+    for (key, value) in changes {
+        while let Some(entry) = entries.next_if(|(k, _)| **k < *key) {
+            merged.push(entry);
+        }
+        entries.next_if(|(k, _)| **k == *key);
+        if let Some(value) = value {
+            merged.push((key.to_vec(), value.to_vec()));
+        }
+    }
+    merged.extend(entries);
+    merged
+}

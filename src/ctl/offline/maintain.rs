@@ -1,0 +1,146 @@
+//! Defragments, hashes and verifies the store in the data directory of a stopped member. Also computes the hash and
+//! the status of a single file, such as a snapshot.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use lockstep_core::interop::status::{self, Status};
+use lockstep_core::interop::store::{self, Everything, Export, For};
+use lockstep_core::member::boot;
+use lockstep_core::mvcc::{self, HashKv, Store};
+use lockstep_core::ports::disk::Disk;
+use lockstep_host::os::disk::{DirLock, RealDisk};
+
+use super::file::{self, Snapshot, reason};
+use super::inspect::{self, Stopped, is_store, open_file};
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Look(#[from] inspect::Error),
+    #[error(transparent)]
+    File(#[from] file::Error),
+    #[error(transparent)]
+    Load(#[from] store::Error),
+    #[error(transparent)]
+    Open(#[from] mvcc::OpenError),
+    #[error(transparent)]
+    Store(#[from] mvcc::read::Error),
+}
+
+/// Defragments the store, so that the file system gets unused disk space back. Returns the length of the store's
+/// file in bytes, before and after.
+pub fn defrag(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(u64, u64), Error> {
+    // Defragmenting renames a new file to the store's path. If that path is a symbolic link, the rename would
+    // replace the link, and the file that the link points to would keep its size.
+    let store = data_dir.join(boot::STORE_PATH);
+    if let Ok(target) = store.read_link() {
+        return Err(Error::Refused(mvcc::link_refusal(store.display(), target.display())));
+    }
+    // If a boot would refuse this directory, one of these checks fails. The directory then stays as it is, so that
+    // it can be inspected.
+    let stopped = Stopped::open(data_dir, wal_dir)?;
+    stopped.check(&stopped.store()?.store, &stopped.log()?.1)?;
+    drop(stopped);
+    let failed = |error: std::io::Error| Error::Refused(error.to_string());
+    let _lock = DirLock::acquire(&data_dir.join(super::directory::MEMBER)).map_err(failed)?;
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(data_dir).map_err(failed)?);
+    let (store, mut backend) = Store::open(disk, boot::STORE_PATH, mvcc::Options::default())?;
+    backend.keep()?;
+    let done = backend.defragment()?;
+    drop(store);
+    Ok((done.before_bytes, done.after_bytes))
+}
+
+/// What [`verify`] has found in a data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verified {
+    pub member_id: u64,
+    pub cluster_id: u64,
+    pub revision: i64,
+    pub compact_revision: i64,
+    pub keys: usize,
+    pub consistent_index: u64,
+    pub first_index: u64,
+    pub last_index: u64,
+    pub commit: u64,
+    /// Describes the torn tail of the log, which the next boot will cut off. `None` if there is no torn tail.
+    pub torn: Option<String>,
+}
+
+/// Verifies every page of the store and every record of the log, and that the log continues where the store ends.
+pub fn verify(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Verified, Error> {
+    let stopped = Stopped::open(data_dir, wal_dir)?;
+    let looked = stopped.store()?;
+    let (_, log) = stopped.log()?;
+    stopped.check(&looked.store, &log)?;
+    looked.store.view().hash()?;
+    Ok(Verified {
+        member_id: log.metadata.member_id,
+        cluster_id: log.metadata.cluster_id,
+        revision: looked.store.revision(),
+        compact_revision: looked.store.compact_revision(),
+        keys: looked.store.keys(),
+        consistent_index: looked.store.consistent_index(),
+        first_index: log.first_index,
+        last_index: log.last_index,
+        commit: log.hard_state.commit().max(looked.store.consistent_index()),
+        torn: log.repaired,
+    })
+}
+
+/// The KV hash of a data directory's store up to `revision`; 0 means up to the newest revision.
+pub fn hash_kv_of_dir(data_dir: &Path, revision: i64) -> Result<HashKv, Error> {
+    let stopped = Stopped::open(data_dir, None)?;
+    Ok(stopped.store()?.store.view().hash_kv(revision)?)
+}
+
+/// The KV hash of a file up to `revision`. The file is a snapshot, the database of a stopped etcd, or a Lockstep
+/// store.
+pub fn hash_kv_of_file(path: &Path, revision: i64) -> Result<HashKv, Error> {
+    let snapshot = Snapshot::open(path, "stat")?;
+    if is_store(path) {
+        return Ok(open_file(path)?.store.view().hash_kv(revision)?);
+    }
+    snapshot.lock()?;
+    // The hash is computed from a key index, which an etcd database does not have. So the database is loaded into a
+    // temporary store.
+    let scratch = Scratch::new()?;
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&scratch.0).map_err(|e| Error::Refused(e.to_string()))?);
+    store::load(&disk, "db", &snapshot, snapshot.database_bytes(), &mut Everything)?;
+    let (store, backend) = Store::open(disk, "db", mvcc::Options::default())?;
+    let hash = store.view().hash_kv(revision)?;
+    backend.poison();
+    Ok(hash)
+}
+
+/// The result of `snapshot status` for a snapshot, the database of a stopped etcd, or a Lockstep store.
+pub fn status_of_file(path: &Path) -> Result<Status, Error> {
+    let snapshot = Snapshot::open(path, "stat")?;
+    if is_store(path) {
+        let looked = open_file(path)?;
+        return Ok(Export::new(looked.store.view(), For::Restore)?.status()?);
+    }
+    snapshot.lock()?;
+    Ok(status::status(&snapshot.database()?).map_err(file::Error::from)?)
+}
+
+/// A temporary directory that is removed on drop.
+struct Scratch(PathBuf);
+
+impl Scratch {
+    fn new() -> Result<Scratch, Error> {
+        let path = std::env::temp_dir().join(format!("lockstepctl-{}", std::process::id()));
+        let created = std::fs::create_dir(&path);
+        created.map_err(|error| Error::Refused(format!("creating {}: {}", path.display(), reason(&error))))?;
+        Ok(Scratch(path))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}

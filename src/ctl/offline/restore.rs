@@ -1,0 +1,288 @@
+//! Creates a member's data directory from a snapshot. Instead of a snapshot, the data directory of a stopped member is
+//! accepted as well, and so is its store alone, because they may be all that is left of a cluster. The data directory
+//! of a stopped etcd is accepted, too, and a folder that `etcdctl backup` has written: they have keys of the v2 API,
+//! which are in no snapshot of an etcd.
+//!
+//! From a data directory, all entries of the log are taken over, although this member may not know that they are
+//! committed: clients may have received the answers.
+//!
+//! While a snapshot is loaded into the new store, one thread verifies the snapshot's digest, and another one
+//! creates the log. The data directory is renamed into place only after the snapshot is loaded and verified, and
+//! the log is created.
+//!
+//! Members that are restored from the same file with the same `--initial-cluster` and token are the initial members
+//! of one new cluster. Their logs do not contain the restored state, but start after it, like the log of a member
+//! that has received a snapshot from its leader: see [`boot::restored_at`].
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread;
+
+use lockstep_core::interop::restore::NewCluster;
+use lockstep_core::interop::snapshot;
+use lockstep_core::interop::store::{self, Everything};
+use lockstep_core::member::boot;
+use lockstep_core::member::membership::Member;
+use lockstep_core::mvcc::{self, Store};
+use lockstep_core::ports::disk::Disk;
+use lockstep_core::wal;
+use lockstep_host::net::initial_cluster::bootstrap_of;
+use lockstep_proto::raftpb::{Entry, HardState};
+
+use super::directory::{self, MEMBER, STORE, Unfinished, real_disk};
+use super::etcd_dir::{self, EtcdDir};
+use super::file::{self, Snapshot, Watched, reason};
+use super::inspect::{self, Looked, is_store, open_file, open_member};
+use super::replay::{self, Replay};
+
+/// Which file to restore (`snapshot`), and which member to create. The other fields are named after the flags of
+/// `snapshot restore`.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub snapshot: PathBuf,
+    /// The directory of the log, if `snapshot` is a data directory whose member had `--wal-dir`.
+    pub snapshot_wal_dir: Option<PathBuf>,
+    pub name: String,
+    pub initial_cluster: String,
+    pub initial_cluster_token: String,
+    pub initial_advertise_peer_urls: String,
+    pub data_dir: PathBuf,
+    pub wal_dir: Option<PathBuf>,
+    pub skip_hash_check: bool,
+    pub bump_revision: i64,
+}
+
+impl Request {
+    pub fn snap_dir(&self) -> PathBuf {
+        self.data_dir.join(MEMBER).join("snap")
+    }
+
+    /// The directory of the new log.
+    pub fn wal_path(&self) -> PathBuf {
+        self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join(MEMBER).join("wal"))
+    }
+}
+
+/// Progress of a restore, for the caller to log.
+#[derive(Debug)]
+pub enum Event<'a> {
+    Started,
+    /// A message for the operator, such as about a file that is not used.
+    Note(&'a str),
+    /// The first `bytes` bytes of the database have been read. The whole database has `of` bytes.
+    Loading {
+        bytes: u64,
+        of: u64,
+    },
+    /// The store is complete, and its current revision is `revision`.
+    Loaded {
+        rows: u64,
+        revision: i64,
+    },
+    /// `--bump-revision` was given: the newest revision was `from`, and is now higher by `by`.
+    Bumped {
+        from: i64,
+        by: i64,
+    },
+    Added {
+        cluster_id: u64,
+        member: &'a Member,
+    },
+    Finished,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Directory(#[from] directory::Error),
+    #[error(transparent)]
+    Snapshot(#[from] file::Error),
+    #[error(transparent)]
+    Etcd(#[from] etcd_dir::Error),
+    #[error(transparent)]
+    Look(#[from] inspect::Error),
+    #[error(transparent)]
+    Store(#[from] store::Error),
+    #[error(transparent)]
+    Replay(#[from] replay::Error),
+    #[error("creating the write-ahead log: {0}")]
+    Log(#[from] wal::Error),
+}
+
+/// The path, relative to the root of the disk, of a store to which entries of the old log are applied before it is
+/// copied.
+const OLD_STORE: &str = "snap/old";
+
+/// What a member is restored from.
+enum Source {
+    Snapshot(Snapshot),
+    /// A store, and the entries that it lacks.
+    Store(Box<Looked>, Vec<Entry>),
+    Etcd(Box<EtcdDir>),
+}
+
+impl Source {
+    fn open(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<Source, Error> {
+        let (path, wal_dir) = (&request.snapshot, request.snapshot_wal_dir.as_deref());
+        if path.is_dir() {
+            let store = path.join(boot::STORE_PATH);
+            if is_store(&store) {
+                let (looked, entries) = open_member(path, wal_dir)?;
+                return Ok(Source::Store(Box::new(looked), entries));
+            }
+            let log = wal_dir.map_or_else(|| path.join(boot::WAL_DIR), Path::to_owned);
+            if !store.exists() && !log.exists() {
+                return Err(Error::Refused(format!(
+                    "{} is a folder without {}: give a snapshot, the data directory of a \
+                     stopped member, or a folder that `etcdctl backup` has written",
+                    path.display(),
+                    boot::STORE_PATH
+                )));
+            }
+            return Ok(Source::Etcd(Box::new(EtcdDir::open(path, wal_dir, false, &mut |note| {
+                say(Event::Note(note))
+            })?)));
+        }
+        let snapshot = Snapshot::open(path, "open")?;
+        if !is_store(path) {
+            return Ok(Source::Snapshot(snapshot));
+        }
+        if !request.skip_hash_check {
+            return Err(file::Error::from(snapshot::Error::Missing).into());
+        }
+        Ok(Source::Store(Box::new(open_file(path)?), Vec::new()))
+    }
+}
+
+/// Restores a snapshot into a new data directory. If this fails, everything that was created is removed.
+pub fn restore(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<(), Error> {
+    let (data_dir, wal_dir) = (&*request.data_dir, request.wal_dir.as_deref());
+    let bootstrap = bootstrap_of(
+        &request.name,
+        &request.initial_advertise_peer_urls,
+        &request.initial_cluster,
+        &request.initial_cluster_token,
+    )
+    .map_err(Error::Refused)?;
+    Unfinished::check(data_dir, wal_dir)?;
+    say(Event::Started);
+    let source = Source::open(request, say)?;
+    let initial_members: Vec<Member> = bootstrap
+        .members
+        .iter()
+        .map(|m| Member { id: m.id, name: m.name.clone(), peer_urls: m.peer_urls.clone(), ..Member::default() })
+        .collect();
+    let metadata = wal::Metadata { member_id: bootstrap.local_id, cluster_id: bootstrap.cluster_id };
+    let unfinished = Unfinished::begin(data_dir, wal_dir)?;
+    build(&unfinished, request, source, metadata, &initial_members, say)?;
+    unfinished.finish()?;
+    say(Event::Finished);
+    Ok(())
+}
+
+fn build(
+    unfinished: &Unfinished<'_>,
+    request: &Request,
+    source: Source,
+    metadata: wal::Metadata,
+    initial_members: &[Member],
+    say: &mut dyn FnMut(Event<'_>),
+) -> Result<(), Error> {
+    let start = boot::restored_at(initial_members.len());
+    let members = initial_members.iter().map(|member| (member.id, member.to_json().into())).collect();
+    let mut keep = NewCluster::new(request.bump_revision, (start.index, start.term), members);
+    let state = HardState { term: Some(start.term), vote: Some(0), commit: None };
+    let make_log = || -> Result<(), Error> { Ok(unfinished.log_behind(start, metadata, state)?.sync()?) };
+    let disk = unfinished.disk()?;
+    let loaded = match source {
+        Source::Snapshot(snapshot) => load(&snapshot, request.skip_hash_check, &disk, &mut keep, make_log, say)?,
+        Source::Store(looked, entries) => {
+            make_log()?;
+            let view = looked.store.view();
+            let of = view.size_bytes();
+            let loading = &mut |bytes: u64| say(Event::Loading { bytes: bytes.min(of), of });
+            if entries.is_empty() {
+                store::copy(&disk, STORE, &view, loading, &mut keep)?
+            } else {
+                store::copy(&disk, OLD_STORE, &view, loading, &mut Everything)?;
+                let mut replay = Replay::open(disk.clone(), OLD_STORE)?;
+                replay.apply(entries)?;
+                finish(&disk, replay, &mut keep)?
+            }
+        }
+        Source::Etcd(mut dir) => {
+            make_log()?;
+            let (of, last) = (dir.database_bytes(), dir.last_index());
+            let (_, replay) = dir.build(&disk, OLD_STORE, last, &mut |bytes| say(Event::Loading { bytes, of }))?;
+            finish(&disk, replay, &mut keep)?
+        }
+    };
+    let (latest, revision) = keep.revisions(&loaded);
+    if request.bump_revision > 0 {
+        say(Event::Bumped { from: latest, by: request.bump_revision });
+    }
+    say(Event::Loaded { rows: loaded.rows, revision });
+    for member in initial_members {
+        say(Event::Added { cluster_id: metadata.cluster_id, member });
+    }
+    Ok(())
+}
+
+/// Copies the old store to the new one, and removes it.
+fn finish(disk: &Arc<dyn Disk>, old: Replay, keep: &mut NewCluster) -> Result<store::Loaded, Error> {
+    let loaded = store::copy(disk, STORE, &old.applier.view(), &mut |_| {}, keep)?;
+    drop(old);
+    disk.remove(OLD_STORE).map_err(|error| Error::Refused(format!("removing {OLD_STORE}: {}", reason(&error))))?;
+    Ok(loaded)
+}
+
+/// Loads a snapshot into the new store. In parallel, verifies the snapshot's digest and creates the log.
+fn load(
+    snapshot: &Snapshot,
+    skip_hash_check: bool,
+    disk: &Arc<dyn Disk>,
+    keep: &mut NewCluster,
+    make_log: impl FnOnce() -> Result<(), Error> + Send,
+    say: &mut dyn FnMut(Event<'_>),
+) -> Result<store::Loaded, Error> {
+    let of = snapshot.database_bytes();
+    let mut report = |bytes| say(Event::Loading { bytes, of });
+    let database = Watched::new(snapshot, &mut report);
+    let (verified, loaded, logged) = thread::scope(|scope| {
+        let verifying = scope.spawn(|| snapshot.verify(skip_hash_check));
+        let logging = scope.spawn(make_log);
+        let loaded = store::load(disk, STORE, database, of, keep).map_err(Error::from);
+        let joined = "neither verifying the digest nor creating the log panics";
+        (verifying.join().expect(joined), loaded, logging.join().expect(joined))
+    });
+    // The error of the verification takes precedence over that of the loading: a digest mismatch shows that the
+    // file is corrupt, which explains why it could not be loaded.
+    verified?;
+    logged?;
+    loaded
+}
+
+/// Revision and hashes of a restored store. They are equal for all members that were restored from the same file
+/// into the same new cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreHashes {
+    pub revision: i64,
+    /// Hash of the key history, as `endpoint hashkv` prints it.
+    pub hash: u32,
+    /// Hash of the whole store, including the member list.
+    pub whole: u32,
+}
+
+/// Reads the revision and the hashes of a restored store, and changes nothing in its data directory.
+pub fn sums(data_dir: &Path) -> Result<StoreHashes, String> {
+    let disk = real_disk(data_dir).map_err(|error| error.to_string())?;
+    let (store, backend) =
+        Store::open(disk, boot::STORE_PATH, mvcc::Options::default()).map_err(|error| error.to_string())?;
+    let view = store.view();
+    let hash = view.hash_kv(0).map_err(|error| error.to_string())?.hash;
+    let whole = view.hash().map_err(|error| error.to_string())?;
+    backend.poison();
+    Ok(StoreHashes { revision: store.revision(), hash, whole })
+}

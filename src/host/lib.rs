@@ -1,0 +1,19 @@
+//! What server, proxies and tools share outside of the deterministic core.
+//!
+//! A module uses only modules below it in this list, which `tests/tidy.rs` enforces:
+//!
+//! ```text
+//! command   from the flags of a command to its client
+//! client    a client of etcd's API
+//! net       addresses, connections and TLS
+//! os        the operating system: files, limits, error texts
+//! pflag     command lines as those of etcdctl and of etcd's proxies
+//! golang    Go's text formats, as etcd and etcdctl print them
+//! ```
+
+pub mod client;
+pub mod command;
+pub mod golang;
+pub mod net;
+pub mod os;
+pub mod pflag;

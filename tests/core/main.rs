@@ -1,0 +1,26 @@
+//! Tests of the deterministic core and of the simulator. They start no process and open no socket, and a change
+//! outside of these two crates does not rebuild them.
+
+mod calendar;
+mod checkers;
+mod checkers_of_sessions;
+mod corruption;
+mod crash_every_op;
+mod disk_faults;
+mod entries;
+mod explain;
+mod faults;
+mod go_sort;
+mod hostile_peers;
+mod linearizability;
+mod mvcc;
+mod mvcc_model;
+mod read_errors;
+mod scenarios;
+mod scripts;
+mod simulation;
+mod v2_checker;
+mod v2_tree;
+mod wal;
+mod watch;
+mod zoo;

@@ -1,0 +1,5 @@
+//! Helpers that the tests in `tests/core/` and in `tests/it/` share.
+
+pub mod skip;
+pub mod small_disk;
+pub mod soak;
