@@ -7,12 +7,8 @@
 
 mod upgrade;
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{BufReader, Write};
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, Weak};
+use std::process::Command;
 
 use lockstep::proto::etcdserverpb::{HashKvRequest, LeaseLeasesRequest, RangeRequest};
 use serde_json::json;
@@ -37,32 +33,14 @@ fn new_dir() -> TempDir {
 
 /// Returns a copy of these files and directories of the release's archive.
 fn unpack(release: &str, names: &[&str]) -> TempDir {
-    let (all, dir) = (archive(release), new_dir());
+    let (all, dir) = (new_dir(), new_dir());
+    let mut tar = Command::new("tar");
+    tar.arg("-xJf").arg(folder(release).join("data.tar.xz")).arg("-C").arg(all.path()).args(names);
+    assert!(tar.status().expect("tar runs").success(), "tar needs the program xz");
     let mut copy = Command::new("cp");
     // Most of the data are zeros: the free ends of logs.
     copy.args(["-a", "--sparse=always"]).args(names.iter().map(|name| all.path().join(name))).arg(dir.path());
     assert!(copy.status().expect("cp runs").success());
-    dir
-}
-
-/// Returns the unpacked archive. Tests that run at the same time share it, because unpacking takes seconds.
-fn archive(release: &str) -> Arc<TempDir> {
-    static ARCHIVES: Mutex<BTreeMap<String, Weak<TempDir>>> = Mutex::new(BTreeMap::new());
-    let mut archives = ARCHIVES.lock().expect("no test has panicked while it unpacked");
-    if let Some(there) = archives.get(release).and_then(Weak::upgrade) {
-        return there;
-    }
-    let dir = new_dir();
-    let mut tar = Command::new("tar");
-    let mut tar = tar.args(["-x", "-C"]).arg(dir.path()).stdin(Stdio::piped()).spawn().expect("tar starts");
-    let packed = File::open(folder(release).join("data.tar.xz")).expect("the data");
-    let mut into = tar.stdin.take().expect("tar reads");
-    lzma_rs::xz_decompress(&mut BufReader::new(packed), &mut into).expect("it unpacks");
-    into.flush().expect("tar takes it");
-    drop(into);
-    assert!(tar.wait().expect("tar ends").success());
-    let dir = Arc::new(dir);
-    archives.insert(release.to_owned(), Arc::downgrade(&dir));
     dir
 }
 
