@@ -10,9 +10,13 @@ ARGS ?=
 FUZZ_SECONDS ?= 60
 # The seeds of `make chaos`, both ends included.
 SEEDS ?= 1..500
+# Most tests wait for servers, so more of them run at a time than there are processors.
+export RUST_TEST_THREADS ?= $(shell echo $$((3 * $$(getconf _NPROCESSORS_ONLN))))
 
 # Where cargo leaves the programs.
 BUILT = $(or $(CARGO_TARGET_DIR),target)
+# Tests that do not run add a line to this file.
+export LOCKSTEP_SKIPS ?= $(abspath $(BUILT))/skips
 # The simulator has its own target directory. Its compiler flags would cause rebuilds of everything in target/.
 SIM_TARGET = $(CURDIR)/target/sim
 SIM = $(SIM_TARGET)/release/lockstep-sim
@@ -20,7 +24,7 @@ SIM = $(SIM_TARGET)/release/lockstep-sim
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build test conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-streams bench-ops bench-move sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-streams bench-ops bench-move sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -32,11 +36,31 @@ run: build ## build the release server and start a single member on 127.0.0.1:23
 build: ## build lockstepd and lockstepctl (release)
 	$(CARGO) build --release --bin lockstepd --bin lockstepctl
 
-test: ## formatting, clippy and every test: what CI runs
+quick: ## formatting, clippy, and the tests without processes
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	@mkdir -p "$(BUILT)" && : >"$(LOCKSTEP_SKIPS)"
+	$(CARGO) test --workspace --test tidy --test core-tests
+
+# Always with --workspace: cargo would build the dependencies of a single package again, with other features.
+test: quick ## all tests, with fixed cases and seeds
 	$(MAKE) sim-test
-	$(CARGO) test --workspace
+	$(CARGO) test --workspace --test it --test 'released-*'
+	@$(MAKE) --no-print-directory skips
+
+soak: ## all that is long or random, for some hours: all cases, fresh seeds, all mutants, h2spec, etcd's suite, Kubernetes
+	LOCKSTEP_SOAK=1 $(MAKE) test
+	first=$$(date +%s) && $(MAKE) chaos SEEDS=$$first..$$((first + 499))
+	$(MAKE) mutants
+	.ci/oracles h2spec
+	$(CARGO) build --workspace --bin lockstepd
+	python3 tests/h2spec/run.py --server $(BUILT)/debug/lockstepd
+	$(MAKE) conformance ARGS="--proxies --kill-members"
+	$(MAKE) conformance-full conformance-kubernetes skips
+
+skips: ## count the tests that have not run since the last `make quick` began, by their reason
+	@echo "$$(wc -l <"$(LOCKSTEP_SKIPS)") tests have not run; $(LOCKSTEP_SKIPS) names them"
+	@cut -f 2 "$(LOCKSTEP_SKIPS)" | sort | uniq -c | sed 's/ soak$$/ only in make soak/'
 
 # Uses the same build as `make test`. tests/clients/run.py installs the libraries; their tool chains must exist.
 conformance: ## compare lockstepd with etcd 3.7.5 through client libraries, and as Kubernetes uses it (ARGS="--only aetcd")
@@ -63,19 +87,19 @@ test-monitoring: ## load the alert rules and the dashboard into a real Prometheu
 fmt: ## format the code
 	$(CARGO) fmt --all
 
-bench: build ## compare with etcd 3.7.5 on this disk, about 40 minutes (ARGS=--quick: one; ARGS="--only put,100,1")
+bench: programs ## compare with etcd 3.7.5 on this disk, about 40 minutes (ARGS=--quick: one; ARGS="--only put,100,1")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench compare $(ARGS)
 
-bench-streams: build ## compare watches, leases, long ranges, restarts, about ten minutes (ARGS="--only grant --rounds 1")
+bench-streams: programs ## compare watches, leases, long ranges, restarts, about ten minutes (ARGS="--only grant --rounds 1")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench streams $(ARGS)
 
-bench-ops: build ## compare snapshots, restarts, defragmentation, disk space, about 40 minutes (ARGS=--quick: three)
+bench-ops: programs ## compare snapshots, restarts, defragmentation, disk space, about 40 minutes (ARGS=--quick: three)
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench ops $(ARGS)
 
-bench-move: build ## move a cluster of 2 GB from etcd to lockstepd under load, about 35 minutes (ARGS="--megabytes 100")
+bench-move: programs ## move a cluster of 2 GB from etcd to lockstepd under load, about 35 minutes (ARGS="--megabytes 100")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench move $(ARGS)
 
@@ -88,13 +112,10 @@ sim-build: ## build the simulator (release, with madsim; includes deliberate bug
 sim-path: ## print where sim-build puts the simulator
 	@echo "$(SIM)"
 
-# Each commit tests different seeds, which are the same for everyone who runs that commit.
-sim-test: sim-build ## the simulator's part of CI: fixed and new seeds, determinism, some deliberate bugs
+sim-test: sim-build ## the simulator's part of `make test`: fixed seeds, determinism, some deliberate bugs
 	$(CARGO) build --workspace --bin lockstep-sim
 	$(SIM) check --seeds 1..6 --until 30s --other $(BUILT)/debug/lockstep-sim
-	$(SIM) swarm --seeds 1..30
-	first=$$(printf '%d' "0x$$(git rev-parse --short=7 HEAD 2>/dev/null || echo 1000)") && \
-		$(SIM) swarm --seeds $$first..$$((first + 29))
+	$(SIM) swarm --seeds 1..60
 	$(SIM) replay sim/scenarios/etcd-20418.scenario | grep 'expected .*: it does$$'
 	$(SIM) mutants --id ack-before-fsync,lease-reads,torn-tail-refused,epoch-reused,nonce-ignored --budget 90s
 
@@ -107,11 +128,9 @@ mutants: sim-build ## check that the simulator finds every deliberate bug, about
 install: programs ## install into PREFIX (/usr/local); ETCD_NAMES=1 also links etcd, etcdctl and etcdutl
 	dist/install $(BUILT)/dist "$(DESTDIR)$(PREFIX)" lockstep $(if $(filter 1,$(ETCD_NAMES)),etcd)
 
-# The programs that are installed: see the profile in Cargo.toml. The TLS library leaves out its AES for AVX-512, which
-# has 0.7 MB, and uses that for AVX on all processors.
+# The programs that are installed and benchmarked: see the profile in Cargo.toml.
 programs:
-	AWS_LC_SYS_CFLAGS="$(CFLAGS) -DMY_ASSEMBLER_IS_TOO_OLD_FOR_512AVX" \
-		$(CARGO) build --profile dist --bin lockstepd --bin lockstepctl
+	$(CARGO) build --profile dist --bin lockstepd --bin lockstepctl
 
 image: programs ## write a container image to target/lockstep-image.tar (ARGS="--tag registry.example.com/lockstep:1.0")
 	dist/image/build --programs $(BUILT)/dist $(ARGS)

@@ -112,7 +112,7 @@ fn side(args: &mut Args, flag: &str, default: PathBuf) -> Result<Side, String> {
 }
 
 fn lockstepd() -> PathBuf {
-    PathBuf::from("target/release/lockstepd")
+    PathBuf::from("target/dist/lockstepd")
 }
 
 fn plan(mut args: Args) -> Result<(Plan, Option<String>), String> {
