@@ -169,7 +169,7 @@ fn a_cpu_profile_shows_running_functions() {
     let deep = profile.sample.iter().filter(|sample| sample.location.len() > 3).count();
     assert!(deep * 2 > profile.sample.len(), "stacks are unwound: {deep} of {}", profile.sample.len());
     let names: Vec<&str> = profile.function.iter().map(|function| text(function.second)).collect();
-    assert!(names.iter().any(|name| name.contains("lockstep::")), "{names:?}");
+    assert!(names.iter().any(|name| name.contains("lockstep_server::")), "{names:?}");
     assert!(!names.is_empty() && profile.strings.iter().any(|name| name == "consensus" || name == "apply"));
     // None of these requests returns a profile: one asks for too long a duration, one for the index page, and two
     // for profiles that do not exist here.

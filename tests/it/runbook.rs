@@ -373,6 +373,7 @@ fn read_pages() -> Vec<Section> {
     let root = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or(env!("CARGO_MANIFEST_DIR").into());
     let entries = std::fs::read_dir(Path::new(&root).join("docs/operating")).unwrap();
     let mut pages: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
+    pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
     pages.sort();
     let read_page = |page: &PathBuf| {
         let name = page.file_name().unwrap().to_string_lossy().into_owned();
