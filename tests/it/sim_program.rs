@@ -297,7 +297,9 @@ fn a_closed_output_does_not_panic() {
             Ok(())
         }
     }
-    let words = "swarm --seeds 1..2 --members 1 --until 30s --profile calm --json".split(' ');
+    let size = soak::fixed_or("--seeds 1..2 --members 1", "--seeds 1..3 --members 3");
+    let words = format!("swarm {size} --until 30s --profile calm --json");
+    let words = words.split(' ');
     let mut err = Vec::new();
     assert_eq!(main_with(words, &mut Closed, &mut err), 1);
     assert_eq!(String::from_utf8_lossy(&err), "");

@@ -438,7 +438,8 @@ fn streams_that_require_a_leader_end_without_one() {
 #[test]
 fn a_stop_ends_streams_at_once() {
     // The limit below is for the streams. A stop also commits the store, which a busy disk would delay.
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--unsafe-no-fsync"]).expect("lockstepd is built");
+    let flags = soak::fixed_or(&["--unsafe-no-fsync"][..], &[]);
+    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, flags).expect("lockstepd is built");
     let mut watch = self::Watch::open(&cluster.members[0].client_url());
     watch.create(on("a", ""));
     assert!(watch.next(SOON).expect("a response").expect("it is created").created);

@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
 use crate::util::client::Client;
+use crate::util::oracle::missing;
 use crate::util::process::{Cluster, Kind, Port, http_get};
 
 /// The commits of the released builds that are tested.
@@ -31,17 +32,21 @@ fn new_dir() -> TempDir {
     tempfile::Builder::new().prefix("lockstep-released-").tempdir().expect("a temporary folder")
 }
 
-/// Returns a copy of these files and directories of the release's archive.
-fn unpack(release: &str, names: &[&str]) -> TempDir {
+/// Returns a copy of these files and directories of the release's archive, or `None` if xz is missing.
+fn unpack(release: &str, names: &[&str]) -> Option<TempDir> {
+    if Command::new("xz").arg("--version").output().is_err() {
+        missing("xz");
+        return None;
+    }
     let (all, dir) = (new_dir(), new_dir());
     let mut tar = Command::new("tar");
     tar.arg("-xJf").arg(folder(release).join("data.tar.xz")).arg("-C").arg(all.path()).args(names);
-    assert!(tar.status().expect("tar runs").success(), "tar needs the program xz");
+    assert!(tar.status().expect("tar runs").success());
     let mut copy = Command::new("cp");
     // Most of the data are zeros: the free ends of logs.
     copy.args(["-a", "--sparse=always"]).args(names.iter().map(|name| all.path().join(name))).arg(dir.path());
     assert!(copy.status().expect("cp runs").success());
-    dir
+    Some(dir)
 }
 
 /// Asks a running member for the five answers that an `.answers` file has, one on each line. The README of the
@@ -108,7 +113,7 @@ fn lockstepctl(words: &[&str]) -> String {
 #[test]
 fn a_released_member_that_was_killed_gives_the_same_answers() {
     for release in RELEASES {
-        let data = unpack(release, &["one", "one.answers"]);
+        let Some(data) = unpack(release, &["one", "one.answers"]) else { return };
         let expected = std::fs::read_to_string(data.path().join("one.answers")).expect("its answers");
         let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd is built");
         cluster.members[0].switch_to(Kind::Lockstepd, &data.path().join("one"));
@@ -123,7 +128,7 @@ fn a_released_member_that_was_killed_gives_the_same_answers() {
 
 #[test]
 fn a_released_member_with_users_and_v2_keys_gives_the_same_answers() {
-    let data = unpack("6714f38", &["users", "users.answers"]);
+    let Some(data) = unpack("6714f38", &["users", "users.answers"]) else { return };
     let expected = std::fs::read_to_string(data.path().join("users.answers")).expect("its answers");
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--enable-v2", "--peer-auto-tls"]).expect("lockstepd");
     cluster.members[0].switch_to(Kind::Lockstepd, &data.path().join("users"));
@@ -146,7 +151,7 @@ fn a_released_member_with_users_and_v2_keys_gives_the_same_answers() {
 fn a_released_cluster_gives_the_same_answers_at_every_member() {
     let _ports = PEER_PORTS.map(Port::wait_for);
     for release in RELEASES {
-        let data = unpack(release, &["three", "three.answers"]);
+        let Some(data) = unpack(release, &["three", "three.answers"]) else { return };
         let expected = std::fs::read_to_string(data.path().join("three.answers")).expect("its answers");
         let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("lockstepd is built");
         for ((member, port), name) in cluster.members.iter_mut().zip(PEER_PORTS).zip(["m1", "m2", "m3"]) {
@@ -164,7 +169,7 @@ fn a_released_cluster_gives_the_same_answers_at_every_member() {
 #[test]
 fn a_released_snapshot_is_restored_and_gives_the_same_answers() {
     for release in RELEASES {
-        let data = unpack(release, &["saved.db"]);
+        let Some(data) = unpack(release, &["saved.db"]) else { return };
         let readme = std::fs::read_to_string(folder(release).join("README.md")).expect("the README");
         let expected = readme.split("```\n").nth(1).expect("the snapshot's answers");
         let (saved, made) = (data.path().join("saved.db"), data.path().join("restored"));
@@ -180,7 +185,7 @@ fn a_released_snapshot_is_restored_and_gives_the_same_answers() {
 #[test]
 fn released_backups_are_good() {
     for release in RELEASES {
-        let data = unpack(release, &["backups"]);
+        let Some(data) = unpack(release, &["backups"]) else { return };
         let said = lockstepctl(&["backups", "verify", &data.path().join("backups").display().to_string()]);
         let good = said.lines().filter(|line| line.ends_with(", ok")).count();
         let files = std::fs::read_dir(data.path().join("backups")).expect("the backups").flatten();
