@@ -20,6 +20,8 @@ export LOCKSTEP_SKIPS ?= $(abspath $(BUILT))/skips
 # The simulator has its own target directory. Its compiler flags would cause rebuilds of everything in target/.
 SIM_TARGET = $(CURDIR)/target/sim
 SIM = $(SIM_TARGET)/release/lockstep-sim
+# Records when `make test` has last seen the simulator pass.
+SIM_PASSED = target/sim/passed
 # The commit is printed with every run, if this is a git repository.
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
@@ -44,12 +46,14 @@ quick: ## formatting, clippy, and the tests without processes
 
 # Always with --workspace: cargo would build the dependencies of a single package again, with other features.
 test: quick ## all tests, with fixed cases and seeds
-	$(MAKE) sim-test
-	$(CARGO) test --workspace --test it --test 'released-*'
+	$(MAKE) "$(SIM_PASSED)"
+	$(CARGO) test --workspace --exclude lockstep-testing
 	@$(MAKE) --no-print-directory skips
 
 soak: ## all that is long or random, for some hours: all cases, fresh seeds, all mutants, h2spec, etcd's suite, Kubernetes
 	LOCKSTEP_SOAK=1 $(MAKE) test
+	$(CARGO) test --workspace --features simulation -- scenarios_end_as_expected a_failure_is_saved_and_shrunk
+	for features in '' server ctl; do $(CARGO) clippy --no-default-features --features "$$features" -- -D warnings || exit; done
 	first=$$(date +%s) && $(MAKE) chaos SEEDS=$$first..$$((first + 499))
 	$(MAKE) mutants
 	.ci/oracles h2spec
@@ -118,6 +122,11 @@ sim-test: sim-build ## the simulator's part of `make test`: fixed seeds, determi
 	$(SIM) swarm --seeds 1..60
 	$(SIM) replay sim/scenarios/etcd-20418.scenario | grep 'expected .*: it does$$'
 	$(SIM) mutants --id ack-before-fsync,lease-reads,torn-tail-refused,epoch-reused,nonce-ignored --budget 90s
+
+# The simulator is deterministic, so its verdict stands until one of these changes.
+$(SIM_PASSED): $(shell find src/core sim proto/src) Cargo.toml Cargo.lock Makefile rust-toolchain.toml
+	$(MAKE) sim-test
+	touch "$@"
 
 chaos: sim-build ## simulate many seeds: make chaos SEEDS=1..500 (ARGS="--save failures")
 	$(SIM) swarm --seeds $(SEEDS) $(ARGS)
