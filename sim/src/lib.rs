@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! world     the simulated cluster: members, network, clients  world/ knobs.rs random.rs network.rs choices.rs …
-//! fault     the faults of a run, one file per kind            fault/
+//! fault     the faults of a run, one file per kind            fault/ links.rs
 //! workload  the requests that simulated clients draw          workload/
 //! ops       watches, leases, locks and the v2 API             ops/
 //! check     the checkers of a run, one file per invariant     check/
@@ -11,7 +11,7 @@
 //! member    one member, driven stage by stage                 member/ watch_driver.rs lease_driver.rs
 //! quiet     a cluster for tests of a single failure           quiet_cluster.rs
 //! scripted  a cluster that only a script drives               scripted_cluster.rs   (tests/core/scripts)
-//! scenario  runs as text files, and their minimization        scenario.rs shrink/
+//! scenario  runs as text files, and their minimization        scenario.rs words.rs shrink/
 //! explain   pictures of runs                                  explain/ timeline.rs
 //! notation  etcd's notation for messages and entries          notation.rs
 //! runner    the thread or madsim runtime of a simulation      runner.rs
@@ -31,7 +31,7 @@ pub mod fault;
 pub mod history;
 pub mod knobs;
 pub mod lease_driver;
-pub mod links;
+mod links;
 pub mod marks;
 pub mod member;
 pub mod network;
@@ -53,6 +53,6 @@ pub mod shrink;
 pub mod timeline;
 pub mod trace;
 pub mod watch_driver;
-pub mod words;
+mod words;
 pub mod workload;
 pub mod world;

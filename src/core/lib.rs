@@ -1,8 +1,9 @@
 //! The deterministic core of a member: consensus, log and store as synchronous state machines. The server drives them
 //! from threads, and the simulator from one event loop.
 //!
-//! Nothing here has a clock, a file, a socket, a thread or a random number that was not seeded. The crate depends on no
-//! library that offers them, and `src/core/clippy.toml` and `tests/tidy.rs` ban those of `std`.
+//! Nothing here has a clock, a file, a socket, a thread or a random number that was not seeded. The crate cannot name
+//! an asynchronous runtime or the system calls, because it does not depend on them. `src/core/clippy.toml` and
+//! `tests/tidy.rs` ban what `std` offers.
 //!
 //! A module uses only modules below it in this list, which `tests/tidy.rs` enforces:
 //!

@@ -1,5 +1,5 @@
-//! The HTTP/2 connection of the client port (`http2/`): its headers, and what it answers whatever the chunks in which a
-//! client's bytes arrive.
+//! The HTTP/2 connection of the client port (`src/http2/`): its headers, and what it answers whatever the chunks in
+//! which a client's bytes arrive.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;

@@ -17,6 +17,7 @@
 //! Scripts and people know the errors of etcd's Go client, so this client reports failures in the same form: one
 //! warning for each failed attempt, and a short error text at the end. A call never waits longer than its deadline.
 
+#[doc(hidden)]
 pub mod blocking;
 pub mod channel;
 pub mod concurrency;

@@ -11,7 +11,20 @@ pub trait CommandLine {
     fn settings(&mut self) -> Result<Settings, Failure>;
 }
 
+impl<T: CommandLine> CommandLine for &mut T {
+    fn settings(&mut self) -> Result<Settings, Failure> {
+        T::settings(self)
+    }
+}
+
+impl<T: CommandLine> CommandLine for Box<T> {
+    fn settings(&mut self) -> Result<Settings, Failure> {
+        T::settings(self)
+    }
+}
+
 impl Settings {
+    #[doc(hidden)]
     pub fn read(command_line: &mut impl CommandLine) -> Result<Settings, Failure> {
         command_line.settings()
     }
@@ -33,6 +46,7 @@ impl Settings {
 
 impl Client {
     /// Opens the client for this command line, and logs in.
+    #[doc(hidden)]
     pub fn open(command_line: &mut impl CommandLine) -> Result<Client, Failure> {
         Client::open_with(&Settings::read(command_line)?)
     }

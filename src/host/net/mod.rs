@@ -15,6 +15,7 @@
 
 pub mod acceptor;
 pub mod dialer;
+#[doc(hidden)]
 pub mod http1;
 pub mod initial_cluster;
 pub mod limited;

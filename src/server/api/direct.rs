@@ -29,7 +29,7 @@ const HEAD_BYTES: usize = 1 << 10;
 /// A longer answer is charged to its connection at once, a shorter one only if the client does not take it.
 const MESSAGE_BYTES: usize = 4 << 10;
 
-/// The services of these calls, without a router and without traces.
+/// The services behind a [`Direct`](crate::connection::direct::Direct).
 pub(super) struct Services {
     pub(super) served: KvServer<kv::Kv>,
     pub(super) kv: Arc<kv::Kv>,
@@ -37,7 +37,7 @@ pub(super) struct Services {
     pub(super) max_request: usize,
 }
 
-/// A short call, as far as its head tells.
+/// What is behind a [`Call`].
 struct Known {
     kv: Arc<kv::Kv>,
     lease: Arc<lease::Lease>,

@@ -14,7 +14,7 @@ use super::limits::{self, Account};
 const KV_SERVICE: &str = "/etcdserverpb.KV/";
 pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// The services of these calls, without a router and without traces.
+/// The services of the most frequent calls, without a router and without traces.
 pub struct Direct(pub(crate) Box<dyn DirectServices>);
 
 /// A short call, as far as its head tells.

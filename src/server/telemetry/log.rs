@@ -264,7 +264,7 @@ impl LogFormat {
             Trouble::NotRotated { error } => format!("cannot rotate the log file, which grows over its limit: {error}"),
         };
         let line = Line { msg, fields: String::new(), spaced: false };
-        self.line(LogLevel::Error, None, concat!("server/log.rs:", line!()), &line)
+        self.line(LogLevel::Error, None, concat!("telemetry/log.rs:", line!()), &line)
     }
 }
 
