@@ -59,7 +59,7 @@ def run(server):
             try:
                 wait_until_healthy(member.process, member.port, log)
                 command = [H2SPEC, "--host", "127.0.0.1", "--port", str(member.port), "--junit-report", report]
-                subprocess.run(command, stdout=subprocess.DEVNULL, timeout=RUN_SECONDS)
+                subprocess.run(command, check=False, stdout=subprocess.DEVNULL, timeout=RUN_SECONDS)
             finally:
                 member.kill()
         return [
