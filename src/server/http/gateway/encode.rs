@@ -2,11 +2,11 @@
 //! of the `.proto` file. 64-bit numbers are strings, bytes are in base64, and enum values are names. Fields that are
 //! zero are omitted.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use lockstep_proto::schema::{Field, Kind, Message};
 use prost::bytes::Buf;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-
-const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 /// Appends the JSON of a message to `out`. Returns `None` if `bytes` is not a valid `message`. That would be a bug,
 /// because our own services have encoded the bytes.
@@ -113,14 +113,11 @@ pub fn string(text: &str, out: &mut Vec<u8>) {
 }
 
 fn base64(bytes: &[u8], out: &mut Vec<u8>) {
-    out.reserve(bytes.len().div_ceil(3) * 4 + 2);
+    let length = bytes.len().div_ceil(3) * 4;
+    out.reserve(length + 2);
     out.push(b'"');
-    for chunk in bytes.chunks(3) {
-        let group = chunk.iter().fold(0u32, |sum, &b| sum << 8 | u32::from(b)) << (8 * (3 - chunk.len()));
-        for place in 0..4 {
-            let digit = BASE64[(group >> (18 - 6 * place)) as usize & 63];
-            out.push(if place <= chunk.len() { digit } else { b'=' });
-        }
-    }
+    let start = out.len();
+    out.resize(start + length, 0);
+    STANDARD.encode_slice(bytes, &mut out[start..]).expect("the length is that of padded base64");
     out.push(b'"');
 }
