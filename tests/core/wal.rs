@@ -291,9 +291,9 @@ fn a_flipped_bit_is_refused_or_harmless_wherever_it_is() {
     for path in files {
         for offset in 0..disk.contents(&path).unwrap().len() as u64 {
             for bit in [0, 3, 7] {
-                let rotten = disk.fork();
-                rotten.flip_bit(&path, offset, bit).unwrap();
-                match open(&rotten) {
+                let corrupt = disk.fork();
+                corrupt.flip_bit(&path, offset, bit).unwrap();
+                match open(&corrupt) {
                     Err(error) => {
                         let message = error.to_string();
                         assert!(message.contains(&path), "{message}");
