@@ -257,7 +257,7 @@ fn every_rule_can_fail() {
         ),
         ("every mark", "sim/src/marks.rs", "pub const OTHERS: &[&str] = &[\n    \"nowhere\",\n    \"nowhere\",\n];", 2),
         ("every mark", "src/core/wal/a.rs", "/// `sometimes!(\"a\")`\nfn a() {}", 0),
-        ("every mutation", "src/core/mutation.rs", "//! x\n    Unmade \"unmade\" {\n    }\n", 1),
+        ("every mutation", "src/core/mutation/a.rs", "//! x\n    Unmade \"unmade\" {\n    }\n", 1),
         ("every mutation", "src/core/wal/a.rs", "fn a() -> bool { mutation!(Unmade) }", 0),
         ("flags are in", "src/server/config/defs.rs", "//! x\n    flag(\"name\", Text, \"\", Works, \"x\"),\n", 1),
         ("errors in", "docs/operating/troubleshooting.md", "| `disk is full` | x |\n| `none` of them | x |", 2),
@@ -569,15 +569,15 @@ fn marks_listed(tree: &Tree) -> Vec<String> {
     found
 }
 
-/// Reports deliberate bugs of `src/core/mutation.rs` that no `mutation!` uses. The opposite error, an unknown name in a
+/// Reports deliberate bugs of `src/core/mutation/` that no `mutation!` uses. The opposite error, an unknown name in a
 /// `mutation!`, is found by the compiler.
 fn mutations_made(tree: &Tree) -> Vec<String> {
-    let zoo = tree.files.iter().find(|f| f.path == "src/core/mutation.rs").map_or("", |f| f.text.as_str());
-    let heads = zoo.lines().filter_map(|line| line.strip_prefix("    ")?.strip_suffix("\" {")?.split_once(" \""));
+    let rows = tree.rust().filter(|f| f.path.starts_with("src/core/mutation/")).flat_map(|f| f.text.lines());
+    let heads = rows.filter_map(|line| line.strip_prefix("    ")?.strip_suffix("\" {")?.split_once(" \""));
     let product = || tree.rust().filter(|f| f.path.starts_with("src/") || f.path.starts_with("sim/src/"));
     let unmade = heads.filter(|(variant, _)| !product().any(|f| f.code.contains(&format!("mutation!({variant})"))));
     unmade
-        .map(|(variant, name)| format!("src/core/mutation.rs names {variant} ({name}), which is not used anywhere"))
+        .map(|(variant, name)| format!("src/core/mutation/ names {variant} ({name}), which is not used anywhere"))
         .collect()
 }
 

@@ -22,7 +22,6 @@
 
 #[macro_use]
 pub mod mutation;
-mod mutation_groups;
 #[macro_use]
 pub mod marks;
 

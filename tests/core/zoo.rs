@@ -1,4 +1,4 @@
-//! Checks the descriptions of the deliberate bugs in `src/core/mutation.rs`: each has a name and a source (an issue or
+//! Checks the descriptions of the deliberate bugs in `src/core/mutation/`: each has a name and a source (an issue or
 //! a paper), and refers to existing checkers, faults and knobs.
 //!
 //! The command `lockstep-sim mutants` checks that the simulator finds these bugs. A bug counts as found only if one

@@ -1,0 +1,120 @@
+//! Bugs in reads, in apply, and in the answers to clients.
+
+rows! {
+    /// A new leader answers read-index requests before it has committed an entry of its term. Its commit index may be
+    /// too low, so that reads miss acknowledged writes. No fault is needed: leaders also change in the liveness phase.
+    ReadIndexBeforeOwnCommit "read-index-before-own-commit" {
+        about: "a new leader serves reads before it has committed in its term",
+        source: "etcd #7331; thesis 6.4",
+        checkers: STALE,
+        trigger: &[],
+        knobs: [("delay_us", 20_000), ("fsync_us", 8_000), ("clients", 8), ("think_most_ms", 50),
+            ("request_timeout_ms", 5_000), ("fault_every_ms", 500)],
+        faults: ["isolate", "crash"],
+    }
+
+    /// The stamps of read-index requests are ignored, so in raft-rs 0.7 a duplicated `MsgReadIndex` starts a second
+    /// round. At a deposed leader, late acknowledgements of the first round complete the second and all earlier ones.
+    StockReadIndex "stock-read-index" {
+        about: "a duplicated read index request reopens its round",
+        source: "etcd #20418, etcd-io/raft #397; unfixed in raft-rs 0.7",
+        checkers: STALE,
+        trigger: &["duplicate", "repeat"],
+        knobs: [("clients", 6), ("think_most_ms", 50), ("request_timeout_ms", 1_000), ("late_permille", 0),
+            ("slow_fsync_permille", 0), ("late_stage_permille", 0), ("fault_every_ms", 1_000), ("fault_most_ms", 3_000),
+            ("safety_ms", 40_000)],
+        faults: ["duplicate", "repeat", "isolate"],
+    }
+
+    /// A leader answers every follower's read-index request at once, although the two are no majority. If both are cut
+    /// off from the others, the follower serves stale reads.
+    PairIsNoMajority "pair-is-no-majority" {
+        about: "a leader and the reading member confirm a read without a majority",
+        source: "thesis 6.4",
+        checkers: STALE,
+        trigger: ABSENCES,
+        knobs: [("clients", 8), ("think_most_ms", 50), ("fault_every_ms", 500)],
+        faults: ["split"],
+    }
+
+    /// Reads rely on the leader's lease instead of a round of heartbeats. A leader that was paused or cut off, or
+    /// whose clock is slow, serves values that its successor has overwritten.
+    LeaseReads "lease-reads" {
+        about: "reads are served by lease, without a round of heartbeats",
+        source: "thesis 6.4.1; etcd's ReadOnlyLeaseBased",
+        checkers: STALE,
+        trigger: ABSENCES,
+        knobs: [("clients", 8), ("think_most_ms", 50), ("fault_every_ms", 500)],
+        faults: ["isolate", "pause"],
+    }
+
+    /// A read joins a read-index round that was started before the read arrived. The index of this round may miss
+    /// writes that were acknowledged in between. No fault is needed: a write and a read that overlap are enough.
+    ReadJoinsRound "read-joins-round" {
+        about: "a read joins a read index round that is already in progress",
+        source: "thesis 6.4 step 2",
+        checkers: STALE,
+        trigger: &[],
+        knobs: [],
+    }
+
+    /// A read is served from a view that is older than its read index. No fault is needed: apply always lags a little.
+    ReadBeforeApply "read-before-apply" {
+        about: "a read does not wait until its index is applied",
+        source: "thesis 6.4 step 4",
+        checkers: STALE,
+        trigger: &[],
+        knobs: [],
+    }
+
+    /// A late answer to a read-index round of the previous boot is accepted for the new round with the same number.
+    PreviousBootAnswers "former-life-answers" {
+        about: "read index answers to a previous boot are accepted",
+        source: "etcd prevents it with request ids as read contexts",
+        checkers: STALE,
+        trigger: RESTARTS,
+        knobs: [("delay_us", 5_000), ("clients", 8), ("think_most_ms", 50), ("late_permille", 0),
+            ("fault_every_ms", 300),
+            ("fault_most_ms", 1_500), ("safety_ms", 40_000)],
+        faults: ["repeat", "restart", "kill"],
+    }
+
+    /// A read-index round that raft-rs has silently dropped is never issued again, so its reads wait forever.
+    ReadNeverRetried "read-never-retried" {
+        about: "a lost read index round is not issued again",
+        source: "etcd #9566: read index requests are dropped silently while the leader changes",
+        checkers: &["progress"],
+        trigger: ABSENCES,
+        knobs: [("clients", 8), ("think_most_ms", 20), ("delay_us", 5_000), ("request_timeout_ms", 500),
+            ("fault_every_ms", 500)],
+        faults: ["isolate", "one-way"],
+    }
+
+    /// A put is answered when it is proposed, with a guessed revision, before any store has it. No fault is needed.
+    ReplyBeforeCommit "reply-before-commit" {
+        about: "a client is answered when its put is proposed",
+        source: "no known report",
+        checkers: &["revisions", "linearizability", "stale-reads", "durability"],
+        trigger: &[],
+        knobs: [],
+    }
+
+    /// A forwarded proposal that arrives twice is appended to the log twice.
+    ProposalTwice "proposal-twice" {
+        about: "a duplicated proposal is accepted again",
+        source: "a MsgProp carries nothing that identifies it",
+        checkers: &["at-most-once", "linearizability", "stale-reads", "invariant-sum", "revisions"],
+        trigger: &["duplicate", "repeat"],
+        knobs: [],
+    }
+
+    /// A member refuses a compaction while it is still working on the previous one. Other members may accept the same
+    /// compaction, and then their hashes differ. No fault is needed: members never run at the same speed.
+    CompactionByMember "compaction-by-member" {
+        about: "whether a compaction is refused depends on the member's own progress",
+        source: "etcd #18667, replicas that apply the same entry differently",
+        checkers: DIVERGED,
+        trigger: &[],
+        knobs: [],
+    }
+}
