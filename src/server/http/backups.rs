@@ -3,6 +3,7 @@
 //! `lockstepctl backups` uses this page. etcd has no such page. Responses are JSON, and an error is `{"error": …}`.
 //! Only the error for a wrong method is plain text.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use axum::Router;
@@ -31,27 +32,26 @@ async fn answer(State(backups): Asked, request: Request) -> Response {
         let text = "scheduled backups are disabled: this member runs without --backup-dir";
         return page(StatusCode::NOT_FOUND, json!({ "error": text }));
     };
-    // A blocking task is not cancelled when the client disconnects, so a backup that has begun is completed.
-    let work = move || {
+    let work = move |backups: &Backups| {
         if takes {
             backups.take_on_request().map(|taken| shown(&taken))
         } else {
             backups.list().map(|list| list.iter().map(shown).collect())
         }
     };
-    match tokio::task::spawn_blocking(work).await {
-        Ok(Ok(value)) => page(StatusCode::OK, value),
-        Ok(Err(error)) => {
-            let status = match error {
+    match backups.on_request(work).await {
+        Ok(value) => page(StatusCode::OK, value),
+        Err(error) => {
+            let status = match &error {
                 Error::NotLeader(_) => StatusCode::MISDIRECTED_REQUEST,
                 Error::Busy(_) => StatusCode::CONFLICT,
                 Error::TooSoon { .. } => StatusCode::TOO_MANY_REQUESTS,
                 Error::NoSpace { .. } => StatusCode::INSUFFICIENT_STORAGE,
+                Error::Io { source, .. } if source.kind() == ErrorKind::TimedOut => StatusCode::SERVICE_UNAVAILABLE,
                 _ => StatusCode::INTERNAL_SERVER_ERROR,
             };
             page(status, json!({ "error": error.to_string() }))
         }
-        Err(error) => page(StatusCode::INTERNAL_SERVER_ERROR, json!({ "error": error.to_string() })),
     }
 }
 

@@ -9,11 +9,15 @@
 //! A backup is made from a view, an immutable snapshot of the store, so no request waits for the backup. It is
 //! written at a limited rate, because the log may be on the same disk. If a backup fails, for example because the
 //! folder cannot be used, the error is logged and counted, and the backup is tried again later. A failed backup
-//! never stops the member.
+//! never stops the member. Nor does a folder that hangs: `watchdog` has the threads that use it, and `source` the
+//! thread that holds the view.
 //!
 //! Every client that reaches the client port may request a backup. Requested backups must not fill the disk, or
 //! keep the disk so busy that scheduled backups suffer. So they are taken one at a time, with a pause in between,
 //! and only if the disk has space for the requested backup and for the next scheduled one.
+
+mod source;
+mod watchdog;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -29,10 +33,12 @@ use lockstep_host::os::backup_dir::{list, newest_of};
 use lockstep_host::os::disk::free_bytes;
 use lockstep_host::os::errno_text;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tracing::{error, info, warn};
 
+use self::source::Source;
+use self::watchdog::Watchdog;
 use crate::node::Node;
-use crate::node::snapshots::export;
 use crate::telemetry::metrics::METRICS;
 
 /// Prefix of the file name of a backup that is being written.
@@ -53,6 +59,13 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The time from a failed backup to the next attempt. If `--backup-interval` is shorter, that interval applies
 /// instead.
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// The folder hangs if a call to it takes this long. If ten times `--backup-interval` is shorter, that time applies
+/// instead.
+const MAX_HANG: Duration = Duration::from_secs(60);
+/// A request that waits for the folder checks at this interval whether it hangs.
+const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of requests that may use the folder at a time, each on a thread of its own.
+const REQUEST_THREADS: usize = 4;
 
 /// The `--backup-…` flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,11 +107,15 @@ pub struct Backups {
     /// The time at which the last requested backup ended. The mutex is locked while a requested backup is being
     /// taken.
     asked: Mutex<Option<Instant>>,
+    watchdog: Arc<Watchdog>,
+    request_threads: Arc<Semaphore>,
 }
 
 impl Backups {
     pub fn new(node: Arc<Node>, schedule: Schedule) -> Backups {
-        Backups { node, schedule, failed: Mutex::default(), asked: Mutex::default() }
+        let watchdog = Arc::new(Watchdog::new(schedule.interval.saturating_mul(10).min(MAX_HANG)));
+        let request_threads = Arc::new(Semaphore::new(REQUEST_THREADS));
+        Backups { node, schedule, failed: Mutex::default(), asked: Mutex::default(), watchdog, request_threads }
     }
 
     pub fn interval(&self) -> Duration {
@@ -115,26 +132,70 @@ impl Backups {
         let mut stopping = self.node.watch_stopping();
         let Schedule { dir, interval, retention } = &self.schedule;
         info!("backup-dir" = %dir.display(), ?interval, ?retention, "enabled scheduled backups");
-        let this = self.clone();
-        let ready = move || {
-            make_dir(&this.schedule.dir)?;
-            // Until the first check, the metrics would say that there are no backups.
-            this.count();
-            lock(&this.schedule.dir).map(drop)
-        };
-        match tokio::task::spawn_blocking(ready).await {
-            Ok(Err(reason)) if !matches!(reason, Error::Busy(_)) => self.failed(&reason),
-            _ => {}
-        }
+        let thread = Arc::new(Semaphore::new(1));
+        self.start_if_idle(&thread, Backups::prepare);
         let check_interval = (*interval / 10).min(MAX_CHECK_INTERVAL);
+        let mut hung = false;
         loop {
             tokio::select! {
                 _ = tokio::time::sleep(check_interval) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
+            let hangs = self.watchdog.hangs();
+            match (hung, hangs) {
+                (true, false) => info!("backup-dir" = %dir.display(), "the backup directory answers again"),
+                // Each attempt that is skipped counts as a failure.
+                (true, true) if self.has_just_failed() => {}
+                (_, true) => self.failed(&self.hang()),
+                // A shutdown may interrupt a backup. Its unfinished file is removed before the next backup is taken.
+                (false, false) => self.start_if_idle(&thread, Backups::take_if_due),
+            }
+            hung = hangs;
+        }
+    }
+
+    /// Runs the blocking work of a request. Fails with [`io::ErrorKind::TimedOut`] if the folder hangs. Work that has
+    /// begun is completed, even if this future is dropped.
+    pub(crate) async fn on_request<T: Send + 'static>(
+        self: &Arc<Backups>,
+        work: impl FnOnce(&Backups) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let hangs = async {
+            while !self.watchdog.hangs() {
+                tokio::time::sleep(HANG_CHECK_INTERVAL).await;
+            }
+        };
+        let done = async {
+            let permit = self.request_threads.clone().acquire_owned().await.map_err(io::Error::other)?;
             let this = self.clone();
-            // A shutdown may interrupt a backup. Its unfinished file is removed before the next backup is taken.
-            let _ = tokio::task::spawn_blocking(move || this.take_if_due()).await;
+            self.watchdog.spawn(permit, move || work(&this))?.await.map_err(io::Error::other)
+        };
+        tokio::select! {
+            biased;
+            () = hangs => Err(self.hang()),
+            done = done => done.map_err(|source| self.no_thread(source))?,
+        }
+    }
+
+    /// Runs the blocking work of the schedule, unless earlier work still has the thread.
+    fn start_if_idle(self: &Arc<Backups>, thread: &Arc<Semaphore>, work: fn(&Backups)) {
+        let Ok(permit) = thread.clone().try_acquire_owned() else { return };
+        let this = self.clone();
+        if let Err(source) = self.watchdog.spawn(permit, move || work(&this)) {
+            self.failed(&self.no_thread(source));
+        }
+    }
+
+    /// Reports an unusable folder at the start, and not only when the first backup is due.
+    fn prepare(&self) {
+        let locked = make_dir(&self.schedule.dir).and_then(|()| {
+            // Until the first check, the metrics would say that there are no backups.
+            self.count();
+            lock(&self.schedule.dir)
+        });
+        match locked {
+            Ok(_) | Err(Error::Busy(_)) => {}
+            Err(reason) => self.failed(&reason),
         }
     }
 
@@ -190,12 +251,7 @@ impl Backups {
     /// Takes a backup if one is due.
     fn take_if_due(&self) {
         self.count();
-        if !self.leads() {
-            return;
-        }
-        let failed = *self.failed.lock();
-        let retry_interval = self.schedule.interval.min(MAX_RETRY_INTERVAL);
-        if failed.is_some_and(|failed| failed.elapsed() < retry_interval) {
+        if !self.leads() || self.has_just_failed() {
             return;
         }
         // If the folder cannot be read, a backup counts as due. The attempt to take one then reports the error.
@@ -215,12 +271,12 @@ impl Backups {
         make_dir(dir)?;
         let _lock = lock(dir)?;
         remove_unfinished(dir)?;
-        let detail = |error: &dyn std::fmt::Display| error.to_string();
-        let export = export(&self.node).map_err(|e| Error::Write { path: dir.clone(), detail: detail(&e) })?;
-        check_free_space(dir, export.bytes(), is_asked)?;
+        let source = Source::open(self.node.clone(), self.watchdog.clone());
+        let source = source.map_err(|detail| Error::Write { path: dir.clone(), detail })?;
+        check_free_space(dir, source.bytes, is_asked)?;
         // A store without any writes is at revision 1, but has no rows. `snapshot status` reports revision 0 for its
         // backup, so the name of the backup has revision 0, too.
-        let revision = if export.revision() == 1 { 0 } else { export.revision() };
+        let revision = if source.revision == 1 { 0 } else { source.revision };
         let backup = Backup { taken_s: now_s(), revision, cluster_id: self.node.cluster_id };
         let part = Part { path: dir.join(format!("{UNFINISHED}{backup}")) };
         let path = &part.path;
@@ -228,13 +284,7 @@ impl Backups {
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create_new(true).mode(0o600).open(path).map_err(io("creating"))?;
         let mut paced = Paced { backups: self, file: &file, pace: Mutex::new(Pace::new()), unsynced_bytes: 0 };
-        let mut out = io::BufWriter::with_capacity(1 << 20, &mut paced);
-        let written = match export.write(&mut out) {
-            Ok(out) => out.flush().map_err(|e| detail(&e)),
-            Err(error) => Err(detail(&error)),
-        };
-        drop(out);
-        drop(export);
+        let written = source.write_to(&mut paced);
         self.check_leads()?;
         written.map_err(|detail| Error::Write { path: path.clone(), detail })?;
         file.sync_all().map_err(io("syncing"))?;
@@ -254,6 +304,7 @@ impl Backups {
         let Ok(list) = self.list() else { return };
         let all: Vec<Backup> = list.into_iter().map(|(backup, _)| backup).collect();
         for old in expired(&all, newest, now_s(), self.schedule.retention.as_secs()) {
+            self.watchdog.progress();
             match fs::remove_file(self.schedule.dir.join(old.to_string())) {
                 Ok(()) => info!(name = %old, "removed a backup that is older than --backup-retention"),
                 Err(error) => warn!(name = %old, error = %error, "failed to remove an old backup"),
@@ -290,6 +341,21 @@ impl Backups {
             "backup-dir" = %self.schedule.dir.display(), error = %reason,
             "failed to take a backup, will retry; older backups are kept"
         );
+    }
+
+    /// Whether it is too early for another attempt.
+    fn has_just_failed(&self) -> bool {
+        self.failed.lock().is_some_and(|failed| failed.elapsed() < self.schedule.interval.min(MAX_RETRY_INTERVAL))
+    }
+
+    fn hang(&self) -> Error {
+        let text = format!("no answer for {}s; check its disk or its mount", self.watchdog.limit.as_secs());
+        let source = io::Error::new(io::ErrorKind::TimedOut, text);
+        Error::Io { doing: "waiting for", path: self.schedule.dir.clone(), source }
+    }
+
+    fn no_thread(&self, source: io::Error) -> Error {
+        Error::Io { doing: "running a thread for", path: self.schedule.dir.clone(), source }
     }
 
     fn leads(&self) -> bool {
@@ -343,6 +409,7 @@ impl Paced<'_> {
         if !self.backups.leads() {
             return Err(io::Error::other("this member has lost its leadership"));
         }
+        self.backups.watchdog.progress();
         let mut pace = self.pace.lock();
         pace.bytes += bytes as u64;
         let until = Duration::from_micros(pace.bytes.saturating_mul(1_000_000) / PACE_BYTES_PER_S);
