@@ -172,6 +172,18 @@ groups:
             passwords, or a client has an old one: its log names the users and their addresses.
           runbook: docs/operating/alerts.md#failedlogins
 
+      - alert: LogLinesDropped
+        expr: increase(lockstep_log_lines_dropped_total[10m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The log is incomplete
+          description: >-
+            {{ $labels.instance }} drops lines of its log. Check the program that reads its output, or the disk of its
+            log file.
+          runbook: docs/operating/alerts.md#loglinesdropped
+
       - alert: TracesDropped
         expr: increase(lockstep_trace_spans_dropped_total[10m]) > 0
         for: 15m

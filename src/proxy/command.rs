@@ -60,9 +60,13 @@ impl Group {
         let level = if is_verbose { LogLevel::Debug } else { LogLevel::Info };
         // Standard error can always be opened.
         let _ = log::init(&LogConfig { level, ..LogConfig::default() });
+        log::queue_panics();
         let args: Vec<_> = args.iter().map(|arg| arg.to_string_lossy()).collect();
         tracing::info!("args" = ?log::json(&args), "Running: ");
-        match (self.start.run)(&flags) {
+        let outcome = (self.start.run)(&flags);
+        // A refusal is the last line.
+        log::flush();
+        match outcome {
             Ok(()) => return ExitCode::SUCCESS,
             Err(Refusal::Stdout(text)) => print(std::io::stdout(), &text),
             Err(Refusal::Stderr(text)) => print(std::io::stderr(), &text),

@@ -1,6 +1,7 @@
 //! Flags for operators: what a member tells systemd, log files, slow requests, and how much the store does at a time. A
 //! real etcd 3.7.5 runs beside the member where it has the flag.
 
+mod hung_outputs;
 mod log_files;
 mod systemd;
 

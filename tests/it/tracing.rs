@@ -410,6 +410,17 @@ fn spans_wait_for_a_missing_collector() {
 }
 
 #[test]
+fn a_collector_that_has_hung_gets_its_spans_when_it_returns() {
+    let collector = Collector::start(&Port::reserve(), Mood::HangsOnce);
+    let rate = "--distributed-tracing-sampling-rate=1000000";
+    let cluster = start(Kind::Lockstepd, 1, &collector.address, &[rate]).expect("this build");
+    Caller::of(&cluster, 0).put(put("early")).expect("a put");
+    collector.wait_for("an early span", |received| !spans_of(received, "early").is_empty());
+    wait_until("the log has the return", || cluster.members[0].log().contains("the collector accepts traces again"));
+    assert_eq!(errors(&cluster, CANNOT_SEND), ["\"no answer within 10 s\""]);
+}
+
+#[test]
 fn a_busy_collector_gets_the_pause_that_it_asks_for() {
     use tonic::Code::{ResourceExhausted, Unavailable};
     // The first answer, the pause that it asks for, and whether the same spans are sent again.

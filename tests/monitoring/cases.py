@@ -66,6 +66,7 @@ def healthy(at):
         'lockstep_denied_requests_total{type="login"}': "50",
         'lockstep_denied_requests_total{type="read"}': "0+600",
         "lockstep_trace_spans_dropped_total": "9000",
+        "lockstep_log_lines_dropped_total": "40",
     }
 
 
@@ -92,6 +93,7 @@ CASES = [
     ({"SlowWatchers": 1}, 40, [{"etcd_debugging_mvcc_slow_watcher_total": "3"}]),
     ({"FewFileDescriptors": 1}, 10, [{"process_open_fds": "900"}]),
     ({"FailedLogins": 1}, 20, [{'lockstep_denied_requests_total{type="login"}': "0+3"}]),
+    ({"LogLinesDropped": 1}, 20, [{"lockstep_log_lines_dropped_total": "0+1"}]),
     ({"TracesDropped": 1}, 40, [{"lockstep_trace_spans_dropped_total": "0+1"}]),
     ({"SlowFsync": 1}, 20, [latency("etcd_disk_wal_fsync_duration_seconds", "", False)]),
     ({"SlowCommit": 1}, 20, [latency("etcd_disk_backend_commit_duration_seconds", "", False)]),

@@ -60,6 +60,7 @@ pub fn main_of(
     if let Err(error) = log::init(&config.log) {
         return refuse(program, &args, Failed { stop: Stop::Refused(error), notes });
     }
+    log::queue_panics();
     tracing::info!("args" = ?log::json(&args), "Running: ");
     log_notes(&notes);
     match run(config) {

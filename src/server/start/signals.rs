@@ -2,6 +2,8 @@
 
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::telemetry::log;
+
 /// SIGTERM and SIGINT, which ask the process to stop.
 pub struct Signals {
     terminate: tokio::signal::unix::Signal,
@@ -38,6 +40,7 @@ pub fn end_by_signal(signal: i32) {
     if std::process::id() == 1 {
         return;
     }
+    log::flush();
     // SAFETY: `signal` and `raise` are safe to call at any time; the process ends in `raise`.
     unsafe {
         libc::signal(signal, libc::SIG_DFL);
@@ -45,7 +48,8 @@ pub fn end_by_signal(signal: i32) {
     }
 }
 
-/// Ends the process at once, without stopping anything first. This is the only place that does so.
+/// Ends the process without stopping anything first. This is the only place that does so. `exit` waits for the last
+/// lines of the log, see [`log::flush`].
 pub fn end_process(code: i32) -> ! {
     std::process::exit(code)
 }

@@ -2,26 +2,23 @@
 //! logs with zap: JSON, or zap's console format.
 //!
 //! The subscriber has two layers: `Threshold` selects events, and is replaced when the level changes; `Zap` formats
-//! and writes them.
+//! them and queues them for each output.
 //!
-//! Each line goes to each output in a single `write`. Logging waits only for these writes. If the level of an event
-//! is disabled, the event costs one load of a static variable.
+//! Logging never waits for an output. So whatever ends the process calls [`flush`] first; `exit` does so by itself.
+//! If the level of an event is disabled, the event costs one load of a static variable.
 //!
 //! A field name with dashes must be a string literal: `tracing::info!("local-member-id" = %id, "started")`. A list
 //! or an object must be passed through [`json`]: `tracing::info!("args" = ?log::json(&args), "Running: ")`. An
 //! event with the target [`FATAL`] is printed with zap's level `fatal`, and an event with the target [`RAFT`] with
 //! the logger name `raft`.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::{self, Write as _};
-use std::io::Write as _;
-use std::os::unix::net::UnixDatagram;
 use std::str::FromStr;
-use std::sync::OnceLock;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use lockstep_core::calendar::Civil;
-use lockstep_host::os::errno_text;
-use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -29,7 +26,8 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::{Registry, reload};
 
-use super::log_file::{LogFile, Rotation, Trouble};
+use super::log_file::{Rotation, Trouble};
+use super::log_output::{Output, Sink};
 
 /// The target of events that are printed with zap's level `fatal`. Such an event is the last line before the
 /// process exits.
@@ -38,7 +36,8 @@ pub const FATAL: &str = "fatal";
 /// `"logger":"raft"`.
 pub const RAFT: &str = "raft";
 
-const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
+/// The longest time that [`flush`] waits for outputs that are slow, but do not hang.
+const FLUSH_LIMIT: Duration = Duration::from_secs(3);
 /// If the `Debug` output of a field's value begins with this character, the rest is JSON and is printed without
 /// quotes. No other value begins with this character.
 const RAW_JSON: char = '\u{1}';
@@ -120,16 +119,55 @@ impl FromStr for LogFormat {
 /// neither the outputs nor the format.
 pub fn init(config: &LogConfig) -> Result<(), String> {
     let sinks = config.outputs.iter().map(|output| Sink::open(output, config)).collect::<Result<Vec<_>, _>>()?;
-    let switch = SWITCH.get_or_init(|| {
+    if let Some(switch) = SWITCH.get() {
+        let _ = switch.reload(Threshold(config.level));
+        return Ok(());
+    }
+    let start = |sink| Output::start(sink, config.format);
+    let outputs = sinks.into_iter().map(start).collect::<Result<Vec<_>, _>>()?;
+    let stderr = match config.outputs.iter().position(|output| *output == LogOutput::Stderr) {
+        Some(at) => outputs[at].clone(),
+        None => start(Sink::Stderr)?,
+    };
+    SWITCH.get_or_init(|| {
+        let outputs = &OUTPUTS.get_or_init(|| Outputs { of_events: outputs, stderr }).of_events;
         let (threshold, switch) = reload::Layer::new(Threshold(config.level));
-        let subscriber = Registry::default().with(threshold).with(Zap { format: config.format, sinks });
+        let subscriber = Registry::default().with(threshold).with(Zap { format: config.format, outputs });
         // This fails only if a program that embeds the server has set a subscriber. That one stays in use, and
         // `switch` has no effect.
         let _ = tracing::subscriber::set_global_default(subscriber);
+        // SAFETY: the handler uses only statics, and threads that run until the process has ended.
+        unsafe { libc::atexit(flush_at_exit) };
         switch
     });
-    let _ = switch.reload(Threshold(config.level));
     Ok(())
+}
+
+/// Waits until the lines that were logged so far are written. Does not wait for an output that hangs.
+pub fn flush() {
+    let deadline = Instant::now() + FLUSH_LIMIT;
+    let outputs = OUTPUTS.get().map_or(&[][..], |outputs| &outputs.of_events);
+    outputs.iter().for_each(|output| output.flush(deadline));
+}
+
+extern "C" fn flush_at_exit() {
+    flush();
+}
+
+/// Sends the messages of panics through the queue of standard error. Rust's own hook writes them directly: if
+/// standard error hangs, the thread would hang before its panic can end the process. Does nothing before [`init`].
+pub fn queue_panics() {
+    let Some(Outputs { stderr, .. }) = OUTPUTS.get() else { return };
+    std::panic::set_hook(Box::new(|panic| {
+        let mut text = format!("\nthread '{}' {panic}\n", std::thread::current().name().unwrap_or("<unnamed>"));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            let _ = write!(text, "stack backtrace:\n{backtrace}");
+        }
+        stderr.push(LogLevel::Panic, &text.into());
+        // The panic may abort the process.
+        stderr.flush(Instant::now() + FLUSH_LIMIT);
+    }));
 }
 
 /// Changes the log level of the running process. The line about the change is written while the more verbose of the
@@ -154,6 +192,14 @@ type Switch = reload::Handle<Threshold, Registry>;
 
 static SWITCH: OnceLock<Switch> = OnceLock::new();
 
+struct Outputs {
+    of_events: Vec<Output>,
+    /// For panics. It may be one of the others.
+    stderr: Output,
+}
+
+static OUTPUTS: OnceLock<Outputs> = OnceLock::new();
+
 /// Makes a field's value appear in the line as JSON, not as a string: `"urls" = ?log::json(&urls)`.
 pub fn json<T: Serialize + ?Sized>(value: &T) -> impl fmt::Debug + use<T> {
     RawJson(serde_json::to_string(value).unwrap_or_else(|e| format!("{:?}", e.to_string())))
@@ -165,63 +211,6 @@ impl fmt::Debug for RawJson {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_char(RAW_JSON)?;
         f.write_str(&self.0)
-    }
-}
-
-enum Sink {
-    Stderr,
-    Stdout,
-    File(Mutex<LogFile>),
-    Journal(UnixDatagram),
-}
-
-impl Sink {
-    fn open(output: &LogOutput, config: &LogConfig) -> Result<Sink, String> {
-        match output {
-            LogOutput::Stderr => Ok(Sink::Stderr),
-            LogOutput::Stdout => Ok(Sink::Stdout),
-            LogOutput::Journal => {
-                let socket = UnixDatagram::unbound().and_then(|s| s.connect(JOURNAL_SOCKET).map(|()| s));
-                socket.map(Sink::Journal).map_err(|e| {
-                    format!("can't find journal (dial unixgram {JOURNAL_SOCKET}: connect: {})", errno_text(&e))
-                })
-            }
-            LogOutput::File(path) => {
-                let file = LogFile::open(path, config.rotation, config.outputs.contains(&LogOutput::Stderr));
-                file.map(|f| Sink::File(Mutex::new(f)))
-                    .map_err(|e| format!("open sink {path:?}: open {path}: {}", errno_text(&e)))
-            }
-        }
-    }
-
-    /// Writes a line to this output. A line that a file does not take goes to standard error. If any other output
-    /// fails, the line is dropped, because there is nowhere left to report the error.
-    fn write(&self, line: &str, severity: LogLevel, format: LogFormat) {
-        let _ = match self {
-            Sink::Stderr => std::io::stderr().write_all(line.as_bytes()),
-            Sink::Stdout => {
-                let mut out = std::io::stdout().lock();
-                out.write_all(line.as_bytes()).and_then(|()| out.flush())
-            }
-            Sink::File(file) => {
-                file.lock().write(line, |trouble| format.trouble(trouble));
-                Ok(())
-            }
-            Sink::Journal(socket) => {
-                let message = line.trim_end_matches('\n').replace('\n', " ");
-                let entry = format!(
-                    "PRIORITY={}\nSYSLOG_IDENTIFIER=lockstepd\nMESSAGE={message}\n",
-                    match severity {
-                        LogLevel::Debug => 7,
-                        LogLevel::Info => 6,
-                        LogLevel::Warn => 4,
-                        LogLevel::Error => 3,
-                        LogLevel::Panic | LogLevel::Fatal => 2,
-                    }
-                );
-                socket.send(entry.as_bytes()).map(|_| ())
-            }
-        };
     }
 }
 
@@ -253,7 +242,7 @@ impl LogFormat {
     }
 
     /// The line about a trouble of a log file.
-    fn trouble(self, trouble: Trouble<'_>) -> String {
+    pub(super) fn trouble(self, trouble: Trouble<'_>) -> String {
         let msg = match trouble {
             Trouble::Diverted { path, error } => {
                 format!("cannot write the log file {}: {error}; its lines go to standard error", path.display())
@@ -263,6 +252,15 @@ impl LogFormat {
             }
             Trouble::NotRotated { error } => format!("cannot rotate the log file, which grows over its limit: {error}"),
         };
+        self.own_error(msg)
+    }
+
+    /// The line that tells an output how many lines it has missed.
+    pub(super) fn dropped(self, lines: u64) -> String {
+        self.own_error(format!("{lines} log line(s) were dropped here, because this output did not take them"))
+    }
+
+    fn own_error(self, msg: String) -> String {
         let line = Line { msg, fields: String::new(), spaced: false };
         self.line(LogLevel::Error, None, concat!("telemetry/log.rs:", line!()), &line)
     }
@@ -291,10 +289,10 @@ impl<S: Subscriber> Layer<S> for Threshold {
     }
 }
 
-/// The layer that writes each event to all outputs.
+/// The layer that queues each event for all outputs.
 struct Zap {
     format: LogFormat,
-    sinks: Vec<Sink>,
+    outputs: &'static [Output],
 }
 
 impl<S: Subscriber> Layer<S> for Zap {
@@ -304,9 +302,9 @@ impl<S: Subscriber> Layer<S> for Zap {
         event.record(&mut line);
         let severity = severity(meta);
         let logger = if meta.target() == RAFT { Some(RAFT) } else { None };
-        let text = self.format.line(severity, logger, &caller(meta), &line);
-        for sink in &self.sinks {
-            sink.write(&text, severity, self.format);
+        let text: Arc<str> = self.format.line(severity, logger, &caller(meta), &line).into();
+        for output in self.outputs {
+            output.push(severity, &text);
         }
     }
 }

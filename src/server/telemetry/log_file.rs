@@ -15,6 +15,8 @@ use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use flate2::Compression;
@@ -63,6 +65,8 @@ pub struct LogFile {
     is_too_long: bool,
     /// Whether the file ends with an incomplete line.
     is_torn: bool,
+    /// Whether a thread of [`LogFile::tidy`] waits for its turn. While an earlier one hangs, no more of them start.
+    tidy_waits: Arc<AtomicBool>,
 }
 
 struct Open {
@@ -77,15 +81,27 @@ struct Open {
 impl LogFile {
     /// Opens or creates the file. Its folder is created only if the file is rotated, as in etcd.
     pub fn open(path: &str, rotation: Option<Rotation>, is_on_stderr: bool) -> io::Result<LogFile> {
-        let path = PathBuf::from(path);
-        let open = match rotation {
-            None => Some(Open::at(&path, None)?),
-            // An error is reported by the first line.
-            Some(_) => None,
-        };
-        let file = LogFile { path, rotation, open, is_on_stderr, missing: None, is_too_long: false, is_torn: false };
+        let mut file = LogFile::unopened(path, rotation, is_on_stderr);
+        // With rotation, an error is reported by the first line.
+        if rotation.is_none() {
+            file.open = Some(Open::at(&file.path, None)?);
+        }
         file.tidy();
         Ok(file)
+    }
+
+    /// A file that its first line opens.
+    pub(super) fn unopened(path: &str, rotation: Option<Rotation>, is_on_stderr: bool) -> LogFile {
+        LogFile {
+            path: path.into(),
+            rotation,
+            open: None,
+            is_on_stderr,
+            missing: None,
+            is_too_long: false,
+            is_torn: false,
+            tidy_waits: Arc::default(),
+        }
     }
 
     /// Writes a line. `describe` returns the log line about a trouble of this file.
@@ -162,13 +178,19 @@ impl LogFile {
     fn tidy(&self) {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let Some(rotation) = self.rotation else { return };
-        let path = self.path.clone();
+        if self.tidy_waits.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        let (path, waits) = (self.path.clone(), self.tidy_waits.clone());
         let tidy = move || {
             let _guard = ONE_AT_A_TIME.lock();
+            waits.store(false, Ordering::SeqCst);
             tidy(&path, rotation);
         };
         // Without a thread, the files wait for the next rotation.
-        let _ = std::thread::Builder::new().name("log-files".to_owned()).spawn(tidy);
+        if std::thread::Builder::new().name("log-files".to_owned()).spawn(tidy).is_err() {
+            self.tidy_waits.store(false, Ordering::SeqCst);
+        }
     }
 }
 

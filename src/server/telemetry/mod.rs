@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! log, log_file   the log in zap's formats, and its rotation
+//! log_output      the threads that write the log
+//! log_queue       the lines that wait for one of them
 //! metrics         the counters of `/metrics`
 //! traces          spans for an OpenTelemetry collector
 //! profile         CPU profiles
@@ -13,6 +15,8 @@
 
 pub mod log;
 pub mod log_file;
+mod log_output;
+mod log_queue;
 pub mod metrics;
 pub(crate) mod profile;
 pub mod request_text;

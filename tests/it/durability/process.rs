@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use crate::util::process::{Port, initial_member_flags, log_to, read_log, tail};
+use crate::util::process::{Port, initial_member_flags, log_to, read_log, tail, wait_for_log};
 use crate::util::skip::skip;
 use crate::util::start::wait;
 
@@ -90,6 +90,7 @@ impl Member {
 
     /// The server's output since its first start.
     pub fn log(&self) -> String {
+        self.child.iter().for_each(|child| wait_for_log(child.id()));
         read_log(&self.log)
     }
 

@@ -27,6 +27,8 @@ pub enum Mood {
     Refuses,
     /// Never answers.
     Hangs,
+    /// Never answers the first request, and accepts all others.
+    HangsOnce,
     /// Refuses the first request with this code, and accepts all others. The error asks for a pause of so many seconds.
     Busy(Code, Option<u8>),
 }
@@ -128,9 +130,10 @@ impl UnaryService<ExportRequest> for Service {
                 let details = pause_s.map(retry_info).unwrap_or_default();
                 return Box::pin(async move { Err(Status::with_details(code, "busy", details.into())) });
             }
+            Mood::HangsOnce if self.0.requests.lock().len() == 1 => return Box::pin(pending()),
             Mood::Hangs => return Box::pin(pending()),
             Mood::Refuses => return Box::pin(async { Err(Status::permission_denied("no token")) }),
-            Mood::Accepts | Mood::Busy(..) => {}
+            Mood::Accepts | Mood::HangsOnce | Mood::Busy(..) => {}
         }
         let mut spans = self.0.spans.lock();
         for of_process in request.into_inner().resource_spans {

@@ -5,6 +5,7 @@ pub mod certificates;
 pub mod client;
 pub mod collector;
 pub mod differences;
+pub mod disks;
 pub mod generator;
 pub mod http2;
 pub mod load;

@@ -56,6 +56,7 @@ pub struct Member {
     health: Option<Port>,
     program: PathBuf,
     args: Vec<String>,
+    env: Vec<(String, String)>,
     child: Option<Child>,
 }
 
@@ -103,7 +104,8 @@ impl Cluster {
             args.push(format!("--election-timeout={election}"));
             args.extend(flags.iter().map(|f| f.to_string()));
             let log_file = dir.path().join(format!("{name}.log"));
-            Member { name, data_dir, log_file, client, peer, health: None, program: program.clone(), args, child: None }
+            let (program, env) = (program.clone(), Vec::new());
+            Member { name, data_dir, log_file, client, peer, health: None, program, args, env, child: None }
         });
         let members = members.collect();
         Some(Cluster { kind, members, dir })
@@ -124,8 +126,9 @@ impl Cluster {
         args.push("--initial-cluster-state=existing".to_owned());
         args.extend(flags.iter().map(|f| f.to_string()));
         let log_file = self.dir.path().join(format!("{name}.log"));
-        let program = self.members[0].program.clone();
-        self.members.push(Member { name, data_dir, log_file, client, peer, health: None, program, args, child: None });
+        let (program, env) = (self.members[0].program.clone(), Vec::new());
+        let member = Member { name, data_dir, log_file, client, peer, health: None, program, args, env, child: None };
+        self.members.push(member);
         i
     }
 
@@ -201,6 +204,11 @@ impl Member {
         &mut self.args
     }
 
+    /// Sets a variable from the next start on.
+    pub fn set_env(&mut self, name: &str, value: &str) {
+        self.env.push((name.to_owned(), value.to_owned()));
+    }
+
     /// Makes the member serve clients and peers with TLS from the next start on, with the files of `settings`. Clients
     /// and peers need a certificate of the same CA. The URLs of this member then begin with `https://`.
     pub fn secure(&mut self, settings: &Settings) {
@@ -238,7 +246,7 @@ impl Member {
     pub fn spawn(&mut self) {
         assert!(self.child.is_none(), "{} runs already", self.name);
         let mut command = Command::new(&self.program);
-        command.args(&self.args);
+        command.args(&self.args).envs(self.env.iter().cloned());
         log_to(&mut command, &self.log_file);
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("ETCD_") {
@@ -273,6 +281,7 @@ impl Member {
     /// Sends SIGKILL. Does nothing when the member does not run.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
+            wait_for_log(child.id());
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -315,6 +324,7 @@ impl Member {
 
     /// Everything the member has logged so far.
     pub fn log(&self) -> String {
+        self.pid().into_iter().for_each(wait_for_log);
         read_log(&self.log_file)
     }
 
@@ -357,6 +367,22 @@ pub fn initial_member_flags(
 pub fn log_to(command: &mut Command, file: &Path) {
     let log = OpenOptions::new().create(true).append(true).open(file).expect("the log file opens");
     command.stdin(Stdio::null()).stdout(log.try_clone().expect("the log file's second handle")).stderr(log);
+}
+
+/// Waits until a server has written the lines that it has logged: threads of their own write them, and sleep when they
+/// are done. The server may be a child of this process, such as a tracer. Gives up on a server that logs all the time.
+pub fn wait_for_log(pid: u32) {
+    let is_writing = |task: std::fs::DirEntry| {
+        let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+        stat.split_once("(log-output) ").is_some_and(|(_, state)| state.starts_with(['R', 'D', 't']))
+    };
+    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let pid = children.split_whitespace().next().map_or(pid.to_string(), str::to_owned);
+    let deadline = Instant::now() + Duration::from_secs(2);
+    let tasks = || std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    while tasks().any(is_writing) && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 pub fn read_log(file: &Path) -> String {

@@ -209,6 +209,10 @@ metrics! {
         "lockstep_trace_spans_dropped_total",
         "Total number of spans that were dropped because the trace collector was slow, missing or refused them.",
     );
+    pub(crate) log_lines_dropped: counter(
+        "lockstep_log_lines_dropped_total",
+        "Total number of log lines that were dropped because a log output hung, was too slow or failed.",
+    );
     pub backup_failures: counter("lockstep_backup_failures_total", "Total number of failed backups of this member.");
     pub backup_seconds: histogram(
         "lockstep_backup_duration_seconds",
