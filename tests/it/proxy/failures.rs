@@ -203,8 +203,15 @@ fn a_lease_that_ends_during_a_crash_was_revoked() {
         assert!(Instant::now() < deadline, "the request has not arrived");
         std::thread::sleep(PAUSE);
     }
+    // The proxy waits for the next leader. What a member forwards before it has noticed the crash is lost, as in etcd.
+    proxy.process.signal(libc::SIGSTOP);
     cluster.members[at].signal(libc::SIGKILL);
     others(libc::SIGCONT);
+    for other in (0..3).filter(|other| *other != at) {
+        let other = Client::connect(&cluster.members[other].client_url());
+        retry("a read", || other.range(RangeRequest { key: "k".into(), ..Default::default() }));
+    }
+    proxy.process.signal(libc::SIGCONT);
     let response = revoking.join().expect("the thread has ended").expect("the lease is gone");
     assert!(response.header.expect("a header").revision > 0);
     cluster.members[at].kill();

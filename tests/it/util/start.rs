@@ -132,9 +132,13 @@ impl Running {
 
     /// Sends SIGTERM and waits until the process exits. Returns `None` if it still runs after `limit`.
     pub fn terminate(&mut self, limit: Duration) -> Option<ExitStatus> {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
+        self.signal(libc::SIGTERM);
         wait(&mut self.child, limit)
+    }
+
+    pub fn signal(&self, signal: i32) {
+        let args = [format!("-{signal}"), self.child.id().to_string()];
+        assert!(Command::new("kill").args(args).status().expect("kill runs").success());
     }
 }
 
