@@ -48,8 +48,10 @@ pub const REQUIRED: &[&str] = &[
     "snapshot accepted from the leader",
     "received snapshot installed",
     "snapshot did not arrive",
+    "transfer of a snapshot broke off",
     // Disk space: compaction, defragmentation and the quota.
     "compaction finished",
+    "history hashed before its compaction",
     "commit beside a defragmentation",
     "store defragmented",
     "request exceeded the quota",
@@ -150,6 +152,10 @@ pub const OTHERS: &[&str] = &[
     "leadership refused while a snapshot was installed",
     "received snapshot could not be taken",
     "snapshot came that was of no use",
+    "report of the old store came during an installation",
+    // The driver.
+    "old entries could not be read for a follower",
+    "idle store defragmented in large steps",
     // Downgrades of the cluster, which simulated operators do not request.
     "cluster version lowered",
     "log released that is obsolete",

@@ -210,6 +210,11 @@ impl QuietCluster {
                 events
             } else if queues.apply > 0 {
                 member.apply(usize::MAX)
+            } else if member.waits_to_install() {
+                member.store_commit()
+            } else if queues.jobs > 0 {
+                member.run_jobs();
+                Vec::new()
             } else {
                 return moved;
             };

@@ -84,7 +84,7 @@ dup A->B [NTH]                 duplicate a message in flight
 hold A->B, release A->B        exclude a link from `stabilize`; include it again
 inflight                       print the messages in flight
 append ID, fsync ID            write waiting entries to the log; make them durable
-apply ID [COUNT]               apply COUNT batches of committed entries (all by default)
+apply ID [COUNT]               apply COUNT batches of committed entries (all by default), and install a snapshot
 seal ID, backend ID, commit ID close a batch of the store; commit it to redb; both
 compact-step ID                one step of the current compaction
 stabilize [ID ...]             deliver, append, fsync and apply until nothing is left to do (the store does not commit)
@@ -169,7 +169,14 @@ quiet COMMAND                  without output";
             ("fsync", [id]) => self.stage(id, |slot| slot.member.fsync()),
             ("apply", [id, rest @ ..]) => {
                 let count = rest.first().map_or(Ok(u64::MAX), |n| number(n))?;
-                self.stage(id, |slot| slot.member.apply(count as usize))
+                self.stage(id, |slot| {
+                    let mut events = slot.member.apply(count as usize);
+                    while slot.member.waits_to_install() {
+                        events.extend(slot.member.store_commit());
+                        events.extend(slot.member.apply(usize::MAX));
+                    }
+                    events
+                })
             }
             ("seal", [id]) => self.stage(id, |slot| {
                 slot.member.commit_due();
@@ -186,7 +193,13 @@ quiet COMMAND                  without output";
             }
             ("compact-step", [id]) => self.stage(id, |slot| {
                 slot.member.compaction_due();
-                slot.member.apply(usize::MAX)
+                let mut events = slot.member.apply(usize::MAX);
+                // The step has only begun to hash the history.
+                if slot.member.queues().jobs > 0 {
+                    slot.member.compaction_due();
+                    events.extend(slot.member.apply(usize::MAX));
+                }
+                events
             }),
             ("stabilize", ids) => {
                 let ids = ids.iter().map(|id| self.id(id)).collect::<Result<Vec<u64>>>()?;
@@ -458,7 +471,7 @@ quiet COMMAND                  without output";
                 Event::UsersChanged | Event::LeaseChanged | Event::V2(_) => continue,
                 // Not printed: scripts raise no alarms, and the command `members` prints the membership.
                 Event::Alarms { .. } | Event::Members { .. } => continue,
-                Event::Applied { index, .. } => format!("{id:x} Applied:{index}"),
+                Event::Applied { index } => format!("{id:x} Applied:{index}"),
                 Event::Reply { request, result } => {
                     format!("{id:x} Reply {} {}", self.name(id, request).0, notation::reply(&result))
                 }
@@ -517,6 +530,10 @@ quiet COMMAND                  without output";
                 events.extend(member.fsync());
             } else if queues.apply > 0 {
                 events.extend(member.apply(usize::MAX));
+            } else if member.waits_to_install() {
+                events.extend(member.store_commit());
+            } else if queues.jobs > 0 {
+                member.run_jobs();
             } else if queues.inputs == 0 {
                 return moved;
             }

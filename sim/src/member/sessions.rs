@@ -13,7 +13,7 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, WatchRequest};
 use prost::Message;
 
-use super::{ApplyWork, Event, SimMember, header};
+use super::{Event, SimMember, header};
 use crate::watch_driver::Watching;
 
 impl SimMember {
@@ -45,7 +45,7 @@ impl SimMember {
     pub fn beat(&mut self) -> Vec<Event> {
         let now = self.now;
         if let Some(process) = &mut self.process {
-            process.keeping.beat(now, &process.consensus.status());
+            process.keeping.beat(now, &process.status());
             if !process.watching.has_streams() {
                 return Vec::new();
             }
@@ -66,19 +66,19 @@ impl SimMember {
     pub fn lease_work(&mut self, expires: Instant) -> Vec<Event> {
         let (id, now) = (self.id, self.now);
         if let Some(process) = &mut self.process {
-            for effect in process.keeping.work(now, &process.consensus.status()) {
+            for effect in process.keeping.work(now, &process.status()) {
                 match effect {
                     lease::Effect::Confirm { term } => {
                         let read = process.next_id(id);
                         process.keeping.asked(read, term);
-                        process.inbox.push(Input::Read(ReadRequest { id: read, expires }));
+                        process.input(Input::Read(ReadRequest { id: read, expires }));
                     }
                     lease::Effect::Propose { term, requests } => {
                         for mut request in requests {
                             request.header = Some(header(process.next_id(id), Identity::MEMBER));
                             let data = request.encode_to_vec().into();
                             let proposal = Proposal { data, expires: Instant(u64::MAX), term: Some(term) };
-                            process.inbox.push(Input::Propose(proposal));
+                            process.input(Input::Propose(proposal));
                         }
                     }
                 }
@@ -103,7 +103,7 @@ impl SimMember {
         let process = self.process.as_mut()?;
         let id = process.next_id(self.id);
         request.header = Some(header(id, Identity::MEMBER));
-        process.inbox.push(Input::Propose(Proposal { data: request.encode_to_vec().into(), expires, term: None }));
+        process.input(Input::Propose(Proposal { data: request.encode_to_vec().into(), expires, term: None }));
         Some(id)
     }
 
@@ -124,7 +124,7 @@ impl SimMember {
         let process = self.process.as_mut()?;
         let id = process.next_id(self.id);
         process.requests.insert(id);
-        process.apply.push_back(ApplyWork::Input(apply::Input::LeaseKeys { id, lease }));
+        process.ask_apply(apply::Input::LeaseKeys { id, lease });
         Some(id)
     }
 }

@@ -11,7 +11,7 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use prost::Message;
 
-use super::{ApplyWork, SimMember, header};
+use super::{SimMember, header};
 use crate::clock::unix_ns;
 
 /// If expired nodes are still there after this time, the leader proposes again to remove them.
@@ -41,14 +41,14 @@ impl SimMember {
         let id = process.next_id(self.id);
         process.requests.insert(id);
         let question = Box::new(question(id));
-        process.apply.push_back(ApplyWork::Input(apply::Input::V2 { id, question }));
+        process.ask_apply(apply::Input::V2 { id, question });
         Some(id)
     }
 
     /// The client of a watcher has left.
     pub fn v2_unwatch(&mut self, id: u64, key: Vec<u8>) {
         if let Some(process) = &mut self.process {
-            process.apply.push_back(ApplyWork::Input(apply::Input::V2Unwatch { id, key }));
+            process.ask_apply(apply::Input::V2Unwatch { id, key });
         }
     }
 
@@ -57,7 +57,7 @@ impl SimMember {
     pub fn v2_expire(&mut self) {
         let (member, now) = (self.id, self.now);
         let Some(process) = &mut self.process else { return };
-        let status = process.consensus.status();
+        let status = process.status();
         let is_anybody = mutation!(V2ExpiryByFollowers);
         let has_asked = process.v2_expiry.proposed.is_some_and(|at| now.0 < at.0 + RETRY_MS);
         if has_asked || status.role != Role::Leader && !is_anybody {
@@ -69,14 +69,14 @@ impl SimMember {
         let request = InternalRaftRequest { header, v2: Some(Box::new(request)), ..Default::default() };
         let (data, expires) = (request.encode_to_vec().into(), Instant(now.0 + RETRY_MS));
         let term = if is_anybody { None } else { Some(status.term) };
-        process.inbox.push(Input::Propose(Proposal { data, expires, term }));
+        process.input(Input::Propose(Proposal { data, expires, term }));
     }
 
     /// The whole tree as it is now, and the index that this member has applied.
     pub fn v2_tree(&mut self) -> Option<(u64, Found)> {
         let process = self.process.as_mut()?;
         let question = Box::new(Question::Get { path: b"/".to_vec() });
-        let effects = process.applier.step([apply::Input::V2 { id: 0, question }]);
+        let effects = process.apply.applier_mut().step([apply::Input::V2 { id: 0, question }]);
         let found = effects.into_iter().find_map(|effect| match effect {
             apply::Effect::Reply(apply::Reply { result: Ok(Response::V2(answer)), .. }) => match *answer {
                 Ok(Answer::Found(found)) => Some(found),
@@ -84,6 +84,6 @@ impl SimMember {
             },
             _ => None,
         });
-        Some((process.applier.applied(), found?))
+        Some((process.apply.applier().applied(), found?))
     }
 }

@@ -352,11 +352,11 @@ impl World {
             What::Stage(stage) => return self.work(id, stage),
             What::Fsync => {
                 machine.due[Stage::Log as usize] = false;
-                let events = machine.member.fsync();
-                self.happened(id, events)?;
-                self.wake(id);
-                return Ok(());
+                let events = machine.member.sync();
+                self.after(2 * self.knobs.stage_us, id, boot, What::FinishLog);
+                events
             }
+            What::FinishLog => machine.member.finish_log(),
             What::StoreCommitDue => {
                 machine.member.commit_due();
                 self.after(self.knobs.store_commit_ms * 1_000, id, boot, What::StoreCommitDue);
@@ -425,30 +425,29 @@ impl World {
                 self.after(wait_us, id, boot, What::Fsync);
                 events
             }
-            Stage::Apply => match self.begin_install(id) {
-                Some(events) => events,
-                None => {
-                    let machine = self.machine(id);
-                    machine.installing = false;
-                    let waiting = machine.member.queues().apply as u64;
-                    let point = Point::Leave { member: id, number: machine.works[stage as usize] };
-                    let permille = self.knobs.late_stage_permille;
-                    let left = self.choices.choose(point, |random| {
-                        if waiting > 1 && random.permille(permille) { random.below(waiting) } else { 0 }
-                    });
-                    let count = waiting.saturating_sub(left).max(1);
-                    self.apply(id, count as usize)?
-                }
-            },
+            Stage::Apply => {
+                let waiting = machine.member.queues().apply as u64;
+                let point = Point::Leave { member: id, number: machine.works[stage as usize] };
+                let permille = self.knobs.late_stage_permille;
+                let left = self.choices.choose(point, |random| {
+                    if waiting > 1 && random.permille(permille) { random.below(waiting) } else { 0 }
+                });
+                let count = waiting.saturating_sub(left).max(1);
+                self.machine(id).member.apply(count as usize)
+            }
             Stage::Backend => {
+                if self.begin_install(id) {
+                    return Ok(());
+                }
+                let machine = self.machine(id);
                 let crash = machine.crash_in_commit.take();
                 if let Some(crash) = crash {
                     self.say(&format!("{id:x} commits its store, and will not end"));
                     self.crash_after(id, crash.after_operations, crash.loss, crash.down_us);
                 }
+                let was_copying = self.machine(id).member.queues().defragments;
+                let events = self.step_backend(id)?;
                 let machine = self.machine(id);
-                let was_copying = machine.member.queues().defragments;
-                let events = machine.member.store_commit();
                 let is_copied = was_copying && !machine.member.queues().defragments;
                 if let Some(crash) = machine.crash_after_defragment.take_if(|_| is_copied) {
                     self.say(&format!("{id:x} has defragmented its store, and will not live long"));
@@ -479,36 +478,37 @@ impl World {
         Ok(())
     }
 
-    /// If a received snapshot is in the queue of the apply stage, draws how long its installation takes. The inputs
-    /// before the snapshot are applied now. Then the apply stage pauses for that time, while consensus and the log
-    /// continue. Returns `None` if there is no snapshot, its installation takes no time, or that time is over.
-    fn begin_install(&mut self, id: u64) -> Option<Vec<Event>> {
+    /// If the backend's next message is a received snapshot, draws how long its installation takes. The backend pauses
+    /// for that time, while the other stages continue. Returns whether such a pause begins now.
+    fn begin_install(&mut self, id: u64) -> bool {
         let machine = self.machines.get_mut(&id).expect("a member of this world");
-        let in_front = machine.member.queues().install.filter(|_| !machine.installing)?;
+        if std::mem::take(&mut machine.installing) || !machine.member.queues().install {
+            return false;
+        }
         machine.installs += 1;
         let (boot, point) = (machine.boot, Point::Install { member: id, number: machine.installs });
         // In the rest phase installing takes no time, so that the cluster becomes quiet before the end.
         let most_us = if self.phase == Phase::Rest { 0 } else { self.knobs.install_most_ms * 1_000 };
         let takes_us = self.choices.choose(point, |random| if most_us > 0 { random.below(most_us) } else { 0 });
         if takes_us == 0 {
-            return None;
+            return false;
         }
         self.say(&format!("{id:x} installs a snapshot, and will for {}", print_time(takes_us)));
         let machine = self.machine(id);
         machine.installing = true;
-        machine.due[Stage::Apply as usize] = true;
-        self.after(takes_us, id, boot, What::Stage(Stage::Apply));
-        Some(if in_front > 0 { self.machine(id).member.apply(in_front) } else { Vec::new() })
+        machine.due[Stage::Backend as usize] = true;
+        self.after(takes_us, id, boot, What::Stage(Stage::Backend));
+        true
     }
 
-    /// Applies `count` inputs. If a snapshot replaces the store, a view of the old store is hashed before and after
+    /// If a snapshot replaces the store in this step, a view of the old store is hashed before and after
     /// the replacement. The checkers compare the two hashes, because a real member may be hashing a view while its
     /// store is replaced.
-    fn apply(&mut self, id: u64, count: usize) -> Result<Vec<Event>, Failure> {
+    fn step_backend(&mut self, id: u64) -> Result<Vec<Event>, Failure> {
         let machine = self.machine(id);
-        let asked = machine.member.view().filter(|_| machine.member.queues().install.is_some_and(|at| at < count));
+        let asked = machine.member.view().filter(|_| machine.member.queues().install);
         let asked = asked.filter(|_| !machine.may_fail()).and_then(|view| Some((view.hash().ok()?, view)));
-        let events = machine.member.apply(count);
+        let events = machine.member.store_commit();
         if let Some((before, view)) = asked.filter(|_| machine.member.is_up()) {
             let after = view.hash();
             self.show(&Seen::Replaced { member: id, index: view.applied_index(), before, after })?;
@@ -655,7 +655,7 @@ impl World {
                     self.show_v2_tree(id)?;
                 }
                 Event::Members { index, membership } => self.members_shown(id, index, &membership)?,
-                Event::Applied { index, .. } => {
+                Event::Applied { index } => {
                     self.cluster.applied(index);
                     self.trace.line(now_us, format_args!("{id:x} Applied:{index}"));
                 }
@@ -728,7 +728,7 @@ impl World {
             (Stage::Log, queues.log > 0),
             (Stage::Apply, queues.apply > 0),
             (Stage::Backend, queues.batches > 0 || queues.defragments),
-            (Stage::Compaction, queues.compaction),
+            (Stage::Compaction, queues.compaction || queues.jobs > 0),
             (Stage::Watch, queues.watch),
             (Stage::Lease, queues.lease && !keepers_rest),
         ] {
@@ -790,6 +790,9 @@ impl World {
             self.machine(link.0).member.input(Input::Unreachable(link.1));
         }
         if message.r#type() == MessageType::MsgSnap {
+            if copies.is_empty() && is_up {
+                self.machine(link.1).member.receive_part_of_snapshot();
+            }
             let wait_us = if is_noticed { self.knobs.delay_us } else { SNAPSHOT_PATIENCE_US };
             let boot = self.boot_of(link.0);
             self.after(wait_us, link.0, boot, What::SnapshotSent { to: link.1, ok: false });

@@ -171,6 +171,8 @@ enum What {
     },
     Stage(Stage),
     Fsync,
+    /// The log does what it has put off until its fsync was reported.
+    FinishLog,
     StoreCommitDue,
     /// The periodic tick of the watch machine and the lease keeper, every 100 ms.
     Beat,
@@ -250,7 +252,7 @@ impl What {
     fn part(&self) -> Part {
         match self {
             What::Tick | What::Stage(Stage::Consensus) => Part::Consensus,
-            What::Stage(Stage::Log) | What::Fsync => Part::Log,
+            What::Stage(Stage::Log) | What::Fsync | What::FinishLog => Part::Log,
             What::Stage(Stage::Apply) => Part::Apply,
             What::Stage(Stage::Backend | Stage::Compaction) | What::StoreCommitDue => Part::Store,
             What::Stage(Stage::Watch | Stage::Lease) | What::Beat | What::WatchTaken { .. } => Part::Watch,

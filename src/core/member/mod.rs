@@ -4,8 +4,9 @@
 //! ticks and heartbeats. The first is [`raft`] (consensus): it takes messages, proposals, ticks and reports of
 //! completed disk writes, and emits committed entries in order. The second is [`apply`] (the replicated store): it
 //! applies these entries, and reports conf changes and the applied index back to consensus. Next to them, [`watch`]
-//! receives the changes that `apply` publishes, and sends them to watchers. In production, threads drive the state
-//! machines; in the simulator, a single event loop does. Both run the same code.
+//! receives the changes that `apply` publishes, and sends them to watchers. The stages of [`driver`] connect the
+//! state machines with each other and with the disk. In production, each stage has a thread; in the simulator, a single
+//! event loop runs them.
 //!
 //! The code in this folder must not spawn a thread, read a clock, open a socket, or use randomness that is not
 //! seeded. It uses files only through the trait [`Disk`](crate::ports::disk::Disk). The state machines must not
@@ -15,6 +16,7 @@ pub mod apply;
 pub mod auth;
 pub mod boot;
 pub mod check;
+pub mod driver;
 pub mod error;
 mod intervals;
 pub mod lease;

@@ -90,9 +90,10 @@ rows! {
         faults: ["isolate", "one-way"],
     }
 
-    /// A put is answered when it is proposed, with a guessed revision, before any store has it. No fault is needed.
+    /// A leader applies and answers an entry as soon as it has appended it. If the leader is deposed before the entry
+    /// is committed, the write is lost. No fault is needed: the liveness phase also cuts leaders off.
     ReplyBeforeCommit "reply-before-commit" {
-        about: "a client is answered when its put is proposed",
+        about: "a client is answered when its put is in the leader's log",
         source: "no known report",
         checkers: &["revisions", "linearizability", "stale-reads", "durability"],
         trigger: &[],

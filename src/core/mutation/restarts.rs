@@ -157,6 +157,32 @@ rows! {
         faults: ["isolate", "pause"],
     }
 
+    /// A report about the old store's file is applied while a snapshot is being installed. A defragmentation that has
+    /// waited for it seals another batch of the old store, and the backend writes that into the new one.
+    OldStoreReported "old-store-reported" {
+        about: "a batch of the old store is written into an installed snapshot",
+        source: "Lockstep, commit 135b07d5",
+        checkers: DIVERGED,
+        trigger: &["defragment"],
+        members: 3,
+        knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_commit_ms", 100), ("clients", 8),
+            ("think_most_ms", 50), ("late_stage_permille", 100), ("late_stage_most_us", 1_500_000),
+            ("fault_every_ms", 100), ("quota_bytes", 0)],
+        faults: ["isolate", "defragment"],
+    }
+
+    /// A transfer that breaks off does not end the turn of its snapshot. The member refuses all later snapshots, and
+    /// never catches up.
+    SnapshotTurnKept "snapshot-turn-kept" {
+        about: "one interrupted snapshot blocks all later ones",
+        source: "Lockstep 0.2.0",
+        checkers: &["progress"],
+        trigger: ABSENCES,
+        knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_commit_ms", 100),
+            ("fault_every_ms", 500)],
+        faults: ["isolate", "loss", "one-way"],
+    }
+
     /// `--force-new-cluster` truncates the log after the recorded commit index. This index may be outdated, because a
     /// new commit index alone is not synced. The store may then have applied entries that the log no longer has.
     ForcedLogCut "forced-log-cut" {

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::{Member, Membership, ids};
-use lockstep_core::member::raft::{Input, SnapshotMeta};
+use lockstep_core::member::raft::Input;
 use lockstep_core::ports::network::Network;
 use lockstep_core::wal::MAX_DATA_BYTES;
 use lockstep_host::net::dialer::Dialer;
@@ -317,17 +317,13 @@ impl peer::Handler for PeerHandler {
         })
     }
 
-    fn snapshot(&self, mut message: raftpb::Message, body: peer::Chunks) -> peer::Taking<'_> {
+    fn snapshot(&self, message: raftpb::Message, body: peer::Chunks) -> peer::Taking<'_> {
         Box::pin(async move {
             if !self.admits(message.from()) {
                 return Err("refusing raft messages until a peer confirms that this member never ran before".into());
             }
-            let meta = SnapshotMeta::of(&message).ok_or("the message has no snapshot metadata")?;
-            // Consensus handles only the metadata.
-            let v2_store = message.snapshot.as_mut().and_then(|snapshot| snapshot.data.take());
             let mailbox = self.mailbox.clone();
-            let hand_over = move || mailbox.consensus(Input::Message(Box::new(message)));
-            self.snapshots.receive(meta, v2_store.unwrap_or_default(), body, hand_over).await
+            self.snapshots.receive(message, body, move |received| mailbox.snapshot(received)).await
         })
     }
 

@@ -31,13 +31,13 @@ pub(crate) mod users;
 pub(crate) mod v2;
 pub(crate) mod watching;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use lockstep_core::member::apply::{self, Change, Reply, Response};
+use lockstep_core::member::driver::{self, Confirmed, WaitingReads};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease::Change as LeaseChange;
 use lockstep_core::member::membership::{Member, Membership};
@@ -67,9 +67,6 @@ use crate::telemetry::log::RAFT;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::requests::Op;
 use crate::telemetry::traces::{Span, passage, requests as spans};
-
-/// New requests are refused while more than this number of committed entries wait to be applied.
-const MAX_APPLY_LAG: u64 = 5_000;
 
 /// The member of this process, as its services see it.
 pub struct Node {
@@ -119,20 +116,12 @@ pub struct Node {
     pub(crate) stops_on_defrag: bool,
 }
 
-/// The newest view of the store, and the reads that wait for a later view. `waiting` is keyed by the log index that
-/// the later view must have applied.
+/// The newest view of the store, and the reads that wait for a later view.
 struct Published {
     view: RwLock<Arc<View>>,
-    waiting: Mutex<BTreeMap<u64, Vec<Waiting>>>,
+    waiting: Mutex<WaitingReads>,
     /// Older views that were still in use when the next view was published.
     held: Mutex<Vec<Weak<View>>>,
-}
-
-/// Reads whose read-index round has ended. `led` is the term in which the round confirmed this member as the leader,
-/// or `None` if another member leads.
-struct Waiting {
-    reads: Vec<ReadRequest>,
-    led: Option<u64>,
 }
 
 /// A request as it is proposed to the log.
@@ -201,7 +190,11 @@ impl Node {
             first_request_id: parts.first_request_id,
             registries: parts.registries,
             watching: parts.watching,
-            published: Published { view: RwLock::new(parts.view), waiting: Mutex::default(), held: Mutex::default() },
+            published: Published {
+                waiting: Mutex::new(WaitingReads::new(parts.view.applied_index())),
+                view: RwLock::new(parts.view),
+                held: Mutex::default(),
+            },
             status: RwLock::new(parts.status),
             is_learner: AtomicBool::new(is_learner(&parts.membership, parts.member_id)),
             progress: RwLock::default(),
@@ -237,10 +230,7 @@ impl Node {
     /// it. This is not a part of the future that waits for the result: a request takes more than a kilobyte before it
     /// is encoded, and a future is copied several times.
     pub fn encode(&self, caller: &Caller, mut request: InternalRaftRequest) -> Result<Encoded, EtcdError> {
-        let status = self.status();
-        if status.commit > status.applied + MAX_APPLY_LAG {
-            return Err(EtcdError::TooManyRequests);
-        }
+        driver::admission::check(&self.status())?;
         let (op, began) = (Op::of(&request), std::time::Instant::now());
         let span = spans::proposal(&request);
         let id = self.next_id();
@@ -399,9 +389,7 @@ impl Node {
 
     pub fn status(&self) -> Status {
         let status = *self.status.read();
-        // Consensus may learn later than clients what was applied.
-        let applied = self.published.view.read().applied_index().min(status.commit).max(status.applied);
-        Status { applied, ..status }
+        status.with_applied(self.published.view.read().applied_index())
     }
 
     pub fn raised_alarms(&self) -> Arc<[AlarmMember]> {
@@ -546,13 +534,12 @@ impl Node {
                 held.retain(|view| view.strong_count() > 0);
                 held.push(Arc::downgrade(&before));
             }
-            let later = waiting.split_off(&(view.applied_index() + 1));
-            (std::mem::replace(&mut *waiting, later), subscribed)
+            (waiting.published(view.applied_index()), subscribed)
         };
         for watching in subscribed {
             watching.publish(view.clone(), changes.clone());
         }
-        for Waiting { reads, led } in ready.into_values().flatten() {
+        for Confirmed { reads, led, .. } in ready {
             self.give_view(reads, Granted { view: view.clone(), led });
         }
     }
@@ -581,20 +568,13 @@ impl Node {
         self.leases.changed(self.now(), changes);
     }
 
-    /// Serves these reads from the first view that has applied all entries up to `index`. `led` is the term in which
-    /// a read-index round confirmed this member as the leader, or `None` if another member leads.
-    pub(crate) fn read_ready(&self, reads: Vec<ReadRequest>, index: u64, led: Option<u64>) {
-        let view = {
-            let mut waiting = self.published.waiting.lock();
-            // `publish` also takes this lock, so no newer view can be published before the reads are in the queue.
-            let view = self.local_view();
-            if view.applied_index() < index {
-                waiting.entry(index).or_default().push(Waiting { reads, led });
-                return;
-            }
-            view
-        };
-        self.give_view(reads, Granted { view, led });
+    /// Serves these reads from the first view that has applied their read index.
+    pub(crate) fn read_ready(&self, confirmed: Confirmed) {
+        // `publish` replaces the view under this lock, so the view is at least as new as `waiting` knows.
+        let ready = self.published.waiting.lock().confirmed(self.now(), confirmed);
+        if let Some(Confirmed { reads, led, .. }) = ready {
+            self.give_view(reads, Granted { view: self.local_view(), led });
+        }
     }
 
     pub(crate) fn set_status(&self, status: Status) {

@@ -1,8 +1,7 @@
-//! Snapshots between members: keeps the view from which a snapshot is sent, and saves a snapshot that is received.
+//! Transfers of snapshots between members: writes the one that is sent, and saves one that is received.
 //!
 //! Each snapshot is sent or received in chunks and on a separate thread. So a large store needs no more memory than
-//! a small one, and does not delay other work. At most one snapshot is received at a time. The next one is accepted
-//! only after consensus has installed or refused the previous one.
+//! a small one, and does not delay other work.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -13,12 +12,12 @@ use lockstep_core::interop::ReadAt;
 use lockstep_core::interop::store::{Error, Export, For};
 use lockstep_core::interop::v2_store::V2Store;
 use lockstep_core::member::boot::SNAP_DIR;
+use lockstep_core::member::driver::{self, Received, Turn};
 use lockstep_core::member::raft::SnapshotMeta;
 use lockstep_core::member::snapshot;
 use lockstep_core::mvcc::read::{Error as StoreError, Read};
-use lockstep_core::mvcc::{self, Backend, Store, View};
 use lockstep_core::ports::disk::{Disk, DiskFile, Open, read_with_retry};
-use parking_lot::Mutex;
+use lockstep_proto::raftpb::Message;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
@@ -32,44 +31,20 @@ const CHUNK_BYTES: usize = 64 << 10;
 const CHUNKS: usize = 8;
 
 /// Sends and receives the snapshots of one member.
-pub struct Snapshots {
-    disk: Arc<dyn Disk>,
-    store: mvcc::Options,
-    /// The view that is sent as a snapshot to members that need entries which the log no longer has.
-    kept: Mutex<Option<Arc<View>>>,
-    /// Whether a snapshot is being received, or has been received and waits for consensus to install or refuse it.
-    receiving: Mutex<bool>,
-}
+pub(crate) struct Snapshots(pub Arc<driver::Snapshots>);
 
 impl Snapshots {
-    pub fn new(disk: Arc<dyn Disk>, store: mvcc::Options) -> Snapshots {
-        Snapshots { disk, store, kept: Mutex::default(), receiving: Mutex::default() }
-    }
-
-    pub fn keep(&self, view: Arc<View>) {
-        *self.kept.lock() = Some(view);
-    }
-
-    pub fn drop_kept(&self) {
-        *self.kept.lock() = None;
-    }
-
-    /// The view of the snapshot at log index `index`, if it is still kept.
-    fn view(&self, index: u64) -> Option<Arc<View>> {
-        self.kept.lock().clone().filter(|view| view.applied_index() == index)
-    }
-
     /// Reads the v2 store that goes with the snapshot at log index `index`.
-    pub async fn v2_store(&self, index: u64) -> Result<V2Store, String> {
-        let view = self.view(index).ok_or("the snapshot is no longer kept")?;
+    pub(crate) async fn v2_store(&self, index: u64) -> Result<V2Store, String> {
+        let view = self.0.view(index).ok_or("the snapshot is no longer kept")?;
         let read = tokio::task::spawn_blocking(move || snapshot::v2_store(&view));
         read.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
     /// Starts a thread that writes the snapshot at log index `index`, and returns the stream of its chunks. Returns
     /// `None` if the view of this index is no longer kept.
-    pub fn open(&self, index: u64) -> Option<Chunks> {
-        let view = self.view(index)?;
+    pub(crate) fn open(&self, index: u64) -> Option<Chunks> {
+        let view = self.0.view(index)?;
         let (chunks, body) = mpsc::channel(CHUNKS);
         let write = move || {
             let mut out = ToChunks { chunks, buffer: Vec::with_capacity(CHUNK_BYTES) };
@@ -90,98 +65,46 @@ impl Snapshots {
         Some(body)
     }
 
-    /// Receives a snapshot from a peer. `v2_store` is the JSON that came with it; it may be empty. When the snapshot's
-    /// store is durable, `hand_over` passes the snapshot to consensus.
+    /// Receives a snapshot from a peer. When the snapshot's store is durable, `hand_over` passes it to consensus.
     ///
-    /// This future is dropped if the sender goes away. So the blocking task does all that follows the transfer: it
-    /// either hands the snapshot over, or allows the next one.
-    pub async fn receive(
-        self: &Arc<Snapshots>,
-        meta: SnapshotMeta,
-        v2_store: Bytes,
+    /// This future is dropped if the sender goes away. So the blocking task has the snapshot's turn, and does all that
+    /// follows the transfer.
+    pub(crate) async fn receive(
+        &self,
+        message: Message,
         body: Chunks,
-        hand_over: impl FnOnce() + Send + 'static,
+        hand_over: impl FnOnce(Received) + Send + 'static,
     ) -> Result<(), String> {
-        if std::mem::replace(&mut *self.receiving.lock(), true) {
-            return Err("another snapshot is being received".into());
-        }
-        let receiving = Receiving { snapshots: self.clone(), is_handed_over: false };
-        let index = meta.index;
-        let took = tokio::task::spawn_blocking(move || {
-            receiving.snapshots.take(&meta, &v2_store, body)?;
-            receiving.leave_to_consensus();
-            hand_over();
-            Ok(())
-        });
+        let index = SnapshotMeta::of(&message).ok_or("the message has no snapshot metadata")?.index;
+        let turn = self.0.take_turn().ok_or("another snapshot is being received")?;
+        let disk = self.0.disk().clone();
+        let took = tokio::task::spawn_blocking(move || take(&*disk, turn, index, message, body).map(hand_over));
         let took = took.await.unwrap_or_else(|error| Err(io::Error::other(error.to_string())));
         took.map_err(|error| format!("receiving the snapshot of entry {index}: {error}"))
     }
-
-    /// Allows the next snapshot to be received. Call this when consensus has installed or refused the previous one.
-    pub fn finish_receiving(&self) {
-        *self.receiving.lock() = false;
-    }
-
-    pub fn install(&self, index: u64) -> Result<(Store, Backend), String> {
-        snapshot::install(&self.disk, index, self.store)
-            .map_err(|error| format!("installing the received snapshot of entry {index}: {error}"))
-    }
-
-    /// Removes a refused snapshot, on a thread of its own: consensus must not wait for the disk, and the backend
-    /// thread may be waiting for the space that the snapshot takes.
-    pub fn discard(self: &Arc<Snapshots>, index: u64) {
-        let receiving = Receiving { snapshots: self.clone(), is_handed_over: false };
-        let remove = move || {
-            if let Err(error) = snapshot::discard(&*receiving.snapshots.disk, index) {
-                warn!(%error, index, "failed to remove a refused snapshot");
-            }
-            drop(receiving);
-        };
-        if let Err(error) = std::thread::Builder::new().name("snapshot".into()).spawn(remove) {
-            warn!(%error, index, "failed to remove a refused snapshot; the next start removes it");
-        }
-    }
-
-    /// Saves the received database to a file, and then converts the file into a store. The conversion needs the
-    /// complete file, because the pages of a database refer to each other in any order.
-    fn take(&self, meta: &SnapshotMeta, v2_store: &[u8], mut body: Chunks) -> io::Result<()> {
-        let started = Instant::now();
-        let v2_store = (!v2_store.is_empty()).then(|| V2Store::read(v2_store)).transpose();
-        let v2_store = v2_store.map_err(io::Error::other)?;
-        let path = format!("{SNAP_DIR}/{:016x}.snap.db", meta.index);
-        let spool = Spool { disk: &*self.disk, path: &path };
-        let file = spool.create()?;
-        let mut length = 0;
-        while let Some(chunk) = body.blocking_recv() {
-            let chunk = chunk?;
-            file.write_at(length, &chunk)?;
-            length += chunk.len() as u64;
-        }
-        info!(index = meta.index, bytes = length, "received and saved database snapshot");
-        snapshot::receive_with(&self.disk, &Image(&*file), length, meta, v2_store).map_err(io::Error::other)?;
-        METRICS.snapshot_save_seconds.observe(started.elapsed().as_secs_f64());
-        Ok(())
-    }
 }
 
-/// The turn of one snapshot. Dropping it allows the next snapshot, unless consensus has taken over.
-struct Receiving {
-    snapshots: Arc<Snapshots>,
-    is_handed_over: bool,
-}
-
-impl Receiving {
-    fn leave_to_consensus(mut self) {
-        self.is_handed_over = true;
+/// Saves the received database to a file, and then converts the file into a store. The conversion needs the complete
+/// file, because the pages of a database refer to each other in any order.
+fn take(disk: &dyn Disk, turn: Turn, index: u64, mut message: Message, mut body: Chunks) -> io::Result<Received> {
+    let started = Instant::now();
+    // The data is the JSON of the v2 store, if there is any. Consensus handles only the metadata.
+    let v2_store = message.snapshot.as_mut().and_then(|snapshot| snapshot.data.take()).unwrap_or_default();
+    let v2_store = (!v2_store.is_empty()).then(|| V2Store::read(&v2_store)).transpose();
+    let v2_store = v2_store.map_err(io::Error::other)?;
+    let path = format!("{SNAP_DIR}/{index:016x}.snap.db");
+    let spool = Spool { disk, path: &path };
+    let file = spool.create()?;
+    let mut length = 0;
+    while let Some(chunk) = body.blocking_recv() {
+        let chunk = chunk?;
+        file.write_at(length, &chunk)?;
+        length += chunk.len() as u64;
     }
-}
-
-impl Drop for Receiving {
-    fn drop(&mut self) {
-        if !self.is_handed_over {
-            self.snapshots.finish_receiving();
-        }
-    }
+    info!(index, bytes = length, "received and saved database snapshot");
+    let received = turn.store(Box::new(message), &Image(&*file), length, v2_store)?;
+    METRICS.snapshot_save_seconds.observe(started.elapsed().as_secs_f64());
+    Ok(received)
 }
 
 /// A temporary file. Dropping the `Spool` removes the file.

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::member::driver;
 use lockstep_core::mvcc;
 use lockstep_host::net::url::{Url, strings};
 use lockstep_host::os::{memory_lock, open_files};
@@ -96,7 +97,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     let metrics_listeners = Listener::bind_all(&config.listen_metrics_urls, sockets, certificates.metrics.as_ref())?;
 
     let mut disks = disks::open(&config)?;
-    let snapshots = Arc::new(Snapshots::new(disks.data.clone(), mvcc::Options::default()));
+    let snapshots = Arc::new(Snapshots(Arc::new(driver::Snapshots::new(disks.data.clone(), mvcc::Options::default()))));
     let (booted, remotes) = boot_member(&config, &dialer, &mut disks).await?;
     let peers = peer::Peers { dialer: &dialer, cluster_id: booted.cluster_id };
     if !booted.is_new {

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::ETCD_VERSION;
-use lockstep_core::member::apply::{Effect, Portions};
+use lockstep_core::member::apply::Portions;
 use lockstep_core::member::boot::Booted;
+use lockstep_core::member::driver::Stages;
 use lockstep_core::member::lease::min_ttl_s;
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::nonce::Nonce;
@@ -29,7 +30,7 @@ use crate::jobs::backups::Backups;
 use crate::jobs::{cluster_version, compactor, corruption, first_election, quota, v2_expiry, versions};
 use crate::node::leases::Leases;
 use crate::node::snapshots::Snapshots;
-use crate::node::threads::{self, Inbox, Mailbox, MemberParts, MemberThreads, Pace, RealClock};
+use crate::node::threads::{self, Inbox, Mailbox, MemberThreads, Pace, RealClock};
 use crate::node::{self, Node, registry, releases, space, watching};
 use crate::peer::{self, RemoteMember};
 use crate::pool::workers::Workers;
@@ -89,14 +90,14 @@ impl Running {
             compact_revisions: config.work.compaction_revisions,
             batch_operations: config.work.batch_operations,
         });
-        let first = booted.applier.start();
-        let view =
-            first.iter().find_map(|e| if let Effect::Publish { view, .. } = e { Some(view.clone()) } else { None });
         let (watching, watch_inboxes) = watching::open_watching(&workers, watch_setup(config, &booted), clock);
+        let (member_id, cluster_id, epoch) = (booted.member_id, booted.cluster_id, booted.epoch);
+        let stages = Stages::start(booted, snapshots.0.clone());
+        let (applier, status) = (stages.apply.applier(), stages.consensus.consensus().status());
         let node = Arc::new(Node::new(node::Parts {
-            member_id: booted.member_id,
-            cluster_id: booted.cluster_id,
-            first_request_id: nonce.first_request_id(booted.member_id, booted.epoch),
+            member_id,
+            cluster_id,
+            first_request_id: nonce.first_request_id(member_id, epoch),
             max_request_bytes: config.max_request_bytes as usize,
             request_timeout: request_timeout(config),
             leaderless: Duration::from_millis(LEADERLESS_ELECTIONS * config.election_ms),
@@ -107,12 +108,12 @@ impl Running {
             clock,
             registries: registry::open_registries(&workers, &mailbox, clock),
             watching,
-            view: view.expect("a member begins by publishing a view"),
-            membership: booted.applier.membership().clone(),
-            status: booted.consensus.status(),
+            view: applier.view(),
+            membership: applier.membership().clone(),
+            status,
             stops_on_defrag: config.stops_on_defrag,
             users: Users::new(
-                booted.applier.auth().clone(),
+                applier.auth().clone(),
                 Tokens::new(config.auth_token.clone(), config.auth_token_ttl),
                 config.bcrypt_cost,
             ),
@@ -121,7 +122,6 @@ impl Running {
         // A new cluster starts at term 1 without a vote; a higher term or a vote shows that this member has taken
         // part. If there are `remotes`, this member is joining a cluster, and has already asked them whether it has
         // ever run.
-        let status = booted.consensus.status();
         let took_part = status.term > 1 || status.vote != 0 || !remotes.is_empty();
         let data_dir = disk_root(config);
         let fatal = |message: &'static str| -> threads::Fatal {
@@ -132,12 +132,12 @@ impl Running {
             })
         };
         let excluded = fatal("fatal: shutting down, this member must not take part in the cluster");
-        let handler = Arc::new(PeerHandler::new(mailbox, snapshots.clone(), took_part, excluded));
+        let handler = Arc::new(PeerHandler::new(mailbox, snapshots, took_part, excluded));
         handler.set_node(node.clone());
         let transport = peer::Transport::new(
             peer::Config {
-                member_id: booted.member_id,
-                cluster_id: booted.cluster_id,
+                member_id,
+                cluster_id,
                 server_version: ETCD_VERSION.to_owned(),
                 min_cluster_version: Version::OLDEST_PEER.to_string(),
                 peer_urls: strings(&config.initial_advertise_peer_urls),
@@ -165,14 +165,11 @@ impl Running {
             commit: config.work.batch_interval,
             compact: config.work.compaction_pause,
         };
-        let parts = MemberParts::new(booted, first);
         let threads = MemberThreads::start(
-            parts,
+            stages,
             inbox,
             node.clone(),
             network,
-            snapshots,
-            clock,
             pace,
             fatal("fatal: shutting down to protect acknowledged data"),
         );

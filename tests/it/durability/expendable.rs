@@ -9,7 +9,8 @@ use lockstep::mvcc::read::Write;
 use lockstep::mvcc::{Backend, Options, Store};
 use lockstep::os::disk::RealDisk;
 use lockstep::os::disk_space::DiskSpace;
-use lockstep_server::node::threads::full_disk;
+use lockstep_core::member::driver;
+use lockstep_server::node::threads::WaitForSpace;
 
 use crate::util::load::wait_until;
 use crate::util::volume::Volume;
@@ -39,7 +40,7 @@ impl Full {
         }
         self.store.set_consistent_index(index, 1);
         let batch = self.store.seal().expect("there are changes");
-        self.store.committed(full_disk::commit(&mut self.backend, &batch, &self.space).expect("a commit"));
+        self.store.committed(driver::commit(&mut self.backend, &batch, &WaitForSpace(&self.space)).expect("a commit"));
         self.store.publish(index);
     }
 

@@ -1,4 +1,4 @@
-//! Steps the raft state machine, and sends its effects to the other threads.
+//! Runs the steps of the consensus stage.
 //!
 //! A step usually takes a few microseconds, so waking a thread for it would cost more than the step. A thread that has
 //! requests, messages or a completed fsync therefore does the step itself ([`Steps::try_here`]). The consensus thread
@@ -8,21 +8,15 @@
 //! its inputs in the order in which they were sent, whichever thread does the step.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::time::{Duration, Instant as StdInstant};
 
-use lockstep_core::member::apply;
-use lockstep_core::member::raft::{Consensus, Effect, Input};
-use lockstep_core::ports::clock::Clock;
-use lockstep_core::ports::network::Network;
-use lockstep_host::os::queue::{Receiver, Sender};
+use lockstep_core::member::driver::{ConsensusStage, Output, ToConsensus};
+use lockstep_core::member::raft::Input;
+use lockstep_host::os::queue::Receiver;
 use parking_lot::Mutex;
 
-use super::{Fatal, RealClock, ToApply, ToConsensus, ToLog};
-use crate::node::Node;
-use crate::node::snapshots::Snapshots;
+use super::Wires;
 use crate::telemetry::metrics::METRICS;
-use crate::telemetry::traces::passage;
 
 /// The consensus machine and its inputs, for all threads that do its steps.
 pub(super) struct Steps {
@@ -31,18 +25,12 @@ pub(super) struct Steps {
     machine: Mutex<Option<Machine>>,
 }
 
-/// The consensus machine, and the receivers of its effects.
+/// The consensus stage, and the buffers for its messages and outputs.
 pub(super) struct Machine {
-    pub(super) consensus: Consensus,
-    /// The buffer for the inputs of a step.
-    pub(super) waiting: Vec<ToConsensus>,
-    pub(super) log: Sender<ToLog>,
-    pub(super) apply: Sender<ToApply>,
-    pub(super) node: Arc<Node>,
-    pub(super) network: Arc<dyn Network>,
-    pub(super) snapshots: Arc<Snapshots>,
-    pub(super) clock: RealClock,
-    pub(super) fatal: Fatal,
+    stage: ConsensusStage,
+    waiting: Vec<ToConsensus>,
+    out: Vec<Output>,
+    wires: Wires,
 }
 
 impl Steps {
@@ -54,11 +42,14 @@ impl Steps {
         *self.machine.lock() = Some(machine);
     }
 
-    /// Drops the machine, which stops the log thread and the apply thread. Later inputs are dropped.
+    /// Stops consensus, which stops the other stages. Later inputs are dropped.
     pub(super) fn stop(&self) {
         let machine = self.machine.lock().take();
         self.inbox.close();
-        drop(machine);
+        if let Some(Machine { stage, mut out, wires, .. }) = machine {
+            stage.stop(&mut out);
+            out.into_iter().for_each(|output| wires.deliver(output));
+        }
     }
 
     /// Does a step for the queued inputs on the calling thread. If another thread has the machine, leaves the inputs
@@ -76,8 +67,8 @@ impl Steps {
         while self.inbox.wait(next_tick).is_ok() {
             let mut machine = self.machine.lock();
             let now = StdInstant::now();
-            let leads = |machine: &Machine| machine.node.status().leader == machine.node.member_id;
-            let has_peers = |machine: &&Machine| machine.node.membership().members().nth(1).is_some();
+            let leads = |machine: &Machine| machine.wires.node.status().leader == machine.wires.node.member_id;
+            let has_peers = |machine: &&Machine| machine.wires.node.membership().members().nth(1).is_some();
             if now > next_tick + 2 * tick && machine.as_ref().filter(has_peers).is_some_and(leads) {
                 METRICS.heartbeat_send_failures.inc();
             }
@@ -97,7 +88,7 @@ impl Steps {
         let Some(machine) = slot else { return };
         self.inbox.take_arrived(&mut machine.waiting);
         if catch_unwind(AssertUnwindSafe(|| machine.step(tick))).is_err() {
-            (machine.fatal)("consensus panicked; the panic message is on standard error".to_owned());
+            (machine.wires.fatal)("consensus panicked; the panic message is on standard error".to_owned());
             self.inbox.close();
             *slot = None;
         }
@@ -105,63 +96,22 @@ impl Steps {
 }
 
 impl Machine {
+    pub(super) fn new(stage: ConsensusStage, wires: Wires) -> Machine {
+        Machine { stage, waiting: Vec::new(), out: Vec::new(), wires }
+    }
+
     fn step(&mut self, tick: Option<Input>) {
-        let mut inputs = Vec::new();
-        for message in self.waiting.drain(..) {
-            match message {
-                ToConsensus::Input(input) => inputs.push(input),
-                ToConsensus::Inputs(more) if inputs.is_empty() => inputs = more,
-                ToConsensus::Inputs(more) => inputs.extend(more),
-            }
-        }
-        inputs.extend(tick);
-        // At every tick and after every membership change, the new replication progress of all members is stored in
-        // `node`.
-        let shows_progress = inputs.iter().any(|input| matches!(input, Input::Tick | Input::ConfChange(_)));
-        for effect in self.consensus.step(self.clock.now(), inputs) {
-            self.carry_out(effect);
-        }
-        self.node.set_status(self.consensus.status());
+        let node = &self.wires.node;
+        self.waiting.extend(tick.map(ToConsensus::Input));
+        // The node learns the replication progress of all members at every tick and after every membership change.
+        let shows_progress = |message| matches!(message, &ToConsensus::Input(Input::Tick | Input::ConfChange(_)));
+        let shows_progress = self.waiting.iter().any(shows_progress);
+        self.stage.step(node.now(), self.waiting.drain(..), &mut self.out);
+        self.out.drain(..).for_each(|output| self.wires.deliver(output));
+        let consensus = self.stage.consensus();
+        node.set_status(consensus.status());
         if shows_progress {
-            self.node.set_progress(self.consensus.progress());
+            node.set_progress(consensus.progress());
         }
-    }
-
-    fn carry_out(&self, effect: Effect) {
-        match effect {
-            Effect::Send(messages) => self.network.send(messages),
-            Effect::Persist(persist) => {
-                self.log.send(ToLog::Persist(persist));
-            }
-            Effect::Apply(entries) => {
-                passage::committed(&entries);
-                self.apply.send(ToApply::Input(apply::Input::Entries(entries)));
-            }
-            // No client waits for a commit of the store.
-            Effect::LogDurable(index) => self.apply.send_later(ToApply::Input(apply::Input::LogDurable(index))),
-            Effect::ReadReady { reads, index, led } => self.node.read_ready(reads, index, led),
-            Effect::Fetch(fetch) => {
-                self.log.send(ToLog::Fetch(fetch));
-            }
-            Effect::Release { index } => {
-                tracing::debug!("compact-index" = index, "compacted Raft logs");
-                self.log.send(ToLog::Release(index));
-            }
-            Effect::TakeSnapshot => {
-                self.apply.send(ToApply::Input(apply::Input::Snapshot));
-            }
-            Effect::DropSnapshot => self.snapshots.drop_kept(),
-            Effect::Install { index } => {
-                self.apply.send(ToApply::Install(index));
-            }
-            Effect::SnapshotRefused { index } => self.snapshots.discard(index),
-            Effect::Stop(reason) => (self.fatal)(reason),
-        }
-    }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        self.apply.send(ToApply::Stop);
     }
 }

@@ -1,13 +1,14 @@
-//! Hashes the history that a compaction is about to shorten. As in etcd, `HashKV` at the revision of a recent
-//! compaction returns this hash, so it stays the same over the compaction. The hashes are lost at a restart.
+//! Runs each [`HashJob`] on a thread of its own, and keeps the newest hashes. They are lost at a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 
-use lockstep_core::mvcc::{HashKv, Pass, View};
+use lockstep_core::member::driver::{HashJob, ToApply};
+use lockstep_core::mvcc::HashKv;
 use parking_lot::Mutex;
 use tracing::{info, warn};
+
+use crate::node::Node;
 
 /// The number of hashes that are kept, as in etcd.
 const KEPT: usize = 10;
@@ -35,25 +36,13 @@ impl CompactionHashes {
     }
 }
 
-/// The hash that is being computed, in a thread of its own.
-#[derive(Debug, Default)]
-pub(super) struct Hashing(Option<(Pass, JoinHandle<()>)>);
-
-impl Hashing {
-    /// Returns whether the history has been hashed for `pass`, so that the pass may begin. Begins to hash it if that
-    /// has not been done yet. `view` must have the revision of the pass.
-    pub(super) fn is_done(&mut self, pass: Pass, view: Arc<View>, hashes: &CompactionHashes) -> bool {
-        if let Some((hashed, thread)) = &self.0
-            && *hashed == pass
-        {
-            return thread.is_finished();
-        }
-        // Without the former compaction revision, this would be another hash than that of the other members.
-        if pass.former.is_none() {
-            return true;
-        }
-        let hashes = hashes.clone();
-        let hash = move || match view.hash_before(&pass) {
+pub(super) fn start(job: HashJob, node: &Node) {
+    let (pass, hashes, apply) = (job.pass, node.compaction_hashes.clone(), node.mailbox.apply.clone());
+    let failed = move |error: &dyn std::fmt::Display| {
+        warn!(revision = pass.revision, %error, "cannot hash the history before its compaction");
+    };
+    let hash = move || {
+        match job.run() {
             Ok(hash) => {
                 let HashKv { hash: value, compact_revision, hash_revision } = hash;
                 info!(
@@ -64,17 +53,12 @@ impl Hashing {
                 );
                 hashes.keep(hash);
             }
-            Err(error) => warn!(revision = pass.revision, %error, "cannot hash the history before its compaction"),
-        };
-        match std::thread::Builder::new().name("hash".to_owned()).spawn(hash) {
-            Ok(thread) => {
-                self.0 = Some((pass, thread));
-                false
-            }
-            Err(error) => {
-                warn!(revision = pass.revision, %error, "cannot hash the history before its compaction");
-                true
-            }
+            Err(error) => failed(&error),
         }
+        apply.send(ToApply::Hashed(pass));
+    };
+    if let Err(error) = std::thread::Builder::new().name("hash".to_owned()).spawn(hash) {
+        failed(&error);
+        node.mailbox.apply.send(ToApply::Hashed(pass));
     }
 }

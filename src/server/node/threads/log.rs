@@ -1,35 +1,26 @@
-//! The log thread: appends entries, makes them durable, and reads old entries for members that lag behind.
+//! The thread of the log stage. It also gathers the entries of several clients for one sync.
 
-use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant as StdInstant};
 
-use lockstep_core::member::raft::{Fetch, Input};
-use lockstep_core::wal::{Spare, Wal};
-use lockstep_host::os::disk_space::{DiskSpace, Work};
+use lockstep_core::member::driver::{LogStage, Output, ToLog};
+use lockstep_host::os::disk_space::Work;
 use lockstep_host::os::queue::Receiver;
 
-use super::{Fatal, Mailbox, ToLog};
+use super::Wires;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::stages;
 use crate::telemetry::traces::passage;
 
 pub(super) struct LogThread {
-    pub(super) wal: Wal,
-    pub(super) disk_space: Arc<DiskSpace>,
-    pub(super) consensus: Mailbox,
-    /// The channel to the `spares` thread, which prepares the next segment in advance.
-    pub(super) spares: Sender<Spare>,
-    pub(super) last_sync: Duration,
+    stage: LogStage,
+    wires: Wires,
+    out: Vec<Output>,
+    last_sync: Duration,
     /// The number of entries that the last sync made durable.
-    pub(super) synced_entries: usize,
+    synced_entries: usize,
     /// The estimated number of entries in the next batch. Before the next sync, the thread waits briefly for this
     /// many entries.
-    pub(super) expected_entries: usize,
-    /// Failed reads of old entries, which will be retried.
-    pub(super) unread: Vec<Fetch>,
-    pub(super) unread_since: Option<StdInstant>,
-    pub(super) fatal: Fatal,
+    expected_entries: usize,
 }
 
 /// Before a sync, the log thread may wait for more entries, so that the same sync covers them. The time limit of
@@ -38,8 +29,6 @@ pub(super) struct LogThread {
 const GATHER_PART: u32 = 4;
 const GATHER_LIMIT: Duration = Duration::from_millis(5);
 const GATHER_WORTH: Duration = Duration::from_micros(100);
-/// Failed reads of old entries are retried together, this long after the first of them has failed.
-const UNREAD_PAUSE: Duration = Duration::from_secs(5);
 
 /// Whether this work writes a new term, vote or snapshot mark, but no entries. An election may depend on this write,
 /// so the thread does not wait for more entries before it syncs.
@@ -52,20 +41,21 @@ fn entries_of(work: &[ToLog]) -> usize {
 }
 
 impl LogThread {
+    pub(super) fn new(stage: LogStage, wires: Wires) -> LogThread {
+        LogThread { stage, wires, out: Vec::new(), last_sync: Duration::ZERO, synced_entries: 0, expected_entries: 0 }
+    }
+
     pub(super) fn run(mut self, inbox: Receiver<ToLog>) {
+        let node = self.wires.node.clone();
         let mut waiting = Vec::new();
-        loop {
-            // Failed reads of old entries end the sleep, because they are retried.
-            let retry_at = self.unread_since.map(|since| since + UNREAD_PAUSE);
-            if waiting.is_empty() && inbox.take(&mut waiting, retry_at).is_err() {
+        while !self.stage.is_stopped() {
+            let sleep_ms = self.stage.wake_at().map(|at| at.saturating_since(node.now()));
+            let wake_at = sleep_ms.map(|ms| StdInstant::now() + Duration::from_millis(ms));
+            if waiting.is_empty() && inbox.take(&mut waiting, wake_at).is_err() {
                 return;
             }
             self.gather(&inbox, &mut waiting);
-            let disk_space = self.disk_space.clone();
-            if let Err(error) = disk_space.insist(Work::Log, || self.work(&mut waiting)) {
-                (self.fatal)(error.to_string());
-                return;
-            }
+            node.disk_space.insist(Work::Log, || self.round(&mut waiting));
             // Estimates the size of the next batch: the entries that were queued during this sync, plus one new
             // entry for each entry that was just synced, because most clients send another request when they have a
             // response.
@@ -74,55 +64,45 @@ impl LogThread {
         }
     }
 
-    fn work(&mut self, waiting: &mut Vec<ToLog>) -> Result<(), lockstep_core::wal::Error> {
+    fn round(&mut self, waiting: &mut Vec<ToLog>) {
         let entries = entries_of(waiting);
-        let mut persisted = None;
-        let mut fetches = Vec::new();
         let mut recorded = Vec::new();
-        let began = StdInstant::now();
-        for work in waiting.drain(..) {
-            match work {
-                ToLog::Persist(persist) => {
-                    persist.append_to(&mut self.wal)?;
-                    recorded.extend(passage::recorded(&persist.entries));
-                    persisted = Some(persist.number);
-                }
-                ToLog::Fetch(fetch) => fetches.push(fetch),
-                ToLog::Release(index) => self.wal.release_below(index + 1)?,
+        for message in &*waiting {
+            match message {
+                ToLog::Persist(persist) => recorded.extend(passage::recorded(&persist.entries)),
+                ToLog::Release(index) => tracing::debug!("compact-index" = index, "compacted Raft logs"),
+                ToLog::Fetch(_) | ToLog::Stop => {}
             }
         }
-        if let Some(number) = persisted {
+        let began = StdInstant::now();
+        self.stage.append(waiting.drain(..), &mut self.out);
+        if self.stage.needs_sync() {
             let started = StdInstant::now();
             METRICS.wal_write_seconds.observe((started - began).as_secs_f64());
             stages::FSYNC.begin(started);
-            self.wal.make_durable()?;
+            self.stage.sync(&mut self.out);
             self.last_sync = started.elapsed();
             stages::FSYNC.end(self.last_sync);
             passage::synced(&recorded, started);
             METRICS.wal_fsync_seconds.observe(self.last_sync.as_secs_f64());
-            METRICS.wal_written_bytes.set(self.wal.written_bytes() as i64);
+            METRICS.wal_written_bytes.set(self.stage.wal().written_bytes() as i64);
             self.synced_entries = entries;
-            self.consensus.step(vec![Input::Persisted(number)]);
-            self.wal.mark_durable()?;
-            self.order_spare();
         }
-        if self.unread_since.is_some_and(|since| since.elapsed() >= UNREAD_PAUSE) {
-            self.unread_since = None;
-            fetches.append(&mut self.unread);
+        self.deliver();
+        for error in self.stage.finish(self.wires.node.now(), &mut self.out) {
+            tracing::error!(%error, "cannot read old log entries for a lagging member; will retry");
         }
-        for fetch in fetches {
-            match fetch.read_from(&self.wal) {
-                Ok(entries) => self.consensus.consensus(Input::Fetched { id: fetch.id, entries }),
-                // This error is not fatal, because only a member that lags behind needs these entries. Once the log
-                // has released them, that member receives a snapshot instead.
-                Err(error) => {
-                    tracing::error!(%error, "cannot read old log entries for a lagging member; will retry");
-                    self.unread.push(fetch);
-                    self.unread_since.get_or_insert_with(StdInstant::now);
-                }
+        self.deliver();
+    }
+
+    /// This thread does the step of consensus that its outputs cause: clients wait for it.
+    fn deliver(&mut self) {
+        for output in self.out.drain(..) {
+            match output {
+                Output::Consensus(message) => self.wires.node.mailbox.step_with(message),
+                output => self.wires.deliver(output),
             }
         }
-        Ok(())
     }
 
     /// If syncs are slow, waits briefly for the next requests of the clients whose entries were in the last sync.
@@ -139,12 +119,6 @@ impl LogThread {
             if inbox.take(waiting, Some(until)).is_err() || waiting.len() == before {
                 return;
             }
-        }
-    }
-
-    fn order_spare(&self) {
-        if let Some(spare) = self.wal.spare() {
-            let _ = self.spares.send(spare);
         }
     }
 }

@@ -12,6 +12,7 @@
 //! * raft-rs is told that an entry is applied only after it has returned the entry. Membership changes, which change
 //!   the state of raft-rs, are never applied early.
 
+use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::super::log::cost;
@@ -46,7 +47,7 @@ impl Early {
     pub(super) fn pass_durable(&mut self, entries: &[Entry], effects: &mut Vec<Effect>) {
         let Some(last) = entries.last() else { return };
         let (early, new) = entries.split_at(entries.partition_point(|entry| entry.index <= self.passed));
-        self.bytes -= early.iter().map(cost).sum::<u64>();
+        self.bytes = self.bytes.saturating_sub(early.iter().map(cost).sum());
         self.durable = last.index;
         self.passed = self.passed.max(last.index);
         if !early.is_empty() {
@@ -62,7 +63,9 @@ impl Consensus {
     /// Passes on the entries that are committed, but not durable here. Must be called when no `Ready` is left, because
     /// only then the log in memory has all entries.
     pub(super) fn pass_early(&mut self, effects: &mut Vec<Effect>) {
-        let (early, committed) = (&mut self.early, self.node.raft.raft_log.committed);
+        let (early, log) = (&mut self.early, &self.node.raft.raft_log);
+        let is_hasty = mutation!(ReplyBeforeCommit) && self.node.raft.state == StateRole::Leader;
+        let committed = if is_hasty { log.last_index() } else { log.committed };
         // The entries after a snapshot must follow its installation, which waits for the disk.
         if committed <= early.passed || self.installing.is_some() || self.stopped {
             return;

@@ -24,3 +24,10 @@ pub struct Status {
     /// The follower to which leadership is being transferred; 0 if there is none.
     pub transferee: u64,
 }
+
+impl Status {
+    /// Takes the applied index of the newest view into account, of which consensus may learn later than clients.
+    pub fn with_applied(self, applied: u64) -> Status {
+        Status { applied: applied.min(self.commit).max(self.applied), ..self }
+    }
+}

@@ -1,0 +1,143 @@
+//! The steps of a member's stages. The caller of these functions stands for the threads and their timers.
+
+use lockstep_core::member::apply;
+use lockstep_core::member::driver::{Job, NeverFull, Output, ToApply, ToBackend, ToConsensus};
+use lockstep_core::ports::clock::Instant;
+use lockstep_core::sometimes;
+use lockstep_proto::raftpb::Message;
+
+use super::{Event, Process, SimMember};
+
+impl SimMember {
+    /// Consensus processes all messages that wait for it.
+    pub fn step(&mut self, now: Instant) -> Vec<Event> {
+        self.now = now;
+        self.run(|process, out| process.consensus.step(now, process.to_consensus.take(usize::MAX), out));
+        self.take_events()
+    }
+
+    /// The log writes the first `count` messages in its queue, without an fsync. If none is needed, the round ends.
+    pub fn append(&mut self, count: usize) -> Vec<Event> {
+        self.run(|process, out| process.log.append(process.to_log.drain(..count.min(process.to_log.len())), out));
+        self.finish_log()
+    }
+
+    /// Makes appended data durable, and notifies consensus. [`SimMember::finish_log`] ends the round.
+    pub fn sync(&mut self) -> Vec<Event> {
+        self.run(|process, out| process.log.sync(out));
+        self.take_events()
+    }
+
+    /// Ends the log's round, unless that still needs its fsync.
+    pub fn finish_log(&mut self) -> Vec<Event> {
+        let now = self.now;
+        self.run(|process, out| {
+            if !process.log.needs_sync() {
+                process.log.finish(now, out);
+            }
+        });
+        self.take_events()
+    }
+
+    /// [`SimMember::sync`] and [`SimMember::finish_log`].
+    pub fn fsync(&mut self) -> Vec<Event> {
+        let mut events = self.sync();
+        events.extend(self.finish_log());
+        events
+    }
+
+    /// The apply stage processes the first `count` messages that wait for it.
+    pub fn apply(&mut self, count: usize) -> Vec<Event> {
+        self.run(|process, out| process.apply.step(process.to_apply.take(count), &mut (), out));
+        self.take_events()
+    }
+
+    /// The timer for commits of the store has expired.
+    pub fn commit_due(&mut self) {
+        self.run(|process, _| process.to_apply.push(ToApply::CommitDue));
+    }
+
+    /// The jobs end, and so does the pause after a step of a compaction.
+    pub fn compaction_due(&mut self) {
+        self.run_jobs();
+        self.run(|process, _| {
+            if process.apply.compacts() {
+                process.to_apply.push(ToApply::CompactionDue);
+            }
+        });
+    }
+
+    /// Runs the jobs that the stages have started. Their errors stop nothing, as in a real member.
+    pub fn run_jobs(&mut self) {
+        self.run(|process, _| {
+            for job in std::mem::take(&mut process.jobs) {
+                match job {
+                    Job::Spare(spare) => drop(spare.prepare()),
+                    Job::Remove(refused) => drop(refused.remove()),
+                    Job::Hash(job) => {
+                        let pass = job.pass;
+                        let _ = job.run();
+                        process.to_apply.push(ToApply::Hashed(pass));
+                    }
+                }
+            }
+        });
+    }
+
+    /// The backend processes one message, or does one step of a defragmentation.
+    pub fn store_commit(&mut self) -> Vec<Event> {
+        let now = self.now;
+        self.run(|process, out| match process.to_backend.pop_front() {
+            Some(message) => drop(process.backend.take(now, message, &NeverFull, out)),
+            None if process.backend.backend().is_defragmenting() => drop(process.backend.copy(now, out)),
+            None => {}
+        });
+        self.take_events()
+    }
+
+    /// Whether a received snapshot waits for the backend, which may have other messages before it.
+    pub fn waits_to_install(&self) -> bool {
+        self.process
+            .as_ref()
+            .is_some_and(|process| process.to_backend.iter().any(|message| matches!(message, ToBackend::Install(_))))
+    }
+
+    /// Adds a request for a defragmentation to the queue of apply.
+    pub fn defragment(&mut self) {
+        let member = self.id;
+        self.run(|process, _| {
+            let id = process.next_id(member);
+            process.ask_apply(apply::Input::Defragment { id });
+        });
+    }
+
+    /// A snapshot begins to arrive, and its transfer breaks off.
+    pub fn receive_part_of_snapshot(&mut self) {
+        self.run(|process, _| {
+            let turn = process.snapshots.take_turn();
+            sometimes!(turn.is_some(), "transfer of a snapshot broke off");
+        });
+    }
+
+    /// Receives a snapshot. It is written to the disk, in Lockstep's format, before consensus gets the message.
+    pub(super) fn receive_snapshot(&mut self, mut message: Box<Message>) {
+        let Some(process) = &mut self.process else { return };
+        let sender = message.from();
+        let body = message.snapshot.as_mut().and_then(|snapshot| snapshot.data.take()).unwrap_or_default();
+        let received = process.snapshots.take_turn().map(|turn| turn.store(message, &body, body.len() as u64, None));
+        let ok = matches!(received, Some(Ok(_)));
+        match received {
+            Some(Ok(received)) => process.to_consensus.push(ToConsensus::Snapshot(received)),
+            Some(Err(error)) if self.disk.crashed() => return self.die(error.to_string()),
+            Some(Err(_)) | None => sometimes!("received snapshot could not be taken"),
+        }
+        self.events.push(Event::SnapshotEnded { sender, ok });
+    }
+
+    fn run(&mut self, step: impl FnOnce(&mut Process, &mut Vec<Output>)) {
+        let Some(process) = &mut self.process else { return };
+        let mut out = Vec::new();
+        step(process, &mut out);
+        self.deliver(out);
+    }
+}

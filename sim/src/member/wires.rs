@@ -1,0 +1,154 @@
+//! Delivers the outputs of a member's stages, and describes them to the caller as [`Event`]s.
+
+use lockstep_core::member::apply;
+use lockstep_core::member::driver::{Confirmed, Notice, Output, ToApply, ToBackend, ToConsensus, ToLog};
+use lockstep_core::member::raft::{Input, Proposal, SnapshotMeta};
+use lockstep_core::member::snapshot;
+use lockstep_core::ports::clock::Instant;
+use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
+use lockstep_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader};
+use lockstep_proto::raftpb;
+use prost::Message;
+
+use super::{Event, Process, SimMember};
+
+/// The time after which the proposal of an alarm expires.
+const ALARM_PATIENCE_MS: u64 = 10_000;
+
+impl SimMember {
+    pub(super) fn deliver(&mut self, outputs: Vec<Output>) {
+        let mut has_members = false;
+        let mut has_alarms = false;
+        for output in outputs {
+            let Some(process) = &mut self.process else { return };
+            self.events.extend(describe(&output));
+            match output {
+                Output::Consensus(message) => process.to_consensus.push(message),
+                Output::ConsensusLater(message) => process.to_consensus.messages.push_back(message),
+                Output::Log(message) => process.to_log.push_back(message),
+                Output::Apply(message) => process.to_apply.push(message),
+                Output::ApplyLater(message) => {
+                    if let ToApply::Input(apply::Input::LogDurable(index)) = message {
+                        process.log_durable = index;
+                        process.note_durable_rev();
+                    }
+                    process.to_apply.messages.push_back(message);
+                }
+                Output::Backend(message) => process.to_backend.push_back(message),
+                Output::Peers(messages) => {
+                    let sent = messages.into_iter().filter_map(|message| process.with_body(message));
+                    self.events.extend(sent.map(Box::new).map(Event::Send));
+                }
+                Output::Clients(notice) => {
+                    has_members |= matches!(notice, Notice::Membership(_));
+                    has_alarms |= matches!(notice, Notice::Alarms(_));
+                    process.tell(self.id, self.now, notice, &mut self.events);
+                }
+                Output::Job(job) => process.jobs.push(job),
+                Output::Fatal(reason) => self.die(reason),
+            }
+        }
+        // The notices do not contain their index. So members and alarms are reported once, as they are after all.
+        let Some(process) = &self.process else { return };
+        let (index, membership) = (process.apply.applier().applied(), process.apply.applier().membership());
+        self.events.extend(has_alarms.then(|| Event::Alarms { index, raised: process.alarms.clone() }));
+        self.events.extend(has_members.then(|| Event::Members { index, membership: membership.clone() }));
+    }
+}
+
+/// The event for a message between two stages, if traces or checkers need it.
+fn describe(output: &Output) -> Option<Event> {
+    Some(match output {
+        Output::Log(ToLog::Persist(persist)) => Event::Persist(persist.clone()),
+        Output::Log(ToLog::Fetch(fetch)) => Event::Fetch(fetch.clone()),
+        Output::Log(ToLog::Release(index)) => Event::Release(*index),
+        Output::Apply(ToApply::Input(apply::Input::Entries(entries))) => Event::Committed(entries.clone()),
+        Output::Backend(ToBackend::Commit(batch)) => Event::Batch { consistent_index: batch.consistent_index() },
+        Output::Consensus(ToConsensus::Input(input)) | Output::ConsensusLater(ToConsensus::Input(input)) => match input
+        {
+            Input::Persisted(number) => Event::Synced(*number),
+            Input::Applied(index) => Event::Applied { index: *index },
+            Input::StoreDurable(index) => Event::StoreDurable(*index),
+            _ => return None,
+        },
+        _ => return None,
+    })
+}
+
+impl Process {
+    /// Does for the member `id` what the node of a real member does.
+    fn tell(&mut self, id: u64, now: Instant, notice: Notice, events: &mut Vec<Event>) {
+        match notice {
+            Notice::Reads(confirmed) => {
+                let reads = confirmed.reads.iter().map(|read| read.id).collect();
+                events.push(Event::ReadIndex { reads, index: confirmed.index });
+                let ready = self.reads.confirmed(now, confirmed);
+                self.serve_reads(ready, events);
+            }
+            Notice::Publish { view, changes } => {
+                self.view = view.clone();
+                self.note_durable_rev();
+                self.watching.publish(&view, &changes);
+                let ready = self.reads.published(view.applied_index());
+                events.push(Event::Published(view));
+                self.serve_reads(ready, events);
+            }
+            Notice::Auth(auth) => {
+                self.auth = auth;
+                events.push(Event::UsersChanged);
+            }
+            Notice::V2(news) => {
+                self.v2_expiry.changed(news.next_expiry);
+                events.extend(news.notices.into_iter().map(Event::V2));
+            }
+            // Simulated members know their clients without tokens.
+            Notice::Membership(_) | Notice::LoggedOut(_) | Notice::LoggedIn { .. } => {}
+            Notice::Leases(changes) => {
+                self.keeping.changed(now, &changes);
+                if self.keeping.take_news() {
+                    events.push(Event::LeaseChanged);
+                }
+            }
+            Notice::Replies(replies) => {
+                let own = replies.into_iter().filter(|reply| self.requests.remove(&reply.id));
+                events.extend(own.map(|reply| Event::Reply { request: reply.id, result: reply.result }));
+            }
+            Notice::Alarms(alarms) => self.alarms = alarms,
+            Notice::NoSpace => {
+                let alarm = AlarmRequest {
+                    action: AlarmAction::Activate as i32,
+                    member_id: id,
+                    alarm: AlarmType::Nospace as i32,
+                };
+                let mut request = InternalRaftRequest { alarm: Some(alarm), ..Default::default() };
+                request.header = Some(RequestHeader { id: self.next_id(id), ..Default::default() });
+                let data = request.encode_to_vec().into();
+                self.input(Input::Propose(Proposal { data, expires: Instant(now.0 + ALARM_PATIENCE_MS), term: None }));
+            }
+            Notice::Installed(index) => {
+                self.log_durable = None;
+                events.push(Event::Installed(index));
+            }
+        }
+    }
+
+    /// Adds the snapshot's data to a `MsgSnap`. Drops the message if that snapshot is no longer kept.
+    fn with_body(&mut self, mut message: raftpb::Message) -> Option<raftpb::Message> {
+        let Some(meta) = SnapshotMeta::of(&message) else { return Some(message) };
+        let mut body = Vec::new();
+        if self.snapshots.view(meta.index).is_none_or(|view| snapshot::write(&view, &mut body).is_err()) {
+            self.input(Input::SnapshotSent { to: message.to(), ok: false });
+            return None;
+        }
+        message.snapshot.get_or_insert_default().data = Some(body.into());
+        Some(message)
+    }
+
+    fn serve_reads(&mut self, ready: impl IntoIterator<Item = Confirmed>, events: &mut Vec<Event>) {
+        for Confirmed { reads, led, .. } in ready {
+            for read in reads.into_iter().filter(|read| !self.keeping.answered(read.id, led)) {
+                events.push(Event::ReadView { read: read.id, view: self.view.clone(), led });
+            }
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! The apply stage: steps the [`Applier`], and addresses its effects. It also parks inputs while a snapshot is being
+//! installed, and lets a compaction begin only after the history has been hashed.
+
+use std::sync::Arc;
+
+use super::{Job, Notice, Output, Snapshots, ToApply, ToBackend};
+use crate::member::apply::{Applier, Effect, Input, Timing};
+use crate::member::raft;
+use crate::mvcc::read::Error as StoreError;
+use crate::mvcc::{HashKv, Pass, Store, View};
+
+pub struct ApplyStage {
+    applier: Applier,
+    snapshots: Arc<Snapshots>,
+    /// The inputs that wait until a received snapshot is installed, and are then applied to the new store. `None` if
+    /// no snapshot is being installed.
+    parked: Option<Vec<Input>>,
+    /// The applier has asked for the next step of a compaction.
+    compacts: bool,
+    /// The pass of the last [`HashJob`], and whether that job has ended.
+    hashing: Option<(Pass, bool)>,
+    is_stopped: bool,
+}
+
+/// Hashes the history that a compaction is about to shorten. As in etcd, `HashKV` at the revision of a recent
+/// compaction returns this hash, so it stays the same over the compaction.
+pub struct HashJob {
+    pub pass: Pass,
+    view: Arc<View>,
+}
+
+impl HashJob {
+    /// The caller must answer with [`ToApply::Hashed`], even after an error.
+    pub fn run(self) -> Result<HashKv, StoreError> {
+        self.view.hash_before(&self.pass)
+    }
+}
+
+impl ApplyStage {
+    pub(super) fn start(mut applier: Applier, snapshots: Arc<Snapshots>, out: &mut Vec<Output>) -> ApplyStage {
+        let effects = applier.start();
+        let mut stage =
+            ApplyStage { applier, snapshots, parked: None, compacts: false, hashing: None, is_stopped: false };
+        stage.address(effects, out);
+        stage
+    }
+
+    pub fn applier(&self) -> &Applier {
+        &self.applier
+    }
+
+    /// For the applier's settings and counters.
+    pub fn applier_mut(&mut self) -> &mut Applier {
+        &mut self.applier
+    }
+
+    /// Whether the caller must send [`ToApply::CompactionDue`] after a pause.
+    pub fn compacts(&self) -> bool {
+        self.compacts && self.parked.is_none()
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped
+    }
+
+    /// Processes these messages, with as few steps of the applier as possible: each step publishes one view.
+    pub fn step(
+        &mut self,
+        messages: impl IntoIterator<Item = ToApply>,
+        timing: &mut impl Timing,
+        out: &mut Vec<Output>,
+    ) {
+        let mut inputs = Vec::new();
+        for message in messages {
+            match message {
+                ToApply::Input(input) => self.sort(input, &mut inputs),
+                ToApply::CommitDue => self.sort(Input::Commit, &mut inputs),
+                ToApply::Hashed(pass) => {
+                    self.hashing = self.hashing.map(|(begun, has_ended)| (begun, has_ended || begun == pass));
+                }
+                ToApply::CompactionDue => {
+                    // These inputs may contain another compaction.
+                    self.apply(std::mem::take(&mut inputs), timing, out);
+                    if self.compacts() && self.is_hashed(out) {
+                        self.compacts = false;
+                        inputs.push(Input::CompactStep);
+                    }
+                }
+                ToApply::Install(index) => {
+                    self.apply(std::mem::take(&mut inputs), timing, out);
+                    self.parked = Some(Vec::new());
+                    out.push(Output::Backend(ToBackend::Install(index)));
+                }
+                ToApply::Installed(store) => {
+                    self.apply(std::mem::take(&mut inputs), timing, out);
+                    inputs = self.parked.take().unwrap_or_default();
+                    if let Err(error) = self.replace(*store, out) {
+                        self.is_stopped = true;
+                        return out.push(Output::Fatal(format!("installing a received snapshot: {error}")));
+                    }
+                }
+                ToApply::Stop => {
+                    // What this last commit does not cover is recovered from the log at the next start.
+                    self.sort(Input::Commit, &mut inputs);
+                    self.apply(inputs, timing, out);
+                    self.is_stopped = true;
+                    return out.push(Output::Backend(ToBackend::Stop));
+                }
+            }
+        }
+        self.apply(inputs, timing, out);
+    }
+
+    /// Adds an input to `inputs`, or parks it while a snapshot is being installed. Commits and reports about the old
+    /// store's file are dropped then: they could seal another batch of the old store, which the backend would write
+    /// into the new one.
+    fn sort(&mut self, input: Input, inputs: &mut Vec<Input>) {
+        match (&mut self.parked, &input) {
+            (None, _) => inputs.push(input),
+            (Some(_), Input::Commit) => {}
+            (Some(_), Input::Committed(_) | Input::Defragmented(_)) => {
+                sometimes!("report of the old store came during an installation");
+                if mutation!(OldStoreReported) {
+                    inputs.push(input);
+                }
+            }
+            (Some(parked), _) => parked.push(input),
+        }
+    }
+
+    fn apply(&mut self, inputs: Vec<Input>, timing: &mut impl Timing, out: &mut Vec<Output>) {
+        if !inputs.is_empty() {
+            let effects = self.applier.step_timed(inputs, timing);
+            self.address(effects, out);
+        }
+    }
+
+    fn replace(&mut self, store: Store, out: &mut Vec<Output>) -> Result<(), StoreError> {
+        let effects = self.applier.replace(store)?;
+        out.push(Output::Clients(Notice::Installed(self.applier.applied())));
+        self.address(effects, out);
+        Ok(())
+    }
+
+    /// Whether the next step of a compaction may run. Begins to hash the history if that step would begin a pass.
+    fn is_hashed(&mut self, out: &mut Vec<Output>) -> bool {
+        // Without the former compaction revision, the hash would be another one than that of the other members.
+        let Some(pass) = self.applier.pass_to_begin().filter(|pass| pass.former.is_some()) else { return true };
+        match self.hashing {
+            Some((begun, has_ended)) if begun == pass => has_ended,
+            _ => {
+                sometimes!("history hashed before its compaction");
+                self.hashing = Some((pass, false));
+                out.push(Output::Job(Job::Hash(HashJob { pass, view: self.applier.view() })));
+                false
+            }
+        }
+    }
+
+    fn address(&mut self, effects: Vec<Effect>, out: &mut Vec<Output>) {
+        let to_consensus = |input: raft::Input| Output::Consensus(input.into());
+        let changes_members = effects.iter().any(|effect| matches!(effect, Effect::ConfChange(_)));
+        let mut replies = Vec::new();
+        for effect in effects {
+            let output = match effect {
+                Effect::Reply(reply) => {
+                    replies.push(reply);
+                    continue;
+                }
+                Effect::Compacting => {
+                    self.compacts = true;
+                    self.is_hashed(out);
+                    continue;
+                }
+                // Only a change of members can wait in consensus until the one before it is applied. Otherwise, a
+                // wake-up would only delay the answers.
+                Effect::Applied { index, .. } if changes_members => to_consensus(raft::Input::Applied(index)),
+                Effect::Applied { index, .. } => Output::ConsensusLater(raft::Input::Applied(index).into()),
+                Effect::ConfChange(change) => to_consensus(raft::Input::ConfChange(change)),
+                Effect::Removed(ids) => to_consensus(raft::Input::Removed(ids)),
+                Effect::ObsoleteLog(index) => to_consensus(raft::Input::ObsoleteLog(index)),
+                Effect::StoreDurable(index) => to_consensus(raft::Input::StoreDurable(index)),
+                Effect::Snapshot { view, meta } => {
+                    self.snapshots.keep(Some(view));
+                    to_consensus(raft::Input::Snapshot(meta))
+                }
+                Effect::Commit(batch) => Output::Backend(ToBackend::Commit(batch)),
+                Effect::Defragment => Output::Backend(ToBackend::Defragment),
+                Effect::Leases(changes) => Output::Clients(Notice::Leases(changes)),
+                Effect::Publish { view, changes } => Output::Clients(Notice::Publish { view, changes }),
+                Effect::Membership(membership) => Output::Clients(Notice::Membership(membership)),
+                Effect::Alarms(alarms) => Output::Clients(Notice::Alarms(alarms)),
+                Effect::Auth(auth) => Output::Clients(Notice::Auth(auth)),
+                Effect::LoggedOut(user) => Output::Clients(Notice::LoggedOut(user)),
+                Effect::LoggedIn { user, prefix, index } => Output::Clients(Notice::LoggedIn { user, prefix, index }),
+                Effect::NoSpace => Output::Clients(Notice::NoSpace),
+                Effect::V2(news) => Output::Clients(Notice::V2(news)),
+                Effect::Stop(reason) => Output::Fatal(reason),
+            };
+            out.push(output);
+        }
+        if !replies.is_empty() {
+            out.push(Output::Clients(Notice::Replies(replies)));
+        }
+    }
+}

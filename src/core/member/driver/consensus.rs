@@ -1,0 +1,72 @@
+//! The consensus stage: steps [`Consensus`], and addresses its effects.
+
+use std::sync::Arc;
+
+use super::{Confirmed, Job, Notice, Output, Received, Snapshots, ToApply, ToConsensus, ToLog, Turn};
+use crate::member::apply;
+use crate::member::raft::{Consensus, Effect, Input};
+use crate::ports::clock::Instant;
+
+pub struct ConsensusStage {
+    consensus: Consensus,
+    snapshots: Arc<Snapshots>,
+    /// The index of the snapshot that consensus has accepted, and its turn. The turn ends when consensus knows that the
+    /// snapshot is installed, because consensus cannot take the next one before that.
+    installing: Option<(u64, Turn)>,
+}
+
+impl ConsensusStage {
+    pub(super) fn new(consensus: Consensus, snapshots: Arc<Snapshots>) -> ConsensusStage {
+        ConsensusStage { consensus, snapshots, installing: None }
+    }
+
+    pub fn consensus(&self) -> &Consensus {
+        &self.consensus
+    }
+
+    /// Does one step for all these messages.
+    pub fn step(&mut self, now: Instant, messages: impl IntoIterator<Item = ToConsensus>, out: &mut Vec<Output>) {
+        let mut inputs = Vec::new();
+        for message in messages {
+            match message {
+                ToConsensus::Input(input) => inputs.push(input),
+                ToConsensus::Inputs(more) if inputs.is_empty() => inputs = more,
+                ToConsensus::Inputs(more) => inputs.extend(more),
+                ToConsensus::Snapshot(Received { index, message, turn }) => {
+                    self.installing = Some((index, turn));
+                    inputs.push(Input::Message(message));
+                }
+            }
+        }
+        for effect in self.consensus.step(now, inputs) {
+            out.extend(self.address(effect));
+        }
+        self.installing.take_if(|(index, _)| *index <= self.consensus.status().applied);
+    }
+
+    /// Stops the member. The other stages stop when they have finished the work that they have received.
+    pub fn stop(self, out: &mut Vec<Output>) {
+        out.extend([Output::Log(ToLog::Stop), Output::Apply(ToApply::Stop)]);
+    }
+
+    fn address(&mut self, effect: Effect) -> Option<Output> {
+        Some(match effect {
+            Effect::Send(messages) => Output::Peers(messages),
+            Effect::Persist(persist) => Output::Log(ToLog::Persist(persist)),
+            Effect::Fetch(fetch) => Output::Log(ToLog::Fetch(fetch)),
+            Effect::Release { index } => Output::Log(ToLog::Release(index)),
+            Effect::Apply(entries) => Output::Apply(ToApply::Input(apply::Input::Entries(entries))),
+            // No client waits for a commit of the store.
+            Effect::LogDurable(index) => Output::ApplyLater(ToApply::Input(apply::Input::LogDurable(index))),
+            Effect::ReadReady { reads, index, led } => Output::Clients(Notice::Reads(Confirmed { reads, index, led })),
+            Effect::TakeSnapshot => Output::Apply(ToApply::Input(apply::Input::Snapshot)),
+            Effect::DropSnapshot => {
+                self.snapshots.keep(None);
+                return None;
+            }
+            Effect::Install { index } => Output::Apply(ToApply::Install(index)),
+            Effect::SnapshotRefused { index } => Output::Job(Job::Remove(self.installing.take()?.1.refused(index))),
+            Effect::Stop(reason) => Output::Fatal(reason),
+        })
+    }
+}

@@ -1,0 +1,112 @@
+//! The messages between the stages, and from the stages to peers and clients.
+
+use std::sync::Arc;
+
+use lockstep_proto::etcdserverpb::AlarmMember;
+use lockstep_proto::raftpb;
+
+use super::{Confirmed, HashJob, Received, Refused};
+use crate::member::apply::{self, Change, Reply, v2};
+use crate::member::auth::Auth;
+use crate::member::lease::Change as LeaseChange;
+use crate::member::membership::Membership;
+use crate::member::raft::{Fetch, Input, Persist};
+use crate::mvcc::{Batch, Pass, Store, View};
+use crate::wal::Spare;
+
+/// A message of a stage, and its receiver.
+pub enum Output {
+    Consensus(ToConsensus),
+    /// Consensus need not wake for this message. It must have it at its next tick at the latest.
+    ConsensusLater(ToConsensus),
+    Log(ToLog),
+    Apply(ToApply),
+    /// The apply stage need not wake for this message. It must have it before its next message.
+    ApplyLater(ToApply),
+    Backend(ToBackend),
+    Peers(Vec<raftpb::Message>),
+    Clients(Notice),
+    Job(Job),
+    /// Fatal error: the process must end at once, or the member could acknowledge data that is not durable.
+    Fatal(String),
+}
+
+pub enum ToConsensus {
+    Input(Input),
+    Inputs(Vec<Input>),
+    Snapshot(Received),
+}
+
+pub enum ToLog {
+    Persist(Persist),
+    Fetch(Fetch),
+    /// No member needs the log up to this index.
+    Release(u64),
+    Stop,
+}
+
+pub enum ToApply {
+    Input(apply::Input),
+    /// The interval between two commits of the store is over.
+    CommitDue,
+    /// The pause before the next step of a compaction is over; see [`ApplyStage::compacts`](super::ApplyStage).
+    CompactionDue,
+    /// The [`HashJob`] for this pass has ended, with or without a hash.
+    Hashed(Pass),
+    /// Install the received snapshot of this index. The entries in all later messages follow this snapshot.
+    Install(u64),
+    /// The backend has installed the snapshot, and this is the new store.
+    Installed(Box<Store>),
+    Stop,
+}
+
+pub enum ToBackend {
+    Commit(Arc<Batch>),
+    Defragment,
+    /// Replace the store by the received snapshot of this index.
+    Install(u64),
+    Stop,
+}
+
+/// What the side of a member that serves clients must learn. [`apply::Effect`] explains the variants of the same name.
+pub enum Notice {
+    /// For [`WaitingReads::confirmed`](super::WaitingReads::confirmed).
+    Reads(Confirmed),
+    Leases(Arc<[LeaseChange]>),
+    Publish {
+        view: Arc<View>,
+        changes: Arc<[Change]>,
+    },
+    Membership(Arc<Membership>),
+    Alarms(Vec<AlarmMember>),
+    Auth(Arc<Auth>),
+    LoggedOut(Option<String>),
+    LoggedIn {
+        user: String,
+        prefix: String,
+        index: u64,
+    },
+    NoSpace,
+    V2(v2::News),
+    /// The answers of one step, after everything else that the step has changed.
+    Replies(Vec<Reply>),
+    /// The received snapshot of this index has replaced the store. The notices about the new store follow.
+    Installed(u64),
+}
+
+/// Work that may take long, and runs beside the stages.
+pub enum Job {
+    /// Prepare the next segment of the log. If that fails, the log creates the segment itself, and reports the error
+    /// if it occurs again.
+    Spare(Spare),
+    Hash(HashJob),
+    /// Remove a refused snapshot. Consensus must not wait for the disk, and the backend may be waiting for the space
+    /// that the snapshot takes.
+    Remove(Refused),
+}
+
+impl From<Input> for ToConsensus {
+    fn from(input: Input) -> ToConsensus {
+        ToConsensus::Input(input)
+    }
+}
