@@ -50,14 +50,14 @@ impl Keeping {
     /// Makes the next step due if the member has become leader or lost the leadership, or if the time has come to
     /// revoke or checkpoint a lease. Must be called at regular intervals.
     pub fn beat(&mut self, now: Instant, status: &Status) {
-        let is_news =
-            self.keeper.leads() != (status.role == lockstep_core::member::raft::Role::Leader).then_some(status.term);
+        self.keeper.observe(now, status);
+        let is_news = self.keeper.leads() != self.led;
         self.is_due |= is_news || self.keeper.wake_at(now).is_some_and(|at| at <= now);
     }
 
     /// Does one step of the keeper's thread. The caller must carry out the returned effects.
     pub fn work(&mut self, now: Instant, status: &Status) -> Vec<Effect> {
-        self.keeper.role(now, status.term, status.role);
+        self.keeper.observe(now, status);
         let mut effects = Vec::new();
         for term in std::mem::take(&mut self.confirmed) {
             effects.extend(self.keeper.confirmed(now, term));

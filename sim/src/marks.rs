@@ -153,6 +153,18 @@ pub const OTHERS: &[&str] = &[
     "received snapshot could not be taken",
     "snapshot came that was of no use",
     "report of the old store came during an installation",
+    // Stalls.
+    "heartbeat answered before a slow write",
+    "leader yielded because it had stalled",
+    "leader yielded because it committed nothing",
+    "stalled leader stayed because the others were no better",
+    "stalled member left an election to the others",
+    "leadership transferred to a preferred member",
+    "member was behind its leader",
+    "stall blocked all writes at a member",
+    "message dropped because the backlog was full",
+    "proposal waited because the backlog was full",
+    "leases stood still during a stall",
     // The driver.
     "old entries could not be read for a follower",
     "idle store defragmented in large steps",

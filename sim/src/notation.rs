@@ -22,11 +22,14 @@ pub fn message(m: &Message) -> String {
     let mut out = format!("{:x}->{:x} {} Term:{}", m.from(), m.to(), m.r#type().as_str_name(), m.term());
     if carries_log_position(m.r#type()) {
         push(&mut out, format_args!(" Log:{}/{}", m.log_term(), m.index()));
-    } else if m.index() != 0 {
+    } else if m.index() != 0 && m.r#type() != MessageType::MsgHeartbeat {
         push(&mut out, format_args!(" Index:{}", m.index()));
     }
     if m.reject() {
         push(&mut out, format_args!(" Rejected (Hint: {})", m.reject_hint()));
+    }
+    if m.r#type() == MessageType::MsgHeartbeatResp && m.reject_hint() != 0 {
+        out.push_str(" Slow");
     }
     if m.commit() != 0 {
         push(&mut out, format_args!(" Commit:{}", m.commit()));

@@ -13,7 +13,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use lockstep_core::member::membership::{ChangeContext, Member};
-use lockstep_core::member::raft::{Input, Role};
+use lockstep_core::member::raft::{Input, Role, Yielded};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{RangeOptions, Read};
 use lockstep_core::ports::clock::Instant;
@@ -29,6 +29,8 @@ use rand_core::SeedableRng;
 use crate::disk::{Loss, MemDisk, chance};
 use crate::member::{Event, Setup, SimMember};
 use crate::notation;
+
+mod stalls;
 
 const TICK_MS: u64 = 100;
 const REQUEST_TIMEOUT_MS: u64 = 7_000;
@@ -88,6 +90,9 @@ apply ID [COUNT]               apply COUNT batches of committed entries (all by 
 seal ID, backend ID, commit ID close a batch of the store; commit it to redb; both
 compact-step ID                one step of the current compaction
 stabilize [ID ...]             deliver, append, fsync and apply until nothing is left to do (the store does not commit)
+run TICKS [STALL ...]          ticks of all clocks, with all work and commits; prints only what concerns the leadership
+                               and clients. A STALL is log:ID, store:ID, apply:ID, or appends:ID (its entries are lost)
+priority ID N                  the leader priority of a member that is down
 put ID K V, delete ID K, cas ID K OLD NEW, compact ID REV; the value x*9 is nine x
 read ID K, get ID K            a linearizable read; a serializable read
 transfer FROM TO               transfer leadership
@@ -201,6 +206,16 @@ quiet COMMAND                  without output";
                 }
                 events
             }),
+            ("run", [ticks, stalled @ ..]) => self.run_for(number(ticks)?, stalled),
+            ("priority", [id, priority]) => {
+                let id = self.id(id)?;
+                let slot = self.down(id)?;
+                let setup = Setup { priority: number(priority)?, ..slot.member.setup().clone() };
+                let disk = slot.member.disk().clone();
+                slot.member = SimMember::new(id, setup);
+                slot.member.replace_disk(disk);
+                Ok(())
+            }
             ("stabilize", ids) => {
                 let ids = ids.iter().map(|id| self.id(id)).collect::<Result<Vec<u64>>>()?;
                 self.stabilize(&ids)
@@ -318,6 +333,7 @@ quiet COMMAND                  without output";
     /// * `slack`, `slackbytes`: how many entries, and how many bytes, the log keeps below the store's durable
     ///   index;
     /// * `catchup`: how many entries the log keeps in addition to `slack`, for followers that respond;
+    /// * `backlog`: how many bytes of entries may wait for the store;
     /// * `segment`: the size of a log segment, in bytes;
     /// * `seed`: the seed of the election timeouts.
     fn cluster(&mut self, members: u64, options: &[&str]) -> Result<()> {
@@ -334,6 +350,7 @@ quiet COMMAND                  without output";
                 "slack" => setup.raft.log_slack_entries = value,
                 "catchup" => setup.raft.log_catch_up_entries = value,
                 "slackbytes" => setup.log_slack_bytes = Some(value),
+                "backlog" => setup.backlog_bytes = Some(value),
                 "segment" => setup.segment_bytes = value,
                 "seed" => setup.raft.dice = Arc::new(SeededDice::new(value)),
                 _ => return Err(format!("there is no option {name}")),
@@ -484,6 +501,7 @@ quiet COMMAND                  without output";
                     format!("{id:x} Snapshot of {sender:x} {}", if ok { "taken" } else { "refused" })
                 }
                 Event::Installed(index) => format!("{id:x} Installed:{index}"),
+                Event::Yielded(Yielded { to, reason }) => format!("{id:x} Yields to {to:x}: {reason}"),
                 Event::Died(reason) => {
                     self.links.retain(|(_, to), _| *to != id);
                     format!("{id:x} Died: {reason}")

@@ -102,6 +102,7 @@ scripts! {
     memory
     pipeline
     pre_vote
+    priority
     proposal_leader_lost
     proposal_of_old_process
     proposal_twice
@@ -130,6 +131,10 @@ scripts! {
     snapshot_again
     snapshot_overtaken
     single_voter
+    stalled_all
+    stalled_appends
+    stalled_backlog
+    stalled_leader
     transfer
     vote_durable
     wiped

@@ -19,7 +19,7 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease;
 use lockstep_core::member::membership::{Member, Membership};
 use lockstep_core::member::nonce::Nonce;
-use lockstep_core::member::raft::{Fetch, Input, Persist, Proposal, ReadRequest, Status};
+use lockstep_core::member::raft::{Fetch, Input, Persist, Proposal, ReadRequest, Standing, Status, Yielded};
 use lockstep_core::member::v2::Notice;
 use lockstep_core::member::watch;
 use lockstep_core::mvcc::read::Read;
@@ -49,6 +49,10 @@ pub struct Setup {
     pub raft: boot::RaftConfig,
     /// How many bytes of the log are kept for slow followers; `None`: as many as in production.
     pub log_slack_bytes: Option<u64>,
+    /// How many bytes of entries may wait for the store; `None`: as many as in production.
+    pub backlog_bytes: Option<u64>,
+    /// `--leader-priority`.
+    pub priority: u64,
     pub segment_bytes: u64,
     pub store_cache_bytes: usize,
     /// The number of bytes that one step of a defragmentation copies.
@@ -79,6 +83,8 @@ impl Default for Setup {
                 dice: Arc::new(SeededDice::new(1)),
             },
             log_slack_bytes: None,
+            backlog_bytes: None,
+            priority: 0,
             segment_bytes: 1 << 16,
             store_cache_bytes: 1 << 20,
             copy_step_bytes: 4 << 10,
@@ -188,6 +194,8 @@ pub enum Event {
     },
     /// A received snapshot has replaced the store.
     Installed(u64),
+    /// This leader gives up its leadership.
+    Yielded(Yielded),
     /// The process has stopped itself, for this reason.
     Died(String),
 }
@@ -310,6 +318,10 @@ impl SimMember {
         if let Some(bytes) = self.setup.log_slack_bytes {
             booted.consensus.set_log_slack_bytes(bytes);
         }
+        if let Some(bytes) = self.setup.backlog_bytes {
+            booted.consensus.set_backlog_bytes(bytes);
+        }
+        booted.consensus.set_priority(self.setup.priority);
         booted.consensus.set_nonce(self.setup.nonce);
         booted.applier.set_quota(self.setup.quota_bytes);
         let epoch = booted.epoch;
@@ -390,7 +402,7 @@ impl SimMember {
         let process = self.process.as_mut()?;
         let id = process.next_id(self.id);
         request.header.get_or_insert_default().id = id;
-        if let Err(error) = driver::admission::check(&process.status()) {
+        if let Err(error) = driver::admission::check(&process.status(), process.consensus.consensus().standing()) {
             self.events.push(Event::Reply { request: id, result: Err(error) });
             return Some(id);
         }
@@ -422,6 +434,10 @@ impl SimMember {
 
     pub fn status(&self) -> Option<Status> {
         self.process.as_ref().map(Process::status)
+    }
+
+    pub fn standing(&self) -> Option<Standing> {
+        self.process.as_ref().map(|process| process.consensus.consensus().standing())
     }
 
     /// The active alarms in the state that this member has applied.

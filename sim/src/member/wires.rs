@@ -125,6 +125,7 @@ impl Process {
                 let data = request.encode_to_vec().into();
                 self.input(Input::Propose(Proposal { data, expires: Instant(now.0 + ALARM_PATIENCE_MS), term: None }));
             }
+            Notice::Yielded(yielded) => events.push(Event::Yielded(yielded)),
             Notice::Installed(index) => {
                 self.log_durable = None;
                 events.push(Event::Installed(index));

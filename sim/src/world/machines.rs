@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_core::member::boot::RaftConfig;
 use lockstep_core::member::nonce::Nonce;
-use lockstep_core::member::raft::{Input, Role, Status};
+use lockstep_core::member::raft::{Input, Role, Status, Yielded};
 use lockstep_core::member::{lease, watch};
 use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::mvcc::{Row, View};
@@ -120,6 +120,8 @@ impl Machine {
             },
             // This is less than in production, because simulated logs are short.
             log_slack_bytes: Some(8 * knobs.segment_bytes),
+            backlog_bytes: None,
+            priority: 0,
             segment_bytes: knobs.segment_bytes,
             store_cache_bytes: knobs.store_cache_bytes as usize,
             copy_step_bytes: 4 << 10,
@@ -670,6 +672,7 @@ impl World {
                     self.machine(id).stored = index;
                     self.trace.line(now_us, format_args!("{id:x} StoreDurable:{index}"));
                 }
+                Event::Yielded(Yielded { to, reason }) => self.say(&format!("{id:x} yields to {to:x}: {reason}")),
                 Event::Died(reason) => {
                     let machine = self.machine(id);
                     if !machine.member.disk().crashed() {

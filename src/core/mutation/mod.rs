@@ -118,11 +118,12 @@ mod groups;
 mod leases;
 mod requests;
 mod restarts;
+mod stalls;
 mod users;
 mod v2;
 mod watches;
 
-collect! { [durability restarts consensus requests watches users v2 leases] [] }
+collect! { [durability restarts consensus requests watches users v2 leases stalls] [] }
 
 impl Mutation {
     /// The id of the mutation on the command line and in scenarios, such as `ack-before-fsync`.

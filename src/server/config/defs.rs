@@ -138,6 +138,7 @@ pub const SECTIONS: &[Section] = &[
         flag("pre-vote", Bool, "true", Works, "Hold a pre-vote before an election, so that a member that rejoins does not disrupt the leader."),
         flag("max-learners", Int, "1", Works, "Maximum number of learners in the cluster."),
         flag("auto-promote-learners", Bool, "false", Works, "Lockstep only: the leader promotes a learner automatically once it has caught up."),
+        flag("leader-priority", Uint, "0", Works, "Lockstep only: the leadership moves to the member with the highest priority that is healthy and has caught up."),
         flag("auto-compaction-retention", Text, "0", Works, "History to keep: a duration (a plain number means hours) or a number of revisions (0: keep all)."),
         flag("auto-compaction-mode", Text, "periodic", Works, "How to read --auto-compaction-retention: 'periodic' (duration) or 'revision'."),
         flag("downgrade-check-time", Duration, "5s", Works, "Time between checks whether a downgrade is over (0: never)."),

@@ -195,7 +195,7 @@ async fn keep(node: Arc<Node>) {
             let mut keeper = node.leases.keeper.lock();
             let now = node.now();
             keeper.use_checkpoints(!may_have_etcd);
-            keeper.role(now, status.term, status.role);
+            keeper.observe(now, &status);
             let effects = keeper.work(now);
             // A renewal may have told the keeper of a new term while this thread slept. So compare with the previous
             // iteration, and not with the state before `role`.

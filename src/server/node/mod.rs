@@ -41,7 +41,7 @@ use lockstep_core::member::driver::{self, Confirmed, WaitingReads};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease::Change as LeaseChange;
 use lockstep_core::member::membership::{Member, Membership};
-use lockstep_core::member::raft::{Input, Proposal, ReadRequest, Status};
+use lockstep_core::member::raft::{Input, Lag, Proposal, ReadRequest, Standing, Status};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::{Clock, Instant};
@@ -107,6 +107,7 @@ pub struct Node {
     progress: RwLock<Vec<(u64, u64)>>,
     /// The leader's id, or 0 while there is no leader.
     leader: watch::Sender<u64>,
+    standing: RwLock<Standing>,
     stopping: watch::Sender<bool>,
     /// Whether a peer has reported that this member was removed from the cluster.
     removal_reported: watch::Sender<bool>,
@@ -208,6 +209,7 @@ impl Node {
             v2: V2::default(),
             membership: watch::Sender::new(parts.membership),
             leader: watch::Sender::new(parts.status.leader),
+            standing: RwLock::default(),
             stopping: watch::Sender::new(false),
             removal_reported: watch::Sender::new(false),
             is_serving: watch::Sender::new(true),
@@ -230,7 +232,6 @@ impl Node {
     /// it. This is not a part of the future that waits for the result: a request takes more than a kilobyte before it
     /// is encoded, and a future is copied several times.
     pub fn encode(&self, caller: &Caller, mut request: InternalRaftRequest) -> Result<Encoded, EtcdError> {
-        driver::admission::check(&self.status())?;
         let (op, began) = (Op::of(&request), std::time::Instant::now());
         let span = spans::proposal(&request);
         let id = self.next_id();
@@ -240,6 +241,7 @@ impl Node {
             return Err(EtcdError::RequestTooLarge);
         }
         self.check_writable()?;
+        driver::admission::check(&self.status(), self.standing())?;
         let compaction = request.compaction.filter(|compaction| compaction.physical);
         Ok(Encoded { id, data, op, began, span, waits_for: compaction.map(|compaction| compaction.revision) })
     }
@@ -390,6 +392,15 @@ impl Node {
     pub fn status(&self) -> Status {
         let status = *self.status.read();
         status.with_applied(self.published.view.read().applied_index())
+    }
+
+    pub(crate) fn standing(&self) -> Standing {
+        *self.standing.read()
+    }
+
+    /// Why this member does not keep up with its leader or its clients.
+    pub fn lag(&self) -> Option<Lag> {
+        self.standing().lag
     }
 
     pub fn raised_alarms(&self) -> Arc<[AlarmMember]> {
@@ -586,6 +597,15 @@ impl Node {
                 METRICS.leader_changes.inc();
             }
             self.leader.send_replace(status.leader);
+        }
+    }
+
+    pub(crate) fn set_standing(&self, standing: Standing) {
+        let former = std::mem::replace(&mut *self.standing.write(), standing);
+        match standing.lag {
+            lag if lag == former.lag => {}
+            Some(lag) => tracing::warn!(reason = %lag, "this member does not keep up"),
+            None => tracing::info!("this member keeps up again"),
         }
     }
 

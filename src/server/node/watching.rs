@@ -290,12 +290,11 @@ impl Watching {
             state.step(self, now, Input::Published { view: node.local_view(), changes: Arc::default() });
         }
         state.step(self, now, Input::Tick);
-        if node.status().leader != 0 {
-            state.leaderless_since = None;
-            return;
-        }
-        let since = *state.leaderless_since.get_or_insert(now);
-        if now.saturating_since(since) >= self.leaderless_ms {
+        state.leaderless_since = (node.status().leader == 0).then(|| state.leaderless_since.unwrap_or(now));
+        let is_leaderless =
+            state.leaderless_since.is_some_and(|since| now.saturating_since(since) >= self.leaderless_ms);
+        // A client that requires a leader must not miss changes in silence.
+        if is_leaderless || node.standing().is_behind {
             for outbox in state.outboxes.values_mut().filter(|outbox| outbox.wants_leader) {
                 outbox.end(EtcdError::NoLeader);
             }

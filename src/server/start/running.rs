@@ -38,9 +38,6 @@ use crate::telemetry::log::FATAL;
 
 /// Time limit for stopping the member's threads at shutdown.
 const STOP_LIMIT: Duration = Duration::from_millis(1_800);
-/// A leader whose disk has been full for this long transfers its leadership. The disk is also checked at this
-/// interval.
-const STEP_ASIDE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for the leadership transfer at shutdown.
 const TRANSFER_LIMIT: Duration = Duration::from_millis(1_000);
 /// The request timeout is this time plus two election timeouts, as in etcd.
@@ -80,6 +77,7 @@ impl Running {
         let Shell { workers, connections, mailbox, inbox, clock } = shell;
         let nonce = Nonce(random_seed());
         booted.consensus.set_nonce(nonce);
+        booted.consensus.set_priority(config.leader_priority);
         space::log_quota(config.quota_backend_bytes);
         booted.applier.set_quota(space::quota(config.quota_backend_bytes));
         booted.applier.set_max_learners(Some(config.max_learners));
@@ -194,7 +192,6 @@ impl Running {
         tokio::spawn(quota::look_after(node.clone(), config.quota_auto_heal));
         tokio::spawn(v2_expiry::run(node.clone()));
         tokio::spawn(releases::look_after(node.clone()));
-        tokio::spawn(step_aside(node.clone(), self.transport.clone()));
         let ticks = (config.election_ms / config.heartbeat_ms, config.initial_election_tick_advance);
         let tick = Duration::from_millis(config.heartbeat_ms);
         tokio::spawn(first_election::advance(node.clone(), self.transport.clone(), tick, ticks.0, ticks.1));
@@ -253,25 +250,6 @@ fn transferee(node: &Node, transport: &peer::Transport) -> Option<u64> {
     let membership = node.membership();
     let voters = membership.members().filter(|m| m.id != node.member_id && !m.is_learner);
     voters.filter_map(|m| Some((transport.active_since(m.id)?, m.id))).min().map(|(_, id)| id)
-}
-
-/// Transfers leadership to another member while this one cannot write because its disk is full.
-async fn step_aside(node: Arc<Node>, transport: peer::Transport) {
-    let mut stopping = node.watch_stopping();
-    loop {
-        tokio::select! {
-            _ = tokio::time::sleep(STEP_ASIDE_INTERVAL) => {}
-            _ = stopping.changed() => return,
-        }
-        let lacks = node.disk_space.lacking().is_some_and(|(lasting, _)| lasting >= STEP_ASIDE_INTERVAL);
-        if lacks
-            && node.status().leader == node.member_id
-            && let Some(to) = transferee(&node, &transport)
-        {
-            info!("transferee-member-id" = %hex(to), "disk full on the leader: leadership transfer starting");
-            node.mailbox.consensus(Input::Transfer(to));
-        }
-    }
 }
 
 fn watch_setup(config: &Config, booted: &Booted) -> watching::Setup {

@@ -3,11 +3,17 @@
 
 use std::sync::Arc;
 
-use super::{Job, Notice, Output, Snapshots, ToApply, ToBackend};
+use super::{Job, Notice, Output, Snapshots, ToApply, ToBackend, ToConsensus};
 use crate::member::apply::{Applier, Effect, Input, Timing};
-use crate::member::raft;
+use crate::member::raft::Input as Report;
 use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{HashKv, Pass, Store, View};
+
+/// Entries of this size are committed without waiting for the interval, which operators can make long. It is well below
+/// the backlog at which consensus holds entries back.
+const BATCH_BYTES: usize = 16 << 20;
+/// What an entry costs in memory beside its data.
+const ENTRY_BYTES: usize = 128;
 
 pub struct ApplyStage {
     applier: Applier,
@@ -19,6 +25,8 @@ pub struct ApplyStage {
     compacts: bool,
     /// The pass of the last [`HashJob`], and whether that job has ended.
     hashing: Option<(Pass, bool)>,
+    /// The size of the entries since the last commit began.
+    batch_bytes: usize,
     is_stopped: bool,
 }
 
@@ -39,8 +47,15 @@ impl HashJob {
 impl ApplyStage {
     pub(super) fn start(mut applier: Applier, snapshots: Arc<Snapshots>, out: &mut Vec<Output>) -> ApplyStage {
         let effects = applier.start();
-        let mut stage =
-            ApplyStage { applier, snapshots, parked: None, compacts: false, hashing: None, is_stopped: false };
+        let mut stage = ApplyStage {
+            applier,
+            snapshots,
+            parked: None,
+            compacts: false,
+            hashing: None,
+            batch_bytes: 0,
+            is_stopped: false,
+        };
         stage.address(effects, out);
         stage
     }
@@ -128,11 +143,20 @@ impl ApplyStage {
         }
     }
 
-    fn apply(&mut self, inputs: Vec<Input>, timing: &mut impl Timing, out: &mut Vec<Output>) {
-        if !inputs.is_empty() {
-            let effects = self.applier.step_timed(inputs, timing);
-            self.address(effects, out);
+    fn apply(&mut self, mut inputs: Vec<Input>, timing: &mut impl Timing, out: &mut Vec<Output>) {
+        if inputs.is_empty() {
+            return;
         }
+        for input in &inputs {
+            if let Input::Entries(entries) = input {
+                self.batch_bytes += entries.iter().map(|entry| entry.data().len() + ENTRY_BYTES).sum::<usize>();
+            }
+        }
+        if self.batch_bytes >= BATCH_BYTES {
+            self.sort(Input::Commit, &mut inputs);
+        }
+        let effects = self.applier.step_timed(inputs, timing);
+        self.address(effects, out);
     }
 
     fn replace(&mut self, store: Store, out: &mut Vec<Output>) -> Result<(), StoreError> {
@@ -158,7 +182,7 @@ impl ApplyStage {
     }
 
     fn address(&mut self, effects: Vec<Effect>, out: &mut Vec<Output>) {
-        let to_consensus = |input: raft::Input| Output::Consensus(input.into());
+        let to_consensus = |input: Report| Output::Consensus(input.into());
         let changes_members = effects.iter().any(|effect| matches!(effect, Effect::ConfChange(_)));
         let mut replies = Vec::new();
         for effect in effects {
@@ -174,17 +198,21 @@ impl ApplyStage {
                 }
                 // Only a change of members can wait in consensus until the one before it is applied. Otherwise, a
                 // wake-up would only delay the answers.
-                Effect::Applied { index, .. } if changes_members => to_consensus(raft::Input::Applied(index)),
-                Effect::Applied { index, .. } => Output::ConsensusLater(raft::Input::Applied(index).into()),
-                Effect::ConfChange(change) => to_consensus(raft::Input::ConfChange(change)),
-                Effect::Removed(ids) => to_consensus(raft::Input::Removed(ids)),
-                Effect::ObsoleteLog(index) => to_consensus(raft::Input::ObsoleteLog(index)),
-                Effect::StoreDurable(index) => to_consensus(raft::Input::StoreDurable(index)),
+                Effect::Applied { index, .. } if changes_members => to_consensus(Report::Applied(index)),
+                Effect::Applied { index, .. } => Output::ConsensusLater(Report::Applied(index).into()),
+                Effect::ConfChange(change) => to_consensus(Report::ConfChange(change)),
+                Effect::Removed(ids) => to_consensus(Report::Removed(ids)),
+                Effect::ObsoleteLog(index) => to_consensus(Report::ObsoleteLog(index)),
+                Effect::StoreDurable(index) => to_consensus(Report::StoreDurable(index)),
                 Effect::Snapshot { view, meta } => {
                     self.snapshots.keep(Some(view));
-                    to_consensus(raft::Input::Snapshot(meta))
+                    to_consensus(Report::Snapshot(meta))
                 }
-                Effect::Commit(batch) => Output::Backend(ToBackend::Commit(batch)),
+                Effect::Commit(batch) => {
+                    self.batch_bytes = 0;
+                    out.push(Output::ConsensusLater(ToConsensus::StoreCommits));
+                    Output::Backend(ToBackend::Commit(batch))
+                }
                 Effect::Defragment => Output::Backend(ToBackend::Defragment),
                 Effect::Leases(changes) => Output::Clients(Notice::Leases(changes)),
                 Effect::Publish { view, changes } => Output::Clients(Notice::Publish { view, changes }),

@@ -27,9 +27,14 @@ impl ConsensusStage {
     /// Does one step for all these messages.
     pub fn step(&mut self, now: Instant, messages: impl IntoIterator<Item = ToConsensus>, out: &mut Vec<Output>) {
         let mut inputs = Vec::new();
+        let mut store_commits = false;
         for message in messages {
             match message {
-                ToConsensus::Input(input) => inputs.push(input),
+                ToConsensus::StoreCommits => store_commits = true,
+                ToConsensus::Input(input) => {
+                    store_commits &= !matches!(input, Input::StoreDurable(_));
+                    inputs.push(input);
+                }
                 ToConsensus::Inputs(more) if inputs.is_empty() => inputs = more,
                 ToConsensus::Inputs(more) => inputs.extend(more),
                 ToConsensus::Snapshot(Received { index, message, turn }) => {
@@ -41,6 +46,10 @@ impl ConsensusStage {
         for effect in self.consensus.step(now, inputs) {
             out.extend(self.address(effect));
         }
+        if store_commits {
+            self.consensus.store_commits();
+        }
+        out.extend(self.consensus.take_yielded().map(|yielded| Output::Clients(Notice::Yielded(yielded))));
         self.installing.take_if(|(index, _)| *index <= self.consensus.status().applied);
     }
 

@@ -10,7 +10,7 @@ use crate::member::apply::{self, Change, Reply, v2};
 use crate::member::auth::Auth;
 use crate::member::lease::Change as LeaseChange;
 use crate::member::membership::Membership;
-use crate::member::raft::{Fetch, Input, Persist};
+use crate::member::raft::{Fetch, Input, Persist, Yielded};
 use crate::mvcc::{Batch, Pass, Store, View};
 use crate::wal::Spare;
 
@@ -35,6 +35,8 @@ pub enum ToConsensus {
     Input(Input),
     Inputs(Vec<Input>),
     Snapshot(Received),
+    /// The backend has been given a batch to commit.
+    StoreCommits,
 }
 
 pub enum ToLog {
@@ -92,6 +94,8 @@ pub enum Notice {
     Replies(Vec<Reply>),
     /// The received snapshot of this index has replaced the store. The notices about the new store follow.
     Installed(u64),
+    /// This leader gives up its leadership.
+    Yielded(Yielded),
 }
 
 /// Work that may take long, and runs beside the stages.

@@ -9,6 +9,8 @@
 //! plus one election time-out, counted from the start of the new leadership. If a lease has a checkpoint, the
 //! remaining time in the checkpoint replaces the full TTL.
 //!
+//! While the leader cannot answer renewals, the time of all leases stands still ([`Keeper::observe`]).
+//!
 //! These rules make expiry safe:
 //!
 //! * A lease is renewed only with a proof that this member leads: a read-index round that began after the client's
@@ -37,8 +39,9 @@ use std::ops::Bound;
 
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest};
 
+use super::clock::LeaseClock;
 use super::table::Change;
-use crate::member::raft::Role;
+use crate::member::raft::{Role, Status};
 use crate::ports::clock::Instant;
 
 /// The settings of a keeper.
@@ -120,6 +123,8 @@ pub struct Counts {
 #[derive(Debug)]
 pub struct Keeper {
     settings: Settings,
+    /// All times of leases are readings of this clock.
+    clock: LeaseClock,
     leases: BTreeMap<i64, LeaseState>,
     /// How often this member has become leader. The value also identifies the latest leadership.
     leadership_number: u32,
@@ -193,6 +198,7 @@ impl Keeper {
     pub fn new(settings: Settings) -> Keeper {
         Keeper {
             settings,
+            clock: LeaseClock::default(),
             leases: BTreeMap::new(),
             leadership_number: 0,
             leadership: None,
@@ -208,7 +214,9 @@ impl Keeper {
     pub fn changed(&mut self, now: Instant, changes: &[Change]) {
         for change in changes {
             match *change {
-                Change::Granted { id, ttl_s, remaining_s } => self.granted(now, id, ttl_s, remaining_s),
+                Change::Granted { id, ttl_s, remaining_s } => {
+                    self.granted(self.clock.read(now), id, ttl_s, remaining_s)
+                }
                 Change::Revoked { id } => self.revoked(id),
                 Change::Checkpointed { id, remaining_s } => self.checkpointed(id, remaining_s),
             }
@@ -231,7 +239,7 @@ impl Keeper {
             self.leadership_number += 1;
             self.leadership = Some(Leadership {
                 term,
-                since_ms: now.0,
+                since_ms: self.clock.read(now).0,
                 settled: false,
                 unscanned_from: (!self.leases.is_empty()).then_some(Bound::Unbounded),
                 queue: BTreeSet::new(),
@@ -242,6 +250,20 @@ impl Keeper {
                 confirming_until_ms: None,
             });
         }
+    }
+
+    /// Tells the keeper this member's status, which includes its role. Must be called several times in each election
+    /// time-out. A renewal waits until the leader has committed an entry of its term, and applied all that it has
+    /// committed. If it gets no further with that for half an election time-out, no lease ages until it does.
+    pub fn observe(&mut self, now: Instant, status: &Status) {
+        self.role(now, status.term, status.role);
+        let waits = |leadership: &Leadership| !leadership.settled || status.applied < status.commit;
+        self.clock.observe(
+            now,
+            self.leadership.as_ref().is_some_and(waits),
+            status.applied,
+            self.settings.extend_ms / 2,
+        );
     }
 
     /// Tells the keeper whether every member resets checkpoints when it leads, as Lockstep does.
@@ -267,6 +289,7 @@ impl Keeper {
         if !self.set_expiry(id) {
             return Renewal::NotFound;
         }
+        let now = self.clock.read(now);
         let lease = self.leases.get_mut(&id).expect("it was just found");
         let leadership = self.leadership.as_mut().expect("the proof holds");
         if lease.stage == Stage::Expired || lease.expires_ms <= now.0 {
@@ -300,7 +323,7 @@ impl Keeper {
         let lease = &self.leases[&id];
         // Subtract 1 ms, because a part of the current millisecond has passed. So for a lease that was just granted,
         // the result is one second less than its TTL, as in etcd.
-        let left_ms = lease.expires_ms as i64 - now.0 as i64 - 1;
+        let left_ms = lease.expires_ms as i64 - self.clock.read(now).0 as i64 - 1;
         TimeToLive::Left { ttl_s: left_ms / 1000, granted_ttl_s: lease.ttl_s }
     }
 
@@ -349,7 +372,7 @@ impl Keeper {
         let mut to_scan = left.div_ceil(2);
         left -= to_scan;
         self.scan(&mut to_scan);
-        self.check_due(now, left + to_scan);
+        self.check_due(self.clock.read(now), left + to_scan);
 
         let leadership = self.leadership.as_mut().expect("checked");
         let mut effects = Vec::new();
@@ -432,7 +455,7 @@ impl Keeper {
             Some(until) => Some(until),
             None => (!leadership.settled || waits_to_revoke).then_some(now.0),
         };
-        let next_check = leadership.queue.first().map(|key| key.0);
+        let next_check = leadership.queue.first().and_then(|key| self.clock.when(key.0));
         confirm.into_iter().chain(next_check).min().map(Instant)
     }
 

@@ -7,6 +7,7 @@
 //! keeper tracks when each lease expires, answers renewals, and proposes to revoke expired leases. Only the leader
 //! decides that a lease has expired, and the lease is removed only when the entry that revokes it is applied.
 
+mod clock;
 mod keeper;
 mod table;
 

@@ -1,5 +1,5 @@
-//! What a leader records about its followers in addition to raft-rs: when each follower last responded, and which
-//! part of the log it still needs.
+//! What a leader records about its followers in addition to raft-rs: when each follower last responded, what it
+//! reported, and which part of the log it still needs.
 //!
 //! raft-rs records which followers were active, but clears this record at every quorum check. So it does not know
 //! when a follower last responded.
@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use raft::{ProgressState, Raft, StateRole};
 
 use super::log::Log;
+use super::report::Report;
 use crate::ports::clock::Instant;
 
 /// How long the log after a snapshot is kept for a follower that has received the snapshot and does not catch up.
@@ -34,6 +35,14 @@ struct Follower {
     /// Set when the follower has received a snapshot: the log after this index is kept for the follower until this
     /// time.
     after_snapshot: Option<(u64, Instant)>,
+    /// The follower's last report, and its tick.
+    report: Option<(Report, u64)>,
+}
+
+impl Follower {
+    fn new(ticks: u64) -> Follower {
+        Follower { last_response: ticks, after_snapshot: None, report: None }
+    }
 }
 
 impl Followers {
@@ -48,8 +57,7 @@ impl Followers {
         let prs = raft.prs();
         self.known.retain(|id, _| prs.get(*id).is_some());
         for (id, progress) in prs.iter() {
-            let follower =
-                self.known.entry(*id).or_insert(Follower { last_response: self.ticks, after_snapshot: None });
+            let follower = self.known.entry(*id).or_insert(Follower::new(self.ticks));
             let is_catching_up = |(_, until): &(u64, Instant)| progress.matched < catch_up_floor && now < *until;
             follower.after_snapshot = follower.after_snapshot.filter(is_catching_up);
         }
@@ -58,7 +66,20 @@ impl Followers {
     /// Records that a follower has responded to this leader.
     pub(super) fn responded(&mut self, id: u64) {
         let ticks = self.ticks;
-        self.known.entry(id).or_insert(Follower { last_response: ticks, after_snapshot: None }).last_response = ticks;
+        self.known.entry(id).or_insert(Follower::new(ticks)).last_response = ticks;
+    }
+
+    /// Records the report in a response that [`Followers::responded`] has seen.
+    pub(super) fn reported(&mut self, id: u64, report: Report) {
+        if let Some(follower) = self.known.get_mut(&id) {
+            follower.report = Some((report, self.ticks));
+        }
+    }
+
+    /// The followers that have reported within the last `ticks`, and their reports.
+    pub(super) fn reports(&self, ticks: u64) -> impl Iterator<Item = (u64, Report)> {
+        let recent = move |follower: &Follower| follower.report.filter(|(_, at)| self.ticks - at <= ticks);
+        self.known.iter().filter_map(move |(id, follower)| Some((*id, recent(follower)?.0)))
     }
 
     /// Records that a follower has received a snapshot and needs the log after this snapshot next.

@@ -26,6 +26,8 @@
 //!   memory are fetched from the write-ahead log, asynchronously ([`log`]).
 //! * raft-rs returns committed entries, and a follower's forwarded requests, only after this member's fsync. So that a
 //!   slow disk does not delay clients, both are passed on before that ([`consensus`]).
+//! * raft-rs keeps a leader that sends heartbeats and does nothing else, and it queues entries and messages for a disk
+//!   without a limit. So a stalled leader yields, and the backlog of the disk is bounded ([`consensus`], [`pace`]).
 //! * raft-rs panics if it campaigns while a snapshot is being installed. So the member does not campaign during
 //!   that time ([`consensus`]).
 //! * raft-rs asks for a snapshot again with every response of a follower that needs one, even if the last transfer
@@ -37,15 +39,18 @@ mod consensus;
 mod followers;
 mod inbound;
 mod log;
+mod pace;
 mod prepared;
 mod reads;
+mod report;
 mod sizes;
 mod stamp;
 mod translate;
 mod wrong;
 
 pub use consensus::{
-    Config, Consensus, Effect, Input, Persist, Proposal, ReadRequest, Recovered, Role, SnapshotMeta, Status,
+    Config, Consensus, Effect, Input, Lag, Persist, Proposal, ReadRequest, Reason, Recovered, Role, SnapshotMeta,
+    Standing, Status, Yielded,
 };
 pub use log::Fetch;
 pub use stamp::Stamp;

@@ -103,7 +103,7 @@ impl Machine {
     fn step(&mut self, tick: Option<Input>) {
         let node = &self.wires.node;
         self.waiting.extend(tick.map(ToConsensus::Input));
-        // The node learns the replication progress of all members at every tick and after every membership change.
+        // The node learns its standing and the progress of all members at every tick and after every membership change.
         let shows_progress = |message| matches!(message, &ToConsensus::Input(Input::Tick | Input::ConfChange(_)));
         let shows_progress = self.waiting.iter().any(shows_progress);
         self.stage.step(node.now(), self.waiting.drain(..), &mut self.out);
@@ -112,6 +112,7 @@ impl Machine {
         node.set_status(consensus.status());
         if shows_progress {
             node.set_progress(consensus.progress());
+            node.set_standing(consensus.standing());
         }
     }
 }

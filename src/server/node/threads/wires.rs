@@ -4,6 +4,7 @@ use std::sync::{Arc, mpsc};
 
 use lockstep_core::member::apply::Input;
 use lockstep_core::member::driver::{Job, Notice, Output, Refused, ToApply, ToBackend, ToLog};
+use lockstep_core::member::raft::Yielded;
 use lockstep_core::ports::network::Network;
 use lockstep_core::wal::Spare;
 use lockstep_host::os::queue::Sender;
@@ -71,6 +72,9 @@ impl Wires {
             Notice::NoSpace => node.ask_for_alarm(),
             Notice::V2(news) => node.v2_changed(news),
             Notice::Replies(replies) => node.replies(replies),
+            Notice::Yielded(Yielded { to, reason }) => {
+                warn!("transferee-member-id" = %format_args!("{to:x}"), %reason, "giving up the leadership");
+            }
             Notice::Installed(index) => {
                 METRICS.snapshot_applying.set(0);
                 tracing::info!("applied-index" = index, "applied snapshot of the leader");

@@ -39,6 +39,10 @@ impl Early {
         Early { durable: index, passed: index, bytes: 0 }
     }
 
+    pub(super) fn passed(&self) -> u64 {
+        self.passed
+    }
+
     fn is_ahead(&self) -> bool {
         self.passed > self.durable
     }

@@ -8,212 +8,48 @@
 //! Persists are numbered and completed in order, and many may be in flight. `RawNode::advance` and `advance_append`
 //! are never called, because they would mark every persist in flight as durable.
 
+mod backlog;
 mod early;
 mod forwarded;
+mod handover;
+mod interface;
 mod pair;
 mod release;
+mod standing;
 mod status;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
-use bytes::Bytes;
 use lockstep_proto::raftpb;
 use raft::eraftpb::{self, MessageType};
-use raft::{RawNode, ReadOnlyOption, StateRole};
+use raft::{INVALID_ID, RawNode, ReadOnlyOption, ReadState, StateRole};
 
 use self::early::Early;
+use self::handover::Handover;
+pub use self::handover::{Reason, Yielded};
+pub use self::interface::{Config, Effect, Input, Persist, Proposal, Recovered, SnapshotMeta};
+use self::standing::Chase;
+pub use self::standing::{Lag, Standing};
 pub use self::status::{Role, Status};
 use super::changes::Changes;
 use super::followers::Followers;
 use super::inbound;
-use super::log::{Fetch, Log};
+use super::log::Log;
+use super::pace::{Limits, Paces};
 pub use super::reads::ReadRequest;
 use super::reads::Reads;
+use super::report::Report;
 use super::stamp::{AcceptedStamps, Stamp};
 use super::translate as tr;
 use super::wrong;
 use crate::member::nonce::Nonce;
 use crate::ports::clock::Instant;
-use crate::ports::dice::Dice;
-use crate::wal::{self, SnapshotMark, Wal};
-
-/// Settings that are fixed for the lifetime of the process.
-#[derive(Clone, Debug)]
-pub struct Config {
-    pub id: u64,
-    /// The minimal election time-out. The actual time-out is random, from `[election_ticks, 2 * election_ticks)`.
-    pub election_ticks: usize,
-    pub heartbeat_ticks: usize,
-    pub pre_vote: bool,
-    pub check_quorum: bool,
-    /// How many bytes of applied entries are kept in memory for followers. Entries that are not applied yet are
-    /// always kept.
-    pub log_cache_bytes: u64,
-    /// How many entries the log keeps below the store's durable index, for followers that lag a little.
-    pub log_slack_entries: u64,
-    /// How many entries the log keeps beyond `log_slack_entries` for followers that respond, so that they can catch up
-    /// from the log. A follower that does not respond, or lags further, is sent a snapshot.
-    pub log_catch_up_entries: u64,
-    /// The boot epoch. It must be durable, and greater than in all earlier boots of this member.
-    pub epoch: u64,
-    /// Source of the random election time-outs.
-    pub dice: Arc<dyn Dice>,
-}
-
-/// The state that boot read from disk.
-#[derive(Clone, Debug, Default)]
-pub struct Recovered {
-    pub hard_state: raftpb::HardState,
-    /// The voters and learners as of `applied`.
-    pub conf_state: raftpb::ConfState,
-    /// The store's durable consistent index.
-    pub applied: u64,
-    /// Index and term of the last released entry: consensus reads only later entries from the write-ahead log.
-    pub truncated: (u64, u64),
-    /// The first index and the term of each run of consecutive entries with the same term in the write-ahead log.
-    pub term_runs: Vec<(u64, u64)>,
-    pub last_index: u64,
-    /// The newest entries, including at least all entries above `applied`.
-    pub entries: Vec<raftpb::Entry>,
-    /// Removed members, as of `applied`.
-    pub removed: Vec<u64>,
-}
-
-/// A request to append an entry to the log. The result is known when the entry is applied. A lost proposal has no
-/// result.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Proposal {
-    /// A marshalled `InternalRaftRequest`, or `ConfChange`.
-    pub data: Bytes,
-    /// If the proposal is still queued at this time, it is dropped: no client waits for the result any more.
-    pub expires: Instant,
-    /// If set, the proposal is appended only while this member leads this term. If it does not lead this term, the
-    /// proposal is dropped, and not forwarded.
-    pub term: Option<u64>,
-}
-
-/// Inputs of the consensus machine.
-#[derive(Clone, Debug)]
-pub enum Input {
-    /// One tick has passed. In a server, a tick is the heartbeat interval.
-    Tick,
-    Message(Box<raftpb::Message>),
-    Propose(Proposal),
-    /// A membership change. It is queued until it may be proposed.
-    ProposeConfChange(Proposal),
-    Read(ReadRequest),
-    /// The [`Persist`] with this number and all earlier ones are durable.
-    Persisted(u64),
-    /// The apply machine has applied all entries up to this index.
-    Applied(u64),
-    /// The store is durable up to this index, so a restart does not need the log up to this index.
-    StoreDurable(u64),
-    /// The log up to this index must not be sent to followers, so a follower that needs it is sent a snapshot. The log
-    /// sets a cluster version there that was lowered since, and that would stop an older etcd.
-    ObsoleteLog(u64),
-    /// The apply machine accepted this membership change.
-    ConfChange(raftpb::ConfChange),
-    /// The members that are listed as removed in the snapshot that was just installed.
-    Removed(Vec<u64>),
-    Fetched {
-        id: u64,
-        entries: Vec<raftpb::Entry>,
-    },
-    Unreachable(u64),
-    /// A connection with this member has ended, so its process may have ended, too.
-    Disconnected(u64),
-    /// The result of [`Effect::TakeSnapshot`].
-    Snapshot(SnapshotMeta),
-    /// The transfer of a snapshot to the member `to` has ended.
-    SnapshotSent {
-        to: u64,
-        ok: bool,
-    },
-    /// Transfer leadership to the member with this id.
-    Transfer(u64),
-}
-
-/// What the caller of [`Consensus::step`] must do, in the order given.
-#[derive(Clone, Debug)]
-pub enum Effect {
-    Send(Vec<raftpb::Message>),
-    Persist(Persist),
-    /// Committed entries, for the apply machine.
-    Apply(Vec<raftpb::Entry>),
-    /// For the apply machine: the index up to which this member's log is durable, while later entries are applied.
-    /// `None` if all entries to apply are durable here, as after boot.
-    LogDurable(Option<u64>),
-    /// These reads may be answered from a view that contains all entries up to `index`. `led` is the current term if
-    /// this member leads it. The read-index round that confirmed the leadership began after the reads had arrived.
-    ReadReady {
-        reads: Vec<ReadRequest>,
-        index: u64,
-        led: Option<u64>,
-    },
-    Fetch(Fetch),
-    /// A follower needs entries that the log has released. Keep a view of the store as a snapshot, and report its
-    /// metadata with [`Input::Snapshot`].
-    TakeSnapshot,
-    /// Drop the snapshot that is kept since [`Effect::TakeSnapshot`]. No further transfer of it will start.
-    DropSnapshot,
-    /// The log now durably starts after the received snapshot with this index. Replace the member's store by the
-    /// store of the snapshot.
-    Install {
-        index: u64,
-    },
-    /// Consensus does not accept the received snapshot with this index. Delete its file.
-    SnapshotRefused {
-        index: u64,
-    },
-    /// No member needs the log up to `index`. Delete the segments that contain only such entries.
-    Release {
-        index: u64,
-    },
-    /// Fatal error: the member must stop, because its log lacks entries that it has acknowledged.
-    Stop(String),
-}
-
-/// Data to append to the write-ahead log and to make durable.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Persist {
-    pub number: u64,
-    /// If set, the log restarts after this snapshot, and `entries` follow the snapshot.
-    pub snapshot: Option<SnapshotMark>,
-    pub hard_state: raftpb::HardState,
-    pub entries: Vec<raftpb::Entry>,
-}
-
-impl Persist {
-    /// Appends the data to the log. The data is durable after the next sync of the log.
-    pub fn append_to(&self, wal: &mut Wal) -> Result<(), wal::Error> {
-        if let Some(mark) = self.snapshot {
-            wal.append_snapshot(mark)?;
-        }
-        wal.append(Some(&self.hard_state), &self.entries)
-    }
-}
-
-/// The log position and the membership of the state that a snapshot holds.
-#[derive(Clone, Debug, PartialEq)]
-pub struct SnapshotMeta {
-    pub index: u64,
-    pub term: u64,
-    pub conf_state: raftpb::ConfState,
-}
-
-impl SnapshotMeta {
-    /// The metadata of the snapshot in a `MsgSnap`; `None` for any other message.
-    pub fn of(message: &raftpb::Message) -> Option<SnapshotMeta> {
-        let meta = message.snapshot.as_ref().filter(|_| message.r#type() == raftpb::MessageType::MsgSnap)?;
-        let meta = meta.metadata.as_ref()?;
-        let conf_state = meta.conf_state.clone().unwrap_or_default();
-        Some(SnapshotMeta { index: meta.index(), term: meta.term(), conf_state })
-    }
-}
+use crate::wal::SnapshotMark;
 
 /// The maximal total size of the proposals in one message. A larger proposal is sent in a message of its own.
 const PROPOSE_BYTES: usize = 4 << 20;
+/// A forwarded proposal that this member cannot append at once is dropped after this time.
+const PASS_ON_MS: u64 = 30_000;
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 const MAX_INFLIGHT_MESSAGES: usize = 512;
 
@@ -252,6 +88,18 @@ pub struct Consensus {
     snapshot_requested: bool,
     followers: Followers,
     log_slack_bytes: u64,
+    backlog_bytes: u64,
+    /// About the size of `proposals`. It is exact after each tick.
+    held_bytes: u64,
+    /// See [`Consensus::bypass_slow_log`].
+    heartbeat_response: Option<eraftpb::Message>,
+    limits: Limits,
+    paces: Paces,
+    /// See [`Consensus::store_commits`].
+    store_commits: bool,
+    chase: Chase,
+    standing: Standing,
+    handover: Handover,
     stopped: bool,
 }
 
@@ -340,6 +188,15 @@ impl Consensus {
             snapshot_requested: false,
             followers: Followers::default(),
             log_slack_bytes: release::SLACK_BYTES,
+            backlog_bytes: backlog::BACKLOG_BYTES,
+            held_bytes: 0,
+            heartbeat_response: None,
+            limits: Limits::new(config.election_ticks),
+            paces: Paces::default(),
+            store_commits: false,
+            chase: Chase::default(),
+            standing: Standing::default(),
+            handover: Handover::default(),
             stopped: false,
             config,
         };
@@ -378,6 +235,7 @@ impl Consensus {
         self.propose(now);
         self.propose_changes(now);
         self.start_read_round();
+        self.bypass_slow_log(&mut effects);
         self.handle_readies(&mut effects);
         self.pass_early(&mut effects);
         // Entries that were applied early may have become durable in this step.
@@ -429,7 +287,7 @@ impl Consensus {
     fn take(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
         match input {
             Input::Tick => self.tick(now, effects),
-            Input::Message(message) => self.receive(*message, effects),
+            Input::Message(message) => self.receive(now, *message, effects),
             Input::Propose(proposal) => self.proposals.push_back(proposal),
             Input::ProposeConfChange(change) => self.changes.push(change),
             Input::Read(read) => self.reads.push(read),
@@ -437,12 +295,14 @@ impl Consensus {
             Input::Applied(index) => {
                 assert!(index >= self.applied, "applied goes back from {} to {index}", self.applied);
                 self.applied = index;
+                self.paces.apply.progressed();
                 self.installing = self.installing.filter(|installing| *installing > index);
                 // Report at once, so that a queued membership change can be proposed in this step.
                 self.report_applied();
             }
             Input::StoreDurable(index) => {
-                self.store_durable = index;
+                (self.store_durable, self.store_commits) = (index, false);
+                self.paces.store.progressed();
                 self.release(effects);
             }
             Input::ObsoleteLog(index) => {
@@ -495,6 +355,9 @@ impl Consensus {
     fn tick(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         self.followers.tick(now, &self.node.raft, self.catch_up_floor(self.applied));
         self.drop_idle_snapshot(effects);
+        self.judge_standing();
+        self.answer_heartbeat(effects);
+        self.consider_handover(effects);
         // raft-rs asserts that the only voter of a cluster has persisted its whole log when it campaigns. So such a
         // voter waits until its log is persisted.
         let raft = &self.node.raft;
@@ -506,6 +369,15 @@ impl Consensus {
             let elapsed = raft.election_elapsed + 1;
             sometimes!(elapsed >= self.election_timeout, "no leader was known while a snapshot was installed");
             self.node.raft.election_elapsed = elapsed;
+        } else if !is_sole_voter && self.abstains() {
+            // The leader is forgotten when its time is over, as it would be in a campaign.
+            let raft = &mut self.node.raft;
+            raft.election_elapsed += 1;
+            if raft.election_elapsed >= self.election_timeout && raft.leader_id != INVALID_ID {
+                sometimes!("stalled member left an election to the others");
+                let term = raft.term;
+                raft.become_follower(term, INVALID_ID);
+            }
         } else if !is_sole_voter || raft.state == StateRole::Leader {
             self.node.tick();
         } else if is_persisted {
@@ -521,9 +393,10 @@ impl Consensus {
         let waiting = self.proposals.len();
         self.proposals.retain(|p| p.expires > now);
         sometimes!(self.proposals.len() < waiting, "proposal expired before there was a leader");
+        self.held_bytes = self.proposals.iter().map(|proposal| proposal.data.len() as u64).sum();
     }
 
-    fn receive(&mut self, message: raftpb::Message, effects: &mut Vec<Effect>) {
+    fn receive(&mut self, now: Instant, message: raftpb::Message, effects: &mut Vec<Effect>) {
         let Ok(mut inbound) = tr::message_in(message) else { return };
         if inbound.get_msg_type() == MessageType::MsgSnapshot {
             return self.receive_snapshot(inbound, effects);
@@ -540,6 +413,10 @@ impl Consensus {
         let is_leaders = matches!(inbound.get_msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat);
         if is_leaders && inbound.from == self.node.raft.leader_id {
             self.leader_is_lost = false;
+        }
+        if self.has_no_room_for(&inbound) {
+            sometimes!("message dropped because the backlog was full");
+            return;
         }
         match inbound.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
@@ -558,7 +435,7 @@ impl Consensus {
                 let raft = &self.node.raft;
                 if (inbound.term, StateRole::Leader) != (raft.term, raft.state) {
                     if inbound.term == self.led {
-                        return self.pass_on(inbound);
+                        return self.pass_on(now, inbound);
                     }
                     sometimes!("proposal dropped that was for another leader");
                     return;
@@ -582,10 +459,14 @@ impl Consensus {
                 sometimes!("leadership refused while a snapshot was installed");
                 return;
             }
+            MessageType::MsgTimeoutNow => self.asked_to_campaign(),
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
                 if inbound.term == self.node.raft.term && self.node.raft.state == StateRole::Leader =>
             {
                 self.followers.responded(inbound.from);
+                if inbound.get_msg_type() == MessageType::MsgHeartbeatResponse {
+                    self.followers.reported(inbound.from, Report::read(&inbound));
+                }
             }
             MessageType::MsgHeartbeat
                 if inbound.term >= self.node.raft.term && inbound.commit > self.node.raft.raft_log.last_index() =>
@@ -603,6 +484,9 @@ impl Consensus {
                 );
                 return;
             }
+            MessageType::MsgHeartbeat if inbound.term >= self.node.raft.term => {
+                self.chase.leader_applied = inbound.index
+            }
             _ => {}
         }
         if inbound.get_msg_type() == MessageType::MsgPropose && self.node.raft.state == StateRole::Leader {
@@ -610,8 +494,8 @@ impl Consensus {
             if inbound.entries.is_empty() {
                 return;
             }
-            if self.node.raft.lead_transferee.is_some() {
-                return self.pass_on(inbound);
+            if self.node.raft.lead_transferee.is_some() || self.holds_proposals() {
+                return self.pass_on(now, inbound);
             }
         }
         let queued = self.node.raft.msgs.len();
@@ -627,17 +511,17 @@ impl Consensus {
         }
     }
 
-    /// Keeps forwarded proposals for the next leader, because this one transfers its leadership, or has just lost it.
-    /// Nobody has appended them: they were sent only to this member, which knows all stamps of the term that it has
-    /// led.
-    fn pass_on(&mut self, message: eraftpb::Message) {
-        let entries = message.entries.into_iter();
-        let requests = entries.filter(|entry| entry.get_entry_type() == eraftpb::EntryType::EntryNormal);
-        self.proposals.extend(requests.map(|entry| Proposal {
-            data: entry.data,
-            expires: Instant(u64::MAX),
-            term: None,
-        }));
+    /// Queues forwarded proposals, because this leader's backlog is full, or it transfers its leadership, or has just
+    /// lost it. Nobody has appended them: they were sent only to this member, which knows all stamps of the term that
+    /// it has led.
+    fn pass_on(&mut self, now: Instant, message: eraftpb::Message) {
+        let expires = Instant(now.0 + PASS_ON_MS);
+        for entry in
+            message.entries.into_iter().filter(|entry| entry.get_entry_type() == eraftpb::EntryType::EntryNormal)
+        {
+            self.held_bytes += entry.data.len() as u64;
+            self.proposals.push_back(Proposal { data: entry.data, expires, term: None });
+        }
     }
 
     /// Handles a `MsgSnap`. The caller has already written the received store to a separate file. The caller passes
@@ -704,6 +588,10 @@ impl Consensus {
         self.drop_proposals_of_other_terms();
         sometimes!(!self.proposals.is_empty() && self.node.raft.leader_id == 0, "proposal waited for a leader");
         while !self.proposals.is_empty() && self.node.raft.leader_id != 0 && !self.leader_is_lost && !self.stopped {
+            if self.holds_proposals() {
+                sometimes!("proposal waited because the backlog was full");
+                break;
+            }
             let mut bytes = 0;
             let mut count = 0;
             let mut message = eraftpb::Message::default();
@@ -804,6 +692,7 @@ impl Consensus {
             self.leader = leader;
             self.leader_is_lost = false;
             self.reads.restart();
+            self.handover.leader_changed(leader != 0 && leader != self.config.id);
         }
         if mutation!(ConfChangeUnguarded) {
             self.node.raft.pending_conf_index = 0;
@@ -838,32 +727,15 @@ impl Consensus {
             sometimes!(!vote_is_durable && !at_once.is_empty(), "new leader's messages waited for its term's fsync");
             let is_early = vote_is_durable && writes && !at_once.is_empty();
             sometimes!(is_early, "leader's append left before its own fsync");
-            if vote_is_durable {
-                // raft-rs holds back all messages of a follower, but requests say nothing about the follower's log.
-                at_once.extend(held.extract_if(.., |message| is_request(message)));
-            } else {
+            if !vote_is_durable {
                 held.splice(0..0, std::mem::take(&mut at_once));
             }
+            // raft-rs holds back all messages of a follower, but requests say nothing about its log or its vote.
+            at_once.extend(held.extract_if(.., |message| is_request(message)));
             if !at_once.is_empty() {
                 effects.push(Effect::Send(at_once));
             }
-            for state in ready.take_read_states() {
-                // Skip late answers to the read-index rounds of another member, or of an earlier process of this
-                // member. Those rounds may have the same sequence numbers as the rounds of this process.
-                let Some(stamp) = Stamp::decode(&state.request_ctx).filter(|stamp| self.is_ours(stamp)) else {
-                    sometimes!("answer to a read of an earlier boot dropped");
-                    continue;
-                };
-                let reads = self.reads.finish(stamp.sequence);
-                sometimes!(reads.is_empty(), "read index came after its round was given up");
-                if !reads.is_empty() {
-                    // All rounds are abandoned when the leader changes. So a round that finishes was started in the
-                    // current term.
-                    let raft = &self.node.raft;
-                    let led = (raft.state == StateRole::Leader).then_some(raft.term);
-                    effects.push(Effect::ReadReady { reads, index: state.index, led });
-                }
-            }
+            self.finish_reads(ready.take_read_states(), effects);
             let meta = ready.snapshot().get_metadata();
             let snapshot = (meta.index > 0).then_some(SnapshotMark { index: meta.index, term: meta.term });
             if writes {
@@ -907,9 +779,29 @@ impl Consensus {
         }
     }
 
+    fn finish_reads(&mut self, states: Vec<ReadState>, effects: &mut Vec<Effect>) {
+        for state in states {
+            // Skip late answers to the read-index rounds of another member, or of an earlier process of this
+            // member. Those rounds may have the same sequence numbers as the rounds of this process.
+            let Some(stamp) = Stamp::decode(&state.request_ctx).filter(|stamp| self.is_ours(stamp)) else {
+                sometimes!("answer to a read of an earlier boot dropped");
+                continue;
+            };
+            let reads = self.reads.finish(stamp.sequence);
+            sometimes!(reads.is_empty(), "read index came after its round was given up");
+            if !reads.is_empty() {
+                // All rounds are abandoned when the leader changes. So a round that finishes was started in the
+                // current term.
+                let raft = &self.node.raft;
+                let led = (raft.state == StateRole::Leader).then_some(raft.term);
+                effects.push(Effect::ReadReady { reads, index: state.index, led });
+            }
+        }
+    }
+
     fn persisted(&mut self, number: u64, effects: &mut Vec<Effect>) {
         let mut done = 0;
-        let mut messages = Vec::new();
+        let mut messages: Vec<raftpb::Message> = Vec::new();
         let mut installs = Vec::new();
         let is_done =
             |held: &UnpersistedReady| held.number <= number || !held.writes || mutation!(FsyncCoversLaterWrites);
@@ -920,7 +812,12 @@ impl Consensus {
             installs.extend(held.install);
         }
         if done > 0 {
+            self.paces.log.progressed();
             self.node.on_persist_ready(done);
+        }
+        // These responses were made before it was known how long the write would take.
+        for response in messages.iter_mut().filter(|held| held.r#type() == raftpb::MessageType::MsgHeartbeatResp) {
+            self.report().write(response);
         }
         effects.extend(installs.into_iter().map(|index| Effect::Install { index }));
         if !messages.is_empty() {
@@ -929,7 +826,7 @@ impl Consensus {
         self.release(effects);
     }
 
-    fn outbound(&mut self, messages: &[eraftpb::Message]) -> Vec<raftpb::Message> {
+    fn outbound(&self, messages: &[eraftpb::Message]) -> Vec<raftpb::Message> {
         let term = self.node.raft.term;
         messages
             .iter()
@@ -939,6 +836,9 @@ impl Consensus {
                 match message.get_msg_type() {
                     // This member's own proposals are forwarded at the end of a step, in which the term stays.
                     MessageType::MsgPropose if message.term == 0 => out.term = Some(term),
+                    // Raft does not use the index of a heartbeat; see `standing`.
+                    MessageType::MsgHeartbeat => out.index = Some(self.applied),
+                    MessageType::MsgHeartbeatResponse => self.report().write(&mut out),
                     MessageType::MsgReadIndexResp => forwarded::remove_added_stamp(&mut out),
                     _ => {}
                 }

@@ -1,0 +1,89 @@
+//! The command `run`: time passes at all members, and everything works except what is stalled.
+
+use lockstep_core::member::raft::{Input, Standing};
+use lockstep_proto::raftpb::MessageType;
+
+use super::{Result, STABILIZE_ROUNDS, ScriptedCluster, line};
+
+/// The kinds of output that `run` prints.
+const PRINTED: [&str; 4] = ["Yields", "Reply", "Read", "Died:"];
+
+impl ScriptedCluster {
+    pub(super) fn run_for(&mut self, ticks: u64, stalled: &[&str]) -> Result<()> {
+        let mut stalls = Vec::new();
+        for word in stalled {
+            match word.split_once(':') {
+                Some((what @ ("log" | "store" | "apply" | "appends"), id)) => stalls.push((what, self.id(id)?)),
+                _ => return Err(format!("{word:?} is not one of log:ID, store:ID, apply:ID and appends:ID")),
+            }
+        }
+        let ids: Vec<u64> = self.members.keys().copied().collect();
+        let mut printed = String::new();
+        for tick in 1..=ticks {
+            let before: Vec<_> = ids.iter().map(|id| self.summary(*id)).collect();
+            for id in &ids {
+                let slot = self.members.get_mut(id).expect("checked");
+                slot.ticks += 1;
+                slot.member.commit_due();
+                self.input(*id, Input::Tick);
+            }
+            let is_quiet =
+                (0..STABILIZE_ROUNDS).any(|_| ids.iter().filter(|id| self.work_around(**id, &stalls)).count() == 0);
+            if !is_quiet {
+                return Err("the cluster does not become quiet".into());
+            }
+            let said = std::mem::take(&mut self.out);
+            let said = said.lines().filter(|said| said.split(' ').nth(1).is_some_and(|kind| PRINTED.contains(&kind)));
+            let changes = ids.iter().map(|id| self.summary(*id)).zip(before).filter(|(now, before)| now != before);
+            for said in said.map(str::to_owned).chain(changes.map(|(now, _)| now)) {
+                line(&mut printed, format!("tick {tick}: {said}"));
+            }
+        }
+        self.out = printed;
+        Ok(())
+    }
+
+    /// Delivers the member's messages, and lets each of its stages work once. Returns whether there was any work.
+    fn work_around(&mut self, id: u64, stalls: &[(&str, u64)]) -> bool {
+        let links = self.links.iter_mut().filter(|(link, _)| link.1 == id && !self.held.contains(link));
+        let arriving: Vec<_> = links.flat_map(|(_, messages)| std::mem::take(messages)).collect();
+        let mut moved = !arriving.is_empty();
+        for message in arriving {
+            let has_entries = message.r#type() == MessageType::MsgApp && !message.entries.is_empty();
+            if !(has_entries && stalls.contains(&("appends", message.from()))) {
+                self.arrive(message);
+            }
+        }
+        let member = &mut self.members.get_mut(&id).expect("checked").member;
+        let (queues, works) = (member.queues(), |what| !stalls.contains(&(what, id)));
+        let mut events = Vec::new();
+        if (queues.log > 0 || queues.unsynced) && works("log") {
+            moved = true;
+            events.extend(member.append(usize::MAX));
+            events.extend(member.fsync());
+        }
+        if queues.apply > 0 && works("apply") {
+            moved = true;
+            events.extend(member.apply(usize::MAX));
+        }
+        if queues.batches > 0 && works("store") {
+            moved = true;
+            events.extend(member.store_commit());
+        }
+        member.run_jobs();
+        self.happened(id, events);
+        self.step(id);
+        moved
+    }
+
+    fn summary(&self, id: u64) -> String {
+        let member = &self.members[&id].member;
+        let (Some(status), Some(Standing { lag, is_behind, is_blocked, .. })) = (member.status(), member.standing())
+        else {
+            return format!("{id:x} is down");
+        };
+        let lag = lag.map(|lag| format!(" Lag:{}", lag.name())).unwrap_or_default();
+        let (behind, blocked) = (if is_behind { " behind" } else { "" }, if is_blocked { " blocked" } else { "" });
+        format!("{id:x} Term:{} Leader:{:x}{lag}{behind}{blocked}", status.term, status.leader)
+    }
+}

@@ -1,0 +1,266 @@
+//! Moves the leadership away from a leader that has stalled, and to a member that operators prefer.
+//!
+//! Heartbeats do not wait for the disk, and they are small. So Raft itself keeps a leader whose disk hangs, or whose
+//! large messages are lost. Such a leader yields, but only if the others would do better: the followers that answer,
+//! and report no slow disk, must be a quorum without it. If all disks are slow, the leader stays.
+//!
+//! Nothing here affects safety. A transfer and a step down are always allowed, and so is a late campaign.
+
+use std::fmt;
+
+use raft::eraftpb::{Message, MessageType};
+use raft::{INVALID_ID, ProgressState, StateRole};
+
+use super::super::report::Report;
+use super::{Consensus, Effect};
+
+/// A member that has yielded does not campaign for this many election time-outs, unless it sees another leader first.
+/// It has the longest log, so it would often win.
+const ABSTAIN_ELECTIONS: u64 = 4;
+/// A member whose store or apply machine has stalled campaigns this many election time-outs after the others.
+const LATE_ELECTIONS: u64 = 2;
+/// A preferred member claims the leadership when it has kept up with the same leader for this many election time-outs.
+const STEADY_ELECTIONS: u64 = 5;
+/// A failure that only shows when a member leads, or tries to, counts against it for this many election time-outs.
+const PENALTY_ELECTIONS: u64 = 60;
+
+/// Why a leader gives up its leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reason {
+    LogStalled,
+    StoreStalled,
+    ApplyStalled,
+    NothingCommitted,
+    Priority,
+}
+
+/// A transfer of the leadership that a leader has begun of its own accord.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Yielded {
+    pub to: u64,
+    pub reason: Reason,
+}
+
+/// All times are ticks since boot.
+#[derive(Debug, Default)]
+pub(super) struct Handover {
+    pub(super) priority: u64,
+    now: u64,
+    /// The successor, and when this leader stops waiting for it to catch up.
+    yielding: Option<(u64, u64)>,
+    /// For the caller's log.
+    news: Option<Yielded>,
+    /// The index up to which a quorum has this leader's log, for how long it has not grown although the log is longer,
+    /// and for how much of this time no disk of the followers explains that.
+    quorum_index: u64,
+    without_quorum: u64,
+    unexplained: u64,
+    /// How often this member has yielded for [`Reason::NothingCommitted`], and until when that is remembered.
+    futile_terms: u32,
+    futile_until: u64,
+    /// Until then, this member claims no leadership.
+    penalty_until: u64,
+    /// Until then, this leader ignores claims.
+    ignores_claims_until: u64,
+    abstains_until: u64,
+    /// When this member last knew a leader, and since when it has kept up with that one.
+    led_at: u64,
+    steady_since: u64,
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Reason::LogStalled => "a write to the write-ahead log hangs, or waits for disk space",
+            Reason::StoreStalled => "a commit of the store hangs, or waits for disk space",
+            Reason::ApplyStalled => "committed entries are not being applied",
+            Reason::NothingCommitted => "the followers answer heartbeats, but do not receive entries",
+            Reason::Priority => "another member has a higher --leader-priority",
+        })
+    }
+}
+
+impl Handover {
+    pub(super) fn ticks_without_quorum(&self) -> u64 {
+        self.without_quorum
+    }
+
+    pub(super) fn leader_changed(&mut self, is_other: bool) {
+        self.steady_since = self.now;
+        (self.yielding, self.quorum_index, self.without_quorum, self.unexplained) = (None, 0, 0, 0);
+        if is_other {
+            self.abstains_until = 0;
+        }
+    }
+}
+
+impl Consensus {
+    /// Sets `--leader-priority`. A leader transfers its leadership to a member with a higher one.
+    pub fn set_priority(&mut self, priority: u64) {
+        self.handover.priority = priority;
+    }
+
+    /// The transfer that this member has begun of its own accord since the last call.
+    pub fn take_yielded(&mut self) -> Option<Yielded> {
+        self.handover.news.take()
+    }
+
+    /// What this member tells its leader.
+    pub(super) fn report(&self) -> Report {
+        let Handover { priority, now, steady_since, penalty_until, .. } = self.handover;
+        let is_busy = self.paces.longest_wait() >= self.limits.slow || self.waits_for_disk();
+        let is_slow = is_busy || self.paces.is_slow(self.limits);
+        let is_ready =
+            !is_slow && now >= penalty_until && now - steady_since >= STEADY_ELECTIONS * self.limits.election;
+        Report { is_slow, is_busy, claim: if is_ready { priority } else { 0 } }
+    }
+
+    /// The leader has asked this member to campaign. If it does not win, it must not ask for that again and again.
+    pub(super) fn asked_to_campaign(&mut self) {
+        self.handover.penalty_until = self.handover.now + PENALTY_ELECTIONS * self.limits.election;
+    }
+
+    /// Whether this member leaves the next election to the others.
+    pub(super) fn abstains(&self) -> bool {
+        let (raft, handover, limits) = (&self.node.raft, &self.handover, self.limits);
+        let is_late = handover.now - handover.led_at < LATE_ELECTIONS * limits.election;
+        raft.state != StateRole::Leader
+            && (handover.now < handover.abstains_until
+                // Its requests for votes would only wait behind the write.
+                || self.paces.log.waited >= limits.stall
+                || self.paces.longest_wait() >= limits.stall && is_late
+                // A vote takes an fsync at the voter, too.
+                || raft.state == StateRole::Candidate
+                    && (self.paces.log.waited >= limits.slow || self.paces.log.may_last_elsewhere(limits)))
+    }
+
+    /// Handles a tick.
+    pub(super) fn consider_handover(&mut self, effects: &mut Vec<Effect>) {
+        let (raft, handover) = (&self.node.raft, &mut self.handover);
+        handover.now += 1;
+        if raft.leader_id != INVALID_ID {
+            handover.led_at = handover.now;
+        }
+        if self.standing.lag.is_some() || self.chase.ticks() > self.limits.slow || self.paces.is_slow(self.limits) {
+            handover.steady_since = handover.now;
+        }
+        if raft.state != StateRole::Leader {
+            return;
+        }
+        if let Some((to, until)) = handover.yielding {
+            if handover.now >= until {
+                self.step_down(to, effects);
+            }
+            return;
+        }
+        handover.penalty_until = 0;
+        self.follow_quorum();
+        if let Some(yielded) = self.stall().or_else(|| self.preference()) {
+            self.handover.news = Some(yielded);
+            self.yield_to(yielded, effects);
+        }
+    }
+
+    /// Counts the ticks in which no further entry reaches a quorum.
+    fn follow_quorum(&mut self) {
+        let (raft, last) = (&self.node.raft, self.node.raft.raft_log.last_index());
+        let has = |id| if id == raft.id { last } else { raft.prs().get(id).map_or(0, |progress| progress.matched) };
+        let mut indexes: Vec<u64> = self.voters().into_iter().map(has).collect();
+        indexes.sort_unstable();
+        let index = indexes[(indexes.len() - 1) / 2];
+        // A follower that is being sent a snapshot cannot acknowledge anything, however long that takes.
+        let waits = |id| raft.prs().get(id).is_some_and(|progress| progress.state == ProgressState::Snapshot);
+        let is_unexplained = self.successor(|id, report| !report.is_busy && !waits(id)).is_some();
+        let handover = &mut self.handover;
+        if index == last || index != handover.quorum_index {
+            (handover.quorum_index, handover.without_quorum, handover.unexplained) = (index, 0, 0);
+        } else {
+            handover.without_quorum += 1;
+            handover.unexplained += u64::from(is_unexplained);
+        }
+    }
+
+    fn stall(&mut self) -> Option<Yielded> {
+        let (paces, limit) = (self.paces, self.limits.stall);
+        let stages =
+            [(paces.log, Reason::LogStalled), (paces.store, Reason::StoreStalled), (paces.apply, Reason::ApplyStalled)];
+        if let Some((_, reason)) = stages.into_iter().find(|(pace, _)| pace.waited >= limit)
+            && !mutation!(StalledLeaderStays)
+        {
+            let to = self.successor(|_, report| !report.is_slow);
+            sometimes!(to.is_none(), "stalled leader stayed because the others were no better");
+            if let Some(to) = to {
+                return Some(Yielded { to, reason });
+            }
+        }
+        let handover = &mut self.handover;
+        if handover.now >= handover.futile_until {
+            handover.futile_terms = 0;
+        }
+        // If every leader yields before a large entry has crossed a slow link, it is never committed.
+        let patience = limit << handover.futile_terms.saturating_sub(1).min(2);
+        if handover.unexplained < patience || mutation!(IdleLeaderStays) {
+            return None;
+        }
+        Some(Yielded { to: self.successor(|_, report| !report.is_busy)?, reason: Reason::NothingCommitted })
+    }
+
+    fn preference(&self) -> Option<Yielded> {
+        let handover = &self.handover;
+        if handover.now < handover.ignores_claims_until || self.node.raft.lead_transferee.is_some() {
+            return None;
+        }
+        let (claim, to) = self.reporting_voters().map(|(id, report)| (report.claim, id)).max()?;
+        (claim > handover.priority).then_some(Yielded { to, reason: Reason::Priority })
+    }
+
+    fn yield_to(&mut self, Yielded { to, reason }: Yielded, effects: &mut Vec<Effect>) {
+        let (handover, limits) = (&mut self.handover, self.limits);
+        match reason {
+            Reason::Priority => {
+                sometimes!("leadership transferred to a preferred member");
+                // Proposals wait during a transfer, so one that fails is not repeated soon.
+                handover.ignores_claims_until = handover.now + STEADY_ELECTIONS * limits.election;
+            }
+            Reason::NothingCommitted => {
+                sometimes!("leader yielded because it committed nothing");
+                handover.futile_terms += 1;
+                handover.penalty_until = handover.now + PENALTY_ELECTIONS * limits.election;
+                handover.futile_until = handover.penalty_until;
+                return self.step_down(to, effects);
+            }
+            Reason::LogStalled | Reason::StoreStalled | Reason::ApplyStalled => {
+                sometimes!("leader yielded because it had stalled");
+                handover.yielding = Some((to, handover.now + limits.slow));
+            }
+        }
+        self.node.raft.abort_leader_transfer();
+        self.node.transfer_leader(to);
+    }
+
+    /// Ends this leadership, and asks the successor to campaign at once, although it may lack entries: it has the
+    /// longest log of those that vote for it. In raft-rs, the request would wait for this member's disk.
+    fn step_down(&mut self, to: u64, effects: &mut Vec<Effect>) {
+        let (from, term) = (self.config.id, self.node.raft.term);
+        let request = Message { msg_type: MessageType::MsgTimeoutNow, from, to, term, ..Default::default() };
+        effects.push(Effect::Send(self.outbound(&[request])));
+        self.node.raft.become_follower(term, INVALID_ID);
+        self.handover.abstains_until = self.handover.now + ABSTAIN_ELECTIONS * self.limits.election;
+    }
+
+    /// Of the voters that are fit, the one with the longest log. `None` unless they are a quorum without this leader.
+    fn successor(&self, is_fit: impl Fn(u64, Report) -> bool) -> Option<u64> {
+        let prs = self.node.raft.prs();
+        let fit = || self.reporting_voters().filter(|(id, report)| is_fit(*id, *report));
+        let best =
+            fit().max_by_key(|(id, report)| (prs.get(*id).map(|progress| progress.matched), report.claim, *id))?;
+        prs.has_quorum(&fit().map(|(id, _)| id).collect()).then_some(best.0)
+    }
+
+    /// The other voters that answer heartbeats, and what they say.
+    fn reporting_voters(&self) -> impl Iterator<Item = (u64, Report)> {
+        let within = self.limits.slow.max(2 * self.config.heartbeat_ticks as u64);
+        self.followers.reports(within).filter(|(id, _)| self.node.raft.prs().conf().voters().contains(*id))
+    }
+}

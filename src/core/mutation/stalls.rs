@@ -1,0 +1,30 @@
+//! Deliberate bugs that make a cluster unavailable when a disk or a link stalls.
+
+rows! {
+    /// A leader whose disk hangs keeps sending heartbeats. Soon it applies nothing, and no lease is renewed.
+    StalledLeaderStays "stalled-leader-stays" {
+        about: "a leader whose disk hangs leads for ever",
+        source: "Lockstep 0.2.0; TiKV #19626",
+        checkers: &["progress"],
+        trigger: ABSENCES,
+        knobs: [],
+    }
+
+    /// A leader whose appends are lost keeps its leadership, because its heartbeats arrive.
+    IdleLeaderStays "idle-leader-stays" {
+        about: "a leader that commits nothing leads for ever",
+        source: "etcd 3.7, on a path that drops large packets",
+        checkers: &["progress"],
+        trigger: ABSENCES,
+        knobs: [],
+    }
+
+    /// A member whose disk hangs keeps every entry that it receives in memory.
+    BacklogUnbounded "backlog-unbounded" {
+        about: "entries queue for a stalled disk without a limit",
+        source: "Lockstep 0.2.0",
+        checkers: &["progress"],
+        trigger: ABSENCES,
+        knobs: [],
+    }
+}
