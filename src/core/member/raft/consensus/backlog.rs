@@ -61,11 +61,11 @@ impl Consensus {
         }
     }
 
-    /// While the log is slow, takes the messages and read indexes that need not wait for it out of raft-rs. Of the
+    /// While the disk is slow, takes the messages and read indexes that need not wait for it out of raft-rs. Of the
     /// responses to heartbeats, only the newest is kept, for the next tick: it confirms all earlier rounds of reads,
     /// and each response may make the leader repeat a large append.
     pub(super) fn bypass_slow_log(&mut self, effects: &mut Vec<Effect>) {
-        if self.paces.log.waited < BYPASS_TICKS || self.stopped {
+        if (self.paces.log.waited < BYPASS_TICKS && !self.standing.is_blocked) || self.stopped {
             return;
         }
         let leads = self.node.raft.state == StateRole::Leader && self.is_vote_durable();
