@@ -28,7 +28,7 @@ pub fn message(m: &Message) -> String {
     if m.reject() {
         push(&mut out, format_args!(" Rejected (Hint: {})", m.reject_hint()));
     }
-    if m.r#type() == MessageType::MsgHeartbeatResp && m.reject_hint() != 0 {
+    if m.r#type() == MessageType::MsgHeartbeatResp && m.reject_hint() & 1 != 0 {
         out.push_str(" Slow");
     }
     if m.commit() != 0 {

@@ -7,7 +7,7 @@
 pub(super) struct Limits {
     /// E itself.
     pub(super) election: u64,
-    /// Work that takes E / 2 is slow: with such a disk, an election would hardly succeed in time.
+    /// A write that takes E / 2 is slow: with such a disk, an election would hardly succeed in time.
     pub(super) slow: u64,
     /// After 1.5 E without progress, work has stalled.
     pub(super) stall: u64,
@@ -44,9 +44,13 @@ impl Pace {
         *self = Pace { waited: 0, took: self.waited, since: 0 };
     }
 
-    /// Whether the work in progress is slow, or the last one was.
+    /// The ticks of the work in progress, or of the last one if that took longer.
+    fn lately(&self, limits: Limits) -> u64 {
+        if self.since < MEMORY_ELECTIONS * limits.election { self.waited.max(self.took) } else { self.waited }
+    }
+
     pub(super) fn is_slow(&self, limits: Limits) -> bool {
-        self.waited >= limits.slow || (self.took >= limits.slow && self.since < MEMORY_ELECTIONS * limits.election)
+        self.lately(limits) >= limits.slow
     }
 
     /// Whether the last work was slow, and the same work at another member may not be done yet.
@@ -68,7 +72,8 @@ impl Paces {
         self.log.waited.max(self.apply.waited).max(self.store.waited)
     }
 
-    pub(super) fn is_slow(&self, limits: Limits) -> bool {
-        [self.log, self.apply, self.store].iter().any(|pace| pace.is_slow(limits))
+    /// How long the store or the apply machine takes for its work. Under a heavy load, that may well be slow.
+    pub(super) fn work_ticks(&self, limits: Limits) -> u64 {
+        self.apply.lately(limits).max(self.store.lately(limits))
     }
 }

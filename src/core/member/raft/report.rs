@@ -8,13 +8,16 @@ use raft::eraftpb::Message;
 
 const SLOW: u64 = 1;
 const BUSY: u64 = 2;
+const FLAG_BITS: u32 = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Report {
-    /// The follower's disk is slow now, or was when it last had work.
+    /// The follower's log is slow now, or was at its last write. So its vote would come late.
     pub(super) is_slow: bool,
     /// The follower waits for its disk now. That explains why it acknowledges nothing.
     pub(super) is_busy: bool,
+    /// How many ticks the follower's store or apply machine takes for its work, now or lately.
+    pub(super) work_ticks: u64,
     /// The follower's `--leader-priority` if it is ready to lead, and 0 otherwise.
     pub(super) claim: u64,
 }
@@ -22,11 +25,17 @@ pub(super) struct Report {
 impl Report {
     pub(super) fn read(response: &Message) -> Report {
         let has = |flag| response.reject_hint & flag != 0;
-        Report { is_slow: has(SLOW), is_busy: has(BUSY), claim: response.log_term }
+        Report {
+            is_slow: has(SLOW),
+            is_busy: has(BUSY),
+            work_ticks: response.reject_hint >> FLAG_BITS,
+            claim: response.log_term,
+        }
     }
 
     pub(super) fn write(self, response: &mut raftpb::Message) {
-        response.reject_hint = Some((SLOW * u64::from(self.is_slow)) | (BUSY * u64::from(self.is_busy)));
+        let flags = (SLOW * u64::from(self.is_slow)) | (BUSY * u64::from(self.is_busy));
+        response.reject_hint = Some(flags | (self.work_ticks << FLAG_BITS));
         response.log_term = Some(self.claim);
     }
 }

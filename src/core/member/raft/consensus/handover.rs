@@ -2,7 +2,7 @@
 //!
 //! Heartbeats do not wait for the disk, and they are small. So Raft itself keeps a leader whose disk hangs, or whose
 //! large messages are lost. Such a leader yields, but only if the others would do better: the followers that answer,
-//! and report no slow disk, must be a quorum without it. If all disks are slow, the leader stays.
+//! and report a quick disk, must be a quorum without it. If all disks are slow, the leader stays.
 //!
 //! Nothing here affects safety. A transfer and a step down are always allowed, and so is a late campaign.
 
@@ -19,6 +19,8 @@ use super::{Consensus, Effect};
 const ABSTAIN_ELECTIONS: u64 = 4;
 /// A member whose store or apply machine has stalled campaigns this many election time-outs after the others.
 const LATE_ELECTIONS: u64 = 2;
+/// The store and the apply machine of a successor must be this many times quicker than the work that has stalled.
+const QUICKER: u64 = 3;
 /// A preferred member claims the leadership when it has kept up with the same leader for this many election time-outs.
 const STEADY_ELECTIONS: u64 = 5;
 /// A failure that only shows when a member leads, or tries to, counts against it for this many election time-outs.
@@ -109,11 +111,13 @@ impl Consensus {
     /// What this member tells its leader.
     pub(super) fn report(&self) -> Report {
         let Handover { priority, now, steady_since, penalty_until, .. } = self.handover;
-        let is_busy = self.paces.longest_wait() >= self.limits.slow || self.waits_for_disk();
-        let is_slow = is_busy || self.paces.is_slow(self.limits);
-        let is_ready =
-            !is_slow && now >= penalty_until && now - steady_since >= STEADY_ELECTIONS * self.limits.election;
-        Report { is_slow, is_busy, claim: if is_ready { priority } else { 0 } }
+        let is_ready = now >= penalty_until && now - steady_since >= STEADY_ELECTIONS * self.limits.election;
+        Report {
+            is_slow: self.paces.log.is_slow(self.limits),
+            is_busy: self.paces.log.waited >= self.limits.slow || self.waits_for_disk(),
+            work_ticks: self.paces.work_ticks(self.limits),
+            claim: if is_ready { priority } else { 0 },
+        }
     }
 
     /// The leader has asked this member to campaign. If it does not win, it must not ask for that again and again.
@@ -142,7 +146,9 @@ impl Consensus {
         if raft.leader_id != INVALID_ID {
             handover.led_at = handover.now;
         }
-        if self.standing.lag.is_some() || self.chase.ticks() > self.limits.slow || self.paces.is_slow(self.limits) {
+        let (paces, limits) = (self.paces, self.limits);
+        let is_slow = paces.log.is_slow(limits) || paces.work_ticks(limits) >= limits.stall;
+        if is_slow || self.standing.lag.is_some() || self.chase.ticks() > limits.slow {
             handover.steady_since = handover.now;
         }
         if raft.state != StateRole::Leader {
@@ -185,10 +191,12 @@ impl Consensus {
         let (paces, limit) = (self.paces, self.limits.stall);
         let stages =
             [(paces.log, Reason::LogStalled), (paces.store, Reason::StoreStalled), (paces.apply, Reason::ApplyStalled)];
-        if let Some((_, reason)) = stages.into_iter().find(|(pace, _)| pace.waited >= limit)
+        if let Some((pace, reason)) = stages.into_iter().find(|(pace, _)| pace.waited >= limit)
             && !mutation!(StalledLeaderStays)
         {
-            let to = self.successor(|_, report| !report.is_slow);
+            let to = self.successor(|_, report| {
+                !report.is_slow && !report.is_busy && report.work_ticks <= pace.waited / QUICKER
+            });
             sometimes!(to.is_none(), "stalled leader stayed because the others were no better");
             if let Some(to) = to {
                 return Some(Yielded { to, reason });
