@@ -47,6 +47,7 @@ quick: ## formatting, clippy, and the tests without processes
 # Always with --workspace: cargo would build the dependencies of a single package again, with other features.
 test: quick ## all tests, with fixed cases and seeds
 	$(MAKE) "$(SIM_PASSED)"
+	$(CARGO) test --workspace --test hand-offs
 	$(CARGO) test --workspace --exclude lockstep-testing
 	@$(MAKE) --no-print-directory skips
 

@@ -7,6 +7,8 @@
 //! backup_dir    lists a folder of scheduled backups
 //! memory_lock   keeps the process from being swapped out
 //! queue         the messages that wait for a thread
+//! steps         a state machine whose steps any thread may do
+//! sync          the primitives of the queue
 //! open_files    the limit of open files, divided among connections
 //! text          texts in the encodings and with the line ends that editors choose
 //! host_name     the host name of an IP address
@@ -23,6 +25,8 @@ pub mod memory_lock;
 pub mod open_files;
 pub mod queue;
 pub mod replace;
+pub mod steps;
+mod sync;
 pub mod text;
 pub mod yaml;
 

@@ -4,9 +4,11 @@
 //! hold theirs. If both threads share a processor, the woken one then runs at once, finds the lock taken, and sleeps
 //! again: that costs a lone client two changes of thread for each such message.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Instant;
+
+use super::sync::{AtomicUsize, Condvar, Mutex, MutexGuard};
 
 /// The sending end. Clones are cheap.
 pub struct Sender<T>(Arc<Shared<T>>);

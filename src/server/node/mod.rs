@@ -8,6 +8,8 @@
 //! ```text
 //! threads       consensus, log, apply and backend: the threads that drive the member
 //! registry      matches responses of the member to waiting requests
+//! batch         the requests of a registry that go to consensus together
+//! published     the newest view, and the reads that wait for a later one
 //! watching      delivers published changes to watch streams
 //! leases        renews leases, and revokes expired ones
 //! attachments   notices when the keys of a lease may have changed
@@ -21,7 +23,9 @@
 
 pub(crate) mod admission;
 mod attachments;
+mod batch;
 pub(crate) mod leases;
+mod published;
 pub(crate) mod registry;
 pub(crate) mod releases;
 pub(crate) mod snapshots;
@@ -31,13 +35,13 @@ pub(crate) mod users;
 pub(crate) mod v2;
 pub(crate) mod watching;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use lockstep_core::member::apply::{self, Change, Reply, Response};
-use lockstep_core::member::driver::{self, Confirmed, WaitingReads};
+use lockstep_core::member::driver::{self, Confirmed};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease::Change as LeaseChange;
 use lockstep_core::member::membership::{Member, Membership};
@@ -49,12 +53,13 @@ use lockstep_host::net::dialer::Dialer;
 use lockstep_host::os::disk_space::DiskSpace;
 use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
 use lockstep_proto::raftpb::ConfChange;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use prost::Message;
 use tokio::sync::watch;
 
 use self::attachments::Attachments;
 use self::leases::Leases;
+use self::published::Published;
 use self::registry::{Answers, Granted, Registry, Sorted};
 use self::releases::Programs;
 use self::threads::{CompactionHashes, Mailbox, RealClock};
@@ -89,7 +94,7 @@ pub struct Node {
     registries: Vec<Arc<Registry>>,
     /// The watch streams: one [`Watching`] for each thread that serves clients.
     pub(crate) watching: Vec<Arc<Watching>>,
-    published: Published,
+    published: Published<View>,
     status: RwLock<Status>,
     alarms: RwLock<Arc<[AlarmMember]>>,
     /// The value of `--quota-backend-bytes`.
@@ -115,14 +120,6 @@ pub struct Node {
     pub(crate) is_serving: watch::Sender<bool>,
     /// `StopGRPCServiceOnDefrag`: whether it reports the contrary during a defragmentation.
     pub(crate) stops_on_defrag: bool,
-}
-
-/// The newest view of the store, and the reads that wait for a later view.
-struct Published {
-    view: RwLock<Arc<View>>,
-    waiting: Mutex<WaitingReads>,
-    /// Older views that were still in use when the next view was published.
-    held: Mutex<Vec<Weak<View>>>,
 }
 
 /// A request as it is proposed to the log.
@@ -191,11 +188,7 @@ impl Node {
             first_request_id: parts.first_request_id,
             registries: parts.registries,
             watching: parts.watching,
-            published: Published {
-                waiting: Mutex::new(WaitingReads::new(parts.view.applied_index())),
-                view: RwLock::new(parts.view),
-                held: Mutex::default(),
-            },
+            published: Published::new(parts.view.clone(), parts.view.applied_index()),
             status: RwLock::new(parts.status),
             is_learner: AtomicBool::new(is_learner(&parts.membership, parts.member_id)),
             progress: RwLock::default(),
@@ -386,12 +379,12 @@ impl Node {
 
     /// The newest view of this member, which may be behind the rest of the cluster.
     pub fn local_view(&self) -> Arc<View> {
-        self.published.view.read().clone()
+        self.published.view()
     }
 
     pub fn status(&self) -> Status {
         let status = *self.status.read();
-        status.with_applied(self.published.view.read().applied_index())
+        status.with_applied(self.published.peek(View::applied_index))
     }
 
     pub(crate) fn standing(&self) -> Standing {
@@ -492,16 +485,13 @@ impl Node {
             watching.stop();
         }
         self.v2.stop();
-        self.published.waiting.lock().clear();
+        self.published.drop_reads();
     }
 
     /// Subscribes the watch streams of one thread. They receive every view that is published after the returned
     /// one.
     pub(crate) fn subscribe(&self, watching: &Watching) -> Arc<View> {
-        // `publish` holds this lock while it replaces the view and reads the subscriptions, so no view is missed.
-        let _waiting = self.published.waiting.lock();
-        watching.subscribe();
-        self.local_view()
+        self.published.subscribe(|| watching.subscribe())
     }
 
     pub(crate) fn registry(&self) -> Arc<Registry> {
@@ -528,25 +518,17 @@ impl Node {
 impl Node {
     pub(crate) fn publish(&self, view: Arc<View>, changes: Arc<[Change]>) {
         self.attachments.follow(&changes);
-        let (ready, subscribed) = {
-            let mut waiting = self.published.waiting.lock();
-            let before = std::mem::replace(&mut *self.published.view.write(), view.clone());
+        let (ready, subscribed) = self.published.publish(view.clone(), view.applied_index(), |before| {
             // Watchers are notified if the revision has changed, even if `changes` is empty. It is empty after a
             // snapshot was installed, and the watchers then read the events that they lack from the view.
             if changes.is_empty() && before.rev() != view.rev() {
                 self.attachments.replace();
             }
-            let subscribed: Vec<_> = match before.rev() == view.rev() {
+            match before.rev() == view.rev() {
                 true => Vec::new(),
                 false => self.watching.iter().filter(|watching| watching.is_subscribed()).collect(),
-            };
-            if Arc::strong_count(&before) > 1 {
-                let mut held = self.published.held.lock();
-                held.retain(|view| view.strong_count() > 0);
-                held.push(Arc::downgrade(&before));
             }
-            (waiting.published(view.applied_index()), subscribed)
-        };
+        });
         for watching in subscribed {
             watching.publish(view.clone(), changes.clone());
         }
@@ -557,7 +539,7 @@ impl Node {
 
     /// The number of views in memory: the newest one, and the older ones that readers still hold.
     pub(crate) fn open_views(&self) -> usize {
-        1 + self.published.held.lock().iter().filter(|view| view.strong_count() > 0).count()
+        self.published.open_views()
     }
 
     pub(crate) fn replies(&self, replies: impl IntoIterator<Item = Reply>) {
@@ -581,10 +563,8 @@ impl Node {
 
     /// Serves these reads from the first view that has applied their read index.
     pub(crate) fn read_ready(&self, confirmed: Confirmed) {
-        // `publish` replaces the view under this lock, so the view is at least as new as `waiting` knows.
-        let ready = self.published.waiting.lock().confirmed(self.now(), confirmed);
-        if let Some(Confirmed { reads, led, .. }) = ready {
-            self.give_view(reads, Granted { view: self.local_view(), led });
+        if let Some((Confirmed { reads, led, .. }, view)) = self.published.confirmed(self.now(), confirmed) {
+            self.give_view(reads, Granted { view, led });
         }
     }
 

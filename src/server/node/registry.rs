@@ -21,8 +21,9 @@ use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::{Clock, Instant};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
+use super::batch::Batch;
 use super::threads::{Mailbox, RealClock};
 use crate::pool::workers::Workers;
 
@@ -42,8 +43,7 @@ pub(crate) struct Registry {
     next: AtomicU64,
     requests: Waiting<Response>,
     reads: Waiting<Granted>,
-    out: Mutex<Vec<Input>>,
-    submitted: Notify,
+    submitted: Batch<Input>,
     mailbox: Mailbox,
     clock: RealClock,
     /// Sends answers to the task [`Registry::run`]. `None` in the registry that [`Registry::outside`] creates. It
@@ -105,8 +105,7 @@ impl Registry {
             next: AtomicU64::new(1),
             requests: Mutex::default(),
             reads: Mutex::default(),
-            out: Mutex::default(),
-            submitted: Notify::new(),
+            submitted: Batch::new(),
             mailbox,
             clock,
             answers,
@@ -127,10 +126,7 @@ impl Registry {
         loop {
             tokio::select! {
                 biased;
-                _ = self.submitted.notified() => {
-                    let inputs = std::mem::take(&mut *self.out.lock());
-                    self.mailbox.step(inputs);
-                }
+                inputs = self.submitted.take() => self.mailbox.step(inputs),
                 answers = inbox.0.recv() => match answers {
                     Some(answers) => self.complete(answers),
                     None => return,
@@ -224,11 +220,7 @@ impl Registry {
             self.mailbox.consensus(input);
             return;
         }
-        let mut out = self.out.lock();
-        out.push(input);
-        if out.len() == 1 {
-            self.submitted.notify_one();
-        }
+        self.submitted.push(input);
     }
 
     fn complete(&self, answers: Answers) {

@@ -32,8 +32,9 @@ use super::codec::decode_message;
 use super::identity::{
     X_ETCD_CLUSTER_ID, X_PEER_URLS, X_RAFT_TO, X_SERVER_FROM, X_SERVER_VERSION, hex, parse_hex, release, text,
 };
-use super::outbox::{StreamBody, StreamKind};
+use super::outbox::StreamKind;
 use super::snapshot::{self, Failure};
+use super::stream_body::StreamBody;
 use super::{READ_TIMEOUT, Refusal, Shared, client, hash, lease, probe, promote};
 use crate::wire::date;
 

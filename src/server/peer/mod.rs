@@ -8,10 +8,11 @@
 //!
 //! ```text
 //! codec        the two framings, pure functions                conn      the connections to peers
-//! outbox       a bounded queue and the stream that drains it   reader    the streams that this member dials
+//! outbox       the bounded queue of a stream                   reader    the streams that this member dials
 //! pipeline     POST /raft, four at a time                      probe     GET /raft/probing, every four seconds
 //! http         answers the requests of peers                   client    requests to a peer outside of raft
 //! identity     headers, versions, cluster id                   status    active or not, and since when
+//! stream_body  writes an outbox into its connection
 //! hash         the hash of a member's history, for its peers
 //! promote      a member asks the leader to promote a learner
 //! own          makes sure that the process at a peer's URL belongs to this cluster
@@ -41,6 +42,7 @@ mod remote;
 mod snapshot;
 mod snapshot_metrics;
 mod status;
+mod stream_body;
 
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -26,11 +26,12 @@ use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_core::ports::network::Network;
 use lockstep_core::wal::Spare;
 use lockstep_host::os::queue::{Receiver, Sender, queue};
+use lockstep_host::os::steps::Steps;
 
 use self::apply::ApplyThread;
 use self::backend::BackendThread;
 pub use self::backend::WaitForSpace;
-use self::consensus::{Machine, Steps};
+use self::consensus::Machine;
 pub use self::hashing::CompactionHashes;
 use self::log::LogThread;
 use self::wires::Wires;
@@ -72,7 +73,7 @@ pub struct Pace {
 #[derive(Clone)]
 pub struct Mailbox {
     consensus: Sender<ToConsensus>,
-    steps: Arc<Steps>,
+    steps: Arc<Steps<Machine>>,
     apply: Sender<ToApply>,
 }
 
@@ -148,7 +149,7 @@ impl MemberThreads {
         let log = LogThread::new(log, wires.clone());
         let apply = ApplyThread::new(apply, wires.clone(), pace);
         let backend = BackendThread::new(backend, wires.clone());
-        mailbox.steps.start(Machine::new(consensus, wires));
+        mailbox.steps.start(Machine::new(consensus, wires, pace.tick));
         let steps = mailbox.steps.clone();
         let threads = vec![
             spawn("consensus", &fatal, move || steps.run(pace.tick)),
@@ -164,7 +165,9 @@ impl MemberThreads {
     /// Stops the threads, and waits until all have ended. Consensus stops first. The log, apply and backend
     /// threads stop when they have finished the work that is in their queues.
     pub fn stop(self) {
-        self.mailbox.steps.stop();
+        if let Some(machine) = self.mailbox.steps.stop() {
+            machine.stop();
+        }
         for thread in self.threads {
             let _ = thread.join();
         }
