@@ -19,6 +19,7 @@ mod read_errors;
 mod scenarios;
 mod scripts;
 mod simulation;
+mod stalls;
 mod v2_checker;
 mod v2_tree;
 mod wal;
