@@ -75,6 +75,20 @@ groups:
             Compare the latency of the log's fsync and of the network on all members.
           runbook: docs/operating/alerts.md#frequentleaderchanges
 
+      # The reason can change while the member lags, so it is no label of the alert.
+      - alert: MemberLags
+        expr: max by (job, instance) (lockstep_lagging) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A member does not keep up
+          description: >-
+            {{ $labels.instance }} does not keep up with its leader or its clients, for the reason
+            {{- range printf "lockstep_lagging{job=%q,instance=%q} == 1" $labels.job $labels.instance | query }}
+            {{ .Labels.reason }}{{ end }}. Its page /health says more; check its disks and its connection to the leader.
+          runbook: docs/operating/alerts.md#memberlags
+
       # The members are scraped at different times. So the member is compared with what was committed five minutes ago.
       - alert: MemberBehind
         expr: >-

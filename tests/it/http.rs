@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep::calendar::http_date;
+use lockstep::member::raft::Lag;
 use lockstep_server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
 use lockstep_server::http::{self, AlarmType, Answer, Health};
 use lockstep_server::pool::workers::Workers;
@@ -26,6 +27,9 @@ struct Fake {
     leader: bool,
     alarms: Vec<AlarmType>,
     learner: bool,
+    lag: Option<Lag>,
+    /// Whether the lag begins only when a linearizable read waits.
+    lags_later: Option<Arc<AtomicBool>>,
     version: Option<&'static str>,
     /// The error that a serializable read returns, if any. With `"hang"`, the read never returns.
     local: Option<&'static str>,
@@ -50,6 +54,9 @@ impl Health for Fake {
         None
     }
 
+    fn lag(&self) -> Option<Lag> {
+        self.lag.filter(|_| self.lags_later.as_ref().is_none_or(|has_begun| has_begun.swap(false, Ordering::Relaxed)))
+    }
     fn has_leader(&self) -> bool {
         self.leader
     }
@@ -70,6 +77,7 @@ impl Health for Fake {
         answer(self.local)
     }
     fn linearizable_read(&self) -> Answer<'_> {
+        self.lags_later.iter().for_each(|has_begun| has_begun.store(true, Ordering::Relaxed));
         answer(self.quorum)
     }
 }
@@ -95,13 +103,17 @@ fn options() -> ServeOptions {
 }
 
 fn serve(member: Fake) -> Served {
+    serve_with(member, Duration::from_millis(200))
+}
+
+fn serve_with(member: Fake, request_limit: Duration) -> Served {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (stop, stopped) = watch::channel(false);
     let _inside = runtime.enter();
     let url = lockstep::net::url::Url::parse("http://127.0.0.1:0").unwrap();
     let listener = Listener::bind(&url, SocketOptions::default()).unwrap();
     let address = listener.address().to_string();
-    let app = http::router(Arc::new(member), Duration::from_millis(200)).fallback(http::fallback);
+    let app = http::router(Arc::new(member), request_limit).fallback(http::fallback);
     let done = runtime.spawn(listen::serve(vec![listener], app, options(), Workers::start(1).unwrap(), stopped));
     drop(_inside);
     Served { address, stop, runtime, done }
@@ -131,6 +143,10 @@ fn pages() {
     let full = Fake { alarms: vec![AlarmType::Nospace], ..well.clone() };
     let corrupt = Fake { alarms: vec![AlarmType::Nospace, AlarmType::Corrupt], ..well.clone() };
     let stuck = Fake { quorum: Some("hang"), learner: true, ..well.clone() };
+    let lagging = Fake { lag: Some(Lag::Store), ..well.clone() };
+    let unhealthy = format!("{{\"health\":\"false\",\"reason\":\"DOES NOT KEEP UP: {}\"}}\n", Lag::Store);
+    let lags = format!("[-]keeps_up failed: {}\n\n", Lag::Store);
+    let unready = format!("[+]data_corruption ok\n[+]serializable_read ok\n[+]non_learner ok\n{lags}");
     let all_ok = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n";
     let timed_out = "etcdserver: request timed out";
     let cases: &[(&Fake, &[Page])] = &[
@@ -151,6 +167,7 @@ fn pages() {
                     "[+]data_corruption ok\n[+]serializable_read ok\nok\n",
                 ),
                 ("/readyz/non_learner?verbose", 200, "[+]non_learner ok\nok\n"),
+                ("/readyz/keeps_up?verbose", 200, "[+]keeps_up ok\nok\n"),
                 ("/version", 200, r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#),
                 ("/", 404, "404 page not found\n"),
                 ("/nothing", 404, "404 page not found\n"),
@@ -200,6 +217,19 @@ fn pages() {
             ],
         ),
         (
+            &lagging,
+            &[
+                ("/health", 503, &unhealthy),
+                ("/health?exclude=keeps_up", 200, r#"{"health":"true","reason":""}"#),
+                ("/health?serializable=true", 200, r#"{"health":"true","reason":""}"#),
+                ("/livez", 200, "ok\n"),
+                ("/readyz", 503, &unready),
+                ("/readyz/keeps_up", 503, &lags),
+                ("/readyz/linearizable_read", 200, "ok\n"),
+                ("/readyz?verbose&exclude=keeps_up", 200, &format!("{all_ok}ok\n")),
+            ],
+        ),
+        (
             &stuck,
             &[
                 ("/health", 503, &format!("{{\"health\":\"false\",\"reason\":\"RANGE ERROR:{timed_out}\"}}\n")),
@@ -217,6 +247,17 @@ fn pages() {
                 assert!(got.1.contains("x-content-type-options: nosniff"), "{path}: {}", got.1);
             }
         }
+    }
+}
+
+#[test]
+fn lag_that_begins_during_a_read_ends_the_wait() {
+    let lags_later = Some(Arc::default());
+    let member = Fake { leader: true, quorum: Some("hang"), lag: Some(Lag::Log), lags_later, ..Fake::default() };
+    let served = serve_with(member, Duration::from_secs(60));
+    for path in ["/health", "/readyz"] {
+        let (status, _, body) = get(&served.address, "GET", path);
+        assert!(status == 503 && body.contains(&Lag::Log.to_string()), "{path}: {body}");
     }
 }
 

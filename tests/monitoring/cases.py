@@ -58,6 +58,8 @@ def healthy(at):
         "etcd_mvcc_db_total_size_in_use_in_bytes": str(GIB * 3 // 4),
         "lockstep_store_file_bytes": str(2 * GIB),
         "lockstep_disk_full": "0",
+        'lockstep_lagging{reason="log"}': "0",
+        'lockstep_lagging{reason="store"}': "0",
         # Only the leader takes backups, and here each member has a directory of its own. Time begins at 0.
         "lockstep_backup_last_success_timestamp_seconds": "1+60" if at == 0 else "0",
         "lockstep_backup_failures_total": "2",
@@ -86,6 +88,7 @@ CASES = [
     ({"QuorumLost": 1, "MemberDown": 3}, 60, [None, None, None]),
     ({"PeerDisconnected": 1}, 7, [{'etcd_network_active_peers{Local="a1",Remote="b2"}': "0"}]),
     ({"FrequentLeaderChanges": 1}, 30, [{"etcd_server_leader_changes_seen_total": "0+0.4"}] * 3),
+    ({"MemberLags": 1}, 5, [{'lockstep_lagging{reason="store"}': "1"}]),
     ({"MemberBehind": 1}, 60, [{}, {"etcd_server_proposals_applied_total": "0+3000"}]),
     ({"ProposalsFail": 1}, 20, [{"etcd_server_proposals_failed_total": "0+5"}]),
     ({"RequestsFail": 1}, 20, [{calls("Put", "Unavailable"): "0+60"}]),

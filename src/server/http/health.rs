@@ -2,6 +2,9 @@
 //!
 //! `/livez` and `/readyz` each have a list of checks. The list determines the sub-paths of the page, the names that
 //! `?exclude=` accepts, and the lines that `?verbose` prints.
+//!
+//! The check `keeps_up` is not one of etcd's. It has a line only if it fails or is asked for by its sub-path, so the
+//! pages of a healthy member equal etcd's. It is no part of `/livez`, because a restart does not cure lag.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +14,7 @@ use axum::extract::{RawQuery, State};
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use lockstep_core::member::raft::Lag;
 use serde::Serialize;
 
 use super::{AlarmType, Answer, Health, only, plain, query_values};
@@ -23,12 +27,15 @@ enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    KeepsUp,
 }
 
-use Check::{DataCorruption, LinearizableRead, NonLearner, SerializableRead};
+use Check::{DataCorruption, KeepsUp, LinearizableRead, NonLearner, SerializableRead};
 
 const LIVEZ: &[Check] = &[SerializableRead];
-const READYZ: &[Check] = &[DataCorruption, SerializableRead, LinearizableRead, NonLearner];
+const READYZ: &[Check] = &[DataCorruption, SerializableRead, LinearizableRead, NonLearner, KeepsUp];
+/// While a linearizable read waits, the member's lag is checked at this interval.
+const LAG_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 struct Probed {
@@ -106,11 +113,15 @@ async fn checks_page(
     excluded.retain(|name| !name.is_empty());
     let mut report = String::new();
     let mut failed = false;
-    for check in checks.iter().filter(|c| !excluded.iter().any(|name| name == c.name())) {
-        let outcome = probed.run(*check).await;
+    let wanted: Vec<Check> = checks.iter().copied().filter(|check| !check.is_in(&excluded)).collect();
+    for (check, outcome) in probed.run_all(&wanted).await {
         let page = path.trim_start_matches('/').split('/').next().unwrap_or_default();
-        METRICS.health_checked(page, check.name(), outcome.is_ok());
+        // These metrics equal etcd's. Lag has `lockstep_lagging`.
+        if check != KeepsUp {
+            METRICS.health_checked(page, check.name(), outcome.is_ok());
+        }
         match outcome {
+            Ok(()) if check == KeepsUp && checks.len() > 1 => {}
             Ok(()) => report.push_str(&format!("[+]{} ok\n", check.name())),
             Err(e) => {
                 failed = true;
@@ -138,12 +149,17 @@ impl Check {
             SerializableRead => "serializable_read",
             LinearizableRead => "linearizable_read",
             NonLearner => "non_learner",
+            KeepsUp => "keeps_up",
         }
+    }
+
+    fn is_in(self, names: &[String]) -> bool {
+        names.iter().any(|name| name == self.name())
     }
 }
 
 impl Probed {
-    /// Makes the checks of `/health`, in this order: alarms, a full disk, a leader, a read.
+    /// Makes the checks of `/health`, in this order: alarms, a full disk, lag, a leader, a read.
     async fn health(&self, excluded: &[String], serializable: bool) -> Result<(), String> {
         for (_, alarm) in self.member.alarms() {
             if excluded.iter().any(|name| name == alarm.as_str_name()) {
@@ -159,11 +175,49 @@ impl Probed {
         if let Some(place) = self.member.full_disk() {
             return Err(format!("NO SPACE LEFT ON DISK: {place}"));
         }
-        if !serializable && !self.member.has_leader() {
-            return Err("RAFT NO LEADER".to_string());
+        let read = async {
+            if !serializable && !self.member.has_leader() {
+                return Err("RAFT NO LEADER".to_string());
+            }
+            let read = if serializable { self.member.serializable_read() } else { self.member.linearizable_read() };
+            self.limited(read).await.map_err(|e| format!("RANGE ERROR:{e}"))
+        };
+        if serializable || KeepsUp.is_in(excluded) {
+            return read.await;
         }
-        let read = if serializable { self.member.serializable_read() } else { self.member.linearizable_read() };
-        self.limited(read).await.map_err(|e| format!("RANGE ERROR:{e}"))
+        self.unless_lagging(read).await.unwrap_or_else(|lag| Err(format!("DOES NOT KEEP UP: {lag}")))
+    }
+
+    /// The outcomes of these checks. If `keeps_up` fails, the linearizable read is left out, because it could take
+    /// until its time limit.
+    async fn run_all(&self, checks: &[Check]) -> Vec<(Check, Result<(), String>)> {
+        let (mut outcomes, mut lag) = (Vec::new(), None::<Lag>);
+        for &check in checks {
+            match (check, lag) {
+                (LinearizableRead, _) if checks.contains(&KeepsUp) => {
+                    match self.unless_lagging(self.run(check)).await {
+                        Ok(outcome) => outcomes.push((check, outcome)),
+                        Err(found) => lag = Some(found),
+                    }
+                }
+                (KeepsUp, Some(lag)) => outcomes.push((check, Err(lag.to_string()))),
+                _ => outcomes.push((check, self.run(check).await)),
+            }
+        }
+        outcomes
+    }
+
+    /// Abandons `check` as soon as the member lags.
+    async fn unless_lagging<T>(&self, check: impl Future<Output = T>) -> Result<T, Lag> {
+        let mut check = std::pin::pin!(check);
+        loop {
+            if let Some(lag) = self.member.lag() {
+                return Err(lag);
+            }
+            if let Ok(outcome) = tokio::time::timeout(LAG_INTERVAL, &mut check).await {
+                return Ok(outcome);
+            }
+        }
     }
 
     async fn run(&self, check: Check) -> Result<(), String> {
@@ -173,6 +227,7 @@ impl Probed {
             }
             NonLearner if self.member.is_learner() => Err("not supported for learner".to_string()),
             DataCorruption | NonLearner => Ok(()),
+            KeepsUp => self.member.lag().map_or(Ok(()), |lag| Err(lag.to_string())),
             SerializableRead => self.limited(self.member.serializable_read()).await,
             LinearizableRead => self.limited(self.member.linearizable_read()).await,
         }

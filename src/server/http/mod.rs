@@ -26,6 +26,7 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt;
+use lockstep_core::member::raft::Lag;
 pub use lockstep_proto::etcdserverpb::AlarmType;
 
 use crate::connection::kind::{Kind, has_grpc_type, unknown_service};
@@ -45,6 +46,10 @@ pub trait Health: Send + Sync + 'static {
     fn storage_version(&self) -> Option<String>;
     /// A path that cannot be written because its disk is full, or `None` if no disk is full.
     fn full_disk(&self) -> Option<String>;
+    /// Why this member does not keep up with its leader or its clients, or `None` if it does.
+    fn lag(&self) -> Option<Lag> {
+        None
+    }
     /// Reads one key from this member's store, without consensus. The error is the text that a client would receive
     /// for the same read.
     fn serializable_read(&self) -> Answer<'_>;

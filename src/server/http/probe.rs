@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Instant;
 
+use lockstep_core::member::raft::Lag;
 use lockstep_core::mvcc::read::{RangeOptions, Read};
 
 use super::{AlarmType, Answer, Health};
@@ -23,6 +24,10 @@ impl Health for Node {
 
     fn full_disk(&self) -> Option<String> {
         self.disk_space.lacking().map(|(_, place)| place)
+    }
+
+    fn lag(&self) -> Option<Lag> {
+        Node::lag(self)
     }
 
     fn is_learner(&self) -> bool {

@@ -53,6 +53,9 @@ pub(super) fn problems(report: &Report, backup_interval: Option<Duration>) -> Ve
     if let Some(place) = &report.full_disk {
         add(Severity::Critical, format!("The disk is full: {place} cannot be written, and the member refuses writes."));
     }
+    if let Some(lag) = report.lag_reason {
+        add(Severity::Critical, format!("This member does not keep up: {lag}. Requests to it may fail or be stale."));
+    }
     for member in report.members.iter().filter(|member| !member.is_reachable) {
         let is = match member.unreachable_ms {
             Some(ms) => format!("has been unreachable for {}", span(ms)),

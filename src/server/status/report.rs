@@ -5,7 +5,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use lockstep_core::calendar::Civil;
 use lockstep_core::member::membership::{Member, Membership};
-use serde::Serialize;
+use lockstep_core::member::raft::Lag;
+use serde::{Serialize, Serializer};
 
 use super::Status;
 use super::latencies::{self, Point, Quantiles};
@@ -33,6 +34,8 @@ pub(super) struct Report {
     pub db_in_use_bytes: u64,
     pub quota_bytes: Option<u64>,
     pub full_disk: Option<String>,
+    #[serde(serialize_with = "name_of_lag")]
+    pub lag_reason: Option<Lag>,
     pub alarms: Vec<AlarmReport>,
     pub backups: Option<BackupReport>,
     pub latencies: Vec<LatencyReport>,
@@ -115,6 +118,7 @@ impl Report {
             db_in_use_bytes: view.size_in_use_bytes(),
             quota_bytes: node.quota_bytes(),
             full_disk: node.disk_space.lacking().map(|(_, place)| place),
+            lag_reason: node.lag(),
             alarms: alarms.collect(),
             backups: status.backups.as_ref().map(|backups| BackupReport::of(now_s, backups.is_failing())),
             latencies: status.latencies.points().iter().map(LatencyReport::of).collect(),
@@ -212,6 +216,10 @@ impl SlowReport {
 
 /// The time that the latencies cover, in milliseconds.
 pub(super) const COVERED_MS: u64 = latencies::COVERED.as_secs() * 1_000;
+
+fn name_of_lag<S: Serializer>(lag: &Option<Lag>, out: S) -> Result<S::Ok, S::Error> {
+    lag.map(Lag::name).serialize(out)
+}
 
 fn hex(id: u64) -> String {
     format!("{id:x}")

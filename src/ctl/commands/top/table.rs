@@ -108,6 +108,7 @@ fn state(status: &Value) -> String {
         _ if status["leader_id"].is_null() => "no leader".to_owned(),
         Some(alarm) => text(&alarm["alarm"]),
         None if !status["full_disk"].is_null() => "disk full".to_owned(),
+        None if !status["lag_reason"].is_null() => format!("lags: {}", text(&status["lag_reason"])),
         None => "ok".to_owned(),
     }
 }

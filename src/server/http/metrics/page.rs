@@ -1,5 +1,6 @@
 //! Metrics whose values are read only when a client requests `/metrics`: from the member and its peers.
 
+use lockstep_core::member::raft::Lag;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::{CLUSTER_VERSION, ETCD_VERSION, VERSION};
 use prometheus::core::Collector;
@@ -154,10 +155,21 @@ pub(super) fn member(node: &Node) -> Families {
     let by_member = known.collect().into_iter().chain(alarms.collect());
     plain
         .chain(by_member.filter(|family| !family.get_metric().is_empty()))
+        .chain(lagging(node.lag()))
         .chain(now)
         .chain(counted)
         .chain(labelled.iter().flat_map(|(name, help, label)| gauge(name, help, 1.0, Some(*label))))
         .collect()
+}
+
+/// Every reason has a series all the time, so that a query can tell a healthy member from an etcd.
+fn lagging(lag: Option<Lag>) -> Families {
+    let help = "Whether this member does not keep up with its leader or its clients. 1 for the current reason.";
+    let gauges = IntGaugeVec::new(Opts::new("lockstep_lagging", help), &["reason"]).expect("the name is well-formed");
+    for reason in Lag::ALL {
+        gauges.with_label_values(&[reason.name()]).set((lag == Some(*reason)).into());
+    }
+    gauges.collect()
 }
 
 /// Metrics of the traffic with each peer. As in etcd, a member without peers does not export these metrics.
