@@ -59,6 +59,7 @@ mod server_tls;
 mod sim_program;
 mod snapshot;
 mod space;
+mod stalls;
 mod status;
 mod tls;
 mod tokens;
