@@ -117,11 +117,17 @@ sim-build: ## build the simulator (release, with madsim; includes deliberate bug
 sim-path: ## print where sim-build puts the simulator
 	@echo "$(SIM)"
 
+# Replays a shipped scenario with a deliberate bug, and expects a verdict. Checkers that the bug does not name take part.
+fails_with = sed 's/^until .*/&\nmutation $(2)/' sim/scenarios/$(1).scenario | $(SIM) replay /dev/stdin \
+	| grep '^verdict *fail: $(3)'
+
 sim-test: sim-build ## the simulator's part of `make test`: fixed seeds, determinism, some deliberate bugs
 	$(CARGO) build --workspace --bin lockstep-sim
 	$(SIM) check --seeds 1..6 --until 30s --other $(BUILT)/debug/lockstep-sim
 	$(SIM) swarm --seeds 1..60
 	$(SIM) replay sim/scenarios/etcd-20418.scenario | grep 'expected .*: it does$$'
+	$(call fails_with,cloudflare-2020,no-pre-vote,availability: needless elections)
+	$(call fails_with,crash-between-append-and-fsync,ack-before-fsync,state-machine-safety)
 	$(SIM) mutants --id ack-before-fsync,lease-reads,torn-tail-refused,epoch-reused,nonce-ignored --budget 90s
 
 # The simulator is deterministic, so its verdict stands until one of these changes.

@@ -79,7 +79,7 @@ const ORDERS: &[(&str, &[&str])] = &[
         "world fault scenario report",
         "check", "requests", "restored", "scripted_cluster", "quiet_cluster", "member", "watch_driver", "lease_driver",
         "network", "choices", "knobs", "workload", "timeline", "history ops", "links", "words", "notation", "disk",
-        "clock", "trace", "profiler", "random", "marks",
+        "clock", "health", "trace", "profiler", "random", "marks",
     ]),
 ];
 

@@ -7,15 +7,17 @@
 //! message is not lost, and an fsync takes as long as the knobs say.
 //!
 //! In a random run, most choices take their default. All others are recorded as [`Exception`]s, each as one line. A
-//! replay takes these choices from the record, and draws nothing. So the record is still a valid run after lines
-//! were removed from it: the choices of these lines take their defaults.
+//! replay takes these choices from the record. So the record is still a valid run after lines were removed from it:
+//! the choices of these lines take their defaults. The default of an election timeout is no constant: see
+//! [`ElectionDice`].
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use lockstep_core::ports::dice::Dice;
+use lockstep_core::ports::dice::{Dice, SeededDice};
 
+use crate::knobs::PLAIN_REPLAY_SEED;
 use crate::random::{Purpose, Random};
 use crate::words::{Words, parse_time_us, print_time};
 
@@ -49,8 +51,7 @@ pub enum Point {
     /// The delay between the nth boot of this member and its first tick.
     FirstTick { member: u64, boot: u64 },
     /// The nth election timeout that this member draws: the number of ticks above the minimum, plus one. The
-    /// default, 0, stands for `2 * (member - 1)` ticks above the minimum, so that members time out one after the
-    /// other.
+    /// default, 0, leaves the timeout to the [`ElectionDice`].
     Election { member: u64, number: u64 },
     /// What this member keeps of its unsynced data in a crash. `crash` counts the crashes of this member. The disk
     /// asks several questions about each crash ([`crate::disk::MemDisk::crash`]); the value is the answer to the
@@ -161,16 +162,32 @@ impl Choices {
 /// The source of election timeouts for simulated members. A member draws its timeouts while its consensus processes
 /// a step, where the [`Choices`] of the world are not accessible. So the dice have their own instance of
 /// [`Choices`].
+///
+/// A timeout for which a replay has no line is drawn with the server's dice, from a seed that the scenario fixes.
+/// Constant timeouts would repeat a split vote for ever. Only the first timeout of each member is constant, and rises
+/// with its id, so that member 1 is the first leader of a scenario.
 #[derive(Clone)]
-pub struct ElectionDice(Arc<Mutex<(Choices, BTreeMap<u64, u64>)>>);
+pub struct ElectionDice(Arc<Mutex<Rolls>>);
+
+struct Rolls {
+    choices: Choices,
+    /// The number of timeouts that each member has drawn.
+    rolled: BTreeMap<u64, u64>,
+    unrecorded: SeededDice,
+}
 
 impl ElectionDice {
     pub fn new(choices: Choices) -> ElectionDice {
-        ElectionDice(Arc::new(Mutex::new((choices, BTreeMap::new()))))
+        ElectionDice::with_replay_seed(choices, PLAIN_REPLAY_SEED)
+    }
+
+    pub(crate) fn with_replay_seed(choices: Choices, seed: u64) -> ElectionDice {
+        let rolls = Rolls { choices, rolled: BTreeMap::new(), unrecorded: SeededDice::new(seed) };
+        ElectionDice(Arc::new(Mutex::new(rolls)))
     }
 
     pub fn exceptions(&self) -> Vec<Exception> {
-        let choices = &self.0.lock().unwrap_or_else(PoisonError::into_inner).0;
+        let choices = &self.0.lock().unwrap_or_else(PoisonError::into_inner).choices;
         let elections = choices.exceptions().into_iter();
         elections.filter(|exception| matches!(exception.point, Point::Election { .. })).collect()
     }
@@ -178,11 +195,16 @@ impl ElectionDice {
 
 impl Dice for ElectionDice {
     fn roll(&self, member: u64, sides: u64) -> u64 {
-        let (choices, rolled) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Rolls { choices, rolled, unrecorded } = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let number = rolled.entry(member).or_default();
         *number += 1;
-        let value = choices.choose(Point::Election { member, number: *number }, |random| 1 + random.below(sides));
-        value.checked_sub(1).unwrap_or(2 * (member - 1)) % sides
+        // This roll happens even if a line overrides it, so that the line does not shift the later timeouts.
+        let drawn = unrecorded.roll(member, sides);
+        match choices.choose(Point::Election { member, number: *number }, |random| 1 + random.below(sides)) {
+            0 if *number == 1 => (2 * (member - 1)).min(sides - 1),
+            0 => drawn,
+            value => (value - 1) % sides,
+        }
     }
 }
 

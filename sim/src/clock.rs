@@ -73,6 +73,11 @@ impl Clock {
         self.offset_us / 1_000
     }
 
+    /// Whether no fault alters the clock's speed or reading now, and the clock does not stand still after one.
+    pub(crate) fn is_steady(&self, now_us: u64) -> bool {
+        self.drift_permille == 0 && self.offset_us == 0 && self.unshifted_us(now_us) >= self.floor_us
+    }
+
     /// Adds `permille` to the speed. A negative value makes the clock slower.
     pub fn drift(&mut self, now_us: u64, permille: i64) {
         self.hold_floor(now_us);

@@ -113,6 +113,13 @@ knobs! {
     fault_every_ms,
     /// The longest duration of a fault.
     fault_most_ms,
+
+    /// The seed of what a replay draws because no line says it: election timeouts, and the messages that `loss`,
+    /// `duplicate` and `reorder` affect.
+    replay_seed,
+    /// If this is not 0, only the checkers that the run's mutation names take part. `lockstep-sim mutants` sets it:
+    /// otherwise another checker could object to the same bug earlier, and the named ones would never be tested.
+    named_checkers_only,
 }
 
 /// How much goes wrong in a run.
@@ -145,6 +152,9 @@ impl Profile {
 /// if that is shorter. After faults, even a correct cluster needs this time to make progress, and to reach the same
 /// state on all members.
 pub(crate) const LEAST_PHASE_MS: u64 = 10_000;
+
+/// With this seed, members 2 to 5 of a scenario time out in the order of their ids when the first leader fails.
+pub(crate) const PLAIN_REPLAY_SEED: u64 = 29_892;
 
 impl Knobs {
     /// The number of machines: initial members and spares.
@@ -194,6 +204,8 @@ impl Knobs {
             v2: 0,
             fault_every_ms: 0,
             fault_most_ms: 5_000,
+            replay_seed: PLAIN_REPLAY_SEED,
+            named_checkers_only: 0,
             faults: BTreeSet::new(),
             work: crate::workload::KINDS.iter().map(|kind| kind.name.to_owned()).collect(),
         }

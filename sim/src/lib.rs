@@ -6,7 +6,7 @@
 //! fault     the faults of a run, one file per kind            fault/ links.rs
 //! workload  the requests that simulated clients draw          workload/
 //! ops       watches, leases, locks and the v2 API             ops/
-//! check     the checkers of a run, one file per invariant     check/
+//! check     the checkers of a run, one file per invariant     check/ health.rs
 //! disk      an in-memory disk with realistic crashes          disk/
 //! member    one member, driven stage by stage                 member/ watch_driver.rs lease_driver.rs
 //! quiet     a cluster for tests of a single failure           quiet_cluster.rs
@@ -28,6 +28,7 @@ pub mod clock;
 pub mod disk;
 pub mod explain;
 pub mod fault;
+pub mod health;
 pub mod history;
 pub mod knobs;
 pub mod lease_driver;

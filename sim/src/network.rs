@@ -8,8 +8,11 @@
 //!   delayed, as its [`Window`] says.
 //!
 //! A recorded run lists the messages that these choices have affected, and how. Its replay uses this list, and
-//! ignores the windows. Messages with different delays may overtake each other. Messages without an additional
-//! delay keep their order on each link.
+//! ignores the windows. A hand-written scenario has no such list, so its windows draw from the knob `replay_seed`. The
+//! line `faults` tells the two apart: a record names there every kind of fault that it has drawn.
+//!
+//! Messages with different delays may overtake each other. Messages without an additional delay keep their order on
+//! each link.
 //!
 //! A link has one direction. Faults act on it as follows:
 //! * A cut link loses what is sent on it, and the sender's transport notices. Messages that are in flight when the
@@ -17,7 +20,8 @@
 //!   [`Network::is_cut`] when a message arrives.
 //! * A half-open link loses what is sent on it, but the sender does not notice. Messages in flight arrive.
 //! * A clogged link holds what is sent on it, and delivers it in order when the clog ends.
-//! * A [`Rule`] drops, holds or repeats messages of one kind, or of every kind.
+//! * A [`Rule`] drops, holds or repeats messages of one kind, or of every kind. It may also drop those that are too
+//!   large.
 //!
 //! If two faults overlap on a link, each stays in force until it has ended, and undoes only its own effect.
 //!
@@ -29,11 +33,13 @@
 use std::collections::BTreeMap;
 
 use lockstep_proto::raftpb::{Message, MessageType};
+use prost::Message as _;
 
 use crate::choices::{Choices, Point};
+use crate::health::LinkState;
 use crate::knobs::Knobs;
 use crate::links::Links;
-use crate::random::Random;
+use crate::random::{Purpose, Random};
 
 /// What happens to a message that is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,8 +70,7 @@ pub struct Released {
     pub arrivals: Vec<Arrival>,
 }
 
-/// A fault that affects random messages as long as it lasts on a link. A recorded run lists the affected messages,
-/// so its replay ignores windows.
+/// A fault that affects random messages as long as it lasts on a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Window {
     /// This many in a thousand messages are lost.
@@ -87,6 +92,10 @@ pub struct Rule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Act {
     Drop,
+    /// Drops snapshots, and messages whose encoding is longer than this.
+    DropLarge {
+        above_bytes: u64,
+    },
     Hold,
     /// Delivers the message, and `after_us` later delivers it again.
     Repeat {
@@ -101,6 +110,8 @@ pub struct Network {
     rules: Vec<Rule>,
     /// The messages that the network holds, in the order in which they were sent.
     held: Vec<Released>,
+    /// In a replay: draws the effects of windows that were not recorded.
+    unrecorded: Option<Random>,
 }
 
 #[derive(Debug, Default)]
@@ -112,11 +123,17 @@ struct Link {
     clogs: u64,
     latency_us: u64,
     windows: Vec<Window>,
+    /// Since the last call of [`Network::take_state`], a choice has lost a message, or delayed it beyond the knobs.
+    was_hit: bool,
 }
 
 impl Network {
     pub fn new() -> Network {
         Network::default()
+    }
+
+    pub(crate) fn for_replay(seed: u64) -> Network {
+        Network { unrecorded: Some(Random::new(seed, Purpose::Network)), ..Network::default() }
     }
 
     /// Decides what happens to a message that is sent now.
@@ -126,17 +143,25 @@ impl Network {
         link.sent += 1;
         let number = link.sent;
         let does = |act: Act| self.rules.iter().any(|rule| rule.act == act && rule.hits(message));
-        if does(Act::Drop) || link.half_opens > 0 {
+        if does(Act::Drop) || self.rules.iter().any(|rule| rule.finds_too_large(message)) || link.half_opens > 0 {
             return Fate::Lost { noticed: false };
         }
         if link.cuts > 0 {
             return Fate::Lost { noticed: true };
         }
-        if choices.choose(Point::Lost { from, to, number }, |random| u64::from(link.loses(random))) > 0 {
+        let mut unrecorded = |kind: &str, draw: fn(&Link, &mut Random) -> u64| {
+            self.unrecorded.as_mut().filter(|_| !knobs.faults.contains(kind)).map_or(0, |random| draw(link, random))
+        };
+        let lost = choices.choose(Point::Lost { from, to, number }, |random| link.losses(random));
+        if lost + unrecorded("loss", Link::losses) > 0 {
+            link.was_hit = true;
             return Fate::Lost { noticed: false };
         }
         let late_us = choices.choose(Point::Message { from, to, number }, |random| link.late_us(knobs, random));
+        let late_us = late_us.saturating_add(unrecorded("reorder", Link::reordered_us));
         let again_us = choices.choose(Point::Twice { from, to, number }, |random| link.again_us(random));
+        let again_us = again_us.max(unrecorded("duplicate", Link::again_us));
+        link.was_hit |= late_us > knobs.late_most_us;
         let is_held = link.clogs > 0 || does(Act::Hold);
         let way_us = knobs.delay_us.saturating_add(link.latency_us).saturating_add(late_us);
         let mut arrivals = vec![Arrival { after_us: way_us, outlives: late_us > 0 || is_held }];
@@ -185,6 +210,21 @@ impl Network {
     /// Whether the link is neither cut nor half-open, so that a message that is sent now can arrive.
     pub fn is_open(&self, from: u64, to: u64) -> bool {
         self.links.get(&(from, to)).is_none_or(|link| link.cuts == 0 && link.half_opens == 0)
+    }
+
+    /// The state of a link now, and since the last call. Single messages count, because a scenario may lose them by
+    /// its lines, without any fault.
+    pub(crate) fn take_state(&mut self, from: u64, to: u64) -> LinkState {
+        let is_ruled = self.rules.iter().any(|rule| rule.links.covers(from, to));
+        let link = self.link(from, to);
+        let was_hit = std::mem::take(&mut link.was_hit);
+        if link.cuts + link.half_opens + link.clogs > 0 {
+            LinkState::Cut
+        } else if was_hit || is_ruled || link.latency_us > 0 || !link.windows.is_empty() {
+            LinkState::Impaired
+        } else {
+            LinkState::Healthy
+        }
     }
 
     pub fn cut(&mut self, from: u64, to: u64) {
@@ -252,14 +292,15 @@ impl Network {
 }
 
 impl Link {
-    fn loses(&self, random: &mut Random) -> bool {
+    /// Draws whether a message is lost: 1 if it is, otherwise 0.
+    fn losses(&self, random: &mut Random) -> u64 {
         let mut is_lost = false;
         for window in &self.windows {
             if let Window::Loss { permille } = window {
                 is_lost |= random.permille(*permille);
             }
         }
-        is_lost
+        u64::from(is_lost)
     }
 
     fn late_us(&self, knobs: &Knobs, random: &mut Random) -> u64 {
@@ -267,6 +308,11 @@ impl Link {
         if knobs.late_permille > 0 && random.permille(knobs.late_permille) {
             late_us += random.between(0, knobs.late_most_us);
         }
+        late_us + self.reordered_us(random)
+    }
+
+    fn reordered_us(&self, random: &mut Random) -> u64 {
+        let mut late_us = 0;
         for window in &self.windows {
             if let Window::Reorder { most_us } = window {
                 late_us += random.between(0, *most_us);
@@ -291,6 +337,11 @@ impl Link {
 }
 
 impl Rule {
+    fn finds_too_large(&self, message: &Message) -> bool {
+        let Act::DropLarge { above_bytes } = self.act else { return false };
+        self.hits(message) && (message.r#type() == MessageType::MsgSnap || message.encoded_len() as u64 > above_bytes)
+    }
+
     fn hits(&self, message: &Message) -> bool {
         self.links.covers(message.from(), message.to()) && self.kind.is_none_or(|kind| kind == message.r#type())
     }

@@ -46,6 +46,11 @@ impl Random {
         self.below(1_000) < probability
     }
 
+    /// Draws a delay below `most_us` with this probability, and otherwise returns 0.
+    pub(crate) fn delay_us(&mut self, permille: u64, most_us: u64) -> u64 {
+        if self.permille(permille) { self.below(most_us.max(1)) } else { 0 }
+    }
+
     pub fn pick<'a, T>(&mut self, among: &'a [T]) -> &'a T {
         &among[self.below(among.len() as u64) as usize]
     }

@@ -14,7 +14,7 @@
 //! message 1->2 #17 lost                    a choice that differs from its default (crate::choices)
 //! ```
 //!
-//! A replay makes no random decisions: whatever the file does not mention has its default. A comment is a line that
+//! A file always gives the same run: whatever it does not mention has its default. A comment is a line that
 //! begins with `#`, or the rest of a line after a `#` that stands alone. When a scenario is printed, only the
 //! comments at the top of the file are kept. Files may come from untrusted sources: parsing ends with a valid
 //! scenario, or with an error that names the line.
@@ -390,11 +390,12 @@ fn names(words: &mut Words, known: impl Fn(&str) -> bool) -> Result<BTreeSet<Str
 }
 
 /// Rejects values that would cause an overflow, an empty cluster or an endless loop.
-fn check_knob(name: &str, value: u64) -> Result<(), String> {
+pub(crate) fn check_knob(name: &str, value: u64) -> Result<(), String> {
     let (least, most) = match name {
         "members" => return Err("the members are said by `members 3`".into()),
         "spares" | "restored_without" => (0, MOST_MEMBERS),
         "restored_puts" | "former_clients" => (0, MOST_PUTS),
+        "quota_bytes" => (0, MOST_BYTES),
         "clients" => (1, MOST_CLIENTS),
         "watch_progress_ms" | "lease_checkpoint_ms" | "watch_catch_up_rows" => (1, LONGEST_MS),
         "stage_us" | "store_commit_ms" | "request_timeout_ms" | "safety_ms" => (1, LONGEST_MS),

@@ -57,7 +57,11 @@ fn a_random_fault_survives_printing_and_parsing() {
                 let is_known = |id: &u64| (1..=knobs.machines()).contains(id);
                 assert!(drawn.members().iter().all(is_known), "{line} in {members} members");
                 let lasts_us = drawn.lasts_us().unwrap_or(0);
-                assert!(lasts_us <= knobs.fault_most_ms * 1_000, "{line} lasts too long");
+                if fault::STALLS.contains(&kind.name) {
+                    assert!(lasts_us <= 20_000_000 || !line.contains(" for "), "{line} lasts too long");
+                } else {
+                    assert!(lasts_us <= knobs.fault_most_ms * 1_000, "{line} lasts too long");
+                }
                 lines.insert(line);
             }
         }
@@ -90,6 +94,13 @@ fn lines_are_read() {
         "ring 1,3,5,2,4 for 2s",
         "clog 2->1 for 2s",
         "half-open 1->2,3 for 90s",
+        "drop-large 1->* above 64 bytes for 3s",
+        "drop-large *->2 above 1400 bytes",
+        "stall 2 log for 8s",
+        "stall 2 store",
+        "stall 2 disk",
+        "slow-disks by 3s for 10s",
+        "out 4 stalled",
         "drop 1->* MsgApp for 3s",
         "drop 1->2 * for 3s",
         "hold 3->1 MsgHeartbeatResp for 5s",
@@ -148,6 +159,10 @@ fn invalid_lines_are_refused_with_a_reason() {
         ("hold 1->2 MsgPing for 2s", "\"MsgPing\" is not a kind of message like MsgApp or MsgHeartbeatResp"),
         ("hold 1->2 MsgApponse for 2s", "\"MsgApponse\" is not a kind of message"),
         ("repeat 1->2 MsgApp for 2s", "\"after\" expected, \"for\" found"),
+        ("drop-large 1->2 above 64 for 2s", "\"bytes\" expected, \"for\" found"),
+        ("stall 2 wal", "\"wal\" is not log, store or disk"),
+        ("stall 2 log 2s", "\"2s\" is too much"),
+        ("slow-disks by 3s", "\"for\" is missing"),
         ("restart 3", "\"for\" is missing"),
         ("pause 3 for 2s please", "\"please\" is too much"),
         ("slow-start 3 by 2s", "\"for\" is missing"),
@@ -667,6 +682,36 @@ fn rules_hit_their_kind() {
     }
     let ways = &trace.ways()[&(3, 1)];
     assert_eq!(ways.iter().filter(|(_, way_us)| *way_us == WAY_US + 2_000_000).count(), trace.times("(twice)").len());
+}
+
+#[test]
+fn large_messages_are_lost_and_small_ones_arrive() {
+    let trace = played(&[("4s", "drop-large 1->3 above 64 bytes for 2s")], &[("4.5s", 1, &"k".repeat(64))]);
+    let lost: Vec<&String> = trace.lines.iter().map(|(_, line)| line).filter(|line| line.contains("(lost)")).collect();
+    assert!(!lost.is_empty() && lost.iter().all(|line| line.starts_with("1->3 MsgApp ")), "{lost:#?}");
+    assert!(trace.count("3->1 MsgHeartbeatResp", "4s", "6s") > 15);
+    assert_eq!(trace.count("(lost)", "6.001s", "18s"), 0);
+}
+
+#[test]
+fn a_stalled_disk_completes_nothing_until_the_fault_ends() {
+    // Each case has a fault of 4 s on, and the times at which member 3 next syncs its log and commits its store. The
+    // safety phase ends at 12 s.
+    let cases = [
+        ("stall 3 log for 3s", "7s", "7s"),
+        ("stall 3 store for 3s", "4.5s", "7s"),
+        ("stall 3 disk for 3s", "7s", "7s"),
+        ("stall 3 disk", "12s", "12s"),
+        ("slow-disks by 1s for 7s", "5.5s", "6.5s"),
+        ("slow-disks by 10s for 1s", "5s", "5s"),
+    ];
+    for (line, synced, stored) in cases {
+        let trace = played(&[("4s", line)], &[("4.5s", 1, "k")]);
+        for (what, expected) in [("3 Synced", synced), ("3 StoreDurable", stored)] {
+            let next_us = trace.times(what).into_iter().find(|at_us| *at_us > time("4.5s")).expect(line);
+            assert!((time(expected)..time(expected) + 400_000).contains(&next_us), "{line}: {what} at {next_us}");
+        }
+    }
 }
 
 #[test]

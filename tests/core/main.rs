@@ -1,6 +1,7 @@
 //! Tests of the deterministic core and of the simulator. They start no process and open no socket, and a change
 //! outside of these two crates does not rebuild them.
 
+mod availability;
 mod calendar;
 mod checkers;
 mod checkers_of_sessions;
@@ -16,6 +17,7 @@ mod linearizability;
 mod mvcc;
 mod mvcc_model;
 mod read_errors;
+mod replays;
 mod scenarios;
 mod scripts;
 mod simulation;

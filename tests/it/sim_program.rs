@@ -52,6 +52,7 @@ const REFUSALS: &[(&str, &str)] = &[
     ("shrink $DIR/calm.scenario -o $DIR/none/small", "cannot write the scenario to $DIR/none/small: "),
     ("shrink $DIR/calm.scenario -o $DIR", "cannot write the scenario to $DIR: "),
     ("explain $DIR/calm.scenario", "what is it to be: --html FILE, --svg FILE or --text?"),
+    ("run --seed 1 --knob clients=0", "clients is from 1 to 1000, not 0"),
     ("mutants --id frog", "the deliberate bugs are ack-before-fsync, "),
     ("coverage --seeds 3..2", "the range ends before it begins"),
     ("bench --seeds 0..x", "\"x\" is not a seed"),

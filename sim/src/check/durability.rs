@@ -48,6 +48,8 @@ pub struct Durability {
     /// A deletion that was sent more than once stays here even after an answer, because another attempt may still
     /// take effect.
     open_deletes: BTreeMap<u64, (String, u64)>,
+    /// The keys that the end of a lease may have deleted.
+    leased: BTreeSet<String>,
 }
 
 #[derive(Debug, Default)]
@@ -84,6 +86,7 @@ impl Durability {
             newest: None,
             writes: BTreeMap::new(),
             open_deletes: BTreeMap::new(),
+            leased: BTreeSet::new(),
         }
     }
 
@@ -152,7 +155,8 @@ impl Durability {
         let (Some(everything), Some(rows)) = (everything, rows) else { return Ok(()) };
         let held: BTreeMap<&[u8], i64> = everything.kvs.iter().map(|kv| (&*kv.key, kv.mod_revision)).collect();
 
-        let may_be_gone: BTreeSet<&String> = self.open_deletes.values().map(|(key, _)| key).collect();
+        let may_be_gone: BTreeSet<&String> =
+            self.open_deletes.values().map(|(key, _)| key).chain(&self.leased).collect();
         let mut judged = BTreeSet::new();
         for ((revision, key), write) in self.writes.iter().rev() {
             if !judged.insert(key) {
@@ -238,6 +242,7 @@ impl Checker for Durability {
             Seen::Asked { number, operation: Operation::Delete { key }, .. } => {
                 self.open_deletes.entry(*number).or_insert_with(|| (key.clone(), 0)).1 += 1;
             }
+            Seen::Asked { operation, .. } => self.leased.extend(writes::of_session(operation).map(|(key, _)| key)),
             Seen::Answered { number, client, operation, outcome, .. } => {
                 self.answered(*number, *client, operation, outcome);
             }

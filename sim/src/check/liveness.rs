@@ -3,9 +3,9 @@
 //! direction only. Every client must complete a write in this phase. After all faults have ended, all members must
 //! reach the same state.
 //!
-//! The liveness phase follows TigerBeetle's liveness mode. An example of a violation is the Cloudflare outage of
-//! 2020-11-02: under a partial partition, a majority could have continued, but elected leaders in vain for six
-//! hours.
+//! The liveness phase follows TigerBeetle's liveness mode. An example of a violation is Cloudflare's incident of
+//! 2020-11-02: one member could not reach the leader, and its elections blocked writes until the switch recovered six
+//! minutes later.
 //!
 //! If there is no progress, the objection lists the unanswered operations, and says for each member of the core
 //! what it waits for. This is derived from the member's last step, its synced log and its view. The checker sees

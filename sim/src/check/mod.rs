@@ -30,7 +30,8 @@
 //! no writes while NOSPACE is raised          nospace.rs              etcd's NOSPACE alarm
 //! membership follows from the log            membership.rs           Ongaro 2015, etcd #21694
 //! no rejected appends on a healthy link      appends.rs              etcd 3.7.0 to 3.7.2
-//! the cluster makes progress                 liveness.rs             Cloudflare's outage of 2020-11-02
+//! the cluster makes progress                 liveness.rs             TigerBeetle's liveness mode
+//! a healthy majority serves within a bound   availability/           Cloudflare 2020-11-02, TiKV #19626
 //! ```
 //!
 //! Several checkers share these modules: [`expected_log`] (the entries that a member's log must contain),
@@ -49,6 +50,7 @@ use lockstep_proto::etcdserverpb::AlarmMember;
 use lockstep_proto::mvccpb::{Event, KeyValue};
 use lockstep_proto::raftpb::{Entry, HardState, Message};
 
+use crate::health::Health;
 use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 use crate::ops::WatchSpec;
@@ -59,6 +61,7 @@ pub mod alarms;
 pub mod appends;
 pub mod applied_hash;
 pub mod at_most_once;
+pub mod availability;
 pub mod digest;
 pub mod durability;
 pub mod election_safety;
@@ -136,6 +139,8 @@ pub enum Seen<'a> {
     Clocks(&'a [(u64, Instant)]),
     /// A client sends a keep-alive for a lease. `number` identifies the keep-alive.
     Renews { number: u64, lease: i64 },
+    /// Follows [`Seen::Renews`], and names the member that receives the keep-alive.
+    RenewsAt { number: u64, lease: i64, member: u64 },
     /// The keep-alive with this number is answered. `ttl_s` is the renewed TTL, or 0 if the lease does not exist.
     Renewed { number: u64, lease: i64, ttl_s: i64 },
     /// A client sends this operation to a member. `number` counts the operations of the run from 1; a retry gets a
@@ -146,6 +151,8 @@ pub enum Seen<'a> {
     /// The operation with this number was answered or refused, or its outcome is unknown ([`Outcome::Unknown`]),
     /// for example after a timeout.
     Answered { number: u64, client: u64, member: u64, operation: &'a Operation, outcome: &'a Outcome },
+    /// The health of members or links has changed.
+    Health(&'a Health),
     /// The liveness phase begins. During this phase these members are healthy and connected, and all others are
     /// down or cut off. `clients` are the clients that must make progress.
     Core { members: &'a [u64], clients: &'a [u64] },
@@ -287,6 +294,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(v2::V2::new(knobs)),
         Box::new(appends::Appends::default()),
         Box::new(liveness::Progress::new(members, knobs.core_ms)),
+        Box::new(availability::Availability::new(knobs)),
     ]
 }
 

@@ -15,7 +15,7 @@
 //!
 //! Each read is judged when it is answered, and again at the end of the run, because the write whose value it
 //! returned may be acknowledged only later. If that write is never answered, its revision is unknown, and its value
-//! is accepted at any revision.
+//! is accepted at any revision. The same holds for a put with a lease, and for the deletion at the end of that lease.
 
 use std::collections::BTreeMap;
 
@@ -73,6 +73,12 @@ impl StaleReads {
 
     fn asked(&mut self, number: u64, operation: &Operation) {
         self.floors.entry(number).or_insert(self.acknowledged);
+        if let Some((key, value)) = writes::of_session(operation) {
+            let asked = &mut self.keys.entry(key).or_default().asked;
+            for value in [Some(value.to_owned()), None] {
+                asked.entry(value).or_default().push((NOBODY, Fate::Open));
+            }
+        }
         for (key, value) in operation.writes() {
             let key = self.keys.entry(key.to_owned()).or_default();
             let writes = key.asked.entry(value.map(str::to_owned)).or_default();

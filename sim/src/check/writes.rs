@@ -1,6 +1,22 @@
 //! What the answer to an operation says about keys and revisions, for all checkers that judge answers.
 
 use crate::history::{Operation, Outcome};
+use crate::ops::{LeaseOp, LockOp, UserOp, lock};
+
+/// The key and the value that an operation on a lease, a lock or a user may put. Such a key can also be deleted
+/// without a request for it, when its lease ends. So the checkers of plain reads and writes cannot know its state.
+pub(super) fn of_session(operation: &Operation) -> Option<(String, &str)> {
+    match operation {
+        Operation::Lease(LeaseOp::Attach { key, value, .. }) | Operation::User(UserOp::Swap { key, value, .. }) => {
+            Some((key.clone(), value))
+        }
+        Operation::Lock(LockOp::Enter { room, lease, value } | LockOp::Proclaim { room, lease, value }) => {
+            Some((lock::key(room, *lease), value))
+        }
+        Operation::Lock(LockOp::Fenced { room, value, .. }) => Some((lock::guard(room), value)),
+        _ => None,
+    }
+}
 
 /// The revision that a successful write has created; `None` if the operation changed nothing.
 pub fn changed_at(operation: &Operation, outcome: &Outcome) -> Option<i64> {

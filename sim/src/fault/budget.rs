@@ -7,8 +7,8 @@
 //!   what it synced;
 //! * partitions, message loss, pauses and wrong clocks: they only delay progress.
 //!
-//! The budget limits damage: corruption, misdirected writes, unreadable files, failing calls, full disks, and
-//! machines that are lost permanently. A damaged member may be unable to read what it has synced. It is then down
+//! The budget limits damage: corruption, misdirected writes, unreadable files, failing calls, full or hung disks,
+//! and machines that are lost permanently. A damaged member may be unable to read what it has synced. It is then down
 //! until its disk is repaired. If a majority were damaged at the same time, an acknowledged entry could exist only
 //! on damaged disks. The simulator repairs these disks, but nobody repairs real ones, and the entry would be lost.
 //!
@@ -27,7 +27,7 @@ use crate::words::print_members;
 
 /// The kinds of fault that count as damage: a member may need help to recover from them.
 const DAMAGE: &[&str] =
-    &["full", "fsync-error", "read-error", "rot-wal", "rot-store", "corrupt", "misdirect", "error-once"];
+    &["full", "fsync-error", "read-error", "rot-wal", "rot-store", "corrupt", "misdirect", "error-once", "stall"];
 
 #[derive(Debug, Default)]
 pub struct Budget {

@@ -7,9 +7,9 @@
 //! one of the copies for any time. This fault adds at most one copy to each message. That copy may be so late that
 //! it arrives in another term, under another leader, or at a restarted receiver.
 //!
-//! It is random which messages are duplicated, and how late the copies are. But a replay makes no random decisions.
-//! So the recorded scenario has a line for each copy, like `message 1->2 #17 again 30ms`. A replay duplicates
-//! messages only as these lines say, and the `duplicate` line has no effect.
+//! It is random which messages are duplicated, and how late the copies are. A recorded scenario has a line for each
+//! copy, like `message 1->2 #17 again 30ms`, and its replay duplicates only these. In a hand-written scenario they are
+//! drawn from the knob `replay_seed`.
 
 use crate::fault::{DrawContext, Fault, Kind, links, timed_links};
 use crate::network::Window;

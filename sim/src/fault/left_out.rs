@@ -1,5 +1,5 @@
-//! `out 4 dead`, `out 4 cut`, `out 4 deaf`, `out 4 mute`, `out 4 but 2`: a member that is left out of the liveness
-//! phase.
+//! `out 4 dead`, `out 4 cut`, `out 4 deaf`, `out 4 mute`, `out 4 but 2`, `out 4 stalled`: a member that is left out
+//! of the liveness phase.
 //!
 //! # Model
 //!
@@ -9,17 +9,18 @@
 //! * `cut`: it is cut off in both directions;
 //! * `deaf`: it receives nothing;
 //! * `mute`: nothing that it sends arrives;
-//! * `but 2`: it is connected only to member 2, as in the partial partition of Cloudflare's outage of 2020.
+//! * `but 2`: it is connected only to member 2, as in the partial partition of Cloudflare's outage of 2020;
+//! * `stalled`: it runs and is connected, but its log and its store hang as under `stall 4 disk`.
 //!
 //! This fault is not drawn in the safety phase. The simulation draws it when the liveness phase begins.
 
 use std::fmt;
 
-use super::links::present;
+use super::links::{ENDLESS_US, present};
 use super::{DrawContext, Fault, Kind};
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
+use crate::world::{Files, World};
 
 pub const KIND: Kind = Kind { name: "out", draw: |_, _| None, parse: |words| Ok(Box::new(LeftOut::parse(words)?)) };
 
@@ -40,6 +41,7 @@ enum How {
     Deaf,
     Mute,
     But(u64),
+    Stalled,
 }
 
 impl LeftOut {
@@ -48,16 +50,18 @@ impl LeftOut {
         let mut members = sight.members.clone();
         let most = (members.len() as u64 - 1) / 2;
         let count = random.between(0, most);
+        let hows = if sight.knobs.faults.contains(super::stall::KIND.name) { 7 } else { 5 };
         let mut outs = Vec::new();
         for _ in 0..count {
             let member = members.remove(random.below(members.len() as u64) as usize);
-            outs.push((member, random.below(5)));
+            outs.push((member, random.below(hows)));
         }
         let how = |kind| match kind {
             0 => How::Dead,
             1 => How::Cut,
             2 => How::Deaf,
             3 => How::Mute,
+            5.. => How::Stalled,
             _ if sight.voters.len() < LEAST_FOR_BUT => How::Cut,
             _ => How::But(*random.pick(&members)),
         };
@@ -67,13 +71,14 @@ impl LeftOut {
 
     fn parse(words: &mut Words) -> Result<LeftOut, String> {
         let member = words.number("a member")?;
-        let how = match words.word("dead, cut, deaf, mute or but")? {
+        let how = match words.word("dead, cut, deaf, mute, stalled or but")? {
             "dead" => How::Dead,
             "cut" => How::Cut,
             "deaf" => How::Deaf,
             "mute" => How::Mute,
+            "stalled" => How::Stalled,
             "but" => How::But(words.number("the member that it still sees")?),
-            other => return Err(format!("out: {other:?} is not dead, cut, deaf, mute or but")),
+            other => return Err(format!("out: {other:?} is not dead, cut, deaf, mute, stalled or but")),
         };
         words.end()?;
         Ok(LeftOut { member, how })
@@ -83,7 +88,7 @@ impl LeftOut {
     fn links(&self, ids: &[u64]) -> Vec<(u64, u64)> {
         let others = ids.iter().copied().filter(|id| *id != self.member);
         let (to, from) = match self.how {
-            How::Dead => (false, false),
+            How::Dead | How::Stalled => (false, false),
             How::Cut | How::But(_) => (true, true),
             How::Deaf => (true, false),
             How::Mute => (false, true),
@@ -105,13 +110,16 @@ impl Fault for LeftOut {
     }
 
     fn lasts_us(&self) -> Option<u64> {
-        Some(u64::MAX)
+        Some(ENDLESS_US)
     }
 
     fn strike(&self, world: &mut World) -> Result<(), String> {
         present(world, self.member)?;
         for (from, to) in self.links(&world.ids()) {
             world.network().cut(from, to);
+        }
+        if self.how == How::Stalled {
+            world.stall(self.member, Files::Both);
         }
         world.put_out(self.member, self.how == How::Dead);
         Ok(())
@@ -120,6 +128,9 @@ impl Fault for LeftOut {
     fn end(&self, world: &mut World) {
         for (from, to) in self.links(&world.ids()) {
             world.network().uncut(from, to);
+        }
+        if self.how == How::Stalled {
+            world.end_stall(self.member, Files::Both);
         }
         world.put_in(self.member);
     }
@@ -133,6 +144,7 @@ impl fmt::Display for LeftOut {
             How::Cut => write!(out, "out {member} cut"),
             How::Deaf => write!(out, "out {member} deaf"),
             How::Mute => write!(out, "out {member} mute"),
+            How::Stalled => write!(out, "out {member} stalled"),
             How::But(one) => write!(out, "out {member} but {one}"),
         }
     }

@@ -9,12 +9,16 @@ use crate::fault::DrawContext;
 #[doc(hidden)]
 pub use crate::links::Links;
 use crate::random::Random;
-use crate::words::Words;
+use crate::words::{Words, print_time};
 use crate::world::World;
 
 /// The longest time that a scenario line may state. A longer time is probably a typing error, and simulating it
 /// would take hours.
 const LONGEST_US: u64 = 86_400 * 1_000_000;
+/// The duration of a fault that lasts until its phase of the run ends.
+pub(super) const ENDLESS_US: u64 = u64::MAX;
+/// The longest drawn stall that has an end.
+const LONG_STALL_MS: u64 = 20_000;
 
 impl Links {
     /// Draws one link, all links from a member, all links to a member, or rarely every link.
@@ -63,6 +67,15 @@ pub fn duration_us(random: &mut Random, sight: &DrawContext) -> u64 {
     random.between(1, most_ms.max(1)) * 1_000
 }
 
+/// Draws the duration of a stall: like that of other faults, long enough to outlast every timeout, or endless.
+pub(super) fn stall_us(random: &mut Random, sight: &DrawContext) -> u64 {
+    match random.below(4) {
+        0 => ENDLESS_US,
+        1 => random.between(1, LONG_STALL_MS) * 1_000,
+        _ => duration_us(random, sight),
+    }
+}
+
 /// Parses a preposition and the time after it: `by 2s`, `for 20ms`.
 pub fn time_after(words: &mut Words, preposition: &str) -> Result<u64, String> {
     words.expect(preposition)?;
@@ -83,6 +96,18 @@ pub fn lasting(words: &mut Words) -> Result<u64, String> {
     let lasts_us = time_after(words, "for")?;
     words.end()?;
     Ok(lasts_us)
+}
+
+/// Like [`lasting`], but a line may also end without a duration.
+pub(super) fn lasting_or_endless(words: &mut Words) -> Result<u64, String> {
+    let lasts_us = if words.take("for") { time(words, "for")? } else { ENDLESS_US };
+    words.end()?;
+    Ok(lasts_us)
+}
+
+/// Prints what [`lasting_or_endless`] parses, with a blank in front.
+pub(super) fn print_lasting(lasts_us: u64) -> String {
+    if lasts_us == ENDLESS_US { String::new() } else { format!(" for {}", print_time(lasts_us)) }
 }
 
 /// Parses a number of thousandths, from 1 to 1000: `200 permille`.

@@ -6,9 +6,8 @@
 //! probability, independently of the others, and the sender does not notice. If several of these faults overlap on
 //! a link, a message arrives only if none of them loses it.
 //!
-//! The lost messages are chosen at random, but a replay makes no random decisions. So the recorded scenario has a
-//! line for each lost message, like `message 1->2 #17 lost`. A replay loses messages only as these lines say, and
-//! the `loss` line has no effect.
+//! The lost messages are chosen at random. A recorded scenario has a line for each, like `message 1->2 #17 lost`, and
+//! its replay loses only these. In a hand-written scenario they are drawn from the knob `replay_seed`.
 
 use crate::fault::{DrawContext, Fault, Kind, links, timed_links};
 use crate::network::Window;

@@ -33,6 +33,7 @@ pub mod crash;
 pub mod crash_all;
 pub mod crash_inside;
 pub mod defragment;
+mod drop_large;
 pub mod duplicate;
 pub mod error_once;
 pub mod force_new_cluster;
@@ -52,6 +53,7 @@ pub mod restart;
 pub mod rules;
 pub mod slow_disk;
 pub mod slow_start;
+mod stall;
 mod timed;
 mod timed_links;
 
@@ -128,6 +130,7 @@ pub const KINDS: &[Kind] = &[
     partition::RING,
     clog::KIND,
     half_open::KIND,
+    drop_large::KIND,
     rules::DROP,
     rules::HOLD,
     rules::REPEAT,
@@ -152,6 +155,8 @@ pub const KINDS: &[Kind] = &[
     crash_inside::DEFRAGMENT,
     crash_inside::DIR_SYNC,
     slow_disk::KIND,
+    stall::KIND,
+    stall::SLOW_DISKS,
     full::KIND,
     fsync_error::KIND,
     read_error::KIND,
@@ -177,6 +182,9 @@ pub const KINDS: &[Kind] = &[
 pub fn drawable_kinds() -> impl Iterator<Item = &'static Kind> {
     KINDS.iter().filter(|kind| !matches!(kind.name, "drop" | "hold" | "out"))
 }
+
+/// The kinds of fault that are drawn with durations beyond `knobs.fault_most_ms`.
+pub const STALLS: &[&str] = &[stall::KIND.name, stall::SLOW_DISKS.name, drop_large::KIND.name];
 
 pub fn kind(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.name == name)

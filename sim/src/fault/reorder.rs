@@ -6,9 +6,8 @@
 //! message overtakes an earlier one if its delay is shorter by more than the time between the two. A delayed
 //! message may arrive at a receiver that was restarted after the message was sent.
 //!
-//! The delays are random, but a replay makes no random decisions. So the recorded scenario has a line for each
-//! delayed message, like `message 1->2 #17 late 30ms`. A replay delays messages only as these lines say, and the
-//! `reorder` line has no effect.
+//! The delays are random. A recorded scenario has a line for each delayed message, like `message 1->2 #17 late 30ms`,
+//! and its replay delays only these. In a hand-written scenario the delays are drawn from the knob `replay_seed`.
 
 use crate::fault::{DrawContext, Fault, Kind, links, timed_links};
 use crate::network::Window;

@@ -42,7 +42,7 @@ struct Ruled {
 impl Fault for Ruled {
     fn kind(&self) -> &'static str {
         match self.rule.act {
-            Act::Drop => DROP.name,
+            Act::Drop | Act::DropLarge { .. } => DROP.name,
             Act::Hold => HOLD.name,
             Act::Repeat { .. } => REPEAT.name,
         }

@@ -19,8 +19,8 @@ pub use v2::{V2Answer, V2Op};
 pub use watch::{WatchOp, WatchSpec};
 
 /// The prefixes of the keys that workloads write with the operations of this module, and with no other operation.
-/// The linearizability checker leaves these keys to other checkers: a key with a lease is also deleted when the
-/// lease expires, without a request from a client.
+/// The linearizability checker leaves these keys to other checkers, like any other key that these operations put: a
+/// key with a lease is also deleted when the lease expires, without a request from a client.
 pub const KEYS: &[&str] = &["held", "lock/", "elect/", "guard/", "vault"];
 
 /// The answer that the client receives to an operation of this module.

@@ -252,6 +252,7 @@ fn hunt(
 /// The knobs of the cluster in which this seed tests the mutant.
 fn knobs(args: &Args, mutation: Mutation, seed: u64) -> Knobs {
     let mut knobs = Knobs::draw(seed, mutation.members(), args.until, Profile::Swarm);
+    knobs.named_checkers_only = 1;
     if !mutation.trigger().is_empty() {
         // Here the cluster must not start from restored data. Such a start resembles a restart of all members, and
         // an initial member without the data resembles a member that was down for long. Either could trigger the

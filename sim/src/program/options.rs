@@ -12,7 +12,7 @@ use lockstep_core::mutation::Mutation;
 use super::CommandError;
 use crate::fault;
 use crate::knobs::{Knobs, Profile};
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, check_knob};
 use crate::words::{parse_time_us, print_time};
 use crate::world::Options;
 
@@ -162,6 +162,7 @@ fn parse_knob(word: &str) -> Result<(String, u64), String> {
         return Err("say --members".to_owned());
     }
     Knobs::plain(1, 30_000).set(name, value)?;
+    check_knob(name, value)?;
     Ok((name.to_owned(), value))
 }
 

@@ -1,4 +1,4 @@
-//! `lockstep-sim replay`: replays a scenario file without any random decision.
+//! `lockstep-sim replay`: replays a scenario file, which always gives the same run.
 
 use std::fs;
 use std::io::{self, Write};

@@ -238,7 +238,7 @@ impl Hunt<'_> {
     /// Whether the failure is that something takes too long. Then the liveness phase must not become shorter: too
     /// little time would cause the same failure without the bug.
     fn is_about_time(&self) -> bool {
-        self.signature.starts_with("progress") || self.signature.starts_with("liveness")
+        ["progress", "liveness", "availability"].iter().any(|checker| self.signature.starts_with(checker))
     }
 }
 

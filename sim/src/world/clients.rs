@@ -95,7 +95,8 @@ impl World {
             return;
         }
         let Some(random) = &mut self.clients.random else { return };
-        let mut pause_us = random.between(1, self.knobs.think_most_ms * 1_000);
+        // Without any pause, a client that is refused at once would keep the virtual time from advancing.
+        let mut pause_us = random.between(1, self.knobs.think_most_ms.max(1) * 1_000);
         if self.clients.again.contains_key(&client) {
             pause_us = RETRY_US;
         }
@@ -425,24 +426,39 @@ impl World {
     /// The clients that must make progress in the liveness phase. In a run from a seed these are all clients,
     /// because all of them send requests to members that take part in this phase.
     ///
-    /// In a scripted run, these are the clients with at least one suitable operation in the first half of the
-    /// phase. The operation must go to a member that takes part in the phase, and its answer must show progress
-    /// ([`Operation::shows_progress`]). An operation in the second half might not be answered in time.
+    /// In a scripted run, these are the clients that keep asking members of this phase, with operations that show
+    /// progress ([`Operation::shows_progress`]). A healthy cluster may lose a request while it elects a leader. So a
+    /// client must ask in the first half of the phase, and again in the second, early enough for an answer. If it
+    /// writes at all, it must write again then.
     pub(super) fn client_ids(&self) -> Vec<u64> {
         if self.seed.is_some() {
             return (1..=self.knobs.clients).collect();
         }
-        let soon_us = self.now_us + self.knobs.core_ms * 1_000 / 2;
-        let soon = self.events.range(..(soon_us, Class::Script, 0));
-        let asking = soon.filter_map(|(_, happening)| match &happening.what {
-            What::Play { client, member, operation }
-                if !self.schedule.is_out(*member) && operation.shows_progress() =>
-            {
-                Some(*client)
+        let after_tenths = |tenths: u64| self.now_us + self.knobs.core_ms * 100 * tenths;
+        let (mut early, mut late, mut writers) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        for ((at_us, ..), happening) in self.events.range(..(after_tenths(10), Class::Script, 0)) {
+            let What::Play { client, member, operation } = &happening.what else { continue };
+            if operation.shows_progress() && !operation.is_read() {
+                writers.insert(*client);
             }
-            _ => None,
-        });
-        asking.collect::<BTreeSet<u64>>().into_iter().collect()
+            if self.schedule.is_out(*member) || !operation.shows_progress() {
+                continue;
+            }
+            if *at_us < after_tenths(5) {
+                early.insert(*client);
+            } else if *at_us < after_tenths(9) {
+                late.insert((*client, operation.is_read()));
+            }
+        }
+        let has_written = |client: &u64| {
+            let pending = self.clients.pending.get(client).map(|pending| &pending.operation);
+            let backlog = self.clients.backlog.get(client).into_iter().flatten().map(|(_, operation)| operation);
+            writers.contains(client) || backlog.chain(pending).any(|asked| asked.shows_progress() && !asked.is_read())
+        };
+        let asks_again = |client: &u64| {
+            late.contains(&(*client, false)) || (late.contains(&(*client, true)) && !has_written(client))
+        };
+        early.into_iter().filter(asks_again).collect()
     }
 
     fn draw_request(&mut self, number: u64, client: u64, member: u64, operation: &Operation, line: u64) -> usize {

@@ -130,6 +130,7 @@ impl World {
             self.trace.line(self.now_us, format_args!("keep-alive {number} of lease {lease} at {member:x}"));
             self.show_clocks()?;
             self.show(&Seen::Renews { number, lease })?;
+            self.show(&Seen::RenewsAt { number, lease, member })?;
         }
         let patience_us = self.knobs.request_timeout_ms * 1_000;
         self.after(patience_us, 0, 0, What::LeaseCall { call: number, step: Step::GiveUp });
@@ -191,8 +192,7 @@ impl World {
         self.lease_calls.forwarded += 1;
         let point = Point::Forward { number: self.lease_calls.forwarded };
         let (permille, most_us) = (self.knobs.late_permille, self.knobs.late_most_us);
-        let late_us =
-            self.choices.choose(point, |random| if random.permille(permille) { random.below(most_us) } else { 0 });
+        let late_us = self.choices.choose(point, |random| random.delay_us(permille, most_us));
         self.network.is_open(from, to).then_some(self.knobs.delay_us + late_us)
     }
 

@@ -17,17 +17,19 @@
 //! ```
 //!
 //! Random decisions are made in [`Choices`], by the fault kinds and by the workloads. They are recorded as the
-//! lines of a [`Scenario`]; a run from a scenario makes no random decisions. What members and clients do is shown
+//! lines of a [`Scenario`]; a run from a scenario is determined by its text. What members and clients do is shown
 //! to all checkers, as a [`Seen`].
 
 mod clients;
 mod cluster;
 mod drill;
+mod health;
 mod leases;
 mod machines;
 mod operator;
 mod restored;
 mod schedule;
+mod stalls;
 mod swarm;
 mod v2;
 mod watches;
@@ -58,9 +60,12 @@ use crate::timeline::{self, Timeline};
 use crate::trace::Trace;
 use clients::Clients;
 use cluster::Cluster;
+use health::Monitor;
 use leases::LeaseCalls;
 pub use machines::{Machine, PowerCut};
 use schedule::FaultSchedule;
+pub(crate) use stalls::Files;
+use stalls::Stalls;
 use v2::V2Watches;
 use watches::Watches;
 
@@ -115,6 +120,8 @@ pub struct World {
     /// The newest revision that was shown to the checkers.
     made: i64,
     schedule: FaultSchedule,
+    stalls: Stalls,
+    monitor: Monitor,
     phase: Phase,
     checkers: Vec<Box<dyn Checker>>,
     verdict: Option<Verdict>,
@@ -240,6 +247,10 @@ enum What {
     DrawFault,
     Strike(Rc<dyn Fault>),
     FaultOver(u64),
+    /// A stalled disk operation of this member may complete.
+    DiskReturns {
+        member: u64,
+    },
     CoreBegins,
     DrawOut,
     CoreStands,
@@ -275,7 +286,7 @@ impl World {
             (Some(scenario), _) => Choices::record(&scenario.exceptions),
             (None, seed) => Choices::chance(seed.unwrap_or(0)),
         };
-        let (choices, dice) = (choices(), ElectionDice::new(choices()));
+        let (choices, dice) = (choices(), ElectionDice::with_replay_seed(choices(), knobs.replay_seed));
         let machine = |id| (id, Machine::new(id, &knobs, &dice));
         let machines = (1..=knobs.machines()).map(machine).collect();
         let (mutation, expect, head, lines) = match scenario {
@@ -286,9 +297,7 @@ impl World {
         marks::take();
         mutation::set(mutation);
         let mut checkers = check::all(&knobs);
-        if let Some(mutation) = mutation {
-            // Only the checkers that the mutation names take part. Otherwise another checker could object to the
-            // same bug earlier, and the named checkers would never be tested.
+        if let Some(mutation) = mutation.filter(|_| knobs.named_checkers_only > 0) {
             checkers.retain(|checker| mutation.checkers().contains(&checker.name()));
         }
         let mut world = World {
@@ -304,13 +313,15 @@ impl World {
             dice,
             machines,
             cluster: Cluster::new(knobs.members),
-            network: Network::new(),
+            network: if seed.is_some() { Network::new() } else { Network::for_replay(knobs.replay_seed) },
             clients: Clients::new(&knobs, seed),
             watches: Watches::default(),
             v2_watches: V2Watches::default(),
             lease_calls: LeaseCalls::default(),
             made: 1,
             schedule: FaultSchedule::new(seed),
+            stalls: Stalls::default(),
+            monitor: Monitor::default(),
             phase: Phase::Safety,
             checkers,
             verdict: None,
@@ -338,7 +349,10 @@ impl World {
         let Some(((time_us, ..), happening)) = self.events.pop_first() else { return };
         self.now_us = time_us;
         self.counted.events += 1;
-        self.guarded(|world| world.happen(happening));
+        self.guarded(|world| {
+            world.happen(happening)?;
+            world.show_health()
+        });
     }
 
     /// Checks the final state, and returns the report.
@@ -457,7 +471,7 @@ impl World {
         let Happening { member, boot, what } = happening;
         let _inside = profiler::inside(what.part());
         if member != 0 {
-            return self.happen_to(member, boot, what);
+            return self.happen_unless_stalled(member, boot, what);
         }
         match what {
             What::Ask { client } => self.ask(client),
@@ -473,6 +487,7 @@ impl World {
             What::DrawFault => self.draw_fault(),
             What::Strike(fault) => self.strike(fault),
             What::FaultOver(number) => self.fault_over(number),
+            What::DiskReturns { member } => self.disk_returns(member),
             What::CoreBegins => self.core_begins(),
             What::DrawOut => self.draw_out(),
             What::CoreStands => self.core_stands(),
@@ -542,6 +557,7 @@ impl World {
     // Scheduling.
 
     fn after(&mut self, wait_us: u64, member: u64, boot: u64, what: What) {
+        self.monitor.scheduled(self.now_us, wait_us, member, &what);
         self.at(self.now_us + wait_us, Class::World, Happening { member, boot, what });
     }
 

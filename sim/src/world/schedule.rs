@@ -22,7 +22,7 @@ pub(super) struct FaultSchedule {
     struck: u64,
     lasting: BTreeMap<u64, Lasting>,
     /// Members that are left out of the liveness phase. `true`: the member is down; `false`: it runs, but some or
-    /// all of its links are cut.
+    /// all of its links are cut, or its disk hangs.
     out: BTreeMap<u64, bool>,
     /// (from, to, number) of a message -> the index of its arrow in the timeline.
     pub(super) arrows: BTreeMap<(u64, u64, u64), usize>,
@@ -120,6 +120,7 @@ impl World {
     fn strike_now(&mut self, fault: Rc<dyn Fault>, is_drawn: bool) -> Result<(), Failure> {
         let line = self.trace.line(self.now_us, format_args!("fault {fault}"));
         self.record.push(scenario::Event { at_us: self.now_us, what: scenario::What::Fault(fault.clone()) });
+        self.health_changes(&*fault);
         if let Err(why) = fault.strike(self) {
             self.say(&format!("it has no effect: {why}"));
             if is_drawn {
@@ -149,6 +150,7 @@ impl World {
         let Some(Lasting { fault, bar, is_drawn }) = self.schedule.lasting.remove(&number) else { return Ok(()) };
         self.say(&format!("over: {fault}"));
         fault.end(self);
+        self.health_changes(&*fault);
         if is_drawn {
             self.schedule.budget.over(&*fault);
         }

@@ -18,6 +18,13 @@ const V2_PERMILLE: u64 = 300;
 /// This many in a thousand runs start from the snapshot of another cluster.
 const RESTORED_PERMILLE: u64 = 250;
 
+/// This many in a thousand runs have stalls ([`fault::STALLS`]).
+const STALLS_PERMILLE: u64 = 0;
+
+/// This many in a thousand runs have few and long faults. Only between such faults is there time to see whether a
+/// cluster recovers within its bound.
+const SPARSE_PERMILLE: u64 = 150;
+
 impl Knobs {
     pub fn draw(seed: u64, members: u64, until_ms: u64, profile: Profile) -> Knobs {
         let mut random = Random::new(seed, Purpose::Knobs);
@@ -50,10 +57,7 @@ impl Knobs {
             retries: *r.pick(&[0, 1, 3]),
             fault_every_ms: *r.pick(&[500, 1_000, 2_000]),
             fault_most_ms: *r.pick(&[1_000, 3_000, 6_000]),
-            faults: some_of(
-                r,
-                fault::drawable_kinds().map(|kind| kind.name).filter(|name| !fault::change::is_one(name)),
-            ),
+            faults: some_of(r, fault::drawable_kinds().map(|kind| kind.name).filter(|name| is_drawn_alone(name))),
             work: some_of(r, crate::workload::KINDS.iter().map(|kind| kind.name))
                 .into_iter()
                 .chain(["registers".to_owned()])
@@ -88,6 +92,14 @@ impl Knobs {
         let drawn = Knobs { users: u64::from(r.permille(USERS_PERMILLE)), ..drawn };
         let drawn = Knobs { v2: u64::from(r.permille(V2_PERMILLE)), ..drawn };
         let drawn = Knobs { former_clients: if drawn.restored_puts > 0 { r.between(5, 40) } else { 0 }, ..drawn };
+        let mut drawn = drawn;
+        let faults_without_stalls = drawn.faults.clone();
+        if r.permille(STALLS_PERMILLE) {
+            drawn.faults.extend(some_of(r, fault::STALLS.iter().copied()));
+        }
+        if r.permille(SPARSE_PERMILLE) {
+            (drawn.fault_every_ms, drawn.fault_most_ms) = (*r.pick(&[4_000, 8_000]), 30_000);
+        }
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },
@@ -95,11 +107,16 @@ impl Knobs {
                 spares: drawn.spares,
                 fault_every_ms: 4_000,
                 fault_most_ms: 1_500,
-                faults: drawn.faults,
+                faults: faults_without_stalls,
                 ..plain
             },
         }
     }
+}
+
+/// Whether a run enables this kind of fault independently of all others.
+fn is_drawn_alone(name: &str) -> bool {
+    !fault::change::is_one(name) && !fault::STALLS.contains(&name)
 }
 
 /// Draws a subset of the names that is never empty. It contains each name with a probability of one half.

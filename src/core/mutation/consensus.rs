@@ -111,12 +111,12 @@ rows! {
         knobs: [("clients", 8), ("think_most_ms", 20)],
     }
 
-    /// Pre-vote and check-quorum are off. A member that can send but not receive raises the term over and over, and
-    /// deposes every leader. No fault is needed: the liveness phase itself cuts members off.
+    /// Pre-vote is off. A member that does not hear the leader raises its term over and over, and deposes the leader
+    /// when they meet again. No fault is needed: the liveness phase itself cuts members off.
     NoPreVote "no-pre-vote" {
-        about: "pre-vote and check-quorum are off",
+        about: "pre-vote is off",
         source: "Cloudflare 2020-11-02; thesis 9.6",
-        checkers: &["progress"],
+        checkers: &["availability"],
         trigger: &[],
         knobs: [],
     }

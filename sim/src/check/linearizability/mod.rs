@@ -12,6 +12,7 @@
 //!
 //! Serializable reads may return old data, so they are left out of the search. Only the values that they return are
 //! checked: a client must have requested to write each of them. Compactions change no value and are left out too.
+//! So are the keys that an operation on a lease, a lock or a user has put: a lease deletes keys without a request.
 //!
 //! etcd returns a revision with every answer, which makes the check strict and the search short:
 //!
@@ -34,7 +35,9 @@ mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checker, Objection, Seen};
+use bytes::Bytes;
+
+use super::{Checker, Objection, Seen, writes};
 use crate::history::{Operation, Outcome};
 use crate::{ops, restored};
 use model::{Case, FIRST_REVISION, Footprint, Problem, What, Whole};
@@ -58,6 +61,10 @@ pub struct Linearizability {
     /// Revisions that changed only keys that other checkers judge: the keys of leases and locks, and the keys of a
     /// restored snapshot.
     aside: BTreeSet<i64>,
+    /// The keys that each other revision has changed.
+    made: Vec<(i64, Vec<Bytes>)>,
+    /// The keys that operations on leases, locks and users have put ([`writes::of_session`]).
+    session_keys: BTreeSet<String>,
     budget: u64,
     finished: bool,
 }
@@ -79,6 +86,8 @@ pub struct Record {
     asked: usize,
     /// The value of `Linearizability::highest` when the operation was requested.
     floor: (i64, Option<usize>),
+    /// The keys of this operation that the search ignores. Set at the end of the run.
+    session_keys: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -105,6 +114,8 @@ impl Linearizability {
             revisions: BTreeMap::new(),
             values: BTreeMap::new(),
             aside: BTreeSet::new(),
+            made: Vec::new(),
+            session_keys: BTreeSet::new(),
             budget: steps,
             finished: false,
         }
@@ -117,6 +128,7 @@ impl Linearizability {
     }
 
     fn ask(&mut self, now_us: u64, number: u64, client: u64, operation: &Operation) {
+        self.session_keys.extend(writes::of_session(operation).map(|(key, _)| key));
         if matches!(operation, Operation::Compact { .. })
             || operation.is_session()
             || self.numbers.contains_key(&number)
@@ -141,6 +153,7 @@ impl Linearizability {
             answer: None,
             asked: self.position,
             floor: self.highest,
+            session_keys: Vec::new(),
         });
     }
 
@@ -185,6 +198,9 @@ impl Linearizability {
     fn values_have_writers(&mut self, at: usize, footprint: &Footprint<'_>) -> Result<(), Objection> {
         for saw in &footprint.saw {
             let What::Value(value) = saw.what else { continue };
+            if self.session_keys.contains(saw.key) {
+                continue;
+            }
             let Some(known) = self.values.get(saw.key).and_then(|values| values.get(value)) else {
                 let what = format!("read {}={value}, which no operation had requested to write", saw.key);
                 return Err(self.object("value from nowhere", at, &[], &what));
@@ -238,6 +254,24 @@ impl Linearizability {
         explain::names(&self.records, which)
     }
 
+    /// Takes the `session_keys` out of the history. This waits for the end of the run, because a key may get its
+    /// lease after other operations have used it.
+    fn set_session_keys_aside(&mut self) {
+        let is_session = |key: &str| self.session_keys.contains(key);
+        for (revision, keys) in &self.made {
+            if keys.iter().all(|key| str::from_utf8(key).is_ok_and(is_session)) {
+                self.aside.insert(*revision);
+            }
+        }
+        for record in &mut self.records {
+            let outcome = record.answer.as_ref().map(|answer| &answer.outcome);
+            let told = outcome.and_then(|outcome| Footprint::answered(&record.operation, outcome).ok().flatten());
+            let footprints = [told, Footprint::unanswered(&record.operation)];
+            let keys = footprints.iter().flatten().flat_map(Footprint::keys);
+            record.session_keys = keys.filter(|key| is_session(key)).map(str::to_owned).collect();
+        }
+    }
+
     fn judge(&self) -> Result<(), Objection> {
         let holds = vec![Hold::AsTold; self.records.len()];
         let whole = Whole::new(cases(&self.records, &holds, Versions::All), &self.aside);
@@ -252,7 +286,8 @@ impl Linearizability {
         });
         let mut undecided = Vec::new();
         let mut failed = Vec::new();
-        for keys in partition::groups(judged.map(|record| &record.operation)) {
+        for mut keys in partition::groups(judged.map(|record| &record.operation)) {
+            keys.retain(|key| !self.session_keys.contains(*key));
             let problem = Problem::new(&whole, &keys);
             match search(&problem, &mut self.budget.clone()) {
                 Verdict::Linearizable => {}
@@ -320,11 +355,14 @@ impl Checker for Linearizability {
                 };
                 if !events.is_empty() && events.iter().all(|kv| is_session(&kv.key)) {
                     self.aside.insert(*revision);
+                } else if !events.is_empty() {
+                    self.made.push((*revision, events.iter().map(|kv| Bytes::copy_from_slice(&kv.key)).collect()));
                 }
                 Ok(())
             }
             Seen::Over => {
                 self.finished = true;
+                self.set_session_keys_aside();
                 self.judge()
             }
             _ => Ok(()),
@@ -377,6 +415,9 @@ fn cases<'a>(records: &'a [Record], holds: &[Hold], versions: Versions) -> Vec<C
             (_, None) => Footprint::unanswered(&record.operation),
         };
         let Some(mut footprint) = footprint else { continue };
+        let is_judged = |key: &str| record.session_keys.iter().all(|aside| aside != key);
+        footprint.saw.retain(|saw| is_judged(saw.key));
+        footprint.wrote.retain(|(key, _)| is_judged(key));
         if versions != Versions::All && versions != Versions::Of(at) {
             footprint.saw.iter_mut().for_each(|saw| saw.version = None);
         }

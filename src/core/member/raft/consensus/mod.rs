@@ -145,7 +145,7 @@ impl Consensus {
             // leader's own entry always arrives together with the older entries before it.
             max_size_per_msg: if mutation!(CommitOfOldTerm) { 0 } else { MAX_MESSAGE_BYTES },
             max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
-            check_quorum: config.check_quorum && !mutation!(NoCheckQuorum) && !mutation!(NoPreVote),
+            check_quorum: config.check_quorum && !mutation!(NoCheckQuorum),
             pre_vote: config.pre_vote && !mutation!(NoPreVote),
             read_only_option: if mutation!(LeaseReads) { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe },
             // With this option, raft-rs adds entries to a queued append at the wrong log position; see

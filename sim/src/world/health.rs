@@ -1,0 +1,98 @@
+//! Tells the checkers which members and links are healthy ([`Health`]).
+//!
+//! The health is read from the state of machines and network, and not from the list of faults: a pause, a slow fsync
+//! or a clock that stands still can outlast its fault, and the lines of a scenario can delay a step without any fault.
+
+use std::collections::BTreeMap;
+
+use super::{Failure, What, World};
+use crate::check::Seen;
+use crate::choices::Stage;
+use crate::fault::Fault;
+use crate::health::{Condition, Health, LinkState};
+
+/// The health is read this often, and whenever a fault begins or ends.
+const POLL_US: u64 = 100_000;
+/// A member is not healthy while it waits this long, or longer, for one step of a stage.
+const LONG_STEP_US: u64 = 200_000;
+
+#[derive(Default)]
+pub(super) struct Monitor {
+    shown: Health,
+    due_us: u64,
+    /// Member and condition -> the time until which the member is in this condition at least.
+    until_us: BTreeMap<(u64, Condition), u64>,
+}
+
+impl Monitor {
+    /// Notes that an event of a member is scheduled for `wait_us` from now.
+    pub(super) fn scheduled(&mut self, now_us: u64, wait_us: u64, member: u64, what: &What) {
+        let condition = match what {
+            _ if wait_us < LONG_STEP_US => return,
+            What::Fsync | What::Stage(Stage::Log | Stage::Apply | Stage::Backend) => Condition::Stalled,
+            What::Stage(_) => Condition::Faulty,
+            _ => return,
+        };
+        self.keep(member, condition, now_us + wait_us);
+    }
+
+    fn keep(&mut self, member: u64, condition: Condition, until_us: u64) {
+        let known_us = self.until_us.entry((member, condition)).or_default();
+        *known_us = until_us.max(*known_us);
+        self.due_us = 0;
+    }
+}
+
+impl World {
+    /// A fault has begun or ended. One that has no duration, like a jump of a clock, counts for a moment. A command
+    /// of the operator also counts for the leader, which carries it out.
+    pub(super) fn health_changes(&mut self, fault: &dyn Fault) {
+        self.monitor.due_us = 0;
+        if fault.lasts_us().is_some() {
+            return;
+        }
+        let leaders = if crate::fault::change::is_one(fault.kind()) { self.leaders() } else { Vec::new() };
+        for member in fault.members().into_iter().chain(leaders) {
+            self.monitor.keep(member, Condition::Faulty, self.now_us + 1);
+        }
+    }
+
+    /// Shows the health to the checkers, if it is due and has changed.
+    pub(super) fn show_health(&mut self) -> Result<(), Failure> {
+        if self.now_us < self.monitor.due_us {
+            return Ok(());
+        }
+        self.monitor.due_us = self.now_us + POLL_US;
+        let (ids, mut health) = (self.ids(), Health::default());
+        for id in ids.iter().copied() {
+            let condition = self.condition(id);
+            if condition != Condition::Healthy {
+                health.members.insert(id, condition);
+            }
+            for to in ids.iter().copied().filter(|to| *to != id) {
+                let state = self.network.take_state(id, to);
+                if state != LinkState::Healthy {
+                    health.links.insert((id, to), state);
+                }
+            }
+        }
+        if health != self.monitor.shown {
+            self.show(&Seen::Health(&health))?;
+            self.monitor.shown = health;
+        }
+        Ok(())
+    }
+
+    fn condition(&self, id: u64) -> Condition {
+        let (machine, now_us) = (&self.machines[&id], self.now_us);
+        let is_kept = |condition| self.monitor.until_us.get(&(id, condition)).is_some_and(|until| *until > now_us);
+        let runs = machine.member.is_up() && machine.paused_until_us <= now_us;
+        if !runs || machine.damaged > 0 || !machine.clock.is_steady(now_us) || is_kept(Condition::Faulty) {
+            Condition::Faulty
+        } else if self.stalls.affects(id) || machine.extra_fsync_us > 0 || is_kept(Condition::Stalled) {
+            Condition::Stalled
+        } else {
+            Condition::Healthy
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Tests of the checker `availability`. Each case has a script of observations in a cluster of three, and the objection
+//! that the checker must report. At the start, member 1 leads term 2.
+
+use lockstep_core::member::raft::{Role, Status};
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
+use lockstep_proto::raftpb::Entry;
+use lockstep_sim::check::availability::Availability;
+use lockstep_sim::check::{Checker, Objection, Seen};
+use lockstep_sim::health::{Condition, Health, LinkState};
+use lockstep_sim::history::{Operation, Outcome};
+use lockstep_sim::knobs::Knobs;
+use lockstep_sim::ops::{LeaseOp, OpAnswer};
+use prost::Message;
+
+const WRITES: Option<&str> = Some("writes are not answered");
+
+/// A script is a list of steps, each with its time in seconds, or with a range of seconds in which it is repeated.
+const CASES: &[(&str, Option<&str>)] = &[
+    ("1..12 put 2 lost", WRITES),
+    ("1..12 get 2 lost", Some("reads are not answered")),
+    ("1..14 renew 2 lost", Some("keep-alives are not answered")),
+    ("1..12 put 2 busy", WRITES),
+    ("1..9 put 2 lost", None),
+    ("1..16 put 2 lost; 8 put 2 done", None),
+    ("1..16 put 2 lost; 8 put 3 done; 8 get 2 done", WRITES),
+    ("1 put 2 lost; 20 put 2 lost", None),
+    // The member itself, or its majority, is not healthy.
+    ("0 stalled 2; 1..20 put 2 lost", None),
+    ("0 faulty 1; 0 stalled 3; 1..20 put 2 lost", None),
+    ("0 cut 1 2; 0 cut 2 3; 1..20 put 2 lost", None),
+    // A stalled leader is no excuse, even if it commits. Its fault starts the time anew; that of a follower does not.
+    ("0 stalled 1; 1..12 put 2 lost; 1..12 commit", WRITES),
+    ("6 stalled 1; 1..14 put 2 lost", None),
+    ("6 stalled 3; 1..12 put 2 lost", WRITES),
+    // A member that is cut from the leader is excused only while this leader works.
+    ("0 cut 1 2; 1..20 put 2 lost; 1..20 commit", None),
+    ("0 cut 1 2; 1..20 put 2 lost; 1..20 append", WRITES),
+    // Leases, with a TTL of 5 s.
+    ("1 grant; 2 stalled 1; 2..8 renew 2 lost; 8 expire", Some("renewed lease is lost")),
+    ("1 grant; 2 stalled 1; 2..8 renew 1 lost; 8 expire", None),
+    ("1 grant; 2 faulty 1; 2..8 renew 2 lost; 8 expire", None),
+    ("1 grant; 2 renew 2 lost; 8 expire", None),
+    ("1 grant; 1..23 commit", Some("abandoned lease does not expire")),
+    ("1 grant; 7 expire; 1..40 commit", None),
+    ("1 grant; 1..40 renew 2 done", None),
+    ("1 grant; 1 faulty 2; 1 faulty 3; 1..40 append", None),
+    // Elections.
+    ("0 cut 1 2; 1..3 campaign 2", Some("needless elections")),
+    ("0 cut 1 2; 1..2 campaign 2", None),
+    ("0 cut 1 2; 0 cut 1 3; 1..9 campaign 2", None),
+];
+
+#[test]
+fn outages_are_reported_and_nothing_else() {
+    for (script, expected) in CASES {
+        let found = run(script).err();
+        assert_eq!(found.as_ref().map(|objection| objection.place), *expected, "{script}: {found:?}");
+    }
+}
+
+fn run(script: &str) -> Result<(), Objection> {
+    let mut steps = Vec::new();
+    for step in script.split("; ") {
+        let words: Vec<&str> = step.split(' ').collect();
+        let (first, last) = words[0].split_once("..").unwrap_or((words[0], words[0]));
+        steps.extend((number(first)..=number(last)).map(|second| (second, words[1..].to_vec())));
+    }
+    steps.sort_by_key(|(second, _)| *second);
+    let mut cluster = Cluster::new()?;
+    for (second, words) in steps {
+        cluster.now_us = cluster.now_us.max(second * 1_000_000);
+        cluster.step(&words)?;
+    }
+    Ok(())
+}
+
+fn number(word: &str) -> u64 {
+    word.parse().expect("a number")
+}
+
+struct Cluster {
+    checker: Availability,
+    now_us: u64,
+    /// Numbers the requests, entries and terms.
+    count: u64,
+    health: Health,
+    leader: Status,
+}
+
+impl Cluster {
+    fn new() -> Result<Cluster, Objection> {
+        let leader = Status { id: 1, term: 2, role: Role::Leader, ..Status::default() };
+        let checker = Availability::new(&Knobs::plain(3, 60_000));
+        let mut cluster = Cluster { checker, now_us: 0, count: 2, health: Health::default(), leader };
+        for status in [leader, Status { id: 2, ..Status::default() }, Status { id: 3, ..Status::default() }] {
+            cluster.stepped(status)?;
+        }
+        Ok(cluster)
+    }
+
+    fn step(&mut self, words: &[&str]) -> Result<(), Objection> {
+        self.count += 1;
+        let (count, key, lease) = (self.count, "k".to_owned(), 7);
+        match *words {
+            ["put", at, fate] => self.ask(at, &Operation::Put { key, value: "v".into() }, &outcome(fate)),
+            ["get", at, fate] => self.ask(at, &Operation::Get { key, serializable: false }, &outcome(fate)),
+            ["grant"] => {
+                let granted = Outcome::Answer { revision: 1, answer: OpAnswer::Granted { ttl_s: 5 } };
+                self.ask("2", &Operation::Lease(LeaseOp::Grant { lease, ttl_s: 5 }), &granted)
+            }
+            ["renew", at, fate] => {
+                self.show(&Seen::RenewsAt { number: count, lease, member: number(at) })?;
+                if fate == "done" { self.show(&Seen::Renewed { number: count, lease, ttl_s: 5 }) } else { Ok(()) }
+            }
+            ["expire"] => {
+                let lease_revoke = Some(LeaseRevokeRequest { id: lease });
+                let data = InternalRaftRequest { lease_revoke, ..Default::default() }.encode_to_vec();
+                let entry = Entry { index: Some(count), data: Some(data.into()), ..Entry::default() };
+                self.show(&Seen::Committed { member: 2, entries: &[entry] })
+            }
+            ["commit"] => self.stepped(Status { commit: count, last_index: count, ..self.leader }),
+            ["append"] => self.stepped(Status { last_index: count, ..self.leader }),
+            ["campaign", id] => {
+                self.stepped(Status { id: number(id), term: count, role: Role::Candidate, ..Status::default() })
+            }
+            ["cut", one, other] => {
+                let links = [(number(one), number(other)), (number(other), number(one))];
+                self.health.links.extend(links.map(|link| (link, LinkState::Cut)));
+                self.show(&Seen::Health(&self.health.clone()))
+            }
+            [word @ ("stalled" | "faulty"), id] => {
+                let condition = if word == "stalled" { Condition::Stalled } else { Condition::Faulty };
+                self.health.members.insert(number(id), condition);
+                self.show(&Seen::Health(&self.health.clone()))
+            }
+            _ => panic!("{words:?} is no step"),
+        }
+    }
+
+    fn ask(&mut self, at: &str, operation: &Operation, outcome: &Outcome) -> Result<(), Objection> {
+        let (member, number, client) = (number(at), self.count, 1);
+        self.show(&Seen::Asked { number, client, member, operation })?;
+        self.now_us += 200_000;
+        self.show(&Seen::Answered { number, client, member, operation, outcome })
+    }
+
+    fn stepped(&mut self, status: Status) -> Result<(), Objection> {
+        self.show(&Seen::Stepped { status: &status, voters: &[1, 2, 3] })
+    }
+
+    fn show(&mut self, seen: &Seen) -> Result<(), Objection> {
+        self.checker.see(self.now_us, seen)
+    }
+}
+
+fn outcome(fate: &str) -> Outcome {
+    match fate {
+        "done" => Outcome::Done { revision: 1, succeeded: true, found: Vec::new() },
+        "busy" => Outcome::Refused { error: "etcdserver: too many requests".into() },
+        _ => Outcome::Unknown { why: "timed out".into() },
+    }
+}
