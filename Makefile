@@ -128,6 +128,10 @@ sim-test: sim-build ## the simulator's part of `make test`: fixed seeds, determi
 	$(SIM) replay sim/scenarios/etcd-20418.scenario | grep 'expected .*: it does$$'
 	$(call fails_with,cloudflare-2020,no-pre-vote,availability: needless elections)
 	$(call fails_with,crash-between-append-and-fsync,ack-before-fsync,state-machine-safety)
+	$(call fails_with,appends-lost-heartbeats-pass,idle-leader-stays,availability)
+	$(call fails_with,hung-leader-disk,stalled-leader-stays,availability)
+	$(call fails_with,hung-leader-disk-loses-leases,stalled-leader-stays,availability)
+	$(call fails_with,hung-leader-disk-stops-writes,stalled-leader-stays,availability)
 	$(SIM) mutants --id ack-before-fsync,lease-reads,torn-tail-refused,epoch-reused,nonce-ignored --budget 90s
 
 # The simulator is deterministic, so its verdict stands until one of these changes.

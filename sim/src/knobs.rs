@@ -80,6 +80,10 @@ knobs! {
     log_slack_entries,
     log_catch_up_entries,
     store_cache_bytes,
+    /// How many bytes of entries may wait for the store; 0: as many as in the server.
+    backlog_bytes,
+    /// The `--leader-priority` of each member as one decimal digit. The last digit is that of member 1.
+    priorities,
 
     think_most_ms,
     request_timeout_ms,
@@ -162,6 +166,10 @@ impl Knobs {
         self.members + self.spares
     }
 
+    pub(crate) fn priority(&self, member: u64) -> u64 {
+        10u64.checked_pow(member as u32 - 1).map_or(0, |unit| self.priorities / unit % 10)
+    }
+
     /// Knobs without faults and with plain values. They are the defaults of a scenario.
     pub fn plain(members: u64, until_ms: u64) -> Knobs {
         let (core_ms, rest_ms) = (until_ms / 6, until_ms / 6);
@@ -191,6 +199,8 @@ impl Knobs {
             log_slack_entries: 1_000,
             log_catch_up_entries: 5_000,
             store_cache_bytes: 1 << 20,
+            backlog_bytes: 0,
+            priorities: 0,
             think_most_ms: 100,
             request_timeout_ms: 2_000,
             retries: 3,

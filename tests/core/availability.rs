@@ -1,7 +1,7 @@
 //! Tests of the checker `availability`. Each case has a script of observations in a cluster of three, and the objection
 //! that the checker must report. At the start, member 1 leads term 2.
 
-use lockstep_core::member::raft::{Role, Status};
+use lockstep_core::member::raft::{Persist, Role, Status};
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use lockstep_proto::raftpb::Entry;
 use lockstep_sim::check::availability::Availability;
@@ -20,6 +20,7 @@ const CASES: &[(&str, Option<&str>)] = &[
     ("1..12 get 2 lost", Some("reads are not answered")),
     ("1..14 renew 2 lost", Some("keep-alives are not answered")),
     ("1..12 put 2 busy", WRITES),
+    ("1..12 put 2 full", None),
     ("1..9 put 2 lost", None),
     ("1..16 put 2 lost; 8 put 2 done", None),
     ("1..16 put 2 lost; 8 put 3 done; 8 get 2 done", WRITES),
@@ -35,6 +36,8 @@ const CASES: &[(&str, Option<&str>)] = &[
     // A member that is cut from the leader is excused only while this leader works.
     ("0 cut 1 2; 1..20 put 2 lost; 1..20 commit", None),
     ("0 cut 1 2; 1..20 put 2 lost; 1..20 append", WRITES),
+    // A stalled leader that keeps its quorum cannot know that the member it does not reach is healthy.
+    ("0 cut 1 2; 0 stalled 1; 1..20 put 3 lost; 1..20 append", None),
     // Leases, with a TTL of 5 s.
     ("1 grant; 2 stalled 1; 2..8 renew 2 lost; 8 expire", Some("renewed lease is lost")),
     ("1 grant; 2 stalled 1; 2..8 renew 1 lost; 8 expire", None),
@@ -44,6 +47,11 @@ const CASES: &[(&str, Option<&str>)] = &[
     ("1 grant; 7 expire; 1..40 commit", None),
     ("1 grant; 1..40 renew 2 done", None),
     ("1 grant; 1 faulty 2; 1 faulty 3; 1..40 append", None),
+    // The backlog has a limit of 1,000 bytes, and each entry has 10,000.
+    ("1..9 persist", Some("backlog grows")),
+    ("1..30 persist; 1..30 store", None),
+    ("1 queued 300", Some("queues grow")),
+    ("1..8 persist; 9 queued 300", None),
     // Elections.
     ("0 cut 1 2; 1..3 campaign 2", Some("needless elections")),
     ("0 cut 1 2; 1..2 campaign 2", None),
@@ -90,7 +98,7 @@ struct Cluster {
 impl Cluster {
     fn new() -> Result<Cluster, Objection> {
         let leader = Status { id: 1, term: 2, role: Role::Leader, ..Status::default() };
-        let checker = Availability::new(&Knobs::plain(3, 60_000));
+        let checker = Availability::new(&Knobs { backlog_bytes: 1_000, ..Knobs::plain(3, 60_000) });
         let mut cluster = Cluster { checker, now_us: 0, count: 2, health: Health::default(), leader };
         for status in [leader, Status { id: 2, ..Status::default() }, Status { id: 3, ..Status::default() }] {
             cluster.stepped(status)?;
@@ -118,6 +126,14 @@ impl Cluster {
                 let entry = Entry { index: Some(count), data: Some(data.into()), ..Entry::default() };
                 self.show(&Seen::Committed { member: 2, entries: &[entry] })
             }
+            ["persist"] => {
+                let entry = Entry { index: Some(count), data: Some(vec![0; 10_000].into()), ..Entry::default() };
+                let persist =
+                    Persist { number: count, entries: vec![entry], hard_state: Default::default(), snapshot: None };
+                self.show(&Seen::Persist { member: 2, persist: &persist })
+            }
+            ["store"] => self.show(&Seen::Stored { member: 2, index: count }),
+            ["queued", messages] => self.show(&Seen::Queued { member: 2, messages: number(messages) as usize }),
             ["commit"] => self.stepped(Status { commit: count, last_index: count, ..self.leader }),
             ["append"] => self.stepped(Status { last_index: count, ..self.leader }),
             ["campaign", id] => {
@@ -156,6 +172,7 @@ impl Cluster {
 fn outcome(fate: &str) -> Outcome {
     match fate {
         "done" => Outcome::Done { revision: 1, succeeded: true, found: Vec::new() },
+        "full" => Outcome::Unknown { why: "etcdserver: mvcc: database space exceeded".into() },
         "busy" => Outcome::Refused { error: "etcdserver: too many requests".into() },
         _ => Outcome::Unknown { why: "timed out".into() },
     }

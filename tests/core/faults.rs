@@ -711,6 +711,7 @@ fn a_stalled_disk_completes_nothing_until_the_fault_ends() {
             let next_us = trace.times(what).into_iter().find(|at_us| *at_us > time("4.5s")).expect(line);
             assert!((time(expected)..time(expected) + 400_000).contains(&next_us), "{line}: {what} at {next_us}");
         }
+        assert!(trace.count("3->1 MsgHeartbeatResp", "5s", "6s") > 5, "{line}");
     }
 }
 

@@ -24,6 +24,7 @@ mod simulation;
 mod stalls;
 mod v2_checker;
 mod v2_tree;
+mod waiting;
 mod wal;
 mod watch;
 mod zoo;

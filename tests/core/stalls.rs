@@ -1,48 +1,47 @@
-//! What waits during a stall: reads for their index, and leases for their leader. The scripts `stalled_*` have the
-//! rules of consensus.
+//! Simulated clusters with default timeouts, whose disks or links stall. These figures are tighter than the general
+//! bound of the checker `availability`.
 
-use lockstep_core::member::driver::{Confirmed, WaitingReads};
-use lockstep_core::member::lease::{Change, Effect, Keeper, Renewal, Settings};
-use lockstep_core::member::raft::{ReadRequest, Role, Status};
-use lockstep_core::ports::clock::Instant;
+use lockstep_sim::history::Outcome;
+use lockstep_sim::report::Verdict;
+use lockstep_sim::scenario::Scenario;
+use lockstep_sim::timeline::Timeline;
+use lockstep_sim::world::{Options, Script, run};
 
-#[test]
-fn a_member_that_applies_nothing_keeps_only_the_reads_that_have_not_expired() {
-    let mut waiting = WaitingReads::new(5);
-    for second in 0..100 {
-        let reads = vec![ReadRequest { id: second, expires: Instant((second + 7) * 1_000) }];
-        assert_eq!(waiting.confirmed(Instant(second * 1_000), Confirmed { reads, index: 6 + second, led: None }), None);
-    }
-    let served: Vec<u64> = waiting.published(104).map(|confirmed| confirmed.reads[0].id).collect();
-    assert_eq!(served, [93, 94, 95, 96, 97, 98]);
-    assert!(!waiting.is_empty(), "the last read waits for entry 105");
+/// Runs a cluster with a fault from 3 s to 24 s. A client renews a lease throughout, and another one puts at the last
+/// member. The lease must survive.
+fn played(members: u64, fault: &str, seed: u64) -> Timeline {
+    let puts: String = (0..40).map(|n| format!("{}ms client 2 at {members} put k {n}\n", 3_000 + 250 * n)).collect();
+    let text = format!(
+        "members {members}\nuntil 36s\nknob replay_seed {seed}\nknob request_timeout_ms 200
+         2s client 1 at {members} grant 7 3\n2.1s client 1 at {members} attach held 1 7
+         2.2s client 1 at {members} keep 7 every 1s\n3s {fault} for 21s\n{puts}29s client 1 at {members} get held"
+    );
+    let scenario = Scenario::parse(&text).expect(fault);
+    let report = run(Script::Scenario(scenario), Options { keep_timeline: true, ..Options::default() });
+    assert_eq!(report.verdict, Verdict::Ok, "{fault}");
+    let timeline = report.timeline.expect("it was to be kept");
+    let last = timeline.operations.last().and_then(|get| get.outcome.as_ref()).expect("an answer");
+    assert!(last.to_string().starts_with("read held=1"), "{fault}: {last}");
+    timeline
 }
 
-/// Runs a leader with a lease of 3 s. The leader has applied all that it has committed, except during `stall_ms`.
-/// Returns the keeper at `until_ms`, or the time at which it proposes the revocation.
-fn keep(stall_ms: std::ops::Range<u64>, until_ms: u64) -> Result<Keeper, u64> {
-    let mut keeper = Keeper::new(Settings::new(1_000));
-    let status = Status { term: 2, role: Role::Leader, commit: 9, applied: 9, ..Status::default() };
-    keeper.observe(Instant(0), &status);
-    keeper.confirmed(Instant(0), 2);
-    keeper.changed(Instant(0), &[Change::Granted { id: 7, ttl_s: 3, remaining_s: 0 }]);
-    for ms in (0..=until_ms).step_by(100) {
-        let is_stalled = stall_ms.contains(&ms);
-        keeper.observe(Instant(ms), &Status { commit: 9 + u64::from(is_stalled), ..status });
-        let asks = keeper.work(Instant(ms)).contains(&Effect::Confirm { term: 2 });
-        if asks && !is_stalled && !keeper.confirmed(Instant(ms), 2).is_empty() {
-            return Err(ms);
+#[test]
+fn a_stalled_leader_is_replaced_within_four_seconds() {
+    let faults = ["stall 1 log", "stall 1 store", "stall 1 disk", "drop-large 1->* above 48 bytes"];
+    for (seed, fault) in (1..).zip(faults) {
+        let timeline = played(3 + 2 * (seed % 2), fault, seed);
+        let elected = timeline.roles.iter().find(|change| change.role == "StateLeader" && change.member != 1);
+        assert!(elected.is_some_and(|change| change.at_us < 7_000_000), "{fault}: {elected:?}");
+        for put in timeline.operations.iter().filter(|put| put.client == 2 && put.from_us >= 7_000_000) {
+            assert!(matches!(put.outcome, Some(Outcome::Done { .. })), "{fault}: {put:?}");
         }
     }
-    Ok(keeper)
 }
 
 #[test]
-fn a_lease_does_not_age_while_its_leader_applies_nothing() {
-    // The first half election timeout of a stall still counts.
-    for (stall_ms, revoked_ms) in [(0..0, 3_000), (1_000..1_400, 3_000), (1_000..21_000, 22_500)] {
-        assert_eq!(keep(stall_ms.clone(), 60_000).err(), Some(revoked_ms), "{stall_ms:?}");
+fn a_leader_stays_if_all_disks_are_slow() {
+    for (members, fault) in [(3, "slow-disks by 1s"), (3, "slow-disks by 10s"), (1, "stall 1 disk")] {
+        let timeline = played(members, fault, 1);
+        assert!(timeline.roles.iter().all(|change| change.term <= 2), "{fault}");
     }
-    let mut keeper = keep(1_000..21_000, 21_000).expect("the lease lives");
-    assert_eq!(keeper.renew(Instant(21_000), 7, 2), Renewal::Renewed { ttl_s: 3 });
 }

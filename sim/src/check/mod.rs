@@ -105,6 +105,10 @@ pub enum Seen<'a> {
     Persist { member: u64, persist: &'a Persist },
     /// A member's log is durable up to and including the persist with this number.
     Synced { member: u64, number: u64 },
+    /// A member's store is durable up to and including this index.
+    Stored { member: u64, index: u64 },
+    /// The number of messages that wait for a member's log, apply machine and store. Shown about every 100 ms.
+    Queued { member: u64, messages: usize },
     /// These entries are committed, and are passed to the apply machine of this member in this order.
     Committed { member: u64, entries: &'a [Entry] },
     /// A member sends a message. `in_time` is true if the network delivers the message exactly once, after the

@@ -1,11 +1,10 @@
-//! `drop-large 1->* above 64 bytes for 8s`: links lose large messages, and deliver small ones.
+//! `drop-large 1->* above 48 bytes for 8s`: links lose large messages, and deliver small ones.
 //!
 //! # Model
 //!
 //! This is a path whose MTU is smaller than its ends believe. A message is lost if its encoding is longer than the
-//! given size, and the sender does not notice. A snapshot is always too large. Heartbeats, votes and their responses
-//! have fewer than 64 bytes; an append with a put has more. Without `for`, the fault lasts until the phase of the run
-//! ends.
+//! given size, and the sender does not notice. A snapshot is always too large. Heartbeats and their responses have
+//! at most 48 bytes; an append with a put has more. Without `for`, the fault lasts until the phase of the run ends.
 
 use std::fmt;
 
@@ -27,8 +26,11 @@ struct DropLarge {
 }
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
-    let links = Links::draw(random, sight)?;
-    let above_bytes = *random.pick(&[64, 64, 128, 1_400]);
+    let some = Links::draw(random, sight)?;
+    // In half of the cases, the fault is at the sender's own interface.
+    let all_from = Links::between(&[links::anyone(random, sight)?], &sight.members);
+    let links = if random.permille(500) { all_from } else { some };
+    let above_bytes = *random.pick(&[48, 64, 128, 1_400]);
     Some(Box::new(DropLarge { links, above_bytes, lasts_us: links::stall_us(random, sight) }))
 }
 

@@ -1,4 +1,4 @@
-//! Tells the checkers which members and links are healthy ([`Health`]).
+//! Tells the checkers which members and links are healthy ([`Health`]), and how long the queues of members are.
 //!
 //! The health is read from the state of machines and network, and not from the list of faults: a pause, a slow fsync
 //! or a clock that stands still can outlast its fault, and the lines of a scenario can delay a step without any fault.
@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    /// Shows the health to the checkers, if it is due and has changed.
+    /// Shows the health to the checkers, if it is due and has changed, and the lengths of the queues.
     pub(super) fn show_health(&mut self) -> Result<(), Failure> {
         if self.now_us < self.monitor.due_us {
             return Ok(());
@@ -65,6 +65,10 @@ impl World {
         self.monitor.due_us = self.now_us + POLL_US;
         let (ids, mut health) = (self.ids(), Health::default());
         for id in ids.iter().copied() {
+            if self.is_up(id) {
+                let queues = self.machines[&id].member.queues();
+                self.show(&Seen::Queued { member: id, messages: queues.log + queues.apply + queues.batches })?;
+            }
             let condition = self.condition(id);
             if condition != Condition::Healthy {
                 health.members.insert(id, condition);

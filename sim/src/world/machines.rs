@@ -120,8 +120,8 @@ impl Machine {
             },
             // This is less than in production, because simulated logs are short.
             log_slack_bytes: Some(8 * knobs.segment_bytes),
-            backlog_bytes: None,
-            priority: 0,
+            backlog_bytes: (knobs.backlog_bytes > 0).then_some(knobs.backlog_bytes),
+            priority: knobs.priority(id),
             segment_bytes: knobs.segment_bytes,
             store_cache_bytes: knobs.store_cache_bytes as usize,
             copy_step_bytes: 4 << 10,
@@ -669,6 +669,7 @@ impl World {
                     self.trace.line(now_us, format_args!("{id:x} Batch up to {consistent_index}"));
                 }
                 Event::StoreDurable(index) => {
+                    self.show(&Seen::Stored { member: id, index })?;
                     self.machine(id).stored = index;
                     self.trace.line(now_us, format_args!("{id:x} StoreDurable:{index}"));
                 }

@@ -194,7 +194,8 @@ impl World {
     }
 
     pub(super) fn draw_out(&mut self) -> Result<(), Failure> {
-        let knobs = self.knobs.clone();
+        let mut knobs = self.knobs.clone();
+        knobs.faults.retain(|kind| !self.options.without.contains(kind));
         let sight = self.sight(&knobs);
         let Some(random) = &mut self.schedule.random else { return Ok(()) };
         if self.knobs.fault_every_ms == 0 || self.options.without.contains(fault::left_out::KIND.name) {

@@ -87,7 +87,6 @@ impl World {
         let files = match what {
             What::Fsync => Files::Log,
             What::Stage(Stage::Backend) => Files::Store,
-            What::Stage(Stage::Apply) if self.machines[&id].member.queues().install.is_some() => Files::Store,
             _ => return self.happen_to(id, boot, what),
         };
         self.stalls.held.entry(id).or_default().push(Held { boot, what, files, since_us: self.now_us });

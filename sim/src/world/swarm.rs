@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::fault;
 use crate::knobs::{Knobs, LEAST_PHASE_MS, Profile};
 use crate::random::{Purpose, Random};
+use crate::scenario::MOST_MEMBERS;
 
 /// This many in a thousand runs have membership changes.
 const CHANGES_PERMILLE: u64 = 600;
@@ -19,11 +20,14 @@ const V2_PERMILLE: u64 = 300;
 const RESTORED_PERMILLE: u64 = 250;
 
 /// This many in a thousand runs have stalls ([`fault::STALLS`]).
-const STALLS_PERMILLE: u64 = 0;
+const STALLS_PERMILLE: u64 = 400;
 
 /// This many in a thousand runs have few and long faults. Only between such faults is there time to see whether a
 /// cluster recovers within its bound.
 const SPARSE_PERMILLE: u64 = 150;
+
+/// This many in a thousand runs have members with different leader priorities.
+const PRIORITIES_PERMILLE: u64 = 250;
 
 impl Knobs {
     pub fn draw(seed: u64, members: u64, until_ms: u64, profile: Profile) -> Knobs {
@@ -99,6 +103,14 @@ impl Knobs {
         }
         if r.permille(SPARSE_PERMILLE) {
             (drawn.fault_every_ms, drawn.fault_most_ms) = (*r.pick(&[4_000, 8_000]), 30_000);
+        }
+        if r.permille(PRIORITIES_PERMILLE) {
+            drawn.priorities = (0..MOST_MEMBERS).fold(0, |digits, _| 10 * digits + r.pick(&[0, 0, 1, 2]));
+        }
+        // In the server, the size of a batch forces a commit long before the backlog is full. With a small limit only
+        // the timer does, so it must be short.
+        if drawn.store_commit_ms <= 300 {
+            drawn.backlog_bytes = *r.pick(&[0, 1_024, 16_384]);
         }
         match profile {
             Profile::Swarm => drawn,

@@ -5,26 +5,31 @@ rows! {
     StalledLeaderStays "stalled-leader-stays" {
         about: "a leader whose disk hangs leads for ever",
         source: "Lockstep 0.2.0; TiKV #19626",
-        checkers: &["progress"],
-        trigger: ABSENCES,
-        knobs: [],
+        checkers: &["availability"],
+        trigger: &["stall"],
+        knobs: [("fault_every_ms", 4_000), ("store_commit_ms", 100), ("backlog_bytes", 1_024), ("clients", 8),
+            ("request_timeout_ms", 500)],
+        faults: ["stall"],
     }
 
     /// A leader whose appends are lost keeps its leadership, because its heartbeats arrive.
     IdleLeaderStays "idle-leader-stays" {
         about: "a leader that commits nothing leads for ever",
         source: "etcd 3.7, on a path that drops large packets",
-        checkers: &["progress"],
-        trigger: ABSENCES,
-        knobs: [],
+        checkers: &["availability"],
+        trigger: &["drop-large"],
+        knobs: [("fault_every_ms", 4_000), ("late_permille", 0), ("request_timeout_ms", 500)],
+        faults: ["drop-large"],
     }
 
     /// A member whose disk hangs keeps every entry that it receives in memory.
     BacklogUnbounded "backlog-unbounded" {
         about: "entries queue for a stalled disk without a limit",
         source: "Lockstep 0.2.0",
-        checkers: &["progress"],
-        trigger: ABSENCES,
-        knobs: [],
+        checkers: &["availability"],
+        trigger: &["stall"],
+        knobs: [("fault_every_ms", 4_000), ("store_commit_ms", 100), ("backlog_bytes", 1_024), ("clients", 8),
+            ("think_most_ms", 50), ("late_permille", 0)],
+        faults: ["stall"],
     }
 }

@@ -7,7 +7,8 @@
 //! * when a fault of the leader or of one of its links begins or ends, because recovery from it begins then. While
 //!   there is no leader, any fault counts;
 //! * as long as a limit of Raft applies (`docs/internals/fault-model.md`): a leader works, but has no healthy links
-//!   to this member or to a majority; or it runs with a wrong clock or a damaged disk.
+//!   to this member or to a majority; it keeps its quorum, but is cut from the healthy majority that could replace it;
+//!   or it runs with a wrong clock or a damaged disk.
 
 use std::collections::BTreeMap;
 
@@ -169,8 +170,10 @@ impl Majorities {
         let works = status.commit > before.commit || (status.commit == status.last_index && are_majority(&is_heard));
         let is_faulty = health.of(leader) == Condition::Faulty;
         let has_majority = are_majority(&|id| health.of(id) == Condition::Healthy && health.connects(leader, id));
+        let sees_successors = are_majority(&|id| id != leader && health.of(id) == Condition::Healthy && is_heard(id));
+        let is_blind = !has_majority && !sees_successors && are_majority(&is_heard);
         for (id, member) in &mut self.members {
-            if is_faulty || (works && !(has_majority && health.connects(leader, *id))) {
+            if is_faulty || is_blind || (works && !(has_majority && health.connects(leader, *id))) {
                 member.excused_us = now_us;
             }
         }

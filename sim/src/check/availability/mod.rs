@@ -5,6 +5,7 @@
 //! requests   writes, reads and keep-alives are answered within a bound
 //! leases     renewed leases live, abandoned ones expire
 //! elections  nobody keeps campaigning against a healthy leader
+//! queues     backlog and queues of a member stay bounded
 //! ```
 //!
 //! The checker judges by the requests that clients send. It does not notice an outage during which nobody asks, or one
@@ -13,6 +14,7 @@
 mod elections;
 mod leases;
 mod majority;
+mod queues;
 mod requests;
 
 use std::fmt::Write;
@@ -24,6 +26,7 @@ use crate::notation;
 use elections::Elections;
 use leases::Leases;
 use majority::Majorities;
+use queues::Queues;
 use requests::Requests;
 
 /// The shortest election timeout of a simulated member. The longest is twice as long.
@@ -43,6 +46,7 @@ pub struct Availability {
     requests: Requests,
     leases: Leases,
     elections: Elections,
+    queues: Queues,
     judged_us: u64,
     /// From this time on, the world brings the cluster to rest, and no lease expires.
     rest_us: u64,
@@ -79,6 +83,7 @@ impl Availability {
             requests: Requests::default(),
             leases: Leases::default(),
             elections: Elections::default(),
+            queues: Queues::new(knobs),
             judged_us: 0,
             rest_us: (knobs.safety_ms + knobs.core_ms + knobs.rest_ms * 2 / 3) * 1_000,
         }
@@ -90,6 +95,7 @@ impl Availability {
             self.requests.judge(now_us, &self.majorities, &self.bounds)?;
             self.leases.judge(now_us, &self.majorities, &self.bounds)?;
         }
+        self.queues.see(seen)?;
         self.majorities.see(now_us, seen);
         self.requests.see(now_us, seen, &self.bounds);
         if let Seen::Stepped { status, voters } = seen {

@@ -47,6 +47,11 @@ impl Requests {
             Seen::Answered { number, operation, outcome, .. } => {
                 let request = (kind(operation.is_read()), *number);
                 match outcome {
+                    Outcome::Unknown { why: error } | Outcome::Refused { error }
+                        if error == EtcdError::NoSpace.message() =>
+                    {
+                        self.answered(now_us, request);
+                    }
                     Outcome::Unknown { .. } => self.unanswered(now_us, request, bounds.round_trip_us),
                     Outcome::Refused { error } if error == EtcdError::TooManyRequests.message() => {
                         self.unanswered(now_us, request, 0);
