@@ -46,6 +46,8 @@ pub struct Rights {
     watchers: BTreeMap<u64, u64>,
     /// The values whose requests the members must refuse, and why.
     refused: BTreeMap<Vec<u8>, String>,
+    /// The values that some committed request may put. Contenders for a lock all put the same one.
+    allowed: BTreeSet<Vec<u8>>,
 }
 
 /// What was known when an operation was sent.
@@ -73,6 +75,7 @@ impl Default for Rights {
             asked: BTreeMap::new(),
             watchers: BTreeMap::new(),
             refused: BTreeMap::new(),
+            allowed: BTreeSet::new(),
         }
     }
 }
@@ -90,8 +93,7 @@ impl Rights {
         for value in values(&request) {
             match &refusal {
                 Some(why) => drop(self.refused.insert(value, format!("entry {}: {why}", entry.index()))),
-                // The client has repeated a refused request.
-                None => drop(self.refused.remove(&value)),
+                None => drop(self.allowed.insert(value)),
             }
         }
         let mut users = users.clone();
@@ -120,7 +122,7 @@ impl Rights {
 
     fn made(&self, revision: i64, events: &[KeyValue]) -> Result<(), Objection> {
         for kv in events.iter().filter(|kv| kv.version > 0) {
-            if let Some(why) = self.refused.get(&kv.value[..]) {
+            if let Some(why) = self.refused.get(&kv.value[..]).filter(|_| !self.allowed.contains(&kv.value[..])) {
                 let (key, value) = (kv.key.escape_ascii(), kv.value.escape_ascii());
                 let story = format!("revision {revision} puts {key}={value}, which no member may apply: {why}");
                 return object("write without a right", story);
