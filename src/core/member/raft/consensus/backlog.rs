@@ -69,11 +69,16 @@ impl Consensus {
             return;
         }
         let leads = self.node.raft.state == StateRole::Leader && self.is_vote_durable();
+        // A new member's first proposal publishes its attributes. If that were committed and the member then lost its
+        // first write in a crash, its peers would take it for a wiped member.
+        let log = &self.node.raft.raft_log;
+        let may_propose = self.is_vote_durable() || log.term(log.persisted).is_ok_and(|term| term > 1);
         let mut at_once = Vec::new();
         for message in std::mem::take(&mut self.node.raft.msgs) {
             match message.get_msg_type() {
                 MessageType::MsgHeartbeatResponse => self.heartbeat_response = Some(message),
-                MessageType::MsgPropose | MessageType::MsgReadIndex => at_once.push(message),
+                MessageType::MsgPropose if may_propose => at_once.push(message),
+                MessageType::MsgReadIndex => at_once.push(message),
                 _ if leads => at_once.push(message),
                 _ => self.node.raft.msgs.push(message),
             }
