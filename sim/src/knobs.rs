@@ -113,6 +113,13 @@ knobs! {
     /// If this is not 0, clients also use the v2 API.
     v2,
 
+    /// If this is not 0, members publish their attributes at each start, and run the guard against a wiped member.
+    /// `strict_reconfig` implies this, and so does a `wipe` in a scenario.
+    publish,
+    /// If this is not 0, a member checks a membership change before it proposes it, as with `--strict-reconfig-check`.
+    /// Otherwise it proposes every change, even the promotion of a learner that has not caught up.
+    strict_reconfig,
+
     /// The average time between two faults; 0: there are no faults.
     fault_every_ms,
     /// The longest duration of a fault.
@@ -212,6 +219,8 @@ impl Knobs {
             quota_bytes: 0,
             users: 0,
             v2: 0,
+            publish: 0,
+            strict_reconfig: 0,
             fault_every_ms: 0,
             fault_most_ms: 5_000,
             replay_seed: PLAIN_REPLAY_SEED,

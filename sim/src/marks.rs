@@ -134,6 +134,7 @@ pub const REQUIRED: &[&str] = &[
     // The membership.
     "kept snapshot did not name its receiver",
     "change of the membership refused",
+    "change of the membership refused before its proposal",
     "change of the membership waited for its turn",
     "leader removed",
     "learner got other URLs",
@@ -144,6 +145,7 @@ pub const REQUIRED: &[&str] = &[
 
 /// Marks that may stay at zero.
 pub const OTHERS: &[&str] = &[
+    "guard found that the member ran before",
     // Snapshots.
     "boot put a received snapshot in place",
     "boot removed a snapshot that was on its way",

@@ -120,6 +120,8 @@ fn lines_are_read() {
         "update 3 to 2391 by 2",
         "replace 3 with 6 by 2",
         "move-leader 4",
+        "wipe 3 for 2s",
+        "wipe 3 first for 2s",
         "clock-offset 3 ahead 500ms for 2s",
         "clock-offset 3 behind 500ms for 2s",
         "clock-drift 3 fast 200 permille for 5s",

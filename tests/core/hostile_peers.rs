@@ -385,9 +385,8 @@ fn no_two_processes_share_request_ids() {
     // would have the same request ids.
     let lives =
         [(0x1_beef, 1), (0x2_beef, 1), (0x3_0000_0000_beef, 1), (0x1_beef, 2), (0x1_beef, 257), (0x2_beef, 257)];
-    // `first_request_id` gives a request id without its lowest six bits. These bits say which server thread keeps
-    // the waiting request.
-    let firsts: Vec<u64> = lives.iter().map(|(member, epoch)| ids::first_request_id(*member, *epoch) << 6).collect();
+    let first = |(member, epoch): &(u64, u64)| ids::request_id(ids::first_request_id(*member, *epoch), 0, 0);
+    let firsts: Vec<u64> = lives.iter().map(first).collect();
     for (i, a) in firsts.iter().enumerate() {
         for b in &firsts[..i] {
             assert!(a.wrapping_sub(*b).min(b.wrapping_sub(*a)) > 1 << 50, "{a:x} {b:x}");

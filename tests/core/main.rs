@@ -14,6 +14,7 @@ mod faults;
 mod go_sort;
 mod hostile_peers;
 mod linearizability;
+mod membership;
 mod mvcc;
 mod mvcc_model;
 mod read_errors;

@@ -97,7 +97,7 @@ fn scenarios_end_as_expected() {
 }
 
 /// Runs a scenario that must pass, and returns its trace.
-fn played(text: &str) -> String {
+pub(crate) fn played(text: &str) -> String {
     runner::fresh(|| {
         let scenario = Scenario::parse(text).unwrap_or_else(|error| panic!("{error}\n{text}"));
         let report = run(Script::Scenario(scenario), Options { keep_trace: true, ..Options::default() });

@@ -3,7 +3,8 @@
 //! # Model
 //!
 //! These are not faults, but commands of an operator, who gives them at any time, even while faults are active. The
-//! request for a change is sent to one member, and only once. Like any other request, it may be lost.
+//! request for a change is sent to one member, and only once. Like any other request, it may be lost. With
+//! the knob `strict_reconfig`, that member first runs the checks of a real one, and may refuse the change.
 //!
 //! The machine of an added member has an empty disk, and is started shortly after the first member has applied the
 //! addition. A removed member is stopped one second after it has applied its own removal. If it never applies the
@@ -24,9 +25,9 @@
 
 use std::fmt;
 
-use lockstep_core::member::membership::{ChangeContext, Member};
+use lockstep_core::member::membership::{Member, reconfigure};
 use lockstep_core::member::raft::Input;
-use lockstep_proto::raftpb::{ConfChange, ConfChangeType};
+use lockstep_proto::raftpb::ConfChange;
 
 use super::crash::running;
 use super::links::{self, present};
@@ -72,19 +73,23 @@ pub enum What {
 impl Change {
     /// The `ConfChange` that is proposed to make this change.
     pub fn to_conf_change(self) -> ConfChange {
+        self.request().to_conf_change()
+    }
+
+    /// The change as a member receives it.
+    pub(crate) fn request(self) -> reconfigure::Change {
         let Change { what, member: id } = self;
-        let port = if let What::Update(port) = what { port } else { PEER_PORT };
-        let peer_urls = vec![format!("http://m{id}:{port}")];
-        let member = Member { id, peer_urls, is_learner: what == What::Learner, ..Member::default() };
-        let context = ChangeContext { member, is_promote: what == What::Promote, max_learners: None };
-        let kind = match what {
-            What::Add | What::Promote => ConfChangeType::ConfChangeAddNode,
-            What::Learner => ConfChangeType::ConfChangeAddLearnerNode,
-            What::Remove => ConfChangeType::ConfChangeRemoveNode,
-            What::Update(_) => ConfChangeType::ConfChangeUpdateNode,
-        };
-        let context = Some(context.to_json().into());
-        ConfChange { id: None, r#type: Some(kind as i32), node_id: Some(id), context }
+        let urls = |port| vec![format!("http://m{id}:{port}")];
+        match what {
+            What::Add | What::Learner => {
+                let (peer_urls, is_learner) = (urls(PEER_PORT), what == What::Learner);
+                let member = Member { id, peer_urls, is_learner, ..Member::default() };
+                reconfigure::Change::Add { member, max_learners: None }
+            }
+            What::Promote => reconfigure::Change::Promote { id, is_ready: true },
+            What::Remove => reconfigure::Change::Remove { id },
+            What::Update(port) => reconfigure::Change::Update { id, peer_urls: urls(port) },
+        }
     }
 }
 

@@ -56,6 +56,7 @@ pub mod slow_start;
 mod stall;
 mod timed;
 mod timed_links;
+pub mod wipe;
 
 /// A fault with all its parameters. `Display` prints the fault as in a scenario, but without the time at which it
 /// happens: first the name of its kind, then the parameters.
@@ -165,6 +166,7 @@ pub const KINDS: &[Kind] = &[
     corrupt::KIND,
     misdirect::KIND,
     error_once::KIND,
+    wipe::KIND,
     // Membership changes by the operator.
     change::ADD,
     change::LEARNER,

@@ -17,7 +17,7 @@ use lockstep_core::member::driver::{
 };
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease;
-use lockstep_core::member::membership::{Member, Membership};
+use lockstep_core::member::membership::{Member, Membership, ids};
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::{Fetch, Input, Persist, Proposal, ReadRequest, Standing, Status, Yielded};
 use lockstep_core::member::v2::Notice;
@@ -496,6 +496,13 @@ impl SimMember {
         self.process.as_ref().map_or(Vec::new(), |process| process.consensus.consensus().voters())
     }
 
+    /// On a leader: the last index that the member `id` has acknowledged, and the leader's own.
+    pub(crate) fn progress(&self, id: u64) -> Option<(u64, u64)> {
+        let progress = self.process.as_ref()?.consensus.consensus().progress();
+        let of = |id| progress.iter().find(|(member, _)| *member == id).map(|(_, matched)| *matched);
+        Some((of(id)?, of(self.id)?))
+    }
+
     /// The membership in the state that this member has applied.
     pub fn membership(&self) -> Option<&Membership> {
         self.process.as_ref().map(|process| &**process.apply.applier().membership())
@@ -545,7 +552,7 @@ impl Process {
 
     fn next_id(&mut self, member: u64) -> u64 {
         self.sequence += 1;
-        self.nonce.first_request_id(member, self.epoch).wrapping_add(self.sequence)
+        ids::request_id(self.nonce.first_request_id(member, self.epoch), 0, self.sequence)
     }
 
     fn input(&mut self, input: Input) {

@@ -59,6 +59,8 @@ pub(super) enum Place {
     Gone,
     /// The machine is lost permanently, with its disk.
     Lost,
+    /// The member has lost its data directory. Its process may run, but does not count as a member.
+    Wiped,
 }
 
 impl Cluster {
@@ -83,7 +85,7 @@ impl Cluster {
     }
 
     /// The log index of the oldest configuration that contains this member.
-    fn since(&self, id: u64) -> u64 {
+    pub(super) fn since(&self, id: u64) -> u64 {
         let is_here = |config: &&Config| config.voters.contains(&id) || config.learners.contains(&id);
         self.history.iter().find(is_here).map_or(u64::MAX, |config| config.index)
     }
@@ -114,6 +116,9 @@ impl World {
 
     /// Proposes a membership change at the member `by`. A proposal that fails is not repeated.
     pub fn change_membership(&mut self, by: u64, change: Change) {
+        if let Err(error) = self.check_change(by, &change.request()) {
+            return self.say(&format!("{by:x} refuses the change: {}", error.message()));
+        }
         let (now_us, patience_ms) = (self.now_us, self.knobs.request_timeout_ms);
         let machine = self.machine(by);
         let mut expires = machine.clock.now(now_us);
@@ -151,7 +156,7 @@ impl World {
         Standing {
             voters: self.cluster.history[first..].iter().map(|config| config.voters.clone()).collect(),
             learners: newest.learners.clone(),
-            lost: of(Place::Gone).chain(of(Place::Lost)).collect(),
+            lost: of(Place::Gone).chain(of(Place::Lost)).chain(of(Place::Wiped)).collect(),
             open: self.cluster.open.iter().map(|open| open.change).collect(),
             least: (self.knobs.members as usize).div_ceil(2),
         }
@@ -179,6 +184,7 @@ impl World {
     /// A member reports the membership as of `index`.
     pub(super) fn members_shown(&mut self, id: u64, index: u64, membership: &Arc<Membership>) -> Result<(), Failure> {
         self.show(&Seen::Members { member: id, index, membership })?;
+        self.wiped.members_shown(index, membership);
         if membership.is_removed(id) {
             let boot = self.boot_of(id);
             self.after(LEAVE_US, id, boot, What::Leave);
@@ -213,13 +219,15 @@ impl World {
         }
     }
 
-    /// Stops removed members that do not know of their removal, as an operator would. Called when the rest phase
-    /// begins.
+    /// Stops removed members that do not know of their removal, and wiped members, as an operator would. Called when
+    /// the rest phase begins.
     pub(super) fn retire_removed(&mut self) {
         for id in self.ids() {
             if self.takes_part(id) && !self.cluster.belongs(id) {
                 self.say(&format!("{id:x} was removed, and is taken out"));
                 self.retire(id, Place::Gone, "removed");
+            } else if self.machines[&id].place == Place::Wiped {
+                self.retire(id, Place::Lost, "wiped");
             }
         }
     }

@@ -319,9 +319,9 @@ impl World {
                 if self.network.is_cut(from, to) && boot != 0 {
                     self.trace.line(now_us, format_args!("{from:x}->{to:x} #{number} lost on its way"));
                 } else {
-                    machine.member.input(Input::Message(message));
                     self.trace.line(now_us, format_args!("{from:x}->{to:x} #{number} arrives, {kind}"));
                     self.draw_arrival((from, to), number);
+                    self.receive(id, message)?;
                 }
                 // A received snapshot is written to disk immediately. If the power fails during this write, the
                 // member's events report the end of its process.
@@ -351,6 +351,7 @@ impl World {
                 self.machine(id).member.watch_taken(stream, charge)
             }
             What::Asked { .. } | What::LeaseCall { .. } => return self.step_of_member(id, what),
+            What::Guard(step) => return self.guard_step(id, step),
             What::Stage(stage) => return self.work(id, stage),
             What::Fsync => {
                 machine.due[Stage::Log as usize] = false;
@@ -520,7 +521,7 @@ impl World {
 
     fn start(&mut self, id: u64) -> Result<(), Failure> {
         let now_us = self.now_us;
-        if self.must_stay_down(id) || !self.takes_part(id) {
+        if self.must_stay_down(id) || !matches!(self.machines[&id].place, Place::Member | Place::Wiped) {
             self.machine(id).starting = false;
             return Ok(());
         }
@@ -532,6 +533,10 @@ impl World {
         machine.member.set_clock(machine.clock.now(now_us));
         match machine.member.boot() {
             Ok(events) => {
+                if !self.guard_boot(id)? {
+                    return Ok(());
+                }
+                let machine = self.machine(id);
                 machine.boot += 1;
                 machine.due = Default::default();
                 machine.installing = false;
@@ -581,11 +586,15 @@ impl World {
         }
     }
 
-    fn ends_itself(&mut self, id: u64, reason: String, place: &'static str) -> Result<(), Failure> {
+    pub(super) fn ends_itself(&mut self, id: u64, reason: String, place: &'static str) -> Result<(), Failure> {
         self.say(&format!("{id:x} {reason}"));
         let machine = &self.machines[&id];
         let (may_fail, is_mended) = (machine.may_fail(), machine.damaged == 0);
         self.ended(id, &reason);
+        if self.was_wiped(id) {
+            self.take_out(id);
+            return Ok(());
+        }
         if !may_fail {
             return Err(Failure { checker: "process", place, story: format!("member {id} {reason}") });
         }
@@ -664,7 +673,12 @@ impl World {
                 Event::Alarms { index, raised } => {
                     self.show(&Seen::Alarms { member: id, index, raised: &raised })?;
                 }
-                Event::Reply { request, result } => self.reply(id, request, &result)?,
+                Event::Reply { request, result } => {
+                    self.reply(id, request, &result)?;
+                    if result.is_ok() {
+                        self.guard_applied(id, request)?;
+                    }
+                }
                 Event::Batch { consistent_index } => {
                     self.trace.line(now_us, format_args!("{id:x} Batch up to {consistent_index}"));
                 }
@@ -770,7 +784,7 @@ impl World {
         let in_time = matches!(&fate, Fate::Arrives(arrivals) if *arrivals == [usual]);
         let shown = self.show(&Seen::Sent { message: &message, in_time });
         self.note(shown);
-        let is_up = self.is_up(link.1);
+        let is_up = self.is_running(link.1);
         let (copies, noticed) = match fate {
             Fate::Lost { noticed } => (Vec::new(), noticed),
             Fate::Held => {
@@ -804,7 +818,7 @@ impl World {
 
     fn on_its_way(&mut self, message: &Message, number: u64, arrivals: &[Arrival]) {
         let to = message.to();
-        let (is_up, boot) = (self.is_up(to), self.boot_of(to));
+        let (is_up, boot) = (self.is_running(to), self.boot_of(to));
         for arrival in arrivals {
             // A connection ends with the receiving process. Only messages that outlive their connection may reach
             // the receiver's next process.

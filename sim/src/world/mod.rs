@@ -23,16 +23,19 @@
 mod clients;
 mod cluster;
 mod drill;
+mod guard;
 mod health;
 mod leases;
 mod machines;
 mod operator;
+mod reconfigure;
 mod restored;
 mod schedule;
 mod stalls;
 mod swarm;
 mod v2;
 mod watches;
+mod wiped;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -49,7 +52,7 @@ use lockstep_proto::raftpb::Message;
 use crate::check::{self, Checker, Seen};
 use crate::choices::{Choices, ElectionDice, Point, Stage};
 use crate::disk::Loss;
-use crate::fault::Fault;
+use crate::fault::{Fault, wipe};
 use crate::history::Operation;
 use crate::knobs::Knobs;
 use crate::network::Network;
@@ -59,15 +62,18 @@ use crate::scenario::{self, Expect, Scenario};
 use crate::timeline::{self, Timeline};
 use crate::trace::Trace;
 use clients::Clients;
-use cluster::Cluster;
+use cluster::{Cluster, Place};
+use guard::Guards;
 use health::Monitor;
 use leases::LeaseCalls;
 pub use machines::{Machine, PowerCut};
+use reconfigure::Connections;
 use schedule::FaultSchedule;
 pub(crate) use stalls::Files;
 use stalls::Stalls;
 use v2::V2Watches;
 use watches::Watches;
+use wiped::Wiped;
 
 /// What drives a run: a seed or a scenario.
 pub enum Script {
@@ -112,6 +118,9 @@ pub struct World {
     dice: ElectionDice,
     machines: BTreeMap<u64, Machine>,
     cluster: Cluster,
+    guards: Guards,
+    wiped: Wiped,
+    connections: Connections,
     network: Network,
     clients: Clients,
     watches: Watches,
@@ -191,6 +200,7 @@ enum What {
     Asked {
         call: u64,
     },
+    Guard(guard::Step),
     /// The member stops, because it has applied its own removal.
     Leave,
     /// A pause of the member's process is over.
@@ -244,6 +254,8 @@ enum What {
     },
     // Events of the whole simulation.
     OperatorPoll,
+    Replace(wiped::Replacement),
+    PollConnections,
     DrawFault,
     Strike(Rc<dyn Fault>),
     FaultOver(u64),
@@ -300,6 +312,9 @@ impl World {
         if let Some(mutation) = mutation.filter(|_| knobs.named_checkers_only > 0) {
             checkers.retain(|checker| mutation.checkers().contains(&checker.name()));
         }
+        let wipes =
+            |line: &scenario::Event| matches!(&line.what, scenario::What::Fault(f) if f.kind() == wipe::KIND.name);
+        let guards = Guards::new(knobs.publish > 0 || knobs.strict_reconfig > 0 || lines.iter().any(wipes));
         let mut world = World {
             seed,
             mutation,
@@ -313,6 +328,9 @@ impl World {
             dice,
             machines,
             cluster: Cluster::new(knobs.members),
+            guards,
+            wiped: Wiped::default(),
+            connections: Connections::new(),
             network: if seed.is_some() { Network::new() } else { Network::for_replay(knobs.replay_seed) },
             clients: Clients::new(&knobs, seed),
             watches: Watches::default(),
@@ -427,7 +445,13 @@ impl World {
         self.machines.get_mut(&id).expect("a member of this world")
     }
 
+    /// Whether this member runs, and serves clients.
     pub fn is_up(&self, id: u64) -> bool {
+        self.is_running(id) && self.machines[&id].place != Place::Wiped
+    }
+
+    /// Whether this machine has a process, even if that is a wiped member.
+    fn is_running(&self, id: u64) -> bool {
         self.machines.get(&id).is_some_and(|machine| machine.member.is_up())
     }
 
@@ -451,6 +475,7 @@ impl World {
         self.after(core_us + 2, 0, 0, What::CoreStands);
         self.after(rest_us, 0, 0, What::RestBegins);
         self.operator_begins();
+        self.poll_connections();
         if self.seed.is_some() {
             for client in 1..=self.knobs.clients {
                 self.think(client);
@@ -484,6 +509,14 @@ impl World {
             What::LeaseCall { call, step } => self.call_step(call, step),
             What::FormerClient { turn, lease } => self.former_client(turn, lease),
             What::OperatorPoll => self.operator_poll(),
+            What::Replace(work) => {
+                self.replace(work);
+                Ok(())
+            }
+            What::PollConnections => {
+                self.poll_connections();
+                Ok(())
+            }
             What::DrawFault => self.draw_fault(),
             What::Strike(fault) => self.strike(fault),
             What::FaultOver(number) => self.fault_over(number),
@@ -517,6 +550,9 @@ impl World {
 
     /// Shows an event to all checkers.
     fn show(&mut self, seen: &Seen) -> Result<(), Failure> {
+        if self.wiped.hides(seen) {
+            return Ok(());
+        }
         show(&mut self.checkers, &mut self.verdict, self.now_us, seen)
     }
 

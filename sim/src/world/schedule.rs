@@ -102,7 +102,7 @@ impl World {
         let drawn = (0..ATTEMPTS).find_map(|_| (random.pick(&kinds).draw)(random, &sight));
         let Some(fault) = drawn else { return Ok(()) };
         let standing = self.standing();
-        if let Err(why) = self.schedule.budget.admit(&*fault, standing) {
+        if let Err(why) = self.admit_wipe(&*fault).and_then(|()| self.schedule.budget.admit(&*fault, standing)) {
             // Refused faults are not written to the trace: the record of this run does not contain them, and a
             // replay of the record must produce the same trace.
             *self.counted.refused.entry(fault.kind()).or_default() += 1;

@@ -10,6 +10,9 @@ use crate::scenario::MOST_MEMBERS;
 /// This many in a thousand runs have membership changes.
 const CHANGES_PERMILLE: u64 = 600;
 
+/// This many in a thousand runs with membership changes check them strictly.
+const STRICT_PERMILLE: u64 = 400;
+
 /// This many in a thousand runs have users.
 const USERS_PERMILLE: u64 = 300;
 
@@ -38,6 +41,7 @@ impl Knobs {
             safety_ms: until_ms - 2 * phase_ms,
             core_ms: phase_ms,
             rest_ms: phase_ms,
+            publish: 1,
             ..Knobs::plain(members, until_ms)
         };
         let drawn = Knobs {
@@ -96,6 +100,7 @@ impl Knobs {
         let drawn = Knobs { users: u64::from(r.permille(USERS_PERMILLE)), ..drawn };
         let drawn = Knobs { v2: u64::from(r.permille(V2_PERMILLE)), ..drawn };
         let drawn = Knobs { former_clients: if drawn.restored_puts > 0 { r.between(5, 40) } else { 0 }, ..drawn };
+        let drawn = Knobs { strict_reconfig: u64::from(drawn.spares > 0 && r.permille(STRICT_PERMILLE)), ..drawn };
         let mut drawn = drawn;
         let faults_without_stalls = drawn.faults.clone();
         if r.permille(STALLS_PERMILLE) {

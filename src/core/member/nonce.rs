@@ -14,6 +14,9 @@ pub struct Nonce(pub u64);
 impl Nonce {
     /// The number from which this process counts its request ids. Generated lease ids are request ids.
     pub fn first_request_id(self, member_id: u64, epoch: u64) -> u64 {
+        if mutation!(RequestIdsShared) {
+            return (member_id >> 48 << 8 | epoch & 0xff) << 34;
+        }
         ids::first_request_id(member_id, epoch).wrapping_add(self.value())
     }
 

@@ -50,7 +50,8 @@ rows! {
         source: "thesis 4.2.3",
         checkers: &["membership"],
         trigger: CHANGES,
-        knobs: [("spares", 4), ("fault_every_ms", 500), ("clients", 2), ("think_most_ms", 2_000)],
+        knobs: [("spares", 4), ("fault_every_ms", 500), ("clients", 2), ("think_most_ms", 2_000),
+            ("strict_reconfig", 0)],
         faults: ["add", "remove", "one-way", "crash", "crash-all", "pause"],
     }
 
@@ -62,7 +63,8 @@ rows! {
         checkers: &["progress"],
         trigger: CHANGES,
         members: 2,
-        knobs: [("spares", 4), ("fault_every_ms", 500), ("late_permille", 200), ("late_most_us", 500_000)],
+        knobs: [("spares", 4), ("fault_every_ms", 500), ("late_permille", 200), ("late_most_us", 500_000),
+            ("strict_reconfig", 0)],
         faults: ["add", "remove", "update"],
     }
 
@@ -73,7 +75,7 @@ rows! {
         checkers: &["progress"],
         trigger: CHANGES,
         members: 3,
-        knobs: [("spares", 4), ("fault_every_ms", 500)],
+        knobs: [("spares", 4), ("fault_every_ms", 500), ("strict_reconfig", 0)],
         faults: ["learner", "promote", "isolate", "pause", "crash", "slow-start"],
     }
 
@@ -99,6 +101,19 @@ rows! {
         trigger: &["update"],
         knobs: [("spares", 4), ("fault_every_ms", 500)],
         faults: ["add", "learner", "promote", "remove", "update", "replace", "move-leader"],
+    }
+
+    /// A member with an empty data directory asks its peers only at boot, when perhaps none of them runs. It then votes
+    /// for a member that lacks entries which it had acknowledged itself, and acknowledged writes are lost.
+    WipedMemberUnguarded "wiped-member-unguarded" {
+        about: "a wiped member that finds no peer at boot takes part as if it were new",
+        source: "an earlier version of Lockstep",
+        checkers: &["durability", "linearizability", "stale-reads", "revisions"],
+        trigger: &["wipe"],
+        members: 3,
+        knobs: [("clients", 8), ("think_most_ms", 50), ("fault_every_ms", 500), ("fault_most_ms", 3_000),
+            ("store_commit_ms", 100), ("spares", 4)],
+        faults: ["pause"],
     }
 
     /// The messages of one step are sent in reverse order. A follower rejects all appends except the one with the

@@ -77,11 +77,12 @@ pub(crate) const POWER: &[&str] = &[
 
 /// Faults that end a process, which is started again later. The process loses the data that it had not written yet
 /// and, in a power cut, also the data that was not synced.
-pub(crate) const RESTARTS: &[&str] = &joined::<{ POWER.len() + 11 }>(
+pub(crate) const RESTARTS: &[&str] = &joined::<{ POWER.len() + 12 }>(
     POWER,
     &[
         "kill",
         "restart",
+        "wipe",
         "full",
         "fsync-error",
         "error-once",

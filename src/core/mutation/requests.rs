@@ -109,6 +109,17 @@ rows! {
         knobs: [],
     }
 
+    /// Request ids are composed of 16 bits of the member id, 8 bits of the boot epoch, and a count. Two members that
+    /// agree in these bits make the same ids, and each takes the other's replies for its own. (The mutation takes the
+    /// highest bits, in which all simulated members agree.) No fault is needed.
+    RequestIdsShared "request-ids-shared" {
+        about: "two members make the same request ids",
+        source: "an earlier version of Lockstep",
+        checkers: &["at-most-once", "linearizability", "stale-reads", "revisions", "durability"],
+        trigger: &[],
+        knobs: [],
+    }
+
     /// A member refuses a compaction while it is still working on the previous one. Other members may accept the same
     /// compaction, and then their hashes differ. No fault is needed: members never run at the same speed.
     CompactionByMember "compaction-by-member" {

@@ -3,7 +3,9 @@
 //! ```text
 //! reconfigure    changes members and transfers leadership
 //! peer_handler   answers peers, and passes their messages to the member
+//! guard          asks peers whether this member has lost its data directory
 //! ```
 
+pub(crate) mod guard;
 pub(crate) mod peer_handler;
 pub(crate) mod reconfigure;

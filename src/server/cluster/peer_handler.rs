@@ -1,29 +1,26 @@
 //! Connects the peer transport with the member. Messages from peers go into the member's mailbox, and the
 //! transport's list of peers follows the cluster's membership.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::membership::{Member, Membership, ids};
+use lockstep_core::member::membership::Membership;
 use lockstep_core::member::raft::Input;
 use lockstep_core::ports::network::Network;
 use lockstep_core::wal::MAX_DATA_BYTES;
-use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::raftpb;
-use parking_lot::Mutex;
 
+use super::guard::GuardDriver;
 use super::reconfigure::Reconfigure;
-use crate::jobs::{corruption, versions};
+use crate::jobs::corruption;
 use crate::node::Node;
 use crate::node::leases::Unable;
 use crate::node::snapshots::Snapshots;
-use crate::node::threads::{Fatal, Mailbox};
-use crate::peer::{self, ClusterError, LeaseAnswer, LeaseQuestion, PromoteAnswer};
+use crate::node::threads::Mailbox;
+use crate::peer::{self, LeaseAnswer, LeaseQuestion, PromoteAnswer};
 
 /// Handles the transport's callbacks. `set_node` and `set_reconfigure` add the parts that are created after the
 /// handler.
@@ -31,195 +28,17 @@ pub(crate) struct PeerHandler {
     mailbox: Mailbox,
     node: std::sync::OnceLock<Arc<Node>>,
     reconfigure: std::sync::OnceLock<Arc<Reconfigure>>,
-    amnesia_guard: Option<Arc<AmnesiaGuard>>,
+    pub guard: Arc<GuardDriver>,
     snapshots: Arc<Snapshots>,
 }
 
-/// Keeps a member with an empty data directory out of raft until it is known that the member is new to the cluster.
-///
-/// A member that lost its data directory has forgotten its votes and the entries that it acknowledged. If it voted
-/// or acknowledged entries again, the cluster could lose acknowledged data. The member cannot tell on its own
-/// whether it ran before, and at boot there may have been no peer to ask. So it drops all raft messages until it
-/// has asked the first peer that sends one.
-///
-/// The guard ends in one of two ways:
-///
-/// * A peer confirms that, as far as the cluster knows, this member has never started.
-/// * This process has published its attributes through the log. That takes messages from a majority, and the guard
-///   accepts messages only from members that know of no earlier start of this member.
-struct AmnesiaGuard {
-    fatal: Fatal,
-    confirmed: AtomicBool,
-    asking: AtomicBool,
-    /// Members that do not know the cluster's members yet, because they wait for this member to replicate the log
-    /// to them. Their messages are accepted.
-    newcomers: Mutex<BTreeSet<u64>>,
-}
-
-/// Pause before the next attempt when a peer does not answer.
-const ASK_PAUSE: Duration = Duration::from_millis(100);
-
-impl AmnesiaGuard {
-    fn new(fatal: Fatal) -> AmnesiaGuard {
-        AmnesiaGuard {
-            fatal,
-            confirmed: AtomicBool::default(),
-            asking: AtomicBool::default(),
-            newcomers: Mutex::default(),
-        }
-    }
-
-    /// Whether messages from `sender` are accepted. If it is not known yet whether this member is new, starts a
-    /// task that asks `sender`. Messages that are dropped until then are sent again by raft.
-    fn admits(self: &Arc<AmnesiaGuard>, sender: u64, node: Option<&Arc<Node>>) -> bool {
-        if self.confirmed.load(Ordering::Acquire) || self.newcomers.lock().contains(&sender) {
-            return true;
-        }
-        if let Some(node) = node.cloned()
-            && !self.asking.swap(true, Ordering::AcqRel)
-        {
-            let this = self.clone();
-            tokio::spawn(async move { this.ask(sender, &node).await });
-        }
-        false
-    }
-
-    async fn ask(&self, sender: u64, node: &Node) {
-        let membership = node.membership();
-        let sender_is = membership.member(sender).into_iter();
-        match ask_peers(&node.dialer, node.member_id, node.cluster_id, sender_is, ForeignCluster::Ignore).await {
-            Ok(Asked { answers: 1.., .. }) => self.confirmed.store(true, Ordering::Release),
-            Ok(Asked { newcomers: 1.., .. }) => drop(self.newcomers.lock().insert(sender)),
-            Ok(_) => tokio::time::sleep(ASK_PAUSE).await,
-            Err(reason) => {
-                // Perhaps the peer knows this member as started only because this process has just published its
-                // attributes, and the peer has applied them before this member. In that case, `confirmed` is set
-                // before this pause ends.
-                tokio::time::sleep(ASK_TIMEOUT).await;
-                if self.confirmed.load(Ordering::Acquire) {
-                    return;
-                }
-                (self.fatal)(reason);
-            }
-        }
-        self.asking.store(false, Ordering::Release);
-    }
-}
-
-/// How many peers returned the members of this cluster (`answers`), and how many do not know the cluster's members
-/// yet (`newcomers`).
-#[derive(Default)]
-pub(crate) struct Asked {
-    pub answers: usize,
-    pub newcomers: usize,
-}
-
-/// What a member with an empty data directory does if the process at a peer URL belongs to another cluster.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum ForeignCluster<'a> {
-    /// The member ignores the other cluster, because messages from it are never accepted.
-    Ignore,
-    /// The member refuses to start. This is for a member that joins a cluster: all members that it asks must belong
-    /// to the same cluster.
-    Refuse,
-    /// The member refuses to start if the other cluster was bootstrapped with the same `token`; otherwise it
-    /// starts. This is for a member that bootstraps a new cluster at URLs where members of an old cluster may still
-    /// run. Ids are derived from URLs and token, so the ids in the old cluster show whether its token was the same.
-    /// If it was, this member may have belonged to the old cluster and lost its data directory.
-    Tolerate { token: &'a str },
-}
-
-impl ForeignCluster<'_> {
-    fn check(self, peer: &Member, cluster_id: u64, remote: &peer::RemoteCluster) -> Result<(), String> {
-        let (urls, id) = (peer.peer_urls.join(","), remote.cluster_id);
-        match self {
-            ForeignCluster::Ignore => Ok(()),
-            ForeignCluster::Refuse => Err(format!(
-                "the member at {urls} belongs to cluster {id:x}, but other members in --initial-cluster belong to \
-                 cluster {cluster_id:x}; list the members of one cluster only"
-            )),
-            ForeignCluster::Tolerate { token } => {
-                let is_initial_member = |m: &peer::RemoteMember| m.id == ids::member_id(&m.peer_urls, token);
-                if !remote.members.iter().any(is_initial_member) {
-                    tracing::warn!(
-                        "remote-peer-urls" = %urls, "remote-cluster-id" = %format_args!("{id:x}"),
-                        "cluster-id" = %format_args!("{cluster_id:x}"),
-                        "a member of another cluster is running at a URL in --initial-cluster; stop it to free the URL \
-                         for the new cluster"
-                    );
-                    return Ok(());
-                }
-                Err(format!(
-                    "the member at {urls} runs in cluster {id:x}, which has the same --initial-cluster-token ({token}) \
-                     as the new cluster {cluster_id:x}: this member may have lost its data directory. To bootstrap a \
-                     new cluster, use another --initial-cluster-token, or stop the members of the old one first; to \
-                     rejoin the old cluster, remove this member from it, add it again, and start it with \
-                     --initial-cluster-state=existing"
-                ))
-            }
-        }
-    }
-}
-
-/// Asks `peers` whether they know this member as started. The error says why this member, whose data directory is
-/// empty, must not take part in the cluster.
-pub(crate) async fn ask_peers<'a>(
-    dialer: &Dialer,
-    member_id: u64,
-    cluster_id: u64,
-    peers: impl Iterator<Item = &'a Member>,
-    foreign: ForeignCluster<'_>,
-) -> Result<Asked, String> {
-    let mut asked = Asked::default();
-    for member in peers.filter(|m| m.id != member_id) {
-        let remote = match peer::get_cluster_from_peers(dialer, &member.peer_urls, ASK_TIMEOUT).await {
-            Ok(remote) => remote,
-            Err(ClusterError::NoMembers { .. }) => {
-                asked.newcomers += 1;
-                continue;
-            }
-            Err(ClusterError::NoAnswer { .. }) => continue,
-        };
-        let known = remote.members.iter().find(|m| m.id == member_id);
-        if known.is_some_and(|m| !m.client_urls.is_empty()) {
-            return Err(format!(
-                "member {:x} has already been bootstrapped, but its data directory is empty: set --data-dir to the \
-                 directory that it had, restore the directory, or remove the member from the cluster and add it again; \
-                 if the member was an etcd, first run `lockstepctl import --from-etcd DIR` with this --data-dir",
-                member_id
-            ));
-        }
-        if remote.cluster_id != cluster_id {
-            foreign.check(member, cluster_id, &remote)?;
-            continue;
-        }
-        asked.answers += 1;
-        versions::check_releases(peer::Peers { dialer, cluster_id }, std::iter::once(member.clone())).await?;
-    }
-    Ok(asked)
-}
-
-/// Time limit for each peer to return the members of its cluster.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time limit for a peer to return its version.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl PeerHandler {
-    /// `took_part` is true if this member needs no [`AmnesiaGuard`]: its data directory shows that it has voted or
-    /// appended an entry, or it is joining a cluster whose members it has already asked.
-    pub(crate) fn new(mailbox: Mailbox, snapshots: Arc<Snapshots>, took_part: bool, fatal: Fatal) -> PeerHandler {
-        let amnesia_guard = (!took_part).then(|| Arc::new(AmnesiaGuard::new(fatal)));
+    pub(crate) fn new(mailbox: Mailbox, snapshots: Arc<Snapshots>, guard: Arc<GuardDriver>) -> PeerHandler {
         let (node, reconfigure) = (std::sync::OnceLock::new(), std::sync::OnceLock::new());
-        PeerHandler { mailbox, node, reconfigure, amnesia_guard, snapshots }
-    }
-
-    fn admits(&self, sender: u64) -> bool {
-        self.amnesia_guard.as_ref().is_none_or(|amnesia_guard| amnesia_guard.admits(sender, self.node.get()))
-    }
-
-    /// Ends the `AmnesiaGuard`, because this process has published its attributes through the log.
-    pub(crate) fn mark_known(&self) {
-        if let Some(amnesia_guard) = &self.amnesia_guard {
-            amnesia_guard.confirmed.store(true, Ordering::Release);
-        }
+        PeerHandler { mailbox, node, reconfigure, guard, snapshots }
     }
 
     pub(crate) fn set_node(&self, node: Arc<Node>) {
@@ -240,7 +59,7 @@ impl PeerHandler {
         let node = self.node.get().ok_or(NOT_STARTED)?;
         let membership = node.membership();
         let member = membership.member(id).ok_or("the receiver is no longer a member")?;
-        let versions = node.peers().version(&member.peer_urls, ASK_TIMEOUT).await;
+        let versions = node.peers().version(&member.peer_urls, VERSION_TIMEOUT).await;
         let versions = versions.map_err(|error| format!("the receiver does not tell its version: {error}"))?;
         Ok(versions.server.starts_with(LAST_WITH_V2_API))
     }
@@ -276,18 +95,17 @@ fn fits_into_log(message: &raftpb::Message) -> bool {
 
 impl peer::Handler for PeerHandler {
     fn message(&self, message: raftpb::Message) {
-        if !self.admits(message.from()) || !fits_into_log(&message) {
-            return;
+        if fits_into_log(&message)
+            && let Some(message) = self.guard.admit_one(message)
+        {
+            self.mailbox.consensus(Input::Message(Box::new(message)));
         }
-        self.mailbox.consensus(Input::Message(Box::new(message)));
     }
 
-    fn messages(&self, messages: Vec<raftpb::Message>) {
-        if messages.first().is_some_and(|first| !self.admits(first.from())) {
-            return;
-        }
-        let fitting = messages.into_iter().filter(fits_into_log);
-        self.mailbox.step(fitting.map(|message| Input::Message(Box::new(message))).collect());
+    fn messages(&self, mut messages: Vec<raftpb::Message>) {
+        messages.retain(fits_into_log);
+        let admitted = self.guard.admit(messages).into_iter();
+        self.mailbox.step(admitted.map(|message| Input::Message(Box::new(message))).collect());
     }
 
     fn unreachable(&self, peer: u64) {
@@ -319,9 +137,9 @@ impl peer::Handler for PeerHandler {
 
     fn snapshot(&self, message: raftpb::Message, body: peer::Chunks) -> peer::Taking<'_> {
         Box::pin(async move {
-            if !self.admits(message.from()) {
+            let Some(message) = self.guard.admit_one(message) else {
                 return Err("refusing raft messages until a peer confirms that this member never ran before".into());
-            }
+            };
             let mailbox = self.mailbox.clone();
             self.snapshots.receive(message, body, move |received| mailbox.snapshot(received)).await
         })

@@ -1,18 +1,14 @@
-//! Executes membership changes and leadership transfers, and checks them before they go to consensus.
-//!
-//! The checks, their order and their error texts are etcd's. The result of a check depends on this member's own
-//! connections, and may be outdated a moment later. Conditions on which all members must agree are checked when the
-//! change is applied (`member/membership`).
+//! Executes membership changes and leadership transfers. The core's [`Checks`] decide whether they may go to consensus;
+//! this module collects the facts for them, asks the leader, and waits.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use http::{HeaderMap, HeaderValue, header};
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::membership::generation::Generation;
-use lockstep_core::member::membership::{ChangeContext, Member, ids};
+use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::reconfigure::{self, Change, Checks, Promotion, Readiness, Refusal};
 use lockstep_core::member::raft::Input;
-use lockstep_proto::raftpb::{ConfChange, ConfChangeType};
 use tracing::{info, warn};
 
 use crate::auth::caller::Client;
@@ -21,18 +17,10 @@ use crate::node::Node;
 use crate::peer::{self, PromoteAnswer};
 use crate::telemetry::metrics::METRICS;
 
-/// A member counts as healthy after it has been connected for this long.
-const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between two attempts to have a learner promoted by the leader.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
-/// A learner gets this number of ticks to show that it has caught up.
-const PROGRESS_TICKS: u32 = 3;
 /// The interval at which the leader looks for learners to promote (`--auto-promote-learners`).
 const PROMOTE_INTERVAL: Duration = Duration::from_secs(1);
-
-fn majority_of(voters: usize) -> usize {
-    voters / 2 + 1
-}
 
 type Members = Result<Vec<Member>, EtcdError>;
 
@@ -69,49 +57,19 @@ impl Reconfigure {
     /// A new member with these peer URLs.
     pub fn newcomer(&self, peer_urls: Vec<String>, is_learner: bool) -> Member {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        // A member's id is a hash of its URLs and the time in seconds. If a member is added, removed and added
-        // again within the same second, this hash is the id of the removed member, which cannot be used again. So
-        // the hash for the next second is used.
-        let known = self.node.membership();
-        let mut ids = (now.as_secs()..).map(|seconds| ids::added_member_id(&peer_urls, seconds));
-        let id = ids.find(|id| !known.is_removed(*id)).unwrap_or_default();
-        Member { id, peer_urls, is_learner, ..Member::default() }
+        reconfigure::newcomer(&self.node.membership(), peer_urls, is_learner, now.as_secs())
     }
 
     pub async fn add(&self, member: Member) -> Members {
-        if self.strict {
-            let membership = self.node.membership();
-            if !member.is_learner && !membership.is_ready_to_add_voter() {
-                let why = "rejecting member add request; not enough healthy members";
-                return Err(self.refuse(why, &member, EtcdError::MemberNotEnoughStarted));
-            }
-            // The new member counts as a voter that is not connected. This check is skipped for a single-member
-            // cluster, which could not get a second member otherwise.
-            let voters = membership.voters().count();
-            if voters > 1 && self.connected_voters() < majority_of(voters + 1) {
-                let why = "rejecting member add request; local member has not been connected to majority peers, \
-                           reconfigure breaks active quorum";
-                return Err(self.refuse(why, &member, EtcdError::Unhealthy));
-            }
-        }
-        let kind = match member.is_learner {
-            true => ConfChangeType::ConfChangeAddLearnerNode,
-            false => ConfChangeType::ConfChangeAddNode,
-        };
-        let id = member.id;
-        let max_learners = member.is_learner.then_some(self.max_learners);
-        self.change(kind, id, Some(ChangeContext { member, is_promote: false, max_learners })).await
+        self.change(Change::Add { member, max_learners: Some(self.max_learners) }).await
     }
 
     pub async fn remove(&self, id: u64) -> Members {
-        self.may_remove(id)?;
-        self.change(ConfChangeType::ConfChangeRemoveNode, id, None).await
+        self.change(Change::Remove { id }).await
     }
 
     pub async fn update(&self, id: u64, peer_urls: Vec<String>) -> Members {
-        let member = Member { id, peer_urls, ..Member::default() };
-        let context = ChangeContext { member, is_promote: false, max_learners: None };
-        self.change(ConfChangeType::ConfChangeUpdateNode, id, Some(context)).await
+        self.change(Change::Update { id, peer_urls }).await
     }
 
     /// Promotes a learner for a client that may do so, and has sent `token`. Only the leader knows whether the learner
@@ -129,17 +87,15 @@ impl Reconfigure {
                 let (dialer, left) = (&self.node.dialer, deadline.saturating_duration_since(Instant::now()));
                 let urls = self.node.peers().urls(&leader.peer_urls, "a promotion", left.min(REACH_LIMIT)).await;
                 let has_users = self.node.auth().is_enabled();
-                // The leader may be unable to identify the client: a certificate cannot be passed on, and a simple
-                // token expires at a member where it is not used.
-                let answer = if has_users && membership.knows(leader.id, Generation::GuardedPromotions) {
-                    match peer::has_caught_up(dialer, &urls, id, left).await {
-                        Ok(is_ready) => return counted(self.propose_promotion(id, is_ready).await),
+                let way =
+                    self.check(|checks| Checks { leader: leader.id, ..checks }.promotion(has_users, token.is_some()));
+                let answer = match way {
+                    Promotion::Forward => peer::promote_as(dialer, &urls, id, token, left).await,
+                    Promotion::AskReadiness => match peer::has_caught_up(dialer, &urls, id, left).await {
+                        Ok(is_ready) => return counted(self.change(Change::Promote { id, is_ready }).await),
                         Err(reason) => PromoteAnswer::Failed(reason),
-                    }
-                } else if has_users && token.is_none() && !membership.has_announced(leader.id) {
-                    return Err(EtcdError::NotLeader);
-                } else {
-                    peer::promote_as(dialer, &urls, id, token, left).await
+                    },
+                    Promotion::Impossible => return Err(EtcdError::NotLeader),
                 };
                 match answer {
                     PromoteAnswer::Members(json) => {
@@ -164,16 +120,8 @@ impl Reconfigure {
     }
 
     /// Checks that a request for a promotion at the peer port has a token of `root`, if authentication is enabled.
-    ///
-    /// An earlier release of Lockstep checks its client itself, and sends no token. So none is needed while a voter
-    /// runs such a release. That member would promote for anybody if it led.
     pub async fn admit_peer(&self, token: Option<&[u8]>) -> Result<(), EtcdError> {
-        let membership = self.node.membership();
-        let sends_none = |voter: &Member| {
-            let knows = |generation| membership.knows(voter.id, generation);
-            voter.id != self.node.member_id && knows(Generation::Users) && !knows(Generation::GuardedPromotions)
-        };
-        if token.is_none() && membership.voters().any(sends_none) {
+        if token.is_none() && self.check(|checks| checks.promotes_without_token()) {
             return Ok(());
         }
         let token = token.and_then(|token| HeaderValue::from_bytes(token).ok());
@@ -190,59 +138,27 @@ impl Reconfigure {
 
     /// Whether the progress of a member allows its promotion. `None` if this member does not lead.
     pub async fn is_promotable(&self, id: u64) -> Option<bool> {
-        if self.node.status().leader != self.node.member_id {
-            return None;
+        let started = Instant::now();
+        loop {
+            let waited_ticks = started.elapsed().div_duration_f64(self.tick) as u64;
+            match self.check(|checks| checks.readiness(id, self.node.progress(id), waited_ticks)) {
+                Readiness::Ready => return Some(true),
+                Readiness::Behind => return Some(false),
+                Readiness::NotLeader => return None,
+                Readiness::Undecided => tokio::time::sleep(self.tick / 4).await,
+            }
         }
-        // If `id` is unknown or not a learner, the change is refused when it is applied.
-        let is_learner = self.node.membership().member(id).is_some_and(|m| m.is_learner);
-        Some(!is_learner || self.has_caught_up(id).await)
     }
 
     async fn try_promote(&self, id: u64) -> Members {
         let is_ready = self.is_promotable(id).await.ok_or(EtcdError::NotLeader)?;
-        self.propose_promotion(id, is_ready).await
-    }
-
-    /// `is_ready` is the leader's answer to [`Reconfigure::is_promotable`].
-    async fn propose_promotion(&self, id: u64, is_ready: bool) -> Members {
-        if !is_ready {
-            return Err(EtcdError::LearnerNotReady);
-        }
-        let member = Member { id, ..Member::default() };
-        if self.strict && !self.node.membership().is_ready_to_promote() {
-            let why = "rejecting member promote request; not enough healthy members";
-            return Err(self.refuse(why, &member, EtcdError::MemberNotEnoughStarted));
-        }
-        let context = ChangeContext { member, is_promote: true, max_learners: None };
-        self.change(ConfChangeType::ConfChangeAddNode, id, Some(context)).await
-    }
-
-    /// Whether a learner has at least nine tenths of the leader's log. [`Node::progress`] is updated only at each
-    /// tick, so the learner may have caught up since the last tick. If the learner is connected, this function waits
-    /// a few ticks before it returns false.
-    async fn has_caught_up(&self, id: u64) -> bool {
-        let deadline = Instant::now() + PROGRESS_TICKS * self.tick;
-        loop {
-            let (matched, last) = self.node.progress(id).unwrap_or((0, 1));
-            if matched * 10 >= last * 9 {
-                return true;
-            }
-            if self.transport.active_since(id).is_none() || Instant::now() >= deadline {
-                return false;
-            }
-            tokio::time::sleep(self.tick / 4).await;
-        }
+        self.change(Change::Promote { id, is_ready }).await
     }
 
     /// Transfers leadership to another member, and returns when that member leads.
     pub async fn move_leader(&self, to: u64) -> Result<(), EtcdError> {
         let local = self.node.member_id;
-        if self.node.status().leader != local {
-            return Err(EtcdError::NotLeader);
-        }
-        if self.node.membership().member(to).is_none_or(|m| m.is_learner) {
-            return Err(EtcdError::BadLeaderTransferee);
-        }
+        self.check(|checks| checks.transfer(to))?;
         let (from, hex_to) = (format!("{local:x}"), format!("{to:x}"));
         info!("local-member-id" = %from, "transferee-member-id" = %hex_to, "leadership transfer starting");
         let started = Instant::now();
@@ -271,14 +187,9 @@ impl Reconfigure {
                 _ = tokio::time::sleep(PROMOTE_INTERVAL) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
-            if self.node.status().leader != self.node.member_id {
-                continue;
-            }
-            let membership = self.node.membership();
-            // Learners that have not published their attributes are skipped, because they may never have run.
-            for learner in membership.learners().filter(|m| m.is_started()) {
-                let id = format!("{:x}", learner.id);
-                match self.try_promote(learner.id).await {
+            for learner in self.check(|checks| checks.learners_to_promote()) {
+                let id = format!("{learner:x}");
+                match self.try_promote(learner).await {
                     Ok(_) => {
                         METRICS.learner_promoted();
                         info!("promoted-member-id" = %id, "promoted a learner that has caught up");
@@ -289,44 +200,24 @@ impl Reconfigure {
         }
     }
 
-    fn may_remove(&self, id: u64) -> Result<(), EtcdError> {
+    /// Runs a check on what this member knows now.
+    fn check<T>(&self, check: impl FnOnce(Checks) -> T) -> T {
         let membership = self.node.membership();
-        if !self.strict || membership.member(id).is_some_and(|m| m.is_learner) {
-            return Ok(());
-        }
-        let member = Member { id, ..Member::default() };
-        if !membership.is_ready_to_remove_voter(id) {
-            let why = "rejecting member remove request; not enough healthy members";
-            return Err(self.refuse(why, &member, EtcdError::MemberNotEnoughStarted));
-        }
-        // Removing a voter that is not connected leaves the number of connected voters unchanged, so it needs no
-        // further check.
-        if id != self.node.member_id && self.transport.active_since(id).is_none() {
-            return Ok(());
-        }
-        let voters = membership.voters().count();
-        if self.connected_voters() < 2 + voters.saturating_sub(1) / 2 {
-            let why = "rejecting member remove request; local member has not been connected to all peers, \
-                       reconfigure breaks active quorum";
-            return Err(self.refuse(why, &member, EtcdError::Unhealthy));
-        }
-        Ok(())
+        let connected = |m: &Member| Some((m.id, self.transport.active_since(m.id)?.elapsed().as_millis() as u64));
+        check(Checks {
+            local: self.node.member_id,
+            leader: self.node.status().leader,
+            membership: &membership,
+            connected_ms: membership.members().filter_map(connected).collect(),
+            strict: self.strict,
+        })
     }
 
-    /// How many voters this member has been connected to for [`HEALTH_INTERVAL`], itself included.
-    fn connected_voters(&self) -> usize {
-        let since = |id| self.transport.active_since(id).is_some_and(|since| since.elapsed() > HEALTH_INTERVAL);
-        self.node.membership().voters().filter(|m| m.id == self.node.member_id || since(m.id)).count()
-    }
-
-    async fn change(&self, kind: ConfChangeType, id: u64, context: Option<ChangeContext>) -> Members {
-        let change = ConfChange {
-            id: None,
-            r#type: Some(kind as i32),
-            node_id: Some(id),
-            context: context.map(|context| context.to_json().into()),
-        };
-        let changed = self.node.propose_conf_change(change).await;
+    async fn change(&self, change: Change) -> Members {
+        self.check(|checks| checks.change(&change)).map_err(|refusal| self.refuse(&change, refusal))?;
+        let proposal = change.to_conf_change();
+        let (kind, id) = (proposal.r#type(), change.id());
+        let changed = self.node.propose_conf_change(proposal).await;
         if changed != Err(EtcdError::Timeout) {
             info!(
                 "local-member-id" = %format_args!("{:x}", self.node.member_id),
@@ -338,13 +229,15 @@ impl Reconfigure {
         changed
     }
 
-    fn refuse(&self, why: &'static str, member: &Member, error: EtcdError) -> EtcdError {
+    fn refuse(&self, change: &Change, Refusal { error, warning }: Refusal) -> EtcdError {
+        let Some(warning) = warning else { return error };
+        let peer_urls = if let Change::Add { member, .. } = change { &member.peer_urls[..] } else { &[] };
         warn!(
             "local-member-id" = %format_args!("{:x}", self.node.member_id),
-            "requested-member-id" = %format_args!("{:x}", member.id),
-            "requested-member-peer-urls" = ?member.peer_urls,
+            "requested-member-id" = %format_args!("{:x}", change.id()),
+            "requested-member-peer-urls" = ?peer_urls,
             error = %error,
-            "{why}"
+            "{warning}"
         );
         error
     }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::Member;
-use lockstep_core::member::membership::generation::Generation;
+use lockstep_core::member::membership::generation::publication;
 use lockstep_core::member::membership::version::Version;
-use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest};
+use lockstep_proto::etcdserverpb as pb;
 use tracing::{info, warn};
 
 use crate::auth::caller::Caller;
@@ -21,7 +21,7 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
 /// applied later.
 const PUBLISH_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Proposes a log entry that publishes this member's name, its client URLs and the newest [`Generation`] of entries
+/// Proposes a log entry that publishes this member's name, its client URLs and the newest generation of entries
 /// that it can apply. Returns when this member has applied the entry. Clients are not served before that. A proposal
 /// is lost if it is sent to a leader that has just lost its leadership, which is common while members join. So the
 /// proposal is repeated after a short time; a duplicate is harmless.
@@ -30,7 +30,7 @@ pub(crate) async fn publish(node: &Node, name: &str, client_urls: &[String]) {
     publish_as(node, name, client_urls, asks).await;
 }
 
-/// Repeats what [`publish`] does whenever another member asks all members to announce their [`Generation`] again. A
+/// Repeats what [`publish`] does whenever another member asks all members to announce their generation again. A
 /// member asks when it starts and its store lacks the generations of other members. This happens, for example, after
 /// an earlier release has run on that store, because such a release does not save generations. `asked_before` is how
 /// often other members had asked before this member last published.
@@ -54,12 +54,7 @@ pub(crate) async fn publish_when_asked(node: Arc<Node>, name: String, client_url
 
 async fn publish_as(node: &Node, name: &str, client_urls: &[String], asks: bool) {
     let attributes = pb::Attributes { name: name.to_owned(), client_urls: client_urls.to_vec() };
-    let set = pb::ClusterMemberAttrSetRequest { member_id: node.member_id, member_attributes: Some(attributes) };
-    let request = InternalRaftRequest {
-        cluster_member_attr_set: Some(set),
-        announcement: Some(pb::Announcement { generation: Generation::NEWEST as u64, asks }),
-        ..Default::default()
-    };
+    let request = publication(node.member_id, attributes, asks);
     let mut since = Instant::now();
     while !node.is_stopping() {
         let attempt = tokio::time::timeout(PUBLISH_PATIENCE, node.propose(&Caller::Member, request.clone())).await;

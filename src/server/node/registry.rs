@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use lockstep_core::member::apply::{self, Reply, Response};
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::ids;
 use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::{Clock, Instant};
@@ -27,9 +28,8 @@ use super::batch::Batch;
 use super::threads::{Mailbox, RealClock};
 use crate::pool::workers::Workers;
 
-/// The number of low bits in a request's id that contain the number of its registry.
-const REGISTRY_BITS: u32 = 6;
-pub(crate) const MAX_REGISTRIES: usize = 1 << REGISTRY_BITS;
+/// The number of a registry is the lane of its request ids.
+pub(crate) const MAX_REGISTRIES: usize = ids::LANES;
 
 pub(crate) type Result<T> = std::result::Result<T, EtcdError>;
 
@@ -136,11 +136,9 @@ impl Registry {
         }
     }
 
-    /// Returns a new request id. Its low bits are the number of this registry. Its other bits count up from `first`,
-    /// which is different for each member and each boot.
+    /// Returns a new request id. `first` is different for each member and each boot.
     pub(crate) fn next_id(&self, first: u64) -> u64 {
-        let count = self.next.fetch_add(1, Ordering::Relaxed);
-        (first.wrapping_add(count) << REGISTRY_BITS) | self.number
+        ids::request_id(first, self.number, self.next.fetch_add(1, Ordering::Relaxed))
     }
 
     pub(crate) fn number(&self) -> usize {
@@ -149,7 +147,7 @@ impl Registry {
 
     /// The number of the registry that created this id.
     pub(crate) fn of_id(id: u64) -> usize {
-        (id & (MAX_REGISTRIES as u64 - 1)) as usize
+        ids::lane_of(id)
     }
 
     /// Submits a proposal, and waits until it is applied or the time `until` has passed.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use lockstep_core::member::boot::{self, Booted};
 use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::guard::{ForeignCluster, Local, took_part};
 use lockstep_core::ports::dice::SeededDice;
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::{ETCD_VERSION, VERSION, mvcc, wal};
@@ -13,7 +14,7 @@ use tracing::{info, warn};
 
 use super::disks::Disks;
 use super::running::request_timeout;
-use crate::cluster::peer_handler::{ForeignCluster, ask_peers};
+use crate::cluster::guard::ask_peers;
 use crate::config::Config;
 use crate::discovery::{self, Error};
 use crate::jobs::{corruption, versions};
@@ -63,6 +64,7 @@ pub(super) async fn boot_member(
     let mut remotes = Vec::new();
     if is_new {
         remotes = identify_cluster(config, dialer, &mut boot_config).await?;
+        ask_remotes(dialer, &boot_config, &remotes).await?;
     }
     disks.lock_log(config)?;
     let path = format!("{}/{}", disk_root(config), boot::STORE_PATH);
@@ -72,6 +74,10 @@ pub(super) async fn boot_member(
         // An earlier boot created the log, but crashed before it wrote the first entries.
         remotes = identify_cluster(config, dialer, &mut boot_config).await?;
         booted = boot_blocking(&disk, &wal_disk, &boot_config).await?;
+        // A joining member may have followed a leader, and published its attributes, before it got its first entry.
+        if booted.as_ref().is_ok_and(|booted| !took_part(&booted.consensus.status())) {
+            ask_remotes(dialer, &boot_config, &remotes).await?;
+        }
     }
     let booted = booted.map_err(|e| e.to_string())?;
     info!(path = %path, took = ?started.elapsed(), "opened backend db");
@@ -119,12 +125,18 @@ async fn identify_cluster(
     boot_config.joins = true;
     let others: Vec<RemoteMember> = existing.members.into_iter().filter(|m| m.id != boot_config.member_id).collect();
     versions::check_versions(peer::Peers { dialer, cluster_id: boot_config.cluster_id }, &others).await?;
-    // Asks the other members whether this member has ever run. If so, its votes and acknowledgements were lost with
-    // its data, and it must not join.
-    let known = others.iter().map(|m| Member { id: m.id, peer_urls: m.peer_urls.clone(), ..Default::default() });
-    let known: Vec<Member> = known.collect();
-    ask_peers(dialer, boot_config.member_id, boot_config.cluster_id, known.iter(), ForeignCluster::Refuse).await?;
     Ok(others)
+}
+
+/// Asks the other members of the cluster that this member joins whether it has ever run. If so, its votes and
+/// acknowledgements were lost with its data, and it must not join.
+async fn ask_remotes(dialer: &Dialer, boot_config: &boot::Config, remotes: &[RemoteMember]) -> Result<(), String> {
+    let known = remotes.iter().map(|m| Member { id: m.id, peer_urls: m.peer_urls.clone(), ..Default::default() });
+    ask_peers(dialer, local(boot_config), &known.collect::<Vec<_>>(), ForeignCluster::Refuse).await
+}
+
+fn local(boot_config: &boot::Config) -> Local {
+    Local { member_id: boot_config.member_id, cluster_id: boot_config.cluster_id }
 }
 
 /// Determines the initial members from the flags.
@@ -145,11 +157,9 @@ async fn identify_initial_members(
     boot_config.cluster_id = bootstrap.cluster_id;
     boot_config.initial_members = initial_members.collect();
     // Asks the peers that already run whether they know this member as started. Perhaps none of them runs yet. So
-    // `PeerHandler` asks again later, and drops all raft messages until then.
+    // the guard asks again later, and holds raft messages back until then.
     let foreign = ForeignCluster::Tolerate { token: &config.initial_cluster_token };
-    ask_peers(dialer, boot_config.member_id, boot_config.cluster_id, boot_config.initial_members.iter(), foreign)
-        .await?;
-    Ok(())
+    ask_peers(dialer, local(boot_config), &boot_config.initial_members, foreign).await
 }
 
 /// Checks that the other members run releases that this one can work with. Members that do not answer are skipped.

@@ -182,7 +182,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     let stopped = match first {
         Some(stopped) => stopped,
         None => {
-            member.peers.mark_known();
+            member.peers.guard.published();
             let (name, urls) = (config.name.clone(), client_urls.clone());
             tokio::spawn(versions::publish_when_asked(node.clone(), name, urls, asked_before));
             info!("ready to serve client requests");

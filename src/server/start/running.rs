@@ -8,6 +8,7 @@ use lockstep_core::member::apply::Portions;
 use lockstep_core::member::boot::Booted;
 use lockstep_core::member::driver::Stages;
 use lockstep_core::member::lease::min_ttl_s;
+use lockstep_core::member::membership::guard::{Guard, Local};
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Input;
@@ -23,6 +24,7 @@ use super::signals::end_process;
 use crate::api;
 use crate::auth::tokens::Tokens;
 use crate::auth::users::Users;
+use crate::cluster::guard::GuardDriver;
 use crate::cluster::peer_handler::{PeerHandler, follow_membership};
 use crate::cluster::reconfigure::Reconfigure;
 use crate::config::Config;
@@ -117,10 +119,6 @@ impl Running {
             ),
         }));
         watching::serve_watching(&workers, &node, watch_inboxes);
-        // A new cluster starts at term 1 without a vote; a higher term or a vote shows that this member has taken
-        // part. If there are `remotes`, this member is joining a cluster, and has already asked them whether it has
-        // ever run.
-        let took_part = status.term > 1 || status.vote != 0 || !remotes.is_empty();
         let data_dir = disk_root(config);
         let fatal = |message: &'static str| -> threads::Fatal {
             let data_dir = data_dir.clone();
@@ -130,7 +128,9 @@ impl Running {
             })
         };
         let excluded = fatal("fatal: shutting down, this member must not take part in the cluster");
-        let handler = Arc::new(PeerHandler::new(mailbox, snapshots, took_part, excluded));
+        let local = Local { member_id: node.member_id, cluster_id: node.cluster_id };
+        let guard = GuardDriver::new(Guard::new(local, &status, !remotes.is_empty()), node.clone(), clock, excluded);
+        let handler = Arc::new(PeerHandler::new(mailbox, snapshots, guard));
         handler.set_node(node.clone());
         let transport = peer::Transport::new(
             peer::Config {

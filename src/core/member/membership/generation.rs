@@ -13,7 +13,7 @@
 //! members, too. So a member that lacks announcements at its start [asks](Membership::lacks_announcements) for them,
 //! and then every member announces again.
 
-use lockstep_proto::etcdserverpb::Announcement;
+use lockstep_proto::etcdserverpb::{Announcement, Attributes, ClusterMemberAttrSetRequest, InternalRaftRequest};
 
 use super::{Member, Membership};
 use crate::mvcc::Store;
@@ -38,6 +38,16 @@ pub enum Generation {
 impl Generation {
     /// The newest generation that this build knows.
     pub const NEWEST: Generation = Generation::GuardedPromotions;
+}
+
+/// The request with which a member publishes its attributes at each start, and announces [`Generation::NEWEST`]. With
+/// `asks`, the other members announce again.
+pub fn publication(member_id: u64, attributes: Attributes, asks: bool) -> InternalRaftRequest {
+    InternalRaftRequest {
+        cluster_member_attr_set: Some(ClusterMemberAttrSetRequest { member_id, member_attributes: Some(attributes) }),
+        announcement: Some(Announcement { generation: Generation::NEWEST as u64, asks }),
+        ..Default::default()
+    }
 }
 
 impl Membership {

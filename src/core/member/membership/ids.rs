@@ -7,6 +7,11 @@
 
 use sha1::{Digest, Sha1};
 
+/// The number of low bits in a request id that name its lane. Each thread that makes ids has a lane and a count of its
+/// own, and the reply finds the thread by the lane.
+const LANE_BITS: u32 = 6;
+pub const LANES: usize = 1 << LANE_BITS;
+
 /// The id of a member with these peer URLs in a cluster bootstrapped with `token`: the first eight bytes, big-endian,
 /// of SHA-1 over the sorted URLs and the token.
 pub fn member_id(peer_urls: &[String], token: &str) -> u64 {
@@ -50,6 +55,17 @@ pub fn first_request_id(member_id: u64, epoch: u64) -> u64 {
     hash.update(member_id.to_be_bytes());
     hash.update(epoch.to_be_bytes());
     first_eight(hash)
+}
+
+/// The id of a request, after `count` earlier ones in this lane. `first` is different for each process, see
+/// [`Nonce::first_request_id`](crate::member::nonce::Nonce::first_request_id).
+pub fn request_id(first: u64, lane: u64, count: u64) -> u64 {
+    (first.wrapping_add(count) << LANE_BITS) | lane
+}
+
+/// The lane in which this request id was made.
+pub fn lane_of(request_id: u64) -> usize {
+    (request_id & (LANES as u64 - 1)) as usize
 }
 
 /// The id of a lease whose client leaves the choice to the server, made from an unused request id.

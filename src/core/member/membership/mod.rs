@@ -5,7 +5,9 @@
 //! log entries change the membership.
 
 pub mod generation;
+pub mod guard;
 pub mod ids;
+pub mod reconfigure;
 pub mod version;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,81 @@
+//! `wipe 3 for 2s`, `wipe 3 first for 2s`: a member loses its data directory, and is started with its original flags.
+//!
+//! # Model
+//!
+//! The member's process ends, and its disk is replaced by an empty one. The member starts again after the given time.
+//! With `first`, all other members are stopped for this time instead, and the wiped member starts at once, so that it
+//! finds no peer to ask.
+//!
+//! The member must refuse to take part. It serves no clients, and the checkers treat it as lost. When it has stopped,
+//! the operator removes it from the cluster, and adds a spare machine if there is one.
+//!
+//! The fault budget counts the member as lost. It also refuses the fault until the stores of the member's peers record
+//! that it has started: before that, no member can tell it from a new one.
+
+use std::fmt;
+
+use super::links::{self, present};
+use super::{DrawContext, Fault, Kind};
+use crate::random::Random;
+use crate::words::{Words, print_time};
+use crate::world::World;
+
+pub const KIND: Kind = Kind { name: "wipe", draw, parse };
+
+#[derive(Debug)]
+struct Wipe {
+    member: u64,
+    starts_first: bool,
+    down_us: u64,
+}
+
+fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
+    let member = links::anyone(random, sight)?;
+    Some(Box::new(Wipe { member, starts_first: random.permille(500), down_us: links::duration_us(random, sight) }))
+}
+
+fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
+    let member = words.number("a member")?;
+    let (starts_first, down_us) = match words.word("first or for")? {
+        "first" => (true, links::time_after(words, "for")?),
+        "for" => (false, links::time(words, "for")?),
+        other => return Err(format!("wipe: {other:?} is not first or for")),
+    };
+    words.end()?;
+    Ok(Box::new(Wipe { member, starts_first, down_us }))
+}
+
+impl Fault for Wipe {
+    fn kind(&self) -> &'static str {
+        KIND.name
+    }
+
+    fn members(&self) -> Vec<u64> {
+        vec![self.member]
+    }
+
+    fn loses(&self) -> Option<u64> {
+        Some(self.member)
+    }
+
+    fn strike(&self, world: &mut World) -> Result<(), String> {
+        present(world, self.member)?;
+        if world.machine(self.member).damaged > 0 {
+            return Err(format!("the disk of member {} has another fault", self.member));
+        }
+        world.wipe(self.member, if self.starts_first { 0 } else { self.down_us });
+        for id in world.ids() {
+            if self.starts_first && world.is_up(id) {
+                world.stop(id, self.down_us);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Wipe {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let first = if self.starts_first { " first" } else { "" };
+        write!(out, "{} {}{first} for {}", KIND.name, self.member, print_time(self.down_us))
+    }
+}

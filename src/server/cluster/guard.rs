@@ -1,0 +1,150 @@
+//! Drives the core's [`Guard`] against a member that has lost its data directory: asks peers, and waits.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::guard::{
+    ASK_TIMEOUT_MS, Answer, Effect, Finding, ForeignCluster, Guard, Input, Local, judge,
+};
+use lockstep_core::member::raft;
+use lockstep_core::ports::clock::Clock;
+use lockstep_host::net::dialer::Dialer;
+use lockstep_proto::raftpb::Message;
+use parking_lot::Mutex;
+
+use crate::jobs::versions;
+use crate::node::Node;
+use crate::node::threads::{Fatal, RealClock};
+use crate::peer::{self, ClusterError, RemoteMember};
+
+pub(crate) struct GuardDriver {
+    guard: Mutex<Guard>,
+    /// A copy of [`Guard::is_open`], so that the messages to a confirmed member need no lock.
+    is_open: AtomicBool,
+    node: Arc<Node>,
+    clock: RealClock,
+    fatal: Fatal,
+}
+
+impl GuardDriver {
+    pub(crate) fn new(guard: Guard, node: Arc<Node>, clock: RealClock, fatal: Fatal) -> Arc<GuardDriver> {
+        let is_open = AtomicBool::new(guard.is_open());
+        Arc::new(GuardDriver { guard: Mutex::new(guard), is_open, node, clock, fatal })
+    }
+
+    /// Returns the messages that consensus may have now. Messages that the guard releases later go to the mailbox.
+    pub(crate) fn admit(self: &Arc<Self>, messages: Vec<Message>) -> Vec<Message> {
+        if self.is_open() {
+            return messages;
+        }
+        messages.into_iter().flat_map(|message| self.step(Input::Message(Box::new(message)))).collect()
+    }
+
+    /// Like [`GuardDriver::admit`], for one message.
+    pub(crate) fn admit_one(self: &Arc<Self>, message: Message) -> Option<Message> {
+        if self.is_open() {
+            return Some(message);
+        }
+        // If this message opens the guard, the messages that were held follow it.
+        let mut admitted = self.step(Input::Message(Box::new(message))).into_iter();
+        let first = admitted.next();
+        self.release(admitted);
+        first
+    }
+
+    /// This process has published its attributes through the log.
+    pub(crate) fn published(self: &Arc<Self>) {
+        self.release(self.step(Input::Published));
+    }
+
+    fn is_open(&self) -> bool {
+        self.is_open.load(Ordering::Acquire)
+    }
+
+    /// Returns the messages to deliver, and carries out the other effects.
+    fn step(self: &Arc<Self>, input: Input) -> Vec<Message> {
+        let membership = self.node.membership();
+        let mut guard = self.guard.lock();
+        let effects = guard.step(self.clock.now(), &membership, input);
+        self.is_open.store(guard.is_open(), Ordering::Release);
+        drop(guard);
+        let mut admitted = Vec::new();
+        for effect in effects {
+            match effect {
+                Effect::Deliver(message) => admitted.push(*message),
+                Effect::Ask(peer) => drop(tokio::spawn(self.clone().ask(peer))),
+                Effect::WakeAfter { delay_ms } => drop(tokio::spawn(self.clone().wake_after(delay_ms))),
+                Effect::Stop(reason) => (self.fatal)(reason),
+            }
+        }
+        admitted
+    }
+
+    fn release(&self, messages: impl IntoIterator<Item = Message>) {
+        for message in messages {
+            self.node.mailbox.consensus(raft::Input::Message(Box::new(message)));
+        }
+    }
+
+    async fn ask(self: Arc<Self>, peer: Member) {
+        let answer = members_of(&self.node.dialer, &peer).await;
+        if matches!(answer, Answer::Cluster { cluster_id, .. } if cluster_id == self.node.cluster_id)
+            && let Err(reason) = versions::check_releases(self.node.peers(), std::iter::once(peer.clone())).await
+            && !self.is_open()
+        {
+            return (self.fatal)(reason);
+        }
+        self.release(self.step(Input::Answer { peer, answer }));
+    }
+
+    async fn wake_after(self: Arc<Self>, delay_ms: u64) {
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+        self.release(self.step(Input::Wake));
+    }
+}
+
+/// At boot, asks `peers` whether they know this member as started. The error says why this member, whose data
+/// directory is empty, must not take part in the cluster.
+pub(crate) async fn ask_peers(
+    dialer: &Dialer,
+    local: Local,
+    peers: &[Member],
+    foreign: ForeignCluster<'_>,
+) -> Result<(), String> {
+    let Local { member_id, cluster_id } = local;
+    for member in peers.iter().filter(|m| m.id != member_id) {
+        match judge(local, member, &members_of(dialer, member).await, foreign)? {
+            Finding::Confirms => {
+                versions::check_releases(peer::Peers { dialer, cluster_id }, std::iter::once(member.clone())).await?;
+            }
+            Finding::Foreign { cluster_id: remote } => tracing::warn!(
+                "remote-peer-urls" = %member.peer_urls.join(","), "remote-cluster-id" = %format_args!("{remote:x}"),
+                "cluster-id" = %format_args!("{cluster_id:x}"),
+                "a member of another cluster is running at a URL in --initial-cluster; stop it to free the URL for the \
+                 new cluster"
+            ),
+            Finding::Silent | Finding::Newcomer => {}
+        }
+    }
+    Ok(())
+}
+
+async fn members_of(dialer: &Dialer, member: &Member) -> Answer {
+    let convert = |RemoteMember { id, peer_urls, name, client_urls, is_learner }| Member {
+        id,
+        peer_urls,
+        is_learner,
+        name,
+        client_urls,
+    };
+    match peer::get_cluster_from_peers(dialer, &member.peer_urls, Duration::from_millis(ASK_TIMEOUT_MS)).await {
+        Ok(remote) => Answer::Cluster {
+            cluster_id: remote.cluster_id,
+            members: remote.members.into_iter().map(convert).collect(),
+        },
+        Err(ClusterError::NoMembers { .. }) => Answer::NoMembers,
+        Err(ClusterError::NoAnswer { .. }) => Answer::Silent,
+    }
+}
