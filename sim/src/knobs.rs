@@ -106,6 +106,14 @@ knobs! {
 
     /// The backend quota of the members; 0: unlimited.
     quota_bytes,
+    /// If this is not 0, the leader compacts and disarms after a space alarm, and the operator does not.
+    quota_auto_heal,
+    /// The period of the history that automatic compaction keeps; 0: there is no automatic compaction.
+    auto_compaction_ms,
+    /// If this is not 0, automatic compaction keeps this many revisions instead, and runs every `auto_compaction_ms`.
+    auto_compaction_revisions,
+    /// The interval of the leader's two checks for corruption; 0: there are no checks.
+    corrupt_check_ms,
 
     /// If this is not 0, clients create users and roles, turn authentication on, and change what they may do.
     users,
@@ -217,6 +225,10 @@ impl Knobs {
             watch_progress_ms: 5_000,
             lease_checkpoint_ms: 300_000,
             quota_bytes: 0,
+            quota_auto_heal: 0,
+            auto_compaction_ms: 0,
+            auto_compaction_revisions: 0,
+            corrupt_check_ms: 0,
             users: 0,
             v2: 0,
             publish: 0,

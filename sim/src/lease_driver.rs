@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lockstep_core::member::lease::serve::{Renewals, Unable};
 use lockstep_core::member::lease::{Change, Effect, Keeper, Renewal, Settings, TimeToLive};
 use lockstep_core::member::raft::Status;
 use lockstep_core::ports::clock::Instant;
@@ -85,12 +86,30 @@ impl Keeping {
         true
     }
 
+    /// A postponed renewal gives the keeper work.
+    pub(crate) fn serve(
+        &mut self,
+        now: Instant,
+        renewals: &mut Renewals,
+        ids: &[i64],
+    ) -> Result<Option<Vec<i64>>, Unable> {
+        let answer = renewals.renew(now, &mut self.keeper, ids);
+        self.is_due |= answer == Ok(None);
+        answer
+    }
+
+    pub(crate) fn keeper(&mut self) -> &mut Keeper {
+        &mut self.keeper
+    }
+
+    #[doc(hidden)]
     pub fn renew(&mut self, now: Instant, lease: i64, term: u64) -> Renewal {
         let renewal = self.keeper.renew(now, lease, term);
         self.is_due |= renewal == Renewal::Later;
         renewal
     }
 
+    #[doc(hidden)]
     pub fn time_to_live(&mut self, now: Instant, lease: i64, term: u64) -> TimeToLive {
         self.keeper.time_to_live(now, lease, term)
     }

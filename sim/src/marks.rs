@@ -112,7 +112,10 @@ pub const REQUIRED: &[&str] = &[
     "keep-alive not answered in time",
     "lease expired",
     "lease expired under a later leader",
+    "lease request left a former leader",
     "lock changed hands",
+    "contender woken by the deletion of its predecessor",
+    "canceled contender leaves its queue",
     "question about a lease passed on to the leader",
     "time to live answered after time had passed under earlier leaders",
     "watcher resumed at another member",
@@ -127,6 +130,11 @@ pub const REQUIRED: &[&str] = &[
     "renewal waited for its lease's checkpoint to be set back",
     "renewal came after its lease had expired",
     "leader's leases lost their clock",
+    // Background jobs.
+    "leader disarms the space alarm after its compaction",
+    "history compacted automatically",
+    "periodic check found a peer's hash equal",
+    "all members have the same hash of a compaction",
     // The v2 API.
     "node of the v2 API expired",
     "watch of the v2 API answered with an event of the past",

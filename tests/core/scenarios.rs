@@ -63,6 +63,9 @@ fn operations_survive_printing_and_parsing() {
         "proclaim elect/a 7 1.1",
         "exit lock/a 7",
         "observe elect/a",
+        "contend lock/a 7",
+        "contend elect/a 7 1.1",
+        "abandon lock/a 7",
     ] {
         let read = operation(line).unwrap_or_else(|why| panic!("{line}: {why}"));
         assert_eq!(read.to_string(), line);

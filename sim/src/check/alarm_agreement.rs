@@ -3,6 +3,9 @@
 //!
 //! The checker computes the expected alarms from the committed entries. [`super::nospace`] checks what members
 //! refuse while an alarm is raised. [`super::hash_kv`] compares the alarms that the members have stored.
+//!
+//! The alarm `CORRUPT` must never be raised: a simulated member whose disk is faulty takes no part in the comparison
+//! of hashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,18 +32,25 @@ pub struct AlarmAgreement {
 }
 
 impl AlarmAgreement {
-    fn committed(&mut self, entry: &Entry) {
+    fn committed(&mut self, entry: &Entry) -> Result<(), Objection> {
         if entry.index() <= self.looked {
-            return;
+            return Ok(());
         }
         self.looked = entry.index();
-        let Some(data) = entry.data.as_ref().filter(|_| entry.r#type() == EntryType::EntryNormal) else { return };
-        let Ok(InternalRaftRequest { alarm: Some(alarm), .. }) = InternalRaftRequest::decode(data.clone()) else {
-            return;
+        let Some(data) = entry.data.as_ref().filter(|_| entry.r#type() == EntryType::EntryNormal) else {
+            return Ok(());
         };
+        let Ok(InternalRaftRequest { alarm: Some(alarm), .. }) = InternalRaftRequest::decode(data.clone()) else {
+            return Ok(());
+        };
+        if alarm.alarm() == AlarmType::Corrupt && alarm.action() == AlarmAction::Activate {
+            let story = format!("entry {} raises the alarm CORRUPT for member {}", entry.index(), alarm.member_id);
+            return object("false alarm of corruption", story);
+        }
         let mut raised = self.as_of(entry.index());
         change(&mut raised, &alarm);
         self.changes.insert(entry.index(), raised);
+        Ok(())
     }
 
     fn as_of(&self, index: u64) -> Raised {
@@ -69,7 +79,7 @@ impl Checker for AlarmAgreement {
 
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            Seen::Committed { entries, .. } => entries.iter().for_each(|entry| self.committed(entry)),
+            Seen::Committed { entries, .. } => entries.iter().try_for_each(|entry| self.committed(entry))?,
             Seen::Ended { member } => *self.said.of(*member) = None,
             Seen::Alarms { member, index, raised } => {
                 let raised: Raised =

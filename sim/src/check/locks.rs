@@ -4,6 +4,7 @@
 //! * **One holder.** When a client is told that it holds a lock, or has won an election, its key must be the oldest
 //!   among the contenders' keys at the revision of that answer. So the next client can become the holder only after
 //!   the key of the current holder is gone, because this holder has released the lock or its lease has ended.
+//!   As in etcd, `Campaign` may succeed although the client's own key is gone, but never while an older key exists.
 //! * **Fenced writes.** A fenced write is a txn that compares the create revision of the holder's key. It may take
 //!   effect only while this key exists, and never after a fenced write of a later contender.
 //! * **Observers.** An observer of an election must be told who was the leader at the revision of the answer.
@@ -126,6 +127,18 @@ impl Locks {
         Ok(())
     }
 
+    fn won(&self, number: u64, ask: &LockOp, revision: i64, create_revision: i64) -> Result<(), Objection> {
+        let first = self.rooms.get(ask.room()).and_then(|room| room.first(self.last)).filter(|_| !self.is_blind);
+        if let Some(older) = first.filter(|first| first.from < create_revision) {
+            let story = format!(
+                "operation {number} ({ask}) wins with a key of revision {create_revision}, but {} exists since {}",
+                older.key, older.from
+            );
+            return object_naming("two holders", story, &[number]);
+        }
+        if ask.is_election() { Ok(()) } else { self.answered(number, ask, revision, &OpAnswer::Owns) }
+    }
+
     fn answered(&self, number: u64, ask: &LockOp, revision: i64, answer: &OpAnswer) -> Result<(), Objection> {
         if self.is_blind {
             return Ok(());
@@ -180,6 +193,7 @@ impl Checker for Locks {
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
             Seen::Made { revision, events } => self.made(*revision, events),
+            Seen::Won { number, ask, revision, create_revision } => self.won(*number, ask, *revision, *create_revision),
             Seen::Asked { number, operation: Operation::Lock(ask), .. } => {
                 if let (LockOp::Fenced { room, value, .. }, Some(key)) = (ask, ask.key()) {
                     self.fenced.insert((room.clone(), value.clone()), (*number, key));

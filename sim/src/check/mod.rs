@@ -53,7 +53,7 @@ use lockstep_proto::raftpb::{Entry, HardState, Message};
 use crate::health::Health;
 use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
-use crate::ops::WatchSpec;
+use crate::ops::{LockOp, WatchSpec};
 use crate::restored::Former;
 
 pub mod alarm_agreement;
@@ -147,6 +147,9 @@ pub enum Seen<'a> {
     RenewsAt { number: u64, lease: i64, member: u64 },
     /// The keep-alive with this number is answered. `ttl_s` is the renewed TTL, or 0 if the lease does not exist.
     Renewed { number: u64, lease: i64, ttl_s: i64 },
+    /// The call of `Lock` or `Campaign` that this operation has begun is answered: the client holds the lock, or leads.
+    /// `revision` is in the header of the answer, and `create_revision` is that of the client's key.
+    Won { number: u64, ask: &'a LockOp, revision: i64, create_revision: i64 },
     /// A client sends this operation to a member. `number` counts the operations of the run from 1; a retry gets a
     /// new number.
     Asked { number: u64, client: u64, member: u64, operation: &'a Operation },

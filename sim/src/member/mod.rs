@@ -16,6 +16,8 @@ use lockstep_core::member::driver::{
     ToLog, WaitingReads,
 };
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::jobs::hashes::CompactionHashes;
+use lockstep_core::member::jobs::v2_expiry::Expiry;
 use lockstep_core::member::lease;
 use lockstep_core::member::membership::{Member, Membership, ids};
 use lockstep_core::member::nonce::Nonce;
@@ -237,7 +239,8 @@ struct Process {
     reads: WaitingReads,
     watching: Watching,
     keeping: Keeping,
-    v2_expiry: v2::Expiry,
+    v2_expiry: Expiry,
+    compaction_hashes: CompactionHashes,
     sequence: u64,
 }
 
@@ -304,6 +307,10 @@ impl SimMember {
         self.disk = disk;
     }
 
+    pub(crate) fn compaction_hashes(&self) -> CompactionHashes {
+        self.process.as_ref().map(|process| process.compaction_hashes.clone()).unwrap_or_default()
+    }
+
     pub fn is_up(&self) -> bool {
         self.process.is_some()
     }
@@ -349,7 +356,8 @@ impl SimMember {
             requests: BTreeSet::new(),
             watching: Watching::new(self.setup.watch, self.id),
             keeping: Keeping::new(self.setup.lease),
-            v2_expiry: v2::Expiry::default(),
+            v2_expiry: Expiry::default(),
+            compaction_hashes: CompactionHashes::default(),
             sequence: 0,
         });
         self.deliver(first);

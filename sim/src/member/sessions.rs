@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use lockstep_core::member::apply;
 use lockstep_core::member::auth::Identity;
+use lockstep_core::member::lease::serve::{self, Renewals, Unable};
 use lockstep_core::member::lease::{self, Renewal, TimeToLive};
 use lockstep_core::member::membership::ids;
 use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::Instant;
-use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, WatchRequest};
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, LeaseTimeToLiveResponse, WatchRequest};
 use prost::Message;
 
 use super::{Event, SimMember, header};
@@ -107,13 +108,35 @@ impl SimMember {
         Some(id)
     }
 
+    /// See [`Renewals::renew`].
+    pub(crate) fn serve_renewals(
+        &mut self,
+        now: Instant,
+        renewals: &mut Renewals,
+        ids: &[i64],
+    ) -> Result<Option<Vec<i64>>, Unable> {
+        self.process.as_mut().ok_or(Unable::NotPrimary)?.keeping.serve(now, renewals, ids)
+    }
+
+    /// See [`serve::time_to_live`].
+    pub(crate) fn serve_time_to_live(
+        &mut self,
+        now: Instant,
+        led: Option<u64>,
+        lease: i64,
+    ) -> Result<Option<LeaseTimeToLiveResponse>, Unable> {
+        serve::time_to_live(now, self.process.as_mut().ok_or(Unable::NotPrimary)?.keeping.keeper(), led, lease)
+    }
+
     /// Renews a lease. `term` is the term for which a read-index round has confirmed that this member leads.
     /// Returns `None` if the process is not running.
+    #[doc(hidden)]
     pub fn renew(&mut self, lease: i64, term: u64) -> Option<Renewal> {
         let now = self.now;
         self.process.as_mut().map(|process| process.keeping.renew(now, lease, term))
     }
 
+    #[doc(hidden)]
     pub fn time_to_live(&mut self, lease: i64, term: u64) -> Option<TimeToLive> {
         let now = self.now;
         self.process.as_mut().map(|process| process.keeping.time_to_live(now, lease, term))

@@ -76,7 +76,9 @@ impl SimMember {
                     Job::Remove(refused) => drop(refused.remove()),
                     Job::Hash(job) => {
                         let pass = job.pass;
-                        let _ = job.run();
+                        if let Ok(hash) = job.run() {
+                            process.compaction_hashes.keep(hash);
+                        }
                         process.to_apply.push(ToApply::Hashed(pass));
                     }
                 }

@@ -1,11 +1,11 @@
-//! The v2 API of a member, driven as `src/server/node/v2.rs` and `src/server/jobs/v2_expiry.rs` drive it: clients ask
-//! the apply machine, which has the tree, and the leader removes expired nodes through the log.
+//! The v2 API of a member: clients ask the apply machine, which has the tree, and the leader removes expired nodes
+//! through the log.
 
 use lockstep_core::member::apply::v2::Question;
 use lockstep_core::member::apply::{self, Response};
 use lockstep_core::member::auth::Identity;
 use lockstep_core::member::raft::{Input, Proposal, Role};
-use lockstep_core::member::v2::{Answer, Found, expiry_request};
+use lockstep_core::member::v2::{Answer, Found};
 use lockstep_core::mutation;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
@@ -14,24 +14,8 @@ use prost::Message;
 use super::{SimMember, header};
 use crate::clock::unix_ns;
 
-/// If expired nodes are still there after this time, the leader proposes again to remove them.
-const RETRY_MS: u64 = 500;
-
-/// What the leader knows about the next node that expires.
-#[derive(Debug, Default)]
-pub(super) struct Expiry {
-    next: Option<i64>,
-    /// When the leader has proposed to remove the node.
-    proposed: Option<Instant>,
-}
-
-impl Expiry {
-    pub(super) fn changed(&mut self, next: Option<i64>) {
-        if self.next != next {
-            *self = Expiry { next, proposed: None };
-        }
-    }
-}
+/// A proposal to remove expired nodes is dropped if it has waited this long for a leader.
+const PATIENCE_MS: u64 = 500;
 
 impl SimMember {
     /// Asks the member's tree. `question` gets the id of the request, which also identifies a new watcher. The
@@ -59,15 +43,11 @@ impl SimMember {
         let Some(process) = &mut self.process else { return };
         let status = process.status();
         let is_anybody = mutation!(V2ExpiryByFollowers);
-        let has_asked = process.v2_expiry.proposed.is_some_and(|at| now.0 < at.0 + RETRY_MS);
-        if has_asked || status.role != Role::Leader && !is_anybody {
-            return;
-        }
-        let Some(request) = expiry_request(process.v2_expiry.next, unix_ns(now)) else { return };
-        process.v2_expiry.proposed = Some(now);
+        let leads = status.role == Role::Leader || is_anybody;
+        let Some(request) = process.v2_expiry.check(now, unix_ns(now), leads) else { return };
         let header = Some(header(process.next_id(member), Identity::MEMBER));
-        let request = InternalRaftRequest { header, v2: Some(Box::new(request)), ..Default::default() };
-        let (data, expires) = (request.encode_to_vec().into(), Instant(now.0 + RETRY_MS));
+        let request = InternalRaftRequest { header, ..request };
+        let (data, expires) = (request.encode_to_vec().into(), Instant(now.0 + PATIENCE_MS));
         let term = if is_anybody { None } else { Some(status.term) };
         process.input(Input::Propose(Proposal { data, expires, term }));
     }

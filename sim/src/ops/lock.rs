@@ -1,4 +1,5 @@
-//! Operations on locks and elections, as client libraries build them from txns, leases and revisions.
+//! Operations on locks and elections: calls of a member's services, and the single requests from which client
+//! libraries build the same queue. The requests are those of [`queue`].
 //!
 //! The clients that compete for a lock or an election are its contenders. Their keys share a prefix, which is
 //! called the *room*. A contender enters the room by creating a key there. This key is named after the contender's
@@ -7,6 +8,9 @@
 //! compares the create revision of the holder's key, so it fails once that key is gone.
 //!
 //! ```text
+//! contend lock/a 7                           calls Lock with lease 7, in the background
+//! contend elect/a 7 2.4                      calls Campaign with the value 2.4, in the background
+//! abandon lock/a 7                           disconnects from that call
 //! enter lock/a 7                             a txn: if lock/a/7 does not exist, put it with lease 7, else get it
 //! enter elect/a 7 2.4                        the same, with the value 2.4
 //! await lock/a 7                             a linearizable read: has the room a key older than lock/a/7?
@@ -20,13 +24,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use lockstep_core::member::apply::Response;
+use lockstep_core::member::apply::range::range;
+use lockstep_core::member::ops::{created_at, op, revision_of};
+use lockstep_core::member::queue::{self, Goal, Place};
 use lockstep_core::mutation;
 use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::{Error, RangeOptions, Read};
-use lockstep_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare,
-    request_op, response_op,
-};
+use lockstep_core::mvcc::read::{Error, Read};
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RangeRequest, TxnRequest, request_op};
 
 use super::{OpAnswer, prefix_end};
 use crate::history::Outcome;
@@ -43,6 +47,8 @@ pub enum LockOp {
     Proclaim { room: String, lease: i64, value: String },
     Exit { room: String, lease: i64 },
     Observe { room: String },
+    Contend { room: String, lease: i64, value: String },
+    Abandon { room: String, lease: i64 },
 }
 
 impl LockOp {
@@ -53,20 +59,49 @@ impl LockOp {
             | LockOp::Fenced { room, .. }
             | LockOp::Proclaim { room, .. }
             | LockOp::Exit { room, .. }
+            | LockOp::Contend { room, .. }
+            | LockOp::Abandon { room, .. }
             | LockOp::Observe { room } => room,
         }
     }
 
     /// The client's own key in the room; `None` for an observer of an election.
     pub fn key(&self) -> Option<String> {
+        self.lease().map(|lease| key(self.room(), lease))
+    }
+
+    fn lease(&self) -> Option<i64> {
         match self {
-            LockOp::Enter { room, lease, .. }
-            | LockOp::Await { room, lease }
-            | LockOp::Fenced { room, lease, .. }
-            | LockOp::Proclaim { room, lease, .. }
-            | LockOp::Exit { room, lease } => Some(key(room, *lease)),
+            LockOp::Enter { lease, .. }
+            | LockOp::Await { lease, .. }
+            | LockOp::Fenced { lease, .. }
+            | LockOp::Proclaim { lease, .. }
+            | LockOp::Exit { lease, .. }
+            | LockOp::Contend { lease, .. }
+            | LockOp::Abandon { lease, .. } => Some(*lease),
             LockOp::Observe { .. } => None,
         }
+    }
+
+    /// Unlike a server, the simulator writes the lease id in a key as a decimal number, as scenarios do.
+    fn place(&self) -> Place {
+        let (key, lease) = (self.key().unwrap_or_default().into(), self.lease().unwrap_or(0));
+        Place { prefix: queue::prefix_of(self.room().as_bytes()), key, lease }
+    }
+
+    pub(crate) fn is_election(&self) -> bool {
+        self.room().starts_with("elect/")
+    }
+
+    /// Whether the operation begins or ends a call in the background.
+    pub(crate) fn is_call(&self) -> bool {
+        matches!(self, LockOp::Contend { .. } | LockOp::Abandon { .. })
+    }
+
+    /// The arguments of the call that the operation begins.
+    pub(crate) fn call(&self) -> Option<(Place, Goal)> {
+        let LockOp::Contend { value, .. } = self else { return None };
+        Some((self.place(), if self.is_election() { Goal::Lead(value.clone().into()) } else { Goal::Lock }))
     }
 
     pub fn is_read(&self) -> bool {
@@ -75,48 +110,31 @@ impl LockOp {
 
     /// The request that is proposed for this operation. `Err` says that the client has not entered the room.
     pub fn request(&self, entries: &Entries) -> Result<InternalRaftRequest, &'static str> {
-        let own = self.key().unwrap_or_default();
-        let known = entries.get(&own).copied();
-        let since = known.ok_or("it has not entered");
+        let place = self.place();
+        let since = self.key().and_then(|own| entries.get(&own).copied()).ok_or("it has not entered");
         let txn = match self {
-            LockOp::Enter { lease, value, .. } => TxnRequest {
-                compare: vec![created(&own, 0)],
-                success: vec![put(&own, value, *lease)],
-                failure: vec![get(&own)],
-            },
+            // Unlike the txn of a lock, that of an election has a value, and reads no other key.
+            LockOp::Enter { value, .. } => place.enter(&Goal::Lead(value.clone().into())),
             LockOp::Fenced { room, value, .. } => {
-                let held = vec![created(&own, since?)];
+                let held = vec![created_at(&place.key, since?)];
                 let compare = if mutation!(LockNotFenced) { Vec::new() } else { held };
-                TxnRequest { compare, success: vec![put(&guard(room), value, 0)], failure: Vec::new() }
+                let put = PutRequest { key: guard(room).into(), value: value.clone().into(), ..Default::default() };
+                TxnRequest { compare, success: vec![op(request_op::Request::RequestPut(put))], failure: Vec::new() }
             }
-            LockOp::Proclaim { lease, value, .. } => TxnRequest {
-                compare: vec![created(&own, since?)],
-                success: vec![put(&own, value, *lease)],
-                failure: Vec::new(),
-            },
-            LockOp::Exit { .. } => {
-                TxnRequest { compare: vec![created(&own, since?)], success: vec![delete(&own)], failure: Vec::new() }
-            }
-            LockOp::Await { .. } | LockOp::Observe { .. } => panic!("{self} is a read"),
+            LockOp::Proclaim { value, .. } => queue::proclaim(place.key, since?, place.lease, value.clone().into()),
+            LockOp::Exit { .. } => queue::leave(place.key, since?),
+            _ => panic!("{self} is no txn"),
         };
         Ok(InternalRaftRequest { txn: Some(txn), ..Default::default() })
     }
 
     pub fn outcome(&self, response: &Response) -> Outcome {
         let Response::Txn(txn) = response else { panic!("unexpected answer to {self}: {response:?}") };
-        let revision = txn.header.as_ref().map_or(0, |header| header.revision);
         let answer = match self {
-            LockOp::Enter { .. } if txn.succeeded => OpAnswer::Entered { create_revision: revision },
-            LockOp::Enter { .. } => match txn.responses.first().and_then(|op| op.response.as_ref()) {
-                Some(response_op::Response::ResponseRange(range)) => {
-                    let found = range.kvs.first().expect("the key exists, or the txn had succeeded");
-                    OpAnswer::Entered { create_revision: found.create_revision }
-                }
-                _ => panic!("unexpected answer to {self}: {txn:?}"),
-            },
+            LockOp::Enter { .. } => OpAnswer::Entered { create_revision: queue::create_revision(txn) },
             _ => OpAnswer::Stamped(txn.succeeded),
         };
-        Outcome::Answer { revision, answer }
+        Outcome::Answer { revision: revision_of(&txn.header), answer }
     }
 
     /// The range with the keys of all contenders.
@@ -127,31 +145,28 @@ impl LockOp {
     }
 
     pub fn read(&self, view: &View, entries: &Entries) -> Result<Outcome, Error> {
-        let (first, end) = self.contenders();
-        let found = view.range(first.as_bytes(), end.as_bytes(), RangeOptions::default())?;
-        let oldest = found.kvs.iter().min_by_key(|kv| kv.create_revision);
-        let answer = match self.key() {
-            None => OpAnswer::Leads(oldest.map(|kv| (text(&kv.key), text(&kv.value)))),
-            Some(own) => {
-                let since = entries.get(&own).copied();
-                let is_there =
-                    found.kvs.iter().any(|kv| *kv.key == *own.as_bytes() && Some(kv.create_revision) == since);
-                match since {
-                    // The client's key may be gone, because its lease may have expired while the client waited.
-                    // Without this check the client would then find no older key, and believe that it holds the
-                    // lock.
-                    _ if !is_there && !mutation!(LockNotRechecked) => OpAnswer::Ousted,
-                    Some(since) if oldest.is_none_or(|oldest| oldest.create_revision >= since) => OpAnswer::Owns,
-                    Some(_) => OpAnswer::Waits,
-                    None => OpAnswer::Ousted,
+        let place = self.place();
+        let answer = match self.key().map(|own| entries.get(&own).copied()) {
+            None => {
+                let oldest = range(view, &queue::oldest(&place.prefix))?;
+                OpAnswer::Leads(oldest.kvs.first().map(|kv| (text(&kv.key), text(&kv.value))))
+            }
+            Some(None) => OpAnswer::Ousted,
+            Some(Some(since)) => {
+                let own = RangeRequest { min_create_revision: since, max_create_revision: since, ..place.own() };
+                let is_first = range(view, &place.predecessor(since))?.kvs.is_empty();
+                match (queue::is_queued(&range(view, &own)?), is_first) {
+                    (false, _) => OpAnswer::Ousted,
+                    (true, true) => OpAnswer::Owns,
+                    (true, false) => OpAnswer::Waits,
                 }
             }
         };
-        Ok(Outcome::Answer { revision: found.rev, answer })
+        Ok(Outcome::Answer { revision: view.rev(), answer })
     }
 
     pub fn parse(verb: &str, words: &mut Words) -> Result<Option<LockOp>, String> {
-        if !matches!(verb, "enter" | "await" | "fenced" | "proclaim" | "exit" | "observe") {
+        if !matches!(verb, "enter" | "await" | "fenced" | "proclaim" | "exit" | "observe" | "contend" | "abandon") {
             return Ok(None);
         }
         let room = word(words, "a room")?;
@@ -164,6 +179,9 @@ impl LockOp {
         let lease = super::lease::id(words)?;
         Ok(Some(match verb {
             "enter" => LockOp::Enter { room, lease, value: words.try_word().unwrap_or_default().to_owned() },
+            "contend" if room.starts_with("elect/") => LockOp::Contend { room, lease, value: word(words, "a value")? },
+            "contend" => LockOp::Contend { room, lease, value: String::new() },
+            "abandon" => LockOp::Abandon { room, lease },
             "await" => LockOp::Await { room, lease },
             "fenced" => LockOp::Fenced { room, lease, value: word(words, "a value")? },
             "proclaim" => LockOp::Proclaim { room, lease, value: word(words, "a value")? },
@@ -182,6 +200,9 @@ impl fmt::Display for LockOp {
             LockOp::Proclaim { room, lease, value } => write!(out, "proclaim {room} {lease} {value}"),
             LockOp::Exit { room, lease } => write!(out, "exit {room} {lease}"),
             LockOp::Observe { room } => write!(out, "observe {room}"),
+            LockOp::Contend { room, lease, value } if value.is_empty() => write!(out, "contend {room} {lease}"),
+            LockOp::Contend { room, lease, value } => write!(out, "contend {room} {lease} {value}"),
+            LockOp::Abandon { room, lease } => write!(out, "abandon {room} {lease}"),
         }
     }
 }
@@ -204,36 +225,6 @@ pub(super) fn word(words: &mut Words, what: &str) -> Result<String, String> {
         return Err(format!("{what} has at most {LONGEST} bytes here, this one has {}", word.len()));
     }
     Ok(word.to_owned())
-}
-
-fn created(key: &str, revision: i64) -> Compare {
-    Compare {
-        result: compare::CompareResult::Equal as i32,
-        target: compare::CompareTarget::Create as i32,
-        key: key.as_bytes().to_vec().into(),
-        target_union: Some(compare::TargetUnion::CreateRevision(revision)),
-        ..Default::default()
-    }
-}
-
-fn put(key: &str, value: &str, lease: i64) -> RequestOp {
-    let put = PutRequest {
-        key: key.as_bytes().to_vec().into(),
-        value: value.as_bytes().to_vec().into(),
-        lease,
-        ..Default::default()
-    };
-    RequestOp { request: Some(request_op::Request::RequestPut(put)) }
-}
-
-fn get(key: &str) -> RequestOp {
-    let get = RangeRequest { key: key.as_bytes().to_vec().into(), ..Default::default() };
-    RequestOp { request: Some(request_op::Request::RequestRange(get)) }
-}
-
-fn delete(key: &str) -> RequestOp {
-    let delete = DeleteRangeRequest { key: key.as_bytes().to_vec().into(), ..Default::default() };
-    RequestOp { request: Some(request_op::Request::RequestDeleteRange(delete)) }
 }
 
 fn text(bytes: &[u8]) -> String {

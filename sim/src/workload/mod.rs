@@ -41,6 +41,9 @@ pub trait Work: fmt::Debug {
     /// Called when the user of this client may not watch the keys of a watcher. The watcher no longer exists.
     fn denied(&mut self, _client: u64, _watcher: u64) {}
 
+    /// Called when a call of this client that ran in the background has ended, whichever workload has drawn it.
+    fn ended(&mut self, _client: u64, _operation: &Operation, _outcome: &Outcome) {}
+
     /// Called when a lease that this client kept alive no longer exists.
     fn lost(&mut self, _client: u64, _lease: i64) {}
 }

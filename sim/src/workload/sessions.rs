@@ -3,7 +3,9 @@
 //! there. Then it sends fenced writes. There are two locks, and two elections in which all clients campaign,
 //! proclaim, resign and observe.
 //!
-//! Some clients stop their keep-alives, and continue as if they still had the lease.
+//! Half of the sessions leave the waiting to a member, and call `Lock` or `Campaign`. Some of them abandon the call, or
+//! revoke their lease during the wait. Some clients stop their keep-alives, and continue as if they still had the
+//! lease.
 //!
 //! Finds two holders at a time although no lease has ended, a holder whose key is gone, a write or proclamation of
 //! a former holder, a leader that does not have the oldest key, and observers that see a former leader.
@@ -44,6 +46,8 @@ enum Stage {
     Granted,
     Outside,
     Waiting,
+    /// A member waits for the client.
+    Calling,
     Owner,
     Leaving,
 }
@@ -77,6 +81,15 @@ impl Work for Sessions {
                 let every_us = session.ttl_s as u64 * 1_000_000 / 4;
                 Operation::Lease(LeaseOp::Keep { lease, every_us })
             }
+            Stage::Outside if lease % 4 >= 2 => Operation::Lock(LockOp::Contend { room, lease, value: value(fresh) }),
+            Stage::Calling => match random.below(20) {
+                0 => {
+                    session.stage = Stage::Leaving;
+                    Operation::Lock(LockOp::Abandon { room, lease })
+                }
+                1 => Operation::Lease(LeaseOp::Revoke { lease }),
+                _ => Operation::Lock(LockOp::Observe { room }),
+            },
             Stage::Outside => Operation::Lock(LockOp::Enter { room, lease, value: value(fresh) }),
             Stage::Waiting => Operation::Lock(LockOp::Await { room, lease }),
             Stage::Owner => match random.below(20) {
@@ -113,6 +126,9 @@ impl Work for Sessions {
             (Outcome::Answer { answer, .. }, stage) => match answer {
                 OpAnswer::Granted { .. } => session.stage = Stage::Granted,
                 OpAnswer::Entered { .. } => session.stage = Stage::Waiting,
+                OpAnswer::Sent if matches!(operation, Operation::Lock(LockOp::Contend { .. })) => {
+                    session.stage = Stage::Calling
+                }
                 OpAnswer::Owns => session.stage = Stage::Owner,
                 OpAnswer::Ousted | OpAnswer::Stamped(false) => drop(self.of.remove(&client)),
                 // The client has left the room. If it still renews its lease, it may enter the room again; half of
@@ -124,6 +140,14 @@ impl Work for Sessions {
             },
             (Outcome::Refused { .. }, _) => drop(self.of.remove(&client)),
             _ => {}
+        }
+    }
+
+    fn ended(&mut self, client: u64, operation: &Operation, outcome: &Outcome) {
+        if let Some(session) = self.of.get_mut(&client).filter(|session| session.stage == Stage::Calling)
+            && matches!(operation, Operation::Lock(LockOp::Contend { lease, .. }) if *lease == session.lease)
+        {
+            session.stage = if matches!(outcome, Outcome::Answer { .. }) { Stage::Owner } else { Stage::Leaving };
         }
     }
 

@@ -20,7 +20,7 @@ use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 use crate::member;
 use crate::ops::lock::Entries;
-use crate::ops::{LeaseOp, OpAnswer, user};
+use crate::ops::{LeaseOp, LockOp, OpAnswer, user};
 use crate::random::{Purpose, Random};
 use crate::workload::{self, Work};
 use crate::{notation, scenario, timeline};
@@ -198,6 +198,7 @@ impl World {
             Operation::Watch(ask) => return self.ask_watch(client, member, ask),
             Operation::V2(ask) => return self.ask_v2(client, number, member, ask, timeout_ms),
             Operation::Lease(ask) if ask.is_kept() => return self.ask_lease(client, number, member, ask),
+            Operation::Lock(ask) if ask.is_call() => return self.ask_lock(client, number, member, ask),
             Operation::Lock(ask) if !ask.is_read() => match ask.request(&self.clients.entries) {
                 Ok(request) => Some(request),
                 Err(why) => return self.answered(client, Outcome::Refused { error: why.to_owned() }),
@@ -252,7 +253,11 @@ impl World {
         request: u64,
         result: &Result<Response, EtcdError>,
     ) -> Result<(), Failure> {
-        let Some(client) = self.clients.waiting.remove(&(member, request)) else { return Ok(()) };
+        let Some(client) = self.clients.waiting.remove(&(member, request)) else {
+            self.lock_reply(member, request, result);
+            self.job_answered(member, request, result.as_ref().map(drop).map_err(|error| *error));
+            return Ok(());
+        };
         let Some(pending) = self.clients.pending.get(&client) else { return Ok(()) };
         let listed = match result {
             Ok(Response::LeaseKeys(keys)) => self.machines[&member].member.auth().may_list(pending.by, keys),
@@ -269,7 +274,11 @@ impl World {
 
     /// Called when a member has a view for a linearizable read. The client reads from this view in a later event.
     pub(super) fn view_for(&mut self, member: u64, read: u64, view: Arc<View>) -> Result<(), Failure> {
-        let Some(client) = self.clients.waiting.remove(&(member, read)) else { return Ok(()) };
+        let Some(client) = self.clients.waiting.remove(&(member, read)) else {
+            self.lock_view(member, read, &view);
+            self.job_answered(member, read, Ok(()));
+            return Ok(());
+        };
         if let Some(Operation::V2(ask)) = self.clients.pending.get(&client).map(|pending| &pending.operation) {
             let ask = ask.clone();
             self.look_at_v2(client, member, &ask);
@@ -388,6 +397,16 @@ impl World {
         self.clients.works.iter_mut().for_each(|(_, _, work)| work.lost(client, lease));
     }
 
+    /// Tells the workloads the outcome of a call that ran in the background.
+    pub(super) fn call_ended(&mut self, client: u64, operation: &Operation, outcome: &Outcome) {
+        self.clients.works.iter_mut().for_each(|(_, _, work)| work.ended(client, operation, outcome));
+    }
+
+    /// A client has learned the create revision of its key in a room.
+    pub(super) fn entered(&mut self, ask: &LockOp, create_revision: i64) {
+        self.clients.entries.extend(ask.key().map(|key| (key, create_revision)));
+    }
+
     pub(super) fn answered(&mut self, client: u64, outcome: Outcome) -> Result<(), Failure> {
         let Some(pending) = self.clients.pending.remove(&client) else { return Ok(()) };
         let Pending { number, member, operation, work, retries, span, .. } = pending;
@@ -401,9 +420,8 @@ impl World {
         self.counted.acknowledged += u64::from(is_acknowledged);
         if let (Operation::Lock(ask), Outcome::Answer { answer: OpAnswer::Entered { create_revision }, .. }) =
             (&operation, &outcome)
-            && let Some(key) = ask.key()
         {
-            self.clients.entries.insert(key, *create_revision);
+            self.entered(ask, *create_revision);
         }
         if let Some(span) = self.timeline.as_mut().and_then(|timeline| timeline.operations.get_mut(span)) {
             span.to_us = (!matches!(outcome, Outcome::Unknown { .. })).then_some(self.now_us);

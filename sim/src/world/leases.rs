@@ -1,23 +1,21 @@
 //! Lease keep-alives and time-to-live requests. Clients send them to any member; a follower forwards them to the
 //! leader over the network, as the server does over the peer port.
 //!
-//! Each request is a [`LeaseCall`]. The member that received the request asks the current leader, and repeats this
-//! until the request is answered or times out. The leader confirms its leadership with a read index round before it
-//! answers. If a keep-alive was not answered, its client tries the next member.
+//! Each request is a [`LeaseCall`]. A [`Route`] at the member that received the request decides whom to ask, and the
+//! leader answers after a read index round. If a keep-alive was not answered, its client tries the next member.
 
 use std::collections::BTreeMap;
 
-use lockstep_core::member::lease::{Renewal, TimeToLive};
+use lockstep_core::member::lease::route::{self, Input, Route};
+use lockstep_core::member::lease::serve::{Renewals, Unable};
+use lockstep_core::sometimes;
 
 use super::{Failure, Happening, What, World};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::history::Outcome;
 use crate::ops::{LeaseOp, OpAnswer};
-use lockstep_core::sometimes;
 
-/// The pause between two attempts to reach the leader.
-const PAUSE_US: u64 = 50_000;
 /// The delay before a failed keep-alive is sent to another member.
 const TURN_US: u64 = 20_000;
 
@@ -28,8 +26,9 @@ pub(super) struct LeaseCalls {
     open: BTreeMap<u64, LeaseCall>,
     /// The leases that clients keep alive, by lease ID.
     kept: BTreeMap<i64, Kept>,
-    /// (member, id of a read index request at this member) -> the number of the call that waits for its result.
-    reads: BTreeMap<(u64, u64), u64>,
+    /// (member, id of a read index request at this member) -> the number of the call that waits for its result, and
+    /// its attempt.
+    reads: BTreeMap<(u64, u64), (u64, u64)>,
 }
 
 struct LeaseCall {
@@ -40,12 +39,14 @@ struct LeaseCall {
     /// The client and the number of its operation, for a time-to-live request; `None` for a keep-alive.
     operation: Option<(u64, u64)>,
     sent_us: u64,
-    /// Counts the attempts. Answers to earlier attempts are dropped.
+    /// `None` until the member begins to serve the request.
+    route: Option<Route>,
+    /// Counts the steps of the route. Events of earlier steps are dropped.
     attempt: u64,
     /// The presumed leader that the current attempt asks.
     at: Option<u64>,
-    /// The term for which the presumed leader has confirmed its leadership; `None` until then.
-    term: Option<u64>,
+    /// A keep-alive that this leader has confirmed, and its keeper has postponed.
+    renewals: Option<Renewals>,
 }
 
 struct Kept {
@@ -60,14 +61,21 @@ struct Kept {
 /// The events of a lease call.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    Try {
+    Begin,
+    /// The forwarded request arrives at the presumed leader.
+    Arrive {
         attempt: u64,
     },
-    /// `answer` is `None` if the member that was asked is not the leader.
     Answered {
         attempt: u64,
-        answer: Option<Answer>,
+        answer: Answer,
     },
+    /// The attempt has failed, or the route's timer has expired.
+    Route {
+        attempt: u64,
+        input: Input,
+    },
+    /// The client's timeout.
     GiveUp,
 }
 
@@ -124,7 +132,8 @@ impl World {
         let number = self.lease_calls.opened;
         let boot = self.boot_of(member);
         let (sent_us, attempt) = (self.now_us, 0);
-        let call = LeaseCall { lease, member, boot, operation, sent_us, attempt, at: None, term: None };
+        let call =
+            LeaseCall { lease, member, boot, operation, sent_us, route: None, attempt, at: None, renewals: None };
         self.lease_calls.open.insert(number, call);
         if operation.is_none() {
             self.trace.line(self.now_us, format_args!("keep-alive {number} of lease {lease} at {member:x}"));
@@ -134,61 +143,97 @@ impl World {
         }
         let patience_us = self.knobs.request_timeout_ms * 1_000;
         self.after(patience_us, 0, 0, What::LeaseCall { call: number, step: Step::GiveUp });
-        self.at_call(number, 1, Step::Try { attempt: 0 })
+        self.at_call(number, 1, Step::Begin);
+        Ok(())
     }
 
     /// Schedules a step of a call at the member that received the request.
-    fn at_call(&mut self, number: u64, wait_us: u64, step: Step) -> Result<(), Failure> {
-        let Some(call) = self.lease_calls.open.get(&number) else { return Ok(()) };
-        let (member, boot) = (call.member, call.boot);
-        self.after(wait_us, member, boot, What::LeaseCall { call: number, step });
-        Ok(())
+    fn at_call(&mut self, number: u64, wait_us: u64, step: Step) {
+        if let Some(&LeaseCall { member, boot, .. }) = self.lease_calls.open.get(&number) {
+            self.after(wait_us, member, boot, What::LeaseCall { call: number, step });
+        }
     }
 
     pub(super) fn call_step(&mut self, number: u64, step: Step) -> Result<(), Failure> {
-        let Some(call) = self.lease_calls.open.get_mut(&number) else { return Ok(()) };
+        let Some(&LeaseCall { member, attempt: current, .. }) = self.lease_calls.open.get(&number) else {
+            return Ok(());
+        };
         match step {
+            Step::Begin => {
+                let leader = self.machines[&member].member.status().map_or(0, |status| status.leader);
+                let (route, first) = Route::begin(self.clock_of(member), member, leader, self.knobs.request_timeout_ms);
+                self.lease_calls.open.entry(number).and_modify(|call| call.route = Some(route));
+                self.take_step(number, first);
+            }
+            Step::Arrive { attempt } if attempt == current => self.ask_leader(number),
+            Step::Answered { attempt, answer } if attempt == current => return self.call_answered(number, answer),
+            Step::Route { attempt, input } if attempt == current => self.route(number, input),
+            Step::Arrive { .. } | Step::Answered { .. } | Step::Route { .. } => {}
             Step::GiveUp => self.give_up(number),
-            Step::Try { attempt } if attempt == call.attempt => self.try_call(number),
-            Step::Answered { attempt, answer } if attempt == call.attempt => match answer {
-                Some(answer) => self.call_answered(number, answer),
-                None => self.try_again(number),
-            },
-            Step::Try { .. } | Step::Answered { .. } => Ok(()),
-        }
-    }
-
-    fn try_again(&mut self, number: u64) -> Result<(), Failure> {
-        let Some(call) = self.lease_calls.open.get_mut(&number) else { return Ok(()) };
-        call.attempt += 1;
-        (call.at, call.term) = (None, None);
-        let attempt = call.attempt;
-        self.at_call(number, PAUSE_US, Step::Try { attempt })
-    }
-
-    fn try_call(&mut self, number: u64) -> Result<(), Failure> {
-        let Some(call) = self.lease_calls.open.get(&number) else { return Ok(()) };
-        let member = call.member;
-        let leader = self.machines[&member].member.status().map_or(0, |status| status.leader);
-        if leader == member {
-            return self.ask_leader(number, member);
-        }
-        if leader == 0 || self.network.is_cut(member, leader) || !self.is_up(leader) {
-            return self.try_again(number);
-        }
-        sometimes!("question about a lease passed on to the leader");
-        if let Some(call) = self.lease_calls.open.get_mut(&number) {
-            call.at = Some(leader);
-        }
-        if let Some(way_us) = self.way_us(member, leader) {
-            let boot = self.boot_of(leader);
-            self.after(way_us, leader, boot, What::Asked { call: number });
         }
         Ok(())
     }
 
+    /// Tells the calls of a member which leader it knows after a step of consensus.
+    pub(super) fn leader_known(&mut self, member: u64, leader: u64) {
+        let here = self.lease_calls.open.iter().filter(|(_, call)| call.member == member);
+        for number in here.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.route(number, Input::Leader(leader));
+        }
+    }
+
+    fn route(&mut self, number: u64, input: Input) {
+        let now = self.clock_of(self.lease_calls.open[&number].member);
+        let Some(LeaseCall { route: Some(route), at, .. }) = self.lease_calls.open.get_mut(&number) else { return };
+        match route.step(now, input) {
+            Some(step) => {
+                sometimes!(at.is_some() && matches!(input, Input::Leader(_)), "lease request left a former leader");
+                self.take_step(number, step);
+            }
+            // The member's clock is slow.
+            None if input == Input::Timer => self.set_timer(number),
+            None => {}
+        }
+    }
+
+    fn take_step(&mut self, number: u64, step: route::Step) {
+        let Some(call) = self.lease_calls.open.get_mut(&number) else { return };
+        call.attempt += 1;
+        let (member, attempt) = (call.member, call.attempt);
+        call.renewals = None;
+        call.at = match step {
+            route::Step::Serve => Some(member),
+            route::Step::Forward { leader } => Some(leader),
+            route::Step::Pause => None,
+            route::Step::Fail(_) => return self.give_up(number),
+        };
+        self.set_timer(number);
+        match step {
+            route::Step::Serve => self.ask_leader(number),
+            route::Step::Forward { leader } if self.network.is_cut(member, leader) || !self.is_up(leader) => {
+                self.at_call(number, 1, Step::Route { attempt, input: Input::Unanswered });
+            }
+            route::Step::Forward { leader } => {
+                sometimes!("question about a lease passed on to the leader");
+                if let Some(way_us) = self.way_us(member, leader) {
+                    let step = Step::Arrive { attempt };
+                    self.after(way_us, leader, self.boot_of(leader), What::LeaseCall { call: number, step });
+                }
+            }
+            route::Step::Pause | route::Step::Fail(_) => {}
+        }
+    }
+
+    fn set_timer(&mut self, number: u64) {
+        let Some(&LeaseCall { member, attempt, route: Some(route), .. }) = self.lease_calls.open.get(&number) else {
+            return;
+        };
+        let wait_ms = route.wake_at().saturating_since(self.clock_of(member));
+        self.at_call(number, wait_ms * 1_000, Step::Route { attempt, input: Input::Timer });
+    }
+
     /// The network delay of a forwarded request or its answer; `None` if the message is lost and no member notices.
-    fn way_us(&mut self, from: u64, to: u64) -> Option<u64> {
+    pub(super) fn way_us(&mut self, from: u64, to: u64) -> Option<u64> {
         self.lease_calls.forwarded += 1;
         let point = Point::Forward { number: self.lease_calls.forwarded };
         let (permille, most_us) = (self.knobs.late_permille, self.knobs.late_most_us);
@@ -198,82 +243,62 @@ impl World {
 
     /// The request has arrived at the presumed leader. Before the leader answers, it confirms its leadership with a
     /// read index round, which begins here.
-    pub(super) fn ask_leader(&mut self, number: u64, leader: u64) -> Result<(), Failure> {
-        let timeout_ms = self.knobs.request_timeout_ms;
-        let Some(call) = self.lease_calls.open.get_mut(&number) else { return Ok(()) };
-        call.at = Some(leader);
-        let now_us = self.now_us;
-        let machine = self.machine(leader);
-        let mut expires = machine.clock.now(now_us);
-        expires.0 += timeout_ms;
-        if let Some(read) = machine.member.read(expires) {
-            self.lease_calls.reads.insert((leader, read), number);
+    fn ask_leader(&mut self, number: u64) {
+        let Some(&LeaseCall { at: Some(leader), attempt, .. }) = self.lease_calls.open.get(&number) else { return };
+        let expires = self.expires_at(leader);
+        if let Some(read) = self.machine(leader).member.read(expires) {
+            self.lease_calls.reads.insert((leader, read), (number, attempt));
         }
         self.wake(leader);
-        Ok(())
     }
 
     /// A read index round of this member is complete. Returns whether the round was for a lease call, which then
     /// continues.
-    pub(super) fn confirmed_for(&mut self, member: u64, read: u64, led: Option<u64>) -> Result<bool, Failure> {
-        let Some(number) = self.lease_calls.reads.remove(&(member, read)) else { return Ok(false) };
-        if let Some(call) = self.lease_calls.open.get_mut(&number).filter(|call| call.at == Some(member)) {
-            call.term = led;
-            match led {
-                Some(term) => self.ask_keeper(number, member, term)?,
-                None => self.answer(number, member, None)?,
+    pub(super) fn confirmed_for(&mut self, member: u64, read: u64, led: Option<u64>) -> bool {
+        let Some((number, attempt)) = self.lease_calls.reads.remove(&(member, read)) else { return false };
+        let Some(call) = self.lease_calls.open.get(&number).filter(|call| call.attempt == attempt) else { return true };
+        let (lease, is_renewal, now) = (call.lease, call.operation.is_none(), self.clock_of(member));
+        if is_renewal {
+            match Renewals::confirmed(led, 1, self.expires_at(member)) {
+                Ok(renewals) => self.renew(number, member, renewals),
+                Err(unable) => self.answer(number, member, Err(unable)),
             }
+        } else {
+            let found = self.machine(member).member.serve_time_to_live(now, led, lease);
+            self.answer(number, member, found.map(|found| Answer::Left(found.map_or(-1, |found| found.ttl))));
         }
-        Ok(true)
+        true
     }
 
     /// The state of a member's lease keeper has changed. Calls that the lease keeper has postponed are tried again.
-    pub(super) fn lease_news(&mut self, member: u64) -> Result<(), Failure> {
-        let here = self.lease_calls.open.iter().filter(|(_, call)| call.at == Some(member));
-        let waiting: Vec<(u64, u64)> = here.filter_map(|(number, call)| Some((*number, call.term?))).collect();
-        for (number, term) in waiting {
-            self.ask_keeper(number, member, term)?;
+    pub(super) fn lease_news(&mut self, member: u64) {
+        let here = self.lease_calls.open.iter_mut().filter(|(_, call)| call.at == Some(member));
+        let waiting: Vec<_> = here.filter_map(|(number, call)| Some((*number, call.renewals.take()?))).collect();
+        for (number, renewals) in waiting {
+            self.renew(number, member, renewals);
         }
-        Ok(())
     }
 
-    fn ask_keeper(&mut self, number: u64, member: u64, term: u64) -> Result<(), Failure> {
-        let Some(call) = self.lease_calls.open.get(&number) else { return Ok(()) };
-        let (lease, is_renewal) = (call.lease, call.operation.is_none());
-        let now_us = self.now_us;
-        let machine = self.machine(member);
-        machine.member.set_clock(machine.clock.now(now_us));
-        let answer = if is_renewal {
-            match machine.member.renew(lease, term) {
-                Some(Renewal::Renewed { ttl_s }) => Some(Answer::Renewed(ttl_s)),
-                Some(Renewal::NotFound) => Some(Answer::Renewed(0)),
-                Some(Renewal::Later) => {
-                    self.wake(member);
-                    return Ok(());
-                }
-                Some(Renewal::NotLeader) | None => {
-                    sometimes!("keep-alive was with a leader that was deposed");
-                    None
-                }
+    fn renew(&mut self, number: u64, member: u64, mut renewals: Renewals) {
+        let (lease, now) = (self.lease_calls.open[&number].lease, self.clock_of(member));
+        match self.machine(member).member.serve_renewals(now, &mut renewals, &[lease]).transpose() {
+            Some(ttls) => self.answer(number, member, ttls.map(|ttls| Answer::Renewed(ttls[0]))),
+            None => {
+                self.lease_calls.open.entry(number).and_modify(|call| call.renewals = Some(renewals));
+                self.wake(member);
             }
-        } else {
-            match machine.member.time_to_live(lease, term) {
-                Some(TimeToLive::Left { ttl_s, .. }) => Some(Answer::Left(ttl_s)),
-                Some(TimeToLive::NotFound) => Some(Answer::Left(-1)),
-                Some(TimeToLive::NotLeader) | None => None,
-            }
+        }
+    }
+
+    fn answer(&mut self, number: u64, member: u64, answer: Result<Answer, Unable>) {
+        let LeaseCall { member: asker, attempt, .. } = self.lease_calls.open[&number];
+        let step = match answer {
+            Ok(answer) => Step::Answered { attempt, answer },
+            Err(unable) if asker == member => Step::Route { attempt, input: Input::Unable(unable) },
+            Err(_) => Step::Route { attempt, input: Input::Unanswered },
         };
-        self.answer(number, member, answer)
-    }
-
-    fn answer(&mut self, number: u64, member: u64, answer: Option<Answer>) -> Result<(), Failure> {
-        let Some(call) = self.lease_calls.open.get_mut(&number) else { return Ok(()) };
-        call.term = None;
-        let (asker, attempt) = (call.member, call.attempt);
-        let way_us = if asker == member { Some(1) } else { self.way_us(member, asker) };
-        match way_us {
-            Some(way_us) => self.at_call(number, way_us, Step::Answered { attempt, answer }),
-            None => Ok(()),
+        if let Some(way_us) = if asker == member { Some(1) } else { self.way_us(member, asker) } {
+            self.at_call(number, way_us, step);
         }
     }
 
@@ -301,13 +326,12 @@ impl World {
         Ok(())
     }
 
-    fn give_up(&mut self, number: u64) -> Result<(), Failure> {
-        let Some(call) = self.lease_calls.open.remove(&number) else { return Ok(()) };
-        if call.operation.is_none() {
+    /// A client that has asked for the time to live waits for its own timeout.
+    fn give_up(&mut self, number: u64) {
+        if let Some(call) = self.lease_calls.open.remove(&number).filter(|call| call.operation.is_none()) {
             sometimes!("keep-alive not answered in time");
             self.next_turn(call.lease, self.now_us, Some(call.member));
         }
-        Ok(())
     }
 
     /// Schedules the next keep-alive of a lease. If the last keep-alive failed at the member `failed`, the next
@@ -339,9 +363,9 @@ impl World {
             }
         }
         let passed_on = self.lease_calls.open.iter().filter(|(_, call)| call.at == Some(member));
-        for number in passed_on.map(|(number, _)| *number).collect::<Vec<_>>() {
-            let again = self.try_again(number);
-            self.note(again);
+        for (number, attempt) in passed_on.map(|(number, call)| (*number, call.attempt)).collect::<Vec<_>>() {
+            self.lease_calls.open.entry(number).and_modify(|call| call.renewals = None);
+            self.at_call(number, 1, Step::Route { attempt, input: Input::Unanswered });
         }
     }
 
@@ -350,14 +374,6 @@ impl World {
         let now_us = self.now_us;
         let clocks: Vec<_> = self.machines.iter().map(|(id, machine)| (*id, machine.clock.now(now_us))).collect();
         self.show(&Seen::Clocks(&clocks))
-    }
-
-    pub(super) fn step_of_member(&mut self, id: u64, what: What) -> Result<(), Failure> {
-        match what {
-            What::Asked { call } => self.ask_leader(call, id),
-            What::LeaseCall { call, step } => self.call_step(call, step),
-            _ => unreachable!("not an event of a call"),
-        }
     }
 
     /// Schedules an event of a member at an absolute time. The event is dropped if the member restarts before that

@@ -350,8 +350,13 @@ impl World {
                 }
                 self.machine(id).member.watch_taken(stream, charge)
             }
-            What::Asked { .. } | What::LeaseCall { .. } => return self.step_of_member(id, what),
             What::Guard(step) => return self.guard_step(id, step),
+            What::LeaseCall { call, step } => return self.call_step(call, step),
+            What::LockCall(step) => return self.lock_step(id, step),
+            What::Job(step) => {
+                self.job_step(id, step);
+                return Ok(());
+            }
             What::Stage(stage) => return self.work(id, stage),
             What::Fsync => {
                 machine.due[Stage::Log as usize] = false;
@@ -416,6 +421,7 @@ impl World {
                     }
                     self.show(&Seen::Stepped { status: &status, voters: &voters })?;
                     self.draw_role(status);
+                    self.leader_known(id, status.leader);
                 }
                 events
             }
@@ -562,6 +568,7 @@ impl World {
                 self.machine(id).stored = view.applied_index();
                 self.show(&Seen::Booted { member: id, first, log: &log, hard_state, view: &view })?;
                 self.show_v2_tree(id)?;
+                self.start_jobs(id);
                 self.happened(id, events)?;
                 let point = Point::FirstTick { member: id, boot };
                 let tick_us = self.choices.choose(point, |random| random.below(TICK_US));
@@ -612,6 +619,7 @@ impl World {
         self.drop_client_connections(id);
         self.drop_watch_streams(id);
         self.drop_lease_calls(id);
+        self.drop_lock_calls(id);
         self.drop_v2_watches(id);
     }
 
@@ -643,7 +651,7 @@ impl World {
                     self.trace.line(now_us, format_args!("{id:x} ReadIndex {} reads Index:{index}", reads.len()));
                 }
                 Event::ReadView { read, view, led } => {
-                    if !self.confirmed_for(id, read, led)? {
+                    if !self.confirmed_for(id, read, led) {
                         self.view_for(id, read, view)?;
                     }
                 }
@@ -653,7 +661,7 @@ impl World {
                 }
                 Event::Watch(told) => self.watch_told(told),
                 Event::UsersChanged => self.check_watch_rights(id)?,
-                Event::LeaseChanged => self.lease_news(id)?,
+                Event::LeaseChanged => self.lease_news(id),
                 Event::V2(notice) => self.v2_noticed(id, notice),
                 Event::SnapshotEnded { sender, ok } => {
                     self.trace.line(now_us, format_args!("{id:x} snapshot of {sender:x} {}", took(ok)));

@@ -25,7 +25,9 @@ mod cluster;
 mod drill;
 mod guard;
 mod health;
+mod jobs;
 mod leases;
+mod locks;
 mod machines;
 mod operator;
 mod reconfigure;
@@ -47,6 +49,7 @@ use lockstep_core::member::v2::Notice;
 use lockstep_core::member::watch::Response;
 use lockstep_core::mutation::{self, Mutation};
 use lockstep_core::mvcc::View;
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::raftpb::Message;
 
 use crate::check::{self, Checker, Seen};
@@ -65,7 +68,9 @@ use clients::Clients;
 use cluster::{Cluster, Place};
 use guard::Guards;
 use health::Monitor;
+use jobs::Jobs;
 use leases::LeaseCalls;
+use locks::LockCalls;
 pub use machines::{Machine, PowerCut};
 use reconfigure::Connections;
 use schedule::FaultSchedule;
@@ -126,6 +131,9 @@ pub struct World {
     watches: Watches,
     v2_watches: V2Watches,
     lease_calls: LeaseCalls,
+    lock_calls: LockCalls,
+    /// The jobs of each member's newest process.
+    jobs: BTreeMap<u64, Jobs>,
     /// The newest revision that was shown to the checkers.
     made: i64,
     schedule: FaultSchedule,
@@ -196,11 +204,9 @@ enum What {
         stream: u64,
         charge: usize,
     },
-    /// A forwarded lease request arrives at this member.
-    Asked {
-        call: u64,
-    },
     Guard(guard::Step),
+    LockCall(locks::Step),
+    Job(jobs::Step),
     /// The member stops, because it has applied its own removal.
     Leave,
     /// A pause of the member's process is over.
@@ -277,10 +283,10 @@ impl What {
             What::Tick | What::Stage(Stage::Consensus) => Part::Consensus,
             What::Stage(Stage::Log) | What::Fsync | What::FinishLog => Part::Log,
             What::Stage(Stage::Apply) => Part::Apply,
-            What::Stage(Stage::Backend | Stage::Compaction) | What::StoreCommitDue => Part::Store,
+            What::Stage(Stage::Backend | Stage::Compaction) | What::StoreCommitDue | What::Job(_) => Part::Store,
             What::Stage(Stage::Watch | Stage::Lease) | What::Beat | What::WatchTaken { .. } => Part::Watch,
             What::Hear { .. } | What::V2Hear { .. } | What::Renew { .. } => Part::Watch,
-            What::LeaseCall { .. } | What::Asked { .. } => Part::Watch,
+            What::LeaseCall { .. } | What::LockCall(_) => Part::Watch,
             What::Arrive(..) | What::SnapshotSent { .. } => Part::Network,
             What::Ask { .. } | What::Play { .. } | What::TimeOut { .. } | What::Look { .. } => Part::Clients,
             _ => Part::Faults,
@@ -336,6 +342,8 @@ impl World {
             watches: Watches::default(),
             v2_watches: V2Watches::default(),
             lease_calls: LeaseCalls::default(),
+            lock_calls: LockCalls::default(),
+            jobs: BTreeMap::new(),
             made: 1,
             schedule: FaultSchedule::new(seed),
             stalls: Stalls::default(),
@@ -591,6 +599,15 @@ impl World {
     }
 
     // Scheduling.
+
+    fn clock_of(&self, id: u64) -> Instant {
+        self.machines[&id].clock.now(self.now_us)
+    }
+
+    /// The time at which a request expires that this member makes now.
+    fn expires_at(&self, id: u64) -> Instant {
+        Instant(self.clock_of(id).0 + self.knobs.request_timeout_ms)
+    }
 
     fn after(&mut self, wait_us: u64, member: u64, boot: u64, what: What) {
         self.monitor.scheduled(self.now_us, wait_us, member, &what);

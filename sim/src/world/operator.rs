@@ -5,12 +5,14 @@
 //!
 //! The operator makes no random decisions: it polls at fixed times, and its actions depend only on the state of the
 //! members. When the liveness phase begins, the quota is lifted, as if the operator had provided more disk space.
+//! With the knob `quota_auto_heal`, the operator leaves alarms to the leader until then.
 
+use lockstep_core::member::jobs::{alarm_request, compaction_request};
 use lockstep_core::mvcc::read::Read;
+use lockstep_proto::etcdserverpb::AlarmMember;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
-use lockstep_proto::etcdserverpb::{AlarmMember, AlarmRequest, CompactionRequest, InternalRaftRequest};
 
-use super::{Failure, What, World};
+use super::{Failure, Phase, What, World};
 
 /// The interval between two polls. An alarm is disarmed two to three intervals after it was raised.
 const POLL_US: u64 = 400_000;
@@ -24,7 +26,8 @@ impl World {
 
     pub(super) fn operator_poll(&mut self) -> Result<(), Failure> {
         let patience_ms = self.knobs.request_timeout_ms;
-        for id in self.ids() {
+        let is_on_duty = self.knobs.quota_auto_heal == 0 || self.phase != Phase::Safety;
+        for id in self.ids().into_iter().filter(|_| is_on_duty) {
             let now_us = self.now_us;
             let machine = self.machine(id);
             let alarms: Vec<AlarmMember> = machine.member.alarms().to_vec();
@@ -40,14 +43,16 @@ impl World {
             expires.0 += patience_ms;
             machine.has_compacted = !machine.has_compacted;
             if machine.has_compacted {
-                machine.member.propose(compact(view.rev()), expires);
+                machine.member.propose(compaction_request(view.rev(), false), expires);
                 if alarms.iter().any(|alarm| alarm.member_id == id) {
                     machine.member.defragment();
                 }
                 self.say(&format!("the operator of {id:x} compacts at {}", view.rev()));
             } else {
                 for alarm in &alarms {
-                    machine.member.propose(disarm(alarm), expires);
+                    machine
+                        .member
+                        .propose(alarm_request(AlarmAction::Deactivate, alarm.member_id, alarm.alarm()), expires);
                 }
                 self.say(&format!("the operator of {id:x} disarms {} alarms", alarms.len()));
             }
@@ -62,15 +67,4 @@ impl World {
             self.machine(id).member.lift_quota();
         }
     }
-}
-
-fn compact(revision: i64) -> InternalRaftRequest {
-    let compaction = CompactionRequest { revision, physical: false };
-    InternalRaftRequest { compaction: Some(compaction), ..Default::default() }
-}
-
-fn disarm(alarm: &AlarmMember) -> InternalRaftRequest {
-    let action = AlarmAction::Deactivate as i32;
-    let alarm = AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
-    InternalRaftRequest { alarm: Some(alarm), ..Default::default() }
 }

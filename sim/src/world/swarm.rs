@@ -32,6 +32,9 @@ const SPARSE_PERMILLE: u64 = 150;
 /// This many in a thousand runs have members with different leader priorities.
 const PRIORITIES_PERMILLE: u64 = 250;
 
+/// This many in a thousand runs have the members' background jobs.
+const JOBS_PERMILLE: u64 = 300;
+
 impl Knobs {
     pub fn draw(seed: u64, members: u64, until_ms: u64, profile: Profile) -> Knobs {
         let mut random = Random::new(seed, Purpose::Knobs);
@@ -100,6 +103,17 @@ impl Knobs {
         let drawn = Knobs { users: u64::from(r.permille(USERS_PERMILLE)), ..drawn };
         let drawn = Knobs { v2: u64::from(r.permille(V2_PERMILLE)), ..drawn };
         let drawn = Knobs { former_clients: if drawn.restored_puts > 0 { r.between(5, 40) } else { 0 }, ..drawn };
+        let drawn = if r.permille(JOBS_PERMILLE) {
+            Knobs {
+                quota_auto_heal: 1,
+                auto_compaction_ms: *r.pick(&[0, 1_000, 5_000]),
+                auto_compaction_revisions: *r.pick(&[0, 30]),
+                corrupt_check_ms: *r.pick(&[300, 2_000]),
+                ..drawn
+            }
+        } else {
+            drawn
+        };
         let drawn = Knobs { strict_reconfig: u64::from(drawn.spares > 0 && r.permille(STRICT_PERMILLE)), ..drawn };
         let mut drawn = drawn;
         let faults_without_stalls = drawn.faults.clone();

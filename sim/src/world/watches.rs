@@ -264,7 +264,7 @@ impl World {
         &mut self,
         watch_driver::StreamResponse { stream, response }: watch_driver::StreamResponse,
     ) {
-        let Some(known) = self.watches.streams.get_mut(&stream) else { return };
+        let Some(known) = self.watches.streams.get_mut(&stream) else { return self.lock_heard(stream, response) };
         known.rights.follow(&response);
         known.sent += 1;
         let point = Point::Hear { stream, number: known.sent };
@@ -403,7 +403,7 @@ impl World {
     }
 
     /// Calls `what` with a member, and processes the resulting events.
-    fn at_member(
+    pub(super) fn at_member(
         &mut self,
         id: u64,
         what: impl FnOnce(&mut member::SimMember) -> Vec<member::Event>,

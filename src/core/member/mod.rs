@@ -19,9 +19,15 @@ pub mod check;
 pub mod driver;
 pub mod error;
 mod intervals;
+#[doc(hidden)]
+pub mod jobs;
 pub mod lease;
 pub mod membership;
 pub mod nonce;
+#[doc(hidden)]
+pub mod ops;
+#[doc(hidden)]
+pub mod queue;
 pub mod raft;
 pub mod snapshot;
 pub mod v2;

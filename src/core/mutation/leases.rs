@@ -34,6 +34,16 @@ rows! {
         knobs: [],
     }
 
+    /// A contender stops waiting when its predecessor is gone. But the predecessor may have left the queue while an
+    /// older contender holds the lock. No fault is needed: some clients abandon their calls.
+    LockAfterOneWait "lock-after-one-wait" {
+        about: "a contender wins as soon as its predecessor is gone",
+        source: "ZooKeeper's recipe for locks prevents it by listing the contenders again",
+        checkers: &["locks"],
+        trigger: &[],
+        knobs: [("clients", 8), ("think_most_ms", 50)],
+    }
+
     /// A write under a lock does not check that the client's own key still exists. So a client whose lease has expired
     /// may write when another client holds the lock. No fault is needed: some clients stop keeping their lease alive.
     LockNotFenced "lock-not-fenced" {

@@ -129,4 +129,16 @@ rows! {
         trigger: &[],
         knobs: [],
     }
+
+    /// The leader compares the revisions of its peers with its own without a linearizable read in between. A follower
+    /// that has applied an entry before the leader is taken for corrupt. No fault is needed: members never run at the
+    /// same speed.
+    CorruptionCheckWithoutRead "corruption-check-without-read" {
+        about: "the check for corruption does not wait until the leader has caught up",
+        source: "etcd prevents it with a linearizable read in its periodic check",
+        checkers: &["alarm-agreement"],
+        trigger: &[],
+        knobs: [("corrupt_check_ms", 100), ("delay_us", 200), ("late_stage_permille", 100),
+            ("late_stage_most_us", 50_000)],
+    }
 }

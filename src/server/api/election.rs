@@ -4,9 +4,10 @@
 use bytes::Bytes;
 use futures_util::StreamExt;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::ops::revision_of;
+use lockstep_core::member::queue::{Goal, NOT_LEADER, Place, leave, oldest, prefix_of, proclaim};
 use lockstep_core::mvcc::read::prefix_end;
-use lockstep_proto::etcdserverpb::request_op::Request as Op;
-use lockstep_proto::etcdserverpb::{PutRequest, ResponseHeader, TxnRequest};
+use lockstep_proto::etcdserverpb::ResponseHeader;
 use lockstep_proto::mvccpb::event::EventType;
 use lockstep_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
@@ -16,8 +17,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::ops::{created_at, first_pair, op, revision_of};
-use super::queue::{Answers, Queues, Session, first_created, leave, prefix_of, without_code};
+use super::queue::{Answers, Queues, Session, without_code};
 use super::status;
 
 /// Number of answers that are buffered for an observer. If the buffer is full, the next answer waits until the
@@ -39,14 +39,18 @@ impl election_server::Election for Election {
         let session = self.queues.admit(&request).await?;
         let request = request.into_inner();
         let leader = request.leader.ok_or_else(missing_leader)?;
-        let updated = set_value(&session, leader.key.into(), leader.rev, leader.lease, request.value.into()).await;
-        Ok(Response::new(ProclaimResponse { header: updated.map_err(without_code)? }))
+        let txn = proclaim(leader.key.into(), leader.rev, leader.lease, request.value.into());
+        let updated = session.txn(txn).await.map_err(without_code)?;
+        if !updated.succeeded {
+            return Err(Status::unknown(NOT_LEADER));
+        }
+        Ok(Response::new(ProclaimResponse { header: updated.header }))
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
         let session = self.queues.admit(&request).await?;
         let prefix = prefix_of(&request.into_inner().name);
-        let response = session.get(first_created(&prefix)).await.map_err(without_code)?;
+        let response = session.get(oldest(&prefix)).await.map_err(without_code)?;
         match response.kvs.into_iter().next() {
             Some(kv) => Ok(Response::new(LeaderResponse { header: response.header, kv: Some(kv) })),
             None => Err(Status::unknown("election: no leader")),
@@ -71,40 +75,18 @@ impl election_server::Election for Election {
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
         let session = self.queues.admit(&request).await?;
         let leader = request.into_inner().leader.ok_or_else(missing_leader)?;
-        let left = leave(&session, leader.key.into(), leader.rev).await.map_err(without_code)?;
+        let left = session.txn(leave(leader.key.into(), leader.rev)).await.map_err(without_code)?;
         Ok(Response::new(ResignResponse { header: left.header }))
     }
 }
 
 async fn run_for_leader(session: &Session, request: CampaignRequest) -> Result<CampaignResponse, Status> {
     let lease = session.lease(request.lease).await?;
-    let value = Bytes::from(request.value);
-    let (mut contender, response) = session.enter(&request.name, lease, value.clone(), None).await?;
-    let own = first_pair(response.responses.first()).filter(|_| !response.succeeded);
-    if own.is_some_and(|kv| kv.value != value)
-        && let Err(why) = set_value(session, contender.key.clone(), contender.revision, lease, value).await
-    {
-        contender.leave().await;
-        return Err(why);
-    }
-    contender.wait().await?;
-    contender.keep();
-    let leader = LeaderKey { name: request.name, key: contender.key.to_vec(), rev: contender.revision, lease };
-    Ok(CampaignResponse { header: contender.header, leader: Some(leader) })
-}
-
-/// Changes the value of a contender's key. Fails unless the key was created at revision `rev`.
-async fn set_value(
-    session: &Session,
-    key: Bytes,
-    rev: i64,
-    lease: i64,
-    value: Bytes,
-) -> Result<Option<ResponseHeader>, Status> {
-    let compare = vec![created_at(&key, rev)];
-    let success = vec![op(Op::RequestPut(PutRequest { key, value, lease, ..Default::default() }))];
-    let response = session.txn(TxnRequest { compare, success, failure: Vec::new() }).await?;
-    if response.succeeded { Ok(response.header) } else { Err(Status::unknown("election: not leader")) }
+    let place = Place::of(&request.name, lease);
+    let key = place.key.to_vec();
+    let won = session.contend(place, Goal::Lead(request.value.into())).await?;
+    let leader = LeaderKey { name: request.name, key, rev: won.revision, lease };
+    Ok(CampaignResponse { header: won.header, leader: Some(leader) })
 }
 
 /// Sends an answer for each new leader, and for each new value that a leader proclaims.
@@ -115,7 +97,7 @@ async fn observe(
 ) -> Result<(), Status> {
     let stopped = || status(EtcdError::Stopped);
     loop {
-        let response = session.get(first_created(&prefix)).await?;
+        let response = session.get(oldest(&prefix)).await?;
         let (header, leader) = match response.kvs.into_iter().next() {
             Some(kv) => (response.header, kv),
             None => {

@@ -1,22 +1,25 @@
 //! Takes keep-alives and `LeaseTimeToLive` to the leader. As in etcd, a follower forwards them to the leader's peer
-//! port. It retries until the request times out, because the leader may change.
+//! port. A [`Route`] decides whom to ask and when to give up.
 
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{FutureExt, TryFutureExt};
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::lease::route::{Input, Route, Step};
+use lockstep_core::member::lease::serve::Unable;
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb as pb;
-use tokio::time::Instant;
+use tokio::sync::watch;
 
 use crate::node::Node;
-use crate::node::leases::Unable;
 use crate::peer::{LeaseClient, LeaseError};
 
 /// Maximum number of keep-alives of one stream that are forwarded to the leader at a time.
 const FORWARDED: usize = 16;
-/// Pause between two attempts to reach the leader.
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// Sends requests about leases to the leader, which may be this member.
 #[derive(Clone)]
@@ -37,19 +40,26 @@ enum LeaseReply {
     TimeToLive(Option<pb::LeaseTimeToLiveResponse>),
 }
 
+/// A request on its way to the leader.
+struct Call<'a> {
+    node: &'a Node,
+    route: Route,
+    leaders: watch::Receiver<u64>,
+}
+
 impl Forwarder {
     /// Returns the TTL of each lease; 0 for a lease that does not exist.
     pub(super) async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>, EtcdError> {
-        let deadline = self.deadline();
+        let (mut call, mut step) = Call::begin(&self.node);
         // The usual case at the leader saves the timer of `send`, because a renewal has its own time limit.
-        if self.node.status().leader == self.node.member_id {
-            match self.node.renew_leases(ids).await {
+        if step == Step::Serve {
+            let renewed = pin!(async { self.node.renew_leases(ids).await.map_err(Input::Unable) });
+            match call.attempt(renewed, pin!(pending())).await {
                 Ok(ttls) => return Ok(ttls),
-                Err(Unable::NotPrimary) => {}
-                Err(Unable::Failed(error)) => return Err(self.explained(error)),
+                Err(next) => step = next,
             }
         }
-        match Box::pin(self.send(deadline, LeaseRequest::Renew(ids))).await? {
+        match Box::pin(self.send(call, step, LeaseRequest::Renew(ids))).await? {
             LeaseReply::Renewed(ttls) => Ok(ttls),
             LeaseReply::TimeToLive(_) => unreachable!("a renewal was asked for"),
         }
@@ -59,54 +69,34 @@ impl Forwarder {
         &self,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<Option<pb::LeaseTimeToLiveResponse>, EtcdError> {
-        match self.send(self.deadline(), LeaseRequest::TimeToLive(request)).await? {
+        let (call, step) = Call::begin(&self.node);
+        match self.send(call, step, LeaseRequest::TimeToLive(request)).await? {
             LeaseReply::TimeToLive(found) => Ok(found),
             LeaseReply::Renewed(_) => unreachable!("a time to live was asked for"),
         }
     }
 
-    fn deadline(&self) -> Instant {
-        Instant::now() + self.node.request_timeout
-    }
-
-    /// As in etcd, a request that times out without a leader says so.
-    fn explained(&self, error: EtcdError) -> EtcdError {
-        if error == EtcdError::Timeout && self.node.status().leader == 0 { EtcdError::NoLeader } else { error }
-    }
-
-    /// Retries until the leader answers or the request times out.
-    async fn send(&self, deadline: Instant, request: LeaseRequest<'_>) -> Result<LeaseReply, EtcdError> {
-        let sent = tokio::time::timeout_at(deadline, self.send_until(deadline, &request)).await;
-        sent.unwrap_or(Err(EtcdError::Timeout)).map_err(|error| self.explained(error))
-    }
-
-    async fn send_until(&self, deadline: Instant, request: &LeaseRequest<'_>) -> Result<LeaseReply, EtcdError> {
-        let mut leaders = self.node.watch_leader();
+    /// Carries out steps until the leader answers or the request fails.
+    async fn send(
+        &self,
+        mut call: Call<'_>,
+        mut step: Step,
+        request: LeaseRequest<'_>,
+    ) -> Result<LeaseReply, EtcdError> {
         loop {
-            if self.node.is_stopping() {
-                return Err(EtcdError::Stopped);
+            let limit = call.until(call.route.deadline());
+            let timer = pin!(tokio::time::sleep(call.until(call.route.wake_at())));
+            let attempt = match step {
+                Step::Fail(error) => return Err(error),
+                _ if self.node.is_stopping() => return Err(EtcdError::Stopped),
+                Step::Serve => self.serve_locally(&request).map_err(Input::Unable).boxed(),
+                Step::Forward { leader } => self.forward_to(leader, limit, &request).boxed(),
+                Step::Pause => pending().boxed(),
+            };
+            match call.attempt(attempt, timer).await {
+                Ok(reply) => return Ok(reply),
+                Err(next) => step = next,
             }
-            let leader = *leaders.borrow_and_update();
-            if leader == self.node.member_id {
-                match self.serve_locally(request).await {
-                    Ok(reply) => return Ok(reply),
-                    Err(Unable::Failed(error)) => return Err(error),
-                    Err(Unable::NotPrimary) => {}
-                }
-            } else if let Some(member) = self.node.membership().member(leader) {
-                let limit = deadline.saturating_duration_since(Instant::now());
-                let reply = tokio::select! {
-                    reply = self.forward(&member.peer_urls, limit, request) => reply,
-                    // A leader that is paused or partitioned may never answer. So this attempt ends when the leader
-                    // changes, and the new leader is asked at once.
-                    _ = leaders.changed() => continue,
-                };
-                match reply {
-                    Ok(reply) => return Ok(reply),
-                    Err(error) => tracing::debug!(%error, "failed to forward a lease request to the leader"),
-                }
-            }
-            tokio::time::sleep(PAUSE).await;
         }
     }
 
@@ -117,6 +107,15 @@ impl Forwarder {
                 self.node.lease_time_to_live(*request).await.map(LeaseReply::TimeToLive)
             }
         }
+    }
+
+    async fn forward_to(&self, leader: u64, limit: Duration, request: &LeaseRequest<'_>) -> Result<LeaseReply, Input> {
+        let membership = self.node.membership();
+        let member = membership.member(leader).ok_or(Input::Unanswered)?;
+        self.forward(&member.peer_urls, limit, request).await.map_err(|error| {
+            tracing::debug!(%error, "failed to forward a lease request to the leader");
+            Input::Unanswered
+        })
     }
 
     async fn forward(
@@ -140,6 +139,42 @@ impl Forwarder {
                 or_not_found(self.leader.time_to_live(urls, *request, limit).await).map(LeaseReply::TimeToLive)
             }
         }
+    }
+}
+
+impl Call<'_> {
+    fn begin(node: &Node) -> (Call<'_>, Step) {
+        let mut leaders = node.watch_leader();
+        let leader = *leaders.borrow_and_update();
+        let (route, step) = Route::begin(node.now(), node.member_id, leader, node.request_timeout.as_millis() as u64);
+        (Call { node, route, leaders }, step)
+    }
+
+    /// Waits for the answer of an attempt, or for the step that replaces the attempt. `timer` ends at
+    /// [`Route::wake_at`].
+    async fn attempt<T>(
+        &mut self,
+        mut attempt: impl Future<Output = Result<T, Input>> + Unpin,
+        mut timer: impl Future<Output = ()> + Unpin,
+    ) -> Result<T, Step> {
+        loop {
+            let input = tokio::select! {
+                biased;
+                answer = &mut attempt => match answer {
+                    Ok(answer) => return Ok(answer),
+                    Err(input) => input,
+                },
+                Ok(()) = self.leaders.changed() => Input::Leader(*self.leaders.borrow_and_update()),
+                () = &mut timer => Input::Timer,
+            };
+            if let Some(step) = self.route.step(self.node.now(), input) {
+                return Err(step);
+            }
+        }
+    }
+
+    fn until(&self, at: Instant) -> Duration {
+        Duration::from_millis(at.saturating_since(self.node.now()))
     }
 }
 

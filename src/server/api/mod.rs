@@ -20,7 +20,6 @@ mod lease_forwarder;
 mod lease_rights;
 mod lock;
 mod maintenance;
-pub(crate) mod ops;
 mod queue;
 mod range_stream;
 mod snapshot;

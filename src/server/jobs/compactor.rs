@@ -1,16 +1,14 @@
 //! `--auto-compaction-mode` and `--auto-compaction-retention`: etcd's two compactors, which compact by time or by
 //! number of revisions.
 //!
-//! The compactor runs on every member, but only the leader compacts. Its compactions go through the log, like those
-//! of clients.
+//! A [`Compactor`] decides. Its compactions go through the log, like those of clients.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::jobs::compaction_request;
+use lockstep_core::member::jobs::compactor::{Compactor, REVISION_INTERVAL_MS};
 use lockstep_core::mvcc::read::Read;
-use lockstep_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use tracing::{info, warn};
 
 use crate::auth::caller::Caller;
@@ -23,109 +21,54 @@ pub enum Retention {
     Revisions(i64),
 }
 
-const HOUR: Duration = Duration::from_secs(60 * 60);
-/// How many times an hour the current revision is recorded. If the retention period is shorter than an hour, the
-/// revision is recorded this many times in each period. After a failed compaction, the next attempt follows when
-/// the revision is recorded again.
-const SAMPLES: u32 = 10;
-const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
-
 /// Compacts automatically, by time or by number of revisions. Runs until the member stops.
 pub async fn run(node: Arc<Node>, retention: Retention) {
     let mut stopping = node.watch_stopping();
-    let compacting = async {
-        match retention {
-            Retention::Periodic(period) => periodic(&node, period).await,
-            Retention::Revisions(kept) => revisions(&node, kept).await,
-        }
-    };
     tokio::select! {
-        _ = compacting => {}
+        _ = compact(&node, retention) => {}
         _ = stopping.wait_for(|stopping| *stopping) => {}
     }
 }
 
-/// Compacts to the revision that the store had one `period` ago. The first compaction takes place one period after
-/// the start. The next ones follow every hour, or every period if that is shorter than an hour.
-async fn periodic(node: &Node, period: Duration) {
-    let interval = period.min(HOUR);
-    let sample_interval = (interval / SAMPLES).max(Duration::from_millis(1));
-    let kept = (period.as_nanos() / sample_interval.as_nanos()) as usize + 1;
-    let mut samples = VecDeque::new();
-    let mut wait = period;
-    let mut last = Instant::now();
+async fn compact(node: &Node, retention: Retention) {
+    // etcd's log messages name the mode, and have only the field of that mode.
+    let (mut compactor, mode, period, kept) = match retention {
+        Retention::Periodic(period) => {
+            let period_ms = u64::try_from(period.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+            (Compactor::periodic(node.now(), period_ms, node.local_view().rev()), "periodic", Some(period), None)
+        }
+        Retention::Revisions(kept) => (Compactor::revisions(kept, REVISION_INTERVAL_MS), "revision", None, Some(kept)),
+    };
+    let period = || period.map(tracing::field::debug);
+    let interval = Duration::from_millis(compactor.interval_ms());
     loop {
-        samples.push_back(node.local_view().rev());
-        if samples.len() > kept {
-            samples.pop_front();
-        }
-        tokio::time::sleep(sample_interval).await;
-        if !leads(node) || last.elapsed() < wait {
-            continue;
-        }
-        wait = interval;
-        let revision = samples[0];
-        info!(revision, "compact-period" = ?period, "starting auto periodic compaction");
+        tokio::time::sleep(interval).await;
+        let leads = node.status().leader == node.member_id;
+        let Some(revision) = compactor.check(node.now(), node.local_view().rev(), leads) else { continue };
+        info!(
+            revision,
+            "compact-period" = period(),
+            "revision-compaction-retention" = kept,
+            "starting auto {mode} compaction"
+        );
         let started = Instant::now();
-        match compact(node, revision).await {
-            Ok(()) => {
-                let took = started.elapsed();
-                info!(revision, "compact-period" = ?period, took = ?took, "completed auto periodic compaction");
-                last = Instant::now();
-            }
-            Err(error) => warn!(
+        let result = node.propose(&Caller::Member, compaction_request(revision, false)).await;
+        match compactor.finished(node.now(), revision, result.map(drop)) {
+            Ok(()) => info!(
                 revision,
-                "compact-period" = ?period,
-                "retry-interval" = ?sample_interval,
-                error = %error,
-                "failed auto periodic compaction"
-            ),
-        }
-    }
-}
-
-/// Every five minutes, compacts all but the newest `kept` revisions.
-async fn revisions(node: &Node, kept: i64) {
-    let mut compacted = 0;
-    loop {
-        tokio::time::sleep(REVISION_INTERVAL).await;
-        let revision = node.local_view().rev() - kept;
-        if !leads(node) || revision <= 0 || revision == compacted {
-            continue;
-        }
-        info!(revision, "revision-compaction-retention" = kept, "starting auto revision compaction");
-        let started = Instant::now();
-        match compact(node, revision).await {
-            Ok(()) => {
-                let took = started.elapsed();
-                info!(
-                    revision,
-                    "revision-compaction-retention" = kept,
-                    took = ?took,
-                    "completed auto revision compaction"
-                );
-                compacted = revision;
-            }
-            Err(error) => warn!(
-                revision,
+                "compact-period" = period(),
                 "revision-compaction-retention" = kept,
-                "retry-interval" = ?REVISION_INTERVAL,
+                took = ?started.elapsed(),
+                "completed auto {mode} compaction"
+            ),
+            Err(error) => warn!(
+                revision,
+                "compact-period" = period(),
+                "revision-compaction-retention" = kept,
+                "retry-interval" = ?interval,
                 error = %error,
-                "failed auto revision compaction"
+                "failed auto {mode} compaction"
             ),
         }
-    }
-}
-
-fn leads(node: &Node) -> bool {
-    node.status().leader == node.member_id
-}
-
-/// Compacts to `revision`. If that revision is already compacted, this counts as success.
-async fn compact(node: &Node, revision: i64) -> Result<(), EtcdError> {
-    let compaction = Some(CompactionRequest { revision, physical: false });
-    match node.propose(&Caller::Member, InternalRaftRequest { compaction, ..Default::default() }).await {
-        Ok(_) | Err(EtcdError::Compacted) => Ok(()),
-        Err(error) => Err(error),
     }
 }

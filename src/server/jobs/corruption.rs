@@ -2,21 +2,22 @@
 //! compares hashes before it serves clients, and does not start if its hash differs. With `--corrupt-check-time`,
 //! the leader compares hashes periodically, and raises the alarm `CORRUPT` for a member whose hash differs. While
 //! this alarm is raised, the cluster refuses writes, compactions, and requests to grant or revoke a lease.
+//!
+//! This module hashes, asks peers and logs. [`corruption`] decides.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::jobs::corruption::{
+    self, Answers, CompactionCheck, Comparison, Hashed, Input, Mismatch, PeriodicCheck, Rule, Step, Verdict, compare,
+};
 use lockstep_core::member::membership::Membership;
 use lockstep_core::mvcc::read::{Error as StoreError, Read};
 use lockstep_core::mvcc::{HashKv, View, read_newest};
-use lockstep_proto::etcdserverpb::AlarmType;
-use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use tracing::{info, warn};
 
 use crate::auth::caller::Caller;
-use crate::node::space::alarm_request;
 use crate::node::{Consistency, Node};
 use crate::peer::{HashError, PeerHash, Peers};
 use crate::pool::blocking::run_blocking;
@@ -34,10 +35,7 @@ struct PeerAnswer {
 pub(crate) async fn hash_kv(node: &Arc<Node>, revision: i64) -> Result<(HashKv, i64), StoreError> {
     let node = node.clone();
     run_blocking(move || {
-        let hash = |view: &Arc<View>| {
-            let hash = node.compaction_hashes.at(revision).map_or_else(|| view.hash_kv(revision), Ok);
-            Ok((hash?, view.rev()))
-        };
+        let hash = |view: &Arc<View>| Ok((node.compaction_hashes.hash_kv(view, revision)?, view.rev()));
         read_newest(|| node.local_view(), hash)
     })
     .await
@@ -57,14 +55,14 @@ pub(crate) async fn check_initially(
     let local = format!("{member_id:x}");
     info!("local-member-id" = %local, timeout = ?limit, "starting initial corruption check");
     let revision = view.rev();
-    let hashed = run_blocking(move || view.hash_kv(0)).await.map_err(|e| e.to_string())?;
-    let hash = hashed.map_err(|e| format!("{local} failed to fetch hash ({e}); check this member's disk"))?;
+    let ours = run_blocking(move || view.hash_kv(0)).await.map_err(|e| e.to_string())?;
+    let hash = ours.map_err(|e| format!("{local} failed to fetch hash ({e}); check this member's disk"))?;
     let mut differ = Vec::new();
     for PeerAnswer { id, urls, answer } in ask_peers(peers, membership, member_id, revision, limit).await {
         let peer = format!("{id:x}");
         match answer {
             Ok(theirs) if theirs.hash != hash.hash => {
-                let is_comparable = theirs.compact_revision == hash.compact_revision;
+                let is_comparable = compare(hash, hashed(theirs).kv) == Comparison::Different;
                 warn!(
                     "local-member-id" = %local,
                     "local-member-revision" = revision,
@@ -127,69 +125,62 @@ pub(crate) async fn check_every(node: Arc<Node>, interval: Duration) {
 }
 
 async fn check(node: &Arc<Node>) -> Result<(), String> {
-    let (before, revision) = hash_kv(node, 0).await.map_err(|e| e.to_string())?;
-    let limit = node.request_timeout;
-    let asked = ask_peers(node.peers(), &node.membership(), node.member_id, before.hash_revision, limit).await;
-    node.view(&Caller::Member, Consistency::Linearizable).await.map_err(|e| e.to_string())?;
-    let (after, newest) = hash_kv(node, 0).await.map_err(|e| e.to_string())?;
-
-    let mut corrupt = None;
-    let unchanged = newest == revision && after.compact_revision == before.compact_revision;
-    if unchanged && after.hash != before.hash {
-        warn!(
-            "revision-1" = revision,
-            "compact-revision-1" = before.compact_revision,
-            "hash-1" = before.hash,
-            "revision-2" = newest,
-            "compact-revision-2" = after.compact_revision,
-            "hash-2" = after.hash,
-            "found hash mismatch"
-        );
-        corrupt = Some(node.member_id);
-    }
-    let mut checked = 0;
-    for PeerAnswer { id, answer, .. } in asked {
-        let Ok(theirs) = answer else { continue };
-        checked += 1;
-        let peer = format!("{id:x}");
-        let mut differs = false;
-        if theirs.revision > newest {
-            warn!(
-                "leader-revision" = newest,
-                "follower-revision" = theirs.revision,
-                "follower-peer-id" = %peer,
-                "revision from follower must be less than or equal to leader's"
-            );
-            differs = true;
-        }
-        if theirs.compact_revision > after.compact_revision {
-            warn!(
-                "leader-compact-revision" = after.compact_revision,
-                "follower-compact-revision" = theirs.compact_revision,
-                "follower-peer-id" = %peer,
-                "compact revision from follower must be less than or equal to leader's"
-            );
-            differs = true;
-        }
-        if theirs.compact_revision == before.compact_revision && theirs.hash != before.hash {
-            warn!(
-                "leader-compact-revision" = before.compact_revision,
-                "leader-hash" = before.hash,
-                "follower-compact-revision" = theirs.compact_revision,
-                "follower-hash" = theirs.hash,
-                "follower-peer-id" = %peer,
-                "same compact revision then hashes must match"
-            );
-            differs = true;
-        }
-        if differs {
-            corrupt = corrupt.or(Some(id));
-        }
-    }
-    info!("number-of-peers-checked" = checked, "finished peer corruption check");
-    match corrupt {
+    let (mut check, mut step) = PeriodicCheck::begin(node.member_id);
+    let findings = loop {
+        let input = match step {
+            Step::Hash => {
+                let (kv, revision) = hash_kv(node, 0).await.map_err(|e| e.to_string())?;
+                Input::Hashed(Hashed { kv, revision })
+            }
+            Step::AskPeers { revision } => Input::Peers(hashes(&ask_own_peers(node, revision).await)),
+            Step::CatchUp => {
+                node.view(&Caller::Member, Consistency::Linearizable).await.map_err(|e| e.to_string())?;
+                Input::CaughtUp
+            }
+            Step::Done(findings) => break findings,
+        };
+        step = check.step(input);
+    };
+    findings.mismatches.iter().for_each(log_mismatch);
+    info!("number-of-peers-checked" = findings.checked, "finished peer corruption check");
+    match findings.corrupt() {
         Some(id) => raise(node, id).await,
         None => Ok(()),
+    }
+}
+
+fn log_mismatch(&Mismatch { member, rule, ours, theirs }: &Mismatch) {
+    let peer = format!("{member:x}");
+    match rule {
+        Rule::Stable => warn!(
+            "revision-1" = ours.revision,
+            "compact-revision-1" = ours.kv.compact_revision,
+            "hash-1" = ours.kv.hash,
+            "revision-2" = theirs.revision,
+            "compact-revision-2" = theirs.kv.compact_revision,
+            "hash-2" = theirs.kv.hash,
+            "found hash mismatch"
+        ),
+        Rule::Revision => warn!(
+            "leader-revision" = ours.revision,
+            "follower-revision" = theirs.revision,
+            "follower-peer-id" = %peer,
+            "revision from follower must be less than or equal to leader's"
+        ),
+        Rule::CompactRevision => warn!(
+            "leader-compact-revision" = ours.kv.compact_revision,
+            "follower-compact-revision" = theirs.kv.compact_revision,
+            "follower-peer-id" = %peer,
+            "compact revision from follower must be less than or equal to leader's"
+        ),
+        Rule::Hash => warn!(
+            "leader-compact-revision" = ours.kv.compact_revision,
+            "leader-hash" = ours.kv.hash,
+            "follower-compact-revision" = theirs.kv.compact_revision,
+            "follower-hash" = theirs.kv.hash,
+            "follower-peer-id" = %peer,
+            "same compact revision then hashes must match"
+        ),
     }
 }
 
@@ -197,8 +188,7 @@ async fn check(node: &Arc<Node>) -> Result<(), String> {
 /// periodically and while this member is the leader. Runs until the member stops.
 pub(crate) async fn check_compactions(node: Arc<Node>, interval: Duration) {
     let mut stopping = node.watch_stopping();
-    // The revision of the last compaction whose hash was the same on all members.
-    let mut checked = 0;
+    let mut check = CompactionCheck::new(node.member_id);
     loop {
         tokio::select! {
             _ = tokio::time::sleep(interval) => {}
@@ -209,117 +199,76 @@ pub(crate) async fn check_compactions(node: Arc<Node>, interval: Duration) {
         }
         let id = format!("{:x}", node.member_id);
         info!("local-member-id" = %id, timeout = ?node.request_timeout, "starting compact hash check");
-        let mut count = 0;
-        for ours in node.compaction_hashes.newest_after(checked) {
-            count += 1;
-            match check_compaction(&node, ours).await {
-                Ok(Compared::Equal) => checked = ours.hash_revision,
-                Ok(Compared::Different) => {}
-                // A member that has not hashed its newest compaction yet may have the hash of the one before.
-                Ok(Compared::Incomplete) => continue,
-                Err(error) => warn!(revision = ours.hash_revision, error, "failed to check the hash of a compaction"),
-            }
-            break;
+        let (mut count, mut next) = (0, check.begin(node.compaction_hashes.newest_after(0)));
+        while let Some(question) = next {
+            tokio::time::sleep(Duration::from_millis(question.pause_ms)).await;
+            let revision = question.ours.hash_revision;
+            let asked = ask_own_peers(&node, revision).await;
+            log_skipped(&id, question.ours, &asked);
+            let verdict;
+            (verdict, next) = check.answered(&hashes(&asked));
+            count += usize::from(verdict != Verdict::Undecided);
+            report(&node, revision, asked.len(), verdict).await;
         }
         info!("number-of-hashes-checked" = count, "finished compaction hash check");
     }
 }
 
-/// The result of comparing the members' hashes of one compaction.
-enum Compared {
-    Equal,
-    /// Equal as far as they are comparable, but some members have no comparable hash.
-    Incomplete,
-    /// The alarm is raised.
-    Different,
-}
-
-/// How long the other members get to hash a compaction, before an alarm is raised that names no member.
-const HASHING_PAUSE: Duration = Duration::from_secs(1);
-
-/// The members' comparable hashes of one compaction.
-struct Hashes {
-    by_hash: BTreeMap<u32, Vec<u64>>,
-    /// The number of peers that were asked, and of those that have a comparable hash.
-    peers: usize,
-    checked: usize,
-}
-
-impl Hashes {
-    async fn collect(node: &Node, ours: HashKv) -> Hashes {
-        let (revision, limit) = (ours.hash_revision, node.request_timeout);
-        let asked = ask_peers(node.peers(), &node.membership(), node.member_id, revision, limit).await;
-        let by_hash = BTreeMap::from([(ours.hash, vec![node.member_id])]);
-        let mut hashes = Hashes { by_hash, peers: asked.len(), checked: 0 };
-        for PeerAnswer { id, answer, .. } in asked {
-            let reason = match answer {
-                Ok(theirs) if theirs.compact_revision == ours.compact_revision => {
-                    hashes.by_hash.entry(theirs.hash).or_default().push(id);
-                    hashes.checked += 1;
-                    continue;
-                }
-                Ok(theirs) => format!(
-                    "the peer's CompactRevision {} doesn't match leader's CompactRevision {}",
-                    theirs.compact_revision, ours.compact_revision
-                ),
-                Err(error) => error.to_string(),
-            };
-            let (local, peer) = (format!("{:x}", node.member_id), format!("{id:x}"));
-            warn!("local-member-id" = local, "peer-id" = peer, reason, "Skipped peer's hash");
-        }
-        hashes
-    }
-
-    /// The hash that most of all members have.
-    fn majority(&self) -> Option<u32> {
-        self.by_hash.iter().find(|(_, ids)| 2 * ids.len() > self.peers + 1).map(|(hash, _)| *hash)
-    }
-
-    /// Whether the hashes differ, and the missing ones could tell which member is corrupt.
-    fn is_undecided(&self) -> bool {
-        self.by_hash.len() > 1 && self.majority().is_none() && self.checked < self.peers
-    }
-}
-
-/// Compares the hashes that the members have kept of a compaction. The members without a majority get the alarm
-/// `CORRUPT`.
-async fn check_compaction(node: &Arc<Node>, ours: HashKv) -> Result<Compared, String> {
-    let revision = ours.hash_revision;
-    let mut hashes = Hashes::collect(node, ours).await;
-    if hashes.is_undecided() {
-        tokio::time::sleep(HASHING_PAUSE).await;
-        hashes = Hashes::collect(node, ours).await;
-    }
-    let majority = hashes.majority();
-    let Hashes { by_hash, peers, checked } = hashes;
-    if by_hash.len() == 1 {
-        let is_complete = checked == peers;
-        match is_complete {
-            true => info!("number-of-peers-checked" = checked, revision, "successfully checked hash on whole cluster"),
-            false => warn!(
-                "number-of-peers-checked" = checked,
-                "number-of-peers" = peers,
-                revision,
-                "successfully checked hash, but some peers' hash are skipped"
+/// Logs the peers that have no hash that is comparable to `ours`.
+fn log_skipped(local: &str, ours: HashKv, asked: &[PeerAnswer]) {
+    for PeerAnswer { id, answer, .. } in asked {
+        let reason = match answer {
+            Ok(theirs) if compare(ours, hashed(*theirs).kv) != Comparison::Incomparable => continue,
+            Ok(theirs) => format!(
+                "the peer's CompactRevision {} doesn't match leader's CompactRevision {}",
+                theirs.compact_revision, ours.compact_revision
             ),
+            Err(error) => error.to_string(),
+        };
+        warn!("local-member-id" = local, "peer-id" = format!("{id:x}"), reason, "Skipped peer's hash");
+    }
+}
+
+/// Logs the verdict on the compaction to `revision`, and raises its alarms.
+async fn report(node: &Node, revision: i64, peers: usize, verdict: Verdict) {
+    match verdict {
+        Verdict::Undecided => {}
+        Verdict::Equal => {
+            info!("number-of-peers-checked" = peers, revision, "successfully checked hash on whole cluster");
         }
-        return Ok(if is_complete { Compared::Equal } else { Compared::Incomplete });
+        Verdict::Incomplete { checked } => warn!(
+            "number-of-peers-checked" = checked,
+            "number-of-peers" = peers,
+            revision,
+            "successfully checked hash, but some peers' hash are skipped"
+        ),
+        Verdict::Corrupt(members) => {
+            for id in members {
+                let member = format!("{id:x}");
+                tracing::error!(revision, "corrupted-member-id" = %member, "Detected compaction hash mismatch");
+                if let Err(error) = raise(node, id).await {
+                    return warn!(revision, error, "failed to check the hash of a compaction");
+                }
+            }
+        }
     }
-    let corrupt: Vec<u64> = match majority {
-        Some(hash) => by_hash.into_iter().filter(|(other, _)| *other != hash).flat_map(|(_, ids)| ids).collect(),
-        // Any member may be the corrupt one. As in etcd, the alarm then names none.
-        None => vec![0],
-    };
-    for id in corrupt {
-        tracing::error!(revision, "corrupted-member-id" = %format_args!("{id:x}"), "Detected compaction hash mismatch");
-        raise(node, id).await?;
-    }
-    Ok(Compared::Different)
 }
 
 async fn raise(node: &Node, id: u64) -> Result<(), String> {
-    let raised = node.propose(&Caller::Member, alarm_request(AlarmAction::Activate, id, AlarmType::Corrupt)).await;
+    let raised = node.propose(&Caller::Member, corruption::alarm(id)).await;
     raised.map(drop).map_err(|e| format!("raising the alarm for {id:x}: {e}"))
+}
+
+fn hashed(PeerHash { hash, compact_revision, hash_revision, revision, .. }: PeerHash) -> Hashed {
+    Hashed { kv: HashKv { hash, compact_revision, hash_revision }, revision }
+}
+
+fn hashes(asked: &[PeerAnswer]) -> Answers {
+    asked.iter().map(|peer| (peer.id, peer.answer.as_ref().ok().copied().map(hashed))).collect()
+}
+
+async fn ask_own_peers(node: &Node, revision: i64) -> Vec<PeerAnswer> {
+    ask_peers(node.peers(), &node.membership(), node.member_id, revision, node.request_timeout).await
 }
 
 async fn ask_peers(

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::lease::{Change, Counts, Effect, Keeper, Renewal, Settings, TimeToLive, min_ttl_s};
+use lockstep_core::member::lease::serve::{self, Renewals, Unable};
+use lockstep_core::member::lease::{Change, Counts, Effect, Keeper, Settings, min_ttl_s};
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use parking_lot::Mutex;
@@ -27,28 +28,17 @@ pub(crate) struct Leases {
     pub min_ttl_s: i64,
     keeper: Mutex<Keeper>,
     /// Increases when leases are granted, revoked or checkpointed, when this member gains or loses the leadership,
-    /// and when it stops. A renewal that the keeper answered with [`Renewal::Later`] waits for the next increase,
+    /// and when it stops. A renewal that the keeper has postponed waits for the next increase,
     /// and then tries again.
     news: watch::Sender<u64>,
     /// Wakes the keeper's thread.
     woken: Notify,
 }
 
-/// Why this member cannot answer a request about a lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unable {
-    /// This member is not the leader. The request must be sent to the leader.
-    NotPrimary,
-    /// The request has failed, and the client receives this error.
-    Failed(EtcdError),
-}
-
 /// The keeper's thread checks at least this often whether the member's role has changed.
 const TICK: Duration = Duration::from_millis(100);
 /// The maximum number of leases that are processed before the lock is released for other threads.
 const LIST_LEASES: usize = 4_096;
-/// Stands for the TTL of a lease whose renewal is not answered yet.
-const OPEN: i64 = i64::MIN;
 
 impl Leases {
     pub(crate) fn new(election_ms: u64, heartbeat_ms: u64) -> Leases {
@@ -105,43 +95,35 @@ impl Node {
     /// Renews these leases. Returns for each lease its TTL in seconds, or 0 if the lease does not exist. Fails if
     /// this member is not the leader, and after the request timeout.
     pub async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Unable> {
-        let deadline = tokio::time::Instant::now() + self.request_timeout;
+        let deadline = self.expires();
         // The read-index round has the same time limit, so the usual case needs no timer.
-        let term = self.confirm().await.map_err(Unable::Failed)?.led.ok_or(Unable::NotPrimary)?;
-        let mut ttls = vec![OPEN; ids.len()];
-        if !self.renew_open(term, ids, &mut ttls)? {
-            let renewed = tokio::time::timeout_at(deadline, self.renew_later(term, ids, &mut ttls));
-            Box::pin(renewed).await.unwrap_or(Err(Unable::Failed(EtcdError::Timeout)))?;
+        let led = self.confirm().await.map_err(Unable::Failed)?.led;
+        let mut renewals = Renewals::confirmed(led, ids.len(), deadline)?;
+        match self.renew_open(&mut renewals, ids)? {
+            Some(ttls) => Ok(ttls),
+            None => Box::pin(self.renew_later(renewals, ids, deadline)).await,
         }
-        Ok(ttls)
     }
 
-    /// Tries to renew each lease whose TTL is still [`OPEN`]. Returns whether all are answered now.
-    fn renew_open(&self, term: u64, ids: &[i64], ttls: &mut [i64]) -> Result<bool, Unable> {
+    fn renew_open(&self, renewals: &mut Renewals, ids: &[i64]) -> Result<Option<Vec<i64>>, Unable> {
         let mut keeper = self.leases.keeper.lock();
-        let now = self.now();
-        for (id, ttl) in ids.iter().zip(&mut *ttls).filter(|(_, ttl)| **ttl == OPEN) {
-            match keeper.renew(now, *id, term) {
-                Renewal::Renewed { ttl_s } => *ttl = ttl_s,
-                Renewal::NotFound => *ttl = 0,
-                Renewal::Later => {}
-                Renewal::NotLeader => return Err(Unable::NotPrimary),
-            }
-        }
-        Ok(!ttls.contains(&OPEN))
+        renewals.renew(self.now(), &mut keeper, ids)
     }
 
-    /// Repeats [`Node::renew_open`] after each piece of news, until all leases are answered.
-    async fn renew_later(&self, term: u64, ids: &[i64], ttls: &mut [i64]) -> Result<(), Unable> {
+    /// Repeats [`Node::renew_open`] after each piece of news and at the deadline, until all leases are answered.
+    async fn renew_later(&self, mut renewals: Renewals, ids: &[i64], deadline: Instant) -> Result<Vec<i64>, Unable> {
         // This comes before the first attempt, so that no news is missed.
         let mut news = self.leases.news.subscribe();
-        while !self.renew_open(term, ids, ttls)? {
+        loop {
+            if let Some(ttls) = self.renew_open(&mut renewals, ids)? {
+                return Ok(ttls);
+            }
             self.leases.woken.notify_one();
-            if self.is_stopping() || news.changed().await.is_err() {
+            let left = Duration::from_millis(deadline.saturating_since(self.now()));
+            if self.is_stopping() || matches!(tokio::time::timeout(left, news.changed()).await, Ok(Err(_))) {
                 return Err(Unable::Failed(EtcdError::Stopped));
             }
         }
-        Ok(())
     }
 
     /// Returns the remaining time of a lease, or `None` if the lease does not exist. Fails if this member is not the
@@ -150,13 +132,12 @@ impl Node {
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<Option<LeaseTimeToLiveResponse>, Unable> {
-        let term = self.confirm().await.map_err(Unable::Failed)?.led.ok_or(Unable::NotPrimary)?;
-        let answer = self.leases.keeper.lock().time_to_live(self.now(), request.id, term);
-        let (ttl, granted_ttl) = match answer {
-            TimeToLive::Left { ttl_s, granted_ttl_s } => (ttl_s, granted_ttl_s),
-            TimeToLive::NotFound => return Ok(None),
-            TimeToLive::NotLeader => return Err(Unable::NotPrimary),
+        let led = self.confirm().await.map_err(Unable::Failed)?.led;
+        let found = {
+            let mut keeper = self.leases.keeper.lock();
+            serve::time_to_live(self.now(), &mut keeper, led, request.id)?
         };
+        let Some(found) = found else { return Ok(None) };
         let keys = match request.keys {
             false => Vec::new(),
             true => match self.lease_keys(request.id).await {
@@ -165,7 +146,7 @@ impl Node {
                 Err(error) => return Err(Unable::Failed(error)),
             },
         };
-        Ok(Some(LeaseTimeToLiveResponse { header: None, id: request.id, ttl, granted_ttl, keys }))
+        Ok(Some(LeaseTimeToLiveResponse { keys, ..found }))
     }
 
     fn keep_leases(self: &Arc<Node>, effects: Vec<Effect>) {

@@ -9,10 +9,11 @@ use std::path::PathBuf;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::{Input as ApplyInput, Response, alarm};
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::jobs::alarm_request;
 use lockstep_core::ports::clock::Instant;
 use lockstep_host::golang::human_bytes;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
-use lockstep_proto::etcdserverpb::{self as pb, AlarmMember, AlarmType, InternalRaftRequest};
+use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
 use tracing::{info, warn};
 
 use super::Node;
@@ -181,9 +182,4 @@ impl Node {
     fn no_space(&self) -> InternalRaftRequest {
         alarm_request(AlarmAction::Activate, self.member_id, AlarmType::Nospace)
     }
-}
-
-pub(crate) fn alarm_request(action: AlarmAction, member_id: u64, kind: AlarmType) -> InternalRaftRequest {
-    let alarm = pb::AlarmRequest { action: action as i32, member_id, alarm: kind as i32 };
-    InternalRaftRequest { alarm: Some(alarm), ..Default::default() }
 }

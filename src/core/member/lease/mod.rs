@@ -6,9 +6,16 @@
 //! [`Keeper`] is local to one member, and receives every [`Change`] of the table. While this member leads, the
 //! keeper tracks when each lease expires, answers renewals, and proposes to revoke expired leases. Only the leader
 //! decides that a lease has expired, and the lease is removed only when the entry that revokes it is applied.
+//!
+//! Keep-alives and `LeaseTimeToLive` do not go through the log: [`route`] takes them to the leader, and [`serve`]
+//! answers them there.
 
 mod clock;
 mod keeper;
+#[doc(hidden)]
+pub mod route;
+#[doc(hidden)]
+pub mod serve;
 mod table;
 
 pub use keeper::{Counts, Effect, Keeper, Renewal, Settings, TimeToLive};

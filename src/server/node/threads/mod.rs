@@ -32,7 +32,6 @@ use self::apply::ApplyThread;
 use self::backend::BackendThread;
 pub use self::backend::WaitForSpace;
 use self::consensus::Machine;
-pub use self::hashing::CompactionHashes;
 use self::log::LogThread;
 use self::wires::Wires;
 use super::leases;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::ops::revision_of;
 use lockstep_core::member::v2::{Action, Code, Error, Event, path};
 use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
@@ -14,7 +15,6 @@ use lockstep_proto::mvccpb::{self, KeyValue};
 
 use super::layout::Layout;
 use super::{V3Keys, image, index, refused};
-use crate::api::ops::revision_of;
 use crate::api::watch::{Frame, WatchStream};
 use crate::auth::caller::Caller;
 use crate::auth::users::Proof;

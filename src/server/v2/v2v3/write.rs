@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::ops::{first_pair, op, revision_of};
 use lockstep_core::member::v2::{Action, Code, Error, Event, Image, KEYS, path};
 use lockstep_host::golang::v2;
 use lockstep_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -20,7 +21,6 @@ use lockstep_proto::mvccpb::KeyValue;
 use tonic::Request;
 
 use super::{V3Keys, image, index, refused};
-use crate::api::ops::{first_pair, op, revision_of};
 use crate::auth::caller::Caller;
 use crate::node::v2::now_ns;
 

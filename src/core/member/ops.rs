@@ -7,7 +7,7 @@ use lockstep_proto::etcdserverpb::response_op::Response as Answer;
 use lockstep_proto::etcdserverpb::{self as pb, ResponseHeader};
 use lockstep_proto::mvccpb::KeyValue;
 
-pub(crate) fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
+pub fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
     pb::Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Create.into(),
@@ -17,18 +17,18 @@ pub(crate) fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
     }
 }
 
-pub(crate) fn op(request: Op) -> pb::RequestOp {
+pub fn op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
 /// The first key-value pair in the answer to a range inside a txn.
-pub(crate) fn first_pair(answer: Option<&pb::ResponseOp>) -> Option<&KeyValue> {
+pub fn first_pair(answer: Option<&pb::ResponseOp>) -> Option<&KeyValue> {
     match answer?.response.as_ref()? {
         Answer::ResponseRange(range) => range.kvs.first(),
         _ => None,
     }
 }
 
-pub(crate) fn revision_of(header: &Option<ResponseHeader>) -> i64 {
+pub fn revision_of(header: &Option<ResponseHeader>) -> i64 {
     header.unwrap_or_default().revision
 }

@@ -1,0 +1,41 @@
+//! The hashes of the history from before the last compactions. As in etcd, `HashKV` at the revision of a recent
+//! compaction returns such a hash, so it stays the same over the compaction. The hashes are lost at a restart.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::mvcc::read::Error;
+use crate::mvcc::{HashKv, View};
+
+/// The number of hashes that are kept, as in etcd.
+const KEPT: usize = 10;
+
+/// The hashes of the last compactions, by their revisions. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct CompactionHashes(Arc<Mutex<BTreeMap<i64, HashKv>>>);
+
+impl CompactionHashes {
+    pub fn at(&self, revision: i64) -> Option<HashKv> {
+        self.0.lock().get(&revision).copied()
+    }
+
+    /// The hashes of the compactions after `revision`, the newest first.
+    pub fn newest_after(&self, revision: i64) -> Vec<HashKv> {
+        self.0.lock().range(revision + 1..).rev().map(|(_, hash)| *hash).collect()
+    }
+
+    /// Answers `HashKV`: with the hash of the compaction to `revision` if it is kept, or else from the view.
+    pub fn hash_kv(&self, view: &View, revision: i64) -> Result<HashKv, Error> {
+        self.at(revision).map_or_else(|| view.hash_kv(revision), Ok)
+    }
+
+    pub fn keep(&self, hash: HashKv) {
+        let mut kept = self.0.lock();
+        kept.insert(hash.hash_revision, hash);
+        if kept.len() > KEPT {
+            kept.pop_first();
+        }
+    }
+}

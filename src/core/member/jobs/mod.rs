@@ -1,0 +1,29 @@
+//! The decisions of a member's background jobs. The caller keeps the timers, reads the store, asks peers, proposes
+//! the requests and writes the log messages.
+//!
+//! ```text
+//! quota       when to warn of the store's size, to compact after the alarm NOSPACE, and to disarm it
+//! compactor   which revision is compacted, and when
+//! corruption  which member is corrupt, given the hashes of all members
+//! hashes      the hashes that a member keeps of its last compactions
+//! v2_expiry   when the leader removes expired keys of the v2 API
+//! ```
+
+pub mod compactor;
+pub mod corruption;
+pub mod hashes;
+pub mod quota;
+pub mod v2_expiry;
+
+use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
+use lockstep_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, InternalRaftRequest};
+
+pub fn alarm_request(action: AlarmAction, member_id: u64, kind: AlarmType) -> InternalRaftRequest {
+    let alarm = AlarmRequest { action: action as i32, member_id, alarm: kind as i32 };
+    InternalRaftRequest { alarm: Some(alarm), ..Default::default() }
+}
+
+/// A `physical` compaction is answered only after its rows are deleted.
+pub fn compaction_request(revision: i64, physical: bool) -> InternalRaftRequest {
+    InternalRaftRequest { compaction: Some(CompactionRequest { revision, physical }), ..Default::default() }
+}

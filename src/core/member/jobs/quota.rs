@@ -1,0 +1,101 @@
+//! Watches the size of the store. Each member warns when its store comes close to the quota. With
+//! `--quota-auto-heal`, the leader compacts the store after a NOSPACE alarm, and then disarms the alarm.
+
+use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
+use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
+
+use super::{alarm_request, compaction_request};
+use crate::mvcc::View;
+use crate::mvcc::read::Read;
+
+/// The time from the end of a check to the next one.
+pub const INTERVAL_MS: u64 = 1_000;
+/// When the store has reached this percentage of its quota, the member warns.
+pub const WARN_PERCENT: u64 = 80;
+/// The leader disarms the alarm once the store is below this percentage of its quota.
+const HEALED_PERCENT: u64 = 90;
+
+#[derive(Debug)]
+pub struct Quota {
+    quota_bytes: u64,
+    heals: bool,
+    has_warned: bool,
+    /// Whether the store has been compacted since the alarm was raised.
+    is_compacted: bool,
+}
+
+/// What a check needs to know about the store.
+#[derive(Clone, Copy, Debug)]
+pub struct Usage {
+    pub size_bytes: u64,
+    pub revision: i64,
+    pub compact_revision: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// The store has reached [`WARN_PERCENT`] of its quota.
+    Warn,
+    Compact {
+        revision: i64,
+    },
+    /// Disarm the alarm NOSPACE of this member.
+    Disarm {
+        member: u64,
+    },
+}
+
+impl Usage {
+    pub fn of(view: &View) -> Usage {
+        Usage { size_bytes: view.size_bytes(), revision: view.rev(), compact_revision: view.compact_rev() }
+    }
+}
+
+impl Effect {
+    /// The request to propose. The caller waits for its result, and reports an error to [`Quota::failed`].
+    pub fn request(self) -> Option<InternalRaftRequest> {
+        match self {
+            Effect::Warn => None,
+            Effect::Compact { revision } => Some(compaction_request(revision, true)),
+            Effect::Disarm { member } => Some(alarm_request(AlarmAction::Deactivate, member, AlarmType::Nospace)),
+        }
+    }
+}
+
+impl Quota {
+    /// `heals` is the flag `--quota-auto-heal`.
+    pub fn new(quota_bytes: u64, heals: bool) -> Quota {
+        Quota { quota_bytes, heals, has_warned: false, is_compacted: false }
+    }
+
+    pub fn check(&mut self, usage: Usage, leads: bool, alarms: &[AlarmMember]) -> Vec<Effect> {
+        let is_high = usage.size_bytes >= self.quota_bytes / 100 * WARN_PERCENT;
+        let mut effects = Vec::from_iter((is_high && !self.has_warned).then_some(Effect::Warn));
+        self.has_warned = is_high;
+        if self.heals && leads {
+            effects.extend(self.heal(usage, alarms));
+        }
+        effects
+    }
+
+    /// The request of this effect has failed.
+    pub fn failed(&mut self, effect: Effect) {
+        if let Effect::Compact { .. } = effect {
+            self.is_compacted = false;
+        }
+    }
+
+    /// The size alone is no reason to disarm: the alarm may have been raised by a request that was too large for the
+    /// remaining space, while the store itself was below the quota. So a compaction always comes first.
+    fn heal(&mut self, usage: Usage, alarms: &[AlarmMember]) -> Vec<Effect> {
+        let raised = alarms.iter().filter(|raised| raised.alarm == AlarmType::Nospace as i32);
+        let disarm: Vec<Effect> = raised.map(|raised| Effect::Disarm { member: raised.member_id }).collect();
+        let was_compacted = std::mem::replace(&mut self.is_compacted, !disarm.is_empty());
+        if disarm.is_empty() || was_compacted && usage.size_bytes < self.quota_bytes / 100 * HEALED_PERCENT {
+            sometimes!(!disarm.is_empty(), "leader disarms the space alarm after its compaction");
+            return disarm;
+        }
+        let revision = usage.revision;
+        Vec::from_iter((usage.compact_revision < revision).then_some(Effect::Compact { revision }))
+    }
+}

@@ -1,0 +1,52 @@
+//! Decides when the leader removes the keys of the v2 API whose TTL is over. The leader proposes an entry with its
+//! time, so that all members remove the same keys.
+//!
+//! Keys expire by the wall clock, `unix_ns`. Pauses between entries are measured on the monotonic clock, `now`.
+
+use lockstep_proto::etcdserverpb::InternalRaftRequest;
+
+use crate::member::v2::expiry_request;
+use crate::ports::clock::Instant;
+
+/// The wall clock is read again after this time at the latest, because it may have been set. An entry that was lost
+/// is proposed again after the same time.
+const INTERVAL_MS: u64 = 500;
+/// The minimum time between two entries.
+const PAUSE_MS: u64 = 50;
+
+#[derive(Debug, Default)]
+pub struct Expiry {
+    /// When the next key expires, in nanoseconds of Unix time.
+    next_ns: Option<i64>,
+    /// The time of the last proposal, and `next_ns` at that time.
+    proposed: Option<(Instant, Option<i64>)>,
+}
+
+impl Expiry {
+    /// Takes the time at which the next key expires; `None` if no key has a TTL.
+    pub fn changed(&mut self, next_ns: Option<i64>) {
+        self.next_ns = next_ns;
+    }
+
+    /// Returns the entry that is due. The caller proposes it only in the term that this member leads.
+    pub fn check(&mut self, now: Instant, unix_ns: i64, leads: bool) -> Option<InternalRaftRequest> {
+        if !leads || self.pause_ms(now) > 0 {
+            return None;
+        }
+        let request = expiry_request(self.next_ns, unix_ns)?;
+        self.proposed = Some((now, self.next_ns));
+        Some(InternalRaftRequest { v2: Some(Box::new(request)), ..Default::default() })
+    }
+
+    /// The time until the next check. `None` if none is needed before the keys or the leader change.
+    pub fn wait_ms(&self, now: Instant, unix_ns: i64, leads: bool) -> Option<u64> {
+        let left_ns = self.next_ns.filter(|_| leads)?.saturating_sub(unix_ns).max(0) as u64;
+        Some(left_ns.div_ceil(1_000_000).min(INTERVAL_MS).max(self.pause_ms(now)))
+    }
+
+    fn pause_ms(&self, now: Instant) -> u64 {
+        let Some((at, next_ns)) = self.proposed else { return 0 };
+        let pause_ms = if next_ns == self.next_ns { INTERVAL_MS } else { PAUSE_MS };
+        pause_ms.saturating_sub(now.saturating_since(at))
+    }
+}

@@ -1,0 +1,335 @@
+//! The queue behind `Lock` and `Election`. Each contender creates a key under the prefix of the lock's or
+//! election's name, and attaches the key to a lease. The contender whose key has the lowest create revision wins.
+//! etcd's client libraries use the same keys, so clients that use these libraries can wait in the same queue.
+//!
+//! Each contender watches only the next older key. So there is no polling, and the deletion of a key wakes only one
+//! contender. A contender whose call fails or is canceled leaves the queue.
+//!
+//! A [`Contender`] is one call of `Lock` or `Campaign`. It has one [`Request`] in progress, which the caller makes on
+//! behalf of the client. A new request replaces the former one, whose responses are then ignored. The caller continues
+//! until [`Contender::is_done`], also after the client has been answered or has disconnected.
+
+use bytes::Bytes;
+use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use lockstep_proto::etcdserverpb::request_op::Request as Op;
+use lockstep_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse, WatchResponse,
+};
+use lockstep_proto::mvccpb::event::EventType;
+
+use super::error::EtcdError;
+use super::ops::{created_at, first_pair, op, revision_of};
+use crate::mvcc::read::prefix_end;
+
+/// The error of `Lock` if the contender's key is gone at the end of its wait.
+pub const SESSION_EXPIRED: &str = "mutex: session is expired";
+/// The error of a proclamation if the contender's key is gone.
+pub const NOT_LEADER: &str = "election: not leader";
+
+/// A contender's key in a queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    pub prefix: Bytes,
+    pub key: Bytes,
+    pub lease: i64,
+}
+
+/// What a contender waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Goal {
+    Lock,
+    /// The leadership of an election, with the value that the contender proclaims.
+    Lead(Bytes),
+}
+
+/// One call of `Lock` or `Campaign`.
+#[derive(Debug)]
+pub struct Contender {
+    place: Place,
+    goal: Goal,
+    state: State,
+    /// The revision at which the key was created.
+    revision: i64,
+    /// The header of the response that created or found the key.
+    header: Option<ResponseHeader>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Request {
+    Txn(TxnRequest),
+    /// A linearizable read.
+    Range(RangeRequest),
+    /// Watch this key. Each response of the watch is an input.
+    Watch {
+        key: Bytes,
+        start_revision: i64,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub enum Input {
+    Txn(TxnResponse),
+    Range(RangeResponse),
+    Watched(WatchResponse),
+    /// The request has failed with this message. `has_leader` says whether this member knows a leader.
+    Failed {
+        message: String,
+        has_leader: bool,
+    },
+    /// The client no longer waits.
+    Canceled,
+}
+
+/// The result of an input. Without a new request, the former one continues, unless the contender is done.
+#[derive(Debug, Default, PartialEq)]
+pub struct Effects {
+    pub request: Option<Request>,
+    /// The answer for the client, or the message of its error.
+    pub answer: Option<Result<Won, String>>,
+}
+
+/// The contender holds the lock, or leads.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Won {
+    pub header: Option<ResponseHeader>,
+    /// The revision at which the contender's key was created.
+    pub revision: i64,
+}
+
+/// The request that is in progress.
+#[derive(Debug, PartialEq, Eq)]
+enum State {
+    /// The txn that creates or finds the key.
+    Entering {
+        is_canceled: bool,
+    },
+    /// The txn that changes the value of a key that was found.
+    Proclaiming,
+    /// The read of the next older key.
+    Looking,
+    /// The watch of the next older key.
+    Watching,
+    /// The read of the contender's own key.
+    Checking,
+    /// The txn that deletes the key. The client receives `error` afterwards.
+    Leaving {
+        error: Option<String>,
+        may_retry: bool,
+    },
+    Done,
+}
+
+impl Place {
+    /// The place of a lease in the queue of `name`. Each lease has at most one key in a queue.
+    pub fn of(name: &[u8], lease: i64) -> Place {
+        let prefix = prefix_of(name);
+        // Go's `%x` writes negative numbers with a minus sign.
+        let hex = format!("{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
+        Place { key: [&prefix, hex.as_bytes()].concat().into(), prefix, lease }
+    }
+
+    /// Creates the key, or reads it if it exists. For a lock, the txn also reads the oldest key.
+    pub fn enter(&self, goal: &Goal) -> TxnRequest {
+        let (value, owner) = match goal {
+            Goal::Lock => (Bytes::new(), Some(op(Op::RequestRange(oldest(&self.prefix))))),
+            Goal::Lead(value) => (value.clone(), None),
+        };
+        let put = PutRequest { key: self.key.clone(), value, lease: self.lease, ..Default::default() };
+        TxnRequest {
+            compare: vec![created_at(&self.key, 0)],
+            success: std::iter::once(op(Op::RequestPut(put))).chain(owner.clone()).collect(),
+            failure: std::iter::once(op(Op::RequestRange(self.own()))).chain(owner).collect(),
+        }
+    }
+
+    /// Reads the newest of the keys that were created before `revision`.
+    pub fn predecessor(&self, revision: i64) -> RangeRequest {
+        let sort_order = SortOrder::Descend.into();
+        RangeRequest { max_create_revision: revision - 1, sort_order, ..oldest(&self.prefix) }
+    }
+
+    /// Reads the key itself.
+    pub fn own(&self) -> RangeRequest {
+        RangeRequest { key: self.key.clone(), ..Default::default() }
+    }
+}
+
+impl Contender {
+    /// Returns the contender and its first request.
+    pub fn begin(place: Place, goal: Goal) -> (Contender, Request) {
+        let request = Request::Txn(place.enter(&goal));
+        (Contender { place, goal, state: State::Entering { is_canceled: false }, revision: 0, header: None }, request)
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.state == State::Done
+    }
+
+    pub fn step(&mut self, input: Input) -> Effects {
+        match (&self.state, input) {
+            (State::Done, _) => Effects::default(),
+            (_, Input::Canceled) => self.canceled(),
+            (_, Input::Failed { message, has_leader }) => self.failed(message, has_leader),
+            (&State::Entering { is_canceled }, Input::Txn(response)) => self.entered(&response, is_canceled),
+            (State::Proclaiming, Input::Txn(response)) if response.succeeded => self.look(),
+            (State::Proclaiming, Input::Txn(_)) => self.leave(Some(NOT_LEADER.to_owned())),
+            (State::Looking, Input::Range(response)) => self.looked(&response),
+            (State::Watching, Input::Watched(response)) => self.watched(&response),
+            (State::Checking, Input::Range(own)) if is_queued(&own) => self.win(own.header),
+            (State::Checking, Input::Range(_)) => self.leave(Some(SESSION_EXPIRED.to_owned())),
+            (State::Leaving { error, .. }, Input::Txn(_)) => self.end(error.clone().map(Err)),
+            (state, input) => unreachable!("{input:?} is no response to the request of {state:?}"),
+        }
+    }
+
+    fn entered(&mut self, response: &TxnResponse, is_canceled: bool) -> Effects {
+        (self.header, self.revision) = (response.header, create_revision(response));
+        if is_canceled {
+            // A key that was found belongs to an earlier call, which may hold the lock.
+            return if response.succeeded { self.leave(None) } else { self.end(None) };
+        }
+        let found = first_pair(response.responses.first());
+        let owner = first_pair(response.responses.get(1));
+        match &self.goal {
+            Goal::Lock if owner.is_none_or(|kv| kv.create_revision == self.revision) => self.win(self.header),
+            Goal::Lead(value) if found.is_some_and(|kv| kv.value != value) => {
+                let txn = proclaim(self.place.key.clone(), self.revision, self.place.lease, value.clone());
+                self.request(State::Proclaiming, Request::Txn(txn))
+            }
+            _ => self.look(),
+        }
+    }
+
+    fn look(&mut self) -> Effects {
+        self.request(State::Looking, Request::Range(self.place.predecessor(self.revision)))
+    }
+
+    fn looked(&mut self, response: &RangeResponse) -> Effects {
+        let Some(predecessor) = response.kvs.first() else { return self.reached_front() };
+        let (key, start_revision) = (predecessor.key.clone(), revision_of(&response.header));
+        self.request(State::Watching, Request::Watch { key, start_revision })
+    }
+
+    fn watched(&mut self, response: &WatchResponse) -> Effects {
+        let is_deleted = response.events.iter().any(|event| event.r#type() == EventType::Delete);
+        // A watch is canceled if its history is compacted. The predecessor is then looked up again.
+        if !is_deleted && !response.canceled {
+            return Effects::default();
+        }
+        sometimes!(is_deleted, "contender woken by the deletion of its predecessor");
+        // The predecessor may have left without ever winning, so older keys may remain.
+        if mutation!(LockAfterOneWait) { self.reached_front() } else { self.look() }
+    }
+
+    /// No key is older. As in etcd, only `Lock` checks that the contender's own key still exists.
+    fn reached_front(&mut self) -> Effects {
+        match self.goal {
+            Goal::Lock => self.check(),
+            Goal::Lead(_) => self.win(self.header),
+        }
+    }
+
+    fn check(&mut self) -> Effects {
+        self.request(State::Checking, Request::Range(self.place.own()))
+    }
+
+    fn failed(&mut self, message: String, has_leader: bool) -> Effects {
+        // While there is a leader, a timeout means that the member is very busy, and a contender must not lose its
+        // place because of that. If the txn that enters is carried out after its timeout, the next one finds the key.
+        let is_busy = has_leader && message == EtcdError::Timeout.message();
+        match &mut self.state {
+            State::Entering { .. } if is_busy => {
+                Effects { request: Some(Request::Txn(self.place.enter(&self.goal))), answer: None }
+            }
+            State::Looking if is_busy => self.look(),
+            State::Checking if is_busy => self.check(),
+            State::Entering { is_canceled: true } => self.end(None),
+            State::Entering { is_canceled: false } => self.end(Some(Err(message))),
+            // `Campaign` reports a failed wait at once, and `Lock` after it has left.
+            State::Looking | State::Watching if self.goal != Goal::Lock => {
+                Effects { answer: Some(Err(message)), ..self.leave(None) }
+            }
+            State::Proclaiming | State::Looking | State::Watching | State::Checking => self.leave(Some(message)),
+            State::Leaving { error, may_retry: true } => Effects { answer: error.take().map(Err), ..self.leave(None) },
+            // The key stays until its lease ends.
+            State::Leaving { .. } | State::Done => self.end(None),
+        }
+    }
+
+    fn canceled(&mut self) -> Effects {
+        match &mut self.state {
+            // Only the response of the txn tells whether this call has created the key.
+            State::Entering { is_canceled } => *is_canceled = true,
+            State::Proclaiming => self.state = State::Done,
+            State::Looking | State::Watching | State::Checking => {
+                sometimes!("canceled contender leaves its queue");
+                return self.leave(None);
+            }
+            State::Leaving { error, .. } => *error = None,
+            State::Done => {}
+        }
+        Effects::default()
+    }
+
+    /// Deletes the key. If a client waits for `error`, it waits for one attempt, and a second one may follow.
+    fn leave(&mut self, error: Option<String>) -> Effects {
+        let txn = leave(self.place.key.clone(), self.revision);
+        self.request(State::Leaving { may_retry: error.is_some(), error }, Request::Txn(txn))
+    }
+
+    fn win(&mut self, header: Option<ResponseHeader>) -> Effects {
+        self.end(Some(Ok(Won { header, revision: self.revision })))
+    }
+
+    fn request(&mut self, state: State, request: Request) -> Effects {
+        self.state = state;
+        Effects { request: Some(request), answer: None }
+    }
+
+    fn end(&mut self, answer: Option<Result<Won, String>>) -> Effects {
+        self.state = State::Done;
+        Effects { request: None, answer }
+    }
+}
+
+/// The prefix of all keys in the queue of a name.
+pub fn prefix_of(name: &[u8]) -> Bytes {
+    [name, b"/"].concat().into()
+}
+
+/// Reads the oldest key under a prefix.
+pub fn oldest(prefix: &Bytes) -> RangeRequest {
+    RangeRequest {
+        key: prefix.clone(),
+        range_end: prefix_end(prefix),
+        limit: 1,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..Default::default()
+    }
+}
+
+/// The create revision of a contender's key, from the response to [`Place::enter`].
+pub fn create_revision(entered: &TxnResponse) -> i64 {
+    first_pair(entered.responses.first()).map_or(revision_of(&entered.header), |found| found.create_revision)
+}
+
+/// Whether a contender is still in its queue, from the response to [`Place::own`]. Its lease may have expired during
+/// the wait. It then finds no older key, but does not hold the lock.
+pub fn is_queued(own: &RangeResponse) -> bool {
+    !own.kvs.is_empty() || mutation!(LockNotRechecked)
+}
+
+/// Changes the value of `key` if it was created at `revision`.
+pub fn proclaim(key: Bytes, revision: i64, lease: i64, value: Bytes) -> TxnRequest {
+    let compare = vec![created_at(&key, revision)];
+    let put = PutRequest { key, value, lease, ..Default::default() };
+    TxnRequest { compare, success: vec![op(Op::RequestPut(put))], failure: Vec::new() }
+}
+
+/// Deletes `key` if it was created at `revision`. A key that was deleted and created again since then is kept.
+pub fn leave(key: Bytes, revision: i64) -> TxnRequest {
+    let compare = vec![created_at(&key, revision)];
+    let delete = DeleteRangeRequest { key, ..Default::default() };
+    TxnRequest { compare, success: vec![op(Op::RequestDeleteRange(delete))], failure: Vec::new() }
+}

@@ -1,0 +1,137 @@
+//! A contender in the queue of a lock or an election: which request follows which response.
+
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::queue::{self, Contender, Effects, Goal, Input, Place, Request};
+use lockstep_proto::etcdserverpb::{
+    RangeResponse, ResponseHeader, ResponseOp, TxnResponse, WatchResponse, response_op,
+};
+use lockstep_proto::mvccpb::event::EventType;
+use lockstep_proto::mvccpb::{Event, KeyValue};
+
+use crate::simulation::played;
+
+/// The create revision of the contender's key. All responses have the revision 9, unless they create the key.
+const OWN: i64 = 5;
+
+/// Each step is `response > effects`. The contender is done after the last one, and not before.
+const LOCKS: &[&str] = &[
+    "created > won 5",
+    "found > won 9",
+    "created-behind > look, key > watch, put >, delete > look, key > watch, delete > look, none > check, key > won 9",
+    "created-behind > look, key > watch, compacted > look, none > check, key > won 9",
+    "created-behind > look, none > check, none > leave, refused > mutex: session is expired",
+    // Timeouts cost no place while there is a leader.
+    "busy > enter, found-behind > look, busy > look, none > check, busy > check, key > won 9",
+    "leaderless > etcdserver: request timed out",
+    "created-behind > look, leaderless > leave, applied > etcdserver: request timed out",
+    "created-behind > look, key > watch, denied > leave, busy > leave denied, busy >",
+    // A canceled call deletes only a key that it has created or waited with.
+    "cancel >, created > leave, applied >",
+    "cancel >, busy > enter, found >",
+    "cancel >, denied >",
+    "created-behind > look, key > watch, cancel > leave, applied >",
+    "created-behind > look, denied > leave, cancel >, applied >",
+];
+
+const CAMPAIGNS: &[&str] = &[
+    "created > look, key > watch, delete > look, none > won 5",
+    "found > look, none > won 9",
+    "found-other-value > proclaim, applied > look, none > won 9",
+    "found-other-value > proclaim, refused > leave, refused > election: not leader",
+    "found-other-value > proclaim, busy > leave, applied > etcdserver: request timed out",
+    "found-other-value > proclaim, cancel >",
+    "created > look, key > watch, denied > leave denied, cancel >, applied >",
+];
+
+#[test]
+fn contenders_wait_win_and_leave() {
+    for (goal, cases) in [(Goal::Lock, LOCKS), (Goal::Lead("v".into()), CAMPAIGNS)] {
+        for case in cases {
+            let (mut contender, first) = Contender::begin(place(), goal.clone());
+            assert_eq!(first, Request::Txn(place().enter(&goal)));
+            for step in case.split(", ") {
+                assert!(!contender.is_done(), "{case}: done before {step}");
+                let (response, expected) = step.split_once(" >").expect("a step");
+                assert_eq!(describe(&goal, contender.step(input(response))), expected.trim(), "{case}: {step}");
+            }
+            assert!(contender.is_done(), "{case}");
+        }
+    }
+}
+
+#[test]
+fn keys_are_those_of_client_libraries() {
+    for (lease, key) in [(255, "a/ff"), (-255, "a/-ff"), (i64::MIN, "a/-8000000000000000")] {
+        assert_eq!(Place::of(b"a", lease).key, key);
+    }
+}
+
+#[test]
+fn calls_at_different_members_share_a_queue() {
+    let script = "1 at 1 grant 1 60 | 2 at 2 grant 2 60 | 3 at 3 grant 3 60 | 4 at 1 grant 4 60
+        1 at 1 contend lock/a 1 | 2 at 2 contend lock/a 2 | 3 at 3 contend lock/a 3 | 4 at 1 contend lock/a 4
+        2 at 2 abandon lock/a 2 | 3 at 3 revoke 3 | 1 at 1 exit lock/a 1 | 4 at 1 fenced lock/a 4 4.1";
+    let line = |(nth, line): (usize, &str)| format!("{}ms client {}\n", 2_000 + 100 * nth, line.trim());
+    let lines: String = script.split(['|', '\n']).enumerate().map(line).collect();
+    let trace = played(&format!("members 3\nuntil 9s\n{lines}"));
+    let mut heard: Vec<_> = trace.lines().filter_map(|line| Some(line.split_once(" hears of #")?.1)).collect();
+    heard.sort_unstable();
+    assert_eq!(heard, ["5: owns rev:2", "7: unknown: mutex: session is expired", "8: owns rev:8"], "{trace}");
+}
+
+fn place() -> Place {
+    Place::of(b"a", 7)
+}
+
+fn input(word: &str) -> Input {
+    let header = |revision| Some(ResponseHeader { revision, ..Default::default() });
+    let kv =
+        |create_revision, value: &'static str| KeyValue { create_revision, value: value.into(), ..Default::default() };
+    let range = |kvs| RangeResponse { header: header(9), kvs, ..Default::default() };
+    let read = |kv| ResponseOp { response: Some(response_op::Response::ResponseRange(range(vec![kv]))) };
+    let txn =
+        |succeeded, revision, responses| Input::Txn(TxnResponse { header: header(revision), succeeded, responses });
+    let event = |kind: EventType| {
+        let events = vec![Event { r#type: kind.into(), ..Default::default() }];
+        Input::Watched(WatchResponse { events, ..Default::default() })
+    };
+    let failed = |message: &str, has_leader| Input::Failed { message: message.to_owned(), has_leader };
+    match word {
+        "created" => txn(true, OWN, vec![ResponseOp::default(), read(kv(OWN, "v"))]),
+        "created-behind" => txn(true, OWN, vec![ResponseOp::default(), read(kv(2, ""))]),
+        "found" => txn(false, 9, vec![read(kv(OWN, "v")), read(kv(OWN, "v"))]),
+        "found-behind" => txn(false, 9, vec![read(kv(OWN, "v")), read(kv(2, ""))]),
+        "found-other-value" => txn(false, 9, vec![read(kv(OWN, "w"))]),
+        "applied" | "refused" => txn(word == "applied", 9, Vec::new()),
+        "key" => Input::Range(range(vec![kv(2, "")])),
+        "none" => Input::Range(range(Vec::new())),
+        "put" => event(EventType::Put),
+        "delete" => event(EventType::Delete),
+        "compacted" => Input::Watched(WatchResponse { canceled: true, ..Default::default() }),
+        "busy" | "leaderless" => failed(EtcdError::Timeout.message(), word == "busy"),
+        "denied" => failed("denied", true),
+        "cancel" => Input::Canceled,
+        _ => panic!("{word} is no response"),
+    }
+}
+
+fn describe(goal: &Goal, Effects { request, answer }: Effects) -> String {
+    let key = || place().key;
+    let known = [
+        ("enter", Request::Txn(place().enter(goal))),
+        ("proclaim", Request::Txn(queue::proclaim(key(), OWN, 7, "v".into()))),
+        ("look", Request::Range(place().predecessor(OWN))),
+        ("watch", Request::Watch { key: Default::default(), start_revision: 9 }),
+        ("check", Request::Range(place().own())),
+        ("leave", Request::Txn(queue::leave(key(), OWN))),
+    ];
+    let name = |request| known.iter().find(|known| known.1 == request).map_or(format!("{request:?}"), |k| k.0.into());
+    let answer = answer.map(|answer| match answer {
+        Ok(won) => {
+            assert_eq!(won.revision, OWN);
+            format!("won {}", won.header.expect("a header").revision)
+        }
+        Err(message) => message,
+    });
+    request.map(name).into_iter().chain(answer).collect::<Vec<_>>().join(" ")
+}
