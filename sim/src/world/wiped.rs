@@ -54,6 +54,8 @@ impl Wiped {
             | Seen::Published { member, .. }
             | Seen::Members { member, .. }
             | Seen::Alarms { member, .. }
+            | Seen::Stored { member, .. }
+            | Seen::Queued { member, .. }
             | Seen::V2Tree { member, .. } => *member,
             Seen::Stepped { status, .. } => status.id,
             Seen::Sent { message, .. } => message.from(),

@@ -69,10 +69,7 @@ impl Consensus {
             return;
         }
         let leads = self.node.raft.state == StateRole::Leader && self.is_vote_durable();
-        // A new member's first proposal publishes its attributes. If that were committed and the member then lost its
-        // first write in a crash, its peers would take it for a wiped member.
-        let log = &self.node.raft.raft_log;
-        let may_propose = self.is_vote_durable() || log.term(log.persisted).is_ok_and(|term| term > 1);
+        let may_propose = self.is_vote_durable() || self.has_taken_part();
         let mut at_once = Vec::new();
         for message in std::mem::take(&mut self.node.raft.msgs) {
             match message.get_msg_type() {
@@ -98,6 +95,14 @@ impl Consensus {
             sometimes!("heartbeat answered before a slow write");
             effects.push(Effect::Send(self.outbound(&[response])));
         }
+    }
+
+    /// Whether the durable log shows that this member has taken part in its cluster. Until then, its proposals wait
+    /// for its term. The first one publishes its attributes: if that were committed, and a crash then destroyed the
+    /// member's first write, its peers would take it for a wiped member.
+    pub(super) fn has_taken_part(&self) -> bool {
+        let log = &self.node.raft.raft_log;
+        log.term(log.persisted).is_ok_and(|term| term > 1)
     }
 
     fn is_vote_durable(&self) -> bool {

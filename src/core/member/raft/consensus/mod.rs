@@ -731,7 +731,9 @@ impl Consensus {
                 held.splice(0..0, std::mem::take(&mut at_once));
             }
             // raft-rs holds back all messages of a follower, but requests say nothing about its log or its vote.
-            at_once.extend(held.extract_if(.., |message| is_request(message)));
+            if vote_is_durable || self.has_taken_part() {
+                at_once.extend(held.extract_if(.., |message| is_request(message)));
+            }
             if !at_once.is_empty() {
                 effects.push(Effect::Send(at_once));
             }
