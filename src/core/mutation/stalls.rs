@@ -18,7 +18,9 @@ rows! {
         source: "etcd 3.7, on a path that drops large packets",
         checkers: &["availability"],
         trigger: &["drop-large"],
-        knobs: [("fault_every_ms", 4_000), ("late_permille", 0), ("request_timeout_ms", 500)],
+        members: 3,
+        knobs: [("fault_every_ms", 6_000), ("fault_most_ms", 60_000), ("late_permille", 0),
+            ("request_timeout_ms", 500), ("think_most_ms", 200)],
         faults: ["drop-large"],
     }
 
