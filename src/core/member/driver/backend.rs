@@ -94,6 +94,10 @@ impl BackendStage {
                 Ok((store, backend)) => {
                     let former = std::mem::replace(&mut self.backend, backend);
                     self.backend.succeed(former);
+                    // Otherwise the first commit would do this, and readers would wait for its fsync.
+                    if let Err(error) = self.backend.keep() {
+                        return self.fail(&error, out);
+                    }
                     out.push(Output::Apply(ToApply::Installed(Box::new(store))));
                     Done::Installed
                 }
