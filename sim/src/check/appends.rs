@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use lockstep_proto::raftpb::{Message, MessageType};
 
 use super::{Checker, Objection, Seen, object};
+use crate::knobs::Knobs;
 
 /// How long a disturbance, such as a lost message, may cause rejections. After this time, all answers have arrived,
 /// and so has everything that the leader had sent before it noticed the disturbance.
@@ -34,6 +35,8 @@ struct Pair {
 pub struct Appends {
     /// The links, by the ids of their two members, the smaller id first.
     pairs: BTreeMap<(u64, u64), Pair>,
+    /// Followers of this run drop appends whenever their small backlog is full, and reject the next ones.
+    drops_appends: bool,
 }
 
 impl Pair {
@@ -43,6 +46,10 @@ impl Pair {
 }
 
 impl Appends {
+    pub(super) fn new(knobs: &Knobs) -> Appends {
+        Appends { pairs: BTreeMap::new(), drops_appends: knobs.backlog_bytes > 0 }
+    }
+
     fn sent(&mut self, now_us: u64, message: &Message, in_time: bool) -> Result<(), Objection> {
         let (from, to) = (message.from(), message.to());
         let pair = self.pairs.entry((from.min(to), from.max(to))).or_default();
@@ -51,7 +58,7 @@ impl Appends {
             pair.term = pair.term.max(message.term());
         }
         let is_refusal = message.r#type() == MessageType::MsgAppResp && message.reject();
-        if !is_refusal || now_us < pair.disturbed_us + CALM_AFTER_US {
+        if !is_refusal || self.drops_appends || now_us < pair.disturbed_us + CALM_AFTER_US {
             return Ok(());
         }
         // After a pause, a member processes many outdated appends at once. Their rejections count once.

@@ -299,7 +299,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(leases::Leases::new(knobs)),
         Box::new(locks::Locks::default()),
         Box::new(v2::V2::new(knobs)),
-        Box::new(appends::Appends::default()),
+        Box::new(appends::Appends::new(knobs)),
         Box::new(liveness::Progress::new(members, knobs.core_ms)),
         Box::new(availability::Availability::new(knobs)),
     ]

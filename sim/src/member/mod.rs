@@ -291,7 +291,8 @@ impl SimMember {
     /// Copies the member as a power failure would leave it. The copy starts with `--force-new-cluster`.
     pub fn forced_copy(&self) -> SimMember {
         let raft = boot::RaftConfig { dice: Arc::new(SeededDice::new(1)), ..self.setup.raft.clone() };
-        let setup = Setup { raft, quota_bytes: None, forces_new_cluster: true, ..self.setup.clone() };
+        let setup =
+            Setup { raft, quota_bytes: None, backlog_bytes: None, forces_new_cluster: true, ..self.setup.clone() };
         let disk = self.disk.fork();
         disk.crash(Loss::Everything, &mut |_| 0);
         SimMember { id: self.id, setup, disk, process: None, events: Vec::new(), now: Instant(0) }

@@ -123,7 +123,7 @@ rows! {
         source: "etcd 3.7.0 to 3.7.2: processMessages",
         checkers: &["appends"],
         trigger: &[],
-        knobs: [("clients", 8), ("think_most_ms", 20)],
+        knobs: [("clients", 8), ("think_most_ms", 20), ("backlog_bytes", 0)],
     }
 
     /// Pre-vote is off. A member that does not hear the leader raises its term over and over, and deposes the leader

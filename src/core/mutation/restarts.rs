@@ -165,10 +165,9 @@ rows! {
         checkers: DIVERGED,
         trigger: &["defragment"],
         members: 3,
-        knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_commit_ms", 100), ("clients", 8),
-            ("think_most_ms", 50), ("late_stage_permille", 100), ("late_stage_most_us", 1_500_000),
-            ("fault_every_ms", 100), ("quota_bytes", 0)],
-        faults: ["isolate", "defragment"],
+        knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_commit_ms", 100), ("think_most_ms", 200),
+            ("backlog_bytes", 1_024), ("fault_every_ms", 300), ("quota_bytes", 0)],
+        faults: ["stall", "isolate", "defragment"],
     }
 
     /// A transfer that breaks off does not end the turn of its snapshot. The member refuses all later snapshots, and
