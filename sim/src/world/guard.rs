@@ -10,7 +10,7 @@ use lockstep_core::member::membership::generation::publication;
 use lockstep_core::member::membership::guard::{
     ASK_TIMEOUT_MS, Answer, Effect, ForeignCluster, Guard, Input, Local, judge, took_part,
 };
-use lockstep_core::member::raft;
+use lockstep_core::member::raft::Input as RaftInput;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::Attributes;
 use lockstep_proto::raftpb::Message;
@@ -90,7 +90,7 @@ impl World {
         if self.guards.of.get(&id).is_some_and(|guarded| !guarded.guard.is_open()) {
             return self.guard_input(id, Input::Message(message));
         }
-        self.machine(id).member.input(raft::Input::Message(message));
+        self.machine(id).member.input(RaftInput::Message(message));
         Ok(())
     }
 
@@ -138,7 +138,7 @@ impl World {
         let boot = machine.boot;
         for effect in guarded.guard.step(machine.clock.now(self.now_us), membership, input) {
             match effect {
-                Effect::Deliver(message) => self.machine(id).member.input(raft::Input::Message(message)),
+                Effect::Deliver(message) => self.machine(id).member.input(RaftInput::Message(message)),
                 Effect::Ask(peer) => {
                     self.say(&format!("{id:x} asks {:x} for its members", peer.id));
                     // A machine without a process refuses the connection at once.

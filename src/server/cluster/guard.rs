@@ -8,7 +8,7 @@ use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::{
     ASK_TIMEOUT_MS, Answer, Effect, Finding, ForeignCluster, Guard, Input, Local, judge,
 };
-use lockstep_core::member::raft;
+use lockstep_core::member::raft::Input as RaftInput;
 use lockstep_core::ports::clock::Clock;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::raftpb::Message;
@@ -84,7 +84,7 @@ impl GuardDriver {
 
     fn release(&self, messages: impl IntoIterator<Item = Message>) {
         for message in messages {
-            self.node.mailbox.consensus(raft::Input::Message(Box::new(message)));
+            self.node.mailbox.consensus(RaftInput::Message(Box::new(message)));
         }
     }
 

@@ -459,7 +459,7 @@ impl Consensus {
                 sometimes!("leadership refused while a snapshot was installed");
                 return;
             }
-            MessageType::MsgTimeoutNow => self.asked_to_campaign(),
+            MessageType::MsgTimeoutNow if inbound.term >= self.node.raft.term => self.asked_to_campaign(),
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
                 if inbound.term == self.node.raft.term && self.node.raft.state == StateRole::Leader =>
             {

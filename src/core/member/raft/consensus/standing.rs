@@ -137,7 +137,8 @@ impl Consensus {
         let disk_has_stalled = paces.log.waited.max(paces.store.waited) >= limits.stall;
         let is_blocked = disk_has_stalled && (self.waits_for_disk() || self.chase.view.is_behind);
         let hung = HUNG_ELECTIONS * limits.election;
-        let store_hangs_after = if paces.log.is_slow(limits) { 2 * hung } else { STORE_ELECTIONS * limits.election };
+        let may_be_slow = paces.log.is_slow(limits) && self.standing.lag != Some(Lag::Store);
+        let store_hangs_after = if may_be_slow { 2 * hung } else { STORE_ELECTIONS * limits.election };
         let lag = if is_behind || is_blocked {
             Some(self.cause_of_lag())
         } else {
