@@ -225,7 +225,8 @@ fn liveness_expects_only_what_the_remaining_members_can_do() {
         (2, vec!["out 2 deaf"], "put k 1", 0),
     ] {
         let mut lines: String = faults.iter().map(|fault| format!("8.000001s {fault}\n")).collect();
-        lines += &format!("8.5s client 1 at 1 {asked}\n");
+        // The liveness phase lasts from 8 s to 10 s. A client counts if it asks in both halves.
+        lines += &format!("8.5s client 1 at 1 {asked}\n9.2s client 1 at 1 {asked}\n");
         std::fs::write(&file, format!("members {members}\nuntil 12s\n{lines}")).expect("written");
         let done = program(&format!("replay {}", file.display()));
         assert_eq!(done.code, code, "{lines}{}", done.out);
