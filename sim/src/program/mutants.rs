@@ -262,6 +262,10 @@ fn knobs(args: &Args, mutation: Mutation, seed: u64) -> Knobs {
     for (name, value) in mutation.knobs() {
         knobs.set(name, *value).expect("a mutation names existing knobs");
     }
+    if knobs.store_commit_ms > Knobs::SMALL_BACKLOG_COMMIT_MS {
+        // A small backlog is drawn only with frequent commits. Otherwise it would stop the writes by itself.
+        knobs.backlog_bytes = 0;
+    }
     if !mutation.faults().is_empty() {
         knobs.faults = mutation.faults().iter().map(|kind| (*kind).to_owned()).collect();
     }

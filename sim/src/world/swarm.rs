@@ -36,6 +36,9 @@ const PRIORITIES_PERMILLE: u64 = 250;
 const JOBS_PERMILLE: u64 = 300;
 
 impl Knobs {
+    /// The longest interval between commits of the store with which a small backlog is drawn.
+    pub(crate) const SMALL_BACKLOG_COMMIT_MS: u64 = 300;
+
     pub fn draw(seed: u64, members: u64, until_ms: u64, profile: Profile) -> Knobs {
         let mut random = Random::new(seed, Purpose::Knobs);
         let r = &mut random;
@@ -128,7 +131,7 @@ impl Knobs {
         }
         // In the server, the size of a batch forces a commit long before the backlog is full. With a small limit only
         // the timer does, so it must be short.
-        if drawn.store_commit_ms <= 300 {
+        if drawn.store_commit_ms <= Knobs::SMALL_BACKLOG_COMMIT_MS {
             drawn.backlog_bytes = *r.pick(&[0, 1_024, 16_384]);
         }
         match profile {
