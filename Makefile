@@ -118,8 +118,8 @@ sim-path: ## print where sim-build puts the simulator
 	@echo "$(SIM)"
 
 # Replays a shipped scenario with a deliberate bug, and expects a verdict. Checkers that the bug does not name take part.
-fails_with = sed 's/^until .*/&\nmutation $(2)/' sim/scenarios/$(1).scenario | $(SIM) replay /dev/stdin \
-	| grep '^verdict *fail: $(3)'
+fails_with = $(call mutated,$(1),$(2)) | $(SIM) replay /dev/stdin | grep '^verdict *fail: $(3)'
+mutated = sed 's/^until .*/&\nmutation $(2)/' sim/scenarios/$(1).scenario
 
 sim-test: sim-build ## the simulator's part of `make test`: fixed seeds, determinism, some deliberate bugs
 	$(CARGO) build --workspace --bin lockstep-sim
@@ -127,6 +127,7 @@ sim-test: sim-build ## the simulator's part of `make test`: fixed seeds, determi
 	$(SIM) swarm --seeds 1..60
 	$(SIM) replay sim/scenarios/etcd-20418.scenario | grep 'expected .*: it does$$'
 	$(call fails_with,cloudflare-2020,no-pre-vote,availability: needless elections)
+	$(call mutated,cloudflare-2020,no-pre-vote) | $(SIM) explain /dev/stdin --text | grep 'at 3: put .*timed out'
 	$(call fails_with,crash-between-append-and-fsync,ack-before-fsync,state-machine-safety)
 	$(call fails_with,appends-lost-heartbeats-pass,idle-leader-stays,availability)
 	$(call fails_with,hung-leader-disk,stalled-leader-stays,availability)
