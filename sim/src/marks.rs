@@ -229,4 +229,5 @@ pub const OTHERS: &[&str] = &[
     "defragmentation given up",
     "defragmentation asked for while one was under way",
     "defragmentation waited for a commit",
+    "hash of an emptied store not compared",
 ];

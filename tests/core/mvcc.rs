@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::mvcc_model::{Model, Step};
 use bytes::Bytes;
+use lockstep_core::member::jobs::corruption::is_comparable;
 use lockstep_core::mvcc::read::{Error, RangeOptions, Read, Revision, Write};
 use lockstep_core::mvcc::{Backend, Batch, Bucket, CompactProgress, OpenError, Options, Row, Store, View, read_newest};
 use lockstep_core::ports::disk::Disk;
@@ -48,6 +49,26 @@ fn show(reader: &impl Read, key: &str, end: &str, options: RangeOptions) -> Stri
                 .collect();
             format!("{} of {} @{}", kvs.join(" "), found.count, found.rev)
         }
+    }
+}
+
+/// A check for corruption compared the hash that one member had kept of a compaction with that of the store of a
+/// member that had not compacted yet, and raised a false alarm.
+#[test]
+fn hashes_before_and_of_a_compaction_are_compared_only_if_they_are_equal() {
+    for (keys, is_equal) in [(&["a"][..], false), (&["a", "b"], true)] {
+        let (mut store, _backend) = open(&Arc::default());
+        let revision = keys.iter().map(|key| put(&mut store, key, "1")).max().expect("a key");
+        store.compact(revision).expect("a compaction");
+        while store.compact_step(100) != CompactProgress::Idle {}
+        store.write().delete_range(b"a", b"");
+        let before = store.publish(1);
+        let of_store = before.hash_kv(0).expect("a hash");
+        store.compact(revision + 1).expect("a compaction");
+        let view = store.publish(2);
+        let kept = view.hash_before(&store.pass_to_begin().expect("a pass")).expect("a hash");
+        assert_eq!(kept == of_store, is_equal, "{keys:?}");
+        assert_eq!([is_comparable(&before, of_store), is_comparable(&view, kept)], [is_equal; 2], "{keys:?}");
     }
 }
 

@@ -76,9 +76,7 @@ impl SimMember {
                     Job::Remove(refused) => drop(refused.remove()),
                     Job::Hash(job) => {
                         let pass = job.pass;
-                        if let Ok(hash) = job.run() {
-                            process.compaction_hashes.keep(hash);
-                        }
+                        let _ = job.run(&process.compaction_hashes);
                         process.to_apply.push(ToApply::Hashed(pass));
                     }
                 }

@@ -161,7 +161,7 @@ impl World {
                 self.check_periodically(id, check, step);
             }
             Job::CompactionCheck => {
-                let question = jobs.compactions.begin(member.compaction_hashes().newest_after(0));
+                let question = jobs.compactions.begin(member.compaction_hashes().comparable());
                 self.check_compaction(id, question);
             }
         }
@@ -214,7 +214,11 @@ impl World {
     fn check_periodically(&mut self, id: u64, mut check: PeriodicCheck, step: corruption::Step) {
         match step {
             corruption::Step::Hash => {
-                let Some(hashed) = self.hash_of(id, 0) else { return self.rest(id, Job::PeriodicCheck) };
+                let view = self.machines[&id].member.view();
+                let is_comparable = |ours: &Hashed| view.is_some_and(|view| corruption::is_comparable(&view, ours.kv));
+                let Some(hashed) = self.hash_of(id, 0).filter(is_comparable) else {
+                    return self.rest(id, Job::PeriodicCheck);
+                };
                 let step = check.step(Input::Hashed(hashed));
                 self.check_periodically(id, check, step);
             }

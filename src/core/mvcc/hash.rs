@@ -68,6 +68,17 @@ impl View {
         self.hash_history(at, &kept)
     }
 
+    /// Whether [`View::hash_kv`] and [`View::hash_before`] may differ at revision `at`, as they do in etcd. That is so
+    /// if this revision has deleted the last key.
+    pub fn has_two_hashes(&self, at: i64) -> bool {
+        let (mut has_keys, mut is_deletion) = (false, false);
+        let walked = self.index().for_each_mark(at, |mark| {
+            has_keys |= !mark.tombstone;
+            is_deletion |= mark.main == at;
+        });
+        walked.is_err() || is_deletion && !has_keys
+    }
+
     fn hash_history(&self, at: i64, kept: &Survivors) -> Result<HashKv, Error> {
         let mut crc = crc32c::crc32c(ROWS_NAME);
         self.hash_rows(&mut crc, at, kept)?;

@@ -42,6 +42,11 @@ pub(crate) async fn hash_kv(node: &Arc<Node>, revision: i64) -> Result<(HashKv, 
     .unwrap_or_else(|e| Err(StoreError::Storage(e.to_string())))
 }
 
+/// The hash of the whole history, and whether it may be compared.
+fn own_hash(view: &View) -> Result<(HashKv, bool), StoreError> {
+    view.hash_kv(0).map(|hash| (hash, corruption::is_comparable(view, hash)))
+}
+
 /// Compares this member's hash with those of its peers, before this member serves clients. The error names the peers
 /// whose hashes differ from this member's. Hashes are comparable only between members that are compacted to the same
 /// revision.
@@ -55,14 +60,15 @@ pub(crate) async fn check_initially(
     let local = format!("{member_id:x}");
     info!("local-member-id" = %local, timeout = ?limit, "starting initial corruption check");
     let revision = view.rev();
-    let ours = run_blocking(move || view.hash_kv(0)).await.map_err(|e| e.to_string())?;
-    let hash = ours.map_err(|e| format!("{local} failed to fetch hash ({e}); check this member's disk"))?;
+    let ours = run_blocking(move || own_hash(&view)).await.map_err(|e| e.to_string())?;
+    let (hash, has_one_hash) =
+        ours.map_err(|e| format!("{local} failed to fetch hash ({e}); check this member's disk"))?;
     let mut differ = Vec::new();
     for PeerAnswer { id, urls, answer } in ask_peers(peers, membership, member_id, revision, limit).await {
         let peer = format!("{id:x}");
         match answer {
             Ok(theirs) if theirs.hash != hash.hash => {
-                let is_comparable = compare(hash, hashed(theirs).kv) == Comparison::Different;
+                let is_comparable = has_one_hash && compare(hash, hashed(theirs).kv) == Comparison::Different;
                 warn!(
                     "local-member-id" = %local,
                     "local-member-revision" = revision,
@@ -129,8 +135,10 @@ async fn check(node: &Arc<Node>) -> Result<(), String> {
     let findings = loop {
         let input = match step {
             Step::Hash => {
-                let (kv, revision) = hash_kv(node, 0).await.map_err(|e| e.to_string())?;
-                Input::Hashed(Hashed { kv, revision })
+                let node = node.clone();
+                let ours = run_blocking(move || read_newest(|| node.local_view(), |view| own_hash(view))).await;
+                let (kv, true) = ours.map_err(|e| e.to_string())?.map_err(|e| e.to_string())? else { return Ok(()) };
+                Input::Hashed(Hashed { kv, revision: kv.hash_revision })
             }
             Step::AskPeers { revision } => Input::Peers(hashes(&ask_own_peers(node, revision).await)),
             Step::CatchUp => {
@@ -199,7 +207,7 @@ pub(crate) async fn check_compactions(node: Arc<Node>, interval: Duration) {
         }
         let id = format!("{:x}", node.member_id);
         info!("local-member-id" = %id, timeout = ?node.request_timeout, "starting compact hash check");
-        let (mut count, mut next) = (0, check.begin(node.compaction_hashes.newest_after(0)));
+        let (mut count, mut next) = (0, check.begin(node.compaction_hashes.comparable()));
         while let Some(question) = next {
             tokio::time::sleep(Duration::from_millis(question.pause_ms)).await;
             let revision = question.ours.hash_revision;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use super::{Job, Notice, Output, Snapshots, ToApply, ToBackend, ToConsensus};
 use crate::member::apply::{Applier, Effect, Input, Timing};
+use crate::member::jobs::corruption::is_comparable;
+use crate::member::jobs::hashes::CompactionHashes;
 use crate::member::raft::Input as Report;
 use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{HashKv, Pass, Store, View};
@@ -38,9 +40,11 @@ pub struct HashJob {
 }
 
 impl HashJob {
-    /// The caller must answer with [`ToApply::Hashed`], even after an error.
-    pub fn run(self) -> Result<HashKv, StoreError> {
-        self.view.hash_before(&self.pass)
+    /// Adds the hash to `hashes`. The caller must answer with [`ToApply::Hashed`], even after an error.
+    pub fn run(self, hashes: &CompactionHashes) -> Result<HashKv, StoreError> {
+        let hash = self.view.hash_before(&self.pass)?;
+        hashes.keep(hash, is_comparable(&self.view, hash));
+        Ok(hash)
     }
 }
 

@@ -13,7 +13,7 @@ use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 
 use super::alarm_request;
-use crate::mvcc::HashKv;
+use crate::mvcc::{HashKv, View};
 
 /// How long the other members get to hash a compaction, before an alarm is raised that names no member.
 const HASHING_PAUSE_MS: u64 = 1_000;
@@ -36,7 +36,8 @@ pub enum Comparison {
     Incomparable,
 }
 
-/// One run of the leader's periodic check. The caller drops it if a step fails.
+/// One run of the leader's periodic check. The caller drops it if a step fails, or if the leader's hash is not
+/// [comparable](is_comparable).
 #[derive(Debug)]
 pub struct PeriodicCheck {
     member: u64,
@@ -235,6 +236,14 @@ impl CompactionCheck {
         }
         if is_complete || self.has_paused { Verdict::Corrupt(vec![0]) } else { Verdict::Undecided }
     }
+}
+
+/// Whether this member's hash may be compared at all. A peer answers with the hash that it has kept of a compaction,
+/// or else with that of its store, and in one corner case these differ.
+pub fn is_comparable(view: &View, ours: HashKv) -> bool {
+    let has_two = ours.compact_revision > 0 && view.has_two_hashes(ours.hash_revision);
+    sometimes!(has_two, "hash of an emptied store not compared");
+    !has_two
 }
 
 /// Compares two hashes up to the same revision.

@@ -12,18 +12,18 @@ use crate::mvcc::{HashKv, View};
 /// The number of hashes that are kept, as in etcd.
 const KEPT: usize = 10;
 
-/// The hashes of the last compactions, by their revisions. Clones share them.
+/// The hashes of the last compactions, by their revisions, and whether each is comparable. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct CompactionHashes(Arc<Mutex<BTreeMap<i64, HashKv>>>);
+pub struct CompactionHashes(Arc<Mutex<BTreeMap<i64, (HashKv, bool)>>>);
 
 impl CompactionHashes {
     pub fn at(&self, revision: i64) -> Option<HashKv> {
-        self.0.lock().get(&revision).copied()
+        self.0.lock().get(&revision).map(|(hash, _)| *hash)
     }
 
-    /// The hashes of the compactions after `revision`, the newest first.
-    pub fn newest_after(&self, revision: i64) -> Vec<HashKv> {
-        self.0.lock().range(revision + 1..).rev().map(|(_, hash)| *hash).collect()
+    /// The hashes that a check for corruption may compare.
+    pub fn comparable(&self) -> Vec<HashKv> {
+        self.0.lock().values().filter(|(_, is_comparable)| *is_comparable).map(|(hash, _)| *hash).collect()
     }
 
     /// Answers `HashKV`: with the hash of the compaction to `revision` if it is kept, or else from the view.
@@ -31,9 +31,9 @@ impl CompactionHashes {
         self.at(revision).map_or_else(|| view.hash_kv(revision), Ok)
     }
 
-    pub fn keep(&self, hash: HashKv) {
+    pub fn keep(&self, hash: HashKv, is_comparable: bool) {
         let mut kept = self.0.lock();
-        kept.insert(hash.hash_revision, hash);
+        kept.insert(hash.hash_revision, (hash, is_comparable));
         if kept.len() > KEPT {
             kept.pop_first();
         }

@@ -12,16 +12,9 @@ pub(super) fn start(job: HashJob, node: &Node) {
         warn!(revision = pass.revision, %error, "cannot hash the history before its compaction");
     };
     let hash = move || {
-        match job.run() {
-            Ok(hash) => {
-                let HashKv { hash: value, compact_revision, hash_revision } = hash;
-                info!(
-                    hash = value,
-                    revision = hash_revision,
-                    "compact-revision" = compact_revision,
-                    "storing new hash"
-                );
-                hashes.keep(hash);
+        match job.run(&hashes) {
+            Ok(HashKv { hash, compact_revision, hash_revision }) => {
+                info!(hash, revision = hash_revision, "compact-revision" = compact_revision, "storing new hash");
             }
             Err(error) => failed(&error),
         }
