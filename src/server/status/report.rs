@@ -151,13 +151,14 @@ impl Status {
                 Some((is_reachable, since)) => (is_reachable, Some(since)),
                 None => (false, None),
             };
-            // Only the leader knows how far the others are. Any other member knows what was committed when it last
-            // heard from the leader.
+            // Only the leader knows how far the others are. Any other member knows how far the leader was at its last
+            // heartbeat.
+            let newest = raft.commit.max(node.standing().leader_applied);
             let lag_entries = match node.progress(member.id).filter(|_| leads) {
                 // It was away before this leader was elected.
                 Some((0, _)) if !is_reachable => None,
                 Some((matched, last)) => Some(last.saturating_sub(matched)),
-                None => (is_local && raft.leader != 0).then(|| raft.commit.saturating_sub(raft.applied)),
+                None => (is_local && raft.leader != 0).then(|| newest.saturating_sub(raft.applied)),
             };
             MemberReport {
                 id: hex(member.id),

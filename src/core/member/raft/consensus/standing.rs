@@ -38,6 +38,8 @@ pub struct Standing {
     pub is_behind: bool,
     /// A stall keeps the member from answering any write.
     pub is_blocked: bool,
+    /// The applied index in the leader's last heartbeat; 0 if there is none.
+    pub leader_applied: u64,
 }
 
 /// Follows the leader's applied index.
@@ -152,7 +154,7 @@ impl Consensus {
         };
         sometimes!(is_behind, "member was behind its leader");
         sometimes!(is_blocked, "stall blocked all writes at a member");
-        self.standing = Standing { lag, is_behind, is_blocked };
+        self.standing = Standing { lag, is_behind, is_blocked, leader_applied: self.chase.leader_applied };
     }
 
     fn cause_of_lag(&self) -> Lag {
