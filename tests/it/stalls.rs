@@ -226,6 +226,34 @@ fn a_single_member_keeps_its_leadership_and_its_leases() {
 }
 
 #[test]
+fn reads_that_wait_for_the_disk_delay_neither_pages_nor_keep_alives() {
+    let mut stalling = Stalling::start(&[&[]]);
+    // More than the store's own cache takes.
+    let keys = (0..400).map(|number| format!("k{number}"));
+    let client = stalling.cluster.client(0);
+    for key in keys.clone() {
+        let put = PutRequest { key: key.into(), value: vec![b'x'; 50_000].into(), ..Default::default() };
+        client.put(put).expect("a put");
+    }
+    let member = &mut stalling.cluster.members[0];
+    member.terminate();
+    member.set_env("DISK_UNCACHED", "1");
+    member.restart();
+    stalling.with_renewed_lease(0, |renewals| {
+        stalling.disks[0].hang(STORE);
+        std::thread::scope(|scope| {
+            let stalling = &stalling;
+            let reads: Vec<_> = keys.step_by(25).map(|key| scope.spawn(move || stalling.has(0, &key))).collect();
+            renewals.outlast_ttl();
+            (0..8).for_each(|_| assert_eq!(stalling.get(0, "/livez").0, 200));
+            assert!(reads.iter().any(|read| !read.is_finished()), "no read has needed the disk");
+            stalling.repair(0);
+            assert!(reads.into_iter().all(|read| read.join().expect("a read")));
+        });
+    });
+}
+
+#[test]
 fn a_follower_whose_disk_hangs_says_so_and_does_not_grow() {
     let quick: &[&str] = &["--unsafe-no-fsync"];
     let stalling = Stalling::start(&[quick; 3]);
@@ -247,6 +275,9 @@ fn a_follower_whose_disk_hangs_says_so_and_does_not_grow() {
     }
     stalling.put(leader, "last", 0);
     stalling.wait_for_lag(follower, Lag::Log);
+    let report: Value = serde_json::from_str(&stalling.get(follower, "/status.json").1).expect("JSON");
+    let lags = report["members"].as_array().expect("members").iter().filter_map(|one| one["lag_entries"].as_u64());
+    assert!(lags.max() > Some(50), "{report}");
     let ended = wants_leader.next(LIMIT).expect("an end").expect_err("an error");
     assert_eq!(ended.message(), "etcdserver: no leader");
     let grown = member.peak_resident_bytes().saturating_sub(before);

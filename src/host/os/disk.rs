@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::{Errno, retry_on_intr};
 
+use super::cached_reads;
 use super::disk_space::{retried, retried_at};
 
 const ZERO_BYTES: usize = 1 << 20;
@@ -153,7 +154,7 @@ impl DiskFile for RealFile {
     }
 
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(out, offset)
+        cached_reads::read_exact_at(&self.file, out, offset)
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {

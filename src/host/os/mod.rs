@@ -3,6 +3,7 @@
 //! ```text
 //! background    work beside a busy server: low priority, small writes
 //! disk          the real disk behind the `Disk` port, and the lock of a data directory
+//! cached_reads  reads that do not wait for a disk
 //! disk_space    retries writes on a full disk
 //! backup_dir    lists a folder of scheduled backups
 //! memory_lock   keeps the process from being swapped out
@@ -18,6 +19,7 @@
 
 pub mod background;
 pub mod backup_dir;
+pub mod cached_reads;
 pub mod disk;
 pub mod disk_space;
 pub mod host_name;

@@ -9,6 +9,7 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::mvcc::read::{Error as StoreError, Overtaken, RangeOptions, Read};
 use lockstep_core::mvcc::{View, read_newest};
+use lockstep_host::os::cached_reads;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, kv_server};
 use lockstep_proto::schema;
 use parking_lot::Mutex;
@@ -40,7 +41,8 @@ pub struct Kv {
 
 /// A read of at most this many keys is tried first on the thread that serves the connection.
 const SHORT_RANGE_KEYS: i64 = 1_000;
-/// If a read on the connection's thread finds more bytes than this, it is repeated on the blocking pool.
+/// If a read on the connection's thread finds more bytes than this, or needs the disk, it is repeated on the blocking
+/// pool.
 const SHORT_RANGE_BYTES: usize = 256 << 10;
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -268,13 +270,16 @@ impl Kv {
         Ok(view)
     }
 
-    /// Reads a few rows on this thread.
-    pub fn read_here<T>(
+    /// Reads a few rows: on this thread, unless that would wait for the disk.
+    pub async fn read_few<T: Send + 'static>(
         &self,
         view: Arc<View>,
-        read: impl Fn(&Arc<View>) -> Result<T, StoreError>,
+        read: impl Fn(&Arc<View>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, Status> {
-        read_from(&self.node, view, read).map_err(store_status)
+        match cached_reads::only(|| read_from(&self.node, view.clone(), &read)) {
+            Some(result) => result.map_err(store_status),
+            None => self.read_blocking(view, read).await?.map_err(store_status),
+        }
     }
 
     /// Reads what may take much memory, for which the permit is. `weigh` estimates its size.
@@ -299,7 +304,14 @@ impl Kv {
         let mut short = None;
         if is_short && is_plain {
             let read = |view: &Arc<View>| range::short(view, &request, SHORT_RANGE_BYTES);
-            short = read_from(&self.node, view.clone(), read).map_err(store_status)?;
+            short = match cached_reads::only(|| read_from(&self.node, view.clone(), read)) {
+                Some(result) => result.map_err(store_status)?,
+                None => {
+                    let request = request.clone();
+                    let read = move |view: &Arc<View>| range::short(view, &request, SHORT_RANGE_BYTES);
+                    Box::pin(self.read_blocking(view.clone(), read)).await?.map_err(store_status)?
+                }
+            };
         }
         let mut response = match short {
             Some(response) => response,
@@ -373,8 +385,10 @@ impl Kv {
         account: Option<&Account>,
         weigh: impl Fn(&View) -> Result<u64, StoreError>,
     ) -> Result<Permit, Status> {
-        // An error of `weigh` is ignored, because the request itself reports it.
-        let bytes = weigh(&self.node.local_view()).unwrap_or(0);
+        // An error of `weigh` is ignored, because the request itself reports it. A row that is not cached may be as
+        // large as any.
+        let weighed = cached_reads::only(|| weigh(&self.node.local_view()).unwrap_or(0));
+        let bytes = weighed.unwrap_or(self.node.max_request_bytes as u64);
         Ok(self.budget.single_key(bytes).await?.or_expected(bytes, account).await)
     }
 

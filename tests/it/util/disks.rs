@@ -8,7 +8,8 @@ use super::preload;
 use super::process::Member;
 
 /// The file in `DISK_FAULT` has a delay in milliseconds, and a part of the paths that it applies to. With a delay of 0,
-/// all calls wait until the file is gone, except reads of open files, which the page cache would answer.
+/// all calls wait until the file is gone, except reads of open files, which the page cache would answer. With
+/// `DISK_UNCACHED`, there is no page cache.
 const SOURCE: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -54,6 +55,16 @@ static void hold(int fd, const char *path, int can_be_slow) {
 OF_FILE(fsync, 1) OF_FILE(fdatasync, 1) OF_FILE(write, 1) OF_FILE(pwrite64, 0) OF_FILE(sync_file_range, 0)
 OF_FILE(fallocate64, 0) OF_FILE(ftruncate64, 0) HOLD(statx, a, b, 0)
 OF_PATH(open64) OF_PATH(opendir) OF_PATH(mkdir) OF_PATH(unlink) OF_PATH(statvfs64)
+
+long pread64(long fd, long out, long count, long offset) {
+    if (getenv("DISK_UNCACHED")) hold(fd, 0, 0);
+    return syscall(SYS_pread64, fd, out, count, offset);
+}
+
+#define PREADV2(name) long name(long fd, long parts, long count, long offset, long flags) { \
+    if (getenv("DISK_UNCACHED")) return errno = EAGAIN, -1; \
+    return syscall(SYS_preadv2, fd, parts, count, offset, 0, flags); }
+PREADV2(preadv2) PREADV2(preadv64v2)
 "#;
 
 /// The disks of one process.

@@ -26,8 +26,9 @@ impl V3Keys {
         let area = RangeRequest { key, range_end, serializable: !is_newest, ..RangeRequest::default() };
         let view = self.kv.permitted_view(&area).await.map_err(refused)?;
         let mut permit = Permit::default();
-        let (mut node, mut index) =
-            self.kv.read_here(view.clone(), |view| alone(&self.layout, view, path)).map_err(refused)?;
+        let (layout, node_path) = (self.layout.clone(), path.to_vec());
+        let read = move |view: &Arc<View>| alone(&layout, view, &node_path);
+        let (mut node, mut index) = self.kv.read_few(view.clone(), read).await.map_err(refused)?;
         if node.as_ref().is_some_and(Node::is_dir) {
             let levels = if is_recursive { usize::MAX } else { 1 };
             let (layout, directory) = (self.layout.clone(), path.to_vec());
