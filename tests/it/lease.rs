@@ -297,6 +297,18 @@ fn a_renewal_waits_for_a_checkpoint_in_flight() {
     assert_eq!(d.renew(1), Renewal::Renewed { ttl_s: 1_000 });
 }
 
+/// The entry that resets the checkpoint waited behind a full backlog, and the lease was revoked meanwhile.
+#[test]
+fn a_lease_does_not_expire_while_its_renewal_waits_for_an_entry() {
+    let mut d = Driven::leading();
+    d.grant(1, 1_000);
+    assert_eq!(d.run(d.after(999_999), true).0, NOBODY);
+    assert_eq!(d.renew(1), Renewal::Later);
+    d.now = d.after(500);
+    assert_eq!(d.run(d.after(10), true), (vec![], vec![(1, 0)]));
+    assert_eq!(d.renew(1), Renewal::Renewed { ttl_s: 1_000 });
+}
+
 #[test]
 fn work_and_revocations_in_flight_are_bounded() {
     const LEASES: i64 = 10_000;

@@ -296,9 +296,10 @@ impl Keeper {
             sometimes!("renewal came after its lease had expired");
             return Renewal::Later;
         }
+        // The renewal has come in time. If its answer must wait for an entry, the lease must not expire meanwhile.
+        lease.expires_ms = expiry(now, lease.ttl_s);
         match lease.stage {
             Stage::Alive if lease.remaining_s == 0 => {
-                lease.expires_ms = expiry(now, lease.ttl_s);
                 self.counts.renewed += 1;
                 Renewal::Renewed { ttl_s: lease.ttl_s }
             }
