@@ -33,6 +33,8 @@ struct Backlog {
     /// The index of each entry, and the size of its data.
     entries: VecDeque<(u64, u64)>,
     bytes: u64,
+    /// The number of entries that a snapshot has replaced. Their messages wait until the store has that snapshot.
+    replaced: usize,
     stored: u64,
     committed: u64,
     /// The numbers of the newest [`Persist`], and of the newest durable one.
@@ -62,7 +64,8 @@ impl Queues {
             }
             Seen::Stored { member, index } => self.of.of(*member).store(*index),
             Seen::Queued { member, messages } => {
-                let entries = self.of.of(*member).entries.len();
+                let backlog = self.of.of(*member);
+                let entries = backlog.entries.len() + backlog.replaced;
                 if *messages > OTHER_MESSAGES + MESSAGES_PER_ENTRY * entries {
                     let story = format!(
                         "{messages} messages wait for log, apply and store of member {member}, whose backlog has only \
@@ -79,6 +82,7 @@ impl Queues {
     fn persist(&mut self, member: u64, persist: &Persist) -> Result<(), Objection> {
         let backlog = self.of.of(member);
         if let Some(mark) = persist.snapshot {
+            backlog.replaced = backlog.replaced.max(backlog.entries.len());
             (backlog.entries, backlog.bytes, backlog.stored) = (VecDeque::new(), 0, mark.index);
         }
         let before = backlog.bytes;
@@ -115,7 +119,9 @@ impl Backlog {
     }
 
     fn store(&mut self, stored: u64) {
-        self.stored = self.stored.max(stored);
+        if stored >= self.stored {
+            (self.stored, self.replaced) = (stored, 0);
+        }
         while let Some((_, bytes)) = self.entries.pop_front_if(|(index, _)| *index <= stored) {
             self.bytes -= bytes;
         }
