@@ -46,13 +46,17 @@ const DIRECTION: &[(&str, &[&str])] = &[
     ("src/bin/lockstepd.rs", &["proxy", "server"]),
     ("src/bin/lockstepctl.rs", &["ctl"]),
     ("src/proxy/", &["server", "client", "net", "os", "pflag", "golang", "member", "mvcc"]),
-    ("src/server/", &["client", "net", "os", "golang", "member", "interop", "mvcc", "wal", "ports"]),
+    ("src/server/", &["archive", "client", "net", "os", "golang", "member", "interop", "mvcc", "wal", "ports"]),
     ("src/ctl/offline/", &["net", "os", "golang", "member", "interop", "mvcc", "wal", "ports"]),
-    ("src/ctl/", &["command", "client", "net", "os", "pflag", "golang", "member", "interop", "mvcc", "wal", "ports"]),
+    (
+        "src/ctl/",
+        &["archive", "command", "client", "net", "os", "pflag", "golang", "member", "interop", "mvcc", "wal", "ports"],
+    ),
+    ("src/host/archive/", &["os", "ports"]),
     ("src/host/command/", &["client", "os", "pflag", "golang"]),
     ("src/host/client/", &["net", "os", "golang", "mvcc"]),
     ("src/host/net/", &["os", "member"]),
-    ("src/host/os/", &["interop", "ports"]),
+    ("src/host/os/", &["golang", "interop", "ports"]),
     ("src/host/golang/", &["member"]),
     ("src/core/member/", &["interop", "mvcc", "wal", "ports"]),
     ("src/core/interop/", &["mvcc", "ports"]),
@@ -63,7 +67,7 @@ const DIRECTION: &[(&str, &[&str])] = &[
 ];
 const MODULES: &[&str] = &[
     "proxy", "server", "ctl", "command", "client", "net", "os", "pflag", "golang", "member", "interop", "mvcc", "wal",
-    "ports",
+    "ports", "archive",
 ];
 
 /// The modules of a crate from top to bottom. A module uses only modules that come later, or stand in the same string.
@@ -78,7 +82,7 @@ const ORDERS: &[(&str, &[&str])] = &[
         // A fault acts on the world, and a scenario lists the faults of a world.
         "world fault scenario report",
         "check", "requests", "restored", "scripted_cluster", "quiet_cluster", "member", "watch_driver", "lease_driver",
-        "network", "choices", "knobs", "workload", "timeline", "history ops", "links", "words", "notation", "disk",
+        "bucket", "network", "choices", "knobs", "workload", "timeline", "history ops", "links", "words", "notation", "disk",
         "clock", "health", "trace", "profiler", "random", "marks",
     ]),
 ];
@@ -89,6 +93,8 @@ const OWNERS: &[(&str, &str)] = &[
     ("eraftpb", "src/core/member/raft/"),
     ("protobuf", "src/core/member/raft/"),
     ("slog", "src/core/member/raft/"),
+    ("object_store", "src/host/archive/"),
+    ("zstd", "src/host/archive/"),
     ("redb", "src/core/mvcc/"),
     ("rustls", "src/host/net/tls/"),
     ("tokio_rustls", "src/host/net/tls/"),
@@ -179,7 +185,7 @@ fn every_rule_can_fail() {
         ("dependencies", "src/server/a.rs", "use lockstep_ctl::exec;", 1),
         ("dependencies", "src/ctl/a.rs", "fn a() { lockstep_server::start::run() }", 1),
         ("dependencies", "src/server/a.rs", "use lockstep_proxy::gateway;", 1),
-        ("dependencies", "src/ctl/offline/a.rs", "use crate::exec;\nuse crate::offline::file;", 1),
+        ("dependencies", "src/ctl/offline/a.rs", "use crate::exec;\npub(crate) use crate::offline::file;", 1),
         ("dependencies", "src/host/net/a.rs", "use crate::client;\nuse lockstep_core::{member, wal};", 2),
         ("folders", "src/server/node/a.rs", "use crate::{api::kv, peer};\nuse super::super::jobs;", 2),
         ("folders", "src/server/loose.rs", "//! x", 1),

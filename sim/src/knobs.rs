@@ -115,6 +115,15 @@ knobs! {
     /// The interval of the leader's two checks for corruption; 0: there are no checks.
     corrupt_check_ms,
 
+    /// `--archive-interval`; 0: there is no archive.
+    archive_ms,
+    /// `--archive-snapshot-interval`
+    archive_snapshot_ms,
+    /// `--archive-retention`
+    archive_retention_ms,
+    /// `--archive-log-bytes`
+    archive_log_bytes,
+
     /// If this is not 0, clients create users and roles, turn authentication on, and change what they may do.
     users,
 
@@ -229,6 +238,10 @@ impl Knobs {
             auto_compaction_ms: 0,
             auto_compaction_revisions: 0,
             corrupt_check_ms: 0,
+            archive_ms: 0,
+            archive_snapshot_ms: 10_000,
+            archive_retention_ms: 0,
+            archive_log_bytes: 1 << 20,
             users: 0,
             v2: 0,
             publish: 0,

@@ -22,6 +22,8 @@
 //! no clock, no socket, no file and no source of randomness except the seed. Only `runner` and `program`, which are
 //! outside of the simulation, may use them.
 
+#[doc(hidden)]
+pub mod bucket;
 pub mod check;
 pub mod choices;
 pub mod clock;

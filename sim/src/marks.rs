@@ -135,6 +135,13 @@ pub const REQUIRED: &[&str] = &[
     "history compacted automatically",
     "periodic check found a peer's hash equal",
     "all members have the same hash of a compaction",
+    "leader compacts before the space alarm",
+    "log kept for the archive",
+    "new leader continued the archive",
+    "archiver found its next object taken",
+    "archive began again after a gap",
+    "expired snapshots removed from the archive",
+    "archive restored from a snapshot and its log",
     // The v2 API.
     "node of the v2 API expired",
     "watch of the v2 API answered with an event of the past",
@@ -230,4 +237,5 @@ pub const OTHERS: &[&str] = &[
     "defragmentation asked for while one was under way",
     "defragmentation waited for a commit",
     "hash of an emptied store not compared",
+    "leader found the archive ahead of its log",
 ];

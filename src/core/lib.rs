@@ -12,7 +12,7 @@
 //! interop   etcd's files: its database, snapshots and write-ahead log
 //! mvcc      revisions, the key index and views; the store, which uses redb
 //! wal       the write-ahead log
-//! ports     Clock, Network, Disk, Dice: a member's interfaces to its environment
+//! ports     Clock, Network, Disk, Dice, Bucket: a member's interfaces to its environment
 //! ```
 //!
 //! Every module may use [`calendar`] for dates, [`base64`], and [`mod@mutation`] and [`marks`], with which the

@@ -3,6 +3,7 @@
 //! A module uses only modules below it in this list, which `tests/tidy.rs` enforces:
 //!
 //! ```text
+//! archive   the bucket of an archive: object stores, compression, encryption
 //! command   from the flags of a command to its client
 //! client    a client of etcd's API
 //! net       addresses, connections and TLS
@@ -11,6 +12,7 @@
 //! golang    Go's text formats, as etcd and etcdctl print them
 //! ```
 
+pub mod archive;
 pub mod client;
 pub mod command;
 pub mod golang;

@@ -105,6 +105,8 @@ pub struct Flags {
     pub args: Vec<Vec<u8>>,
     /// The number of arguments before `--`, if there was one.
     pub before_dash: Option<usize>,
+    /// Each value that was set, in order.
+    given: Vec<(&'static str, Vec<u8>)>,
 }
 
 impl Flags {
@@ -116,6 +118,7 @@ impl Flags {
             changed: BTreeMap::new(),
             args: Vec::new(),
             before_dash: None,
+            given: Vec::new(),
         };
         for flag in tables.iter().flat_map(|table| table.iter()).chain([&HELP]) {
             let value = Value::parse(flag.kind, flag.default.as_bytes()).expect("a flag's default parses");
@@ -206,6 +209,7 @@ impl Flags {
             }
         }
         self.changed.insert(flag.name, true);
+        self.given.push((flag.name, text.to_vec()));
         Ok(())
     }
 
@@ -248,6 +252,11 @@ impl Flags {
             Value::List(items) => items.iter().map(|item| String::from_utf8_lossy(item).into_owned()).collect(),
             other => panic!("--{name} is not a list: {other:?}"),
         }
+    }
+
+    /// All values of a flag that may be given several times. Unlike in a list, a comma is part of the value.
+    pub fn texts(&self, name: &str) -> Vec<Vec<u8>> {
+        self.given.iter().filter(|(flag, _)| *flag == name).map(|(_, text)| text.clone()).collect()
     }
 
     pub fn value(&self, name: &str) -> &Value {

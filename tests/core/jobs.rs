@@ -21,12 +21,23 @@ fn the_leader_compacts_before_it_disarms() {
     // leads, the alarms, and its effects.
     type Check<'a> = (u64, i64, bool, &'a [AlarmMember], &'a [Effect]);
     let cases: &[(&str, bool, &[Check])] = &[
-        ("one warning", true, &[(800, 0, true, &[], &[Warn]), (900, 0, true, &[], &[])]),
+        ("one warning", false, &[(800, 0, true, &[], &[Warn]), (900, 0, true, &[], &[])]),
         ("another", true, &[(800, 0, false, &[], &[Warn]), (799, 0, false, &[], &[]), (800, 0, false, &[], &[Warn])]),
         ("healed", true, &[(999, 0, true, full, &[Warn, compact]), (899, 9, true, full, &[disarm])]),
         ("still full", true, &[(999, 0, true, full, &[Warn, compact]), (900, 9, true, full, &[])]),
         ("a large request", true, &[(10, 0, true, full, &[compact]), (10, 9, true, full, &[disarm])]),
         ("again", true, &[(10, 9, true, full, &[]), (10, 9, true, &[], &[]), (10, 8, true, full, &[compact])]),
+        ("early", true, &[(799, 1, true, &[], &[]), (800, 1, true, &[], &[Warn, Compact { revision: 5 }])]),
+        (
+            "only after more growth",
+            true,
+            &[
+                (880, 1, true, &[], &[Warn, Compact { revision: 5 }]),
+                (840, 5, true, &[], &[]),
+                (879, 5, true, &[], &[]),
+                (880, 5, true, &[], &[Compact { revision: 7 }]),
+            ],
+        ),
         ("a follower", true, &[(10, 0, false, full, &[])]),
         ("without the flag", false, &[(10, 0, true, full, &[])]),
     ];

@@ -129,6 +129,8 @@ fn paths(code: &str) -> Vec<(usize, Vec<String>)> {
         let (line, token) = &tokens[at];
         if token == "use" {
             at = use_tree(&tokens, at + 1, &[], &mut paths);
+        } else if tokens[at..].iter().map(|(_, token)| token).take(3).eq(["pub", "(", "crate"]) {
+            at += 3;
         } else if is_name(token) {
             let mut path = vec![token.clone()];
             let line = *line;

@@ -30,6 +30,7 @@
 //! no writes while NOSPACE is raised          nospace.rs              etcd's NOSPACE alarm
 //! membership follows from the log            membership.rs           Ongaro 2015, etcd #21694
 //! no rejected appends on a healthy link      appends.rs              etcd 3.7.0 to 3.7.2
+//! every moment of the archive is restorable  archive.rs              gardener/etcd-backup-restore #583
 //! the cluster makes progress                 liveness.rs             TigerBeetle's liveness mode
 //! a healthy majority serves within a bound   availability/           Cloudflare 2020-11-02, TiKV #19626
 //! ```
@@ -60,6 +61,7 @@ pub mod alarm_agreement;
 pub mod alarms;
 pub mod appends;
 pub mod applied_hash;
+mod archive;
 pub mod at_most_once;
 pub mod availability;
 pub mod digest;
@@ -95,6 +97,10 @@ pub enum Seen<'a> {
     /// these entries; if the log is empty, it is the index that the next entry will get. `view` is the content of
     /// the member's store.
     Booted { member: u64, first: u64, log: &'a [Entry], hard_state: HardState, view: &'a View },
+    /// An object was created in the archive's bucket.
+    Archived { name: &'a str, header: &'a [u8], body: &'a bytes::Bytes },
+    /// The archive's bucket: now and then, and at the end.
+    Bucket { bucket: &'a crate::bucket::MemBucket, is_end: bool },
     /// A member's process has ended: its machine has crashed, or the process was killed or has stopped.
     Ended { member: u64 },
     /// A member's consensus has finished a step, in which it has processed its inputs. `status` is the member's
@@ -300,6 +306,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(locks::Locks::default()),
         Box::new(v2::V2::new(knobs)),
         Box::new(appends::Appends::new(knobs)),
+        Box::new(archive::Archive::new(knobs)),
         Box::new(liveness::Progress::new(members, knobs.core_ms)),
         Box::new(availability::Availability::new(knobs)),
     ]

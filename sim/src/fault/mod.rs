@@ -22,6 +22,7 @@ pub use crate::words::{Words, parse_time_us, print_members, print_time};
 use crate::world::World;
 
 pub mod bit_flip;
+pub(crate) mod bucket;
 pub mod budget;
 pub mod change;
 pub mod clock_drift;
@@ -167,6 +168,7 @@ pub const KINDS: &[Kind] = &[
     misdirect::KIND,
     error_once::KIND,
     wipe::KIND,
+    bucket::KIND,
     // Membership changes by the operator.
     change::ADD,
     change::LEARNER,

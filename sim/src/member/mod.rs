@@ -312,6 +312,16 @@ impl SimMember {
         self.process.as_ref().map(|process| process.compaction_hashes.clone()).unwrap_or_default()
     }
 
+    pub(crate) fn log_reader(&self) -> Option<lockstep_core::wal::Reader> {
+        self.process.as_ref().map(|process| process.log.wal().reader())
+    }
+
+    pub(crate) fn tell_log(&mut self, message: ToLog) {
+        if let Some(process) = &mut self.process {
+            process.to_log.push_back(message);
+        }
+    }
+
     pub fn is_up(&self) -> bool {
         self.process.is_some()
     }

@@ -357,6 +357,10 @@ impl World {
                 self.job_step(id, step);
                 return Ok(());
             }
+            What::Archive(step) => {
+                self.archive_step(id, step);
+                return Ok(());
+            }
             What::Stage(stage) => return self.work(id, stage),
             What::Fsync => {
                 machine.due[Stage::Log as usize] = false;
@@ -569,6 +573,7 @@ impl World {
                 self.show(&Seen::Booted { member: id, first, log: &log, hard_state, view: &view })?;
                 self.show_v2_tree(id)?;
                 self.start_jobs(id);
+                self.start_archiver(id);
                 self.happened(id, events)?;
                 let point = Point::FirstTick { member: id, boot };
                 let tick_us = self.choices.choose(point, |random| random.below(TICK_US));
@@ -657,6 +662,7 @@ impl World {
                 }
                 Event::Published(view) => {
                     self.made(&view)?;
+                    self.archive_published(id, &view);
                     self.show(&Seen::Published { member: id, view: &view })?;
                 }
                 Event::Watch(told) => self.watch_told(told),

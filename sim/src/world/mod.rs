@@ -20,6 +20,7 @@
 //! lines of a [`Scenario`]; a run from a scenario is determined by its text. What members and clients do is shown
 //! to all checkers, as a [`Seen`].
 
+mod archive;
 mod clients;
 mod cluster;
 mod drill;
@@ -64,6 +65,7 @@ use crate::report::{Report, Verdict};
 use crate::scenario::{self, Expect, Scenario};
 use crate::timeline::{self, Timeline};
 use crate::trace::Trace;
+use archive::Archives;
 use clients::Clients;
 use cluster::{Cluster, Place};
 use guard::Guards;
@@ -134,6 +136,7 @@ pub struct World {
     lock_calls: LockCalls,
     /// The jobs of each member's newest process.
     jobs: BTreeMap<u64, Jobs>,
+    archives: Archives,
     /// The newest revision that was shown to the checkers.
     made: i64,
     schedule: FaultSchedule,
@@ -207,6 +210,7 @@ enum What {
     Guard(guard::Step),
     LockCall(locks::Step),
     Job(jobs::Step),
+    Archive(archive::Step),
     /// The member stops, because it has applied its own removal.
     Leave,
     /// A pause of the member's process is over.
@@ -259,6 +263,8 @@ enum What {
         lease: i64,
     },
     // Events of the whole simulation.
+    BucketArrival(Box<archive::Arrival>),
+    ShowBucket,
     OperatorPoll,
     Replace(wiped::Replacement),
     PollConnections,
@@ -344,6 +350,7 @@ impl World {
             lease_calls: LeaseCalls::default(),
             lock_calls: LockCalls::default(),
             jobs: BTreeMap::new(),
+            archives: Archives::default(),
             made: 1,
             schedule: FaultSchedule::new(seed),
             stalls: Stalls::default(),
@@ -482,6 +489,7 @@ impl World {
         self.after(core_us, 0, 0, What::CoreBegins);
         self.after(core_us + 2, 0, 0, What::CoreStands);
         self.after(rest_us, 0, 0, What::RestBegins);
+        self.guarded(World::show_bucket);
         self.operator_begins();
         self.poll_connections();
         if self.seed.is_some() {
@@ -516,6 +524,8 @@ impl World {
             What::Renew { lease, turn } => self.renew_due(lease, turn),
             What::LeaseCall { call, step } => self.call_step(call, step),
             What::FormerClient { turn, lease } => self.former_client(turn, lease),
+            What::BucketArrival(arrival) => self.bucket_arrival(*arrival),
+            What::ShowBucket => self.show_bucket(),
             What::OperatorPoll => self.operator_poll(),
             What::Replace(work) => {
                 self.replace(work);
@@ -577,6 +587,7 @@ impl World {
             self.show_v2_tree(id)?;
         }
         self.open_to_the_end()?;
+        self.show_bucket()?;
         self.show(&Seen::Over)
     }
 

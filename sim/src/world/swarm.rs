@@ -35,6 +35,9 @@ const PRIORITIES_PERMILLE: u64 = 250;
 /// This many in a thousand runs have the members' background jobs.
 const JOBS_PERMILLE: u64 = 300;
 
+/// This many in a thousand runs have an archive.
+const ARCHIVE_PERMILLE: u64 = 500;
+
 impl Knobs {
     /// The longest interval between commits of the store with which a small backlog is drawn.
     pub(crate) const SMALL_BACKLOG_COMMIT_MS: u64 = 300;
@@ -134,6 +137,12 @@ impl Knobs {
         if drawn.store_commit_ms <= Knobs::SMALL_BACKLOG_COMMIT_MS {
             drawn.backlog_bytes = *r.pick(&[0, 1_024, 16_384]);
         }
+        (drawn.archive_snapshot_ms, drawn.archive_retention_ms) = *r.pick(&[(2_000, 1), (3_000, 6_000), (15_000, 0)]);
+        drawn.archive_log_bytes = *r.pick(&[0, 32 << 10, 1 << 20]);
+        if r.permille(ARCHIVE_PERMILLE) {
+            drawn.archive_ms = *r.pick(&[200, 500]);
+            drawn.faults.insert(fault::bucket::KIND.name.to_owned());
+        }
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },
@@ -150,7 +159,7 @@ impl Knobs {
 
 /// Whether a run enables this kind of fault independently of all others.
 fn is_drawn_alone(name: &str) -> bool {
-    !fault::change::is_one(name) && !fault::STALLS.contains(&name)
+    !fault::change::is_one(name) && !fault::STALLS.contains(&name) && name != fault::bucket::KIND.name
 }
 
 /// Draws a subset of the names that is never empty. It contains each name with a probability of one half.

@@ -13,8 +13,12 @@
 //! block.
 
 pub mod apply;
+#[doc(hidden)]
+pub mod archive;
 pub mod auth;
 pub mod boot;
+#[doc(hidden)]
+pub mod bump;
 pub mod check;
 pub mod driver;
 pub mod error;
@@ -23,6 +27,8 @@ mod intervals;
 pub mod jobs;
 pub mod lease;
 pub mod membership;
+#[doc(hidden)]
+pub mod moments;
 pub mod nonce;
 #[doc(hidden)]
 pub mod ops;

@@ -112,6 +112,7 @@ macro_rules! collect {
     };
 }
 
+mod archive;
 mod consensus;
 mod durability;
 mod groups;
@@ -123,7 +124,7 @@ mod users;
 mod v2;
 mod watches;
 
-collect! { [durability restarts consensus requests watches users v2 leases stalls] [] }
+collect! { [durability restarts consensus requests watches users v2 leases stalls archive] [] }
 
 impl Mutation {
     /// The id of the mutation on the command line and in scenarios, such as `ack-before-fsync`.

@@ -306,6 +306,12 @@ impl Store {
         self.measure();
     }
 
+    /// Skips to a higher revision, and compacts all before it.
+    pub fn raise_revision(&mut self, rev: i64) -> Result<(), Error> {
+        self.stamp.rev = self.stamp.rev.max(rev);
+        self.compact(rev)
+    }
+
     pub(super) fn set_compact_revision(&mut self, rev: i64) {
         self.stamp.compact_rev = rev;
     }

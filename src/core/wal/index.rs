@@ -78,6 +78,12 @@ impl Index {
             .any(|run| run.sequence == sequence && run.last >= index)
     }
 
+    /// The first index in segment `sequence` or a later one.
+    pub(super) fn first_from(&self, sequence: u64) -> u64 {
+        let at = self.runs.partition_point(|run| run.sequence < sequence);
+        self.runs.get(at).map_or(self.last + 1, |run| run.first)
+    }
+
     /// For each run: the index of its last entry, and the run's approximate size in bytes.
     pub(super) fn sizes(&self) -> Vec<(u64, u64)> {
         let next = self.runs.iter().skip(1).map(Some).chain([None]);

@@ -154,6 +154,12 @@ impl Wal {
         self.index.read().sizes()
     }
 
+    /// The first index in the newest segments that together take at most about `bytes` bytes.
+    pub fn first_within(&self, bytes: u64) -> u64 {
+        let segments = bytes / self.options.segment_bytes;
+        self.index.read().first_from((self.at.sequence + 1).saturating_sub(segments))
+    }
+
     /// The number of bytes of records written since the log was opened.
     pub fn written_bytes(&self) -> u64 {
         self.written

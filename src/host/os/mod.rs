@@ -12,6 +12,7 @@
 //! sync          the primitives of the queue
 //! open_files    the limit of open files, divided among connections
 //! text          texts in the encodings and with the line ends that editors choose
+//! time          times as people write them
 //! host_name     the host name of an IP address
 //! replace       replaces files atomically
 //! yaml          YAML as a tree with line numbers
@@ -30,6 +31,7 @@ pub mod replace;
 pub mod steps;
 mod sync;
 pub mod text;
+pub mod time;
 pub mod yaml;
 
 use std::fmt::Display;

@@ -237,7 +237,8 @@ impl FlagSet {
             match value::check(def.kind, value) {
                 Ok(()) => {
                     self.values.insert(def.name, (value.clone(), Source::Environment));
-                    let secret = def.name.ends_with("password") || def.name == "discovery-user";
+                    let secret =
+                        def.name.ends_with("password") || ["discovery-user", "archive-recipient"].contains(&def.name);
                     let value = if secret { "***".to_string() } else { value.clone() };
                     notes.push(Note::UsedEnv { name: name.clone(), value });
                 }

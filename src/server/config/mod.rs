@@ -5,6 +5,7 @@
 //! key files of `--auth-token`. It also looks up the host's own address if the member listens on `0.0.0.0` and its
 //! advertised URLs are the defaults. [`Config::bootstrap`] and [`Config::join`] resolve host names.
 
+mod archive;
 pub mod cluster;
 pub mod defs;
 pub mod discovery;
@@ -79,6 +80,8 @@ pub struct Config {
     pub max_learners: u64,
     pub auto_promote_learners: bool,
     pub(crate) leader_priority: u64,
+    /// `--force-new-cluster-bump-amount`
+    pub(crate) bump_amount: u64,
     pub force_new_cluster: bool,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
@@ -121,6 +124,7 @@ pub struct Config {
     /// The flag's value: 0 means the default quota, and a negative value means no quota.
     pub quota_backend_bytes: i64,
     pub quota_auto_heal: bool,
+    pub(crate) auto_defrag: bool,
     pub auto_compaction: Option<Retention>,
     pub feature_gates: Gates,
     /// How much the store does at a time, and the pauses in between.
@@ -146,6 +150,7 @@ pub struct Config {
     /// The values of `--backup-dir`, `--backup-interval` and `--backup-retention`. `None` if `--backup-dir` is not
     /// set.
     pub backups: Option<Schedule>,
+    pub(crate) archive: Option<crate::jobs::archive::Setup>,
     pub unsafe_no_fsync: bool,
     pub log: LogConfig,
 }
@@ -246,6 +251,7 @@ fn check(flags: &FlagSet, notes: &mut Vec<Note>) -> Result<Config, Stop> {
         notes.push(Note::DataDirDefault(dir));
     }
     validate::backup_dir(&config).map_err(Stop::Refused)?;
+    config.archive = archive::setup(flags, &config.data_dir).map_err(Stop::Refused)?;
     let timeouts =
         [("raft-read-timeout", config.peer_timeouts.read), ("raft-write-timeout", config.peer_timeouts.write)];
     for (flag, to) in timeouts {
@@ -313,6 +319,7 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         max_learners: flags.u64("max-learners"),
         auto_promote_learners: flags.bool("auto-promote-learners"),
         leader_priority: flags.u64("leader-priority"),
+        bump_amount: flags.u64("force-new-cluster-bump-amount"),
         force_new_cluster: flags.bool("force-new-cluster"),
         heartbeat_ms: flags.u64("heartbeat-interval"),
         election_ms: flags.u64("election-timeout"),
@@ -368,6 +375,7 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         host_whitelist: flags.list("host-whitelist").into_iter().collect(),
         pre_vote: flags.bool("pre-vote"),
         quota_backend_bytes: value::parse_i64(flags.text("quota-backend-bytes")).unwrap_or_default(),
+        auto_defrag: flags.bool("auto-defrag"),
         quota_auto_heal: flags.bool("quota-auto-heal"),
         // `read` sets this field later: like etcd, it parses the retention only after `validate::check`.
         auto_compaction: None,
@@ -403,6 +411,7 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
             interval: Duration::from_millis(flags.duration_ms("backup-interval")),
             retention: Duration::from_millis(flags.duration_ms("backup-retention")),
         }),
+        archive: None,
         unsafe_no_fsync: flags.bool("unsafe-no-fsync"),
     })
 }

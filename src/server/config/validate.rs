@@ -1,5 +1,6 @@
 //! Checks whether the parsed flags have allowed values and fit together, in etcd's order and with etcd's errors.
 
+use lockstep_core::member::bump::MOST_AMOUNT;
 use lockstep_host::golang::parse_duration;
 use lockstep_host::net::url;
 
@@ -90,6 +91,12 @@ pub(super) fn check(flags: &FlagSet, config: &Config) -> Result<(), String> {
         return Err("--advertise-client-urls is required when --listen-client-urls is set explicitly".to_string());
     }
     backups(flags)?;
+    if config.bump_amount > 0 && !config.force_new_cluster {
+        return Err("--force-new-cluster-bump-amount needs --force-new-cluster".to_owned());
+    }
+    if config.bump_amount > MOST_AMOUNT {
+        return Err(format!("--force-new-cluster-bump-amount must be at most {MOST_AMOUNT}"));
+    }
     match flags.text("auto-compaction-mode") {
         "periodic" | "revision" => {}
         "" => return Err("undefined auto-compaction-mode".to_string()),

@@ -11,7 +11,9 @@ pub mod gateway;
 pub mod health;
 pub mod log_level;
 pub mod metrics;
+pub(crate) mod moments;
 mod probe;
+pub(crate) mod recovery;
 mod version;
 
 use std::future::Future;

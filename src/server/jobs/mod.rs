@@ -5,16 +5,20 @@
 //! cluster_version  decides on the cluster version, and refuses peers that are too old for it
 //! quota         watches the store's size, and disarms the alarm NOSPACE
 //! compactor     compacts by time or by revision
+//! defrag        defragments the store by itself
+//! archive       the continuous backup
 //! backups       takes scheduled backups
 //! corruption    compares hashes between members
 //! v2_expiry     removes keys of the v2 API whose TTL is over
 //! first_election  shortens the wait for the first leader
 //! ```
 
+pub(crate) mod archive;
 pub mod backups;
 pub(crate) mod cluster_version;
 pub mod compactor;
 pub(crate) mod corruption;
+pub(crate) mod defrag;
 pub(crate) mod first_election;
 pub(crate) mod quota;
 pub(crate) mod v2_expiry;

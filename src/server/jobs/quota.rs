@@ -9,8 +9,8 @@ use tracing::{info, warn};
 use crate::auth::caller::Caller;
 use crate::node::Node;
 
-/// Warns when the quota is nearly used up. With `heals` (`--quota-auto-heal`), the leader also compacts the store
-/// after a NOSPACE alarm, and then disarms the alarm.
+/// Warns when the quota is nearly used up. With `heals` (`--quota-auto-heal`), the leader also compacts the store,
+/// and disarms a NOSPACE alarm.
 pub(crate) async fn look_after(node: Arc<Node>, heals: bool) {
     let Some(quota_bytes) = node.quota_bytes() else { return };
     let mut stopping = node.watch_stopping();
@@ -38,7 +38,7 @@ pub(crate) async fn look_after(node: Arc<Node>, heals: bool) {
                      or raise --quota-backend-bytes"
                 ),
                 (Effect::Compact { revision }, Ok(())) => {
-                    info!(revision, "compacted the history to get below the quota again");
+                    info!(revision, "compacted the history to stay below the quota");
                 }
                 (Effect::Compact { revision }, Err(error)) => {
                     warn!(revision, error = %error, "failed to compact to get below the quota");

@@ -46,15 +46,17 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
 use lockstep_core::member::lease::Change as LeaseChange;
 use lockstep_core::member::membership::{Member, Membership};
+use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_core::member::raft::{Input, Lag, Proposal, ReadRequest, Standing, Status};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_host::net::dialer::Dialer;
 use lockstep_host::os::disk_space::DiskSpace;
+use lockstep_host::os::time;
 use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
 use lockstep_proto::raftpb::ConfChange;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::watch;
 
@@ -102,6 +104,7 @@ pub struct Node {
     pub(crate) quota: i64,
     pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) compaction_hashes: CompactionHashes,
+    pub(crate) moments: Mutex<Moments>,
     pub users: Users,
     attachments: Attachments,
     pub(crate) programs: Programs,
@@ -117,6 +120,8 @@ pub struct Node {
     stopping: watch::Sender<bool>,
     /// Whether a peer has reported that this member was removed from the cluster.
     removal_reported: watch::Sender<bool>,
+    /// The amount by which `cluster recover` wants the revision raised, once it has chosen this member.
+    pub(crate) recovery: watch::Sender<Option<u64>>,
     /// Whether gRPC's health service reports that this member serves requests.
     pub(crate) is_serving: watch::Sender<bool>,
     /// `StopGRPCServiceOnDefrag`: whether it reports the contrary during a defragmentation.
@@ -197,6 +202,7 @@ impl Node {
             quota: parts.quota,
             disk_space: Arc::default(),
             compaction_hashes: CompactionHashes::default(),
+            moments: Mutex::default(),
             users: parts.users,
             attachments: Attachments::default(),
             programs: Programs::default(),
@@ -206,6 +212,7 @@ impl Node {
             standing: RwLock::default(),
             stopping: watch::Sender::new(false),
             removal_reported: watch::Sender::new(false),
+            recovery: watch::Sender::new(None),
             is_serving: watch::Sender::new(true),
             stops_on_defrag: parts.stops_on_defrag,
         }
@@ -518,6 +525,11 @@ impl Node {
 /// Functions that the member's threads call.
 impl Node {
     pub(crate) fn publish(&self, view: Arc<View>, changes: Arc<[Change]>) {
+        self.moments.lock().record(Moment {
+            index: view.applied_index(),
+            revision: view.rev(),
+            unix_ms: time::unix_ms(),
+        });
         self.attachments.follow(&changes);
         let (ready, subscribed) = self.published.publish(view.clone(), view.applied_index(), |before| {
             // Watchers are notified if the revision has changed, even if `changes` is empty. It is empty after a

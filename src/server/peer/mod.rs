@@ -359,8 +359,7 @@ impl Transport {
         http::serve(self.shared.clone(), listener, shutdown).await;
     }
 
-    /// Drops all further messages in both directions but keeps the connections. Tests use this to simulate a
-    /// network partition.
+    /// Drops all further messages in both directions but keeps the connections.
     pub fn pause(&self) {
         self.shared.paused.store(true, Ordering::Relaxed);
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::boot::{self, Booted};
+use lockstep_core::member::bump;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::{ForeignCluster, Local, took_part};
 use lockstep_core::ports::dice::SeededDice;
@@ -79,7 +80,14 @@ pub(super) async fn boot_member(
             ask_remotes(dialer, &boot_config, &remotes).await?;
         }
     }
-    let booted = booted.map_err(|e| e.to_string())?;
+    let mut booted = booted.map_err(|e| e.to_string())?;
+    if config.bump_amount > 0 && !booted.is_new {
+        let amount = config.bump_amount as i64;
+        let raised = tokio::task::spawn_blocking(move || bump::raise_revision(booted, amount)).await;
+        let revision = raised.map_err(|e| e.to_string())?.map_err(|e| format!("raising the revision: {e}"))?;
+        warn!("bump-amount" = amount, revision, "raised the revision, and marked all older ones as compacted");
+        booted = boot_blocking(&disk, &wal_disk, &boot_config).await?.map_err(|e| e.to_string())?;
+    }
     info!(path = %path, took = ?started.elapsed(), "opened backend db");
     if let Some(repaired) = &booted.repaired {
         warn!(repaired = %repaired, "repaired the torn tail of the write-ahead log");

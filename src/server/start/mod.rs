@@ -16,6 +16,7 @@ mod boot;
 pub mod certificates;
 mod clients;
 mod disks;
+mod recovery;
 mod routes;
 mod run;
 mod running;

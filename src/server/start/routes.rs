@@ -23,14 +23,16 @@ pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Opti
     let Services { router: services, direct, kv } =
         api::services(node.clone(), member.reconfigure.clone(), config.max_txn_ops as usize);
     let mut guarded = http::log_level::router().merge(http::backups::router(member.backups.clone()));
+    guarded = guarded.merge(http::moments::router(node.clone()));
     if config.enable_pprof || config.log.level == log::LogLevel::Debug {
         guarded = guarded.merge(http::debug::pprof());
     }
     let guarded = guarded.layer(axum::middleware::from_fn_with_state(node.clone(), http::access::root_only));
     let mut pages = metrics_routes(config, member).merge(http::debug::vars(node.clone())).merge(guarded);
+    pages = pages.merge(http::recovery::router(node.clone(), member.log.clone()));
     if config.enable_status_page {
-        let (name, backups) = (config.name.clone(), member.backups.clone());
-        let status = Arc::new(Status::new(node.clone(), member.transport.clone(), name, backups));
+        let (name, backups, archive) = (config.name.clone(), member.backups.clone(), member.archive.clone());
+        let status = Arc::new(Status::new(node.clone(), member.transport.clone(), name, backups, archive));
         tokio::spawn(status.clone().run());
         pages = pages.merge(status::router(status));
     }

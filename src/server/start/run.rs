@@ -14,17 +14,17 @@ use tracing::{info, warn};
 use super::boot::{boot_member, check_initially, check_peers};
 use super::certificates::Certificates;
 use super::clients::Clients;
-use super::disks;
 use super::routes::{client_routes, metrics_routes};
 use super::running::{Running, Shell};
 use super::signals::{Signals, end_by_signal};
 use super::systemd::{self, Systemd};
+use super::{disks, recovery};
 use crate::cluster::peer_handler::REMOVED;
 use crate::config::Config;
 use crate::connection::app::App;
 use crate::connection::listen::{self, Listener, ServeOptions, SocketOptions};
 use crate::discovery::Error;
-use crate::jobs::versions;
+use crate::jobs::{archive, versions};
 use crate::node::releases;
 use crate::node::snapshots::Snapshots;
 use crate::node::threads::{self, RealClock};
@@ -47,12 +47,14 @@ const RETURN_LIMIT: Duration = Duration::from_secs(30);
 
 /// Runs a server until a signal or its removal from the cluster ends it. The error says why it could not start or
 /// continue.
-pub fn run(config: Config) -> Result<(), Error> {
+pub fn run(mut config: Config) -> Result<(), Error> {
+    recovery::continue_in(&mut config);
     if config.memory_mlock {
         memory_lock::lock()?;
     }
     slow::set_limits(config.slow);
     let connections = open_files::connections()?;
+    let bucket = config.archive.as_ref().map(archive::Setup::open).transpose()?;
     let (mailbox, inbox) = threads::mailbox();
     let clock = RealClock::start();
     let workers =
@@ -61,13 +63,14 @@ pub fn run(config: Config) -> Result<(), Error> {
         .enable_all()
         .build()
         .map_err(|e| format!("starting the thread that serves peers: {e}"))?;
-    let stopped = runtime.block_on(serve(config, Shell { workers, connections, mailbox, inbox, clock }));
+    let stopped = runtime.block_on(serve(config, Shell { workers, connections, mailbox, inbox, clock, bucket }));
     // This call does not wait for the remaining tasks, so connections that are still open do not delay the exit.
     runtime.shutdown_background();
     match stopped? {
         Stopped::Signal(signal) => end_by_signal(signal),
         // As in etcd, a removed member exits with status 0, because restarting it would be pointless.
         Stopped::Removed => {}
+        Stopped::Recovery(amount) => return Err(recovery::restart(amount).into()),
     }
     Ok(())
 }
@@ -78,6 +81,8 @@ enum Stopped {
     Signal(i32),
     /// This member was removed from the cluster.
     Removed,
+    /// `cluster recover` has chosen this member, and this is the amount by which its revision is raised.
+    Recovery(u64),
 }
 
 /// Serves until the server stops, and returns why.
@@ -139,11 +144,20 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     let ports = [client_listeners, http_listeners];
     let clients = Clients::start(&config, node, client_routes(&config, &member), ports, connections.clients, workers);
 
-    let leaver = node.clone();
+    let (leaver, transport) = (node.clone(), member.transport.clone());
     let removed = async move {
-        leaver.removed().await;
-        // The client that requested the removal gets its response in this time.
+        let mut recovery = leaver.recovery.subscribe();
+        let stopped = tokio::select! {
+            () = leaver.removed() => Stopped::Removed,
+            Ok(amount) = recovery.wait_for(Option::is_some) => Stopped::Recovery(amount.unwrap_or_default()),
+        };
+        // Former members that return after a recovery could elect a leader among themselves, and acknowledge writes.
+        if leaver.status().leader == 0 {
+            transport.pause();
+        }
+        // The client that has asked for this gets its response in this time.
         tokio::time::sleep(LEAVE_DELAY).await;
+        stopped
     };
     tokio::pin!(removed);
     let membership = node.membership();
@@ -160,7 +174,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     let first = loop {
         tokio::select! {
             biased;
-            _ = &mut removed => break Some(Stopped::Removed),
+            stopped = &mut removed => break Some(stopped),
             signal = signals.next() => break Some(Stopped::Signal(signal)),
             _ = &mut ready_anyway, if !is_ready => {
                 systemd.ready(systemd::WAITING);
@@ -192,7 +206,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
             }
             let role = tokio::spawn(systemd.clone().show_role(node.clone()));
             let stopped = tokio::select! {
-                _ = &mut removed => Stopped::Removed,
+                stopped = &mut removed => stopped,
                 signal = signals.next() => Stopped::Signal(signal),
             };
             role.abort();
@@ -200,9 +214,13 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
         }
     };
     log_stop(stopped);
-    systemd.stopping();
+    if !matches!(stopped, Stopped::Recovery(_)) {
+        systemd.stopping();
+    }
     signals.exit_on_second();
     if first.is_none() {
+        // The successor may be stopping, too.
+        member.flush_archive().await;
         member.transfer_leadership().await;
     }
     let mut stopping = std::pin::pin!(clients.stop());
@@ -215,6 +233,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
         () = answered => false,
     };
     node.stop();
+    member.flush_archive().await;
     if !has_stopped {
         let _ = tokio::time::timeout(CLOSING_LIMIT, stopping).await;
     }
@@ -250,6 +269,7 @@ fn local_address(config: &Config) -> Option<IpAddr> {
 fn log_stop(stopped: Stopped) {
     let signal = match stopped {
         Stopped::Signal(signal) => signal,
+        Stopped::Recovery(_) => return,
         Stopped::Removed => {
             warn!(error = REMOVED, "server error");
             warn!("this member cannot start again; keep its data-dir until you know that the cluster has the data");

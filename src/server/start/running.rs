@@ -14,6 +14,7 @@ use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Input;
 use lockstep_core::member::watch::Options as WatchOptions;
 use lockstep_core::ports::network::Network;
+use lockstep_host::archive::Archive;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_host::net::url::strings;
 use lockstep_host::os::open_files::Connections;
@@ -28,8 +29,9 @@ use crate::cluster::guard::GuardDriver;
 use crate::cluster::peer_handler::{PeerHandler, follow_membership};
 use crate::cluster::reconfigure::Reconfigure;
 use crate::config::Config;
+use crate::jobs::archive::{self, Archiving};
 use crate::jobs::backups::Backups;
-use crate::jobs::{cluster_version, compactor, corruption, first_election, quota, v2_expiry, versions};
+use crate::jobs::{cluster_version, compactor, corruption, defrag, first_election, quota, v2_expiry, versions};
 use crate::node::leases::Leases;
 use crate::node::snapshots::Snapshots;
 use crate::node::threads::{self, Inbox, Mailbox, MemberThreads, Pace, RealClock};
@@ -55,6 +57,7 @@ pub(super) struct Shell {
     pub mailbox: Mailbox,
     pub inbox: Inbox,
     pub clock: RealClock,
+    pub bucket: Option<Archive>,
 }
 
 /// The member's threads, and the handles that reach them.
@@ -64,6 +67,8 @@ pub(super) struct Running {
     pub peers: Arc<PeerHandler>,
     pub reconfigure: Arc<Reconfigure>,
     pub backups: Option<Arc<Backups>>,
+    pub archive: Option<Arc<Archiving>>,
+    pub log: lockstep_core::wal::Reader,
     threads: MemberThreads,
 }
 
@@ -76,7 +81,7 @@ impl Running {
         snapshots: Arc<Snapshots>,
         shell: Shell,
     ) -> Running {
-        let Shell { workers, connections, mailbox, inbox, clock } = shell;
+        let Shell { workers, connections, mailbox, inbox, clock, bucket } = shell;
         let nonce = Nonce(random_seed());
         booted.consensus.set_nonce(nonce);
         booted.consensus.set_priority(config.leader_priority);
@@ -92,7 +97,9 @@ impl Running {
         });
         let (watching, watch_inboxes) = watching::open_watching(&workers, watch_setup(config, &booted), clock);
         let (member_id, cluster_id, epoch) = (booted.member_id, booted.cluster_id, booted.epoch);
-        let stages = Stages::start(booted, snapshots.0.clone());
+        let mut stages = Stages::start(booted, snapshots.0.clone());
+        stages.log.append(config.archive.iter().map(archive::Setup::keep_all), &mut stages.first);
+        let log = stages.log.wal().reader();
         let (applier, status) = (stages.apply.applier(), stages.consensus.consensus().status());
         let node = Arc::new(Node::new(node::Parts {
             member_id,
@@ -172,7 +179,17 @@ impl Running {
             fatal("fatal: shutting down to protect acknowledged data"),
         );
         let backups = config.backups.clone().map(|schedule| Arc::new(Backups::new(node.clone(), schedule)));
-        Running { node, transport, peers: handler, reconfigure, backups, threads }
+        let archive = config.archive.clone().zip(bucket).map(|(setup, bucket)| {
+            let log = archive::Log { reader: log.clone(), stage: threads.log.clone(), path: config.wal_path() };
+            Archiving::start(setup, bucket, node.clone(), log, (config.election_ms, random_seed()))
+        });
+        Running { node, transport, peers: handler, reconfigure, backups, archive, log, threads }
+    }
+
+    pub(super) async fn flush_archive(&self) {
+        if let Some(archive) = &self.archive {
+            archive.flush(&self.node).await;
+        }
     }
 
     /// Starts the background jobs, which end when the member stops.
@@ -190,6 +207,9 @@ impl Running {
             tokio::spawn(async move { reconfigure.promote_learners().await });
         }
         tokio::spawn(quota::look_after(node.clone(), config.quota_auto_heal));
+        if config.auto_defrag {
+            tokio::spawn(defrag::run(node.clone(), config.db_path()));
+        }
         tokio::spawn(v2_expiry::run(node.clone()));
         tokio::spawn(releases::look_after(node.clone()));
         let ticks = (config.election_ms / config.heartbeat_ms, config.initial_election_tick_advance);

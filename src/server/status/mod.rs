@@ -33,6 +33,7 @@ use parking_lot::Mutex;
 use self::latencies::Latencies;
 use self::report::Report;
 use crate::http::only;
+use crate::jobs::archive::Archiving;
 use crate::jobs::backups::Backups;
 use crate::node::Node;
 use crate::peer::Transport;
@@ -44,16 +45,31 @@ pub(crate) struct Status {
     /// `--name`. The membership has it, too, but only once this member has joined.
     name: String,
     backups: Option<Arc<Backups>>,
+    archive: Option<Arc<Archiving>>,
     latencies: Latencies,
     /// The leader's id, or 0, and since when.
     leader: Mutex<(u64, Instant)>,
 }
 
 impl Status {
-    pub(crate) fn new(node: Arc<Node>, transport: Transport, name: String, backups: Option<Arc<Backups>>) -> Status {
+    pub(crate) fn new(
+        node: Arc<Node>,
+        transport: Transport,
+        name: String,
+        backups: Option<Arc<Backups>>,
+        archive: Option<Arc<Archiving>>,
+    ) -> Status {
         let now = Instant::now();
         stages::ELECTION.begin(now);
-        Status { node, transport, name, backups, latencies: Latencies::default(), leader: Mutex::new((0, now)) }
+        Status {
+            node,
+            transport,
+            name,
+            backups,
+            archive,
+            latencies: Latencies::default(),
+            leader: Mutex::new((0, now)),
+        }
     }
 
     /// Follows the leader and the latencies, until the member stops.

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use super::chart::{Chart, ms};
 use super::html::Html;
 use super::problems::{Severity, shown, span};
-use super::report::{BackupReport, LatencyReport, MemberReport, Report};
+use super::report::{ArchiveReport, BackupReport, LatencyReport, MemberReport, Report};
 
 const STYLE: &str = include_str!("style.css");
 
@@ -45,6 +45,7 @@ pub(super) fn html(report: &Report) -> String {
     html.raw("<div class=\"columns\">");
     storage(&mut html, report);
     backups(&mut html, report.backups.as_ref());
+    archive(&mut html, report.archive.as_ref());
     html.raw("</div>");
     slow_requests(&mut html, report);
     html.raw("</main><footer>Lockstep ").text(report.version).raw(" · cluster ").text(&report.cluster_id);
@@ -174,6 +175,24 @@ fn backups(html: &mut Html, backups: Option<&BackupReport>) {
         }
         Some(_) => html.raw("None yet in the folder of this member. The leader takes them"),
     };
+    html.raw("</p></section>");
+}
+
+fn archive(html: &mut Html, archive: Option<&ArchiveReport>) {
+    let Some(archive) = archive else { return };
+    html.raw("<section><h2>Archive</h2><p>");
+    match archive.revision.zip(archive.timeline) {
+        Some((revision, timeline)) => html.raw("Up to revision ").text(revision).raw(", in timeline ").text(timeline),
+        None => html.raw("Nothing that this member knows to be restorable"),
+    };
+    html.raw("</p><p class=\"dim\">");
+    match archive.lag_ms {
+        Some(lag_ms) => html.text(span(lag_ms)).raw(" behind."),
+        None => html.raw("The leader uploads; this member looks twice a minute."),
+    };
+    if let Some(time) = &archive.last_snapshot_time {
+        html.raw(" Last snapshot: ").text(time.replace('T', " ").trim_end_matches('Z')).raw(" UTC.");
+    }
     html.raw("</p></section>");
 }
 

@@ -27,6 +27,7 @@ pub(super) struct Problem {
 const HIGH_PERCENT: u64 = 80;
 /// A member that lags further behind may need a snapshot to catch up.
 const HIGH_LAG_ENTRIES: u64 = 5_000;
+const HIGH_ARCHIVE_LAG_MS: u64 = 5_000;
 
 /// `backup_interval` is that of scheduled backups, if there are any. The worst problems come first.
 pub(super) fn problems(report: &Report, backup_interval: Option<Duration>) -> Vec<Problem> {
@@ -82,6 +83,15 @@ pub(super) fn problems(report: &Report, backup_interval: Option<Duration>) -> Ve
             add(Severity::Warning, "The last scheduled backup has failed: see the log.".to_owned());
         } else if is_late {
             add(Severity::Warning, "The last scheduled backup is older than twice --backup-interval.".to_owned());
+        }
+    }
+    if let Some(archive) = &report.archive {
+        let late = archive.lag_ms.filter(|lag_ms| *lag_ms > archive.interval_ms + HIGH_ARCHIVE_LAG_MS);
+        if let Some(lag_ms) = late {
+            add(Severity::Warning, format!("The archive lacks the writes of the last {}.", span(lag_ms)));
+        }
+        if archive.is_failing {
+            add(Severity::Warning, "The last request to the archive has failed: see the log.".to_owned());
         }
     }
     found.sort_by_key(|problem| std::cmp::Reverse(problem.severity));

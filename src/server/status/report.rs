@@ -11,6 +11,7 @@ use serde::{Serialize, Serializer};
 use super::Status;
 use super::latencies::{self, Point, Quantiles};
 use super::problems::{Problem, Severity, problems};
+use crate::jobs::archive::Archiving;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::slow_requests::{self, SlowRequest};
 
@@ -38,6 +39,7 @@ pub(super) struct Report {
     pub lag_reason: Option<Lag>,
     pub alarms: Vec<AlarmReport>,
     pub backups: Option<BackupReport>,
+    pub archive: Option<ArchiveReport>,
     pub latencies: Vec<LatencyReport>,
     pub slow_requests: Vec<SlowReport>,
 }
@@ -58,6 +60,17 @@ pub(super) struct AlarmReport {
     pub alarm: &'static str,
     pub member_id: String,
     pub member_name: String,
+}
+
+#[derive(Serialize)]
+pub(super) struct ArchiveReport {
+    pub timeline: Option<u64>,
+    pub revision: Option<i64>,
+    pub lag_ms: Option<u64>,
+    pub last_snapshot_time: Option<String>,
+    pub is_failing: bool,
+    #[serde(skip)]
+    pub interval_ms: u64,
 }
 
 #[derive(Serialize)]
@@ -121,6 +134,7 @@ impl Report {
             lag_reason: node.lag(),
             alarms: alarms.collect(),
             backups: status.backups.as_ref().map(|backups| BackupReport::of(now_s, backups.is_failing())),
+            archive: status.archive.as_deref().map(ArchiveReport::of),
             latencies: status.latencies.points().iter().map(LatencyReport::of).collect(),
             slow_requests: slow_requests::last().into_iter().rev().map(SlowReport::of).collect(),
         };
@@ -175,6 +189,21 @@ impl Status {
             }
         };
         membership.members().map(report).collect()
+    }
+}
+
+impl ArchiveReport {
+    /// The error and the URL stay in the log: they can name accounts and hosts.
+    fn of(archive: &Archiving) -> ArchiveReport {
+        let state = archive.state();
+        ArchiveReport {
+            timeline: state.timeline,
+            revision: state.restorable.map(|moment| moment.revision),
+            lag_ms: state.lag_ms,
+            last_snapshot_time: state.snapshot_unix_ms.map(|unix_ms| utc(unix_ms / 1_000)),
+            is_failing: state.error.is_some(),
+            interval_ms: archive.setup.interval_ms,
+        }
     }
 }
 

@@ -345,6 +345,11 @@ impl Applier {
         self.applied
     }
 
+    /// For offline tools that change the store in a way that no entry does.
+    pub fn into_store(self) -> Store {
+        self.store
+    }
+
     /// The last published view. Before the first one is published, this is a view of the store as it was read from
     /// disk.
     pub fn view(&self) -> Arc<View> {

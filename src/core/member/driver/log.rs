@@ -20,12 +20,25 @@ pub struct LogStage {
     fetches: Vec<Fetch>,
     /// The fetches that have failed, and when they are retried.
     failed: Option<(Instant, Vec<Fetch>)>,
+    /// No member needs the entries below this index.
+    released_below: u64,
+    /// The last [`ToLog::Keep`].
+    kept: Option<(u64, u64)>,
     is_stopped: bool,
 }
 
 impl LogStage {
     pub(super) fn new(wal: Wal) -> LogStage {
-        LogStage { wal, appended: None, is_unmarked: false, fetches: Vec::new(), failed: None, is_stopped: false }
+        LogStage {
+            wal,
+            appended: None,
+            is_unmarked: false,
+            fetches: Vec::new(),
+            failed: None,
+            released_below: 0,
+            kept: None,
+            is_stopped: false,
+        }
     }
 
     pub fn wal(&self) -> &Wal {
@@ -44,7 +57,14 @@ impl LogStage {
                     self.appended = Some(persist.number);
                     persist.append_to(&mut self.wal)
                 }
-                ToLog::Release(index) => self.wal.release_below(index + 1),
+                ToLog::Release(index) => {
+                    self.released_below = index + 1;
+                    self.release()
+                }
+                ToLog::Keep { index, most_bytes } => {
+                    self.kept = Some((index, most_bytes));
+                    self.release()
+                }
                 ToLog::Fetch(fetch) => {
                     self.fetches.push(fetch);
                     continue;
@@ -106,6 +126,12 @@ impl LogStage {
     /// Whether this round is the last one.
     pub fn is_stopped(&self) -> bool {
         self.is_stopped
+    }
+
+    fn release(&mut self) -> Result<(), wal::Error> {
+        let kept = self.kept.map_or(u64::MAX, |(index, most_bytes)| index.max(self.wal.first_within(most_bytes)));
+        sometimes!(kept < self.released_below, "log kept for the archive");
+        self.wal.release_below(self.released_below.min(kept))
     }
 
     /// Marks the end of the last sync in the log, before anything follows it. Returns false after an error.

@@ -44,6 +44,11 @@ pub enum ToLog {
     Fetch(Fetch),
     /// No member needs the log up to this index.
     Release(u64),
+    /// The archive needs the entries from `index` on. The log keeps up to `most_bytes` for it.
+    Keep {
+        index: u64,
+        most_bytes: u64,
+    },
     Stop,
 }
 

@@ -2,8 +2,9 @@
 //! the requests and writes the log messages.
 //!
 //! ```text
-//! quota       when to warn of the store's size, to compact after the alarm NOSPACE, and to disarm it
+//! quota       when to warn of the store's size, to compact before and after the alarm NOSPACE, and to disarm it
 //! compactor   which revision is compacted, and when
+//! defrag      when a member defragments its store, and whose turn it is
 //! corruption  which member is corrupt, given the hashes of all members
 //! hashes      the hashes that a member keeps of its last compactions
 //! v2_expiry   when the leader removes expired keys of the v2 API
@@ -11,6 +12,7 @@
 
 pub mod compactor;
 pub mod corruption;
+pub mod defrag;
 pub mod hashes;
 pub mod quota;
 pub mod v2_expiry;

@@ -1,5 +1,6 @@
 //! Watches the size of the store. Each member warns when its store comes close to the quota. With
-//! `--quota-auto-heal`, the leader compacts the store after a NOSPACE alarm, and then disarms the alarm.
+//! `--quota-auto-heal`, the leader then compacts the older half of the history. If the alarm NOSPACE is raised all
+//! the same, it compacts everything, and disarms the alarm.
 
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
@@ -22,6 +23,8 @@ pub struct Quota {
     has_warned: bool,
     /// Whether the store has been compacted since the alarm was raised.
     is_compacted: bool,
+    /// The size at which the next early compaction is due; `None` if the size after the last one is not known yet.
+    early_bytes: Option<u64>,
 }
 
 /// What a check needs to know about the store.
@@ -65,7 +68,7 @@ impl Effect {
 impl Quota {
     /// `heals` is the flag `--quota-auto-heal`.
     pub fn new(quota_bytes: u64, heals: bool) -> Quota {
-        Quota { quota_bytes, heals, has_warned: false, is_compacted: false }
+        Quota { quota_bytes, heals, has_warned: false, is_compacted: false, early_bytes: Some(0) }
     }
 
     pub fn check(&mut self, usage: Usage, leads: bool, alarms: &[AlarmMember]) -> Vec<Effect> {
@@ -74,6 +77,7 @@ impl Quota {
         self.has_warned = is_high;
         if self.heals && leads {
             effects.extend(self.heal(usage, alarms));
+            effects.extend(self.compact_early(usage, is_high && !self.is_compacted));
         }
         effects
     }
@@ -83,6 +87,18 @@ impl Quota {
         if let Effect::Compact { .. } = effect {
             self.is_compacted = false;
         }
+    }
+
+    /// A compaction is due again only when a quarter of the remaining space is used. Otherwise, a store that is large
+    /// without any history would lose each revision at once.
+    fn compact_early(&mut self, usage: Usage, is_wanted: bool) -> Option<Effect> {
+        let after_bytes = usage.size_bytes + self.quota_bytes.saturating_sub(usage.size_bytes) / 4;
+        let early_bytes = self.early_bytes.map_or(after_bytes, |bytes| bytes.min(after_bytes));
+        let revision = usage.revision - (usage.revision - usage.compact_revision.max(1)) / 2;
+        let is_due = is_wanted && usage.size_bytes >= early_bytes && revision > usage.compact_revision;
+        sometimes!(is_due, "leader compacts before the space alarm");
+        self.early_bytes = (!is_due).then_some(early_bytes);
+        is_due.then_some(Effect::Compact { revision })
     }
 
     /// The size alone is no reason to disarm: the alarm may have been raised by a request that was too large for the

@@ -71,7 +71,7 @@ impl LogThread {
             match message {
                 ToLog::Persist(persist) => recorded.extend(passage::recorded(&persist.entries)),
                 ToLog::Release(index) => tracing::debug!("compact-index" = index, "compacted Raft logs"),
-                ToLog::Fetch(_) | ToLog::Stop => {}
+                ToLog::Fetch(_) | ToLog::Keep { .. } | ToLog::Stop => {}
             }
         }
         let began = StdInstant::now();

@@ -20,7 +20,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant as StdInstant};
 
 use lockstep_core::member::apply::Input as ApplyInput;
-use lockstep_core::member::driver::{Received, Stages, ToApply, ToConsensus};
+use lockstep_core::member::driver::{Received, Stages, ToApply, ToConsensus, ToLog};
 use lockstep_core::member::raft::Input;
 use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_core::ports::network::Network;
@@ -121,6 +121,7 @@ impl Mailbox {
 pub struct MemberThreads {
     mailbox: Mailbox,
     threads: Vec<JoinHandle<()>>,
+    pub(crate) log: Sender<ToLog>,
 }
 
 impl MemberThreads {
@@ -140,7 +141,7 @@ impl MemberThreads {
         let wires = Wires {
             node: node.clone(),
             network,
-            log: to_log,
+            log: to_log.clone(),
             backend: to_backend,
             spares: to_spares,
             fatal: fatal.clone(),
@@ -158,7 +159,7 @@ impl MemberThreads {
             spawn("leases", &fatal, move || leases::run(node)),
             spawn("spares", &fatal, move || spares_inbox.iter().for_each(|spare| drop(spare.prepare()))),
         ];
-        MemberThreads { mailbox, threads }
+        MemberThreads { mailbox, threads, log: to_log }
     }
 
     /// Stops the threads, and waits until all have ended. Consensus stops first. The log, apply and backend

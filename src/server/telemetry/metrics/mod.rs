@@ -229,6 +229,15 @@ metrics! {
         "lockstep_backup_files",
         "The number of backups of this cluster in the backup directory.",
     );
+    pub archive_lag_s: gauge(
+        "lockstep_archive_lag_seconds",
+        "On the leader: the age of the oldest write that the archive cannot restore yet.",
+    );
+    pub archive_revision: gauge("lockstep_archive_revision", "The newest revision that is known to be archived.");
+    pub archive_failing: gauge("lockstep_archive_failing", "Whether the last request to the archive has failed.");
+    pub archive_failures: counter("lockstep_archive_failures_total", "Total number of failed steps of the archiver.");
+    pub archive_gaps: counter("lockstep_archive_gaps_total", "Total number of gaps left in the archive.");
+    pub archive_bytes: counter("lockstep_archive_bytes_total", "Total number of archived bytes, before compression.");
     pub puts: counter("etcd_mvcc_put_total", "Total number of puts seen by this member.");
     pub deletes: counter("etcd_mvcc_delete_total", "Total number of deletes seen by this member.");
     ranges: counter("etcd_mvcc_range_total", "Total number of ranges seen by this member.");

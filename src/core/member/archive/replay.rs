@@ -1,0 +1,170 @@
+//! Reads a snapshot and the entries after it, and checks that they form one chain.
+
+use bytes::Bytes;
+use lockstep_proto::raftpb::Entry;
+
+use super::catalog::{self, PAGE, Plan};
+use super::format::{self, End, Header, Kind, Segment, Snapshot, Timeline};
+use crate::member::moments::Moment;
+use crate::ports::bucket::{Bucket, Error, Object};
+
+/// No snapshot has more parts. With the usual size of a part, that is 8 TiB.
+const MOST_PARTS: u64 = 1 << 20;
+
+/// A snapshot whose header has been read.
+#[derive(Clone, Copy, Debug)]
+pub struct Base {
+    pub snapshot: Snapshot,
+    /// The size of the snapshot file.
+    pub bytes: u64,
+    attempt: u64,
+    parts: u64,
+    end: End,
+}
+
+/// The log objects after a snapshot, in order.
+pub struct Chain<'a> {
+    bucket: &'a dyn Bucket,
+    end: End,
+    /// The entries up to this index have been returned, or are in the snapshot.
+    passed: u64,
+    last_index: u64,
+    /// The first indexes of the objects that `objects` returns.
+    listed: std::vec::IntoIter<u64>,
+    objects: Box<dyn Iterator<Item = Result<Object, Error>> + 'a>,
+}
+
+/// A store that entries are applied to.
+pub trait Machine {
+    type Error: From<Error>;
+
+    fn revision(&self) -> i64;
+
+    fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Self::Error>;
+}
+
+impl Base {
+    pub fn open(bucket: &dyn Bucket, timeline: Timeline, snapshot: Snapshot) -> Result<Base, Error> {
+        let name = snapshot.name(timeline.number);
+        match Header::decode(&name, &bucket.get(&name)?.header)? {
+            Header { kind: Kind::Snapshot { attempt, parts, bytes }, end }
+                if end.timeline == timeline && end.index + 1 == snapshot.log_from && parts <= MOST_PARTS =>
+            {
+                Ok(Base { snapshot, bytes, attempt, parts, end })
+            }
+            _ => Err(Error::damaged(&name, "it was written under another name")),
+        }
+    }
+
+    /// The names and bodies of the parts. Together, the bodies are a snapshot file in etcd's format.
+    pub fn parts<'a>(
+        self,
+        bucket: &'a dyn Bucket,
+    ) -> impl Iterator<Item = Result<(String, Option<Bytes>), Error>> + 'a {
+        let Base { snapshot, attempt, end, .. } = self;
+        let name = move |number| format::part_name(end.timeline.number, snapshot.log_from, attempt, number);
+        (0..).zip(bucket.get_all((0..self.parts).map(name).collect())).map(move |(number, object)| {
+            let (name, object) = (name(number), object?);
+            if Header::decode(&name, &object.header)? != (Header { kind: Kind::Part { attempt, number }, end }) {
+                return Err(Error::damaged(&name, "it was written under another name"));
+            }
+            Ok((name, object.body))
+        })
+    }
+
+    /// The log after this snapshot, up to `last_index`.
+    pub fn chain(self, bucket: &dyn Bucket, last_index: u64) -> Chain<'_> {
+        let (listed, objects) = (Vec::new().into_iter(), Box::new(std::iter::empty()));
+        Chain { bucket, end: self.end, passed: self.snapshot.moment.index, last_index, listed, objects }
+    }
+}
+
+impl Chain<'_> {
+    /// The last entry of the objects that have been read.
+    pub fn passed(&self) -> u64 {
+        self.passed
+    }
+
+    /// The newest moment in the objects that have been read.
+    pub fn moment(&self) -> Moment {
+        self.end.moment
+    }
+
+    /// Reads and checks the next object, and returns its new entries; `None` at the end. Without `needs_entries`, an
+    /// encrypted object is checked as far as that is possible without the private key.
+    pub fn next(&mut self, needs_entries: bool) -> Result<Option<Vec<Entry>>, Error> {
+        if self.passed >= self.last_index {
+            return Ok(None);
+        }
+        let (timeline, first) = (self.end.timeline, self.end.index + 1);
+        let (name, object) = (format::log_name(timeline.number, first), self.object(first)?);
+        let Header { kind, end } = Header::of_log(timeline.number, first, &object.header)?;
+        let damaged = |why: &str| Error::damaged(&name, why);
+        let mut entries = match (kind, object.body) {
+            _ if end.timeline != timeline => return Err(damaged("it belongs to another timeline")),
+            (Kind::Gap { .. }, _) if end.index <= self.passed => Vec::new(),
+            (Kind::Log { previous, .. }, body) if previous == self.end.witness.hash => match body {
+                None if needs_entries => return Err(encrypted(&name)),
+                None => Vec::new(),
+                Some(body) => {
+                    let segment = Segment::decode(first, body).map_err(|why| damaged(&why))?;
+                    if self.end.after(&segment) != end {
+                        return Err(damaged("its entries are not those that its header describes"));
+                    }
+                    segment.entries
+                }
+            },
+            _ => return Err(damaged("it does not continue the object before it")),
+        };
+        entries.retain(|entry| (self.passed + 1..=self.last_index).contains(&entry.index()));
+        (self.end, self.passed) = (end, self.passed.max(end.index));
+        Ok(Some(entries))
+    }
+
+    /// Skips objects that are in no chain: a deposed leader may have written one under a name that was pruned.
+    fn object(&mut self, first: u64) -> Result<Object, Error> {
+        let timeline = self.end.timeline.number;
+        let missing = || Error::Missing(format::log_name(timeline, first));
+        loop {
+            if self.listed.len() == 0 {
+                let names = catalog::log_names(self.bucket, timeline, first, PAGE)?.into_iter().map(|(name, _)| name);
+                let names: Vec<u64> = names.take_while(|name| *name <= self.last_index).collect();
+                self.objects =
+                    self.bucket.get_all(names.iter().map(|name| format::log_name(timeline, *name)).collect());
+                self.listed = names.into_iter();
+            }
+            let (name, object) = self.listed.next().zip(self.objects.next()).ok_or_else(missing)?;
+            if name >= first {
+                return if name == first { object } else { Err(missing()) };
+            }
+        }
+    }
+}
+
+/// Applies the entries of a plan to a machine that has the state of `base`. `report` gets the last applied index.
+pub fn apply<M: Machine>(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    base: Base,
+    machine: &mut M,
+    report: &mut dyn FnMut(u64),
+) -> Result<(), M::Error> {
+    // An entry writes at most one revision.
+    let most_entries = |machine: &M| plan.revision.map_or(i64::MAX, |revision| revision - machine.revision()).max(0);
+    let mut chain = base.chain(bucket, plan.last_index);
+    while most_entries(machine) > 0
+        && let Some(entries) = chain.next(true)?
+    {
+        let mut entries = entries.into_iter();
+        while entries.len() > 0 && most_entries(machine) > 0 {
+            let some = entries.by_ref().take(most_entries(machine).try_into().unwrap_or(usize::MAX)).collect();
+            machine.apply(some)?;
+        }
+        report(chain.passed());
+    }
+    Ok(())
+}
+
+pub fn encrypted(name: &str) -> Error {
+    Error::Failed(format!("the object {name} is encrypted: give the file with its private key as --identity"))
+}

@@ -1,0 +1,44 @@
+//! `--force-new-cluster-bump-amount`: raises the revision of a member that is the only one of its cluster.
+//!
+//! A survivor may lack writes that clients have seen. With a higher revision, none of theirs is used again, and the
+//! compaction up to it makes them list again.
+//!
+//! No entry describes the change. So the log is cut off first: members that join get a snapshot, and an archive begins
+//! a new timeline. A crash at any point leaves a member that is consistent, with or without the new revision.
+
+use super::apply::{Effect, Input};
+use super::boot::{Booted, Error};
+use crate::mvcc::read::Read;
+use crate::wal::SnapshotMark;
+
+/// Leaves room for a thousand more bumps of this size.
+pub const MOST_AMOUNT: u64 = 1 << 50;
+const READ_BYTES: u64 = 8 << 20;
+
+/// Takes a member that has booted with `force_new_cluster`, and must then boot again. Returns the new revision.
+pub fn raise_revision(booted: Booted, amount: i64) -> Result<i64, Error> {
+    let Booted { mut applier, mut wal, mut backend, .. } = booted;
+    while applier.applied() < wal.last_index() {
+        let entries = wal.read(applier.applied() + 1, wal.last_index() + 1, READ_BYTES)?;
+        let mut inputs = vec![Input::Entries(entries), Input::Commit];
+        while !inputs.is_empty() {
+            for effect in applier.step(std::mem::take(&mut inputs)) {
+                match effect {
+                    Effect::Commit(batch) => inputs.extend([Input::Committed(backend.commit(&batch)?), Input::Commit]),
+                    Effect::Stop(why) => return Err(Error::Raft(why)),
+                    _ => {}
+                }
+            }
+        }
+    }
+    let index = applier.applied();
+    wal.append_snapshot(SnapshotMark { index, term: applier.view().term() })?;
+    wal.sync()?;
+    let revision = applier.view().rev().saturating_add(amount);
+    let mut store = applier.into_store();
+    store.raise_revision(revision)?;
+    if let Some(batch) = store.seal() {
+        backend.commit(&batch)?;
+    }
+    Ok(revision)
+}

@@ -1,0 +1,48 @@
+//! Decides when `--auto-defrag` returns the unused space of a member's store.
+//!
+//! Members take turns by a lease with a fixed id: only one grant of it succeeds. That needs no new kind of entry,
+//! changes no revision, and a member that dies in its turn loses the lease.
+
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest};
+
+use crate::ports::clock::Instant;
+
+/// The time between two checks.
+pub const INTERVAL_MS: u64 = 5_000;
+/// The bytes of `defrag`, which `lease list` shows as `0000646566726167`.
+const TURN_LEASE: i64 = 0x6465_6672_6167;
+/// A defragmented file takes up to 1.6 times its data, so a file of twice its data gains at least a fifth.
+const FILE_PER_DATA: u64 = 2;
+const LEAST_GAIN_BYTES: u64 = 32 << 20;
+/// A store that grows and is compacted again and again would take its space back at once.
+const PAUSE_MS: u64 = 3_600_000;
+/// A turn lasts for this time, plus the time for the data at a slow disk's rate.
+const TURN_S: u64 = 120;
+const SLOW_BYTES_PER_S: u64 = 2 << 20;
+
+#[derive(Debug, Default)]
+pub struct AutoDefrag {
+    paused_until: Instant,
+    turn_ends: Instant,
+}
+
+impl AutoDefrag {
+    /// Returns the request for a turn, if a defragmentation is due. If it succeeds, the caller defragments, and then
+    /// calls [`AutoDefrag::finished`]. `file_bytes` is the space that the store's file takes on its disk.
+    pub fn check(&mut self, now: Instant, file_bytes: u64, data_bytes: u64) -> Option<InternalRaftRequest> {
+        if now < self.paused_until || file_bytes < FILE_PER_DATA * data_bytes + LEAST_GAIN_BYTES {
+            return None;
+        }
+        let ttl_s = TURN_S + data_bytes / SLOW_BYTES_PER_S;
+        self.turn_ends = Instant(now.0 + ttl_s * 1_000);
+        let grant = LeaseGrantRequest { id: TURN_LEASE, ttl: ttl_s as i64 };
+        Some(InternalRaftRequest { lease_grant: Some(grant), ..Default::default() })
+    }
+
+    /// Returns the request that ends the turn, unless the lease may be that of another member by now.
+    pub fn finished(&mut self, now: Instant) -> Option<InternalRaftRequest> {
+        self.paused_until = Instant(now.0 + PAUSE_MS);
+        let lease_revoke = Some(LeaseRevokeRequest { id: TURN_LEASE });
+        (now < self.turn_ends).then(|| InternalRaftRequest { lease_revoke, ..Default::default() })
+    }
+}

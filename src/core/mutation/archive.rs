@@ -1,0 +1,38 @@
+//! Deliberate bugs of the archive.
+
+rows! {
+    /// The log goes on after entries that were released before they were archived, and no snapshot bridges them. No
+    /// fault is needed if the log keeps nothing for the archive.
+    ArchiveGapHidden "archive-gap-hidden" {
+        about: "the archive goes on after a gap as if nothing were missing",
+        source: "gardener/etcd-backup-restore #583",
+        checkers: &["archive"],
+        trigger: &[],
+        members: 3,
+        knobs: [("archive_ms", 200), ("archive_log_bytes", 1), ("archive_snapshot_ms", 20_000),
+            ("log_slack_entries", 1), ("segment_bytes", 4_096)],
+        faults: ["bucket"],
+    }
+
+    /// A leader archives the end of its log. If it is deposed, the next leader overwrites these entries. No fault
+    /// is needed: the liveness phase itself cuts leaders off.
+    ArchiveUncommitted "archive-uncommitted" {
+        about: "a leader that is being deposed archives entries that are never committed",
+        source: "Raft paper, figure 8",
+        checkers: &["archive"],
+        trigger: &[],
+        members: 3,
+        knobs: [("archive_ms", 50), ("fault_every_ms", 1_500), ("clients", 8), ("think_most_ms", 20)],
+        faults: ["isolate"],
+    }
+
+    /// The object in which a snapshot's log continues usually begins before the snapshot. No fault is needed.
+    RetentionCutsChain "retention-cuts-chain" {
+        about: "retention removes the log object that continues the oldest snapshot",
+        source: "k3s #13769",
+        checkers: &["archive"],
+        trigger: &[],
+        members: 3,
+        knobs: [("archive_ms", 500), ("archive_snapshot_ms", 2_000), ("archive_retention_ms", 3_000)],
+    }
+}

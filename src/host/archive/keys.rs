@@ -1,0 +1,84 @@
+//! age's X25519 keys, as `age-keygen` prints them. No error repeats a text that may be a private key.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{BufReader, Read};
+use std::path::Path;
+
+use crate::os::{errno_text, text};
+
+const PUBLIC: &str = "age1";
+const PRIVATE: &str = "age-secret-key-1";
+/// The alphabet of Bech32 (BIP 173).
+const DIGITS: &[u8] = b"qpzry9x8gf2tvdw0s3jn54khce6mua7l";
+const MOST_FILE_BYTES: u64 = 1 << 20;
+
+/// A public key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recipient(pub(super) [u8; 32]);
+
+/// A private key.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Identity(pub(super) [u8; 32]);
+
+impl Recipient {
+    pub fn parse(text: &str) -> Result<Recipient, String> {
+        let text = text.trim().to_ascii_lowercase();
+        if text.starts_with(PRIVATE) {
+            return Err("this is a private key; give members only the public one, which `age-keygen -y` prints".into());
+        }
+        if !text.starts_with(PUBLIC) {
+            return Err(format!("a public key of `age-keygen` begins with {PUBLIC}; keys of SSH are not supported"));
+        }
+        let mistyped = "the key is mistyped, or of a plugin; only X25519 keys of 62 characters are supported";
+        decode(PUBLIC, &text).map(Recipient).ok_or_else(|| mistyped.to_owned())
+    }
+}
+
+impl Identity {
+    /// Reads a file of `age-keygen`.
+    pub fn read(path: &Path) -> Result<Vec<Identity>, String> {
+        let named = |why: String| format!("{}: {why}", path.display());
+        let file = File::open(path).map_err(|error| named(errno_text(&error)))?;
+        let text =
+            text::read_all(BufReader::new(file.take(MOST_FILE_BYTES))).map_err(|error| named(error.to_string()))?;
+        Identity::parse(&text).map_err(named)
+    }
+
+    pub fn parse(text: &str) -> Result<Vec<Identity>, String> {
+        if text.starts_with("age-encryption.org/") || text.contains("BEGIN AGE ENCRYPTED FILE") {
+            return Err("the file is encrypted; decrypt it with `age -d` first".to_owned());
+        }
+        let lines =
+            (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+        let key = |(number, line): (u64, &str)| {
+            let key = decode(PRIVATE, &line.to_ascii_lowercase()).map(Identity);
+            key.ok_or_else(|| format!("line {number} is no private key of `age-keygen` (AGE-SECRET-KEY-1…)"))
+        };
+        let keys: Vec<Identity> = lines.map(key).collect::<Result<_, _>>()?;
+        if keys.is_empty() { Err("the file has no private key (AGE-SECRET-KEY-1…)".to_owned()) } else { Ok(keys) }
+    }
+}
+
+impl fmt::Debug for Identity {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Identity(..)")
+    }
+}
+
+/// Decodes 32 bytes of Bech32 in lower case. `prefix` ends with the separator.
+fn decode(prefix: &str, text: &str) -> Option<[u8; 32]> {
+    let digits = text.strip_prefix(prefix).filter(|digits| digits.len() == 58)?.bytes();
+    let values: Vec<u32> =
+        digits.map(|digit| Some(DIGITS.iter().position(|d| *d == digit)? as u32)).collect::<Option<_>>()?;
+    let name = prefix[..prefix.len() - 1].bytes().map(u32::from);
+    let checked = name.clone().map(|byte| byte >> 5).chain([0]).chain(name.map(|byte| byte & 31));
+    let sum = checked.chain(values.iter().copied()).fold(1, |sum, value| {
+        let generators = (0..).zip([0x3b6a_57b2, 0x2650_8e6d, 0x1ea1_19fa, 0x3d42_33dd, 0x2a14_62b3]);
+        let used = generators.filter(|(bit, _)| sum >> (25 + bit) & 1 == 1);
+        used.fold((sum & 0x1ff_ffff) << 5 ^ value, |sum, (_, generator): (u32, u32)| sum ^ generator)
+    });
+    let bit = |at: usize| (values[at / 5] >> (4 - at % 5) & 1) as u8;
+    let key = std::array::from_fn(|byte| (0..8).fold(0, |bits, at| bits << 1 | bit(8 * byte + at)));
+    (sum == 1 && values[51] & 15 == 0).then_some(key)
+}

@@ -1,0 +1,41 @@
+//! `--auto-defrag`: defragments the store when [`AutoDefrag`] says so, and it is this member's turn.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockstep_core::member::jobs::defrag::{AutoDefrag, INTERVAL_MS};
+use tracing::info;
+
+use crate::auth::caller::Caller;
+use crate::node::Node;
+use crate::pool::blocking::run_blocking;
+
+/// Runs until the member stops. `store` is the path of the store's file.
+pub(crate) async fn run(node: Arc<Node>, store: PathBuf) {
+    let mut defrag = AutoDefrag::default();
+    while !node.is_stopping() {
+        tokio::time::sleep(Duration::from_millis(INTERVAL_MS)).await;
+        let path = store.clone();
+        // The file can be longer than the space that it takes.
+        let Ok(Ok(file_bytes)) = run_blocking(move || Ok::<_, std::io::Error>(path.metadata()?.blocks() * 512)).await
+        else {
+            continue;
+        };
+        let data_bytes = node.local_view().size_bytes();
+        let Some(turn) = defrag.check(node.now(), file_bytes, data_bytes).filter(|_| node.lag().is_none()) else {
+            continue;
+        };
+        if node.propose(&Caller::Member, turn).await.is_err() {
+            continue;
+        }
+        info!("file-bytes" = file_bytes, "data-bytes" = data_bytes, "defragmenting automatically");
+        // An error is in the log.
+        let _ = node.defragment().await;
+        if let Some(end) = defrag.finished(node.now()) {
+            // Otherwise the lease expires.
+            let _ = node.propose(&Caller::Member, end).await;
+        }
+    }
+}
