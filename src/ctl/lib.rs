@@ -23,9 +23,9 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use commands::{
-    alarm, auth, backups, check, cluster, compaction, completion, defrag, del, downgrade, elect, endpoint, export, get,
-    import, lease, lock, log, make_mirror, member, migrate, move_leader, options, pki, put, role, snapshot, top, txn,
-    user, version as version_command, watch as watch_command,
+    alarm, archive, auth, backups, check, cluster, compaction, completion, defrag, del, downgrade, elect, endpoint,
+    export, get, import, lease, lock, log, make_mirror, member, migrate, move_leader, options, pki, put, role,
+    snapshot, top, txn, undo, user, version as version_command, watch as watch_command,
 };
 use flags::{Flag, Flags, Kind, flag, flag_short};
 pub use lockstep_host::command::{Failure, code, login, say_error, say_error_bytes, security};
@@ -500,9 +500,14 @@ static CHILDREN: &[Command] = &[
                 ..leaf("list", "", "Lists all members of the cluster", Action::Run(member::list))
             },
             leaf("promote", "<memberID>", "Promotes a learner to a voting member", Action::Run(member::promote)),
+            commands::replace::COMMAND,
         ],
     ),
     SNAPSHOT,
+    archive::COMMAND,
+    undo::HISTORY,
+    undo::DIFF,
+    undo::UNDO,
     group(
         "backups",
         "Scheduled backups of the servers",
@@ -521,16 +526,19 @@ static CHILDREN: &[Command] = &[
     group(
         "cluster",
         "Whole clusters",
-        &[Command {
-            flags: cluster::RESTORE_FLAGS,
-            long: cluster::RESTORE_LONG,
-            ..leaf(
-                "restore",
-                "<filename> --initial-cluster {members} --output {dir} [options]",
-                "Restores a snapshot to the data directories of all members of a new cluster",
-                Action::Run(cluster::restore),
-            )
-        }],
+        &[
+            Command {
+                flags: cluster::RESTORE_FLAGS,
+                long: cluster::RESTORE_LONG,
+                ..leaf(
+                    "restore",
+                    "<filename> --initial-cluster {members} --output {dir} [options]",
+                    "Restores a snapshot to the data directories of all members of a new cluster",
+                    Action::Run(cluster::restore),
+                )
+            },
+            commands::recover::COMMAND,
+        ],
     ),
     IMPORT,
     EXPORT,

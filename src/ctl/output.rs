@@ -77,6 +77,10 @@ impl Output {
         self.part.as_ref().map(|(part, _)| part.as_path())
     }
 
+    pub(crate) fn file(&self) -> &File {
+        &self.file
+    }
+
     /// Starts a thread that writes chunks in order. Must be called within a Tokio runtime.
     pub fn chunks(&self) -> Result<Chunks, String> {
         let mut file = self.file.try_clone().map_err(|error| self.io_error("write", &error))?;

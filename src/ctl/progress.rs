@@ -131,3 +131,49 @@ pub fn terminal_size(fd: libc::c_int) -> Option<(usize, usize)> {
     let rc = unsafe { libc::ioctl(fd, libc::TIOCGWINSZ, &mut size) };
     (rc == 0 && size.ws_col > 0 && size.ws_row > 0).then(|| (size.ws_col.into(), size.ws_row.into()))
 }
+
+/// The display for work in several stages, on one line that is erased at the end.
+#[derive(Debug)]
+pub struct Stages {
+    /// `None` if standard error is no terminal.
+    draw_at: Option<Instant>,
+    is_drawn: bool,
+}
+
+impl Default for Stages {
+    fn default() -> Stages {
+        Stages { draw_at: std::io::stderr().is_terminal().then(|| Instant::now() + 2 * REFRESH), is_drawn: false }
+    }
+}
+
+impl Stages {
+    pub fn share(&mut self, doing: &str, done: u64, total: u64) {
+        let percent = (done * 100).checked_div(total).unwrap_or(100).min(100);
+        let full = || "=".repeat(percent as usize * DOWNLOAD_COLUMNS / 100);
+        self.draw(|| format!("[{:DOWNLOAD_COLUMNS$}] {percent:3}% {doing}", full()));
+    }
+
+    pub fn count(&mut self, what: &str, done: u64) {
+        self.draw(|| format!("{done} {what}"));
+    }
+
+    /// Makes room for other output.
+    pub fn clear(&mut self) {
+        if std::mem::take(&mut self.is_drawn) {
+            say_error_bytes(b"\r\x1b[K");
+        }
+    }
+
+    fn draw(&mut self, line: impl FnOnce() -> String) {
+        if self.draw_at.is_some_and(|at| at <= Instant::now()) {
+            (self.draw_at, self.is_drawn) = (Some(Instant::now() + REFRESH), true);
+            say_error_bytes(format!("\r{}\x1b[K", line()).as_bytes());
+        }
+    }
+}
+
+impl Drop for Stages {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}

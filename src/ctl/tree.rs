@@ -60,7 +60,9 @@ pub fn find(root: &'static Command, program: &str, args: &[Vec<u8>]) -> Result<F
         let words = words_of(&found);
         let Some(word) = words.first() else { return Ok(found) };
         let is_top = found.path.len() == 1;
-        match child(found.command(), word, |name| is_top && is_ours(name, program)) {
+        match child(found.command(), word, |name| {
+            if is_top { is_ours(name, program) } else { matches!(name, "replace" | "recover") }
+        }) {
             Some(next) => {
                 let at = found.rest.iter().position(|arg| arg == word).expect("the word came from the rest");
                 found.rest.remove(at);
@@ -84,7 +86,8 @@ pub fn find(root: &'static Command, program: &str, args: &[Vec<u8>]) -> Result<F
 /// Whether the command is missing in the program that this one replaces: in etcdutl if `program` is `etcdutl`,
 /// otherwise in etcdctl. Such commands cannot be abbreviated, so that every abbreviation means the same as there.
 fn is_ours(command: &str, program: &str) -> bool {
-    matches!(command, "backups" | "cluster" | "export" | "import" | "log" | "pki" | "top" | "verify")
+    matches!(command, "archive" | "backups" | "cluster" | "diff" | "export" | "history" | "import" | "log" | "pki")
+        || matches!(command, "top" | "undo" | "verify")
         || matches!(command, "hashkv" | "migrate") && program != "etcdutl"
 }
 

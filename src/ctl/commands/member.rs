@@ -1,7 +1,7 @@
 //! `member add | remove | update | list | promote`: shows and changes the members of the cluster.
 
 use lockstep_host::golang::{parse_id, quote};
-use lockstep_proto::etcdserverpb::{MemberAddRequest, MemberUpdateRequest};
+use lockstep_proto::etcdserverpb::{Member, MemberAddRequest, MemberUpdateRequest};
 
 use crate::client::Client;
 use crate::flags::{Flag, Kind, flag};
@@ -40,24 +40,25 @@ pub fn add(context: &mut Context) -> Result<(), Failure> {
     context.printer.member_add(&response)?;
     if context.printer.format == Format::Simple {
         let id = response.member.map(|member| member.id).unwrap_or_default();
-        let name = String::from_utf8_lossy(&name);
-        let of = |member: &lockstep_proto::etcdserverpb::Member| {
-            let name = if member.id == id { name.to_string() } else { member.name.clone() };
-            member.peer_ur_ls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>()
-        };
-        let cluster = response.members.iter().flat_map(of).collect::<Vec<_>>().join(",");
-        emit(
-            format!(
-                "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
-                 ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
-                quote(name.as_bytes()),
-                quote(cluster.as_bytes()),
-                quote(given.as_bytes())
-            )
-            .as_bytes(),
-        );
+        emit(start_settings(&response.members, id, &String::from_utf8_lossy(&name), &given).as_bytes());
     }
     Ok(())
+}
+
+/// The variables with which the new member `id` starts, after an empty line.
+pub(super) fn start_settings(members: &[Member], id: u64, name: &str, peer_urls: &str) -> String {
+    let of = |member: &Member| {
+        let name = if member.id == id { name } else { &member.name };
+        member.peer_ur_ls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>()
+    };
+    let cluster = members.iter().flat_map(of).collect::<Vec<_>>().join(",");
+    format!(
+        "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
+         ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
+        quote(name.as_bytes()),
+        quote(cluster.as_bytes()),
+        quote(peer_urls.as_bytes())
+    )
 }
 
 pub fn remove(context: &mut Context) -> Result<(), Failure> {
@@ -109,7 +110,7 @@ fn peer_urls(context: &Context) -> Result<String, Failure> {
 
 /// Checks the URLs before any request is sent, with the error texts of Go's client. Returns the URLs as the user
 /// has written them.
-fn check_urls(list: &str) -> Result<Vec<String>, Failure> {
+pub(super) fn check_urls(list: &str) -> Result<Vec<String>, Failure> {
     let check = |url: &str| match check_url(url.trim()) {
         Ok(()) => Ok(url.to_string()),
         Err(why) => Err(Failure::new(code::ERROR, why)),

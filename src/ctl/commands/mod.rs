@@ -4,12 +4,14 @@
 //! `printer`.
 
 pub mod alarm;
+pub(crate) mod archive;
 pub mod auth;
 pub mod backups;
 pub mod check;
 pub mod cluster;
 pub mod compaction;
 pub mod completion;
+mod confirm;
 pub mod defrag;
 pub mod del;
 pub mod downgrade;
@@ -32,11 +34,14 @@ pub mod options;
 pub mod pki;
 mod pki_member;
 pub mod put;
+pub(crate) mod recover;
+pub(crate) mod replace;
 pub mod role;
 pub mod snapshot;
 pub mod top;
 pub mod txn;
 mod txn_text;
+pub(crate) mod undo;
 pub mod user;
 pub mod version;
 pub mod watch;

@@ -27,22 +27,36 @@ pub static STATUS_LONG: &str = "With --write-out=simple it is a line of comma-se
 hash, revision, total keys, total size.
 ";
 pub static RESTORE_FLAGS: &[Flag] = &[
-    flag("data-dir", Kind::Text, "", "the directory to restore to ({name}.etcd by default)"),
-    flag("wal-dir", Kind::Text, "", "the directory of the log (within the data directory by default)"),
-    flag("initial-cluster", Kind::Text, "default=http://localhost:2380", "the members of the new cluster"),
-    flag("initial-cluster-token", Kind::Text, "etcd-cluster", "the token of the new cluster"),
-    flag("initial-advertise-peer-urls", Kind::Text, "http://localhost:2380", "this member's peer URLs"),
-    flag("name", Kind::Text, "default", "this member's name"),
+    DATA_DIR,
+    WAL_DIR,
+    INITIAL_CLUSTER,
+    TOKEN,
+    PEER_URLS,
+    NAME,
     flag("skip-hash-check", Kind::Bool, "false", "do not require a digest (for a copy of a data directory's database)"),
     flag("bump-revision", Kind::Count, "0", "how much to increase the latest revision"),
-    flag(
-        "mark-compacted",
-        Kind::Bool,
-        "false",
-        "mark all older revisions as compacted (required with --bump-revision)",
-    ),
-    flag("initial-memory-map-size", Kind::Count, "10737418240", "accepted for etcd's scripts, no effect"),
+    MARK_COMPACTED,
+    MAP_SIZE,
 ];
+pub(super) const DATA_DIR: Flag =
+    flag("data-dir", Kind::Text, "", "the directory to restore to ({name}.etcd by default)");
+pub(super) const WAL_DIR: Flag =
+    flag("wal-dir", Kind::Text, "", "the directory of the log (within the data directory by default)");
+pub(super) const INITIAL_CLUSTER: Flag =
+    flag("initial-cluster", Kind::Text, "default=http://localhost:2380", "the members of the new cluster");
+pub(super) const TOKEN: Flag =
+    flag("initial-cluster-token", Kind::Text, "etcd-cluster", "the token of the new cluster");
+pub(super) const PEER_URLS: Flag =
+    flag("initial-advertise-peer-urls", Kind::Text, "http://localhost:2380", "this member's peer URLs");
+pub(super) const NAME: Flag = flag("name", Kind::Text, "default", "this member's name");
+pub(super) const MARK_COMPACTED: Flag = flag(
+    "mark-compacted",
+    Kind::Bool,
+    "false",
+    "mark all older revisions as compacted (required with --bump-revision)",
+);
+pub(super) const MAP_SIZE: Flag =
+    flag("initial-memory-map-size", Kind::Count, "10737418240", "accepted for etcd's scripts, no effect");
 
 pub fn save(context: &mut Context) -> Result<(), Failure> {
     let [path] = context.flags.args.as_slice() else {
@@ -116,8 +130,21 @@ pub fn restore(context: &mut Context) -> Result<(), Failure> {
     let [path] = flags.args.as_slice() else {
         return Err(Failure::new(code::BAD_ARGS, "snapshot restore requires exactly one argument"));
     };
+    let request = request(flags, path)?;
+    wait_for(flags, &request.snapshot)?;
+    let mut progress = RestoreProgress::default();
+    offline::restore(&request, &mut |event| progress.report(&request, event)).map_err(failed)
+}
+
+fn request(flags: &Flags, path: &[u8]) -> Result<Request, Failure> {
+    let (skip_hash_check, bump_revision) = (flags.bool("skip-hash-check"), bump(flags)?);
+    Ok(Request { skip_hash_check, bump_revision, ..member_request(flags, path) })
+}
+
+/// Reads only the flags that describe the new member.
+pub(super) fn member_request(flags: &Flags, path: &[u8]) -> Request {
     let name = flags.text("name");
-    let request = Request {
+    Request {
         snapshot: path_of(path),
         snapshot_wal_dir: None,
         data_dir: match flags.bytes("data-dir") {
@@ -129,12 +156,9 @@ pub fn restore(context: &mut Context) -> Result<(), Failure> {
         initial_cluster_token: flags.text("initial-cluster-token"),
         initial_advertise_peer_urls: flags.text("initial-advertise-peer-urls"),
         name,
-        skip_hash_check: flags.bool("skip-hash-check"),
-        bump_revision: bump(flags)?,
-    };
-    wait_for(flags, &request.snapshot)?;
-    let mut progress = RestoreProgress::default();
-    offline::restore(&request, &mut |event| progress.report(&request, event)).map_err(failed)
+        skip_hash_check: false,
+        bump_revision: 0,
+    }
 }
 
 /// The value of `--bump-revision`, which is valid only together with `--mark-compacted`.

@@ -1,6 +1,7 @@
 //! Operations without a running member: restoring snapshots, importing from etcd, inspection, certificates.
 //!
 //! ```text
+//! archive/       restores and verifies an archive
 //! backups.rs     lists and verifies the scheduled backups in a folder
 //! file.rs        random access to a snapshot file, for `interop/`
 //! directory.rs   creates a member's data directory atomically
@@ -11,6 +12,7 @@
 //! etcd_dir.rs    reads etcd's data directories and the folders of `etcdctl backup`
 //! migrate.rs     copies the keys of the v2 API to the v3 API
 //! transformer.rs runs the program of `migrate --transformer`
+//! archive/       restores and verifies an archive
 //! replay.rs      applies log entries to a store
 //! inspect.rs     opens a data directory read-only
 //! maintain.rs    defragments, hashes and verifies the store of a data directory
@@ -21,6 +23,7 @@
 //! Like the server, the module uses the disk of `os/disk.rs` and the parser of `--initial-cluster` in `net/`. It
 //! prints nothing: callers receive progress as events.
 
+pub(crate) mod archive;
 pub mod backups;
 pub mod directory;
 pub mod etcd_dir;

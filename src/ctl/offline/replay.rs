@@ -9,6 +9,8 @@ use lockstep_core::mvcc::{self, Backend, Store};
 use lockstep_core::ports::disk::Disk;
 use lockstep_proto::raftpb::Entry;
 
+const BATCH_BYTES: usize = 32 << 20;
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -23,6 +25,8 @@ pub enum Error {
 pub struct Replay {
     pub applier: Applier,
     backend: Backend,
+    /// The size of the entries that [`Replay::follow`] has applied since the last commit.
+    open_bytes: usize,
 }
 
 impl Replay {
@@ -52,25 +56,48 @@ impl Replay {
 
     fn of((store, mut backend): (Store, Backend)) -> Result<Replay, Error> {
         backend.keep()?;
-        Ok(Replay { applier: Applier::new(store)?, backend })
+        Ok(Replay { applier: Applier::new(store)?, backend, open_bytes: 0 })
     }
 
     /// Applies the next entries, and makes their changes durable.
     pub fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
-        let mut inputs = vec![Input::Entries(entries), Input::Commit];
+        // The server will finish a scheduled compaction.
+        self.run(vec![Input::Entries(entries), Input::Commit], false)
+    }
+
+    /// Like [`Replay::apply`], for a long log in many pieces: commits only now and then, and carries out compactions.
+    pub(crate) fn follow(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
+        self.open_bytes += entries.iter().map(|entry| entry.data().len()).sum::<usize>();
+        let commit = (self.open_bytes >= BATCH_BYTES).then_some(Input::Commit);
+        self.run([Input::Entries(entries), Input::CompactStep].into_iter().chain(commit).collect(), true)
+    }
+
+    /// Makes a change that no entry describes, and commits it. All entries must be committed.
+    pub(crate) fn change<T, E: From<Error>>(
+        self,
+        change: impl FnOnce(&mut Store) -> Result<T, E>,
+    ) -> Result<(T, (Store, Backend)), E> {
+        let (mut store, mut backend) = (self.applier.into_store(), self.backend);
+        let result = change(&mut store)?;
+        if let Some(batch) = store.seal() {
+            store.committed(backend.commit(&batch).map_err(Error::from)?);
+        }
+        Ok((result, (store, backend)))
+    }
+
+    fn run(&mut self, mut inputs: Vec<Input>, compacts: bool) -> Result<(), Error> {
         while !inputs.is_empty() {
-            let effects = self.applier.step(std::mem::take(&mut inputs));
-            for effect in effects {
+            for effect in self.applier.step(std::mem::take(&mut inputs)) {
                 match effect {
-                    Effect::Commit(batch) => inputs.push(Input::Committed(self.backend.commit(&batch)?)),
+                    Effect::Commit(batch) => {
+                        self.open_bytes = 0;
+                        inputs.extend([Input::Committed(self.backend.commit(&batch)?), Input::Commit]);
+                    }
+                    Effect::Compacting if compacts => inputs.push(Input::CompactStep),
                     Effect::Stop(why) => return Err(Error::Stopped(why)),
-                    // All other effects are ignored: there are no clients to answer, and the server will finish a
-                    // scheduled compaction.
+                    // There are no clients to answer.
                     _ => {}
                 }
-            }
-            if !inputs.is_empty() {
-                inputs.push(Input::Commit);
             }
         }
         Ok(())

@@ -1,0 +1,114 @@
+//! `archive restore`: a data directory or a snapshot file of any moment in the archive.
+
+use std::path::Path;
+
+use lockstep_core::member::archive::catalog::Target;
+use lockstep_host::os::time;
+
+use super::{TO_INDEX, TO_REVISION, TO_TIME};
+use crate::commands::snapshot::{self, bump, failed, path_of};
+use crate::flags::{Flag, Kind, flag};
+use crate::offline::archive::restore::{self, Raise, Restored};
+use crate::offline::archive::{self, Event};
+use crate::output::Output;
+use crate::progress::Stages;
+use crate::tree::Command;
+use crate::{Action, Context, Failure, code, emit, leaf};
+
+pub(super) const COMMAND: Command = Command {
+    flags: FLAGS,
+    long: "Restores the newest state, unless a --to-… flag names another. The revision is raised above any that clients
+can have seen, and older ones are marked as compacted, so that clients list again.
+",
+    ..leaf("restore", "<URL> [options]", "Restores a moment to a data directory or a snapshot file", Action::Run(run))
+};
+
+const FLAGS: &[Flag] = &[
+    TO_REVISION,
+    TO_TIME,
+    TO_INDEX,
+    flag("keep-revision", Kind::Bool, "false", "keep the revision and the history of that moment"),
+    flag("output", Kind::Text, "", "write this snapshot file instead of a data directory"),
+    snapshot::DATA_DIR,
+    snapshot::WAL_DIR,
+    snapshot::INITIAL_CLUSTER,
+    snapshot::TOKEN,
+    snapshot::PEER_URLS,
+    snapshot::NAME,
+    flag("bump-revision", Kind::Count, "0", "raise the revision by this number, instead of the computed one"),
+    snapshot::MARK_COMPACTED,
+    flag("skip-hash-check", Kind::Bool, "false", "accepted for scripts of `snapshot restore`, no effect"),
+    snapshot::MAP_SIZE,
+];
+const OF_A_MEMBER: [&str; 6] =
+    ["data-dir", "wal-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls", "name"];
+
+fn run(context: &mut Context) -> Result<(), Failure> {
+    let flags = &context.flags;
+    let refuse = |text: String| Err(Failure::new(code::BAD_ARGS, text));
+    let (url, target, bump) = (super::url(flags, "restore")?, super::target(flags)?, bump(flags)?);
+    if bump > 0 && flags.bool("keep-revision") {
+        return refuse("--keep-revision and --bump-revision exclude each other".to_owned());
+    }
+    let file = flags.changed("output").then(|| path_of(flags.bytes("output")));
+    if let Some(name) = OF_A_MEMBER.iter().find(|name| file.is_some() && flags.changed(name)) {
+        return refuse(format!("--{name} is for a data directory, and --output writes a snapshot file"));
+    }
+    if let Some(path) = file.as_ref().filter(|path| path.symlink_metadata().is_ok_and(|found| found.is_file())) {
+        return Err(failed(format!("--output {} exists: remove it, or name another file", path.display())));
+    }
+    let request = snapshot::member_request(flags, url);
+    if file.is_none() {
+        restore::check(&request).map_err(failed)?;
+    }
+    let (bucket, named) = (super::open(flags, url)?, super::timeline(flags));
+    let all = archive::contents(&bucket, named).map_err(failed)?;
+    let plan = archive::plan(&bucket, &all, named, target).map_err(failed)?;
+    let raise = match bump {
+        0 if flags.bool("keep-revision") => Raise::No,
+        0 => Raise::above(&all, &plan, time::unix_ms()),
+        amount => Raise::By(amount),
+    };
+    let mut stages = Stages::default();
+    let mut show = |event: Event<'_>| super::show(&mut stages, event);
+    let mut say: fn(&str) = |text| emit(format!("{text}\n").as_bytes());
+    let Restored { index, revision, new_revision } = match &file {
+        None => restore::to_directory(&bucket, &plan, raise, &request, &mut show).map_err(failed)?,
+        Some(path) => {
+            let output = Output::create(path).map_err(failed)?;
+            let beside = output.part().map(|part| part.parent().unwrap_or(Path::new("")).to_owned());
+            let above = beside.unwrap_or_else(std::env::temp_dir);
+            let restored =
+                restore::to_snapshot(&bucket, &plan, raise, (&above, output.file()), &mut show).map_err(failed)?;
+            say = output.info_printer();
+            output.finish().map_err(failed)?;
+            restored
+        }
+    };
+    drop(stages);
+    let (timeline, place) = (plan.timeline.number, file.as_ref().unwrap_or(&request.data_dir).display());
+    say(&format!("Restored revision {revision} of timeline {timeline} to {place}."));
+    if let Target::Time { unix_ms } = target {
+        say(&format!("This is the state at {}.", time::show(unix_ms)));
+    }
+    let newest =
+        all.iter().find(|one| one.timeline == plan.timeline).and_then(|one| Some((one.stretches.last()?, one.newest)));
+    if let Some((last, newest)) =
+        newest.filter(|(last, _)| index >= last.to.index && !matches!(target, Target::Index(_)))
+    {
+        say(&format!("This is the newest state in the archive; it was written at {}.", time::show(last.to.unix_ms)));
+        if newest.index > last.last_index {
+            say(&format!("The cluster had reached revision {}, but a gap lies before that.", newest.revision));
+        }
+    }
+    let mut same = format!("--timeline {timeline} --to-index {index} --keep-revision");
+    if new_revision > revision {
+        say(&format!("The revision is now {new_revision}, and all older ones are compacted."));
+        same =
+            same.replace("--keep-revision", &format!("--bump-revision {} --mark-compacted", new_revision - revision));
+    }
+    if file.is_none() && request.initial_cluster.contains(',') {
+        say(&format!("All members need the same state. These flags restore it: {same}"));
+    }
+    Ok(())
+}

@@ -1,0 +1,74 @@
+//! The keys that `--prefix` and `--pattern` name.
+
+use bytes::Bytes;
+
+use super::word;
+use crate::commands::widen;
+use crate::flags::{Flag, Flags, Kind, flag};
+use crate::{Failure, code};
+
+pub(super) const PREFIX: Flag = flag("prefix", Kind::Text, "", "the keys with this prefix; may be given several times");
+pub(super) const PATTERN: Flag =
+    flag("pattern", Kind::Text, "", "the keys that match, where * stands for any text; may be given several times");
+
+pub(super) struct Selection {
+    prefixes: Vec<Vec<u8>>,
+    patterns: Vec<Vec<u8>>,
+}
+
+impl Selection {
+    pub(super) fn of(flags: &Flags, command: &str) -> Result<Selection, Failure> {
+        let selection = Selection { prefixes: flags.texts("prefix"), patterns: flags.texts("pattern") };
+        let text = if !flags.args.is_empty() {
+            format!(
+                "{command} takes no arguments: name the keys with --prefix or --pattern, and quote patterns and times"
+            )
+        } else if selection.starts().next().is_none() {
+            format!("{command} needs --prefix or --pattern")
+        } else if selection.prefixes.iter().chain(&selection.patterns).any(Vec::is_empty) {
+            // That is what an unset variable in a script gives.
+            "--prefix and --pattern must not be empty; --pattern '*' names all keys".to_owned()
+        } else {
+            return Ok(selection);
+        };
+        Err(Failure::new(code::BAD_ARGS, text))
+    }
+
+    /// The key and range end of ranges that contain all keys. They are in order, and do not overlap.
+    pub(super) fn ranges(&self) -> Vec<(Bytes, Bytes)> {
+        let mut starts: Vec<&[u8]> = self.starts().collect();
+        starts.sort_unstable();
+        starts.dedup_by(|later, earlier| later.starts_with(earlier));
+        starts.into_iter().map(|start| widen(start, None, true, false)).collect()
+    }
+
+    pub(super) fn has(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+            || self.patterns.iter().any(|pattern| matches(pattern, key))
+    }
+
+    pub(super) fn flags(&self) -> String {
+        let prefixes = self.prefixes.iter().map(|prefix| format!("--prefix {}", word(prefix)));
+        let patterns = self.patterns.iter().map(|pattern| format!("--pattern {}", word(pattern)));
+        prefixes.chain(patterns).collect::<Vec<_>>().join(" ")
+    }
+
+    fn starts(&self) -> impl Iterator<Item = &[u8]> {
+        let literal = self.patterns.iter().filter_map(|pattern| pattern.split(|byte| *byte == b'*').next());
+        self.prefixes.iter().map(Vec::as_slice).chain(literal)
+    }
+}
+
+fn matches(pattern: &[u8], key: &[u8]) -> bool {
+    let mut parts = pattern.split(|byte| *byte == b'*');
+    let Some(rest) = parts.next().and_then(|first| key.strip_prefix(first)) else { return false };
+    let Some(last) = parts.next_back() else { return rest.is_empty() };
+    let after =
+        |rest: &'_ [u8], part: &[u8]| rest.windows(part.len()).position(|some| some == part).map(|at| at + part.len());
+    let middle = rest.strip_suffix(last);
+    middle
+        .and_then(|middle| {
+            parts.filter(|part| !part.is_empty()).try_fold(middle, |rest, part| Some(&rest[after(rest, part)?..]))
+        })
+        .is_some()
+}

@@ -1,0 +1,255 @@
+//! Reads an archive: finds a moment in it, and rebuilds the store of that moment.
+//!
+//! ```text
+//! restore  makes a data directory or a snapshot file of that store
+//! verify   reads every object that a restore could need
+//! ```
+
+pub(crate) mod restore;
+pub(crate) mod verify;
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use lockstep_core::interop::store::{self, Everything};
+use lockstep_core::member::archive::catalog::{self, Contents, Plan, Refusal, Target};
+use lockstep_core::member::archive::replay::{self, Base, Machine};
+use lockstep_core::mvcc::read::Read;
+use lockstep_core::ports::bucket::{self, Bucket};
+use lockstep_host::os::time;
+use lockstep_proto::raftpb::Entry;
+
+use super::directory::{self, STORE, real_disk};
+use super::file::{self, Snapshot, Watched, reason};
+use super::replay::Replay;
+
+const DOWNLOAD: &str = "snap/download";
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Bucket(#[from] bucket::Error),
+    #[error(
+        "{source}. The last revision that can be reached from before it is {revision}: restore that with --to-revision"
+    )]
+    Broken { source: bucket::Error, revision: i64 },
+    #[error(transparent)]
+    Directory(#[from] directory::Error),
+    #[error(transparent)]
+    Snapshot(#[from] file::Error),
+    #[error(transparent)]
+    Store(#[from] store::Error),
+    #[error(transparent)]
+    Replay(#[from] super::replay::Error),
+}
+
+/// Progress, for the caller to show.
+#[derive(Debug)]
+pub(crate) enum Event<'a> {
+    Downloading { bytes: u64, of: u64 },
+    Loading { bytes: u64, of: u64 },
+    Applying { entries: u64, of: u64 },
+    Note(&'a str),
+}
+
+/// A store that applies the archive's log.
+struct Following<'a>(&'a mut Replay);
+
+/// A folder for temporary files, which is removed with them.
+pub(crate) struct Scratch(pub PathBuf);
+
+/// The store of a snapshot in the archive.
+pub(crate) struct Rebuilding<'a> {
+    bucket: &'a dyn Bucket,
+    plan: &'a Plan,
+    base: Base,
+    replay: Replay,
+}
+
+impl Scratch {
+    pub(crate) fn new(above: &Path) -> Result<Scratch, Error> {
+        let path = above.join(format!(".lockstep-{}-{}", std::process::id(), time::unix_ms()));
+        let created = std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700).create(&path);
+        created.map_err(|error| failed("creating a folder in", above, &error))?;
+        Ok(Scratch(path))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// All timelines, the oldest first. If one is named, the others may be unreadable, and are then left out.
+pub(crate) fn contents(bucket: &dyn Bucket, named: Option<u64>) -> Result<Vec<Contents>, Error> {
+    let mut all = Vec::new();
+    for number in catalog::timelines(bucket)? {
+        match Contents::read(bucket, number) {
+            Err(error) if error.is_damage() && named.is_some_and(|named| named != number) => {}
+            Err(error) if error.is_damage() && named.is_none() => {
+                return Err(Error::Refused(format!("{error}. Name one of the other timelines with --timeline")));
+            }
+            contents => all.push(contents?),
+        }
+    }
+    if all.is_empty() {
+        return Err(Error::Refused("there is no archive at this URL: it has no object in `timelines/`".to_owned()));
+    }
+    if let Some(named) = named.filter(|named| all.iter().all(|one| one.timeline.number != *named)) {
+        return Err(Error::Refused(format!("the archive has no timeline {named}. It has:{}", describe(&all))));
+    }
+    Ok(all)
+}
+
+pub(crate) fn plan(bucket: &dyn Bucket, all: &[Contents], named: Option<u64>, target: Target) -> Result<Plan, Error> {
+    let what = match target {
+        Target::Newest => "the newest state".to_owned(),
+        Target::Revision(revision) => format!("revision {revision}"),
+        Target::Index(index) => format!("entry {index}"),
+        Target::Time { unix_ms } => format!("the state at {}", time::show(unix_ms)),
+    };
+    let outside = || Error::Refused(format!("{what} cannot be restored. The archive has:{}", describe(all)));
+    let chosen = match all
+        .iter()
+        .find(|one| Some(one.timeline.number) == named)
+        .map_or_else(|| catalog::choose(all, target), Ok)
+    {
+        Ok(chosen) => chosen,
+        Err(Refusal::Outside) => return Err(outside()),
+        Err(Refusal::Ambiguous(rivals)) => {
+            let rivals: Vec<Contents> =
+                all.iter().filter(|one| rivals.contains(&one.timeline.number)).cloned().collect();
+            let text = format!(
+                "timelines with different histories have {what}; name one with --timeline:{}",
+                describe(&rivals)
+            );
+            return Err(Error::Refused(text));
+        }
+    };
+    // What the damaged object holds is not known, so it may be part of the target.
+    if let (Some(source), Some(last)) = (chosen.damage.clone(), chosen.stretches.last()) {
+        let is_after = matches!(target, Target::Time { unix_ms } if unix_ms > last.to.unix_ms);
+        if is_after || target == Target::Newest {
+            return Err(Error::Broken { source, revision: last.to.revision });
+        }
+    }
+    chosen.plan(bucket, target)?.ok_or_else(outside)
+}
+
+/// One line for each stretch and each gap. Every line begins with a line end.
+pub(crate) fn describe(all: &[Contents]) -> String {
+    let mut text = String::new();
+    for Contents { timeline, stretches, newest, damage } in all {
+        text += &format!("\ntimeline {}, of cluster {:x}", timeline.number, timeline.cluster_id);
+        for (at, stretch) in stretches.iter().enumerate() {
+            let (from, to) = (stretch.from(), stretch.to);
+            let (since, until) = (time::show(from.unix_ms), time::show(to.unix_ms));
+            text += &format!("\n  revisions {} to {}, from {since} to {until}", from.revision, to.revision);
+            match stretches.get(at + 1) {
+                Some(next) => {
+                    text += &format!("\n  gap: nothing between revisions {} and {}", to.revision, next.from().revision)
+                }
+                None if newest.index > stretch.last_index => text += "\n  gap: the next snapshot is not complete",
+                None => {}
+            }
+        }
+        if stretches.is_empty() {
+            text += "\n  nothing: it has no complete snapshot";
+        }
+        text.extend(damage.iter().map(|damage| format!("\n  {damage}")));
+    }
+    text
+}
+
+impl<'a> Rebuilding<'a> {
+    /// Loads the newest snapshot of the plan that is intact into the store [`STORE`] below `root`.
+    pub(crate) fn load(
+        bucket: &'a dyn Bucket,
+        plan: &'a Plan,
+        root: &Path,
+        say: &mut dyn FnMut(Event<'_>),
+    ) -> Result<Self, Error> {
+        let (disk, path) = (real_disk(root)?, root.join(DOWNLOAD));
+        disk.create_dir_all("snap").map_err(|error| failed("creating a folder in", root, &error))?;
+        let mut older = plan.snapshots.clone();
+        let base = loop {
+            let snapshot = older.pop().expect("a plan has a snapshot");
+            let downloaded = Base::open(bucket, plan.timeline, snapshot).map_err(Error::from).and_then(|base| {
+                download(bucket, base, &path, say)?;
+                Ok(base)
+            });
+            match downloaded {
+                Err(Error::Bucket(error)) if error.is_damage() && older.is_empty() => {
+                    let text = format!(
+                        "{error}. No older snapshot leads to this moment, so no revision up to it can be reached"
+                    );
+                    return Err(Error::Refused(text));
+                }
+                Err(Error::Bucket(error)) if error.is_damage() => {
+                    say(Event::Note(&format!("{error}; using an older snapshot")))
+                }
+                downloaded => break downloaded?,
+            }
+        };
+        let snapshot = Snapshot::open(&path, "open")?;
+        fs::remove_file(&path).map_err(|error| failed("removing", &path, &error))?;
+        let of = snapshot.database_bytes();
+        let mut report = |bytes| say(Event::Loading { bytes, of });
+        store::load(&disk, STORE, Watched::new(&snapshot, &mut report), of, &mut Everything)?;
+        drop(snapshot);
+        let replay = Replay::open_written(disk, STORE)?;
+        if replay.applier.applied() != base.snapshot.moment.index {
+            let name = base.snapshot.name(plan.timeline.number);
+            return Err(bucket::Error::damaged(&name, "its store is at another entry than its name says").into());
+        }
+        Ok(Rebuilding { bucket, plan, base, replay })
+    }
+
+    /// Applies the entries up to the plan's target.
+    pub(crate) fn finish(self, say: &mut dyn FnMut(Event<'_>)) -> Result<Replay, Error> {
+        let Rebuilding { bucket, plan, base, mut replay } = self;
+        let (from, last) = (base.snapshot.moment.index, plan.last_index);
+        let mut report = |index: u64| say(Event::Applying { entries: index.min(last) - from, of: last - from });
+        match replay::apply(bucket, plan, base, &mut Following(&mut replay), &mut report) {
+            Err(Error::Bucket(source)) if source.is_damage() => {
+                return Err(Error::Broken { source, revision: replay.applier.view().rev() });
+            }
+            applied => applied?,
+        }
+        replay.follow(Vec::new())?;
+        Ok(replay)
+    }
+}
+
+impl Machine for Following<'_> {
+    type Error = Error;
+
+    fn revision(&self) -> i64 {
+        self.0.applier.view().rev()
+    }
+
+    fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
+        Ok(self.0.follow(entries)?)
+    }
+}
+
+fn download(bucket: &dyn Bucket, base: Base, path: &Path, say: &mut dyn FnMut(Event<'_>)) -> Result<(), Error> {
+    let mut file = File::create(path).map_err(|error| failed("creating", path, &error))?;
+    let mut bytes = 0;
+    for part in base.parts(bucket) {
+        let (name, body) = part?;
+        let body = body.ok_or_else(|| replay::encrypted(&name))?;
+        file.write_all(&body).map_err(|error| failed("writing", path, &error))?;
+        bytes += body.len() as u64;
+        say(Event::Downloading { bytes, of: base.bytes });
+    }
+    Ok(())
+}
+
+fn failed(doing: &str, path: &Path, error: &std::io::Error) -> Error {
+    Error::Refused(format!("{doing} {}: {}", path.display(), reason(error)))
+}

@@ -1,0 +1,126 @@
+//! Makes a data directory or a snapshot file of a moment in an archive.
+//!
+//! The ids of the new cluster depend on the restored state. So the old members are rejected, and members that were
+//! restored to different moments reject each other, instead of forming a cluster with different data.
+
+use std::io::{BufWriter, Write};
+use std::path::Path;
+
+use lockstep_core::interop::restore::NewCluster;
+use lockstep_core::interop::store::{self, Export, For, Loaded};
+use lockstep_core::member::archive::catalog::{self, Contents, Plan};
+use lockstep_core::member::boot;
+use lockstep_core::member::membership::Member;
+use lockstep_core::mvcc::Store;
+use lockstep_core::mvcc::read::Read;
+use lockstep_core::ports::bucket::Bucket;
+use lockstep_core::wal::{self, SnapshotMark};
+use lockstep_host::net::initial_cluster::{Bootstrap, bootstrap_of};
+use lockstep_proto::raftpb::HardState;
+
+use super::{Error, Event, Rebuilding, Scratch};
+use crate::offline::Request;
+use crate::offline::directory::Unfinished;
+
+/// The revision that the restored store gets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Raise {
+    No,
+    By(i64),
+    To(i64),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Restored {
+    /// The last entry and the revision of the moment.
+    pub index: u64,
+    pub revision: i64,
+    pub new_revision: i64,
+}
+
+impl Raise {
+    /// To a revision that no client of the archived clusters can have seen.
+    pub(crate) fn above(all: &[Contents], plan: &Plan, unix_ms: u64) -> Raise {
+        let highest = all.iter().max_by_key(|one| one.newest.revision);
+        let timelines = all.iter().filter(|one| one.timeline == plan.timeline).chain(highest);
+        let unseen =
+            |one: &Contents| catalog::unseen_revision(one.newest.revision, unix_ms.saturating_sub(one.newest.unix_ms));
+        timelines.map(unseen).max().map_or(Raise::No, Raise::To)
+    }
+
+    fn apply(self, store: &mut Store) -> Result<Restored, Error> {
+        let (index, revision) = (store.consistent_index(), store.revision());
+        let new_revision = match self {
+            Raise::No => revision,
+            Raise::By(amount) => revision.saturating_add(amount),
+            Raise::To(unseen) => unseen,
+        };
+        if new_revision > revision {
+            store.raise_revision(new_revision).map_err(store::Error::from)?;
+        }
+        Ok(Restored { index, revision, new_revision })
+    }
+}
+
+/// Checks the flags of the new member and its directory, before anything is downloaded.
+pub(crate) fn check(request: &Request) -> Result<(), Error> {
+    bootstrap(request, "")?;
+    Ok(Unfinished::check_named(["data-dir", "wal-dir"], &request.data_dir, request.wal_dir.as_deref())?)
+}
+
+/// If this fails, everything that was created is removed.
+pub(crate) fn to_directory(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    raise: Raise,
+    request: &Request,
+    say: &mut dyn FnMut(Event<'_>),
+) -> Result<Restored, Error> {
+    let unfinished = Unfinished::begin(&request.data_dir, request.wal_dir.as_deref())?;
+    let replay = Rebuilding::load(bucket, plan, &unfinished.root(), say)?.finish(say)?;
+    let (restored, _) = replay.change(|store| {
+        let restored = raise.apply(store)?;
+        let state = format!("/{:x}/{}/{}", plan.timeline.id, restored.index, restored.new_revision);
+        let Bootstrap { members, local_id, cluster_id, .. } = bootstrap(request, &state)?;
+        // The index goes on, so that the store can stay where it is.
+        let first = boot::restored_at(members.len());
+        let start = SnapshotMark { index: first.index.max(restored.index + 1), ..first };
+        let rows =
+            members.into_iter().map(|m| Member { id: m.id, name: m.name, peer_urls: m.peer_urls, ..Member::default() });
+        let rows = rows.map(|member| (member.id, member.to_json().into())).collect();
+        store::revise(store, &Loaded::default(), &mut NewCluster::new(0, (start.index, start.term), rows))?;
+        store.set_consistent_index(start.index, start.term);
+        let state = HardState { term: Some(start.term), vote: Some(0), commit: None };
+        let synced = unfinished.log_behind(start, wal::Metadata { member_id: local_id, cluster_id }, state)?.sync();
+        synced.map_err(|error| Error::Refused(format!("creating the write-ahead log: {error}")))?;
+        Ok::<_, Error>(restored)
+    })?;
+    unfinished.finish()?;
+    Ok(restored)
+}
+
+/// Writes a snapshot in etcd's format. The store is rebuilt in a temporary folder in `above`.
+pub(crate) fn to_snapshot(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    raise: Raise,
+    (above, out): (&Path, impl Write),
+    say: &mut dyn FnMut(Event<'_>),
+) -> Result<Restored, Error> {
+    let scratch = Scratch::new(above)?;
+    let rebuilding = Rebuilding::load(bucket, plan, &scratch.0, say)?;
+    // The store is open, so even a kill leaves nothing behind from here on.
+    drop(scratch);
+    let (restored, (mut store, _backend)) = rebuilding.finish(say)?.change(|store| raise.apply(store))?;
+    let view = store.publish(restored.index);
+    debug_assert_eq!(view.rev(), restored.new_revision);
+    let mut out = Export::new(view, For::Restore)?.write(BufWriter::with_capacity(1 << 20, out))?;
+    out.flush().map_err(store::Error::from)?;
+    Ok(restored)
+}
+
+fn bootstrap(request: &Request, state: &str) -> Result<Bootstrap, Error> {
+    let token = format!("{}{state}", request.initial_cluster_token);
+    bootstrap_of(&request.name, &request.initial_advertise_peer_urls, &request.initial_cluster, &token)
+        .map_err(Error::Refused)
+}
