@@ -1,6 +1,7 @@
 //! Integration tests of the public surface: programs, sockets, files. All tests are in one binary, so that only one
 //! binary has to be linked.
 
+mod archive;
 mod backups;
 mod big_reads;
 mod config_file;
@@ -40,6 +41,7 @@ mod monitoring;
 mod mvcc_oracle;
 mod odd_settings;
 mod offline;
+mod one_command;
 mod operations;
 mod other_cluster;
 mod other_machines;
@@ -64,6 +66,7 @@ mod status;
 mod tls;
 mod tokens;
 mod tracing;
+mod undo;
 mod users;
 mod util;
 mod v2;

@@ -53,7 +53,8 @@ const VARY: [&str; 11] = [
 ];
 
 /// Texts that differ between runs or releases, with 0 for each digit. A text comes before those that are part of it.
-const SHAPES: [&str; 9] = [
+const SHAPES: [&str; 10] = [
+    "0000-00-00T00:00:00.000Z",
     "0000-00-00T00:00:00Z",
     "0000-00-00",
     "00000000T000000Z",
@@ -252,7 +253,7 @@ fn names_of_blocks_with(sections: &[Section], command: &str) -> Vec<String> {
 
 /// The commands that operators of an etcd use. Each row has the name of a block in the pages, and a part of a
 /// command that this block must run.
-const COMMANDS: [(&str, &str); 100] = [
+const COMMANDS: [(&str, &str); 108] = [
     ("install", "install -m 0755 lockstepd lockstepctl"),
     ("install", "EnvironmentFile=-/etc/lockstep/lockstepd.conf"),
     ("install", "Type=notify"),
@@ -281,6 +282,14 @@ const COMMANDS: [(&str, &str); 100] = [
     ("restore", "systemctl stop"),
     ("restore", "snapshot restore"),
     ("store", "--skip-hash-check"),
+    ("archive", "archive status"),
+    ("archive", "archive verify"),
+    ("archive-restore", "--to-revision"),
+    ("undo", "history /app/size"),
+    ("undo", "diff --prefix"),
+    ("undo", "undo --prefix"),
+    ("replace", "member replace"),
+    ("recover", "cluster recover"),
     ("mirror", "make-mirror --endpoints="),
     ("mirror", "| head -20"),
     ("cluster-backup", "snapshot save"),
@@ -551,10 +560,12 @@ impl Machines {
 
     /// Runs a command, and compares its output with the page. A read-only command is repeated until the output is
     /// as shown. A command is repeated too if it was refused because members have not been connected for long
-    /// enough. The clients of the v2 API then say that a member has no leader.
+    /// enough. The clients of the v2 API then say that a member has no leader. So is one that is refused because a
+    /// member has not noticed yet that its leader was stopped.
     fn step(&self, step: &Step, machine: &str) -> Result<(), String> {
-        let looks =
-            [" get ", "endpoint ", "member list", "import --check"].iter().any(|word| step.command.contains(word));
+        let looks = [" get ", "endpoint ", "member list", "import --check", "archive status", "snapshot save"]
+            .iter()
+            .any(|word| step.command.contains(word));
         // The limit is generous, for a busy machine.
         let deadline = Instant::now() + Duration::from_secs(60);
         let expected = self.plain(&step.shown);
@@ -564,7 +575,7 @@ impl Machines {
             if is_as_shown(&got, &expected) && (is_ok || step.shown.contains("Error: ")) {
                 return Ok(());
             }
-            let refusals = ["etcdserver: unhealthy cluster", " has no leader"];
+            let refusals = ["etcdserver: unhealthy cluster", " has no leader", " has a leader", "therefore still runs"];
             let again = looks || refusals.iter().any(|refusal| said.contains(refusal));
             if !again || Instant::now() >= deadline {
                 let (place, command) = (&step.place, &step.command);

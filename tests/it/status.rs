@@ -90,15 +90,16 @@ fn documented() -> BTreeSet<String> {
     let table = page.split("| field | meaning |").nth(1).expect("the table").split("\n\n").next().expect("its end");
     let cells = table.lines().filter_map(|row| row.split('|').nth(1));
     let names = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).map(str::to_owned);
-    // The fields below it are in the table, too.
-    names.filter(|name| name != "backups").collect()
+    // The fields below these are in the table, too.
+    names.filter(|name| name != "backups" && name != "archive").collect()
 }
 
 #[test]
 fn page_and_json_tell_the_same_and_text_stays_text() {
     let backups = tempfile::tempdir().expect("a folder");
     let dir = format!("--backup-dir={}", backups.path().display());
-    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[&SLOW[..], &[&dir]].concat()).expect("a member");
+    let archive = format!("--archive-url=file://{}/archive", backups.path().display());
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[&SLOW[..], &[&dir, &archive]].concat()).expect("a member");
     let member = &mut cluster.members[0];
     member.args_mut().iter_mut().for_each(|arg| {
         *arg = arg.replace("--name=m0", "--name=<i>m0").replace("--initial-cluster=m0", "--initial-cluster=<i>m0");
@@ -134,7 +135,7 @@ fn page_and_json_tell_the_same_and_text_stays_text() {
     let (code, head, page) = open(member, "/status", "");
     assert_eq!(code, 200, "{page}");
     assert!(head.contains("content-security-policy: default-src 'none'; style-src 'sha256-"), "{head}");
-    for text in ["&lt;script&gt;alert(1)&lt;/script&gt;", "&lt;i&gt;m0", "NOSPACE"] {
+    for text in ["&lt;script&gt;alert(1)&lt;/script&gt;", "&lt;i&gt;m0", "NOSPACE", "<h2>Archive</h2>"] {
         assert!(page.contains(text), "{text} is not in\n{page}");
     }
     for text in ["<script", "<i>", SECRET] {

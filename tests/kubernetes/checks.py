@@ -65,6 +65,7 @@ def run_all(checks, folder, logs, server, client, kubernetes, next_kubeadm, etcd
     the_watch_cache_works(checks, kubectl, apiserver)
     nothing_is_lost(checks, kubectl, member, watch, folder)
     health_checks_are_green(checks, kubectl)
+    a_deleted_namespace_is_undone(checks, kubectl, store, folder)
     leases_are_kept(checks, store)
 
 
@@ -164,6 +165,31 @@ def nothing_is_lost(checks, kubectl, member, watch, folder):
     checks("a further object can be created", said == "configmap/c000\n", said)
     lacks = watch.lacks("ADDED", [*created, "c000"])
     checks("the watch from before the crash sees the new objects", not lacks, lacks)
+
+
+def a_deleted_namespace_is_undone(checks, kubectl, store, folder):
+    """No controllers run here, so kubectl sends the requests of the one that empties a namespace."""
+    def identities():
+        return {name: (item["metadata"]["uid"], item.get("data")) for name, item in kubectl.config_maps().items()}
+
+    kubectl("create", "secret", "generic", "password", "--from-literal=text=open")
+    before, secret = identities(), kubectl("get", "secret", "password", "-o", "jsonpath={.metadata.uid} {.data}")
+    revision = json.loads(store("get", "none", "-w", "json"))["header"]["revision"]
+    kubectl("delete", "namespace", SPACE, "--wait=false")
+    for kind in ["configmaps", "secrets"]:
+        kubectl("delete", "--raw", f"/api/v1/namespaces/{SPACE}/{kind}")
+    emptied = folder / "emptied.json"
+    emptied.write_text(json.dumps({**json.loads(kubectl("get", "namespace", SPACE, "-o", "json")), "spec": {}}))
+    kubectl("replace", "--raw", f"/api/v1/namespaces/{SPACE}/finalize", "-f", emptied)
+    checks("the namespace is deleted", not kubectl.is_served(f"/api/v1/namespaces/{SPACE}") and not identities())
+
+    said = store("undo", f"--pattern=/registry/*/{SPACE}/*", f"--pattern=/registry/namespaces/{SPACE}",
+                 f"--to-revision={revision}", "--yes")
+    checks(f"undo: {said.splitlines()[-1]}", identities() == before, said)
+    checks("its secret is back", kubectl("get", "secret", "password", "-o", "jsonpath={.metadata.uid} {.data}") == secret)
+    phase = kubectl("get", "namespace", SPACE, "-o", "jsonpath={.status.phase}")
+    said, _ = kubectl.create(folder / "d.json", ["d000"]).communicate()
+    checks("the namespace is active, and takes new objects", (phase, said) == ("Active", "configmap/d000\n"), said)
 
 
 def leases_are_kept(checks, store):

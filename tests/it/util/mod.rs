@@ -4,6 +4,7 @@
 pub mod certificates;
 pub mod client;
 pub mod collector;
+pub mod ctl;
 pub mod differences;
 pub mod disks;
 pub mod generator;
@@ -16,6 +17,7 @@ pub mod parallel;
 pub mod preload;
 pub mod process;
 pub mod release;
+pub mod s3;
 pub mod start;
 pub mod target;
 pub mod volume;

@@ -50,6 +50,15 @@ pub fn go() -> Option<PathBuf> {
     go
 }
 
+/// The path of SeaweedFS, an S3 server. If it is missing, reports a skip and returns `None`.
+pub fn seaweedfs() -> Option<PathBuf> {
+    let path = Some(oracles().join("seaweedfs-4.18/bin/weed")).filter(|path| path.is_file());
+    if path.is_none() {
+        missing("SeaweedFS");
+    }
+    path
+}
+
 fn oracles() -> PathBuf {
     match std::env::var_os("LOCKSTEP_ORACLES") {
         Some(dir) => PathBuf::from(dir),
