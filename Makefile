@@ -26,7 +26,7 @@ SIM_PASSED = target/sim/passed
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-streams bench-ops bench-move sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-streams bench-ops bench-move bench-archive sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -107,6 +107,10 @@ bench-ops: programs ## compare snapshots, restarts, defragmentation, disk space,
 bench-move: programs ## move a cluster of 2 GB from etcd to lockstepd under load, about 35 minutes (ARGS="--megabytes 100")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench move $(ARGS)
+
+bench-archive: programs ## the archive's lost time, restore, undo and cost, about ten minutes (ARGS="--only loss")
+	$(CARGO) build --release -p lockstep-bench
+	$(BUILT)/release/lockstep-bench archive $(ARGS)
 
 # --config adds to the rustflags of the user's cargo configuration. RUSTFLAGS, if set, would replace both.
 sim-build: ## build the simulator (release, with madsim; includes deliberate bugs, switched off)

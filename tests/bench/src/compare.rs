@@ -102,7 +102,7 @@ fn sides_of_users(args: &mut Args) -> Result<[Side; 2], String> {
     Ok([without, with])
 }
 
-fn side(args: &mut Args, flag: &str, default: PathBuf) -> Result<Side, String> {
+pub fn side(args: &mut Args, flag: &str, default: PathBuf) -> Result<Side, String> {
     let program = args.text(flag)?.map_or(default, PathBuf::from);
     if !program.is_file() {
         return Err(format!("{flag}: there is no program {}", program.display()));
@@ -111,7 +111,7 @@ fn side(args: &mut Args, flag: &str, default: PathBuf) -> Result<Side, String> {
     Ok(Side { name, program, has_users: false })
 }
 
-fn lockstepd() -> PathBuf {
+pub fn lockstepd() -> PathBuf {
     PathBuf::from("target/dist/lockstepd")
 }
 
@@ -319,12 +319,17 @@ fn figure(outcome: &load::Outcome, cpu_seconds: f64, (rss_mib, rss_high_mib): (f
 
 /// The path of the reference release of etcd after `.ci/oracles` has installed it.
 fn oracle() -> Result<PathBuf, String> {
+    Ok(oracles()?.join("3.7.5/etcd"))
+}
+
+/// The directory that `.ci/oracles` fills.
+pub fn oracles() -> Result<PathBuf, String> {
     let dir = match (std::env::var_os("LOCKSTEP_ORACLES"), std::env::var_os("HOME")) {
         (Some(dir), _) => PathBuf::from(dir),
         (None, Some(home)) => PathBuf::from(home).join(".cache/lockstep-oracles"),
         (None, None) => return Err("neither LOCKSTEP_ORACLES nor HOME is set".into()),
     };
-    Ok(dir.join("3.7.5/etcd"))
+    Ok(dir)
 }
 
 /// The name of a program in the report. For etcd, this includes the version, as in "etcd 3.7.5"; for other

@@ -22,6 +22,8 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 const MOST_CONNS: usize = 64;
+/// Far more than a compressor looks back.
+const VARIED_LETTERS: usize = 16 << 20;
 /// How long a client pauses after a failure.
 const REST: Duration = Duration::from_millis(10);
 /// How long a run waits for the remaining responses after the measured time.
@@ -66,6 +68,8 @@ pub struct Load {
     pub rate: Option<f64>,
     pub key_size: usize,
     pub value_size: usize,
+    /// Whether each put has other random letters. Otherwise all have the same value, which compresses to nothing.
+    pub varied: bool,
     pub keys: u64,
     pub sequential: bool,
     pub seed: u64,
@@ -87,6 +91,7 @@ impl Load {
             rate: None,
             key_size: 8,
             value_size: 256,
+            varied: false,
             keys: 10_000,
             sequential: false,
             seed: 1,
@@ -519,6 +524,9 @@ struct Counters {
 /// knows the minimum length of a response.
 struct Requests {
     template: Vec<u8>,
+    /// Varied values are cut from these letters. Empty if all values are the same.
+    letters: Vec<u8>,
+    value_size: usize,
     key_at: usize,
     key_size: usize,
     keys: u64,
@@ -533,7 +541,8 @@ impl Requests {
     fn new(load: &Load, stream: u64, counters: Arc<Counters>) -> Self {
         let key = vec![b'0'; load.key_size];
         let random = Cell::new(load.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(stream * 2 + 1));
-        let value: Vec<u8> = (0..load.value_size).map(|_| b'a' + (step(&random) % 26) as u8).collect();
+        let letters = |count| (0..count).map(|_| b'a' + (step(&random) % 26) as u8).collect::<Vec<u8>>();
+        let value = letters(load.value_size);
         let (template, shortest_answer) = match load.op {
             Op::Put => {
                 let put = PutRequest { key: key.into(), value: value.into(), ..Default::default() };
@@ -550,6 +559,8 @@ impl Requests {
         let key_at = FRAME_HEAD + 1 + if load.key_size < 128 { 1 } else { 2 };
         Requests {
             template: template.to_vec(),
+            letters: letters(if load.varied && load.op == Op::Put { VARIED_LETTERS } else { 0 }),
+            value_size: load.value_size,
             key_at,
             key_size: load.key_size,
             keys: load.keys,
@@ -578,6 +589,12 @@ impl Requests {
         };
         let at = out.len() + self.key_at;
         out.extend_from_slice(&self.template);
+        if !self.letters.is_empty() {
+            // The value is the last field.
+            let from = step(&self.random) as usize % (self.letters.len() - self.value_size);
+            out.truncate(out.len() - self.value_size);
+            out.extend_from_slice(&self.letters[from..][..self.value_size]);
+        }
         for digit in out[at..at + self.key_size].iter_mut().rev() {
             if key == 0 {
                 break;

@@ -5,6 +5,7 @@
 //! use little CPU, because client and server share the CPUs of the machine. The only code of Lockstep that this
 //! program uses is the generated protobuf types.
 
+mod archive;
 mod args;
 mod client;
 mod compare;
@@ -14,6 +15,7 @@ mod load;
 mod moving;
 mod ops;
 mod report;
+mod s3;
 mod servers;
 mod streams;
 mod tls;
@@ -32,6 +34,7 @@ usage: lockstep-bench load    [--endpoints HOST:PORT,...] [--leader] [options]
        lockstep-bench streams [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench ops     [--a ETCD] [--b LOCKSTEPD] [--quick] [--only LIST]
        lockstep-bench move    [--a ETCD] [--b LOCKSTEPD] [--megabytes N]
+       lockstep-bench archive [--b LOCKSTEPD] [--only LIST]
        lockstep-bench echo    [--listen HOST:PORT] [--log FILE [--lead | --follow HOST:PORT]]
 
 load: one run against servers that are up; prints JSON
@@ -81,6 +84,13 @@ move: exchanges three members of A for B under a load of 100 puts/s; prints elec
 floors are held
   --a --b --a-name --b-name --dir   as above
   --megabytes N        data in the store (2000)   --seconds S: the time before the move, to compare with (60)
+
+archive: continuous backup to a SeaweedFS on this machine; prints each figure, and whether its goal is held
+  --b --dir            as above
+  --only LIST          of loss,restore,undo,throughput
+  --kills N            clusters that are lost under load (20)
+  --megabytes N --revisions N   the snapshot and the log that are restored (2000, 1000000)
+  --rounds N --seconds S        of the throughput (7, 3)
 ";
 
 fn main() -> ExitCode {
@@ -93,6 +103,7 @@ fn main() -> ExitCode {
         "streams" => streams::main(args),
         "ops" => ops::main(args),
         "move" => moving::main(args),
+        "archive" => archive::main(args),
         "echo" => echo::main(args),
         "help" | "--help" | "-h" => {
             print!("{HELP}");

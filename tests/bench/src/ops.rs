@@ -134,9 +134,14 @@ fn snapshot(plan: &Plan, side: &Side, endpoint: &str, cluster: &Cluster) -> Resu
 
 /// Runs the command line client of one server, and returns how long the command took.
 pub fn ctl(side: &Side, args: &[&str]) -> Result<Duration, String> {
+    let start = Instant::now();
+    ctl_output(side, args).map(|_| start.elapsed())
+}
+
+/// Like [`ctl`], and returns what the command has printed.
+pub fn ctl_output(side: &Side, args: &[&str]) -> Result<String, String> {
     let name = if side.program.ends_with("lockstepd") { "lockstepctl" } else { "etcdctl" };
     let program = side.program.with_file_name(name);
-    let start = Instant::now();
     let mut command = Command::new(&program);
     command.args(args).env("ETCDCTL_API", "3").stdin(Stdio::null());
     let output = command.output().map_err(|why| format!("start {}: {why}", program.display()))?;
@@ -144,7 +149,7 @@ pub fn ctl(side: &Side, args: &[&str]) -> Result<Duration, String> {
         let said = String::from_utf8_lossy(&output.stderr);
         return Err(format!("{name} {}: {}", args.join(" "), said.lines().last().unwrap_or_default()));
     }
-    Ok(start.elapsed())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Writes all keys `generations` times and restarts the server. Measures the time from the start of the process

@@ -156,7 +156,7 @@ fn middle(figures: &[Figure], of: impl Fn(&Figure) -> f64) -> f64 {
     median(&figures.iter().map(of).collect::<Vec<_>>())
 }
 
-fn median(values: &[f64]) -> f64 {
+pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     match sorted.len() {

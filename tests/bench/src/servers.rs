@@ -73,6 +73,16 @@ impl Cluster {
         Ok(start.elapsed())
     }
 
+    /// Adds a flag for the next start of every member.
+    pub fn add_flag(&mut self, flag: &str) {
+        self.members.iter_mut().for_each(|member| _ = member.command.arg(flag));
+    }
+
+    /// Sends SIGKILL to a member.
+    pub fn kill(&mut self, number: usize) {
+        let _ = self.members[number].child.kill();
+    }
+
     /// Stops a member, converts its data directory with `convert`, and continues with another program on the result.
     /// The arguments of `convert` are the old directory and the new one, which is [`Cluster::next_dir`].
     pub fn exchange(
@@ -278,7 +288,7 @@ fn with_fsync(program: &Path, fsync_ms: u64) -> Command {
     command
 }
 
-fn spawn(command: &mut Command, log: &Path) -> Result<Child, String> {
+pub fn spawn(command: &mut Command, log: &Path) -> Result<Child, String> {
     let what = format!("start {}", command.get_program().display());
     let out = File::create(log).map_err(|why| format!("create {}: {why}", log.display()))?;
     let err = out.try_clone().map_err(|why| format!("{what}: {why}"))?;
@@ -299,7 +309,7 @@ fn die_with_us(command: &mut Command) {
 }
 
 /// Finds free ports. All listeners are kept open until all ports are known, so that the ports differ.
-fn free_ports(count: usize) -> io::Result<Vec<u16>> {
+pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     let held = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
     held.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
 }
