@@ -361,6 +361,30 @@ groups:
             full or cannot be written.
           runbook: docs/operating/alerts.md#backupfails
 
+      - alert: ArchiveLags
+        expr: max by (job) (lockstep_archive_lag_seconds) > 60
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The archive lacks recent writes
+          description: >-
+            The archive of {{ $labels.job }} lacks the writes of the last {{ $value | humanizeDuration }}. The leader's
+            log names the reason.
+          runbook: docs/operating/alerts.md#archivelags
+
+      - alert: ArchiveFails
+        expr: lockstep_archive_failing == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Requests to the archive fail
+          description: >-
+            {{ $labels.instance }} cannot use the archive. Its log names the reason; usually it lacks credentials or
+            rights.
+          runbook: docs/operating/alerts.md#archivefails
+
       - alert: CertificateExpires
         expr: lockstep_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 1h

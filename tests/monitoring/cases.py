@@ -63,6 +63,8 @@ def healthy(at):
         # Only the leader takes backups, and here each member has a directory of its own. Time begins at 0.
         "lockstep_backup_last_success_timestamp_seconds": "1+60" if at == 0 else "0",
         "lockstep_backup_failures_total": "2",
+        "lockstep_archive_lag_seconds": "0.5" if at == 0 else "0",
+        "lockstep_archive_failing": "0",
         'lockstep_certificate_expiry_timestamp_seconds{port="client",file="c.pem",certificate="c"}': str(90 * 86400),
         "lockstep_certificate_reload_failures_total": "2",
         'lockstep_denied_requests_total{type="login"}': "50",
@@ -111,6 +113,8 @@ CASES = [
     ({"DataDamaged": 1}, 5, [{calls("Range", "DataLoss"): "0+1"}]),
     ({"BackupTooOld": 1}, 2 * DAY_MINUTES + 30, [{"lockstep_backup_last_success_timestamp_seconds": "60"}]),
     ({"BackupFails": 1}, 30, [{"lockstep_backup_failures_total": "0+0.2"}]),
+    ({"ArchiveLags": 1}, 10, [{"lockstep_archive_lag_seconds": "0+60"}]),
+    ({"ArchiveFails": 1}, 15, [{"lockstep_archive_failing": "1"}]),
     ({"CertificateExpires": 1}, 70, [
         {'lockstep_certificate_expiry_timestamp_seconds{port="client",file="c.pem",certificate="c"}': "864000"}]),
     ({"CertificateBroken": 1}, 30, [{"lockstep_certificate_reload_failures_total": "0+0.2"}]),
