@@ -47,7 +47,7 @@ fn a_random_fault_survives_printing_and_parsing() {
     for kind in KINDS {
         let mut lines = BTreeSet::new();
         for members in 1..=7 {
-            let knobs = Knobs { spares: 1, ..Knobs::plain(members, 60_000) };
+            let knobs = Knobs { spares: 1, archive_ms: 500, ..Knobs::plain(members, 60_000) };
             for drawn in draws(kind, members, &knobs) {
                 let line = drawn.to_string();
                 let read = parse(&line).unwrap_or_else(|why| panic!("{line}: {why}"));

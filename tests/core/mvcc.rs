@@ -59,6 +59,7 @@ fn hashes_before_and_of_a_compaction_are_compared_only_if_they_are_equal() {
     for (keys, is_equal) in [(&["a"][..], false), (&["a", "b"], true)] {
         let (mut store, _backend) = open(&Arc::default());
         let revision = keys.iter().map(|key| put(&mut store, key, "1")).max().expect("a key");
+        store.publish(0);
         store.compact(revision).expect("a compaction");
         while store.compact_step(100) != CompactProgress::Idle {}
         store.write().delete_range(b"a", b"");
