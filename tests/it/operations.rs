@@ -310,6 +310,8 @@ fn the_first_election_comes_early() {
         assert!(advanced.len() <= 2 && (kind != Kind::Lockstepd || !advanced.is_empty()), "{kind:?}: {advanced:?}");
         assert!(advanced.iter().all(|line| line["forward-ticks"] == 8 && line["forward-duration"] == "800ms"));
         let skipped = "skipping initial election tick advance";
+        // The member that starts last may serve before it has looked at its connections.
+        crate::util::load::wait_until(skipped, || !lines(&cluster.members[2], skipped).is_empty());
         assert_eq!(cluster.members.iter().flat_map(|member| lines(member, skipped)).count(), 1, "{kind:?}");
     }
 }

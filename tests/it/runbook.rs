@@ -607,8 +607,9 @@ impl Machines {
         FOLDERS.iter().for_each(|folder| script = script.replace(folder, &self.own(folder, machine)));
         // With its path, because `Command` forks the test process to look a program up in a changed PATH. Copying the
         // page tables of this process takes longer than most commands.
-        let mut shell = Command::new("/bin/bash");
-        shell.args(["-c", &script]).current_dir(root.join("root")).env_clear().env("PATH", path);
+        let mut shell = Command::new("/usr/bin/timeout");
+        // A command that hangs must fail its test.
+        shell.args(["180", "/bin/bash", "-c", &script]).current_dir(root.join("root")).env_clear().env("PATH", path);
         shell.env("HOST_ROOT", &root).env("ROOTS", self.dir.path()).env("LC_ALL", "C");
         // A busy machine can take longer than the defaults of 5 s and 2 s. Logins have the second one.
         shell.env("ETCDCTL_COMMAND_TIMEOUT", "20s").env("ETCDCTL_DIAL_TIMEOUT", "20s");

@@ -48,8 +48,9 @@ fn changes_are_shown_and_undone_and_so_is_the_undo() {
         assert_eq!(ctl.json("diff --prefix / --from 5 --to 6").as_array().map(Vec::len), Some(1));
 
         let undo = format!("undo --prefix /a/ --to-{} {then}", if has_times { "time" } else { "revision" });
-        let plan = "+ /a/1\n~ /a/2\n- /a/3\nPlan: write 2 keys and delete 1, to return to revision 5.\n";
-        assert_eq!(ctl.ok(&format!("{undo} --dry-run")), plan);
+        let plan = "+ /a/1\n~ /a/2\n- /a/3\nPlan: write 2 keys and delete 1, to return to revision 5";
+        let shown = ctl.ok(&format!("{undo} --dry-run"));
+        assert!(shown.starts_with(&format!("{plan}{}", if has_times { ", at 20" } else { ".\n" })), "{shown}");
         ctl.fails(&undo, "not confirmed");
         assert_eq!(keys(&ctl), after);
         let said = ctl.ok(&format!("{undo} --yes"));
