@@ -7,7 +7,7 @@ use crate::member::raft::{Standing, Status};
 const MAX_APPLY_LAG: u64 = 5_000;
 
 pub fn check(status: &Status, standing: Standing) -> Result<(), EtcdError> {
-    if status.commit > status.applied + MAX_APPLY_LAG || standing.is_blocked {
+    if status.commit > status.applied + MAX_APPLY_LAG || standing.refuses_writes {
         return Err(EtcdError::TooManyRequests);
     }
     Ok(())

@@ -48,6 +48,11 @@ impl Consensus {
             && (raft.raft_log.unstable.entries_size as u64 > self.backlog_bytes / 4 || self.is_backlog_full())
     }
 
+    /// Whether the proposals that are held back take as much memory as they may.
+    pub(super) fn holds_too_much(&self) -> bool {
+        self.held_bytes >= self.backlog_bytes / 4
+    }
+
     /// Whether to drop a message because it would add to a full backlog.
     pub(super) fn has_no_room_for(&self, message: &Message) -> bool {
         use MessageType::*;
@@ -55,7 +60,7 @@ impl Consensus {
             MsgAppend => self.waits_for_disk(),
             MsgRequestVote | MsgRequestPreVote => self.unpersisted.len() >= BACKLOG_STEPS,
             MsgPropose if self.paces.longest_wait() >= self.limits.stall => {
-                self.held_bytes >= self.backlog_bytes / 4 && self.is_backlog_full()
+                self.holds_too_much() && self.is_backlog_full()
             }
             _ => false,
         }

@@ -38,6 +38,8 @@ pub struct Standing {
     pub is_behind: bool,
     /// A stall keeps the member from answering any write.
     pub is_blocked: bool,
+    /// The member is blocked, and a further write should not wait for it.
+    pub refuses_writes: bool,
     /// The applied index in the leader's last heartbeat; 0 if there is none.
     pub leader_applied: u64,
 }
@@ -154,7 +156,11 @@ impl Consensus {
         };
         sometimes!(is_behind, "member was behind its leader");
         sometimes!(is_blocked, "stall blocked all writes at a member");
-        self.standing = Standing { lag, is_behind, is_blocked, leader_applied: self.chase.leader_applied };
+        // A busy disk can take seconds for one commit. Writes wait for it, unless they would be better off at another
+        // member, or too many wait already.
+        let is_hopeless = is_behind || paces.longest_wait() >= hung || self.holds_too_much();
+        let refuses_writes = is_blocked && is_hopeless;
+        self.standing = Standing { lag, is_behind, is_blocked, refuses_writes, leader_applied: self.chase.leader_applied };
     }
 
     fn cause_of_lag(&self) -> Lag {
