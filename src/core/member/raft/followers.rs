@@ -16,9 +16,11 @@ use super::log::Log;
 use super::report::Report;
 use crate::ports::clock::Instant;
 
-/// How long the log after a snapshot is kept for a follower that has received the snapshot and does not catch up.
+/// How long the log after a snapshot is kept for a follower that has received the snapshot and does not respond.
 /// The value is the same as in etcd.
 const CATCH_UP_MS: u64 = 30_000;
+/// How long it is kept for one that responds. A large store takes longer than `CATCH_UP_MS` to install.
+const INSTALL_MS: u64 = 300_000;
 
 /// What this member knows about its followers while it leads; empty on other members.
 #[derive(Debug, Default)]
@@ -32,11 +34,17 @@ struct Follower {
     /// The tick of the follower's last response. Before the first response, it is the tick at which the leader
     /// began to track the follower.
     last_response: u64,
-    /// Set when the follower has received a snapshot: the log after this index is kept for the follower until this
-    /// time.
-    after_snapshot: Option<(u64, Instant)>,
+    after_snapshot: Option<AfterSnapshot>,
     /// The follower's last report, and its tick.
     report: Option<(Report, u64)>,
+}
+
+/// The follower has received a snapshot, and the log after `index` is kept for it.
+#[derive(Clone, Copy, Debug)]
+struct AfterSnapshot {
+    index: u64,
+    received: Instant,
+    responded: Instant,
 }
 
 impl Follower {
@@ -47,7 +55,7 @@ impl Follower {
 
 impl Followers {
     /// Handles a tick. Stops keeping the log after a snapshot for followers that have caught up to
-    /// `catch_up_floor`, or that received the snapshot `CATCH_UP_MS` ago.
+    /// `catch_up_floor`, or whose time is over.
     pub(super) fn tick(&mut self, now: Instant, raft: &Raft<Log>, catch_up_floor: u64) {
         self.ticks += 1;
         if raft.state != StateRole::Leader {
@@ -58,8 +66,14 @@ impl Followers {
         self.known.retain(|id, _| prs.get(*id).is_some());
         for (id, progress) in prs.iter() {
             let follower = self.known.entry(*id).or_insert(Follower::new(self.ticks));
-            let is_catching_up = |(_, until): &(u64, Instant)| progress.matched < catch_up_floor && now < *until;
-            follower.after_snapshot = follower.after_snapshot.filter(is_catching_up);
+            if let Some(after) = follower.after_snapshot.as_mut().filter(|_| follower.last_response + 1 == self.ticks) {
+                after.responded = now;
+            }
+            follower.after_snapshot = follower.after_snapshot.filter(|after| {
+                progress.matched < catch_up_floor
+                    && now.saturating_since(after.responded) < CATCH_UP_MS
+                    && now.saturating_since(after.received) < INSTALL_MS
+            });
         }
     }
 
@@ -87,8 +101,8 @@ impl Followers {
         let Some(progress) = raft.prs().get(id).filter(|_| raft.state == StateRole::Leader) else { return };
         self.responded(id);
         if let Some(follower) = self.known.get_mut(&id) {
-            let from = progress.pending_snapshot.max(progress.matched);
-            follower.after_snapshot = Some((from, Instant(now.0 + CATCH_UP_MS)));
+            let index = progress.pending_snapshot.max(progress.matched);
+            follower.after_snapshot = Some(AfterSnapshot { index, received: now, responded: now });
         }
     }
 
@@ -101,7 +115,7 @@ impl Followers {
             let responds = follower.is_none_or(|follower| self.ticks - follower.last_response <= patience_ticks);
             match follower.and_then(|follower| follower.after_snapshot) {
                 _ if progress.state == ProgressState::Snapshot => Some(progress.pending_snapshot),
-                Some((from, _)) => Some(progress.matched.max(from)),
+                Some(after) => Some(progress.matched.max(after.index)),
                 None => responds.then(|| progress.matched.max(catch_up_floor)),
             }
         });
