@@ -160,7 +160,8 @@ impl Consensus {
         // member, or too many wait already.
         let is_hopeless = is_behind || paces.longest_wait() >= hung || self.holds_too_much();
         let refuses_writes = is_blocked && is_hopeless;
-        self.standing = Standing { lag, is_behind, is_blocked, refuses_writes, leader_applied: self.chase.leader_applied };
+        self.standing =
+            Standing { lag, is_behind, is_blocked, refuses_writes, leader_applied: self.chase.leader_applied };
     }
 
     fn cause_of_lag(&self) -> Lag {
