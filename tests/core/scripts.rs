@@ -121,6 +121,7 @@ scripts! {
     release_after_snapshot
     release_boundary
     release_bytes
+    release_during_installation
     release_quorum_checked
     removed_by_snapshot
     removed_member

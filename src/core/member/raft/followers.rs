@@ -35,6 +35,8 @@ struct Follower {
     /// began to track the follower.
     last_response: u64,
     after_snapshot: Option<AfterSnapshot>,
+    /// Whether the follower was installing a snapshot at the last tick.
+    was_installing: bool,
     /// The follower's last report, and its tick.
     report: Option<(Report, u64)>,
 }
@@ -49,13 +51,13 @@ struct AfterSnapshot {
 
 impl Follower {
     fn new(ticks: u64) -> Follower {
-        Follower { last_response: ticks, after_snapshot: None, report: None }
+        Follower { last_response: ticks, after_snapshot: None, was_installing: false, report: None }
     }
 }
 
 impl Followers {
-    /// Handles a tick. Stops keeping the log after a snapshot for followers that have caught up to
-    /// `catch_up_floor`, or whose time is over.
+    /// Handles a tick. Stops keeping the log after a snapshot for followers that have installed it and caught up
+    /// to `catch_up_floor`, or whose time is over.
     pub(super) fn tick(&mut self, now: Instant, raft: &Raft<Log>, catch_up_floor: u64) {
         self.ticks += 1;
         if raft.state != StateRole::Leader {
@@ -66,11 +68,17 @@ impl Followers {
         self.known.retain(|id, _| prs.get(*id).is_some());
         for (id, progress) in prs.iter() {
             let follower = self.known.entry(*id).or_insert(Follower::new(self.ticks));
+            let is_installing = follower.report.is_some_and(|(report, _)| report.is_installing);
+            // The snapshot may be from an earlier leader, or the follower may have seemed done before this report.
+            if is_installing && !follower.was_installing {
+                follower.after_snapshot.get_or_insert(AfterSnapshot { index: 0, received: now, responded: now });
+            }
+            follower.was_installing = is_installing;
             if let Some(after) = follower.after_snapshot.as_mut().filter(|_| follower.last_response + 1 == self.ticks) {
                 after.responded = now;
             }
             follower.after_snapshot = follower.after_snapshot.filter(|after| {
-                progress.matched < catch_up_floor
+                (is_installing || progress.matched < catch_up_floor)
                     && now.saturating_since(after.responded) < CATCH_UP_MS
                     && now.saturating_since(after.received) < INSTALL_MS
             });

@@ -8,6 +8,7 @@ use raft::eraftpb::Message;
 
 const SLOW: u64 = 1;
 const BUSY: u64 = 2;
+const INSTALLING: u64 = 4;
 const FLAG_BITS: u32 = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,6 +17,8 @@ pub(super) struct Report {
     pub(super) is_slow: bool,
     /// The follower waits for its disk now. That explains why it acknowledges nothing.
     pub(super) is_busy: bool,
+    /// The follower installs a snapshot. It takes entries meanwhile, but only until its backlog is full.
+    pub(super) is_installing: bool,
     /// How many ticks the follower's store or apply machine takes for its work, now or lately.
     pub(super) work_ticks: u64,
     /// The follower's `--leader-priority` if it is ready to lead, and 0 otherwise.
@@ -28,13 +31,15 @@ impl Report {
         Report {
             is_slow: has(SLOW),
             is_busy: has(BUSY),
+            is_installing: has(INSTALLING),
             work_ticks: response.reject_hint >> FLAG_BITS,
             claim: response.log_term,
         }
     }
 
     pub(super) fn write(self, response: &mut raftpb::Message) {
-        let flags = (SLOW * u64::from(self.is_slow)) | (BUSY * u64::from(self.is_busy));
+        let bit = |flag, is_set| if is_set { flag } else { 0 };
+        let flags = bit(SLOW, self.is_slow) | bit(BUSY, self.is_busy) | bit(INSTALLING, self.is_installing);
         response.reject_hint = Some(flags | (self.work_ticks << FLAG_BITS));
         response.log_term = Some(self.claim);
     }

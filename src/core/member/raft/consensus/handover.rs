@@ -115,6 +115,7 @@ impl Consensus {
         Report {
             is_slow: self.paces.log.is_slow(self.limits),
             is_busy: self.paces.log.waited >= self.limits.slow || self.waits_for_disk(),
+            is_installing: self.is_installing(),
             work_ticks: self.paces.work_ticks(self.limits),
             claim: if is_ready { priority } else { 0 },
         }
