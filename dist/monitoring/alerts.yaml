@@ -385,6 +385,18 @@ groups:
             rights.
           runbook: docs/operating/alerts.md#archivefails
 
+      - alert: ArchiveHasGap
+        expr: increase(lockstep_archive_gaps_total[1h]) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Some moments cannot be restored
+          description: >-
+            {{ $labels.instance }} could not continue the archive, and has begun again with a snapshot. Its log names
+            the reason.
+          runbook: docs/operating/alerts.md#archivehasgap
+
       - alert: CertificateExpires
         expr: lockstep_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 1h

@@ -115,6 +115,7 @@ CASES = [
     ({"BackupFails": 1}, 30, [{"lockstep_backup_failures_total": "0+0.2"}]),
     ({"ArchiveLags": 1}, 10, [{"lockstep_archive_lag_seconds": "0+60"}]),
     ({"ArchiveFails": 1}, 15, [{"lockstep_archive_failing": "1"}]),
+    ({"ArchiveHasGap": 1}, 30, [{"lockstep_archive_gaps_total": "0+0.2"}]),
     ({"CertificateExpires": 1}, 70, [
         {'lockstep_certificate_expiry_timestamp_seconds{port="client",file="c.pem",certificate="c"}': "864000"}]),
     ({"CertificateBroken": 1}, 30, [{"lockstep_certificate_reload_failures_total": "0+0.2"}]),

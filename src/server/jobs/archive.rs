@@ -178,7 +178,16 @@ impl Archiving {
 
     fn tell(&self, news: News) {
         match news {
-            News::Begun { timeline } => info!(timeline, "began a new timeline in the archive"),
+            News::Begun { timeline, abandoned: None } => info!(timeline, "began a new timeline in the archive"),
+            News::Begun { timeline, abandoned: Some(abandoned) } => {
+                METRICS.archive_gaps.inc();
+                warn!(
+                    timeline,
+                    abandoned,
+                    "this cluster's timeline in the archive was removed, damaged or continued by a copy of the \
+                     cluster; began a new one. `lockstepctl archive verify` shows what is left"
+                );
+            }
             News::Appended { bytes } => METRICS.archive_bytes.inc_by(bytes),
             News::Gap { after_revision } => {
                 METRICS.archive_gaps.inc();

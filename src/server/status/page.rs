@@ -183,7 +183,7 @@ fn archive(html: &mut Html, archive: Option<&ArchiveReport>) {
     html.raw("<section><h2>Archive</h2><p>");
     match archive.revision.zip(archive.timeline) {
         Some((revision, timeline)) => html.raw("Up to revision ").text(revision).raw(", in timeline ").text(timeline),
-        None => html.raw("Nothing that this member knows to be restorable"),
+        None => html.raw("This member has not seen a complete snapshot in it yet"),
     };
     html.raw("</p><p class=\"dim\">");
     match archive.lag_ms {

@@ -72,6 +72,22 @@ fn a_bucket_that_fails_delays_nothing_and_the_archive_catches_up_or_shows_a_gap(
 }
 
 #[test]
+fn an_archive_that_vanishes_is_reported_and_begun_again() {
+    let archived = Archived::start(1, &[]);
+    let (member, folder) = (&archived.cluster.members[0], archived.cluster.dir().join("archive"));
+    let page = || Page::of(&member.client_url());
+    member.wait_idle();
+    // A failure makes the leader look at the archive at once, instead of within a minute.
+    wait_until("a file is in its place", || fs::remove_dir_all(&folder).and_then(|()| fs::write(&folder, "")).is_ok());
+    archived.ctl.ok("put a 1");
+    wait_until("the failure shows", || page().value("lockstep_archive_failing") == 1.0);
+    fs::remove_file(&folder).expect("a repair");
+    archived.wait();
+    assert!(page().value("lockstep_archive_gaps_total") >= 1.0 && archived.files("000001").is_empty());
+    wait_until("a warning", || member.log().contains("timeline in the archive was removed"));
+}
+
+#[test]
 fn retention_keeps_the_last_chain_and_shows_what_it_would_remove() {
     let mut archived = Archived::start(1, &["--archive-snapshot-interval=1s"]);
     let (ctl, url) = (archived.ctl.clone(), archived.url.clone());

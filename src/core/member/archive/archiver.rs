@@ -27,8 +27,6 @@ const LOG_RETRY_MS: (u64, u64) = (100, 2_000);
 const BACKGROUND_RETRY_MS: u64 = 500;
 /// The pause for a log that does not have the applied entries yet.
 const LOG_BEHIND_MS: u64 = 10;
-/// An idle leader surveys this many times less often than a busy one.
-const IDLE_SURVEYS: u64 = 60;
 /// A snapshot is due early if the log since the last one is this many times as large as the store.
 const LOG_PER_STORE: u64 = 4;
 
@@ -44,7 +42,7 @@ pub struct Settings {
     pub object_bytes: u64,
     /// A log that is shorter than this causes no early snapshot.
     pub least_log_bytes: u64,
-    /// How often a member that writes looks at the archive as a whole.
+    /// How often a leader looks at the archive as a whole.
     pub survey_ms: u64,
     /// After this time, a leader has noticed that it was deposed.
     pub doubt_ms: u64,
@@ -78,8 +76,10 @@ pub struct State {
 /// For the caller's log and counters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum News {
+    /// `abandoned`: this timeline had the member's history, but has vanished, is damaged, or has another history now.
     Begun {
         timeline: u64,
+        abandoned: Option<u64>,
     },
     Appended {
         bytes: u64,
@@ -250,12 +250,16 @@ impl Archiver {
     pub fn state(&self, unix_ms: u64, moments: &Moments) -> State {
         let oldest = moments.after(self.restorable.map_or(0, |moment| moment.index)).first();
         State {
-            timeline: self.known.as_ref().map(|known| known.end.timeline.number),
+            timeline: self.timeline(),
             restorable: self.restorable,
             lag_ms: self.term.map(|_| oldest.map_or(0, |moment| unix_ms.saturating_sub(moment.unix_ms))),
             snapshot_unix_ms: self.known.as_ref().and_then(|known| Some(known.snapshots.last()?.moment.unix_ms)),
             error: self.log.error.clone().or_else(|| self.background.error.clone()),
         }
+    }
+
+    fn timeline(&self) -> Option<u64> {
+        self.known.as_ref().map(|known| known.end.timeline.number)
     }
 
     fn log_work(&mut self, facts: &Facts<'_>) -> Option<Work> {
@@ -274,7 +278,7 @@ impl Archiver {
             (Next::Skip, Some(end)) if has_news => Some(Work::Skip { end, moments: moments_after(end.index, facts) }),
             (Next::Append | Next::Skip, Some(_)) if !has_news => {
                 self.log.error = None;
-                let is_due = facts.now.saturating_since(self.surveyed) >= IDLE_SURVEYS * survey_ms;
+                let is_due = facts.now.saturating_since(self.surveyed) >= survey_ms;
                 if is_due { survey(&self.known) } else { None }
             }
             (Next::Append, Some(_)) if facts.now < self.append_at => None,
@@ -330,14 +334,18 @@ impl Archiver {
                     sometimes!(self.term.is_some(), "leader found the archive ahead of its log");
                     (self.next, self.log.free_at) = (Next::Survey, doubts_until);
                 } else {
-                    self.next = Next::Begin { number: next_number };
+                    // A timeline that has vanished may have got further objects from this member.
+                    let unused = self.timeline().map_or(0, |number| number + 1);
+                    self.next = Next::Begin { number: next_number.max(unused) };
                 }
                 None
             }
             Outcome::Begun(end) => {
+                let abandoned = self.timeline();
+                self.restorable = None;
                 self.known = Some(Tail { end, last_name: end.since, snapshots: Vec::new() });
                 (self.next, self.surveyed, self.doubts_since) = (Next::Append, now, None);
-                Some(News::Begun { timeline: end.timeline.number })
+                Some(News::Begun { timeline: end.timeline.number, abandoned })
             }
             Outcome::Appended { end, bytes, is_cut } => {
                 self.log_bytes += bytes;
