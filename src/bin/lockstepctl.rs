@@ -4,6 +4,9 @@ use std::process::ExitCode;
 
 use lockstep::ctl;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let mut args = std::env::args_os();
     let program = ctl::program_name(args.next());

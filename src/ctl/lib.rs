@@ -10,6 +10,7 @@ pub mod complete;
 mod discovery;
 pub mod exec;
 pub mod flags;
+mod interrupt;
 pub mod offline;
 pub mod output;
 pub mod printer;

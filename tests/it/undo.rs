@@ -56,6 +56,7 @@ fn changes_are_shown_and_undone_and_so_is_the_undo() {
         let said = ctl.ok(&format!("{undo} --yes"));
         assert_eq!(keys(&ctl), before.replace("other", "changed"));
         assert!(ctl.ok(&format!("{undo} --yes")).starts_with("Nothing to undo"));
+        assert!(ctl.ok("undo --prefix /typo --to-revision 5").contains("no key matches --prefix /typo"));
         let back = said.lines().find_map(|line| line.strip_prefix("To undo it: lockstepctl ")).expect("a way back");
         ctl.ok(&format!("{back} --yes"));
         assert_eq!(keys(&ctl), after);

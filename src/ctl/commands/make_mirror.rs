@@ -33,6 +33,7 @@ use tonic::{Code, Status};
 use super::widen;
 use crate::client::{Client, Log, RETRY_PAUSE, is_transient, runtime, stream_error};
 use crate::flags::{Flag, Flags, Kind, flag};
+use crate::interrupt::die_of;
 use crate::progress::REFRESH;
 use crate::{Context, Failure, code, emit_live, say_error};
 
@@ -99,15 +100,6 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         }
         end.map(die_of)
     })
-}
-
-/// Ends the process with the default action of this signal.
-fn die_of(signal: libc::c_int) {
-    // SAFETY: both calls are safe at any time. The second call ends the process.
-    unsafe {
-        libc::signal(signal, libc::SIG_DFL);
-        libc::raise(signal);
-    }
 }
 
 /// What to mirror, and how.

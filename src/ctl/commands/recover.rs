@@ -15,6 +15,7 @@ use super::confirm::{DRY_RUN, YES, confirm};
 use super::snapshot::{self, failed};
 use crate::client::{Settings, runtime};
 use crate::flags::{Flag, Flags, Kind, flag};
+use crate::interrupt::Deferred;
 use crate::offline::archive::restore::{self, Raise};
 use crate::offline::archive::{contents, plan};
 use crate::progress::Stages;
@@ -111,7 +112,8 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let reached = voters.iter().filter(|member| answers(member)).count();
     if let Some(led) = survivors.iter().find(|survivor| survivor.has_leader) {
         return Err(failed(format!(
-            "{} has a leader, so the quorum is not lost; for a dead member, use `member replace`",
+            "{} has a leader, so the quorum is not lost; for a dead member, use `member replace`. If members \
+             have died in the last seconds, try again",
             led.name()
         )));
     }
@@ -266,6 +268,7 @@ fn from_survivor(settings: &Settings, best: &Survivor, archived_revision: i64) -
 }
 
 fn from_archive(flags: &Flags, Archived { bucket, all, number, .. }: &Archived) -> Result<(), Failure> {
+    let _signals = Deferred::begin();
     let (request, mut stages) = (snapshot::member_request(flags, b""), Stages::default());
     restore::check(&request).map_err(failed)?;
     let plan = plan(bucket, all, Some(*number), Target::Newest).map_err(failed)?;

@@ -131,5 +131,10 @@ fn failed(error: object_store::Error) -> Error {
     if let Some(cause) = cause.map(ToString::to_string).filter(|cause| !text.contains(cause)) {
         text = format!("{text}: {cause}");
     }
+    let element = |name| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    if let Some((code, message)) = element("Code").zip(element("Message")) {
+        text =
+            format!("{code}: {message} ({})", text.split('<').next().unwrap_or_default().trim_end_matches([':', ' ']));
+    }
     Error::Failed(text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MOST_ERROR_CHARS).collect())
 }

@@ -53,7 +53,7 @@ impl Identity {
             (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
         let key = |(number, line): (u64, &str)| {
             let key = decode(PRIVATE, &line.to_ascii_lowercase()).map(Identity);
-            key.ok_or_else(|| format!("line {number} is no private key of `age-keygen` (AGE-SECRET-KEY-1…)"))
+            key.ok_or_else(|| format!("line {number} is not a private key of `age-keygen` (AGE-SECRET-KEY-1…)"))
         };
         let keys: Vec<Identity> = lines.map(key).collect::<Result<_, _>>()?;
         if keys.is_empty() { Err("the file has no private key (AGE-SECRET-KEY-1…)".to_owned()) } else { Ok(keys) }

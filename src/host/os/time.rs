@@ -50,7 +50,7 @@ fn age_ms(text: &str) -> Option<i64> {
 }
 
 fn absolute_ms(text: &str, offset_s: &dyn Fn(i64) -> i64) -> Result<i64, String> {
-    let unknown = || format!("is no time; {FORMS}");
+    let unknown = || format!("is not a time; {FORMS}");
     let (date, rest) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
     if date.contains(':') {
         return Err(format!("has no date, so it could mean any day; {FORMS}"));

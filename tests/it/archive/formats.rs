@@ -49,7 +49,7 @@ fn times_are_read_or_refused_with_their_cause() {
         ("10m", "write \"10m ago\""),
         ("-10m ago", "has no duration"),
         ("ago", "has no duration"),
-        ("", "is no time"),
+        ("", "is not a time"),
     ] {
         let found = time::parse_at(text, now_ms, &offset_s).map_or_else(|error| error, time::show);
         assert!(found.contains(expected), "{text}: {found}");

@@ -1,10 +1,12 @@
 //! `archive restore` and `archive verify`.
 
 use std::fs;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Command;
 
 use super::{Archived, now};
 use crate::util::ctl::Ctl;
+use crate::util::disks::Disks;
 use crate::util::load::wait_until;
 use crate::util::oracle::{Etcd, missing};
 use crate::util::process::{Cluster, Kind, http_get};
@@ -161,7 +163,46 @@ fn a_missing_or_damaged_object_is_named_and_nothing_is_left_behind() {
     ] {
         ctl.fails(&format!("archive restore {url} {flags}"), says);
     }
+    let small = "--to-revision 2 --bump-revision 1 --mark-compacted --output /dev/null";
+    assert!(
+        ctl.run(&format!("archive restore {url} {small}")).stderr.contains("revisions up to 4, which will be used")
+    );
     ctl.fails(&format!("archive status {url}/none"), "there is no archive at this URL");
+}
+
+#[test]
+fn a_restore_that_is_interrupted_or_cannot_write_leaves_nothing_behind() {
+    let mut archived = Archived::start(1, &[]);
+    archived.lose_all();
+    let (disks, target) = (Disks::new(archived.cluster.dir()), archived.cluster.dir().join("target"));
+    fs::create_dir(&target).expect("a folder");
+    let is_empty = || fs::read_dir(&target).expect("a folder").next().is_none();
+    for flags in ["--data-dir target/new", "--output target/new.db"] {
+        let command = || archived.ctl.command(&format!("archive restore {} {flags}", archived.url));
+        disks.hang("/snap/db");
+        let mut restore = command().envs(disks.env()).spawn().expect("lockstepctl runs");
+        wait_until("the restore has begun", || !is_empty());
+        // SAFETY: the call touches no memory, and the process is a child that has not been waited for.
+        unsafe { libc::kill(restore.id() as i32, libc::SIGTERM) };
+        disks.repair();
+        assert_eq!(restore.wait().expect("an end").signal(), Some(libc::SIGTERM));
+        assert!(is_empty(), "{flags}");
+
+        // The snapshot fits within this limit, and a new store does not.
+        let limit = libc::rlimit { rlim_cur: 64 << 10, rlim_max: 64 << 10 };
+        let mut limited = command();
+        // SAFETY: both calls may be made between fork and exec.
+        unsafe {
+            limited.pre_exec(move || {
+                libc::signal(libc::SIGXFSZ, libc::SIG_IGN);
+                libc::setrlimit(libc::RLIMIT_FSIZE, &limit);
+                Ok(())
+            })
+        };
+        let said = String::from_utf8(limited.output().expect("lockstepctl runs").stderr).expect("text");
+        assert!(said.starts_with("Error: writing to target/") && said.contains("file too large"), "{said}");
+        assert!(is_empty(), "{flags}");
+    }
 }
 
 #[test]

@@ -68,5 +68,5 @@ fn a_cluster_that_loses_all_disks_under_load_is_restored() {
     ctl.ok(&format!("archive prune {url} --timeline 1 --all --yes"));
     assert_eq!(archived.ranges().len(), 1);
     ctl.clone().with("AWS_SECRET_ACCESS_KEY", "wrong").fails(&format!("archive status {url}"), "403");
-    ctl.fails("archive status s3://none/prefix", "NoSuchBucket");
+    ctl.fails("archive status s3://none/prefix", "Error: NoSuchBucket: ");
 }

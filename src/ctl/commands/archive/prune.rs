@@ -48,13 +48,17 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         )));
     }
     let (mut stages, mut work) = (Stages::default(), Vec::new());
-    for Contents { timeline, stretches, .. } in
+    for Contents { timeline, stretches, newest, .. } in
         all.iter().filter(|one| named.is_none_or(|named| one.timeline.number == named))
     {
         let snapshots: Vec<Snapshot> = stretches.iter().flat_map(|stretch| &stretch.snapshots).copied().collect();
         let expired = retention::expired(&snapshots, time::unix_ms(), retention_ms.max(0) as u64);
         let what = match &expired {
-            _ if is_all => "everything".to_owned(),
+            _ if is_all => format!(
+                "everything of cluster {:x}, last written at {}",
+                timeline.cluster_id,
+                time::show(newest.unix_ms)
+            ),
             Some(expired) => {
                 let moment = expired.kept.moment;
                 format!("all before revision {} of {}", moment.revision, time::show(moment.unix_ms))

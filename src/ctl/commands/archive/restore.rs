@@ -8,12 +8,13 @@ use lockstep_host::os::time;
 use super::{TO_INDEX, TO_REVISION, TO_TIME};
 use crate::commands::snapshot::{self, bump, failed, path_of};
 use crate::flags::{Flag, Kind, flag};
+use crate::interrupt::Deferred;
 use crate::offline::archive::restore::{self, Raise, Restored};
 use crate::offline::archive::{self, Event};
 use crate::output::Output;
 use crate::progress::Stages;
 use crate::tree::Command;
-use crate::{Action, Context, Failure, code, emit, leaf};
+use crate::{Action, Context, Failure, code, emit, leaf, say_error};
 
 pub(super) const COMMAND: Command = Command {
     flags: FLAGS,
@@ -69,6 +70,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         0 => Raise::above(&all, &plan, time::unix_ms()),
         amount => Raise::By(amount),
     };
+    let _signals = Deferred::begin();
     let mut stages = Stages::default();
     let mut show = |event: Event<'_>| super::show(&mut stages, event);
     let mut say: fn(&str) = |text| emit(format!("{text}\n").as_bytes());
@@ -100,6 +102,13 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         if newest.index > last.last_index {
             say(&format!("The cluster had reached revision {}, but a gap lies before that.", newest.revision));
         }
+    }
+    if let Some((_, newest)) = newest.filter(|(_, newest)| bump > 0 && new_revision <= newest.revision) {
+        say_error(&format!(
+            "Warning: clients may have seen revisions up to {}, which will be used again. Without --bump-revision, a \
+             safe one is computed.",
+            newest.revision
+        ));
     }
     let mut same = format!("--timeline {timeline} --to-index {index} --keep-revision");
     if new_revision > revision {

@@ -101,7 +101,7 @@ fn diff(context: &mut Context) -> Result<(), Failure> {
         ));
     }
     let (old, new) = (State::Cluster(&client, from), State::Cluster(&client, to));
-    let changes = states::compare(&selection, &old, &new, &mut Stages::default())?;
+    let (changes, _) = states::compare(&selection, &old, &new, &mut Stages::default())?;
     let mut revisions: BTreeMap<&[u8], i64> =
         changes.iter().map(|change| (&change.key[..], change.mod_revision)).collect();
     if revisions.values().any(|revision| *revision == 0) {

@@ -32,9 +32,10 @@ use super::confirm::{DRY_RUN, YES, confirm};
 use super::snapshot::{failed, path_of};
 use crate::client::Client;
 use crate::flags::{Flag, Flags, Kind, flag};
+use crate::interrupt::Deferred;
 use crate::offline::Snapshot;
+use crate::offline::archive::draft::with_draft;
 use crate::offline::archive::{Rebuilding, Scratch, contents, plan};
-use crate::offline::directory::real_disk;
 use crate::offline::file::Watched;
 use crate::offline::replay::Replay;
 use crate::progress::Stages;
@@ -93,8 +94,14 @@ fn undo(context: &mut Context) -> Result<(), Failure> {
         .store
         .as_ref()
         .map_or(State::Cluster(&client, old.revision), |store| State::Store(store.applier.view(), old.revision));
-    let mut changes = states::compare(&selection, &then, &State::Cluster(&client, planned_at), &mut stages)?;
+    let (mut changes, selected) =
+        states::compare(&selection, &then, &State::Cluster(&client, planned_at), &mut stages)?;
     stages.clear();
+    if selected == 0 {
+        let (flags, revision) = (selection.flags(), old.revision);
+        emit(format!("Nothing to undo: no key matches {flags}, now or at revision {revision}.\n").as_bytes());
+        return Ok(());
+    }
     let ended = without_ended_leases(&client, &mut changes)?;
     show_plan(&changes, &ended, if flags.bool("dry-run") { usize::MAX } else { SHOWN_KEYS });
     if changes.is_empty() {
@@ -149,13 +156,17 @@ fn old_state(
         return Ok(Old { revision, store: None, flags: format!("--to-revision {revision}") });
     }
     let snapshot = Snapshot::open(&path_of(from), "open").map_err(failed)?;
-    let no_snapshot = |why| failed(format!("--from {} is no intact file of `snapshot save` ({why})", word(from)));
+    let no_snapshot = |why| failed(format!("--from {} is not an intact file of `snapshot save` ({why})", word(from)));
     snapshot.verify(false).map_err(no_snapshot)?;
+    let _signals = Deferred::begin();
     let scratch = Scratch::new(&std::env::temp_dir()).map_err(failed)?;
-    let (disk, of) = (real_disk(&scratch.0).map_err(failed)?, snapshot.database_bytes());
+    let of = snapshot.database_bytes();
     let mut report = |bytes| stages.share("loading", bytes, of);
-    store::load(&disk, "db", Watched::new(&snapshot, &mut report), of, &mut Everything).map_err(failed)?;
-    let store = Replay::open_written(disk, "db").map_err(failed)?;
+    let store = with_draft(&scratch.0, |disk| {
+        store::load(&disk, "db", Watched::new(&snapshot, &mut report), of, &mut Everything)?;
+        Ok(Replay::open_written(disk, "db")?)
+    });
+    let store = store.map_err(failed)?;
     let view = store.applier.view();
     let (oldest, revision) = (view.compact_rev().max(1), revision.unwrap_or(view.rev()));
     if !(oldest..=view.rev()).contains(&revision) {
@@ -172,10 +183,14 @@ fn from_archive(client: &Client, flags: &Flags, target: Target, stages: &mut Sta
         let why = "That is right only if this one was restored from it";
         emit(format!("Warning: the old state is of cluster {theirs:x}, and this is {ours:x}. {why}.\n").as_bytes());
     }
+    let _signals = Deferred::begin();
     let scratch = Scratch::new(&std::env::temp_dir()).map_err(failed)?;
-    let loaded = Rebuilding::load(&bucket, &plan, &scratch.0, &mut |event| archive::show(stages, event));
-    drop(scratch);
-    let store = loaded.and_then(|loaded| loaded.finish(&mut |event| archive::show(stages, event))).map_err(failed)?;
+    let store = with_draft(&scratch.0.clone(), |disk| {
+        let loaded = Rebuilding::load(&bucket, &plan, (disk, &scratch.0), &mut |event| archive::show(stages, event))?;
+        drop(scratch);
+        loaded.finish(&mut |event| archive::show(stages, event))
+    });
+    let store = store.map_err(failed)?;
     let (timeline, index) = (plan.timeline.number, store.applier.applied());
     let mut same = format!("--from {} --timeline {timeline} --to-index {index}", word(flags.bytes("from")));
     if flags.changed("identity") {

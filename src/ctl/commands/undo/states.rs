@@ -66,21 +66,25 @@ impl<'a> Keys<'a> {
     }
 }
 
-/// The differences, in the order of their keys.
+/// The differences, in the order of their keys, and the number of selected keys.
 pub(super) fn compare(
     selection: &Selection,
     old: &State<'_>,
     new: &State<'_>,
     stages: &mut Stages,
-) -> Result<Vec<Change>, Failure> {
-    let (mut changes, mut count) = (Vec::new(), 0);
+) -> Result<(Vec<Change>, u64), Failure> {
+    let (mut changes, mut count, mut selected) = (Vec::new(), 0, 0);
     for range in selection.ranges() {
         let (mut olds, mut news) = (Keys::new(old, range.clone()), Keys::new(new, range));
         while let Some(key) = olds.peek()?.into_iter().chain(news.peek()?).min() {
             let (old, new) = (olds.page.next_if(|old| old.key == key), news.page.next_if(|new| new.key == key));
             count += 1;
             stages.count("keys compared", count);
-            if selection.has(&key) && !is_same(old.as_ref(), new.as_ref()) {
+            if !selection.has(&key) {
+                continue;
+            }
+            selected += 1;
+            if !is_same(old.as_ref(), new.as_ref()) {
                 // A slice would keep its whole page in memory.
                 let key = Bytes::copy_from_slice(&key);
                 let old =
@@ -89,7 +93,7 @@ pub(super) fn compare(
             }
         }
     }
-    Ok(changes)
+    Ok((changes, selected))
 }
 
 pub(super) fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {

@@ -1,28 +1,33 @@
 //! Reads an archive: finds a moment in it, and rebuilds the store of that moment.
 //!
 //! ```text
+//! draft    the disk on which that store is built
 //! restore  makes a data directory or a snapshot file of that store
 //! verify   reads every object that a restore could need
 //! ```
 
+pub(crate) mod draft;
 pub(crate) mod restore;
 pub(crate) mod verify;
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::archive::catalog::{self, Contents, Plan, Refusal, Target};
 use lockstep_core::member::archive::replay::{self, Base, Machine};
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::bucket::{self, Bucket};
+use lockstep_core::ports::disk::Disk;
 use lockstep_host::os::time;
 use lockstep_proto::raftpb::Entry;
 
-use super::directory::{self, STORE, real_disk};
+use super::directory::{self, STORE};
 use super::file::{self, Snapshot, Watched, reason};
 use super::replay::Replay;
+use crate::interrupt;
 
 const DOWNLOAD: &str = "snap/download";
 
@@ -166,14 +171,14 @@ pub(crate) fn describe(all: &[Contents]) -> String {
 }
 
 impl<'a> Rebuilding<'a> {
-    /// Loads the newest snapshot of the plan that is intact into the store [`STORE`] below `root`.
+    /// Loads the newest snapshot of the plan that is intact into the store [`STORE`] of the disk at `root`.
     pub(crate) fn load(
         bucket: &'a dyn Bucket,
         plan: &'a Plan,
-        root: &Path,
+        (disk, root): (Arc<dyn Disk>, &Path),
         say: &mut dyn FnMut(Event<'_>),
     ) -> Result<Self, Error> {
-        let (disk, path) = (real_disk(root)?, root.join(DOWNLOAD));
+        let path = root.join(DOWNLOAD);
         disk.create_dir_all("snap").map_err(|error| failed("creating a folder in", root, &error))?;
         let mut older = plan.snapshots.clone();
         let base = loop {
@@ -233,6 +238,7 @@ impl Machine for Following<'_> {
     }
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
+        interrupt::check().map_err(|error| Error::Refused(error.to_string()))?;
         Ok(self.0.follow(entries)?)
     }
 }
@@ -243,7 +249,7 @@ fn download(bucket: &dyn Bucket, base: Base, path: &Path, say: &mut dyn FnMut(Ev
     for part in base.parts(bucket) {
         let (name, body) = part?;
         let body = body.ok_or_else(|| replay::encrypted(&name))?;
-        file.write_all(&body).map_err(|error| failed("writing", path, &error))?;
+        file.write_all(&body).and(interrupt::check()).map_err(|error| failed("writing", path, &error))?;
         bytes += body.len() as u64;
         say(Event::Downloading { bytes, of: base.bytes });
     }

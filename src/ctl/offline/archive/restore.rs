@@ -3,6 +3,7 @@
 //! The ids of the new cluster depend on the restored state. So the old members are rejected, and members that were
 //! restored to different moments reject each other, instead of forming a cluster with different data.
 
+use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
@@ -18,9 +19,10 @@ use lockstep_core::wal::{self, SnapshotMark};
 use lockstep_host::net::initial_cluster::{Bootstrap, bootstrap_of};
 use lockstep_proto::raftpb::HardState;
 
-use super::{Error, Event, Rebuilding, Scratch};
+use super::draft::with_draft;
+use super::{Error, Event, Rebuilding, Scratch, failed};
 use crate::offline::Request;
-use crate::offline::directory::Unfinished;
+use crate::offline::directory::{STORE, Unfinished};
 
 /// The revision that the restored store gets.
 #[derive(Clone, Copy, Debug)]
@@ -77,8 +79,7 @@ pub(crate) fn to_directory(
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, Error> {
     let unfinished = Unfinished::begin(&request.data_dir, request.wal_dir.as_deref())?;
-    let replay = Rebuilding::load(bucket, plan, &unfinished.root(), say)?.finish(say)?;
-    let (restored, _) = replay.change(|store| {
+    let new_cluster = |store: &mut Store| {
         let restored = raise.apply(store)?;
         let state = format!("/{:x}/{}/{}", plan.timeline.id, restored.index, restored.new_revision);
         let Bootstrap { members, local_id, cluster_id, .. } = bootstrap(request, &state)?;
@@ -94,7 +95,13 @@ pub(crate) fn to_directory(
         let synced = unfinished.log_behind(start, wal::Metadata { member_id: local_id, cluster_id }, state)?.sync();
         synced.map_err(|error| Error::Refused(format!("creating the write-ahead log: {error}")))?;
         Ok::<_, Error>(restored)
+    };
+    let root = unfinished.root();
+    let restored = with_draft(&root, |disk| {
+        Ok(Rebuilding::load(bucket, plan, (disk, &root), say)?.finish(say)?.change(new_cluster)?.0)
     })?;
+    let store = root.join(STORE);
+    File::open(&store).and_then(|file| file.sync_all()).map_err(|error| failed("syncing", &store, &error))?;
     unfinished.finish()?;
     Ok(restored)
 }
@@ -108,10 +115,12 @@ pub(crate) fn to_snapshot(
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, Error> {
     let scratch = Scratch::new(above)?;
-    let rebuilding = Rebuilding::load(bucket, plan, &scratch.0, say)?;
-    // The store is open, so even a kill leaves nothing behind from here on.
-    drop(scratch);
-    let (restored, (mut store, _backend)) = rebuilding.finish(say)?.change(|store| raise.apply(store))?;
+    let (restored, (mut store, _backend)) = with_draft(&scratch.0.clone(), |disk| {
+        let rebuilding = Rebuilding::load(bucket, plan, (disk, &scratch.0), say)?;
+        // The store is open, so even a kill leaves nothing behind from here on.
+        drop(scratch);
+        rebuilding.finish(say)?.change(|store| raise.apply(store))
+    })?;
     let view = store.publish(restored.index);
     debug_assert_eq!(view.rev(), restored.new_revision);
     let mut out = Export::new(view, For::Restore)?.write(BufWriter::with_capacity(1 << 20, out))?;
