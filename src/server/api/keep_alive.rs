@@ -13,6 +13,7 @@ use futures_util::{FutureExt, Stream, StreamExt, stream};
 use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb as pb;
 use prost::Message;
+use tokio::sync::watch;
 use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
@@ -53,6 +54,7 @@ pub(super) async fn open(forwarder: Forwarder, request: Request<Requests>) -> Re
         call: calls::current(),
         rights: Rights::new(caller, request.extensions().get().cloned()),
         leaderless,
+        leaders: forwarder.node.watch_leader(),
         forwarder,
         requests: request.into_inner(),
         answers: VecDeque::new(),
@@ -81,6 +83,7 @@ struct Renewer {
     rights: Rights,
     /// Set if the client requires a leader.
     leaderless: Option<Leaderless>,
+    leaders: watch::Receiver<u64>,
     forwarder: Forwarder,
     requests: Requests,
     answers: VecDeque<pb::LeaseKeepAliveResponse>,
@@ -160,7 +163,7 @@ impl Renewer {
         self.rights.permit(&self.forwarder.node, &ids).await?;
         let mut header = None;
         self.forwarder.node.fill(&mut header);
-        let ttls = self.forwarder.renew(&ids).await?;
+        let ttls = self.forwarder.renew(&mut self.leaders, &ids).await?;
         let answers = ids.iter().zip(ttls).map(|(&id, ttl)| pb::LeaseKeepAliveResponse { header, id, ttl });
         self.answers.extend(answers);
         Ok(())

@@ -44,16 +44,17 @@ enum LeaseReply {
 struct Call<'a> {
     node: &'a Node,
     route: Route,
-    leaders: watch::Receiver<u64>,
+    leaders: &'a mut watch::Receiver<u64>,
 }
 
 impl Forwarder {
-    /// Returns the TTL of each lease; 0 for a lease that does not exist.
-    pub(super) async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>, EtcdError> {
-        let (mut call, mut step) = Call::begin(&self.node);
+    /// Returns the TTL of each lease; 0 for a lease that does not exist. `leaders` is from [`Node::watch_leader`].
+    pub(super) async fn renew(&self, leaders: &mut watch::Receiver<u64>, ids: &[i64]) -> Result<Vec<i64>, EtcdError> {
+        let (mut call, mut step) = Call::begin(&self.node, leaders);
         // The usual case at the leader saves the timer of `send`, because a renewal has its own time limit.
         if step == Step::Serve {
-            let renewed = pin!(async { self.node.renew_leases(ids).await.map_err(Input::Unable) });
+            let deadline = call.route.deadline();
+            let renewed = pin!(self.node.renew_leases_until(ids, deadline).map_err(Input::Unable));
             match call.attempt(renewed, pin!(pending())).await {
                 Ok(ttls) => return Ok(ttls),
                 Err(next) => step = next,
@@ -69,7 +70,8 @@ impl Forwarder {
         &self,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<Option<pb::LeaseTimeToLiveResponse>, EtcdError> {
-        let (call, step) = Call::begin(&self.node);
+        let mut leaders = self.node.watch_leader();
+        let (call, step) = Call::begin(&self.node, &mut leaders);
         match self.send(call, step, LeaseRequest::TimeToLive(request)).await? {
             LeaseReply::TimeToLive(found) => Ok(found),
             LeaseReply::Renewed(_) => unreachable!("a time to live was asked for"),
@@ -142,9 +144,8 @@ impl Forwarder {
     }
 }
 
-impl Call<'_> {
-    fn begin(node: &Node) -> (Call<'_>, Step) {
-        let mut leaders = node.watch_leader();
+impl<'a> Call<'a> {
+    fn begin(node: &'a Node, leaders: &'a mut watch::Receiver<u64>) -> (Call<'a>, Step) {
         let leader = *leaders.borrow_and_update();
         let (route, step) = Route::begin(node.now(), node.member_id, leader, node.request_timeout.as_millis() as u64);
         (Call { node, route, leaders }, step)

@@ -95,9 +95,13 @@ impl Node {
     /// Renews these leases. Returns for each lease its TTL in seconds, or 0 if the lease does not exist. Fails if
     /// this member is not the leader, and after the request timeout.
     pub async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Unable> {
-        let deadline = self.expires();
+        self.renew_leases_until(ids, self.expires()).await
+    }
+
+    /// Saves two readings of the clock for a caller that has a deadline already.
+    pub(crate) async fn renew_leases_until(&self, ids: &[i64], deadline: Instant) -> Result<Vec<i64>, Unable> {
         // The read-index round has the same time limit, so the usual case needs no timer.
-        let led = self.confirm().await.map_err(Unable::Failed)?.led;
+        let led = self.confirm_until(deadline).await.map_err(Unable::Failed)?.led;
         let mut renewals = Renewals::confirmed(led, ids.len(), deadline)?;
         match self.renew_open(&mut renewals, ids)? {
             Some(ttls) => Ok(ttls),

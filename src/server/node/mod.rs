@@ -326,11 +326,14 @@ impl Node {
 
     /// Waits for a read-index round that begins after this call, and then for a view that has applied all entries
     /// up to the read index.
-    pub(crate) async fn confirm(&self) -> Result<Granted, EtcdError> {
+    pub(crate) fn confirm(&self) -> impl Future<Output = Result<Granted, EtcdError>> {
+        self.confirm_until(self.expires())
+    }
+
+    async fn confirm_until(&self, expires: Instant) -> Result<Granted, EtcdError> {
         self.check_running()?;
         let registry = self.registry();
-        let read =
-            registry.read(ReadRequest { id: registry.next_id(self.first_request_id), expires: self.expires() }).await;
+        let read = registry.read(ReadRequest { id: registry.next_id(self.first_request_id), expires }).await;
         if matches!(read, Err(EtcdError::Timeout)) {
             METRICS.slow_read_indexes.inc();
             METRICS.read_indexes_failed.inc();
