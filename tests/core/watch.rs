@@ -317,6 +317,22 @@ fn progress_is_not_older_than_its_request() {
 }
 
 #[test]
+fn a_progress_request_waits_for_several_views() {
+    let mut w = World::new(Options::default());
+    let s = w.open();
+    w.create(s, on("quiet", ""));
+    check(&mut w, s, &["0 created @1"]);
+    let under_way = ["1", "2"].map(|value| {
+        w.put("a", value);
+        w.view = w.store.publish(1);
+        Input::Published { view: w.view.clone(), changes: std::mem::take(&mut w.unpublished).into() }
+    });
+    w.ask(s, RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    under_way.into_iter().for_each(|input| w.step(input));
+    assert_eq!(shown(&w.take(s, 2)), ["-1 progress @3"]);
+}
+
+#[test]
 fn idle_watchers_get_progress_that_is_never_ahead_of_events() {
     let mut w = World::new(Options { progress_interval_ms: 1_000, stream_bytes: 100, ..Options::default() });
     let s = w.open();

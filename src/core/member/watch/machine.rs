@@ -424,6 +424,10 @@ impl Watchers {
             self.answer_progress(stream);
         }
         for stream in std::mem::take(&mut self.awaited) {
+            // Further views may be on their way.
+            if self.streams[stream].progress_asked > Some(newest) {
+                self.awaited.insert(stream);
+            }
             self.answer_progress(stream);
         }
         self.ask_for_catch_up();
