@@ -10,7 +10,6 @@ pub mod complete;
 mod discovery;
 pub mod exec;
 pub mod flags;
-mod interrupt;
 pub mod offline;
 pub mod output;
 pub mod printer;

@@ -33,7 +33,7 @@ use tonic::{Code, Status};
 use super::widen;
 use crate::client::{Client, Log, RETRY_PAUSE, is_transient, runtime, stream_error};
 use crate::flags::{Flag, Flags, Kind, flag};
-use crate::interrupt::die_of;
+use crate::offline::interrupt::die_of;
 use crate::progress::REFRESH;
 use crate::{Context, Failure, code, emit_live, say_error};
 

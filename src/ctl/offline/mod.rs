@@ -31,6 +31,7 @@ pub mod export;
 pub mod file;
 pub mod import;
 pub mod inspect;
+pub(crate) mod interrupt;
 pub mod log_dump;
 pub mod maintain;
 pub mod migrate;

@@ -11,9 +11,9 @@ use std::sync::{Arc, OnceLock};
 use lockstep_core::ports::disk::{Disk, DiskFile, Open};
 
 use super::Error;
-use crate::interrupt;
 use crate::offline::directory::real_disk;
 use crate::offline::file::reason;
+use crate::offline::interrupt;
 
 /// A disk, or one of its files.
 #[derive(Debug)]

@@ -27,7 +27,7 @@ use lockstep_proto::raftpb::Entry;
 use super::directory::{self, STORE};
 use super::file::{self, Snapshot, Watched, reason};
 use super::replay::Replay;
-use crate::interrupt;
+use crate::offline::interrupt;
 
 const DOWNLOAD: &str = "snap/download";
 
