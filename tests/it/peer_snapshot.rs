@@ -157,7 +157,9 @@ fn a_paused_member_installs_a_snapshot_while_it_serves() {
     watch.create(everything);
     assert!(watch.next(PATIENCE).expect("an answer").expect("a response").created);
     cluster.members[away].signal(libc::SIGSTOP);
-    for n in 0..400 {
+    // More than the 512 appends that a leader sends without an answer. Those may all wait in the socket.
+    let count = 700;
+    for n in 0..count {
         put(&cluster, there, format!("n{n:03}"), "v".repeat(500), 0);
         if n == 300 {
             std::thread::sleep(Duration::from_secs(4));
@@ -167,14 +169,14 @@ fn a_paused_member_installs_a_snapshot_while_it_serves() {
     write_until_released(&cluster, &running, || put(&cluster, there, "last".into(), "1".into(), 0));
     cluster.members[away].signal(libc::SIGCONT);
     let mut events = Vec::new();
-    while events.len() < 400 {
+    while events.len() < count {
         let response = watch.next(PATIENCE).expect("more events").expect("a response");
         let keys = response.events.into_iter().map(|event| event.kv.expect("a key").key);
         events.extend(keys.map(|key| String::from_utf8_lossy(&key).into_owned()));
     }
     let log = cluster.members[away].log();
     assert!(log.contains("applied snapshot of the leader"), "{log}");
-    let expected: Vec<String> = (0..400).map(|n| format!("n{n:03}")).collect();
+    let expected: Vec<String> = (0..count).map(|n| format!("n{n:03}")).collect();
     assert_eq!(events, expected);
     agree(&cluster);
 }

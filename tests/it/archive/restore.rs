@@ -222,11 +222,14 @@ fn members_hold_only_a_public_key_and_age_decrypts() {
         &[&format!("--archive-recipient={}", keys.replace('\n', ",")), "--archive-snapshot-interval=1s"],
     );
     let (ctl, url, keys) = (&archived.ctl, &archived.url, dir.path().display());
-    std::thread::sleep(std::time::Duration::from_secs(1));
     // Several chunks of age, which do not compress.
     let value = shell("head -c 90000 /dev/urandom | base64 -w 0").expect("random text");
     ctl.ok(&format!("put secret-key {value}"));
-    wait_until("a second snapshot", || archived.files("000001/snapshots").len() == 2);
+    // Only an entry makes a snapshot due. A grant leaves the revision as it is.
+    wait_until("a snapshot with the key", || {
+        ctl.ok("lease grant 600");
+        ctl.ok(&format!("archive list {url}")).lines().any(|line| line.starts_with("1, 2, "))
+    });
     archived.wait();
     let has_key = |path: &std::path::PathBuf| {
         fs::read(path).is_ok_and(|bytes| bytes.windows(10).any(|some| some == b"secret-key"))
@@ -243,7 +246,10 @@ fn members_hold_only_a_public_key_and_age_decrypts() {
             ctl.ok(&format!("archive restore {url} --output {key}.db --identity {keys}/{key}")).contains("revision 2")
         );
     }
-    let part = archived.files("000001/parts").pop().expect("a part");
-    shell(&format!("age -d -i one {} | zstd -d > by-hand.db", part.display())).expect("age and zstd read it");
-    assert_eq!(ctl.json(&format!("snapshot status {keys}/by-hand.db"))["revision"], 2);
+    let revision = |part: &std::path::PathBuf| {
+        shell(&format!("age -d -i one {} | zstd -d > by-hand.db", part.display())).expect("age and zstd read it");
+        ctl.json(&format!("snapshot status {keys}/by-hand.db"))["revision"].as_i64().expect("a revision")
+    };
+    // The names of parts end in a random number, so the newest one need not be the last.
+    assert_eq!(archived.files("000001/parts").iter().map(revision).max(), Some(2));
 }
