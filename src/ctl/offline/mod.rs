@@ -12,7 +12,7 @@
 //! etcd_dir.rs    reads etcd's data directories and the folders of `etcdctl backup`
 //! migrate.rs     copies the keys of the v2 API to the v3 API
 //! transformer.rs runs the program of `migrate --transformer`
-//! archive/       restores and verifies an archive
+//! interrupt.rs   lets a command remove its unfinished files after a signal
 //! replay.rs      applies log entries to a store
 //! inspect.rs     opens a data directory read-only
 //! maintain.rs    defragments, hashes and verifies the store of a data directory
