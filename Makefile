@@ -26,7 +26,7 @@ SIM_PASSED = target/sim/passed
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-streams bench-ops bench-move bench-archive sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-streams bench-ops bench-move bench-archive sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -95,6 +95,10 @@ fmt: ## format the code
 bench: programs ## compare with etcd 3.7.5 on this disk, about 40 minutes (ARGS=--quick: one; ARGS="--only put,100,1")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench compare $(ARGS)
+
+bench-kubernetes: programs ## compare under the requests of Kubernetes, about 25 minutes (ARGS="--only costs-1": two)
+	$(CARGO) build --release -p lockstep-bench
+	$(BUILT)/release/lockstep-bench kubernetes $(ARGS)
 
 bench-streams: programs ## compare watches, leases, long ranges, restarts, about ten minutes (ARGS="--only grant --rounds 1")
 	$(CARGO) build --release -p lockstep-bench

@@ -109,8 +109,10 @@ impl Calls {
         let mut send = self.send.clone();
         let done = exchange(&mut send, &head, body, |chunk| answer.extend_from_slice(&chunk)).await;
         done.map_err(|why| format!("{path}: {why}"))?;
-        let message = answer.get(FRAME_HEAD..).ok_or_else(|| format!("{path}: no message in the answer"))?;
-        T::decode(message).map_err(|why| format!("{path}: {why}"))
+        if answer.len() < FRAME_HEAD {
+            return Err(format!("{path}: no message in the answer"));
+        }
+        T::decode(answer.freeze().slice(FRAME_HEAD..)).map_err(|why| format!("{path}: {why}"))
     }
 
     pub async fn stream(&self, path: &str) -> Result<Stream, String> {

@@ -626,7 +626,7 @@ fn histogram() -> Histogram<u64> {
 }
 
 /// The random number generator splitmix64. It is cheap, and yields the same keys for the same seed.
-fn step(state: &Cell<u64>) -> u64 {
+pub fn step(state: &Cell<u64>) -> u64 {
     state.set(state.get().wrapping_add(0x9e37_79b9_7f4a_7c15));
     let mut x = state.get();
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

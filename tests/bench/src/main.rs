@@ -10,6 +10,7 @@ mod args;
 mod client;
 mod compare;
 mod echo;
+mod kubernetes;
 mod large;
 mod load;
 mod moving;
@@ -31,6 +32,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const HELP: &str = "\
 usage: lockstep-bench load    [--endpoints HOST:PORT,...] [--leader] [options]
        lockstep-bench compare [--a ETCD] [--b LOCKSTEPD] [options]
+       lockstep-bench kubernetes [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench streams [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench ops     [--a ETCD] [--b LOCKSTEPD] [--quick] [--only LIST]
        lockstep-bench move    [--a ETCD] [--b LOCKSTEPD] [--megabytes N]
@@ -68,6 +70,13 @@ compare: starts A and B in turn on the same disk, round after round; prints Mark
   --dir DIR            data directories (target/bench)
   --out FILE           Markdown to FILE, every single figure as JSON to FILE.json
 
+kubernetes: the requests of Kubernetes; A and B in turn, a fresh cluster each time; prints Markdown
+  --a --b --a-name --b-name --rounds --dir   as above (1 round)
+  --only LIST          of costs-1,costs-3 (CPU, disk and start, with one member or three) and nodes-1,nodes-3 (the most
+                       nodes with a p99 below 100 ms)
+  --keys N             objects of 2.5 KB, for the costs (200000)
+  --nodes N            where the search begins (8000)   --pods N: for each node (1)   --seconds S: of each try (30)
+
 streams: watches, keep-alives, grants, long ranges, restarts; A and B in turn, a fresh member each time; prints Markdown
   --a --b --a-name --b-name --rounds --seconds --dir   as above (5 rounds of 3 s)
   --only LIST          of watch-1x10000,watch-100x1000,watch-latency,keep-alive,grant,range,restart
@@ -100,6 +109,7 @@ fn main() -> ExitCode {
     let done = match command.as_str() {
         "load" => load::main(args),
         "compare" => compare::main(args),
+        "kubernetes" => kubernetes::main(args),
         "streams" => streams::main(args),
         "ops" => ops::main(args),
         "move" => moving::main(args),

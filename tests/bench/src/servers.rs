@@ -10,6 +10,7 @@ use lockstep_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use std::fs::File;
 use std::io;
 use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -121,6 +122,19 @@ impl Cluster {
     /// The CPU seconds that all members have used, without those of strace.
     pub fn cpu_seconds(&self) -> f64 {
         self.members.iter().filter_map(|member| usage::cpu_seconds(member.child.id())).sum()
+    }
+
+    /// The bytes that all members have written to files.
+    pub fn written_bytes(&self) -> Result<u64, String> {
+        let bytes: Option<u64> = self.members.iter().map(|member| usage::written_bytes(member.child.id())).sum();
+        bytes.ok_or_else(|| "a member has stopped, or the kernel has no /proc/PID/io".to_owned())
+    }
+
+    /// The disk space of the first member's store.
+    pub fn store_bytes(&self) -> Result<u64, String> {
+        let dir = self.dir.join("m0.etcd/member/snap");
+        let sum = |files: std::fs::ReadDir| files.map(|file| Ok(file?.metadata()?.blocks() * 512)).sum();
+        std::fs::read_dir(&dir).and_then(sum).map_err(|why| format!("read {}: {why}", dir.display()))
     }
 
     /// Resident memory of all members, now and at its highest, in MiB.

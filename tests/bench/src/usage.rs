@@ -55,6 +55,12 @@ pub fn memory_mib(pid: u32) -> Option<(f64, f64)> {
     Some((field("VmRSS:")? / 1024.0, field("VmHWM:")? / 1024.0))
 }
 
+/// Returns how many bytes of files a process has made dirty. The kernel counts whole folios of the page cache.
+pub fn written_bytes(pid: u32) -> Option<u64> {
+    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    io.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok()
+}
+
 /// Measures how many times per second `fdatasync` can run on a file in `dir` that grows by 300 bytes before each
 /// call.
 pub fn fdatasync_rate(dir: &Path, how_long: Duration) -> std::io::Result<f64> {

@@ -1,0 +1,96 @@
+//! What each kind of request costs: creates, updates with three watches, a list, a compaction, and a start after a
+//! kill. CPU, bytes and memory are those of all members together.
+
+use super::api_server::{ApiServer, Resource};
+use super::objects::Objects;
+use super::{Latencies, Plan};
+use crate::compare::Side;
+use crate::servers::Cluster;
+use crate::streams::{Figures, on_this_thread};
+use futures_util::future::{try_join, try_join_all};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, sleep_until};
+
+const VALUE_BYTES: usize = 2_500;
+const API_SERVERS: usize = 3;
+/// Both servers commit their store within this time after the last write.
+const SETTLED: Duration = Duration::from_millis(500);
+const LIGHT_INTERVAL: Duration = Duration::from_millis(10);
+/// The light client runs at least this long, because the p99 of a few requests means little.
+const LIGHT_TIME: Duration = Duration::from_secs(3);
+
+pub fn figures(plan: &Plan, side: &Side, members: usize) -> Result<Figures, String> {
+    let mut cluster = plan.start(side, members)?;
+    let pods = Resource::new(Objects::pods(&[VALUE_BYTES]), plan.keys);
+    let mut figures = on_this_thread(requests(&cluster, &pods))?;
+    (0..members).for_each(|member| cluster.kill(member));
+    figures.push(("start after a kill, s", cluster.restart()?.as_secs_f64()));
+    figures.push(("highest RSS of that start, MiB", cluster.memory_mib().1));
+    figures.extend(on_this_thread(compaction(&cluster))?);
+    cluster.check()?;
+    Ok(figures)
+}
+
+async fn requests(cluster: &Cluster, pods: &Resource) -> Result<Figures, String> {
+    let servers = ApiServer::connect(&cluster.endpoints(), API_SERVERS).await?;
+    let (create_us, create_kb) = cost(cluster, pods, pods.put_all(&servers)).await?;
+    let revision = servers[0].revision().await?;
+    let caches = try_join_all(servers.iter().map(|server| server.watch(pods, revision, true, Rc::default()))).await?;
+    let update = async {
+        pods.put_all(&servers).await?;
+        try_join_all(caches.into_iter().map(|cache| cache.finish(pods))).await
+    };
+    let (update_us, update_kb) = cost(cluster, pods, update).await?;
+    let (list_us, _) = cost(cluster, pods, servers[0].list(pods)).await?;
+    Ok(vec![
+        ("CPU for a create, µs", create_us),
+        ("CPU for an update with its events, µs", update_us),
+        ("CPU for an object of a list, µs", list_us),
+        ("written to disk for a create, KB", create_kb),
+        ("written to disk for an update, KB", update_kb),
+        ("size of one store, MB", cluster.store_bytes()? as f64 / 1e6),
+    ])
+}
+
+/// Returns the microseconds of CPU and the kilobytes written, for each object.
+async fn cost<T>(
+    cluster: &Cluster,
+    pods: &Resource,
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<(f64, f64), String> {
+    let (cpu_s, bytes, count) = (cluster.cpu_seconds(), cluster.written_bytes()?, pods.len() as f64);
+    work.await?;
+    sleep(SETTLED).await;
+    Ok(((cluster.cpu_seconds() - cpu_s) * 1e6 / count, (cluster.written_bytes()? - bytes) as f64 / 1e3 / count))
+}
+
+async fn compaction(cluster: &Cluster) -> Result<Figures, String> {
+    let server = ApiServer::connect(&cluster.endpoints(), 1).await?.remove(0);
+    let (lease, revision) = (Resource::new(Objects::leases(), 1), server.revision().await?);
+    let usual = renew_during(&server, &lease, async { Ok(()) }).await?;
+    let during = renew_during(&server, &lease, server.compact(revision, true)).await?;
+    Ok(vec![("p99 of a light client, ms", usual), ("the same during a compaction, ms", during)])
+}
+
+/// Returns the p99 of a client that renews one node lease.
+async fn renew_during(
+    server: &ApiServer,
+    lease: &Resource,
+    work: impl Future<Output = Result<(), String>>,
+) -> Result<f64, String> {
+    let (latencies, is_done, started) = (Latencies::default(), Cell::new(false), Instant::now());
+    let renew = async {
+        let mut due = started;
+        while !is_done.get() || due < started + LIGHT_TIME {
+            sleep_until(due.into()).await;
+            server.put(lease, 0, 0, due).await?;
+            latencies.record(due);
+            due += LIGHT_INTERVAL;
+        }
+        Ok(())
+    };
+    try_join(renew, async { work.await.map(|()| is_done.set(true)) }).await?;
+    Ok(latencies.p99_ms())
+}
