@@ -53,6 +53,8 @@ rows! {
         checkers: LOST,
         trigger: &["fsync-error", "error-once"],
         knobs: [],
+        // A simulated crash inside an fsync makes it fail, too, so crashes come only between operations.
+        faults: ["crash-all", "isolate"],
     }
 
     /// A write that fails because the disk is full counts as successful, but its entry is not in the log. The entry is
