@@ -119,6 +119,12 @@ fn a_killed_cluster_continues_with_etcd() {
     }
     let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
     fill(&cluster.client(0), 1_000);
+    // Hashes are comparable only if every store has committed the compaction, which a stop does.
+    agreed(&cluster, "before");
+    cluster.members.iter_mut().for_each(|member| _ = member.terminate());
+    cluster.members.iter_mut().for_each(|member| member.spawn());
+    cluster.members.iter_mut().for_each(|member| member.wait_ready());
+    (0..20).for_each(|_| put(&cluster, 0, "before"));
     let before = agreed(&cluster, "before");
     cluster.members.iter_mut().for_each(|member| member.kill());
     for member in &mut cluster.members {
