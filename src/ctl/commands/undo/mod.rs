@@ -34,7 +34,7 @@ use crate::client::Client;
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::Snapshot;
 use crate::offline::archive::draft::with_draft;
-use crate::offline::archive::{Rebuilding, Scratch, contents, plan};
+use crate::offline::archive::{Scratch, contents, plan, rebuild_temporarily};
 use crate::offline::file::Watched;
 use crate::offline::interrupt::Deferred;
 use crate::offline::replay::Replay;
@@ -184,13 +184,9 @@ fn from_archive(client: &Client, flags: &Flags, target: Target, stages: &mut Sta
         emit(format!("Warning: the old state is of cluster {theirs:x}, and this is {ours:x}. {why}.\n").as_bytes());
     }
     let _signals = Deferred::begin();
-    let scratch = Scratch::new(&std::env::temp_dir()).map_err(failed)?;
-    let store = with_draft(&scratch.0.clone(), |disk| {
-        let loaded = Rebuilding::load(&bucket, &plan, (disk, &scratch.0), &mut |event| archive::show(stages, event))?;
-        drop(scratch);
-        loaded.finish(&mut |event| archive::show(stages, event))
-    });
-    let store = store.map_err(failed)?;
+    let store =
+        rebuild_temporarily(&bucket, &plan, &std::env::temp_dir(), &mut |event| archive::show(stages, event), Ok)
+            .map_err(failed)?;
     let (timeline, index) = (plan.timeline.number, store.applier.applied());
     let mut same = format!("--from {} --timeline {timeline} --to-index {index}", word(flags.bytes("from")));
     if flags.changed("identity") {

@@ -170,6 +170,23 @@ pub(crate) fn describe(all: &[Contents]) -> String {
     text
 }
 
+/// Rebuilds the store of a plan in a temporary folder in `above`, and passes it to `then`.
+pub(crate) fn rebuild_temporarily<T>(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    above: &Path,
+    say: &mut dyn FnMut(Event<'_>),
+    then: impl FnOnce(Replay) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let scratch = Scratch::new(above)?;
+    draft::with_draft(&scratch.0.clone(), |disk| {
+        let rebuilding = Rebuilding::load(bucket, plan, (disk, &scratch.0), say)?;
+        // The store is open, so even a kill leaves nothing behind from here on.
+        drop(scratch);
+        then(rebuilding.finish(say)?)
+    })
+}
+
 impl<'a> Rebuilding<'a> {
     /// Loads the newest snapshot of the plan that is intact into the store [`STORE`] of the disk at `root`.
     pub(crate) fn load(

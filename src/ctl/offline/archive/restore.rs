@@ -20,7 +20,7 @@ use lockstep_host::net::initial_cluster::{Bootstrap, bootstrap_of};
 use lockstep_proto::raftpb::HardState;
 
 use super::draft::with_draft;
-use super::{Error, Event, Rebuilding, Scratch, failed};
+use super::{Error, Event, Rebuilding, failed, rebuild_temporarily};
 use crate::offline::Request;
 use crate::offline::directory::{STORE, Unfinished};
 
@@ -114,13 +114,8 @@ pub(crate) fn to_snapshot(
     (above, out): (&Path, impl Write),
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, Error> {
-    let scratch = Scratch::new(above)?;
-    let (restored, (mut store, _backend)) = with_draft(&scratch.0.clone(), |disk| {
-        let rebuilding = Rebuilding::load(bucket, plan, (disk, &scratch.0), say)?;
-        // The store is open, so even a kill leaves nothing behind from here on.
-        drop(scratch);
-        rebuilding.finish(say)?.change(|store| raise.apply(store))
-    })?;
+    let (restored, (mut store, _backend)) =
+        rebuild_temporarily(bucket, plan, above, say, |replay| replay.change(|store| raise.apply(store)))?;
     let view = store.publish(restored.index);
     debug_assert_eq!(view.rev(), restored.new_revision);
     let mut out = Export::new(view, For::Restore)?.write(BufWriter::with_capacity(1 << 20, out))?;
