@@ -79,6 +79,7 @@ impl Wal {
 
         let builder = Builder { disk: &*disk, dir, bytes: options.segment_bytes, sync: options.sync };
         let repaired = settle(&builder, last, &tail)?;
+        last.file.uncache();
         let spares = tidy(&disk, dir, listing)?;
         if options.sync {
             builder.sync_dir()?;

@@ -70,6 +70,12 @@ impl Sectors {
         self.file.sync_data()
     }
 
+    /// Call this after the whole file was written or read. That leaves it in large folios of the page cache, and each
+    /// small append would make a whole one dirty.
+    pub(super) fn uncache(&self) {
+        self.file.uncache();
+    }
+
     pub(super) fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         if out.is_empty() {
             return Ok(());

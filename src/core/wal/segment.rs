@@ -93,6 +93,9 @@ impl Builder<'_> {
         let file = Sectors::new(file);
         file.write_at(0, &header.encode()).map_err(Error::io("write", &from))?;
         self.sync_file(&file, &from)?;
+        if spare.is_none() {
+            file.uncache();
+        }
         let to = join(self.dir, &segment_name(header.sequence));
         self.disk.rename(&from, &to).map_err(Error::io("rename a segment to", &to))?;
         if !mutation!(SegmentNameNotSynced) {
@@ -181,7 +184,9 @@ impl Spare {
         let builder = Builder { disk: &*self.disk, dir: &self.dir, bytes: self.bytes, sync: self.sync };
         let from = builder.zeroed(FRESH_BUILDING)?;
         let file = self.disk.open(&from, Open::Existing).map_err(Error::io("open", &from))?;
-        builder.sync_file(&Sectors::new(file), &from)?;
+        let file = Sectors::new(file);
+        builder.sync_file(&file, &from)?;
+        file.uncache();
         let to = join(&self.dir, FRESH);
         self.disk.rename(&from, &to).map_err(Error::io("rename a segment to", &to))?;
         builder.sync_dir()?;
