@@ -16,8 +16,6 @@ pub(super) struct LogThread {
     wires: Wires,
     out: Vec<Output>,
     last_sync: Duration,
-    /// The number of entries that the last sync made durable.
-    synced_entries: usize,
     /// The estimated number of entries in the next batch. Before the next sync, the thread waits briefly for this
     /// many entries.
     expected_entries: usize,
@@ -42,7 +40,7 @@ fn entries_of(work: &[ToLog]) -> usize {
 
 impl LogThread {
     pub(super) fn new(stage: LogStage, wires: Wires) -> LogThread {
-        LogThread { stage, wires, out: Vec::new(), last_sync: Duration::ZERO, synced_entries: 0, expected_entries: 0 }
+        LogThread { stage, wires, out: Vec::new(), last_sync: Duration::ZERO, expected_entries: 0 }
     }
 
     pub(super) fn run(mut self, inbox: Receiver<ToLog>) {
@@ -51,20 +49,17 @@ impl LogThread {
         while !self.stage.is_stopped() {
             let sleep_ms = self.stage.wake_at().map(|at| at.saturating_since(node.now()));
             let wake_at = sleep_ms.map(|ms| StdInstant::now() + Duration::from_millis(ms));
+            inbox.take_arrived(&mut waiting);
             if waiting.is_empty() && inbox.take(&mut waiting, wake_at).is_err() {
                 return;
             }
             self.gather(&inbox, &mut waiting);
-            node.disk_space.insist(Work::Log, || self.round(&mut waiting));
-            // Estimates the size of the next batch: the entries that were queued during this sync, plus one new
-            // entry for each entry that was just synced, because most clients send another request when they have a
-            // response.
-            inbox.take_arrived(&mut waiting);
-            self.expected_entries = self.synced_entries + entries_of(&waiting);
+            node.disk_space.insist(Work::Log, || self.round(&inbox, &mut waiting));
         }
     }
 
-    fn round(&mut self, waiting: &mut Vec<ToLog>) {
+    /// Leaves in `waiting` what has arrived during the sync.
+    fn round(&mut self, inbox: &Receiver<ToLog>, waiting: &mut Vec<ToLog>) {
         let entries = entries_of(waiting);
         let mut recorded = Vec::new();
         for message in &*waiting {
@@ -86,7 +81,11 @@ impl LogThread {
             passage::synced(&recorded, started);
             METRICS.wal_fsync_seconds.observe(self.last_sync.as_secs_f64());
             METRICS.wal_written_bytes.set(self.stage.wal().written_bytes() as i64);
-            self.synced_entries = entries;
+            // The next batch will have the entries that were queued during this sync, plus one for each that was just
+            // synced, because most clients send another request when they have a response. They are counted before the
+            // responses leave. Otherwise a single client could count twice, and would wait for a second one.
+            inbox.take_arrived(waiting);
+            self.expected_entries = entries + entries_of(waiting);
         }
         self.deliver();
         for error in self.stage.finish(self.wires.node.now(), &mut self.out) {
