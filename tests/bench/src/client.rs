@@ -24,6 +24,7 @@ pub const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 pub const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub const COMPACT: &str = "/etcdserverpb.KV/Compact";
 pub const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
+pub const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 pub const MOVE_LEADER: &str = "/etcdserverpb.Maintenance/MoveLeader";
 

@@ -72,9 +72,9 @@ compare: starts A and B in turn on the same disk, round after round; prints Mark
 
 kubernetes: the requests of Kubernetes; A and B in turn, a fresh cluster each time; prints Markdown
   --a --b --a-name --b-name --rounds --dir   as above (1 round)
-  --only LIST          of costs-1,costs-3 (CPU, disk and start, with one member or three) and nodes-1,nodes-3 (the most
-                       nodes with a p99 below 100 ms)
-  --keys N             objects of 2.5 KB, for the costs (200000)
+  --only LIST          of costs-1,costs-3 (CPU, disk and start, with one member or three), replay-1 (memory of a start)
+                       and nodes-1,nodes-3 (the most nodes with a p99 below 100 ms)
+  --keys N             objects of 2.5 KB, for the costs (200000)   --tenfold: B with these, and with ten times as many
   --nodes N            where the search begins (8000)   --pods N: for each node (1)   --seconds S: of each try (30)
 
 streams: watches, keep-alives, grants, long ranges, restarts; A and B in turn, a fresh member each time; prints Markdown

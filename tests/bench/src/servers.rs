@@ -4,9 +4,10 @@
 //! the end of the server's log, instead of waiting forever.
 
 use crate::client;
+use crate::streams::on_this_thread;
 use crate::tls;
 use crate::usage;
-use lockstep_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use lockstep_proto::etcdserverpb::{MemberAddRequest, MemberAddResponse, RangeRequest, RangeResponse};
 use std::fs::File;
 use std::io;
 use std::net::TcpListener;
@@ -22,6 +23,8 @@ const STOP_WITHIN: Duration = Duration::from_secs(20);
 
 pub struct Cluster {
     members: Vec<Member>,
+    /// The parts of `--initial-cluster`.
+    peers: Vec<String>,
     dir: PathBuf,
 }
 
@@ -40,27 +43,42 @@ impl Cluster {
         let _ = std::fs::remove_dir_all(dir);
         std::fs::create_dir_all(dir).map_err(|why| format!("create {}: {why}", dir.display()))?;
         let ports = free_ports(2 * count).map_err(|why| format!("find free ports: {why}"))?;
-        let url = |port: u16| format!("{}://127.0.0.1:{port}", tls::scheme());
-        let peers: Vec<_> = (0..count).map(|m| format!("m{m}={}", url(ports[2 * m + 1]))).collect();
-        let mut cluster = Cluster { members: Vec::new(), dir: dir.to_path_buf() };
-        for number in 0..count {
-            let (client, peer) = (url(ports[2 * number]), url(ports[2 * number + 1]));
-            let log = dir.join(format!("m{number}.log"));
-            let mut command = with_fsync(program, fsync_ms[number]);
-            command
-                .args(["--name", &format!("m{number}"), "--data-dir"])
-                .arg(dir.join(format!("m{number}.etcd")))
-                .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-                .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-                .args(["--initial-cluster", &peers.join(","), "--initial-cluster-state", "new"])
-                .args(tls::server_flags())
-                .args(flags);
-            let child = spawn(&mut command, &log)?;
-            let client = format!("127.0.0.1:{}", ports[2 * number]);
-            cluster.members.push(Member { command, child, client, log });
+        let peers = (0..count).map(|m| format!("m{m}={}", url(ports[2 * m + 1]))).collect();
+        let mut cluster = Cluster { members: Vec::new(), peers, dir: dir.to_path_buf() };
+        for (fsync_ms, ports) in fsync_ms.iter().zip(ports.chunks(2)) {
+            cluster.launch(with_fsync(program, *fsync_ms), ports, "new", flags)?;
         }
         cluster.wait_up()?;
         Ok(cluster)
+    }
+
+    /// Adds a learner. Returns the time from its start until it serves, for which it must have caught up.
+    pub fn add_learner(&mut self, program: &Path, flags: &[&str]) -> Result<Duration, String> {
+        let ports = free_ports(2).map_err(|why| format!("find free ports: {why}"))?;
+        let add = MemberAddRequest { peer_ur_ls: vec![url(ports[1])], is_learner: true };
+        on_this_thread(client::unary::<MemberAddResponse>(&self.members[0].client, client::MEMBER_ADD, &add))?;
+        self.peers.push(format!("m{}={}", self.members.len(), url(ports[1])));
+        let start = Instant::now();
+        self.launch(Command::new(program), &ports, "existing", flags)?;
+        self.wait_for_reads(true)?;
+        Ok(start.elapsed())
+    }
+
+    /// Starts the next member, with its ports for clients and for peers.
+    fn launch(&mut self, mut command: Command, ports: &[u16], state: &str, flags: &[&str]) -> Result<(), String> {
+        let (number, client, peer) = (self.members.len(), url(ports[0]), url(ports[1]));
+        let log = self.dir.join(format!("m{number}.log"));
+        command
+            .args(["--name", &format!("m{number}"), "--data-dir"])
+            .arg(self.dir.join(format!("m{number}.etcd")))
+            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
+            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+            .args(["--initial-cluster", &self.peers.join(","), "--initial-cluster-state", state])
+            .args(tls::server_flags())
+            .args(flags);
+        let child = spawn(&mut command, &log)?;
+        self.members.push(Member { command, child, client: format!("127.0.0.1:{}", ports[0]), log });
+        Ok(())
     }
 
     /// Restarts every member with its existing data. Returns the time from the start until all members answer.
@@ -154,13 +172,17 @@ impl Cluster {
     }
 
     fn wait_up(&mut self) -> Result<(), String> {
+        self.wait_for_reads(false)
+    }
+
+    fn wait_for_reads(&mut self, serializable: bool) -> Result<(), String> {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|why| why.to_string())?;
         let deadline = Instant::now() + UP_WITHIN;
         for endpoint in self.endpoints() {
             loop {
                 self.check()?;
-                let range = RangeRequest { key: "up".into(), ..Default::default() };
+                let range = RangeRequest { key: "up".into(), serializable, ..Default::default() };
                 let answer = runtime.block_on(client::unary::<RangeResponse>(&endpoint, client::RANGE, &range));
                 match answer {
                     Ok(_) => break,
@@ -180,6 +202,10 @@ impl Drop for Cluster {
         stop(&mut self.members);
         let _ = std::fs::remove_dir_all(&self.dir);
     }
+}
+
+fn url(port: u16) -> String {
+    format!("{}://127.0.0.1:{port}", tls::scheme())
 }
 
 /// Ends the members' processes.

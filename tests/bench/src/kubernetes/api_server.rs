@@ -4,6 +4,7 @@
 use super::Latencies;
 use super::objects::{Objects, due_of};
 use crate::client::{self, Calls, Stream, frame};
+use crate::load::step;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
@@ -177,6 +178,23 @@ impl Resource {
             Ok(())
         };
         try_join_all((0..WRITERS).map(&writer)).await.map(drop)
+    }
+
+    /// Reads `count` objects in random order, as fast as the store answers.
+    pub async fn get_some(&self, servers: &[ApiServer], count: usize) -> Result<(), String> {
+        let random = Cell::new(0);
+        let reader = async |first: usize| {
+            for _ in (first..count).step_by(WRITERS) {
+                let number = step(&random) as usize % self.len();
+                let get = RangeRequest { key: self.objects.key(number), ..Default::default() };
+                let found = servers[first % servers.len()].range(&get).await?.kvs.pop();
+                if found.map(|kv| kv.mod_revision) != Some(self.revisions[number].get()) {
+                    return Err(format!("a read of object {number} does not return its last write"));
+                }
+            }
+            Ok(())
+        };
+        try_join_all((0..WRITERS).map(&reader)).await.map(drop)
     }
 }
 

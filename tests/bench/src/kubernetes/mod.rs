@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// The number is that of the members.
-const SCENARIOS: [&str; 4] = ["costs-1", "costs-3", "nodes-1", "nodes-3"];
+const SCENARIOS: [&str; 5] = ["costs-1", "costs-3", "replay-1", "nodes-1", "nodes-3"];
 /// With fewer nodes, a run has too few requests for a p99.
 const LEAST_NODES: usize = 500;
 
@@ -38,7 +38,8 @@ struct Plan {
 struct Latencies(RefCell<Histogram<u64>>);
 
 pub fn main(mut args: Args) -> Result<bool, String> {
-    let sides = sides(&mut args)?;
+    let mut sides = sides(&mut args)?;
+    let tenfold = args.flag("--tenfold");
     let rounds = args.value("--rounds", 1)?;
     let only: Vec<String> = args.list("--only", &SCENARIOS.join(","))?;
     let dir = args.text("--dir")?.map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
@@ -59,13 +60,18 @@ pub fn main(mut args: Args) -> Result<bool, String> {
     if plan.first_nodes < LEAST_NODES {
         return Err(format!("--nodes must be at least {LEAST_NODES}"));
     }
+    if tenfold {
+        sides[0].program = sides[1].program.clone();
+        (sides[0].name, sides[1].name) = (format!("{} keys", plan.keys), format!("{} keys", 10 * plan.keys));
+    }
     let names: Vec<&str> = only.iter().map(String::as_str).collect();
     let (_, good) = in_turns(&sides, &names, rounds, |name, side| {
         let members = if name.ends_with('3') { 3 } else { 1 };
-        if name.starts_with("costs") {
-            costs::figures(&plan, side, members)
-        } else {
-            nodes::search(&plan, side, members)
+        let keys = if tenfold && side.name == sides[1].name { 10 * plan.keys } else { plan.keys };
+        match name {
+            "costs-1" | "costs-3" => costs::figures(&plan, side, members, keys),
+            "replay-1" => costs::replay(&plan, side),
+            _ => nodes::search(&plan, side, members),
         }
     });
     Ok(good)
