@@ -94,7 +94,6 @@ const OWNERS: &[(&str, &str)] = &[
     ("protobuf", "src/core/member/raft/"),
     ("slog", "src/core/member/raft/"),
     ("object_store", "src/host/archive/"),
-    ("zstd", "src/host/archive/"),
     ("redb", "src/core/mvcc/"),
     ("rustls", "src/host/net/tls/"),
     ("tokio_rustls", "src/host/net/tls/"),

@@ -321,14 +321,15 @@ groups:
           sum by (job, instance) (increase(grpc_server_handled_total{grpc_code="DataLoss"}[10m])) > 0
           and on (job, instance) lockstep_version
           unless on (job) etcd_debugging_server_alarms{alarm_type="CORRUPT"} == 1
+          or on (job, instance) max by (job, instance) (lockstep_store_damaged_rows) > 0
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: A member cannot read some of its data
           description: >-
-            {{ $labels.instance }} has refused requests because a part of its store is damaged. Do not restart it: it
-            would not start again. Replace it while it runs.
+            {{ $labels.instance }} has found that a part of its store is damaged. Do not restart it: it
+            may not start again. Replace it while it runs.
           runbook: docs/operating/alerts.md#datadamaged
 
   - name: lockstep-backups-and-certificates

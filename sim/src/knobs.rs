@@ -124,6 +124,9 @@ knobs! {
     /// `--archive-log-bytes`
     archive_log_bytes,
 
+    /// Clients make their values longer by up to this many bytes. The store packs large ones.
+    padding_bytes,
+
     /// If this is not 0, clients create users and roles, turn authentication on, and change what they may do.
     users,
 
@@ -242,6 +245,7 @@ impl Knobs {
             archive_snapshot_ms: 10_000,
             archive_retention_ms: 0,
             archive_log_bytes: 1 << 20,
+            padding_bytes: 0,
             users: 0,
             v2: 0,
             publish: 0,

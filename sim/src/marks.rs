@@ -185,6 +185,13 @@ pub const OTHERS: &[&str] = &[
     // The driver.
     "old entries could not be read for a follower",
     "idle store defragmented in large steps",
+    "store migrated to format 3",
+    "redb got another extent",
+    "dictionary trained",
+    "blocks of values reused",
+    "values moved out of sparse blocks",
+    "corrupt value noticed",
+    "transfer of a store resumed",
     // Downgrades of the cluster, which simulated operators do not request.
     "cluster version lowered",
     "log released that is obsolete",

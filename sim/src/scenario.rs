@@ -395,6 +395,7 @@ pub(crate) fn check_knob(name: &str, value: u64) -> Result<(), String> {
         "members" => return Err("the members are said by `members 3`".into()),
         "spares" | "restored_without" => (0, MOST_MEMBERS),
         "restored_puts" | "former_clients" => (0, MOST_PUTS),
+        "padding_bytes" => (0, 1 << 16),
         "quota_bytes" | "backlog_bytes" | "archive_log_bytes" => (0, MOST_BYTES),
         "clients" => (1, MOST_CLIENTS),
         "watch_progress_ms" | "lease_checkpoint_ms" | "watch_catch_up_rows" => (1, LONGEST_MS),

@@ -20,6 +20,7 @@ mod lock_queue;
 mod membership;
 mod mvcc;
 mod mvcc_model;
+mod packed;
 mod read_errors;
 mod replays;
 mod scenarios;

@@ -70,7 +70,12 @@ impl World {
     }
 
     fn step(&mut self, input: Input) {
-        for effect in self.watchers.step(Instant(self.now), input) {
+        let effects = self.watchers.step(Instant(self.now), input);
+        self.perform(effects);
+    }
+
+    fn perform(&mut self, effects: Vec<Effect>) {
+        for effect in effects {
             match effect {
                 Effect::Send { stream, response } => {
                     self.streams.get_mut(&stream).expect("the stream is open").push_back(response)
@@ -330,6 +335,26 @@ fn a_progress_request_waits_for_several_views() {
     w.ask(s, RequestUnion::ProgressRequest(WatchProgressRequest {}));
     under_way.into_iter().for_each(|input| w.step(input));
     assert_eq!(shown(&w.take(s, 2)), ["-1 progress @3"]);
+}
+
+#[test]
+fn early_progress_follows_a_request_for_a_minute() {
+    let mut w = World::new(Options::default());
+    let s = w.open();
+    w.create(s, WatchCreateRequest { progress_notify: true, ..on("quiet", "") });
+    w.create(s, on("quiet", ""));
+    check(&mut w, s, &["0 created @1", "1 created @1"]);
+    let write = |w: &mut World, now: u64, expected: &[&str]| {
+        w.put("a", "1");
+        w.publish();
+        let effects = [now; 2].map(|now| w.watchers.notify_early(Instant(now)));
+        w.perform(effects.concat());
+        check(w, s, expected);
+    };
+    write(&mut w, 0, &[]);
+    w.ask(s, RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    write(&mut w, 5, &["-1 progress @2", "0 progress @3"]);
+    write(&mut w, 60_000, &[]);
 }
 
 #[test]

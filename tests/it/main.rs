@@ -46,6 +46,7 @@ mod operations;
 mod other_cluster;
 mod other_machines;
 mod packages;
+mod packed;
 mod peer;
 mod peer_codec;
 mod peer_oracle;

@@ -7,6 +7,7 @@ use lockstep::proto::etcdserverpb::PutRequest;
 
 use crate::util::ctl::Ctl;
 use crate::util::load::wait_until;
+use crate::util::noise;
 use crate::util::process::{Cluster, Kind, http_get};
 use crate::util::start::until_ok;
 
@@ -136,7 +137,7 @@ fn members_return_their_space_one_at_a_time() {
         Cluster::start_with(Kind::Lockstepd, 2, &["--auto-defrag", "--unsafe-no-fsync"]).expect("lockstepd is built");
     let (ctl, client) = (at(&cluster, 0), cluster.client(0));
     let put = |key: String, bytes| {
-        client.put(PutRequest { key: key.into(), value: vec![b'x'; bytes].into(), ..Default::default() })
+        client.put(PutRequest { key: key.into(), value: noise(bytes).into(), ..Default::default() })
     };
     (0..80).for_each(|number| drop(until_ok(|| put(format!("large{number}"), 1 << 20).map_err(|why| why.to_string()))));
     let used = |at: usize| {

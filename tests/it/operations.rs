@@ -37,6 +37,7 @@ use tonic::transport::Endpoint;
 use crate::util::client::Client;
 use crate::util::load::wait_until;
 use crate::util::metrics::Page;
+use crate::util::noise;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, Member};
 use crate::util::skip::skip;
@@ -81,7 +82,7 @@ fn compact(client: &Client, revision: i64) {
 /// Puts and deletes 16 MB, of which the store's file keeps the space.
 fn leave_space(client: &Client, member: &Member) {
     for n in 0..16 {
-        put(client, &format!("big{n}"), &vec![b'x'; 1_000_000]);
+        put(client, &format!("big{n}"), &noise(1_000_000));
     }
     wait_until("the store is committed", || store_bytes(member) > 16_000_000);
     let all =
@@ -378,7 +379,7 @@ fn health_changes_during_a_defragmentation() {
         let Some(cluster) = Cluster::start_with(kind, 1, &flags) else { continue };
         let (client, member) = (cluster.client(0), &cluster.members[0]);
         for n in 0..16 {
-            put(&client, &format!("big{n}"), &vec![b'x'; 1_000_000]);
+            put(&client, &format!("big{n}"), &noise(1_000_000));
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let statuses = runtime.block_on(async {

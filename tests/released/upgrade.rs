@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lockstep::member::boot::STORE_PATH;
 use lockstep::proto::etcdserverpb::*;
 use tonic::Status;
 
 use crate::membership::{Writer, assert_all_there, retry};
+use crate::util::load::wait_until;
 use crate::util::oracle;
 use crate::util::process::{Cluster, Kind};
 
@@ -43,6 +45,12 @@ fn count_new(cluster: &Cluster, i: usize) -> i64 {
     retry("new", || cluster.client(i).range(RangeRequest { key: "new".into(), ..Default::default() })).count
 }
 
+/// Puts a value that a store packs once all members are upgraded.
+fn put_large(cluster: &Cluster) {
+    let large = PutRequest { key: "large".into(), value: vec![b'v'; 5_000].into(), ..Default::default() };
+    retry("a large value", || cluster.client(0).put(large.clone()));
+}
+
 #[test]
 fn a_cluster_is_upgraded_member_by_member_and_goes_back_under_load() {
     for release in super::RELEASES {
@@ -57,6 +65,7 @@ fn a_cluster_is_upgraded_member_by_member_and_goes_back_under_load() {
         let urls = cluster.members.iter().map(|member| member.client_url()).collect();
         let writer = Writer::start(Arc::new(parking_lot::Mutex::new(urls)));
         let exchange = |cluster: &mut Cluster, i: usize, program: &PathBuf| {
+            put_large(cluster);
             std::thread::sleep(Duration::from_millis(500));
             let status = cluster.members[i].terminate();
             cluster.members[i].run_as(program);
@@ -87,7 +96,13 @@ fn a_cluster_is_upgraded_member_by_member_and_goes_back_under_load() {
                 std::thread::sleep(Duration::from_millis(50));
             }
         }
-        check_agreement(&cluster, "all members are upgraded");
+        for member in &cluster.members {
+            wait_until("the store is migrated", || {
+                put_large(&cluster);
+                std::fs::read(member.data_dir.join(STORE_PATH)).expect("the store").starts_with(b"LSTPSTOR")
+            });
+        }
+        exchange(&mut cluster, 1, &new);
         let (acknowledged, longest) = writer.finish(200);
         for i in 0..3 {
             assert_eq!(count_new(&cluster, i), 1, "member {i}");

@@ -5,7 +5,7 @@
 //! [`SimMember::crash`] drops unsynced data, and [`SimMember::boot`] starts again from the disk with the same steps
 //! as a real member. The caller decides about order, delays and faults.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use lockstep_core::member::apply::{self, Response};
@@ -220,6 +220,8 @@ struct Process {
     apply: ApplyStage,
     backend: BackendStage,
     snapshots: Arc<Snapshots>,
+    /// From which revision on a peer wants rows, after a transfer to it broke off.
+    wanted_by: BTreeMap<u64, mvcc::read::Revision>,
     epoch: u64,
     nonce: Nonce,
     to_consensus: Inbox<ToConsensus>,
@@ -351,6 +353,7 @@ impl SimMember {
             apply,
             backend,
             snapshots,
+            wanted_by: BTreeMap::new(),
             epoch,
             nonce: self.setup.nonce,
             to_consensus: Inbox::new(),

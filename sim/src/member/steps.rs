@@ -2,6 +2,8 @@
 
 use lockstep_core::member::apply;
 use lockstep_core::member::driver::{Job, NeverFull, Output, ToApply, ToBackend, ToConsensus};
+use lockstep_core::mvcc::read::Revision;
+use lockstep_core::mvcc::transfer;
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 use lockstep_proto::raftpb::Message;
@@ -111,12 +113,21 @@ impl SimMember {
         });
     }
 
-    /// A snapshot begins to arrive, and its transfer breaks off.
-    pub fn receive_part_of_snapshot(&mut self) {
-        self.run(|process, _| {
-            let turn = process.snapshots.take_turn();
-            sometimes!(turn.is_some(), "transfer of a snapshot broke off");
-        });
+    /// A snapshot begins to arrive, and breaks off after two thirds. Returns from where the next one has to send rows.
+    pub fn receive_part_of_snapshot(&mut self, message: &Message) -> Option<Revision> {
+        let snapshots = self.process.as_ref()?.snapshots.clone();
+        let (turn, body) = (snapshots.take_turn()?, message.snapshot.as_ref()?.data());
+        sometimes!("transfer of a snapshot broke off");
+        let error = turn.transfer(Box::new(message.clone()), &mut &body[..body.len() * 2 / 3]).err()?;
+        if self.disk.crashed() {
+            self.die(error.to_string());
+        }
+        snapshots.wanted()
+    }
+
+    /// The next snapshot for `to` leaves out the rows below `from`.
+    pub fn resume_snapshot(&mut self, to: u64, from: Revision) {
+        self.run(|process, _| _ = process.wanted_by.insert(to, from));
     }
 
     /// Receives a snapshot. It is written to the disk, in Lockstep's format, before consensus gets the message.
@@ -124,7 +135,10 @@ impl SimMember {
         let Some(process) = &mut self.process else { return };
         let sender = message.from();
         let body = message.snapshot.as_mut().and_then(|snapshot| snapshot.data.take()).unwrap_or_default();
-        let received = process.snapshots.take_turn().map(|turn| turn.store(message, &body, body.len() as u64, None));
+        let received = process.snapshots.take_turn().map(|turn| match body.starts_with(&transfer::MAGIC) {
+            true => turn.transfer(message, &mut &body[..]),
+            false => turn.store(message, &body, body.len() as u64, None),
+        });
         let ok = matches!(received, Some(Ok(_)));
         match received {
             Some(Ok(received)) => process.to_consensus.push(ToConsensus::Snapshot(received)),

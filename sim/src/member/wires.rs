@@ -137,7 +137,13 @@ impl Process {
     fn with_body(&mut self, mut message: raftpb::Message) -> Option<raftpb::Message> {
         let Some(meta) = SnapshotMeta::of(&message) else { return Some(message) };
         let mut body = Vec::new();
-        if self.snapshots.view(meta.index).is_none_or(|view| snapshot::write(&view, &mut body).is_err()) {
+        let from = self.wanted_by.remove(&message.to()).unwrap_or_default();
+        // One snapshot of four is an etcd database, as between different releases.
+        let write = |view| match meta.index % 4 {
+            0 => snapshot::write(&view, &mut body).is_ok(),
+            _ => snapshot::write_store(&view, from, &mut body).is_ok(),
+        };
+        if !self.snapshots.view(meta.index).is_some_and(write) {
             self.input(Input::SnapshotSent { to: message.to(), ok: false });
             return None;
         }

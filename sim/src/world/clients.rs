@@ -126,7 +126,7 @@ impl World {
                 let values = self.clients.values.entry(client).or_default();
                 let mut fresh = || {
                     *values += 1;
-                    format!("{client}.{values}")
+                    format!("{client}.{values}{}", padding(client + *values, self.knobs.padding_bytes))
                 };
                 let (name, _, drawing) = &mut self.clients.works[work];
                 let operation = drawing.next(client, random, &mut fresh);
@@ -498,4 +498,11 @@ impl World {
 
 pub(super) fn refused(error: EtcdError) -> Outcome {
     Outcome::Refused { error: error.message().to_owned() }
+}
+
+/// Up to `most_bytes` letters. Parts of them repeat between values, so that a dictionary pays.
+fn padding(seed: u64, most_bytes: u64) -> String {
+    let mixed = |number: u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_pow(3) >> 32;
+    let letter = |at: u64| char::from(b'a' + (mixed(if at % 64 < 48 { at } else { at + (seed << 16) }) % 26) as u8);
+    (0..mixed(seed) % (most_bytes + 1)).map(letter).collect()
 }

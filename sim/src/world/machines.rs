@@ -328,6 +328,14 @@ impl World {
                 let member = &mut self.machine(id).member;
                 if member.is_up() { Vec::new() } else { member.take_events() }
             }
+            What::PartOfSnapshot(message) => {
+                let (wanted, events) =
+                    (machine.member.receive_part_of_snapshot(&message), machine.member.take_events());
+                if let Some(from) = wanted {
+                    self.machine(message.from()).member.resume_snapshot(id, from);
+                }
+                events
+            }
             What::SnapshotSent { to, ok } => {
                 machine.member.input(Input::SnapshotSent { to, ok });
                 Vec::new()
@@ -822,7 +830,7 @@ impl World {
         }
         if message.r#type() == MessageType::MsgSnap {
             if copies.is_empty() && is_up {
-                self.machine(link.1).member.receive_part_of_snapshot();
+                self.after(0, link.1, self.boot_of(link.1), What::PartOfSnapshot(message.clone()));
             }
             let wait_us = if is_noticed { self.knobs.delay_us } else { SNAPSHOT_PATIENCE_US };
             let boot = self.boot_of(link.0);

@@ -191,6 +191,8 @@ enum What {
     // Events of a running member.
     Tick,
     Arrive(Box<Message>, u64),
+    /// The beginning of a snapshot arrives, whose rest is lost.
+    PartOfSnapshot(Box<Message>),
     /// The sender's transport learns whether a snapshot was accepted.
     SnapshotSent {
         to: u64,
@@ -293,7 +295,7 @@ impl What {
             What::Stage(Stage::Watch | Stage::Lease) | What::Beat | What::WatchTaken { .. } => Part::Watch,
             What::Hear { .. } | What::V2Hear { .. } | What::Renew { .. } => Part::Watch,
             What::LeaseCall { .. } | What::LockCall(_) => Part::Watch,
-            What::Arrive(..) | What::SnapshotSent { .. } => Part::Network,
+            What::Arrive(..) | What::PartOfSnapshot(_) | What::SnapshotSent { .. } => Part::Network,
             What::Ask { .. } | What::Play { .. } | What::TimeOut { .. } | What::Look { .. } => Part::Clients,
             _ => Part::Faults,
         }

@@ -143,6 +143,10 @@ impl Knobs {
             drawn.archive_ms = *r.pick(&[200, 500]);
             drawn.faults.insert(fault::bucket::KIND.name.to_owned());
         }
+        // Large values would fill a small quota or backlog at once.
+        if drawn.quota_bytes == 0 && drawn.backlog_bytes == 0 {
+            drawn.padding_bytes = *r.pick(&[0, 600, 1_000, 3_000]);
+        }
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },

@@ -148,7 +148,7 @@ pub fn boot(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config) -> Re
     disk.create_dir_all(SNAP_DIR)?;
     let is_new = !Wal::exists(&*wal_disk, &config.wal_dir)?;
     finish_install(&*disk, &wal_disk, config, is_new)?;
-    let (store, mut backend) = Store::open(disk, STORE_PATH, config.store)?;
+    let (store, mut backend) = Store::open_lazily(disk, STORE_PATH, config.store)?;
     let applied = store.durable_index();
     if is_new {
         if applied > 0 {

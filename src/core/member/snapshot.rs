@@ -7,6 +7,8 @@
 //! point, `boot` looks at the log: if the log already starts after the snapshot, `boot` completes the replacement,
 //! otherwise it deletes the new file.
 //!
+//! Two Lockstep members need no conversion: see [`write_store`] and [`transfer`].
+//!
 //! The leader or the follower may be an etcd. Up to release 3.6, etcd restores the members from the [`v2_store`], which
 //! is sent beside the database. Up to release 3.5, this is also where the keys of the v2 API are.
 
@@ -18,13 +20,14 @@ use bytes::Bytes;
 
 use super::apply::v2;
 use super::boot::{SNAP_DIR, STORE_PATH};
+use super::membership::generation::Generation;
 use super::membership::{self, Member, Membership};
 use super::raft::SnapshotMeta;
 use crate::interop::etcd;
 use crate::interop::store::{self, Export, For, Keep, Loaded};
 use crate::interop::v2_store::V2Store;
 use crate::interop::{ReadAt, snapshot};
-use crate::mvcc::{self, Backend, Bucket, Store, View, read};
+use crate::mvcc::{self, Backend, Bucket, Loader, Store, View, read, transfer};
 use crate::ports::disk::{Disk, Open};
 
 const SUFFIX: &str = ".snap.store";
@@ -69,7 +72,7 @@ pub fn install(disk: &Arc<dyn Disk>, index: u64, options: mvcc::Options) -> Resu
         put_in_place(&**disk, index).map_err(io)?;
     }
     sometimes!("received snapshot installed");
-    Store::open(disk.clone(), STORE_PATH, options)
+    Store::open_lazily(disk.clone(), STORE_PATH, options)
 }
 
 /// Deletes the store of a received snapshot that was refused.
@@ -83,6 +86,33 @@ pub fn discard(disk: &dyn Disk, index: u64) -> io::Result<()> {
 /// Writes a view to `out` as an etcd database, for another member.
 pub fn write(view: &Arc<View>, out: &mut dyn io::Write) -> Result<(), store::Error> {
     Export::new(view.clone(), For::Member)?.write(out).map(drop)
+}
+
+/// Writes a view to `out` as a [`transfer`], for a Lockstep member that has the rows below `from`.
+pub fn write_store(view: &View, from: read::Revision, out: &mut dyn io::Write) -> io::Result<()> {
+    let membership = Membership::load(view).map_err(io::Error::other)?;
+    // A member that has never started, such as a new receiver, is not on its way through an upgrade.
+    let packs = membership.without(Generation::PackedRows).all(|member| member.name.is_empty());
+    transfer::send(view, from, packs, out)
+}
+
+/// Completes the store of a [`transfer`] with its entries, at the path where [`install`] expects it.
+pub(super) fn complete(
+    disk: &dyn Disk,
+    mut loader: Loader,
+    entries: Vec<(Bucket, Bytes, Bytes)>,
+    meta: &SnapshotMeta,
+) -> io::Result<()> {
+    let mut contents = Contents::default();
+    for (bucket, key, value) in entries {
+        let invalid = |why| io::Error::other(format!("{} in bucket {}: {why}", key.escape_ascii(), bucket.name()));
+        if let Some(value) = contents.entry(bucket, &key, value).map_err(invalid)? {
+            loader.entry(bucket, &key, &value).map_err(io::Error::other)?;
+        }
+    }
+    contents.verify(meta).map_err(io::Error::other)?;
+    loader.finish_as(&path(meta.index)).map_err(io::Error::other)?;
+    if mutation!(InstalledBeforeLog) { put_in_place(disk, meta.index) } else { Ok(()) }
 }
 
 /// The v2 store of an etcd that has the same state as this view.
@@ -160,6 +190,11 @@ struct Contents {
 }
 
 impl Keep for Contents {
+    /// The sender is an etcd or an older release, so this member may still go back.
+    fn packs(&self) -> bool {
+        false
+    }
+
     fn entry(&mut self, bucket: Bucket, key: &[u8], value: Bytes) -> Result<Option<Bytes>, String> {
         match bucket {
             // An etcd keeps what an earlier leader has sent, and does not update it.

@@ -1,37 +1,40 @@
-//! redb over the `Disk` port: opens the file, commits each batch in one durable transaction, and provides the read
-//! transactions of views.
+//! redb over the `Disk` port: opens the file, and commits each batch in one durable transaction.
 //!
 //! In production, only the backend thread uses [`Backend`]; in the simulator, the event loop does. redb spawns no
 //! threads and reads no clock, and all its I/O goes through [`Blocks`], so a simulated disk can crash in the middle
 //! of a commit.
 
 use std::any::Any;
+use std::borrow::Cow;
 use std::io;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use redb::{
-    Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend,
-    TableDefinition, TableError, WriteTransaction,
+    Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition, TableError,
+    WriteTransaction,
 };
 
 use super::blocks::{Blocks, Poison, directory};
 use super::damage;
 use super::defrag::{self, Copy, Old};
+use super::layout::StoreFile;
 use super::lost::Lost;
-use super::overlay::{Bucket, BucketEntry, Overlay, Seq};
+use super::overlay::{Bucket, Overlay, Seq};
 use super::read::{Error, Revision};
-use super::row::{ROW_KEY_LEN, Row, RowKey, Rows, is_tombstone, parse_row_key, row_key};
+use super::reader::Reader;
+use super::row::{ROW_KEY_LEN, Row, RowKey, is_tombstone, row_key};
 use super::store::Options;
-use crate::ports::disk::{Disk, DiskFile, Open, read_with_retry};
+use super::values::{Stored, Values};
+use crate::ports::disk::{Disk, Open};
 
-/// The newest version of the store's format, that is, of its tables and their contents. Files with a newer version are
-/// refused. Version 2 has the table [`Bucket::V2`].
-pub const FORMAT: u32 = 2;
-/// The version of a store without that table. Older releases can open such a store.
+/// The newest version of the store's format. Files with a newer version are refused. Version 3 has packed rows.
+/// A store keeps an older version as long as its contents allow, so that older releases can open it.
+pub const FORMAT: u32 = 3;
+/// The version of the tables, with and without [`Bucket::V2`].
+const FORMAT_WITH_V2: u32 = 2;
 const FORMAT_WITHOUT_V2: u32 = 1;
 
 pub const META_CONSISTENT_INDEX: &[u8] = b"consistent_index";
@@ -49,11 +52,6 @@ pub(super) const ROWS: RowTable = TableDefinition::new("key");
 const ABOUT: BucketTable = TableDefinition::new("lockstep");
 const ABOUT_FORMAT: &[u8] = b"format";
 
-const REDB_MAGIC: &[u8] = b"redb\x1a\x0a\xa9\x0d\x0a";
-/// The offset of the magic number in bbolt's first meta page.
-const BBOLT_MAGIC_AT: usize = 16;
-const BBOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
-const MIN_FILE_BYTES: u64 = 4096;
 /// When a compaction cannot remove a row because of a damaged page, it leaves that row and this many rows on either
 /// side. Removing these neighbours could make redb merge their pages with the damaged one. If the next attempt fails
 /// too, it leaves four times as many rows, and so on.
@@ -105,6 +103,8 @@ pub struct Batch {
     pub(super) term: u64,
     /// The sequence number of the last change in the batch.
     pub(super) seq: Seq,
+    /// See `Store::set_packing`.
+    pub(super) packs: bool,
 }
 
 impl Batch {
@@ -155,30 +155,11 @@ impl Live {
     }
 }
 
-/// redb's access to the store's file.
-#[derive(Debug)]
-pub(super) struct DiskBackend(pub Blocks);
-
-impl StorageBackend for DiskBackend {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read(offset, out)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write(offset, data)
-    }
+/// The rows of a commit as redb gets them.
+struct Packed<'a> {
+    new: Vec<(Revision, Cow<'a, [u8]>)>,
+    /// The stubs of old rows whose values were moved.
+    moved: Vec<(Revision, Vec<u8>)>,
 }
 
 /// Rows that a compaction could not remove.
@@ -197,6 +178,7 @@ pub struct Backend {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) path: String,
     pub(super) file: Blocks,
+    pub(super) values: Values,
     pub(super) options: Options,
     pub(super) live: Live,
     damage: Option<Damage>,
@@ -215,6 +197,9 @@ pub struct Backend {
 /// What to do with the pages of a store before it is used.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Pages {
+    /// Check redb's pages, and all packed rows.
+    CheckAll,
+    /// Check redb's pages.
     Check,
     Trust,
 }
@@ -227,9 +212,11 @@ impl Backend {
             create(disk, path)?;
         }
         let blocks = Blocks::held(disk, path).map_err(io("opening"))?;
-        check_magic(blocks.file(), path)?;
-        let backend = open_blocks(disk, blocks, path, options, pages)?;
+        let file = StoreFile::open(blocks, path)?;
+        let mut backend = open_file(disk, file.clone(), path, options, pages)?;
         backend.check_format()?;
+        let values = guarded(|| Values::open(file, &backend.db().begin_read()?));
+        backend.values = values.map_err(|e| OpenError::Damaged { path: path.to_string(), detail: e.detail() })?;
         Ok(backend)
     }
 
@@ -276,7 +263,7 @@ impl Backend {
         let result = guarded(|| {
             // A caller that commits has accepted the store, so the held writes go to the file now.
             self.file.release().map_err(redb::Error::Io)?;
-            let live = self.write(batch)?;
+            let live = batch.overlay.with_rows(|new| self.write(batch, new))?;
             Ok((live, self.reader()?))
         });
         match result {
@@ -320,13 +307,7 @@ impl Backend {
     }
 
     pub(super) fn reader(&self) -> Result<Reader, redb::Error> {
-        let txn = self.db().begin_read()?;
-        let rows = txn.open_table(ROWS)?;
-        let mut buckets = Vec::with_capacity(Bucket::EVERY.len());
-        for bucket in Bucket::EVERY {
-            buckets.extend(read_bucket(&txn, bucket)?);
-        }
-        Ok(Reader { rows, buckets, file: self.readers.clone() })
+        Reader::new(&self.db().begin_read()?, self.values.source(), self.readers.clone())
     }
 
     pub(super) fn db(&self) -> &Database {
@@ -335,19 +316,21 @@ impl Backend {
 
     /// Writes a batch. If rows that a compaction deletes are on or next to an unreadable page, these rows stay in
     /// the file, and the rest of the batch is written.
-    fn write(&mut self, batch: &Batch) -> Result<Live, redb::Error> {
+    fn write(&mut self, batch: &Batch, new: &[Row]) -> Result<Live, redb::Error> {
         let mut deletes = batch.deletes.clone();
         deletes.sort_unstable();
+        self.values.packs = batch.packs || self.values.has_packed();
+        let packed = self.pack(new, &deletes)?;
         let mut around = LEFT_AROUND;
         loop {
-            let (at, error) = match self.attempt(batch, &deletes)? {
+            let (at, error) = match self.attempt(batch, &packed, &deletes)? {
                 Ok(live) => return Ok(live),
                 Err(met) => met,
             };
             sometimes!("rows left by a compaction because of a damaged page");
             // Rows that the batch itself adds are not in the file yet, so they cannot be on the unreadable page.
             // Only the rows before them in `deletes` may stay in the file.
-            let stored = deletes.partition_point(|&revision| batch.overlay.row(revision).is_none());
+            let stored = deletes.partition_point(|&revision| new.first().is_none_or(|first| revision < first.revision));
             let upto = stored.min(at + around);
             let left = deletes.drain(at.saturating_sub(around).min(upto)..upto).count();
             if left == 0 {
@@ -361,9 +344,29 @@ impl Backend {
         }
     }
 
+    /// Makes the large ones of the `new` rows durable, except those that the same batch deletes.
+    fn pack<'a>(&mut self, new: &'a [Row], deletes: &[Revision]) -> Result<Packed<'a>, redb::Error> {
+        self.values.reclaim();
+        // A compaction that is under way empties most sparse blocks anyway.
+        let tidies = deletes.is_empty() && self.values.is_untidy();
+        let moved = if tidies { self.values.tidy(&self.reader()?)? } else { Vec::new() };
+        let new = new.iter().map(|Row { revision, value }| match deletes.binary_search(revision) {
+            Ok(_) => Ok((*revision, Cow::Borrowed(&**value))),
+            Err(_) => Ok((*revision, self.values.pack(value)?)),
+        });
+        let new = new.collect::<io::Result<_>>()?;
+        self.values.sync()?;
+        Ok(Packed { new, moved })
+    }
+
     /// Commits a batch in one transaction. If a page cannot be read while rows are deleted, aborts the transaction,
     /// and returns the position in `deletes` that was reached, and the error.
-    fn attempt(&self, batch: &Batch, deletes: &[Revision]) -> Result<Result<Live, (usize, io::Error)>, redb::Error> {
+    fn attempt(
+        &mut self,
+        batch: &Batch,
+        packed: &Packed<'_>,
+        deletes: &[Revision],
+    ) -> Result<Result<Live, (usize, io::Error)>, redb::Error> {
         let mut live = self.live;
         let mut txn = self.db().begin_write()?;
         txn.set_durability(Durability::Immediate)?;
@@ -374,20 +377,20 @@ impl Backend {
         }
         // The number of new rows that this batch also compacts. They are never written.
         let mut unwritten = 0;
-        batch.overlay.with_rows(|new| {
-            let mut stored = Vec::new();
-            for row in new.iter() {
-                if deletes.binary_search(&row.revision).is_ok() && !self.keeps(&row.value) {
-                    sometimes!("row compacted before it was ever stored");
-                    unwritten += 1;
-                } else {
-                    live.add(ROW_KEY_LEN, row.value.len());
-                    stored.push(row);
-                }
+        let new = packed.new.iter().filter(|(revision, stored)| {
+            if deletes.binary_search(revision).is_ok() && !self.keeps(stored) {
+                sometimes!("row compacted before it was ever stored");
+                unwritten += 1;
+                return false;
             }
-            append_rows(&txn, stored.into_iter().map(|row| (row_key(row.revision), &*row.value)))
-        })?;
-        let mut at = 0;
+            live.add(ROW_KEY_LEN, Stored::parse(stored).row_len());
+            true
+        });
+        append_rows(&txn, new.map(|(revision, stored)| (row_key(*revision), &**stored)))?;
+        for (revision, stub) in &packed.moved {
+            txn.open_table(ROWS)?.insert(&row_key(*revision), &**stub)?;
+        }
+        let (mut at, mut removed_stubs) = (0, Vec::new());
         let removed = damage::removing(|| -> Result<(), redb::Error> {
             let mut rows = txn.open_table(ROWS)?;
             for (n, &revision) in deletes.iter().enumerate() {
@@ -401,9 +404,14 @@ impl Backend {
                     live.remove(ROW_KEY_LEN, row.value().len());
                     continue;
                 }
-                match rows.remove(&key)? {
-                    Some(old) => live.remove(ROW_KEY_LEN, old.value().len()),
-                    None => unwritten -= 1,
+                let Some(old) = rows.remove(&key)? else {
+                    unwritten -= 1;
+                    continue;
+                };
+                let stored = Stored::parse(old.value());
+                live.remove(ROW_KEY_LEN, stored.row_len());
+                if let Stored::Stub(_) = stored {
+                    removed_stubs.push(old.value().to_vec());
                 }
             }
             Ok(())
@@ -423,7 +431,8 @@ impl Backend {
             }
         }
         self.write_index(batch, &txn, &mut live)?;
-        txn.commit()?;
+        removed_stubs.iter().for_each(|stub| self.values.remove(stub));
+        self.values.commit(txn)?;
         Ok(Ok(live))
     }
 
@@ -472,93 +481,6 @@ impl Drop for Backend {
 
 pub(super) fn close(db: Option<Database>) {
     let _ = catch_unwind(AssertUnwindSafe(|| drop(db)));
-}
-
-/// A redb read transaction with its tables open. redb cannot reuse the pages of the transaction's snapshot, so a
-/// reader should be short-lived.
-pub(super) struct Reader {
-    rows: ReadOnlyTable<&'static [u8; ROW_KEY_LEN], &'static [u8]>,
-    /// In the order of [`Bucket::EVERY`]. The last one may be missing.
-    buckets: Vec<BucketReader>,
-    /// The damaged parts of the file. A replaced file stays open while a reader holds this reference.
-    file: Arc<Lost>,
-}
-
-impl std::fmt::Debug for Reader {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Reader")
-    }
-}
-
-impl Reader {
-    /// The damaged parts of the file that reads have found.
-    pub(super) fn lost(&self) -> &Lost {
-        &self.file
-    }
-
-    pub(super) fn row(&self, revision: Revision) -> Result<Option<Bytes>, Error> {
-        self.with_row(revision, Bytes::copy_from_slice)
-    }
-
-    /// Calls `f` with a row, without copying it.
-    pub(super) fn with_row<T>(&self, revision: Revision, f: impl FnOnce(&[u8]) -> T) -> Result<Option<T>, Error> {
-        read_guarded(|| {
-            let found = self.rows.get(&row_key(revision))?;
-            Ok(found.map(|value| f(value.value())))
-        })
-    }
-
-    /// Calls `f` with every row from `from` on whose main revision is at most `upto`, until `f` returns `false`.
-    pub(super) fn for_each_row(
-        &self,
-        from: Revision,
-        upto: i64,
-        mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
-    ) -> Result<(), Error> {
-        let from = row_key(from);
-        let range = (Bound::Included(&from), Bound::<&[u8; ROW_KEY_LEN]>::Unbounded);
-        read_guarded(|| {
-            for entry in self.rows.range::<&[u8; ROW_KEY_LEN]>(range)? {
-                let (key, value) = entry?;
-                let revision = parse_row_key(key.value()).ok_or(Trouble::Shape("a row key is not a revision"))?;
-                if revision.main > upto || !f(revision, value.value()).map_err(Trouble::Ours)? {
-                    break;
-                }
-            }
-            Ok(())
-        })
-    }
-
-    pub(super) fn rows_from(&self, from: Revision, upto: i64, into: &mut Rows) -> Result<(), Error> {
-        self.for_each_row(from, upto, |revision, value| {
-            Ok(into.push(Row { revision, value: Bytes::copy_from_slice(value) }))
-        })
-    }
-
-    /// Whether the store has this bucket.
-    pub(super) fn has(&self, bucket: Bucket) -> bool {
-        self.buckets.len() > bucket as usize
-    }
-
-    pub(super) fn entry(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        let Some(table) = self.buckets.get(bucket as usize) else { return Ok(None) };
-        read_guarded(|| {
-            let found = table.get(key)?;
-            Ok(found.map(|value| value.value().to_vec()))
-        })
-    }
-
-    pub(super) fn entries(&self, bucket: Bucket) -> Result<Vec<BucketEntry>, Error> {
-        let Some(table) = self.buckets.get(bucket as usize) else { return Ok(Vec::new()) };
-        read_guarded(|| {
-            let mut entries = Vec::new();
-            for entry in table.iter()? {
-                let (key, value) = entry?;
-                entries.push((key.value().to_vec(), value.value().to_vec()));
-            }
-            Ok(entries)
-        })
-    }
 }
 
 /// An error in a function that calls redb: an error of redb, data of an unexpected shape, or an error of our own.
@@ -639,7 +561,7 @@ fn create(disk: &Arc<dyn Disk>, path: &str) -> Result<(), OpenError> {
         disk.remove(&temporary).map_err(io("removing an unfinished copy of"))?;
     }
     let blocks = Blocks::direct(disk, &temporary, Open::CreateNew).map_err(io("creating"))?;
-    let made = create_tables(&blocks, NEW_CACHE_BYTES).and_then(|db| Ok(db.close()?));
+    let made = create_tables(StoreFile::new(blocks.clone()), NEW_CACHE_BYTES).and_then(|db| Ok(db.close()?));
     made.map_err(|e| OpenError::Io { path: path.to_string(), doing: "creating", source: io::Error::other(e) })?;
     blocks.file().sync_data().map_err(io("creating"))?;
     disk.rename(&temporary, path).map_err(io("renaming"))?;
@@ -647,10 +569,10 @@ fn create(disk: &Arc<dyn Disk>, path: &str) -> Result<(), OpenError> {
 }
 
 /// Creates an empty store in a new file.
-pub(super) fn create_tables(blocks: &Blocks, cache_bytes: usize) -> Result<Database, redb::Error> {
+pub(super) fn create_tables(file: StoreFile, cache_bytes: usize) -> Result<Database, redb::Error> {
     let mut builder = Database::builder();
     builder.set_cache_size(cache_bytes);
-    let db = builder.create_with_backend(DiskBackend(blocks.clone()))?;
+    let db = builder.create_with_backend(file)?;
     let txn = db.begin_write()?;
     begin(&txn)?;
     txn.commit()?;
@@ -691,7 +613,7 @@ pub(super) fn append_rows<'a>(
 /// format: an older release would open the store without this table, and would lose it.
 pub(super) fn write_bucket(txn: &WriteTransaction, bucket: Bucket) -> Result<BucketWriter<'_>, redb::Error> {
     if bucket == Bucket::V2 {
-        let (mut about, format) = (txn.open_table(ABOUT)?, FORMAT.to_be_bytes());
+        let (mut about, format) = (txn.open_table(ABOUT)?, FORMAT_WITH_V2.to_be_bytes());
         let is_recorded = about.get(ABOUT_FORMAT)?.is_some_and(|known| known.value() == format);
         if !is_recorded {
             about.insert(ABOUT_FORMAT, &format[..])?;
@@ -709,45 +631,27 @@ pub(super) fn read_bucket(txn: &ReadTransaction, bucket: Bucket) -> Result<Optio
     }
 }
 
-/// Checks the magic number before redb does, so that the error can name the kind of file.
-fn check_magic(file: &dyn DiskFile, path: &str) -> Result<(), OpenError> {
-    let io = |source| OpenError::Io { path: path.to_string(), doing: "reading", source };
-    let not = |detail: String| Err(OpenError::NotAStore { path: path.to_string(), detail });
-    let len = file.len().map_err(io)?;
-    let mut start = vec![0; len.min(64) as usize];
-    read_with_retry(file, 0, &mut start).map_err(io)?;
-    if start.get(BBOLT_MAGIC_AT..BBOLT_MAGIC_AT + 4) == Some(&BBOLT_MAGIC) {
-        return Err(OpenError::Bbolt { path: path.to_string() });
-    }
-    if !start.starts_with(REDB_MAGIC) {
-        return not(format!("its {len} bytes do not start with redb's magic number"));
-    }
-    if len < MIN_FILE_BYTES {
-        return not(format!("it has only {len} bytes"));
-    }
-    Ok(())
-}
-
-fn open_blocks(
+fn open_file(
     disk: &Arc<dyn Disk>,
-    blocks: Blocks,
+    file: StoreFile,
     path: &str,
     options: Options,
     pages: Pages,
 ) -> Result<Backend, OpenError> {
     let io = |source| OpenError::Io { path: path.to_string(), doing: "opening", source };
-    let backend = DiskBackend(blocks.clone());
+    let blocks = file.blocks.clone();
     let mut builder = Database::builder();
     builder.set_cache_size(options.cache_bytes_for(blocks.len().map_err(io)?));
     // redb checks all pages now, so that a corrupt page is found before it is served. This takes 0.5 s for a
-    // million rows. The member must read all rows at its start anyway.
-    builder.set_check_integrity_on_open(pages == Pages::Check && !mutation!(CorruptPageAccepted));
-    match builder.create_with_backend(backend) {
+    // million rows. The member must read them at its start anyway.
+    builder.set_check_integrity_on_open(pages != Pages::Trust && !mutation!(CorruptPageAccepted));
+    match builder.create_with_backend(file.clone()) {
         Ok(db) => Ok(Backend {
             db: Some(db),
             disk: disk.clone(),
             path: path.to_string(),
             file: blocks,
+            values: Values::new(file),
             options,
             live: Live::default(),
             damage: None,

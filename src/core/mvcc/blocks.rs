@@ -40,7 +40,9 @@ use super::ahead::Ahead;
 use super::damage;
 use crate::ports::disk::{Disk, DiskFile, Open, read_with_retry};
 
-const BLOCK_BYTES: u64 = 4096;
+pub(super) const BLOCK_BYTES: u64 = 4096;
+/// A disk writes this many bytes completely or not at all.
+pub(super) const SECTOR_BYTES: usize = 512;
 /// Takes the place of a block's checksum while the checksum is not known, for example because the block was not
 /// read yet. The function `checksum` never returns this value.
 const UNKNOWN: u32 = 0;
@@ -50,6 +52,9 @@ const COPY_BYTES: u64 = 256 << 10;
 const STREAM_BYTES: usize = 512 << 10;
 /// The free space is checked each time so many bytes of a copy were written.
 const GROWTH_BYTES: u64 = 8 << 20;
+
+/// The error of a read that was not allowed to wait for the disk. It says nothing about damage.
+pub(super) const NOT_CACHED: &str = "the data is not cached";
 
 /// A switch that makes every further access to the file fail. The simulator, for example, sets it when it simulates
 /// the crash of a process. Otherwise redb would still write to the file while its database is dropped, which a
@@ -159,8 +164,7 @@ impl Blocks {
     /// an ordinary store file.
     pub(super) fn finish(&self) -> io::Result<()> {
         self.check()?;
-        if let Some(Growth { len, written, .. }) = self.shared.growth.lock().take() {
-            debug_assert!(written <= len, "redb wrote beyond the length that it requested");
+        if let Some(Growth { len, .. }) = self.shared.growth.lock().take() {
             self.shared.file.set_len(len)?;
             self.shared.is_growing.store(false, Ordering::Release);
         }
@@ -231,8 +235,12 @@ impl Blocks {
         }
         self.shared.sync()?;
         if let Some(bytes) = header {
-            self.shared.write(0, cut(&bytes, 0, len))?;
-            self.shared.sync()?;
+            // If there are two sectors, the first has the length of redb's file, on which the second relies.
+            let sectors = (0..).step_by(SECTOR_BYTES).zip(bytes.chunks(SECTOR_BYTES));
+            for (offset, sector) in sectors.filter(|(_, sector)| **sector != [0; SECTOR_BYTES]) {
+                self.shared.write(offset, sector)?;
+                self.shared.sync()?;
+            }
         }
         if is_suspect {
             self.shared.disk.remove(&suspect)?;
@@ -265,6 +273,25 @@ impl Blocks {
         let end = offset + out.len() as u64;
         let is_new = || self.shared.unsynced.lock().iter().any(|new| new.start < end && offset < new.end);
         read.map_err(|error| damage::met(error, is_new))
+    }
+
+    /// Reads a packed row, whose checksum is in its stub.
+    pub(super) fn read_value(&self, offset: u64, out: &mut [u8], checksum: u32) -> io::Result<()> {
+        self.check()?;
+        // The bytes may have been corrupted on their way from the disk.
+        for _ in 0..2 {
+            self.shared.read_unverified(offset, out)?;
+            if crc32fast::hash(out) == checksum || mutation!(CorruptPageAccepted) {
+                return Ok(());
+            }
+        }
+        sometimes!("corrupt value noticed");
+        Err(io::Error::new(io::ErrorKind::InvalidData, self.damaged(out.len(), offset, "differ from what was written")))
+    }
+
+    /// The text of an error about some bytes of the file.
+    pub(super) fn damaged(&self, bytes: usize, from: u64, why: &str) -> String {
+        self.shared.damaged(bytes, from, why)
     }
 
     pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -343,30 +370,33 @@ impl Shared {
         Ok(())
     }
 
+    fn damaged(&self, bytes: usize, from: u64, why: &str) -> String {
+        format!(
+            "{} is damaged: the {bytes} bytes at offset {from} {why}; the disk may be failing: keep the file for \
+             inspection, then restore the member from a snapshot, or remove it from the cluster and add it again \
+             with another data directory",
+            self.path.read()
+        )
+    }
+
+    fn read_unverified(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        read_with_retry(&*self.file, offset, out).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => io::Error::new(error.kind(), NOT_CACHED),
+            kind => io::Error::new(kind, self.damaged(out.len(), offset, &format!("cannot be read ({error})"))),
+        })
+    }
+
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let damaged = |bytes: usize, from: u64, why: &str| {
-            format!(
-                "{} is damaged: the {bytes} bytes at offset {from} {why}; the disk may be failing: keep the file for \
-                 inspection, then restore the member from a snapshot, or remove it from the cluster and add it again \
-                 with another data directory",
-                self.path.read()
-            )
-        };
-        let read = |out: &mut [u8]| {
-            read_with_retry(&*self.file, offset, out).map_err(|error| {
-                let why = format!("cannot be read ({error})");
-                io::Error::new(error.kind(), damaged(out.len(), offset, &why))
-            })
-        };
-        read(out)?;
+        self.read_unverified(offset, out)?;
         if self.first_changed_block(offset, out).is_none() {
             return Ok(());
         }
         // If the data was corrupted on its way from the disk, a second read returns it correctly. If it is corrupt
         // on the disk, the second read returns the same.
-        read(out)?;
+        self.read_unverified(offset, out)?;
         let Some(changed) = self.first_changed_block(offset, out) else { return Ok(()) };
-        let text = damaged(BLOCK_BYTES as usize, changed * BLOCK_BYTES, "differ from what was last read or written");
+        let text =
+            self.damaged(BLOCK_BYTES as usize, changed * BLOCK_BYTES, "differ from what was last read or written");
         Err(io::Error::new(io::ErrorKind::InvalidData, text))
     }
 
@@ -477,6 +507,7 @@ impl Growth {
         }
         self.checked -= bytes;
         self.written = self.written.max(offset + bytes);
+        self.len = self.len.max(self.written);
         Ok(())
     }
 }

@@ -9,11 +9,13 @@ use std::sync::Arc;
 
 use redb::{Database, Durability, WriteTransaction};
 
-use super::backend::{DiskBackend, append_rows, begin, write_bucket};
+use super::backend::{begin, write_bucket};
 use super::blocks::{Blocks, directory};
+use super::layout::StoreFile;
 use super::overlay::Bucket;
 use super::read::{Error, Revision};
 use super::row::row_key;
+use super::values::Values;
 use crate::ports::disk::{Disk, Open};
 
 /// The size of redb's cache while the store is loaded.
@@ -28,6 +30,7 @@ pub struct Loader {
     disk: Arc<dyn Disk>,
     path: String,
     blocks: Blocks,
+    values: Values,
     db: Option<Database>,
     txn: Option<WriteTransaction>,
     uncommitted_bytes: usize,
@@ -42,12 +45,21 @@ impl Loader {
             disk.remove(&temporary).map_err(failed)?;
         }
         let blocks = Blocks::direct(disk, &temporary, Open::CreateNew).map_err(failed)?;
-        let mut loader =
-            Loader { disk: disk.clone(), path: path.to_owned(), blocks, db: None, txn: None, uncommitted_bytes: 0 };
+        let file = StoreFile::new(blocks.clone());
+        let values = Values::new(file.clone());
+        let mut loader = Loader {
+            disk: disk.clone(),
+            path: path.to_owned(),
+            blocks,
+            values,
+            db: None,
+            txn: None,
+            uncommitted_bytes: 0,
+        };
         loader.guarded(|loader| {
             let mut builder = Database::builder();
             builder.set_cache_size(CACHE_BYTES);
-            let db = loader.db.insert(builder.create_with_backend(DiskBackend(loader.blocks.clone()))?);
+            let db = loader.db.insert(builder.create_with_backend(file)?);
             let txn = db.begin_write()?;
             begin(&txn)?;
             loader.txn = Some(txn);
@@ -56,12 +68,25 @@ impl Loader {
         Ok(loader)
     }
 
+    /// Sets whether large rows are compressed, which needs format 3. At first they are not.
+    pub fn set_packing(&mut self, packs: bool) {
+        self.values.packs = packs;
+    }
+
     /// Adds rows, which must arrive in the order of their revisions.
     pub fn rows<'a>(&mut self, rows: impl IntoIterator<Item = (Revision, &'a [u8])>) -> Result<(), Error> {
+        let rows: Vec<_> = rows.into_iter().map(|(revision, value)| (row_key(revision), value)).collect();
+        self.write(rows.iter().map(|(_, value)| value.len()).sum(), |txn, values| values.append(txn, rows.into_iter()))
+    }
+
+    /// Runs `change`, which adds about `bytes` bytes.
+    pub(super) fn write<T>(
+        &mut self,
+        bytes: usize,
+        change: impl FnOnce(&WriteTransaction, &mut Values) -> Result<T, redb::Error>,
+    ) -> Result<T, Error> {
         self.guarded(|loader| {
-            let mut bytes = 0;
-            let rows = rows.into_iter().inspect(|(_, value)| bytes += value.len());
-            append_rows(loader.txn(), rows.map(|(revision, value)| (row_key(revision), value)))?;
+            let changed = change(loader.txn.as_ref().expect("it is open"), &mut loader.values)?;
             loader.uncommitted_bytes += bytes;
             if loader.uncommitted_bytes >= COMMIT_BYTES {
                 // This commit is durable, because redb computes checksums only in durable commits. If only the last
@@ -69,7 +94,7 @@ impl Loader {
                 loader.commit(Durability::Immediate)?;
                 loader.txn = Some(loader.db.as_ref().expect("it is open").begin_write()?);
             }
-            Ok(())
+            Ok(changed)
         })
     }
 
@@ -82,15 +107,20 @@ impl Loader {
     }
 
     /// Syncs the store, and renames it from its temporary name to its final one.
-    pub fn finish(mut self) -> Result<(), Error> {
+    pub fn finish(self) -> Result<(), Error> {
+        let path = self.path.clone();
+        self.finish_as(&path)
+    }
+
+    /// Like [`Loader::finish`], with another name in the same directory.
+    pub fn finish_as(mut self, path: &str) -> Result<(), Error> {
         self.guarded(|loader| {
             loader.commit(Durability::Immediate)?;
             Ok(loader.db.take().expect("it is open").close()?)
         })?;
-        let path = self.path.clone();
         let failed = |error: io::Error| Error::Storage(format!("finishing the store {path}: {error}"));
         self.blocks.file().sync_data().map_err(failed)?;
-        self.disk.rename(&temporary(&self.path), &self.path).map_err(failed)?;
+        self.disk.rename(&temporary(&self.path), path).map_err(failed)?;
         if !mutation!(ReceivedNameNotSynced) {
             self.disk.sync_dir(directory(&self.path)).map_err(failed)?;
         }
@@ -105,7 +135,7 @@ impl Loader {
     fn commit(&mut self, durability: Durability) -> Result<(), redb::Error> {
         let mut txn = self.txn.take().expect("a transaction is open");
         txn.set_durability(durability)?;
-        txn.commit()?;
+        self.values.commit(txn)?;
         self.uncommitted_bytes = 0;
         Ok(())
     }

@@ -1,19 +1,25 @@
 //! Compaction: readers see its effect at once, and the space is freed later, in small steps.
 //!
 //! [`Store::compact`] sets and records the compaction revision. From then on, reads below that revision fail. Each
-//! call of [`Store::compact_step`] then does a limited amount of work: it removes superseded revisions from a part
-//! of the key index, and adds their rows to a list. The backend deletes these rows when it commits the batch that
-//! is sealed next.
+//! call of [`Store::compact_step`] then does a limited amount of work. The first steps remove superseded revisions from
+//! the key index. The others add their rows to the open batch, for the backend to delete. They do so in the order of
+//! revisions, which is that of the file: in the order of keys, each row would rewrite a page.
 //!
 //! The store records the compaction revision, so a compaction that a crash has interrupted is repeated after the
 //! restart. It begins again with the first key, because the key index is rebuilt from all rows that are still
 //! stored.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 
 use super::backend::{META_FINISHED_COMPACT, META_SCHEDULED_COMPACT};
 use super::overlay::Bucket;
 use super::read::{Error, Revision};
 use super::row::row_key;
 use super::store::Store;
+
+/// A step removes this many times as many revisions from the index as it may delete rows, which costs far more.
+const PRUNED_PER_ROW: usize = 4;
 
 /// The result of a compaction step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,11 +36,19 @@ pub enum CompactProgress {
 /// The compaction that is running, and the one after it.
 #[derive(Debug, Default)]
 pub(super) struct Compaction {
-    /// The running pass over the key index, and the key at which the next step continues.
-    pass: Option<(Pass, Box<[u8]>)>,
+    running: Option<Running>,
     /// The next pass. If several compactions are requested during the running one, only the last of them gets a pass,
     /// because it includes the others.
     next: Option<Pass>,
+}
+
+#[derive(Debug)]
+struct Running {
+    pass: Pass,
+    /// The key at which the next step continues in the index. `None` after the last key.
+    from: Option<Box<[u8]>>,
+    /// The rows that have left the index, and are still to be deleted.
+    superseded: BinaryHeap<Reverse<Revision>>,
 }
 
 /// The work of one compaction: to remove what is superseded at `revision`.
@@ -45,20 +59,26 @@ pub struct Pass {
     pub former: Option<i64>,
 }
 
+impl Running {
+    fn new(pass: Pass) -> Running {
+        Running { pass, from: Some(Box::default()), superseded: BinaryHeap::new() }
+    }
+}
+
 impl Compaction {
     pub(super) fn resume(finished: i64, scheduled: i64) -> Compaction {
-        let pass = (scheduled > finished).then(|| (Pass { revision: scheduled, former: None }, Box::default()));
+        let pass = (scheduled > finished).then_some(Pass { revision: scheduled, former: None });
         sometimes!(pass.is_some(), "compaction resumed after a restart");
-        Compaction { pass, next: None }
+        Compaction { running: pass.map(Running::new), next: None }
     }
 
     fn order(&mut self, pass: Pass) {
-        match self.pass {
+        match self.running {
             Some(_) => {
                 sometimes!("compaction ordered while another was under way");
                 self.next = Some(pass);
             }
-            None => self.pass = Some((pass, Box::default())),
+            None => self.running = Some(Running::new(pass)),
         }
     }
 }
@@ -84,33 +104,39 @@ impl Store {
     /// The pass that the next call of [`Store::compact_step`] begins; `None` if that call does not begin one. Until
     /// then, the last published view has all revisions that the pass will remove.
     pub fn pass_to_begin(&self) -> Option<Pass> {
-        let (pass, _) = self.compaction.pass.as_ref().filter(|(_, from)| from.is_empty())?;
-        (self.view().stamp().rev >= pass.revision).then_some(*pass)
+        let Running { pass, from, .. } = self.compaction.running.as_ref()?;
+        (from.as_ref()?.is_empty() && self.view().stamp().rev >= pass.revision).then_some(*pass)
     }
 
-    /// Does a part of the running compaction. A step ends when it has removed `budget_revisions` rows, or has
-    /// visited about eight times as many keys.
+    /// Does a part of the running compaction. A step deletes at most `budget_revisions` rows, and visits at most about
+    /// 32 times as many keys.
     pub fn compact_step(&mut self, budget_revisions: usize) -> CompactProgress {
-        let Some((pass, from)) = self.compaction.pass.take() else {
+        let shown = self.view().stamp().rev;
+        let Some(Running { pass, from, superseded }) = &mut self.compaction.running else {
             return CompactProgress::Idle;
         };
         let rev = pass.revision;
-        if self.view().stamp().rev < rev {
+        if shown < rev {
             sometimes!("compaction waited for the next view");
-            self.compaction.pass = Some((pass, from));
             return CompactProgress::More;
         }
-        let step = self.index.prune(rev, &from, budget_revisions);
-        if !step.dropped.is_empty() {
-            self.drop_rows(&step.dropped);
+        if let Some(key) = from {
+            let step = self.index.prune(rev, key, budget_revisions.saturating_mul(PRUNED_PER_ROW));
+            superseded.extend(step.dropped.into_iter().map(Reverse));
+            *from = step.next;
         }
-        if let Some(next) = step.next {
+        let due = if from.is_none() { budget_revisions.max(1) } else { 0 };
+        let rows: Vec<Revision> = std::iter::from_fn(|| Some(superseded.pop()?.0)).take(due).collect();
+        let goes_on = from.is_some() || !superseded.is_empty();
+        if !rows.is_empty() {
+            self.drop_rows(&rows);
+        }
+        if goes_on {
             sometimes!("compaction went on in another step");
-            self.compaction.pass = Some((pass, next));
             return CompactProgress::More;
         }
         self.bucket_put(Bucket::Meta, META_FINISHED_COMPACT, &row_key(Revision { main: rev, sub: 0 }));
-        self.compaction.pass = self.compaction.next.take().map(|next| (next, Box::default()));
+        self.compaction.running = self.compaction.next.take().map(Running::new);
         CompactProgress::Done(rev)
     }
 }

@@ -12,6 +12,8 @@
 //! between the last copied entry and the rename, and the renamed copy has exactly the contents of the old file,
 //! including the consistent index. After a crash, the name `db` refers to either the old file or the complete copy.
 //!
+//! Rows are packed anew, with new dictionaries. So the copy has no trace of values that were compacted before.
+//!
 //! If anything fails before the rename, only the copy is abandoned, and the old file stays in use. An unreadable
 //! page in the old file is such a failure, so an incomplete copy never replaces the store. After the rename, the
 //! old file stays open until its last reader is done.
@@ -25,14 +27,17 @@ use parking_lot::Mutex;
 use redb::{Database, Durability, ReadableDatabase};
 
 use super::backend::{
-    Backend, Batch, META_CONSISTENT_INDEX, META_TERM, ROWS, Reader, Trouble, append_rows, create_tables, guarded,
-    read_bucket, read_guarded, table, write_bucket,
+    Backend, Batch, META_CONSISTENT_INDEX, META_TERM, ROWS, Trouble, create_tables, guarded, read_bucket, read_guarded,
+    table, write_bucket,
 };
 use super::blocks::{Blocks, Poison, directory};
+use super::layout::StoreFile;
 use super::lost::{Lost, span};
 use super::overlay::Bucket;
 use super::read::{Error, Revision};
+use super::reader::Reader;
 use super::row::{ROW_KEY_LEN, parse_row_key, row_key};
+use super::values::{Source, Stored, Values};
 use super::view::after;
 use crate::ports::disk::Disk;
 
@@ -63,6 +68,7 @@ pub struct Reopened {
 pub(super) struct Copy {
     db: Database,
     file: Blocks,
+    values: Values,
     progress: Progress,
     unsynced_bytes: usize,
 }
@@ -172,9 +178,10 @@ impl Backend {
             let file = Blocks::copy(&self.disk, &copy_path(&self.path), &self.file, headroom);
             let file = file.map_err(redb::Error::Io)?;
             // A copy that does not fit on the disk fails here, before it fills the disk.
-            file.check_space(self.live.size_bytes()).map_err(redb::Error::Io)?;
-            let db = create_tables(&file, self.options.cache_bytes_for(self.live.size_bytes()))?;
-            Ok(Copy { db, file, progress: Progress::default(), unsynced_bytes: 0 })
+            file.check_space(self.live.size_bytes().saturating_sub_signed(self.values.source().saved_bytes))?;
+            let shared = StoreFile::new(file.clone());
+            let db = create_tables(shared.clone(), self.options.cache_bytes_for(self.live.size_bytes()))?;
+            Ok(Copy { db, file, values: Values::new(shared), progress: Progress::default(), unsynced_bytes: 0 })
         });
         match begun {
             Ok(copy) => self.copy = Some(copy),
@@ -211,7 +218,8 @@ impl Backend {
         }
         let mut copy = self.copy.take().expect("a step of a defragmentation that has begun");
         let stepped = guarded(|| {
-            if !copy.step(self.db(), times * self.options.copy_step_bytes)? {
+            copy.values.packs = self.values.packs;
+            if !copy.step(self.db(), &self.values.source(), times * self.options.copy_step_bytes)? {
                 return Ok(None);
             }
             if tight || copy.file.len().map_err(redb::Error::Io)? <= SMALL_BYTES {
@@ -258,7 +266,8 @@ impl Backend {
             rows if rows == Bucket::EVERY.len() => key.and_then(parse_row_key).map_or_else(Revision::default, after),
             bucket => return Error::Storage(format!("{error}; this affects bucket {}", Bucket::EVERY[bucket].name())),
         };
-        let lost = self.reader().ok().and_then(|reader| span(&reader, next, i64::MAX));
+        let lost =
+            self.reader().ok().and_then(|reader| span(&reader, reader.first_from(next).unwrap_or(next), i64::MAX));
         Error::Storage(match lost {
             Some((first, i64::MAX)) => format!("{error}; all rows after revision {first} are unreadable"),
             Some((first, last)) => format!("{error}; rows after revision {first}, up to {last}, are unreadable"),
@@ -281,7 +290,7 @@ impl Backend {
     /// Repeats the changes of a committed batch in the copy. If that fails, the copy is abandoned, and the next
     /// step returns the error.
     pub(super) fn repeat_in_copy(&mut self, batch: &Batch) {
-        let Some(copy) = &self.copy else { return };
+        let Some(copy) = &mut self.copy else { return };
         if let Err(error) = guarded(|| {
             copy.file.check().map_err(redb::Error::Io)?;
             Ok(copy.repeat(batch)?)
@@ -294,9 +303,9 @@ impl Backend {
 
     /// Makes the copy the store's file, after the copy was renamed.
     fn take_over(&mut self, copy: Copy) -> Result<(), Error> {
-        let Copy { db, file, .. } = copy;
+        let Copy { db, file, values, .. } = copy;
         file.renamed(&self.path);
-        self.file = file;
+        (self.file, self.values) = (file, values);
         // The new file has no damaged pages: everything in it was read from the old file and then written.
         self.forget_damage();
         let old = self.db.replace(db).expect("the store is open");
@@ -349,8 +358,9 @@ impl Copy {
     }
 
     /// Copies the next entries of `from`, the old file. Returns `true` if all entries are copied and durable.
-    fn step(&mut self, from: &Database, bytes: usize) -> Result<bool, Trouble> {
+    fn step(&mut self, from: &Database, values: &Source, bytes: usize) -> Result<bool, Trouble> {
         let mut txn = self.db.begin_write()?;
+        self.values.reclaim();
         let mut budget = Budget { bytes, entries: STEP_ENTRIES };
         while self.progress.table < Bucket::EVERY.len() && budget.is_left() {
             let bucket = Bucket::EVERY[self.progress.table];
@@ -358,8 +368,10 @@ impl Copy {
             let chunk = read_guarded(|| {
                 let Some(source) = read_bucket(&from.begin_read()?, bucket)? else { return Ok(Vec::new()) };
                 let entries = source.range::<&[u8]>((start, Bound::Unbounded))?;
-                budget
-                    .fill(entries.map(|entry| entry.map(|(key, value)| (key.value().to_vec(), value.value().to_vec()))))
+                budget.fill(entries.map(|entry| {
+                    let (key, value) = entry?;
+                    Ok((key.value().to_vec(), value.value().to_vec()))
+                }))
             });
             let chunk = self.progress.follow(chunk).map_err(Trouble::Ours)?;
             if !chunk.is_empty() {
@@ -379,10 +391,14 @@ impl Copy {
             let chunk = read_guarded(|| {
                 let source = from.begin_read()?.open_table(ROWS)?;
                 let entries = source.range::<&[u8; ROW_KEY_LEN]>((start, Bound::Unbounded))?;
-                budget.fill(entries.map(|entry| entry.map(|(key, value)| (*key.value(), value.value().to_vec()))))
+                let mut scan = values.scan();
+                budget.fill(entries.map(|entry| {
+                    let (key, stored) = entry?;
+                    Ok((*key.value(), scan.row(Stored::parse(stored.value())).map_err(Trouble::Ours)?.into_owned()))
+                }))
             });
             let rows = self.progress.follow(chunk).map_err(Trouble::Ours)?;
-            append_rows(&txn, rows.iter().map(|(key, value)| (*key, &**value)))?;
+            self.values.append(&txn, rows.iter().map(|(key, value)| (*key, &**value)))?;
             is_done = budget.is_left();
         }
         self.unsynced_bytes += bytes.saturating_sub(budget.bytes);
@@ -394,13 +410,13 @@ impl Copy {
             false => Durability::None,
         };
         txn.set_durability(durability)?;
-        txn.commit()?;
+        self.values.commit(txn)?;
         Ok(is_done)
     }
 
     /// Applies a committed batch to the copy, but only its changes in the part of the store that is already copied.
     /// Later steps copy the other changes from the old file.
-    fn repeat(&self, batch: &Batch) -> Result<(), redb::Error> {
+    fn repeat(&mut self, batch: &Batch) -> Result<(), redb::Error> {
         let mut txn = self.db.begin_write()?;
         txn.set_durability(Durability::None)?;
         for (bucket, entries) in batch.overlay.buckets() {
@@ -426,12 +442,14 @@ impl Copy {
             // step copies it.
             for &revision in &batch.deletes {
                 let key = row_key(revision);
-                if self.progress.is_past(rows, &key) {
-                    target.remove(&key)?;
+                if self.progress.is_past(rows, &key)
+                    && let Some(old) = target.remove(&key)?
+                {
+                    self.values.remove(old.value());
                 }
             }
         }
-        Ok(txn.commit()?)
+        self.values.commit(txn)
     }
 }
 
@@ -448,7 +466,7 @@ impl Budget {
     /// Collects entries until the budget is used up.
     fn fill<K: AsRef<[u8]>>(
         &mut self,
-        entries: impl Iterator<Item = Result<(K, Vec<u8>), redb::StorageError>>,
+        entries: impl Iterator<Item = Result<(K, Vec<u8>), Trouble>>,
     ) -> Result<Chunk<K>, Trouble> {
         let mut chunk = Vec::new();
         for entry in entries {

@@ -13,11 +13,13 @@ use std::cell::Cell;
 
 use super::backend::{META_CONSISTENT_INDEX, META_FINISHED_COMPACT, META_TERM};
 use super::compact::Pass;
+use super::crc::concatenated;
 use super::index::Pruned;
 use super::key_index::Mark;
 use super::overlay::Bucket;
 use super::read::{Error, Revision};
 use super::row::{Rows, is_tombstone, row_key};
+use super::values::Stored;
 use super::view::{View, after};
 
 /// The name of etcd's bucket of rows. The hash starts with these bytes.
@@ -34,6 +36,15 @@ pub struct HashKv {
     pub hash: u32,
     pub compact_revision: i64,
     pub hash_revision: i64,
+}
+
+/// How a hash covers packed rows. The result is the same.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Packed {
+    /// They are read, so damage is noticed.
+    Read,
+    /// The hashes in their stubs stand for them.
+    Trusted,
 }
 
 impl View {
@@ -54,7 +65,7 @@ impl View {
         }
         let overtaken = if rev == 0 { Error::Overtaken } else { Error::Compacted };
         let kept = self.kept(at, stamp.compact_rev, |mark| !mark.tombstone).map_err(|Pruned| overtaken)?;
-        self.hash_history(at, &kept)
+        self.hash_history(at, &kept, Packed::Read)
     }
 
     /// The hash that `pass` leaves behind: the hash up to its revision, before the pass has removed anything. Fails
@@ -65,7 +76,7 @@ impl View {
         // The compaction keeps a tombstone at its revision, so in etcd that key counts as existing.
         let exists = |mark: Mark| !mark.tombstone || mark.main == at;
         let kept = self.kept(at, former, exists).map_err(|Pruned| Error::Overtaken)?;
-        self.hash_history(at, &kept)
+        self.hash_history(at, &kept, Packed::Trusted)
     }
 
     /// Whether [`View::hash_kv`] and [`View::hash_before`] may differ at revision `at`, as they do in etcd. That is so
@@ -79,9 +90,9 @@ impl View {
         walked.is_err() || is_deletion && !has_keys
     }
 
-    fn hash_history(&self, at: i64, kept: &Survivors) -> Result<HashKv, Error> {
+    fn hash_history(&self, at: i64, kept: &Survivors, packed: Packed) -> Result<HashKv, Error> {
         let mut crc = crc32c::crc32c(ROWS_NAME);
-        self.hash_rows(&mut crc, at, kept)?;
+        self.hash_rows(&mut crc, at, kept, packed)?;
         Ok(HashKv { hash: crc, compact_revision: kept.compacted, hash_revision: at })
     }
 
@@ -96,7 +107,7 @@ impl View {
             crc = crc32c::crc32c_append(crc, name);
             let Some(bucket) = bucket else {
                 let kept = self.survivors(self.stamp().compact_rev).map_err(|Pruned| Error::Overtaken)?;
-                self.hash_rows(&mut crc, self.stamp().rev, &kept)?;
+                self.hash_rows(&mut crc, self.stamp().rev, &kept, Packed::Read)?;
                 continue;
             };
             for (key, value) in self.bucket_scan(bucket)? {
@@ -145,13 +156,19 @@ impl View {
     }
 
     /// Adds the rows up to revision `upto` to the hash `crc`, except those that `kept` leaves out.
-    fn hash_rows(&self, crc: &mut u32, upto: i64, kept: &Survivors) -> Result<(), Error> {
-        self.each_kept_row(upto, kept, |revision, value| {
-            let mut sum = crc32c::crc32c_append(*crc, &row_key(revision));
-            if is_tombstone(value) {
-                sum = crc32c::crc32c_append(sum, TOMBSTONE_MARK);
+    fn hash_rows(&self, crc: &mut u32, upto: i64, kept: &Survivors, packed: Packed) -> Result<(), Error> {
+        let mut scan = self.base().reader.values().scan();
+        self.each_kept_row(upto, kept, |revision, stored| {
+            *crc = crc32c::crc32c_append(*crc, &row_key(revision));
+            if let (Stored::Stub(stub), Packed::Trusted) = (stored, packed) {
+                *crc = concatenated(*crc, stub.row_hash, stub.row_len);
+                return Ok(());
             }
-            *crc = crc32c::crc32c_append(sum, value);
+            let row = scan.row(stored).map_err(|error| self.explain(revision, error))?;
+            if is_tombstone(&row) {
+                *crc = crc32c::crc32c_append(*crc, TOMBSTONE_MARK);
+            }
+            *crc = crc32c::crc32c_append(*crc, &row);
             Ok(())
         })
     }
@@ -180,16 +197,19 @@ impl View {
     pub fn for_each_row(
         &self,
         survivors: &Survivors,
-        f: impl FnMut(Revision, &[u8]) -> Result<(), Error>,
+        mut f: impl FnMut(Revision, &[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        self.each_kept_row(self.stamp().rev, survivors, f)
+        let mut scan = self.base().reader.values().scan();
+        self.each_kept_row(self.stamp().rev, survivors, |revision, stored| {
+            f(revision, &scan.row(stored).map_err(|error| self.explain(revision, error))?)
+        })
     }
 
-    fn each_kept_row(
+    pub(super) fn each_kept_row(
         &self,
         upto: i64,
         kept: &Survivors,
-        mut f: impl FnMut(Revision, &[u8]) -> Result<(), Error>,
+        mut f: impl FnMut(Revision, Stored<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut revisions = kept.revisions.iter().peekable();
         let next = Cell::new(Revision::default());
@@ -201,18 +221,20 @@ impl View {
                     return Ok(());
                 }
             }
-            f(revision, value)
+            f(revision, Stored::parse(value))
         };
         let mut from = Revision::default();
         let was_read = Cell::new(false);
-        while let Err(error) = self.base().reader.for_each_row(from, upto, |revision, value| {
+        while let Err(error) = self.base().reader.for_each_stored(from, upto, |revision, value| {
             was_read.set(true);
             take(revision, value)?;
             was_read.set(false);
             Ok(true)
         }) {
-            let needed = if was_read.get() { None } else { kept.after_unneeded(next.get()) };
-            from = needed.ok_or_else(|| self.explain(next.get(), error))?;
+            if was_read.get() {
+                return Err(error);
+            }
+            from = kept.after_unneeded(next.get()).ok_or_else(|| self.explain(next.get(), error))?;
             next.set(from);
         }
         for overlay in &self.base().overlays {

@@ -24,6 +24,8 @@ use super::read::Revision;
 /// The approximate number of keys that a walk over the index visits before it releases the lock for a moment.
 pub(super) const CHUNK: usize = 1_000;
 const BLOCK_MAX: usize = 128;
+/// A start leaves some room in each block, so that not every new key splits one.
+const BLOCK_BUILT: usize = 116;
 const BLOCK_MERGE: usize = 48;
 
 /// The error of a read whose revision is too old. The index may lack revisions that the read needs, because a
@@ -111,7 +113,7 @@ struct Block {
     heads: Vec<u64>,
     /// The number of keys that exist at the newest revision.
     live: usize,
-    /// The main revision at which a key of this block was last created or deleted.
+    /// The main revision at which a key of this block was last created or deleted, or a later one.
     live_changed: i64,
 }
 
@@ -121,10 +123,42 @@ struct Entry {
     index: KeyIndex,
 }
 
-impl Default for Index {
-    fn default() -> Index {
-        let blocks = BTreeMap::from([(Box::default(), Block::default())]);
-        Index { inner: RwLock::new(Blocks { blocks, pruned: -1, keys: 0, live: 0 }) }
+/// Builds the index of a store that is opened.
+#[derive(Default)]
+pub(super) struct Builder {
+    blocks: Vec<(Box<[u8]>, Block)>,
+    open: Block,
+}
+
+impl Builder {
+    /// Adds the mark of a stored row. Rows must arrive by key, and then by revision.
+    pub(super) fn push(&mut self, key: &[u8], mark: Mark, created: i64, version: i64) {
+        match self.open.entries.last_mut() {
+            Some(last) if *last.key == *key => last.index.restore(mark, created, version),
+            _ => {
+                if self.open.entries.len() == BLOCK_BUILT {
+                    self.close();
+                }
+                self.open.entries.push(Entry { key: key.into(), index: KeyIndex::new(mark, created, version) });
+            }
+        }
+        self.open.live_changed = self.open.live_changed.max(mark.main);
+    }
+
+    pub(super) fn finish(mut self) -> Index {
+        self.close();
+        let keys = self.blocks.iter().map(|(_, block)| block.entries.len()).sum();
+        let live = self.blocks.iter().map(|(_, block)| block.live).sum();
+        Index { inner: RwLock::new(Blocks { blocks: BTreeMap::from_iter(self.blocks), pruned: -1, keys, live }) }
+    }
+
+    fn close(&mut self) {
+        let next = Block { entries: Vec::with_capacity(BLOCK_MAX), ..Block::default() };
+        let mut block = std::mem::replace(&mut self.open, next);
+        block.live = block.entries.iter().filter(|entry| entry.index.is_live()).count();
+        block.measure();
+        let least = if self.blocks.is_empty() { Box::default() } else { block.entries[0].key.clone() };
+        self.blocks.push((least, block));
     }
 }
 
@@ -158,26 +192,17 @@ impl Index {
         deleted
     }
 
-    /// Adds the mark of a stored row while the store is opened. Rows must arrive in the order of their revisions.
-    pub(super) fn restore(&self, key: &[u8], mark: Mark, created: i64, version: i64) {
-        self.inner.write().change(
-            key,
-            mark.main,
-            |found| {
-                if let Some(index) = found {
-                    index.restore(mark, created, version);
-                }
-            },
-            |()| KeyIndex::new(mark, created, version),
-        );
-    }
-
     /// The revision of the value that `key` has at revision `at`. `None` if the key does not exist then.
     pub(super) fn get(&self, key: &[u8], at: i64) -> Result<Option<Revision>, Pruned> {
+        self.find(key, at, |_, revision| revision)
+    }
+
+    fn find<T>(&self, key: &[u8], at: i64, show: impl Fn(&Entry, Revision) -> T) -> Result<Option<T>, Pruned> {
         let inner = self.inner.read();
         inner.check(at)?;
         let block = inner.block(key);
-        Ok(block.find(key).ok().and_then(|i| block.entries[i].index.live_at(at)))
+        let entry = block.find(key).ok().map(|i| &block.entries[i]);
+        Ok(entry.and_then(|entry| Some(show(entry, entry.index.live_at(at)?))))
     }
 
     /// Looks up the keys of a range that exist at revision `at`. Returns the revisions of the first `want` of them,
@@ -188,11 +213,6 @@ impl Index {
         at: i64,
         want: usize,
     ) -> Result<(Vec<Revision>, usize), Pruned> {
-        if let KeyRange::One(key) = range {
-            let found = self.get(key, at)?;
-            let count = usize::from(found.is_some());
-            return Ok((found.into_iter().take(want).collect(), count));
-        }
         self.select(range, at, want, |_, revision| revision)
     }
 
@@ -217,6 +237,11 @@ impl Index {
         want: usize,
         show: impl Fn(&Entry, Revision) -> T,
     ) -> Result<(Vec<T>, usize), Pruned> {
+        if let KeyRange::One(key) = range {
+            let found = self.find(key, at, show)?;
+            let count = usize::from(found.is_some());
+            return Ok((found.into_iter().take(want).collect(), count));
+        }
         let mut selected = Vec::new();
         let mut count = 0;
         self.walk(range, at, |block, from, to| {
@@ -546,13 +571,13 @@ fn count_below(heads: &[u64], head: u64) -> usize {
     from + heads[from..].iter().take(LINE).filter(|other| **other < head).count()
 }
 
-fn shared_len(a: &[u8], b: &[u8]) -> usize {
+pub(super) fn shared_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 /// The eight bytes of a key after its first `skip` bytes, as a number. If there are fewer than eight bytes, zeros
 /// are appended. A greater key never has a smaller head, but different keys may have equal heads.
-fn head(key: &[u8], skip: usize) -> u64 {
+pub(super) fn head(key: &[u8], skip: usize) -> u64 {
     let rest = &key[skip..];
     match rest.first_chunk::<8>() {
         Some(bytes) => u64::from_be_bytes(*bytes),

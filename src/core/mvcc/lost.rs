@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::backend::Reader;
+use super::blocks::NOT_CACHED;
 use super::index::Index;
 use super::read::{Error, Revision};
+use super::reader::Reader;
 use super::view::Base;
 
 /// The maximum number of keys cached per damaged part.
@@ -45,7 +46,11 @@ impl Lost {
 /// Adds to the text of a read error which keys are unreadable at revision `at`. `revision` is the position of the
 /// failed read: the unreadable row is the first one at or after it.
 pub(super) fn explain(base: &Base, index: &Index, at: i64, revision: Revision, error: Error) -> Error {
-    let Error::Storage(text) = error else { return error };
+    let text = match error {
+        Error::Storage(text) if text != NOT_CACHED => text,
+        error => return error,
+    };
+    let revision = base.reader.first_from(revision).unwrap_or(revision);
     let known = base.reader.lost().0.lock().iter().find(|part| part.holds(revision)).cloned();
     let Some(part) = known.or_else(|| Part::find(base, index, at, revision)) else { return Error::Storage(text) };
     Error::Storage(format!("{text}; not readable on this member: {}; other members have it", part.name(index, at)))

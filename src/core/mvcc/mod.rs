@@ -3,12 +3,14 @@
 //! ```text
 //! Store    the single writer: transactions, buckets, compaction, batches     store.rs txn.rs compact.rs
 //! View     an immutable snapshot at one revision, for readers on any thread  view.rs hash.rs
-//! Index    key -> generations of revisions, used by Store and View           index.rs key_index.rs
+//! Index    key -> generations of revisions, used by Store and View           index.rs key_index.rs sorter.rs
 //! Overlay  changes that redb does not have yet, used by Store and View       overlay.rs
-//! Loader   writes a whole new store                                          bulk.rs
+//! Loader   writes a whole new store, also one that another member sends      bulk.rs transfer/
 //! Backend  commits each batch to redb in one durable transaction             backend.rs blocks.rs row.rs
+//!          reads the file: for views, and at a start                         reader.rs restored.rs
+//!          keeps large rows compressed, beside redb's pages                  values/ layout.rs
 //!          online defragmentation                                            defrag.rs
-//!          damaged pages: which requests fail, which keys are unreadable     damage.rs lost.rs
+//!          damaged pages: which requests fail, which keys are unreadable     damage.rs lost.rs verify.rs
 //! ```
 //!
 //! A change is in memory at once, and readers see it after the next `Store::publish`. To make changes durable,
@@ -23,17 +25,25 @@ mod backend;
 mod blocks;
 mod bulk;
 mod compact;
+mod crc;
 mod damage;
 mod defrag;
 mod hash;
 mod index;
 mod key_index;
+mod layout;
 mod lost;
 mod overlay;
 pub mod read;
+mod reader;
+mod restored;
 mod row;
+mod sorter;
 mod store;
+pub mod transfer;
 mod txn;
+mod values;
+mod verify;
 mod view;
 
 pub use backend::{Backend, Batch, Committed, FORMAT, META_CONSISTENT_INDEX, META_TERM, OpenError};
@@ -42,9 +52,11 @@ pub use bulk::Loader;
 pub use compact::{CompactProgress, Pass};
 pub use defrag::{Expendable, Reopened, link_refusal};
 pub use hash::{HashKv, Survivors};
+pub use layout::is_store;
 pub use overlay::{Bucket, BucketEntry};
 pub(crate) use row::damaged_row;
 pub use row::{Header, Row, Rows, decode_row, header, is_tombstone, parse_row_key, row_key};
 pub use store::{Options, Store};
 pub use txn::WriteTxn;
+pub use verify::Verified;
 pub use view::{Buckets, View, read_newest};

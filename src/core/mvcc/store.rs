@@ -14,17 +14,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::backend::{
-    Backend, Batch, Committed, Live, META_CONSISTENT_INDEX, META_FINISHED_COMPACT, META_SCHEDULED_COMPACT, META_TERM,
-    OpenError, Pages, Reader, guard_damage,
-};
+use super::backend::{Backend, Batch, Committed, Live, OpenError, Pages, guard_damage};
 use super::compact::Compaction;
 use super::defrag::Reopened;
 use super::index::Index;
-use super::key_index::Mark;
 use super::overlay::{Bucket, BucketEntry, Overlay, Seq};
 use super::read::{Error, Revision};
-use super::row::{ROW_KEY_LEN, Row, header, parse_row_key};
+use super::reader::Reader;
+use super::restored::Restored;
+use super::row::{ROW_KEY_LEN, Row};
 use super::txn::WriteTxn;
 use super::view::{Base, Buckets, Stamp, View};
 use crate::ports::disk::Disk;
@@ -73,6 +71,7 @@ pub struct Store {
     view: Arc<View>,
     pub(super) compaction: Compaction,
     attachments: Vec<(Bytes, i64)>,
+    packs: bool,
 }
 
 /// The open batch, which receives new changes.
@@ -104,6 +103,12 @@ impl Store {
     /// Opens the store. Creates it if it is missing, and repairs it after a crash. Rebuilds the key index by
     /// reading every row once, and resumes an unfinished compaction.
     pub fn open(disk: Arc<dyn Disk>, path: &str, options: Options) -> Result<(Store, Backend), OpenError> {
+        Store::open_with(disk, path, options, Pages::CheckAll)
+    }
+
+    /// Like [`Store::open`], but reads only the stubs of packed rows. A damaged one is found when it is read, or by
+    /// [`View::verify`].
+    pub fn open_lazily(disk: Arc<dyn Disk>, path: &str, options: Options) -> Result<(Store, Backend), OpenError> {
         Store::open_with(disk, path, options, Pages::Check)
     }
 
@@ -121,7 +126,7 @@ impl Store {
     ) -> Result<(Store, Backend), OpenError> {
         guard_damage(path, || {
             let mut backend = Backend::open(&disk, path, options, pages)?;
-            let restored = Restored::read(&backend);
+            let restored = Restored::read(&mut backend, pages);
             if restored.is_err() {
                 // This blocks all writes to the damaged file, which must stay unchanged for inspection.
                 backend.poison();
@@ -151,7 +156,14 @@ impl Store {
             index,
             base,
             attachments,
+            packs: false,
         }
+    }
+
+    /// Sets whether the next batches may compress large rows. The first such row migrates the file to format 3, which
+    /// releases before 0.3 cannot open. A file of that format needs no permission.
+    pub fn set_packing(&mut self, packs: bool) {
+        self.packs = packs;
     }
 
     /// The view that was published last.
@@ -256,6 +268,7 @@ impl Store {
             consistent_index: self.stamp.consistent_index,
             term: self.stamp.term,
             seq: self.stamp.seq,
+            packs: self.packs,
         });
         self.committing = Some(Committing { batch: batch.clone(), added: sealed.added });
         self.rebase(self.base.reader.clone());
@@ -352,79 +365,5 @@ impl Store {
             live.bytes += added.bytes;
         }
         self.stamp.live = live;
-    }
-}
-
-/// The state that is read from the file when the store is opened.
-struct Restored {
-    reader: Reader,
-    index: Index,
-    attachments: Vec<(Bytes, i64)>,
-    live: Live,
-    rev: i64,
-    finished: i64,
-    scheduled: i64,
-    consistent_index: u64,
-    term: u64,
-}
-
-impl Restored {
-    fn read(backend: &Backend) -> Result<Restored, OpenError> {
-        let damaged = |detail: String| OpenError::Damaged { path: backend.path().to_string(), detail };
-        let reader = backend.reader().map_err(|e| damaged(e.to_string()))?;
-        let text = |e: Error| damaged(e.to_string());
-
-        let mut live = Live::default();
-        let index = Index::default();
-        let mut leased: std::collections::BTreeMap<Box<[u8]>, i64> = std::collections::BTreeMap::new();
-        let mut rev = 1;
-        let all = (Revision::default(), i64::MAX);
-        let scanned = reader.for_each_row(all.0, all.1, |revision, value| {
-            let found = header(value).filter(|h| h.tombstone || h.mod_revision == revision.main);
-            let Some(found) = found else {
-                let Revision { main, sub } = revision;
-                return Err(Error::Storage(format!(
-                    "the row of revision {main}.{sub} is not a KeyValue of that revision"
-                )));
-            };
-            live.add(ROW_KEY_LEN, value.len());
-            index.restore(found.key, Mark::new(revision, found.tombstone), found.create_revision, found.version);
-            match found.lease {
-                0 if leased.is_empty() => {}
-                0 => drop(leased.remove(found.key)),
-                lease => drop(leased.insert(found.key.into(), lease)),
-            }
-            rev = revision.main;
-            Ok(true)
-        });
-        scanned.map_err(text)?;
-
-        for bucket in Bucket::EVERY {
-            for (key, value) in reader.entries(bucket).map_err(text)? {
-                live.add(key.len(), value.len());
-            }
-        }
-        let meta = |key: &[u8]| reader.entry(Bucket::Meta, key).map_err(text);
-        let number = |key: &[u8]| -> Result<u64, OpenError> {
-            let Some(value) = meta(key)? else { return Ok(0) };
-            let bytes = value.try_into().map_err(|_| damaged(format!("{} is not a number", key.escape_ascii())))?;
-            Ok(u64::from_be_bytes(bytes))
-        };
-        let revision = |key: &[u8]| -> Result<i64, OpenError> {
-            let Some(value) = meta(key)? else { return Ok(-1) };
-            let parsed = parse_row_key(&value);
-            Ok(parsed.ok_or_else(|| damaged(format!("{} is not a revision", key.escape_ascii())))?.main)
-        };
-        let (finished, scheduled) = (revision(META_FINISHED_COMPACT)?, revision(META_SCHEDULED_COMPACT)?);
-        let (mut consistent_index, term) = (number(META_CONSISTENT_INDEX)?, number(META_TERM)?);
-        if mutation!(AppliedAgainAfterRestart) && consistent_index > 1 {
-            consistent_index -= 1;
-        }
-        // The store's revision may be higher than that of every row. In etcd before 3.5.16, a compaction can remove
-        // the newest row if it is a tombstone. And a restore with `--bump-revision` schedules a compaction at the
-        // new revision, which has no row. In both cases, the store's revision is that of the compaction.
-        let rev = if mutation!(RevisionOfRowsAlone) { rev } else { rev.max(finished).max(scheduled) };
-        let attachments = leased.into_iter().map(|(key, lease)| (Bytes::from(key), lease)).collect();
-        Ok(Restored { reader, index, attachments, live, rev, finished, scheduled, consistent_index, term })
     }
 }

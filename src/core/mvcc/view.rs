@@ -10,11 +10,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_proto::mvccpb::KeyValue;
 
-use super::backend::{Live, META_CONSISTENT_INDEX, META_TERM, Reader};
+use super::backend::{Live, META_CONSISTENT_INDEX, META_TERM};
 use super::index::{Described, Index, KeyRange, Pruned};
 use super::lost::explain;
 use super::overlay::{Bucket, BucketChange, BucketEntry, Overlay, Seq};
 use super::read::{Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
+use super::reader::Reader;
 use super::row::{Row, Rows, decode_row};
 
 /// At least this many consecutive rows are read with one scan. For fewer, a scan gains little.
@@ -86,10 +87,15 @@ impl View {
         self.stamp.term
     }
 
-    /// The size that the store's file would have without free pages, rounded up to whole pages. It is computed from
-    /// the number and the size of all entries. The quota and `dbSize` use this size.
+    /// The size that the store's file would have without free pages and compression, in whole pages. It is computed
+    /// from the number and the size of all entries. The quota and `dbSize` use this size.
     pub fn size_bytes(&self) -> u64 {
         self.stamp.live.size_bytes()
+    }
+
+    /// Like [`View::size_bytes`], with packed rows at their compressed size. It differs between members.
+    pub fn packed_size_bytes(&self) -> u64 {
+        self.size_bytes().saturating_sub_signed(self.base.reader.values().saved_bytes)
     }
 
     /// The total size of all entries in the store, including their keys.
@@ -115,15 +121,26 @@ impl View {
         self.rows_within(from, limit, usize::MAX).map(|found| found.rows)
     }
 
-    /// Like [`View::rows`], but also stops when the values have `limit_bytes` bytes in total. Watchers that lag
-    /// behind read their events with this method.
+    /// Like [`View::rows`], but also stops when the values have `limit_bytes` bytes in total.
     pub fn rows_within(&self, from: Revision, limit: usize, limit_bytes: usize) -> Result<Rows, Error> {
+        self.rows_for(from, limit, limit_bytes, |_| true)
+    }
+
+    /// Like [`View::rows_within`], but a row may lack its value unless `is_needed` holds for its key. So a watcher of
+    /// node leases that catches up does not decompress pods.
+    pub(crate) fn rows_for(
+        &self,
+        from: Revision,
+        limit: usize,
+        limit_bytes: usize,
+        is_needed: impl Fn(&[u8]) -> bool,
+    ) -> Result<Rows, Error> {
         if from.main > 0 && from.main < self.stamp.compact_rev {
             return Err(Error::Compacted);
         }
         let upto = self.stamp.rev;
         let mut found = Rows::at_most(limit, limit_bytes);
-        let read = self.base.reader.rows_from(from, upto, &mut found);
+        let read = self.base.reader.rows_from(from, upto, is_needed, &mut found);
         read.map_err(|error| self.explain(found.rows.last().map_or(from, |row| after(row.revision)), error))?;
         for overlay in &self.base.overlays {
             // The rows of an overlay are newer than those in redb and in the previous overlays. So the search
@@ -165,7 +182,7 @@ impl View {
                         return Ok(false);
                     }
                     let has_next = are_consecutive(rest, 2);
-                    (rest, goes_on) = (&rest[1..], f(revision, row));
+                    (rest, goes_on) = (&rest[1..], f(revision, &row));
                     Ok(has_next && goes_on == Ok(true))
                 });
             }
@@ -295,7 +312,7 @@ impl Base {
     fn with_row<T>(&self, revision: Revision, f: impl FnOnce(&[u8]) -> T) -> Result<T, Error> {
         match self.pending_row(revision) {
             Some(value) => Ok(f(&value)),
-            None => self.reader.with_row(revision, f)?.ok_or_else(|| missing(revision)),
+            None => self.reader.with_row(revision, |row| f(&row))?.ok_or_else(|| missing(revision)),
         }
     }
 

@@ -158,8 +158,8 @@ impl Drop for Looked {
 
 /// Whether the file begins with the magic number of a Lockstep store.
 pub fn is_store(path: &Path) -> bool {
-    let mut start = [0; 4];
-    File::open(path).and_then(|file| file.read_exact_at(&mut start, 0)).is_ok() && &start == b"redb"
+    let mut start = [0; 16];
+    File::open(path).and_then(|file| file.read_exact_at(&mut start, 0)).is_ok() && mvcc::is_store(&start)
 }
 
 /// Opens the store in the file `path`. The file may be a copy, or the store of a stopped member. In the second case

@@ -10,6 +10,7 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease::serve::Unable;
 use lockstep_core::member::membership::Membership;
 use lockstep_core::member::raft::Input;
+use lockstep_core::mvcc::read::Revision;
 use lockstep_core::ports::network::Network;
 use lockstep_core::wal::MAX_DATA_BYTES;
 use lockstep_proto::raftpb;
@@ -121,7 +122,16 @@ impl peer::Handler for PeerHandler {
     }
 
     fn open_snapshot(&self, index: u64) -> Option<peer::Chunks> {
-        self.snapshots.open(index)
+        self.snapshots.open(index, None)
+    }
+
+    fn open_transfer(&self, index: u64, from: Revision) -> Option<peer::Chunks> {
+        self.snapshots.open(index, Some(from))
+    }
+
+    fn wanted_snapshot(&self) -> peer::Wanted {
+        let wanted = self.snapshots.0.wanted();
+        wanted.map_or(peer::Wanted::Later, |Revision { main, sub }| peer::Wanted::Rows { main, sub })
     }
 
     fn v2_store(&self, to: u64, index: u64) -> peer::V2StoreFuture<'_> {

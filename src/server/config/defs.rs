@@ -222,6 +222,7 @@ pub const SECTIONS: &[Section] = &[
         flag("compaction-batch-limit", Int, "1000", Works, "Maximum number of revisions that one step of a compaction removes."),
         flag("compaction-sleep-interval", Duration, "10ms", Works, "Pause between the steps of a compaction."),
         flag("watch-progress-notify-interval", Duration, "10m0s", Works, "Time between progress notifications of an idle watch."),
+        flag("watch-progress-early-interval", Duration, "0s", Works, "Lockstep only: notify streams that request progress of new revisions at once, at most this often (0: never)."),
         flag("bootstrap-defrag-threshold-megabytes", Uint, "0", Works, "Defragment at startup if that frees at least this much (0: never)."),
         flag("experimental-enable-lease-checkpoint", Bool, "false", SafeNoOp, "Replicate the remaining TTL of leases to the followers; always on."),
         flag("experimental-enable-lease-checkpoint-persist", Bool, "false", SafeNoOp, "Persist the remaining TTL of leases; always on."),

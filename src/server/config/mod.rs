@@ -96,6 +96,7 @@ pub struct Config {
     pub grpc_keepalive_interval_ms: u64,
     pub grpc_keepalive_timeout_ms: u64,
     pub watch_progress_interval_ms: u64,
+    pub(crate) early_progress: Option<Duration>,
     pub socket_reuse_port: bool,
     pub enable_grpc_gateway: bool,
     pub enable_v2: bool,
@@ -336,6 +337,9 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         grpc_keepalive_interval_ms: flags.duration_ms("grpc-keepalive-interval"),
         grpc_keepalive_timeout_ms: flags.duration_ms("grpc-keepalive-timeout"),
         watch_progress_interval_ms: watch_progress_interval_ms(flags),
+        early_progress: Some(flags.duration_ms("watch-progress-early-interval"))
+            .filter(|ms| *ms > 0)
+            .map(Duration::from_millis),
         socket_reuse_port: flags.bool("socket-reuse-port"),
         enable_grpc_gateway: flags.bool("enable-grpc-gateway"),
         enable_v2: flags.bool("enable-v2"),

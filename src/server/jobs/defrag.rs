@@ -23,7 +23,7 @@ pub(crate) async fn run(node: Arc<Node>, store: PathBuf) {
         else {
             continue;
         };
-        let data_bytes = node.local_view().size_bytes();
+        let data_bytes = node.local_view().packed_size_bytes();
         let Some(turn) = defrag.check(node.now(), file_bytes, data_bytes).filter(|_| node.lag().is_none()) else {
             continue;
         };

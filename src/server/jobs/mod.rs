@@ -9,6 +9,7 @@
 //! archive       the continuous backup
 //! backups       takes scheduled backups
 //! corruption    compares hashes between members
+//! scrub         verifies the store's rows
 //! v2_expiry     removes keys of the v2 API whose TTL is over
 //! first_election  shortens the wait for the first leader
 //! ```
@@ -21,5 +22,6 @@ pub(crate) mod corruption;
 pub(crate) mod defrag;
 pub(crate) mod first_election;
 pub(crate) mod quota;
+pub(crate) mod scrub;
 pub(crate) mod v2_expiry;
 pub(crate) mod versions;

@@ -3,11 +3,11 @@
 //! Each snapshot is sent or received in chunks and on a separate thread. So a large store needs no more memory than
 //! a small one, and does not delay other work.
 
-use std::io::{self, Write};
+use std::io::{self, Read as _, Write};
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use lockstep_core::interop::ReadAt;
 use lockstep_core::interop::store::{Error, Export, For};
 use lockstep_core::interop::v2_store::V2Store;
@@ -15,7 +15,8 @@ use lockstep_core::member::boot::SNAP_DIR;
 use lockstep_core::member::driver::{self, Received, Turn};
 use lockstep_core::member::raft::SnapshotMeta;
 use lockstep_core::member::snapshot;
-use lockstep_core::mvcc::read::{Error as StoreError, Read};
+use lockstep_core::mvcc::read::{Error as StoreError, Read, Revision};
+use lockstep_core::mvcc::transfer;
 use lockstep_core::ports::disk::{Disk, DiskFile, Open, read_with_retry};
 use lockstep_proto::raftpb::Message;
 use tokio::sync::mpsc;
@@ -42,15 +43,18 @@ impl Snapshots {
     }
 
     /// Starts a thread that writes the snapshot at log index `index`, and returns the stream of its chunks. Returns
-    /// `None` if the view of this index is no longer kept.
-    pub(crate) fn open(&self, index: u64) -> Option<Chunks> {
+    /// `None` if its view is no longer kept. With `from` it is a [`transfer`], otherwise an etcd database.
+    pub(crate) fn open(&self, index: u64, from: Option<Revision>) -> Option<Chunks> {
         let view = self.0.view(index)?;
         let (chunks, body) = mpsc::channel(CHUNKS);
         let write = move || {
             let mut out = ToChunks { chunks, buffer: Vec::with_capacity(CHUNK_BYTES) };
             let started = Instant::now();
-            let written = snapshot::write(&view, &mut out).map_err(io::Error::other).and_then(|()| out.flush());
-            match written {
+            let written = match from {
+                Some(from) => snapshot::write_store(&view, from, &mut out),
+                None => snapshot::write(&view, &mut out).map_err(io::Error::other),
+            };
+            match written.and_then(|()| out.flush()) {
                 Ok(()) => METRICS.snapshot_seconds.observe(started.elapsed().as_secs_f64()),
                 Err(error) => {
                     if error.kind() != io::ErrorKind::BrokenPipe {
@@ -84,10 +88,30 @@ impl Snapshots {
     }
 }
 
+/// Stores a body of either kind.
+fn take(disk: &dyn Disk, turn: Turn, index: u64, message: Message, chunks: Chunks) -> io::Result<Received> {
+    let (started, mut rest, mut start) =
+        (Instant::now(), FromChunks { chunks, chunk: Bytes::new(), bytes: 0 }, Vec::new());
+    rest.by_ref().take(transfer::MAGIC.len() as u64).read_to_end(&mut start)?;
+    let mut body = io::Read::chain(&start[..], &mut rest);
+    let received = match start == transfer::MAGIC {
+        true => turn.transfer(Box::new(message), &mut body)?,
+        false => convert(disk, turn, index, message, &mut body)?,
+    };
+    info!(index, bytes = rest.bytes, "received and saved database snapshot");
+    METRICS.snapshot_save_seconds.observe(started.elapsed().as_secs_f64());
+    Ok(received)
+}
+
 /// Saves the received database to a file, and then converts the file into a store. The conversion needs the complete
 /// file, because the pages of a database refer to each other in any order.
-fn take(disk: &dyn Disk, turn: Turn, index: u64, mut message: Message, mut body: Chunks) -> io::Result<Received> {
-    let started = Instant::now();
+fn convert(
+    disk: &dyn Disk,
+    turn: Turn,
+    index: u64,
+    mut message: Message,
+    body: &mut dyn io::Read,
+) -> io::Result<Received> {
     // The data is the JSON of the v2 store, if there is any. Consensus handles only the metadata.
     let v2_store = message.snapshot.as_mut().and_then(|snapshot| snapshot.data.take()).unwrap_or_default();
     let v2_store = (!v2_store.is_empty()).then(|| V2Store::read(&v2_store)).transpose();
@@ -95,16 +119,12 @@ fn take(disk: &dyn Disk, turn: Turn, index: u64, mut message: Message, mut body:
     let path = format!("{SNAP_DIR}/{index:016x}.snap.db");
     let spool = Spool { disk, path: &path };
     let file = spool.create()?;
-    let mut length = 0;
-    while let Some(chunk) = body.blocking_recv() {
-        let chunk = chunk?;
-        file.write_at(length, &chunk)?;
-        length += chunk.len() as u64;
+    let (mut length, mut chunk) = (0, vec![0; CHUNK_BYTES]);
+    while let read @ 1.. = body.read(&mut chunk)? {
+        file.write_at(length, &chunk[..read])?;
+        length += read as u64;
     }
-    info!(index, bytes = length, "received and saved database snapshot");
-    let received = turn.store(Box::new(message), &Image(&*file), length, v2_store)?;
-    METRICS.snapshot_save_seconds.observe(started.elapsed().as_secs_f64());
-    Ok(received)
+    turn.store(Box::new(message), &Image(&*file), length, v2_store)
 }
 
 /// A temporary file. Dropping the `Spool` removes the file.
@@ -133,6 +153,24 @@ struct Image<'a>(&'a dyn DiskFile);
 impl ReadAt for Image<'_> {
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         read_with_retry(self.0, offset, out)
+    }
+}
+
+struct FromChunks {
+    chunks: Chunks,
+    /// What is left of the last chunk.
+    chunk: Bytes,
+    bytes: u64,
+}
+
+impl io::Read for FromChunks {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty() {
+            let Some(chunk) = self.chunks.blocking_recv() else { return Ok(0) };
+            self.chunk = chunk?;
+            self.bytes += self.chunk.len() as u64;
+        }
+        (&mut self.chunk).reader().read(out)
     }
 }
 

@@ -147,7 +147,7 @@ impl Node {
     pub(crate) async fn defragment_at_start(&self, store: PathBuf, threshold_bytes: u64) {
         // The file can be longer than the space that it takes on the disk.
         let used_bytes = std::fs::metadata(store).map_or(0, |metadata| metadata.blocks() * 512);
-        let needed_bytes = self.local_view().size_bytes();
+        let needed_bytes = self.local_view().packed_size_bytes();
         if used_bytes.saturating_sub(needed_bytes / 100 * DEFRAGMENTED_PERCENT) >= threshold_bytes {
             // An error is in the log.
             let _ = self.defragment().await;

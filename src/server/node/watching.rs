@@ -11,8 +11,8 @@
 //! any contention.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -61,6 +61,8 @@ pub struct Watching {
     work: Notify,
     clock: RealClock,
     leaderless_ms: u64,
+    /// `--watch-progress-early-interval`, if it is set.
+    pub(crate) early_progress: OnceLock<Duration>,
 }
 
 struct State {
@@ -137,12 +139,15 @@ impl Watching {
             work: Notify::new(),
             clock,
             leaderless_ms: setup.leaderless_ms,
+            early_progress: OnceLock::new(),
         };
         (Arc::new(watching), Inbox(inbox))
     }
 
     /// Serves the watch streams of the calling thread until the runtime shuts down.
     pub async fn run(self: Arc<Watching>, node: Arc<Node>, mut inbox: Inbox) {
+        // Whether changes were published since the last early notifications, and when the next ones may be sent.
+        let (mut has_news, mut pause) = (false, std::pin::pin!(tokio::time::sleep(Duration::ZERO)));
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -150,9 +155,16 @@ impl Watching {
             // published all the time.
             tokio::select! {
                 published = inbox.0.recv() => match published {
-                    Some(published) => self.take_published(published),
+                    Some(published) => {
+                        self.take_published(published);
+                        has_news = self.early_progress.get().is_some();
+                    }
                     None => return,
                 },
+                () = &mut pause, if has_news => {
+                    has_news = false;
+                    pause.as_mut().reset(self.notify_early());
+                }
                 _ = self.work.notified() => self.catch_up(&node),
                 _ = tick.tick(), if self.is_subscribed() => self.tick(&node),
             }
@@ -275,6 +287,14 @@ impl Watching {
         state.step(self, self.clock.now(), Input::Published { view, changes });
     }
 
+    /// Returns when the next early notifications may be sent.
+    fn notify_early(&self) -> tokio::time::Instant {
+        let mut state = self.state.lock();
+        let effects = state.watchers.notify_early(self.clock.now());
+        state.perform(self, effects);
+        tokio::time::Instant::now() + self.early_progress.get().copied().unwrap_or_default()
+    }
+
     /// Runs one step of catching up. Other tasks of this thread can run before the next step.
     fn catch_up(&self, node: &Node) {
         let mut state = self.state.lock();
@@ -304,7 +324,12 @@ impl Watching {
 
 impl State {
     fn step(&mut self, watching: &Watching, now: Instant, input: Input) {
-        for effect in self.watchers.step(now, input) {
+        let effects = self.watchers.step(now, input);
+        self.perform(watching, effects);
+    }
+
+    fn perform(&mut self, watching: &Watching, effects: Vec<Effect>) {
+        for effect in effects {
             match effect {
                 Effect::Send { stream, response } => {
                     if let Some(outbox) = self.outboxes.get_mut(&stream) {

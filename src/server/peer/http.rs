@@ -134,6 +134,13 @@ async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) ->
         lease::RENEW_PATH | lease::INTERNAL_PATH => lease::serve(&shared, request).await,
         "/raft/probing" => Answer::ok("text/plain; charset=utf-8", probe::answer().into_bytes()),
         "/raft/snapshot" => snapshot(&shared, request, remote).await,
+        snapshot::WANTED_PATH => match only(Method::GET, request.method()) {
+            Err(answer) => *answer,
+            Ok(()) => {
+                let wanted = serde_json::to_vec(&shared.handler.wanted_snapshot()).expect("it has only numbers");
+                with_cluster_id(&shared, Answer::ok("application/json", wanted))
+            }
+        },
         "/members" => match only(Method::GET, request.method()) {
             Err(answer) => *answer,
             Ok(()) => with_cluster_id(&shared, Answer::ok("application/json", shared.handler.members_json())),

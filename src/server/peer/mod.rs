@@ -53,6 +53,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lockstep_core::member::membership::version::Version;
+use lockstep_core::mvcc::read::Revision;
 pub use lockstep_host::net::acceptor::Acceptor as Listener;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::raftpb::{Message, MessageType};
@@ -73,7 +74,7 @@ pub use self::promote::{PromoteAnswer, PromoteFuture, promote};
 pub(crate) use self::promote::{has_caught_up, promote_as};
 pub use self::remote::{Latency, PeerReport, PeerStats};
 use self::remote::{Remote, Sent};
-pub use self::snapshot::{Chunks, Taking, V2StoreFuture};
+pub use self::snapshot::{Chunks, Taking, V2StoreFuture, Wanted};
 pub use self::snapshot_metrics::TransferReport;
 
 /// The default of [`Timeouts::read`]. This is also the time limit for raft messages by POST and for other small
@@ -145,6 +146,14 @@ pub trait Handler: Send + Sync + 'static {
     /// Returns the database of the snapshot with this index, to be sent to a peer. `None` if that snapshot is no
     /// longer kept.
     fn open_snapshot(&self, index: u64) -> Option<Chunks>;
+    /// Like [`Handler::open_snapshot`], for a Lockstep member that wants the rows from this revision on.
+    fn open_transfer(&self, index: u64, _from: Revision) -> Option<Chunks> {
+        self.open_snapshot(index)
+    }
+    /// In which form this member takes its next snapshot.
+    fn wanted_snapshot(&self) -> Wanted {
+        Wanted::Database
+    }
     /// Returns the v2 store of the snapshot with this index, to be sent to the member `to`: the members and, for an
     /// etcd that has them, the keys of the v2 API. A snapshot without a v2 store makes an etcd up to 3.6 stop for good.
     fn v2_store(&self, _to: u64, _index: u64) -> V2StoreFuture<'_> {

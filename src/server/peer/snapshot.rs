@@ -1,5 +1,6 @@
 //! POST /raft/snapshot transfers a snapshot between members. As in etcd, one body contains the raft message that
-//! announces the snapshot, followed by the snapshot's database.
+//! announces the snapshot, followed by the snapshot's database. A peer that answers at [`WANTED_PATH`] gets the store
+//! in Lockstep's own form instead.
 //!
 //! The sender and the receiver hold only a few chunks in memory at a time. Both give up after [`STALL_LIMIT`] without
 //! progress. Otherwise a peer that hangs would delay the next snapshot. It would also let the log grow, because the
@@ -20,6 +21,7 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
+use lockstep_core::mvcc::read::Revision;
 use lockstep_host::net::http1::Connection;
 use lockstep_proto::raftpb::Message;
 use prost::Message as _;
@@ -28,9 +30,9 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::client::{RequestError, read_body, within};
+use super::client::{RequestError, get, read_body, within};
 use super::codec::decode_message;
-use super::conn::{connect, request};
+use super::conn::{PeerUrl, connect, request};
 use super::identity::hex;
 use super::remote::Remote;
 use super::{READ_TIMEOUT, Refusal, Shared};
@@ -45,6 +47,19 @@ pub type Taking<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + '
 /// sent.
 pub type V2StoreFuture<'a> = Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send + 'a>>;
 
+/// In which form a member takes its next snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Wanted {
+    /// An etcd database.
+    Database,
+    /// A [transfer](lockstep_core::mvcc::transfer) with the rows from this revision on.
+    Rows { main: i64, sub: i64 },
+    /// None now, because another one is being received.
+    Later,
+}
+
+pub(super) const WANTED_PATH: &str = "/lockstep/snapshot";
 /// The maximum number of snapshots that wait to be sent to one peer. One is enough, because raft waits for the
 /// result of a snapshot before it sends the next one.
 pub(super) const QUEUE_MESSAGES: usize = 1;
@@ -94,18 +109,29 @@ fn index_of(message: &Message) -> u64 {
 async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u64, RequestError> {
     let index = index_of(&message);
     let failed = |why: String| RequestError::Dial(io::Error::other(why));
-    let v2_store = shared.handler.v2_store(peer.id(), index).await.map_err(failed)?;
-    if let Some(snapshot) = &mut message.snapshot {
-        snapshot.data = (!v2_store.is_empty()).then_some(v2_store);
-    }
-    let gone = || failed("the snapshot is no longer kept".to_owned());
-    let mut chunks = shared.handler.open_snapshot(index).ok_or_else(gone)?;
+    let url = peer.urls.pick().ok_or(RequestError::NoUrl)?;
+    let chunks = match ask(shared, &url).await.inspect_err(|_| peer.urls.unreachable(&url))? {
+        Wanted::Later => return Err(failed("the peer is still receiving another snapshot".to_owned())),
+        Wanted::Rows { main, sub } => {
+            if main > 0 {
+                info!("remote-peer-id" = %peer.hex(), index, "from-revision" = main, "resuming database snapshot");
+            }
+            shared.handler.open_transfer(index, Revision { main, sub })
+        }
+        Wanted::Database => {
+            let v2_store = shared.handler.v2_store(peer.id(), index).await.map_err(failed)?;
+            if let Some(snapshot) = &mut message.snapshot {
+                snapshot.data = (!v2_store.is_empty()).then_some(v2_store);
+            }
+            shared.handler.open_snapshot(index)
+        }
+    };
+    let mut chunks = chunks.ok_or_else(|| failed("the snapshot is no longer kept".to_owned()))?;
     // Producing the first chunk takes long for a large store, because the whole store is scanned first. So the
     // connection is opened only when the first chunk exists. Otherwise the peer might time out while it waits for
     // data. If a compaction has already removed something that the snapshot needs, `recv` returns an error here,
     // and no connection is opened.
     let first = chunks.recv().await.transpose().map_err(RequestError::Dial)?;
-    let url = peer.urls.pick().ok_or(RequestError::NoUrl)?;
     let sent = async {
         let mut connection = Connection::new(connect(&shared.dialer, &url).await?).await?;
 
@@ -142,6 +168,15 @@ async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u6
         judge(response, bytes).await
     };
     sent.await.inspect_err(|_| peer.urls.unreachable(&url))
+}
+
+/// An etcd, an older release, or a proxy before the peer port does not know the question.
+async fn ask(shared: &Shared, url: &PeerUrl) -> Result<Wanted, RequestError> {
+    match get(&shared.dialer, url, WANTED_PATH, READ_TIMEOUT).await {
+        Ok((_, body)) => Ok(serde_json::from_slice(&body).unwrap_or(Wanted::Database)),
+        Err(RequestError::Refused { .. }) => Ok(Wanted::Database),
+        Err(error) => Err(error),
+    }
 }
 
 async fn judge(response: Response<Incoming>, bytes: u64) -> Result<u64, RequestError> {

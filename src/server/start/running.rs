@@ -31,7 +31,7 @@ use crate::cluster::reconfigure::Reconfigure;
 use crate::config::Config;
 use crate::jobs::archive::{self, Archiving};
 use crate::jobs::backups::Backups;
-use crate::jobs::{cluster_version, compactor, corruption, defrag, first_election, quota, v2_expiry, versions};
+use crate::jobs::{cluster_version, compactor, corruption, defrag, first_election, quota, scrub, v2_expiry, versions};
 use crate::node::leases::Leases;
 use crate::node::snapshots::Snapshots;
 use crate::node::threads::{self, Inbox, Mailbox, MemberThreads, Pace, RealClock};
@@ -210,6 +210,10 @@ impl Running {
         if config.auto_defrag {
             tokio::spawn(defrag::run(node.clone(), config.db_path()));
         }
+        if let Some(interval) = config.early_progress {
+            node.watching.iter().for_each(|watching| _ = watching.early_progress.set(interval));
+        }
+        tokio::spawn(scrub::run(node.clone()));
         tokio::spawn(v2_expiry::run(node.clone()));
         tokio::spawn(releases::look_after(node.clone()));
         let ticks = (config.election_ms / config.heartbeat_ms, config.initial_election_tick_advance);

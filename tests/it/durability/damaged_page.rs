@@ -5,11 +5,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
+use lockstep::proto::etcdserverpb::cluster_client::ClusterClient;
 use lockstep::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use lockstep::proto::etcdserverpb::{
-    CompactionRequest, Compare, DefragmentRequest, HashKvRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest,
-    TxnRequest, request_op::Request,
+    CompactionRequest, Compare, DefragmentRequest, HashKvRequest, MemberAddRequest, PutRequest, RangeRequest,
+    RequestOp, SnapshotRequest, TxnRequest, request_op::Request,
 };
 use tonic::{Code, Status};
 
@@ -84,7 +85,12 @@ fn is_lost(why: &Status, n: usize) {
     assert!(text.contains(&format!("1 keys written at revisions {0} to {0}: \"{1}\"", n + 2, key(n))), "{text}");
 }
 
+/// A learner that never starts keeps the member from packing its rows, so the values are in pages of redb.
 async fn filled(member: &mut Member) -> Kv {
+    wait_up(member).await;
+    let learner = MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()], is_learner: true };
+    let mut cluster = ClusterClient::new(channel(&member.endpoint, Duration::from_secs(60)));
+    cluster.member_add(learner).await.expect("a learner");
     let mut kv = wait_up(member).await;
     for n in 0..KEYS {
         put(&mut kv, key(n), value(n)).await.expect("a put");

@@ -10,6 +10,7 @@ use lockstep::proto::etcdserverpb::{DefragmentRequest, RangeRequest};
 
 use super::process::members;
 use super::{channel, put, runtime, server, strace_works, wait_up};
+use crate::util::noise;
 use crate::util::process::http_get;
 use crate::util::volume::Volume;
 
@@ -33,7 +34,7 @@ fn a_defragmented_store_needs_no_more_disk_space_than_before() {
         let mut kv = wait_up(&mut member).await;
         let mut maintenance = MaintenanceClient::new(channel(&member.endpoint, Duration::from_secs(60)));
         for n in 0..140 {
-            put(&mut kv, format!("k/{n:03}"), vec![b'v'; 1_000_000]).await.expect("a put");
+            put(&mut kv, format!("k/{n:03}"), noise(1_000_000)).await.expect("a put");
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
         let before = real_bytes(&volume.path(STORE));
@@ -41,10 +42,9 @@ fn a_defragmented_store_needs_no_more_disk_space_than_before() {
         let after = real_bytes(&volume.path(STORE));
         println!("real bytes before {before}, after {after}");
         assert!(after <= before + before / 20, "it took {before} bytes of the disk, and takes {after} now");
-        // As the store grows, redb doubles the length of its file, beyond the size of the disk. The puts must
-        // succeed nevertheless.
+        // The store can still grow until the disk is almost full.
         for n in 140..310 {
-            let done = put(&mut kv, format!("k/{n:03}"), vec![b'v'; 1_000_000]).await;
+            let done = put(&mut kv, format!("k/{n:03}"), noise(1_000_000)).await;
             done.unwrap_or_else(|why| panic!("put {n} of 310 MB on 360: {why}\n{}", member.log_end()));
         }
         let (_, page) = http_get(&member.endpoint, "/metrics").expect("an answer");
@@ -70,7 +70,7 @@ fn a_copy_that_was_not_written_never_replaces_the_store() {
         let mut kv = wait_up(&mut member).await;
         let mut maintenance = MaintenanceClient::new(channel(&member.endpoint, Duration::from_secs(60)));
         for n in 0..20 {
-            put(&mut kv, format!("k/{n:03}"), vec![b'v'; 1_000_000]).await.expect("a put");
+            put(&mut kv, format!("k/{n:03}"), noise(1_000_000)).await.expect("a put");
         }
         let why = maintenance.defragment(DefragmentRequest {}).await.expect_err("a copy that was not written");
         assert!(why.message().contains("Input/output error"), "{why}");
@@ -83,7 +83,7 @@ fn a_copy_that_was_not_written_never_replaces_the_store() {
         let before = calls();
         assert!(before > 3, "the copy is not written back while it grows");
         for n in 21..31 {
-            put(&mut kv, format!("k/{n:03}"), vec![b'v'; 1_000_000]).await.expect("a put");
+            put(&mut kv, format!("k/{n:03}"), noise(1_000_000)).await.expect("a put");
         }
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert_eq!(calls(), before, "the store still uses the copy's write-back");

@@ -12,6 +12,7 @@ use tonic::Code;
 
 use super::process::{Member, members};
 use super::{Kv, assert_explained, channel, check_after_restart, put, runtime, wait_up, write_until_it_breaks};
+use crate::util::noise;
 use crate::util::process::http_get;
 use crate::util::skip::skip;
 use crate::util::volume::{Volume, run};
@@ -91,7 +92,7 @@ fn a_requested_backup_needs_disk_space_for_two() {
         runtime().block_on(async {
             let mut kv = wait_up(&mut member).await;
             for key in 0..5 {
-                put(&mut kv, format!("{key}"), vec![b'v'; 512 << 10]).await.expect("a put");
+                put(&mut kv, format!("{key}"), noise(512 << 10)).await.expect("a put");
             }
         });
         let endpoint = format!("--endpoints={}", member.endpoint);
@@ -112,7 +113,7 @@ async fn fill_up(member: &mut Member, acknowledged: &mut Vec<i64>) {
     let mut kv = Kv::new(channel(&member.endpoint, Duration::from_secs(2)));
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        match put(&mut kv, format!("k/{:06}", acknowledged.len()), vec![b'v'; 500_000]).await {
+        match put(&mut kv, format!("k/{:06}", acknowledged.len()), noise(500_000)).await {
             Ok(revision) => acknowledged.push(revision),
             Err(why) if why.message() == NO_SPACE => {
                 assert_eq!(why.code(), Code::ResourceExhausted);
@@ -248,7 +249,7 @@ fn a_defragmentation_without_space_changes_nothing() {
     runtime().block_on(async {
         let mut kv = wait_up(&mut member).await;
         for n in 0..60 {
-            let value = vec![b'v'; 1_000_000].into();
+            let value = noise(1_000_000).into();
             kv.put(PutRequest { key: format!("big{n}").into(), value, ..Default::default() }).await.expect("a put");
         }
         // Waits until the log has allocated its segments, and the store is durable.

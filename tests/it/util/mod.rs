@@ -24,4 +24,16 @@ pub mod volume;
 pub mod watch;
 pub mod yaml;
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 pub use lockstep_testing::{skip, small_disk, soak};
+use rand_chacha::ChaCha8Rng;
+use rand_core::{RngCore, SeedableRng};
+
+/// A value that the store cannot compress, also not with the help of other such values.
+pub fn noise(bytes: usize) -> Vec<u8> {
+    static SEED: AtomicU64 = AtomicU64::new(0);
+    let mut value = vec![0; bytes];
+    ChaCha8Rng::seed_from_u64(SEED.fetch_add(1, Ordering::Relaxed)).fill_bytes(&mut value);
+    value
+}

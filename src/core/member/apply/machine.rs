@@ -19,6 +19,7 @@ use crate::interop::wal::request::v2_steps;
 use crate::member::auth::{Auth, Identity};
 use crate::member::error::EtcdError;
 use crate::member::lease::{Change as LeaseChange, Table};
+use crate::member::membership::generation::Generation;
 use crate::member::membership::{Member, Membership};
 use crate::member::raft::SnapshotMeta;
 use crate::member::v2::State as V2State;
@@ -770,6 +771,7 @@ impl Applier {
     }
 
     fn commit(&mut self, step: &mut Step) {
+        self.store.set_packing(self.membership.all_apply(Generation::PackedRows));
         if !self.store.is_committing()
             && let Some(batch) = self.store.seal()
         {

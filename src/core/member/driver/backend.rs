@@ -81,6 +81,7 @@ impl BackendStage {
                 match commit(&mut self.backend, &batch, space) {
                     Ok(committed) => {
                         out.push(Output::Apply(ToApply::Input(Input::Committed(committed))));
+                        self.snapshots.stored(batch.consistent_index());
                         Done::Committed { damage: self.backend.take_damage() }
                     }
                     Err(error) => self.fail(&error, out),

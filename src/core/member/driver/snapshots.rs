@@ -14,6 +14,8 @@ use crate::interop::ReadAt;
 use crate::interop::v2_store::V2Store;
 use crate::member::raft::SnapshotMeta;
 use crate::member::snapshot;
+use crate::mvcc::read::Revision;
+use crate::mvcc::transfer::{Failure, Receiver};
 use crate::mvcc::{self, Backend, Store, View};
 use crate::ports::disk::Disk;
 
@@ -24,6 +26,8 @@ pub struct Snapshots {
     kept: Mutex<Option<Arc<View>>>,
     /// Whether a [`Turn`] exists.
     is_taken: AtomicBool,
+    /// What a broken transfer has left, with the index of its snapshot. Only the owner of the turn takes it.
+    partial: Mutex<Option<(u64, Receiver)>>,
 }
 
 /// The right of one snapshot to be received.
@@ -47,7 +51,7 @@ pub struct Refused {
 
 impl Snapshots {
     pub fn new(disk: Arc<dyn Disk>, store: mvcc::Options) -> Snapshots {
-        Snapshots { disk, store, kept: Mutex::default(), is_taken: AtomicBool::new(false) }
+        Snapshots { disk, store, kept: Mutex::default(), is_taken: AtomicBool::new(false), partial: Mutex::default() }
     }
 
     pub fn disk(&self) -> &Arc<dyn Disk> {
@@ -63,6 +67,20 @@ impl Snapshots {
     pub fn take_turn(self: &Arc<Snapshots>) -> Option<Turn> {
         let was_taken = self.is_taken.swap(true, Ordering::AcqRel);
         (!was_taken).then(|| Turn { snapshots: self.clone(), is_stored: false })
+    }
+
+    /// The revision from which the next transfer has to send rows. `None` while it is the turn of another one.
+    pub fn wanted(&self) -> Option<Revision> {
+        let wanted = || self.partial.lock().as_ref().map(|(_, partial)| partial.wanted()).unwrap_or_default();
+        (!self.is_taken.load(Ordering::Acquire)).then(wanted)
+    }
+
+    /// Removes what a broken transfer has left, if the store has reached its index in another way.
+    pub(super) fn stored(self: &Arc<Snapshots>, index: u64) {
+        let is_obsolete = self.partial.lock().as_ref().is_some_and(|(of, _)| *of <= index);
+        if is_obsolete && let Some(turn) = self.take_turn() {
+            drop(turn.partial());
+        }
     }
 
     pub(super) fn keep(&self, view: Option<Arc<View>>) {
@@ -84,11 +102,33 @@ impl Turn {
         bytes: u64,
         v2: Option<V2Store>,
     ) -> io::Result<Received> {
-        let meta =
-            SnapshotMeta::of(&message).ok_or_else(|| io::Error::other("the message has no snapshot metadata"))?;
+        let meta = meta_of(&message)?;
+        drop(self.partial());
         snapshot::receive_with(&self.snapshots.disk, image, bytes, &meta, v2).map_err(io::Error::other)?;
         self.is_stored = true;
         Ok(Received { index: meta.index, message, turn: self })
+    }
+
+    /// Like [`Turn::store`], for a [transfer](mvcc::transfer). If that breaks off, its rows stay for the next one.
+    pub fn transfer(mut self, message: Box<Message>, body: &mut dyn io::Read) -> io::Result<Received> {
+        let (meta, disk) = (meta_of(&message)?, &self.snapshots.disk);
+        let receiver = self.partial().map_or_else(|| Receiver::create(disk, &snapshot::path(meta.index)), Ok);
+        let mut receiver = receiver.map_err(io::Error::other)?;
+        match receiver.read(body) {
+            Ok(entries) => snapshot::complete(&**disk, receiver.into_loader(), entries, &meta)?,
+            Err(failure) => {
+                if let Failure::Broken(_) = failure {
+                    *self.snapshots.partial.lock() = Some((meta.index, receiver));
+                }
+                return Err(io::Error::other(failure));
+            }
+        }
+        self.is_stored = true;
+        Ok(Received { index: meta.index, message, turn: self })
+    }
+
+    fn partial(&self) -> Option<Receiver> {
+        self.snapshots.partial.lock().take().map(|(_, partial)| partial)
     }
 
     pub(super) fn refused(self, index: u64) -> Refused {
@@ -109,4 +149,8 @@ impl Refused {
     pub fn remove(self) -> io::Result<()> {
         snapshot::discard(&*self.turn.snapshots.disk, self.index)
     }
+}
+
+fn meta_of(message: &Message) -> io::Result<SnapshotMeta> {
+    SnapshotMeta::of(message).ok_or_else(|| io::Error::other("the message has no snapshot metadata"))
 }

@@ -7,6 +7,7 @@
 //! defrag      when a member defragments its store, and whose turn it is
 //! corruption  which member is corrupt, given the hashes of all members
 //! hashes      the hashes that a member keeps of its last compactions
+//! scrub       when the store's rows are verified
 //! v2_expiry   when the leader removes expired keys of the v2 API
 //! ```
 
@@ -15,6 +16,7 @@ pub mod corruption;
 pub mod defrag;
 pub mod hashes;
 pub mod quota;
+pub mod scrub;
 pub mod v2_expiry;
 
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;

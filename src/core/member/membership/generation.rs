@@ -33,11 +33,13 @@ pub enum Generation {
     /// No entry, but a rule of the peer port: with authentication enabled, a request for a promotion needs `root`. A
     /// release that does not know this variant neither sends a token with it, nor asks for one.
     GuardedPromotions = 4,
+    /// No entry, but format 3 of the store. A release that does not know this variant cannot open such a store.
+    PackedRows = 5,
 }
 
 impl Generation {
     /// The newest generation that this build knows.
-    pub const NEWEST: Generation = Generation::GuardedPromotions;
+    pub const NEWEST: Generation = Generation::PackedRows;
 }
 
 /// The request with which a member publishes its attributes at each start, and announces [`Generation::NEWEST`]. With

@@ -77,7 +77,8 @@ impl Watchers {
         let mut changes: Vec<KeyValue> = Vec::new();
         let mut at = Revision { main: from, sub: 0 };
         loop {
-            let chunk = view.rows_within(at, self.options.catch_up_rows, self.options.catch_up_bytes)?;
+            let (rows, bytes) = (self.options.catch_up_rows, self.options.catch_up_bytes);
+            let chunk = view.rows_for(at, rows, bytes, |key| self.groups.is_behind(key))?;
             for row in &chunk.rows {
                 if row.revision.main > upto {
                     return Ok((changes, upto));

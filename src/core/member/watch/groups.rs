@@ -66,6 +66,13 @@ impl Groups {
         }
     }
 
+    /// Whether a watcher of this key is not synced.
+    pub(super) fn is_behind(&self, key: &[u8]) -> bool {
+        let mut is_behind = false;
+        self.of_key(key, |group| is_behind |= self.groups[group].synced.len() < self.groups[group].watchers);
+        is_behind
+    }
+
     pub(super) fn synced(&self, group: usize) -> &[usize] {
         &self.groups[group].synced
     }

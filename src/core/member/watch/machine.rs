@@ -124,6 +124,8 @@ pub struct Totals {
 /// The [`Response::charge`] of a response without events, in bytes. The charge of other responses also includes
 /// their events, unless the previous response on the same stream has the same events.
 const RESPONSE_CHARGE: usize = 64;
+/// A stream gets early progress notifications for this long after its last progress request.
+const EAGER_MS: u64 = 60_000;
 /// The watch id in a response that is for all watchers of a stream together, or for a watcher that was not created.
 const NO_WATCHER: i64 = -1;
 
@@ -151,6 +153,8 @@ pub struct Watchers {
     awaited: BTreeSet<usize>,
     /// (time, stream): when progress notifications are due next, on the streams whose watchers want them.
     ticks: BTreeSet<(Instant, usize)>,
+    /// The streams that have requested progress lately: when, and the revision of their last early notification.
+    eager: BTreeMap<usize, (Instant, i64)>,
     pub(super) chunks_made: u64,
     behind: usize,
     queued: usize,
@@ -226,6 +230,7 @@ impl Watchers {
             early: BTreeSet::new(),
             awaited: BTreeSet::new(),
             ticks: BTreeSet::new(),
+            eager: BTreeMap::new(),
             chunks_made: 0,
             behind: 0,
             queued: 0,
@@ -261,6 +266,20 @@ impl Watchers {
             }
             Input::Tick => self.tick(now),
         }
+        std::mem::take(&mut self.effects)
+    }
+
+    /// Notifies the streams that have requested progress lately of a new revision, before they ask again. Kubernetes
+    /// asks at most every 100 ms, and its reads wait meanwhile. Only watchers with `progress_notify` are notified.
+    pub fn notify_early(&mut self, now: Instant) -> Vec<Effect> {
+        let mut eager = std::mem::take(&mut self.eager);
+        eager.retain(|_, (asked, _)| now.saturating_since(*asked) < EAGER_MS);
+        for (&stream, (_, told)) in &mut eager {
+            if std::mem::replace(told, self.revision.max(*told)) < self.revision {
+                self.notify(stream, |_| true);
+            }
+        }
+        self.eager = eager;
         std::mem::take(&mut self.effects)
     }
 
@@ -306,6 +325,7 @@ impl Watchers {
         }
         let stream = self.streams.remove(index);
         self.awaited.remove(&index);
+        self.eager.remove(&index);
         self.queued -= stream.queued;
         if let Some(due) = stream.next_tick {
             self.ticks.remove(&(due, index));
@@ -330,6 +350,7 @@ impl Watchers {
             }
             Some(RequestUnion::ProgressRequest(_)) => {
                 self.streams[stream].progress_asked = Some(newest);
+                self.eager.insert(stream, (now, newest));
                 if newest > self.revision {
                     sometimes!("progress waited for what was published already");
                     self.awaited.insert(stream);
@@ -527,18 +548,20 @@ impl Watchers {
             self.ticks.remove(&(due, stream));
             let next = self.streams[stream].tick_after(now);
             self.ticks.insert((next, stream));
-            let watchers: Vec<usize> = self.streams[stream].watchers.values().copied().collect();
-            for watcher in watchers {
-                let w = &mut self.watchers[watcher];
-                let is_synced =
-                    matches!(w.state, State::Synced(_)) && w.progress_from <= self.revision || mutation!(ProgressAhead);
-                let was_idle = std::mem::replace(&mut w.is_idle, true);
-                if w.progress_notify && was_idle && is_synced {
-                    let id = w.id;
-                    if self.has_capacity(stream) {
-                        self.send(stream, id, self.revision, What::Progress);
-                    }
-                }
+            self.notify(stream, |watcher| std::mem::replace(&mut watcher.is_idle, true));
+        }
+    }
+
+    /// Sends a progress notification to each watcher of a stream that is due, wants it, and has all its events.
+    fn notify(&mut self, stream: usize, is_due: impl Fn(&mut Watcher) -> bool) {
+        let watchers: Vec<usize> = self.streams[stream].watchers.values().copied().collect();
+        for watcher in watchers {
+            let w = &mut self.watchers[watcher];
+            let is_synced =
+                matches!(w.state, State::Synced(_)) && w.progress_from <= self.revision || mutation!(ProgressAhead);
+            let id = w.id;
+            if is_due(w) && w.progress_notify && is_synced && self.has_capacity(stream) {
+                self.send(stream, id, self.revision, What::Progress);
             }
         }
     }

@@ -191,6 +191,10 @@ metrics! {
         "1 if the server is applying the incoming snapshot. 0 if none.",
     );
     pub store_file_bytes: gauge("lockstep_store_file_bytes", "The size of the store's file on the disk in bytes.");
+    pub store_damaged_rows: gauge(
+        "lockstep_store_damaged_rows",
+        "The number of rows or pages of the store that its last verification could not read.",
+    );
     /// By port, file and name of the certificate.
     pub certificate_expiry_s: gauges(
         "lockstep_certificate_expiry_timestamp_seconds",

@@ -1,0 +1,41 @@
+//! Decides when the rows of the store are verified: soon after a start, and then once a day.
+
+use crate::mvcc::View;
+use crate::mvcc::read::{Error, Read, Revision};
+
+/// A member that has just started is busy with the lists of its clients.
+pub const FIRST_PAUSE_MS: u64 = 10_000;
+/// Together, these allow 20 MiB a second.
+const STEP_BYTES: usize = 1 << 20;
+const STEP_PAUSE_MS: u64 = 50;
+const PASS_PAUSE_MS: u64 = 24 * 3_600_000;
+
+/// One pass after the other.
+#[derive(Debug, Default)]
+pub struct Scrub {
+    from: Revision,
+    /// The store's revision when the pass began. Without this end, it might never catch up with new rows.
+    upto: Option<i64>,
+    damaged: u64,
+}
+
+#[derive(Debug)]
+pub struct Step {
+    /// The first damage in this step, with the keys that it affects.
+    pub error: Option<Error>,
+    /// How many rows or pages this pass has found damaged so far.
+    pub damaged: u64,
+    pub ends_pass: bool,
+    pub pause_ms: u64,
+}
+
+impl Scrub {
+    /// Reads the next rows from the disk.
+    pub fn step(&mut self, view: &View) -> Step {
+        let (upto, verified) = (*self.upto.get_or_insert(view.rev()), view.verify(self.from, STEP_BYTES));
+        let (damaged, next) = (self.damaged + verified.damaged, verified.next.filter(|next| next.main <= upto));
+        *self = next.map_or_else(Scrub::default, |from| Scrub { from, upto: Some(upto), damaged });
+        let pause_ms = if next.is_some() { STEP_PAUSE_MS } else { PASS_PAUSE_MS };
+        Step { error: verified.error, damaged, ends_pass: next.is_none(), pause_ms }
+    }
+}

@@ -1,0 +1,153 @@
+//! Reads the store's file as of one commit.
+
+use std::borrow::Cow;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use redb::{ReadOnlyTable, ReadTransaction, ReadableTable};
+
+use super::backend::{BucketReader, ROWS, Trouble, read_bucket, read_guarded};
+use super::lost::Lost;
+use super::overlay::{Bucket, BucketEntry};
+use super::read::{Error, Revision};
+use super::row::{ROW_KEY_LEN, Row, Rows, header, parse_row_key, row_key};
+use super::values::{Source, Stored};
+
+/// A redb read transaction with its tables open. redb cannot reuse the pages of the transaction's snapshot, so a
+/// reader should be short-lived.
+pub(super) struct Reader {
+    rows: ReadOnlyTable<&'static [u8; ROW_KEY_LEN], &'static [u8]>,
+    /// In the order of [`Bucket::EVERY`]. The last one may be missing.
+    buckets: Vec<BucketReader>,
+    /// The damaged parts of the file. A replaced file stays open while a reader holds this reference.
+    file: Arc<Lost>,
+    values: Source,
+}
+
+impl std::fmt::Debug for Reader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Reader")
+    }
+}
+
+impl Reader {
+    pub(super) fn new(txn: &ReadTransaction, values: Source, file: Arc<Lost>) -> Result<Reader, redb::Error> {
+        let rows = txn.open_table(ROWS)?;
+        let mut buckets = Vec::with_capacity(Bucket::EVERY.len());
+        for bucket in Bucket::EVERY {
+            buckets.extend(read_bucket(txn, bucket)?);
+        }
+        Ok(Reader { rows, buckets, file, values })
+    }
+
+    pub(super) fn values(&self) -> &Source {
+        &self.values
+    }
+
+    /// The damaged parts of the file that reads have found.
+    pub(super) fn lost(&self) -> &Lost {
+        &self.file
+    }
+
+    pub(super) fn row(&self, revision: Revision) -> Result<Option<Bytes>, Error> {
+        self.with_row(revision, |row| row.into_owned().into())
+    }
+
+    /// Calls `f` with a row, without copying it.
+    pub(super) fn with_row<T>(
+        &self,
+        revision: Revision,
+        f: impl FnOnce(Cow<'_, [u8]>) -> T,
+    ) -> Result<Option<T>, Error> {
+        read_guarded(|| {
+            let Some(stored) = self.rows.get(&row_key(revision))? else { return Ok(None) };
+            Ok(Some(f(self.values.row(Stored::parse(stored.value())).map_err(Trouble::Ours)?)))
+        })
+    }
+
+    /// Calls `f` with every row from `from` on whose main revision is at most `upto`, until `f` returns `false`.
+    pub(super) fn for_each_row(
+        &self,
+        from: Revision,
+        upto: i64,
+        mut f: impl FnMut(Revision, Cow<'_, [u8]>) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let mut scan = self.values.scan();
+        self.for_each_stored(from, upto, |revision, stored| f(revision, scan.row(Stored::parse(stored))?))
+    }
+
+    /// The revision of the first row from `from` on, if there is one and its page is readable.
+    pub(super) fn first_from(&self, from: Revision) -> Option<Revision> {
+        let mut first = None;
+        let read = self.for_each_stored(from, i64::MAX, |revision, _| {
+            first = Some(revision);
+            Ok(false)
+        });
+        read.ok().and(first)
+    }
+
+    /// Like [`Reader::for_each_row`], with stubs in place of packed rows.
+    pub(super) fn for_each_stored(
+        &self,
+        from: Revision,
+        upto: i64,
+        mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let from = row_key(from);
+        let range = (Bound::Included(&from), Bound::<&[u8; ROW_KEY_LEN]>::Unbounded);
+        read_guarded(|| {
+            for entry in self.rows.range::<&[u8; ROW_KEY_LEN]>(range)? {
+                let (key, value) = entry?;
+                let revision = parse_row_key(key.value()).ok_or(Trouble::Shape("a row key is not a revision"))?;
+                if revision.main > upto || !f(revision, value.value()).map_err(Trouble::Ours)? {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// A packed row is added without its value unless `is_needed` holds for its key.
+    pub(super) fn rows_from(
+        &self,
+        from: Revision,
+        upto: i64,
+        is_needed: impl Fn(&[u8]) -> bool,
+        into: &mut Rows,
+    ) -> Result<(), Error> {
+        let mut scan = self.values.scan();
+        self.for_each_stored(from, upto, |revision, stored| {
+            let value = match Stored::parse(stored) {
+                Stored::Stub(stub) if header(stub.header).is_some_and(|row| !is_needed(row.key)) => stub.header.into(),
+                stored => scan.row(stored)?,
+            };
+            Ok(into.push(Row { revision, value: value.into_owned().into() }))
+        })
+    }
+
+    /// Whether the store has this bucket.
+    pub(super) fn has(&self, bucket: Bucket) -> bool {
+        self.buckets.len() > bucket as usize
+    }
+
+    pub(super) fn entry(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let Some(table) = self.buckets.get(bucket as usize) else { return Ok(None) };
+        read_guarded(|| {
+            let found = table.get(key)?;
+            Ok(found.map(|value| value.value().to_vec()))
+        })
+    }
+
+    pub(super) fn entries(&self, bucket: Bucket) -> Result<Vec<BucketEntry>, Error> {
+        let Some(table) = self.buckets.get(bucket as usize) else { return Ok(Vec::new()) };
+        read_guarded(|| {
+            let mut entries = Vec::new();
+            for entry in table.iter()? {
+                let (key, value) = entry?;
+                entries.push((key.value().to_vec(), value.value().to_vec()));
+            }
+            Ok(entries)
+        })
+    }
+}

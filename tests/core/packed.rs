@@ -1,0 +1,354 @@
+//! Compares a store that packs its large rows with one that does not: through compactions, defragmentations,
+//! transfers, damage, and a crash after every operation of the disk.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_core::member::jobs::scrub::Scrub;
+use lockstep_core::mvcc::read::{RangeOptions, Read, Revision, Write};
+use lockstep_core::mvcc::transfer::{self, Failure, Receiver};
+use lockstep_core::mvcc::{Backend, CompactProgress, Options, Row, Store, View};
+use lockstep_core::ports::disk::Disk;
+use lockstep_sim::disk::{Loss, MemDisk, chance};
+use lockstep_testing::soak;
+use proptest::prelude::*;
+use rand_chacha::ChaCha8Rng;
+use rand_core::{RngCore, SeedableRng};
+
+const PATH: &str = "db";
+
+struct Open {
+    disk: MemDisk,
+    store: Store,
+    backend: Backend,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Op {
+    /// Puts so many keys, from this one on.
+    Put {
+        first: u64,
+        count: u64,
+        bytes: usize,
+        is_random: bool,
+    },
+    Delete(u64),
+    Compact,
+    Commit,
+    /// One step of a defragmentation.
+    Defragment,
+    Restart,
+}
+
+fn noise(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut noise = vec![0; bytes];
+    ChaCha8Rng::seed_from_u64(seed).fill_bytes(&mut noise);
+    noise
+}
+
+fn key(number: u64) -> Bytes {
+    format!("/registry/kind{}/{number}", number % 3).into()
+}
+
+/// Values that shrink only with a dictionary: seven eighths of each are the same noise.
+fn objects(first: u64, count: u64) -> Op {
+    Op::Put { first, count, bytes: 2_000, is_random: false }
+}
+
+fn secrets(first: u64, count: u64) -> Op {
+    Op::Put { first, count, bytes: 500, is_random: true }
+}
+
+fn rows(view: &View) -> Vec<Row> {
+    view.rows(Revision::default(), usize::MAX).expect("all rows are readable")
+}
+
+impl Open {
+    fn on(disk: MemDisk) -> Open {
+        let (store, backend) = Store::open_lazily(Arc::new(disk.clone()), PATH, Options::default()).expect("a store");
+        Open { disk, store, backend }
+    }
+
+    fn packed(ops: &[Op]) -> Open {
+        let mut open = Open::on(MemDisk::new());
+        open.store.set_packing(true);
+        open.run(ops).expect("the disk works");
+        open
+    }
+
+    fn run(&mut self, ops: &[Op]) -> Option<()> {
+        ops.iter().try_for_each(|op| self.step(*op))
+    }
+
+    fn step(&mut self, op: Op) -> Option<()> {
+        let Open { store, backend, .. } = self;
+        match op {
+            Op::Put { first, count, bytes, is_random } => {
+                for number in first..first + count {
+                    let own = if is_random { bytes } else { bytes / 8 };
+                    let value = [noise(0, bytes - own), noise(store.revision() as u64, own)].concat();
+                    let lease = store.revision() % 3;
+                    store.write().put(key(number), value.into(), lease);
+                }
+            }
+            Op::Delete(number) => _ = store.write().delete_range(&key(number), b""),
+            Op::Compact if store.compact(store.revision()).is_ok() => {
+                while store.compact_step(10) != CompactProgress::Idle {}
+            }
+            Op::Compact => {}
+            Op::Commit => {
+                store.set_consistent_index(store.consistent_index() + 1, 1);
+                let batch = store.seal().expect("the index has moved");
+                store.committed(backend.commit(&batch).ok()?);
+            }
+            Op::Defragment if !backend.is_defragmenting() => backend.keep().and(backend.defragment_begin()).ok()?,
+            Op::Defragment => backend.defragment_step().ok()?.into_iter().for_each(|done| store.reopened(done)),
+            Op::Restart => *self = Open::on(self.disk.fork()),
+        }
+        self.store.publish(self.store.consistent_index());
+        Some(())
+    }
+
+    fn file(&self) -> Vec<u8> {
+        self.disk.contents(PATH).expect("the file")
+    }
+
+    /// The size of the blocks that were ever written.
+    fn written_bytes(&self) -> usize {
+        self.file().chunks(4096).filter(|block| **block != [0; 4096]).count() * 4096
+    }
+
+    fn send(&self, from: Revision, packs: bool) -> Vec<u8> {
+        let mut body = Vec::new();
+        transfer::send(&self.store.view(), from, packs, &mut body).expect("it is readable");
+        body
+    }
+}
+
+fn op() -> impl Strategy<Value = Op> {
+    let bytes = prop_oneof![0..500usize, 500..5_000usize, Just(70_000)];
+    prop_oneof![
+        5 => (0..40u64, 1..20u64, bytes, any::<bool>())
+            .prop_map(|(first, count, bytes, is_random)| Op::Put { first, count, bytes, is_random }),
+        2 => (0..60u64).prop_map(Op::Delete),
+        3 => Just(Op::Compact),
+        6 => Just(Op::Commit),
+        3 => Just(Op::Defragment),
+        1 => Just(Op::Restart),
+    ]
+}
+
+fn receiver(disk: &MemDisk) -> Receiver {
+    Receiver::create(&(Arc::new(disk.clone()) as Arc<dyn Disk>), PATH).expect("a new file")
+}
+
+fn receive(mut receiver: Receiver, mut body: &[u8]) -> Result<(), Failure> {
+    let (entries, mut loader) = (receiver.read(&mut body)?, receiver.into_loader());
+    entries.iter().try_for_each(|(bucket, key, value)| loader.entry(*bucket, key, value))?;
+    Ok(loader.finish()?)
+}
+
+proptest! {
+    #![proptest_config(soak::property(soak::fixed_or(24, 500), 1))]
+
+    #[test]
+    fn packing_changes_no_answer(ops in prop::collection::vec(op(), 1..60)) {
+        let (mut plain, mut packed, mut views) = (Open::on(MemDisk::new()), Open::packed(&[]), Vec::new());
+        for (nth, op) in ops.into_iter().enumerate() {
+            if matches!(op, Op::Restart) || nth % 20 == 0 {
+                views.clear();
+            }
+            plain.step(op).and(packed.step(op)).expect("the disks work");
+            packed.store.set_packing(true);
+            let answers = |open: &mut Open| {
+                let (view, leased) = (open.store.view(), open.store.take_attachments());
+                (view.range(b"\0", b"\0", RangeOptions::default()), view.hash(), view.size_bytes(), leased)
+            };
+            prop_assert!(answers(&mut plain) == answers(&mut packed));
+            views.push((packed.store.view(), rows(&plain.store.view())));
+            prop_assert!(rows(&views[0].0) == views[0].1, "an old view has changed");
+        }
+        let hash_of_compaction = |Open { store, .. }: &mut Open| {
+            store.compact(store.revision()).ok().map(|()| store.view().hash_before(&store.pass_to_begin().unwrap()))
+        };
+        prop_assert_eq!(hash_of_compaction(&mut plain), hash_of_compaction(&mut packed));
+        prop_assert!(plain.file().starts_with(b"redb"), "without permission, the format stays");
+    }
+
+    #[test]
+    fn a_broken_transfer_is_resumed_from_a_newer_view(
+        rounds in prop::collection::vec((prop::collection::vec(op(), 0..12), 0.0..1.0, any::<bool>()), 1..4),
+        packs: bool,
+    ) {
+        let (mut sender, disk) = (Open::packed(&[objects(0, 40), Op::Commit]), MemDisk::new());
+        let mut receiver = receiver(&disk);
+        for (ops, share, flips) in rounds {
+            let mut body = sender.send(receiver.wanted(), packs);
+            let at = if flips { body.len() - 1 } else { (body.len() as f64 * share) as usize };
+            if flips { body[at] ^= 1 } else { body.truncate(at) }
+            prop_assert!(matches!(receiver.read(&mut &body[..]), Err(Failure::Broken(_))));
+            sender.run(&ops).and(sender.step(Op::Commit)).expect("the disk works");
+        }
+        let body = sender.send(receiver.wanted(), packs);
+        receive(receiver, &body).expect("the rest fits");
+        let (received, sent) = (Open::on(disk), sender.store.view());
+        prop_assert!(rows(&received.store.view()) == rows(&sent));
+        prop_assert_eq!(received.store.view().hash(), sent.hash());
+        prop_assert_eq!(received.file().starts_with(b"redb"), !packs);
+    }
+}
+
+#[test]
+fn a_resumed_transfer_sends_only_the_rest_and_refuses_another_history() {
+    let (sender, disk) = (Open::packed(&[secrets(0, 4_000), Op::Commit]), MemDisk::new());
+    let (whole, mut receiver) = (sender.send(Revision::default(), true), receiver(&disk));
+    receiver.read(&mut &whole[..whole.len() * 9 / 10]).expect_err("it breaks off");
+    assert!(sender.send(receiver.wanted(), true).len() < whole.len() / 4);
+    let other = Open::packed(&[secrets(1, 4_000), Op::Commit]).send(receiver.wanted(), true);
+    assert!(matches!(receive(receiver, &other), Err(Failure::Invalid(_))));
+    assert_eq!(disk.files(), [""; 0]);
+}
+
+/// The steps migrate the file, train a dictionary, give redb another extent, reuse blocks, and replace the file.
+#[test]
+fn a_crash_after_any_operation_keeps_a_whole_commit() {
+    let mut old = Open::on(MemDisk::new());
+    old.run(&[objects(0, 5), Op::Commit, Op::Defragment, Op::Defragment]).expect("the disk works");
+    let small = Op::Put { first: 100, count: 300, bytes: 300, is_random: true };
+    let changes = [objects(0, 20), small, objects(0, 15), Op::Compact, Op::Delete(1), secrets(0, 30)];
+    let ops = [changes.map(|op| [op, Op::Commit]).as_flattened(), &[Op::Defragment; 5]].concat();
+    let start = || {
+        let mut open = Open::on(old.disk.fork());
+        open.store.set_packing(true);
+        open
+    };
+    let (mut whole, mut commits) = (start(), vec![Vec::new(), rows(&old.store.view())]);
+    for op in changes {
+        whole.run(&[op, Op::Commit]).expect("the disk works");
+        commits.push(rows(&whole.store.view()));
+    }
+    assert!(old.file().starts_with(b"redb") && whole.file().starts_with(b"LSTPSTOR"));
+    assert_ne!(whole.file()[28..36], [0; 8], "there is a second extent");
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    for operations in 0.. {
+        let mut open = start();
+        open.disk.crash_after(operations);
+        if open.run(&ops).is_some() {
+            return assert!(operations > 50);
+        }
+        open.backend.poison();
+        for loss in Loss::ALL.into_iter().chain([Loss::Sectors; 2]) {
+            let disk = open.disk.fork();
+            disk.restart(loss, &mut chance(&mut random));
+            let mut after = Open::on(disk);
+            let index = after.store.consistent_index();
+            assert!(index >= open.store.durable_index(), "{operations} {loss:?}: a commit is lost");
+            after.run(&[secrets(1_000, 10), Op::Commit, Op::Restart]).expect("it goes on");
+            assert!(rows(&after.store.view()).starts_with(&commits[index as usize]), "{operations} {loss:?}");
+        }
+    }
+}
+
+#[test]
+fn similar_values_shrink_and_random_ones_do_not_grow() {
+    for (is_random, most_percent) in [(false, 25), (true, 105)] {
+        let open = Open::packed(&[Op::Put { first: 0, count: 2_000, bytes: 2_500, is_random }, Op::Commit]);
+        let percent = 100 * open.written_bytes() as u64 / open.store.size_bytes();
+        assert!(percent <= most_percent, "{percent} %");
+    }
+}
+
+/// One value of each block survives, as a pod among node leases.
+#[test]
+fn scattered_survivors_do_not_keep_their_blocks() {
+    let mut open = Open::packed(&[]);
+    for survivor in 100..1_600 {
+        open.run(&[secrets(0, 7), secrets(survivor, 1)]).expect("the disk works");
+        if survivor % 50 == 49 {
+            open.run(&[Op::Commit, Op::Compact, Op::Commit, Op::Commit]).expect("the disk works");
+        }
+    }
+    assert!(open.written_bytes() < 4 * open.store.size_bytes() as usize, "{}", open.written_bytes());
+    let before = rows(&open.store.view());
+    open.step(Op::Restart);
+    assert!(before.len() == 1_507 && rows(&open.store.view()) == before);
+}
+
+#[test]
+fn a_defragmentation_leaves_nothing_of_compacted_values_in_dictionaries() {
+    let mut open = Open::packed(&[objects(0, 100), Op::Commit, secrets(0, 100), Op::Compact, Op::Commit]);
+    let has_trace = |open: &Open, part: &[u8]| open.file().windows(part.len()).any(|window| window == part);
+    assert!(has_trace(&open, &noise(0, 116)[100..]));
+    open.backend.defragment().expect("the disk works");
+    assert!(!has_trace(&open, &noise(0, 116)[100..]));
+}
+
+#[test]
+fn a_damaged_value_is_found_and_never_served() {
+    let mut open = Open::packed(&[secrets(0, 20), Op::Commit]);
+    let (wanted, disk) = (noise(8, 32), open.disk.clone());
+    let at = open.file().windows(32).position(|window| window == wanted).expect("the value of key 7");
+    disk.flip_bit(PATH, at as u64, 1).expect("the file");
+    let refused = Store::open(Arc::new(disk.fork()), PATH, Options::default()).expect_err("all is checked");
+    assert!(refused.to_string().contains("the row of revision 9.0 is damaged"), "{refused}");
+
+    open.step(Op::Restart);
+    let view = open.store.view();
+    let unreadable = (0..20).filter(|number| view.range(&key(*number), b"", RangeOptions::default()).is_err());
+    assert_eq!(Vec::from_iter(unreadable), [7]);
+    assert!(view.hash_kv(0).is_err() && transfer::send(&view, Revision::default(), true, &mut Vec::new()).is_err());
+    let step = Scrub::default().step(&view);
+    assert_eq!((step.damaged, step.ends_pass), (1, true));
+    assert!(step.error.expect("damage").to_string().contains("\"/registry/kind1/7\""));
+
+    open.run(&[secrets(7, 1), Op::Compact, Op::Commit]).expect("a compaction does not read values");
+    assert_eq!(Scrub::default().step(&open.store.view()).damaged, 0);
+}
+
+#[test]
+fn a_file_with_a_wrong_layout_is_refused() {
+    let sound = Open::packed(&[secrets(0, 20), Op::Commit]).file();
+    let changed = |at: usize, byte: u8, is_sealed: bool| {
+        let mut file = sound.clone();
+        file[at] = byte;
+        let checksum = crc32fast::hash(&(if is_sealed { &file } else { &sound })[..508]);
+        file[508..512].copy_from_slice(&checksum.to_le_bytes());
+        file
+    };
+    for (file, expected) in [
+        (changed(8, 4, true), "has format 4, but this release supports only formats up to 3"),
+        (changed(8, 4, false), "the checksum of its first sector is wrong"),
+        (changed(20, 1, true), "its list of extents is invalid"),
+        (sound[..sound.len() - 4096].to_vec(), "is damaged"),
+    ] {
+        let disk = MemDisk::new();
+        disk.plant(PATH, &file).expect("a file");
+        let error = Store::open_lazily(Arc::new(disk.clone()), PATH, Options::default()).expect_err(expected);
+        assert!(error.to_string().contains(expected), "{error}");
+        assert!(disk.contents(PATH).expect("it stays") == file);
+    }
+}
+
+/// There are more rows than a start sorts at once, and keys that differ only in zeros at their end.
+#[test]
+fn a_start_rebuilds_the_same_index() {
+    let (mut open, mut random) = (Open::packed(&[]), ChaCha8Rng::seed_from_u64(1));
+    for _ in 0..140_000 {
+        let bits = random.next_u64();
+        let key: Bytes = (0..=bits % 18).map(|nth| [0, 0, 0, 255][(bits >> (10 + 2 * nth)) as usize % 4]).collect();
+        match (bits >> 60) as i64 {
+            0..3 => open.store.write().delete_range(&key, b""),
+            lease => open.store.write().put(key, Bytes::new(), lease % 2),
+        };
+    }
+    let keys = |open: &Open| {
+        let read = |(rev, keys_only)| RangeOptions { rev, keys_only, ..RangeOptions::default() };
+        [(0, false), (0, true), (70_000, true)].map(|how| open.store.view().range(b"\0", b"\0", read(how)).unwrap())
+    };
+    open.step(Op::Commit);
+    let before = keys(&open);
+    open.step(Op::Restart);
+    assert!(keys(&open) == before);
+    let leased = before[0].kvs.iter().filter(|kv| kv.lease != 0).map(|kv| (kv.key.clone(), kv.lease));
+    assert!(open.store.take_attachments() == Vec::from_iter(leased));
+}
