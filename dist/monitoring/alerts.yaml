@@ -292,7 +292,7 @@ groups:
         expr: >-
           (etcd_mvcc_db_total_size_in_use_in_bytes / etcd_mvcc_db_total_size_in_bytes < 0.5
           and etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.5)
-          or (etcd_mvcc_db_total_size_in_bytes / lockstep_store_file_bytes < 0.25 and lockstep_store_file_bytes > 1e9)
+          or (lockstep_store_packed_bytes / lockstep_store_file_bytes < 0.25 and lockstep_store_file_bytes > 1e9)
         for: 1h
         labels:
           severity: info

@@ -518,6 +518,23 @@ fn a_tombstone_right_at_the_compaction_stays() {
 /// A compaction that is requested while another one runs waits until that one has finished. After a restart, the
 /// newest requested compaction is completed.
 #[test]
+fn interleaved_lists_in_pages_count_their_own_rest() {
+    let (mut store, _backend) = open(&Arc::default());
+    let before = (0..4_000).map(|n| put(&mut store, &format!("{n:04}"), "v")).max().expect("there are keys");
+    for first in (0..4_000).step_by(100) {
+        store.write().delete_range(format!("{:04}", 3_999 - first).as_bytes(), b"");
+        let (view, key) = (store.publish(1), format!("{first:04}"));
+        for (end, rev, limit) in [("\0", before, 101), ("35", before, 150), ("\0", 0, 101), ("39", before, 7)] {
+            let (found, count) = view.locate(key.as_bytes(), end.as_bytes(), rev, limit).expect("a page");
+            let options = RangeOptions { rev, limit, ..RangeOptions::default() };
+            let counted = view.range(key.as_bytes(), end.as_bytes(), options).expect("a range");
+            assert_eq!(count as i64, counted.count, "from {key} to {end:?} at {rev}");
+            assert!(found.iter().map(|row| row.main).eq(counted.kvs.iter().map(|kv| kv.mod_revision)));
+        }
+    }
+}
+
+#[test]
 fn compactions_queue_and_survive_a_restart() {
     let disk = Arc::<SmallDisk>::default();
     let (mut store, mut backend) = open(&disk);

@@ -57,6 +57,7 @@ def healthy(at):
         "etcd_mvcc_db_total_size_in_bytes": str(GIB),
         "etcd_mvcc_db_total_size_in_use_in_bytes": str(GIB * 3 // 4),
         "lockstep_store_file_bytes": str(2 * GIB),
+        "lockstep_store_packed_bytes": str(GIB),
         "lockstep_store_damaged_rows": "0",
         "lockstep_disk_full": "0",
         'lockstep_lagging{reason="log"}': "0",

@@ -74,10 +74,10 @@ impl Export {
     pub fn new(view: Arc<View>, reader: For) -> Result<Export, Error> {
         let survivors = view.survivors_of_compaction()?;
         let mut layout = Layout::new(PAGE_BYTES);
-        walk(&view, reader, &survivors, |item| match item {
+        walk(&view, reader, &survivors, false, |item| match item {
             Item::Bucket(name) => layout.bucket(name),
             Item::Entry(key, value) => layout.row(key.len(), value.len()),
-            Item::Row(revision, value) => layout.row(key_of(revision, is_tombstone(value)).len(), value.len()),
+            Item::Row(revision, head, bytes) => layout.row(key_of(revision, is_tombstone(head)).len(), bytes),
         })?;
         Ok(Export { plan: layout.finish()?, view, reader, survivors })
     }
@@ -100,11 +100,11 @@ impl Export {
     /// The result of `snapshot status` for the file that [`Export::write`] writes.
     pub fn status(&self) -> Result<Status, Error> {
         let mut counter = Counter::default();
-        walk(&self.view, self.reader, &self.survivors, |item| {
+        walk(&self.view, self.reader, &self.survivors, true, |item| {
             match item {
                 Item::Bucket(name) => counter.bucket(name.as_bytes()),
                 Item::Entry(key, value) => counter.row(key, value),
-                Item::Row(revision, value) => counter.row(&key_of(revision, is_tombstone(value)), value),
+                Item::Row(revision, value, _) => counter.row(&key_of(revision, is_tombstone(value)), value),
             }
             Ok(())
         })?;
@@ -119,10 +119,10 @@ impl Export {
     /// Like [`Export::write`], but without the digest.
     pub fn write_database<W: io::Write>(&self, out: W) -> Result<W, Error> {
         let mut writer = Writer::new(self.plan, out)?;
-        walk(&self.view, self.reader, &self.survivors, |item| match item {
+        walk(&self.view, self.reader, &self.survivors, true, |item| match item {
             Item::Bucket(name) => writer.bucket(name),
             Item::Entry(key, value) => writer.row(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)),
-            Item::Row(revision, value) => {
+            Item::Row(revision, value, _) => {
                 writer.row(key_of(revision, is_tombstone(value)), Bytes::copy_from_slice(value))
             }
         })?;
@@ -135,13 +135,15 @@ impl Export {
 enum Item<'a> {
     Bucket(&'static str),
     Entry(&'a [u8], &'a [u8]),
-    Row(Revision, &'a [u8]),
+    /// With the length that the row has with its value.
+    Row(Revision, &'a [u8], usize),
 }
 
 fn walk(
     view: &View,
     reader: For,
     survivors: &Survivors,
+    needs_values: bool,
     mut f: impl FnMut(Item<'_>) -> Result<(), bbolt::Error>,
 ) -> Result<(), Error> {
     let buckets = view.buckets().filter(|bucket| reader != For::Etcd || *bucket != Bucket::V2);
@@ -152,13 +154,17 @@ fn walk(
         f(Item::Bucket(name))?;
         let Some(bucket) = bucket else {
             let mut failed = None;
-            let shown = view.for_each_row(survivors, |revision, value| {
-                f(Item::Row(revision, value)).map_err(|error| {
+            let mut show = |revision, row: &[u8], bytes| {
+                f(Item::Row(revision, row, bytes)).map_err(|error| {
                     let text = StoreError::Storage(error.to_string());
                     failed = Some(error);
                     text
                 })
-            });
+            };
+            let shown = match needs_values {
+                true => view.for_each_row(survivors, |revision, row| show(revision, row, row.len())),
+                false => view.for_each_head(survivors, show),
+            };
             match failed {
                 Some(error) => return Err(error.into()),
                 None => shown?,

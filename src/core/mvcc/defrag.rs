@@ -46,6 +46,8 @@ use crate::ports::disk::Disk;
 const STEP_ENTRIES: usize = 10_000;
 /// How many steps are done at once if nobody waits for the disk.
 const STRIDE: usize = 32;
+/// A step of a compressed store is up to this many times as large.
+const MOST_GAIN: u64 = 8;
 /// The copy of the store is synced each time this many bytes have been copied. The number is small, because the
 /// next sync of the write-ahead log has to wait until the disk has written these bytes.
 const SYNC_BYTES: usize = 512 << 10;
@@ -178,7 +180,7 @@ impl Backend {
             let file = Blocks::copy(&self.disk, &copy_path(&self.path), &self.file, headroom);
             let file = file.map_err(redb::Error::Io)?;
             // A copy that does not fit on the disk fails here, before it fills the disk.
-            file.check_space(self.live.size_bytes().saturating_sub_signed(self.values.source().saved_bytes))?;
+            file.check_space(self.packed_size_bytes())?;
             let shared = StoreFile::new(file.clone());
             let db = create_tables(shared.clone(), self.options.cache_bytes_for(self.live.size_bytes()))?;
             Ok(Copy { db, file, values: Values::new(shared), progress: Progress::default(), unsynced_bytes: 0 })
@@ -188,6 +190,10 @@ impl Backend {
             Err(error) => return Err(self.abandon(error)),
         }
         Ok(())
+    }
+
+    fn packed_size_bytes(&self) -> u64 {
+        self.live.size_bytes().saturating_sub_signed(self.values.source().saved_bytes)
     }
 
     pub fn expendable(&self) -> Expendable {
@@ -211,7 +217,7 @@ impl Backend {
     }
 
     /// Copies the next entries, `times` as many as usual. If the copy is then complete, the store switches to it. If
-    /// the copy is small, or if `tight` is true, redb first compacts the copy, so that the new file has no free pages.
+    /// the copy is small, or if `tight` is true, redb first compacts the copy, so that it has no free pages.
     fn step_of_defragmentation(&mut self, times: usize, tight: bool) -> Result<Option<Reopened>, Error> {
         if let Some(error) = self.copy_error.take() {
             return Err(error);
@@ -219,11 +225,13 @@ impl Backend {
         let mut copy = self.copy.take().expect("a step of a defragmentation that has begun");
         let stepped = guarded(|| {
             copy.values.packs = self.values.packs;
-            if !copy.step(self.db(), &self.values.source(), times * self.options.copy_step_bytes)? {
+            // Steps count rows before compression, and each ends with a block that is partly filled.
+            let gain = (self.live.size_bytes() / self.packed_size_bytes().max(1)).clamp(1, MOST_GAIN) as usize;
+            if !copy.step(self.db(), &self.values.source(), times.max(gain) * self.options.copy_step_bytes)? {
                 return Ok(None);
             }
             if tight || copy.file.len().map_err(redb::Error::Io)? <= SMALL_BYTES {
-                // This moves pages to the front of the file, and truncates the free space at its end.
+                // This moves pages to the front of the file, and truncates it unless values follow.
                 copy.db.compact()?;
             }
             copy.file.finish().map_err(redb::Error::Io)?;

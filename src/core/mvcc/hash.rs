@@ -205,6 +205,15 @@ impl View {
         })
     }
 
+    /// Like [`View::for_each_row`], but calls `f` as [`View::with_heads`] does.
+    pub(crate) fn for_each_head(
+        &self,
+        survivors: &Survivors,
+        mut f: impl FnMut(Revision, &[u8], usize) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.each_kept_row(self.stamp().rev, survivors, |revision, stored| f(revision, stored.head(), stored.row_len()))
+    }
+
     pub(super) fn each_kept_row(
         &self,
         upto: i64,

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 
 use super::key_index::{Compacted, KeyIndex, Mark};
+use super::pages::Pages;
 use super::read::Revision;
 
 /// The approximate number of keys that a walk over the index visits before it releases the lock for a moment.
@@ -89,6 +90,7 @@ pub(super) struct PruneStep {
 #[derive(Debug)]
 pub(super) struct Index {
     inner: RwLock<Blocks>,
+    pub pages: Pages,
 }
 
 #[derive(Debug)]
@@ -149,7 +151,10 @@ impl Builder {
         self.close();
         let keys = self.blocks.iter().map(|(_, block)| block.entries.len()).sum();
         let live = self.blocks.iter().map(|(_, block)| block.live).sum();
-        Index { inner: RwLock::new(Blocks { blocks: BTreeMap::from_iter(self.blocks), pruned: -1, keys, live }) }
+        Index {
+            inner: RwLock::new(Blocks { blocks: BTreeMap::from_iter(self.blocks), pruned: -1, keys, live }),
+            pages: Pages::default(),
+        }
     }
 
     fn close(&mut self) {
@@ -214,6 +219,27 @@ impl Index {
         want: usize,
     ) -> Result<(Vec<Revision>, usize), Pruned> {
         self.select(range, at, want, |_, revision| revision)
+    }
+
+    /// Like [`Index::revisions`], but does not count. Returns the last of the `want` keys, if there are so many.
+    pub(super) fn first(
+        &self,
+        range: KeyRange<'_>,
+        at: i64,
+        want: usize,
+    ) -> Result<(Vec<Revision>, Option<Bytes>), Pruned> {
+        let (mut revisions, mut last) = (Vec::new(), None);
+        self.walk_while(range, at, |block, from, to| {
+            for entry in &block.entries[from..to] {
+                revisions.extend(entry.index.live_at(at));
+                if revisions.len() == want {
+                    last = Some(Bytes::copy_from_slice(&entry.key));
+                    return None;
+                }
+            }
+            Some(to - from)
+        })?;
+        Ok((revisions, last))
     }
 
     /// Like [`Index::revisions`], but returns each revision with its key and metadata.
@@ -337,6 +363,16 @@ impl Index {
         at: i64,
         mut f: impl FnMut(&Block, usize, usize) -> usize,
     ) -> Result<(), Pruned> {
+        self.walk_while(range, at, |block, from, to| Some(f(block, from, to)))
+    }
+
+    /// Like [`Index::walk`], until `f` returns `None`.
+    fn walk_while(
+        &self,
+        range: KeyRange<'_>,
+        at: i64,
+        mut f: impl FnMut(&Block, usize, usize) -> Option<usize>,
+    ) -> Result<(), Pruned> {
         let mut cursor: Option<Box<[u8]>> = None;
         loop {
             let inner = self.inner.read();
@@ -361,7 +397,8 @@ impl Index {
                     _ => block.entries.len(),
                 };
                 if start < end {
-                    held += f(block, start, end);
+                    let Some(visited) = f(block, start, end) else { return Ok(()) };
+                    held += visited;
                 }
             };
         }

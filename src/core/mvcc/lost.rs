@@ -59,10 +59,10 @@ pub(super) fn explain(base: &Base, index: &Index, at: i64, revision: Revision, e
 /// Finds the range of unreadable revisions around `revision`, but searches no further than `upto`. Returns the
 /// first and the last unreadable revision, or `None` if the row at `revision` is readable.
 pub(super) fn span(reader: &Reader, revision: Revision, upto: i64) -> Option<(i64, i64)> {
-    if reader.with_row(revision, |_| ()).is_ok() {
+    if reader.row(revision).is_ok() {
         return None;
     }
-    let is_lost = |main: i64| reader.with_row(Revision { main, sub: 0 }, |_| ()).is_err();
+    let is_lost = |main: i64| reader.row(Revision { main, sub: 0 }).is_err();
     let (main, upto) = (revision.main, upto.max(revision.main));
     let first = main - farthest(main, |distance| is_lost(main - distance));
     let last = main + farthest(upto - main, |distance| is_lost(main + distance));

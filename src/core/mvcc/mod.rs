@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Store    the single writer: transactions, buckets, compaction, batches     store.rs txn.rs compact.rs
-//! View     an immutable snapshot at one revision, for readers on any thread  view.rs hash.rs
+//! View     an immutable snapshot at one revision, for readers on any thread  view.rs hash.rs pages.rs
 //! Index    key -> generations of revisions, used by Store and View           index.rs key_index.rs sorter.rs
 //! Overlay  changes that redb does not have yet, used by Store and View       overlay.rs
 //! Loader   writes a whole new store, also one that another member sends      bulk.rs transfer/
@@ -34,6 +34,7 @@ mod key_index;
 mod layout;
 mod lost;
 mod overlay;
+mod pages;
 pub mod read;
 mod reader;
 mod restored;

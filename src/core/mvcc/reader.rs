@@ -1,6 +1,5 @@
 //! Reads the store's file as of one commit.
 
-use std::borrow::Cow;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -51,30 +50,23 @@ impl Reader {
     }
 
     pub(super) fn row(&self, revision: Revision) -> Result<Option<Bytes>, Error> {
-        self.with_row(revision, |row| row.into_owned().into())
+        let row = self.with_stored(revision, |stored| match stored {
+            Stored::Row(row) => Ok(Bytes::copy_from_slice(row)),
+            Stored::Stub(stub) => self.values.row(revision, &stub),
+        });
+        row?.transpose()
     }
 
-    /// Calls `f` with a row, without copying it.
-    pub(super) fn with_row<T>(
+    /// Calls `f` with a row or its stub, without copying it.
+    pub(super) fn with_stored<T>(
         &self,
         revision: Revision,
-        f: impl FnOnce(Cow<'_, [u8]>) -> T,
+        f: impl FnOnce(Stored<'_>) -> T,
     ) -> Result<Option<T>, Error> {
         read_guarded(|| {
-            let Some(stored) = self.rows.get(&row_key(revision))? else { return Ok(None) };
-            Ok(Some(f(self.values.row(Stored::parse(stored.value())).map_err(Trouble::Ours)?)))
+            let found = self.rows.get(&row_key(revision))?;
+            Ok(found.map(|stored| f(Stored::parse(stored.value()))))
         })
-    }
-
-    /// Calls `f` with every row from `from` on whose main revision is at most `upto`, until `f` returns `false`.
-    pub(super) fn for_each_row(
-        &self,
-        from: Revision,
-        upto: i64,
-        mut f: impl FnMut(Revision, Cow<'_, [u8]>) -> Result<bool, Error>,
-    ) -> Result<(), Error> {
-        let mut scan = self.values.scan();
-        self.for_each_stored(from, upto, |revision, stored| f(revision, scan.row(Stored::parse(stored))?))
     }
 
     /// The revision of the first row from `from` on, if there is one and its page is readable.
@@ -87,7 +79,7 @@ impl Reader {
         read.ok().and(first)
     }
 
-    /// Like [`Reader::for_each_row`], with stubs in place of packed rows.
+    /// Calls `f` with every row or stub from `from` on, up to the main revision `upto`, until `f` returns `false`.
     pub(super) fn for_each_stored(
         &self,
         from: Revision,

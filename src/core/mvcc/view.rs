@@ -17,6 +17,7 @@ use super::overlay::{Bucket, BucketChange, BucketEntry, Overlay, Seq};
 use super::read::{Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
 use super::reader::Reader;
 use super::row::{Row, Rows, decode_row};
+use super::values::Stored;
 
 /// At least this many consecutive rows are read with one scan. For fewer, a scan gains little.
 const SCANNED_ROWS: usize = 4;
@@ -154,21 +155,46 @@ impl View {
     /// The revisions of the first `want` keys of a range, in key order, and the number of all keys in the range.
     /// `rev` has the same meaning as in [`RangeOptions`].
     pub fn locate(&self, key: &[u8], end: &[u8], rev: i64, want: usize) -> Result<(Vec<Revision>, usize), Error> {
-        locate(&self.index, &self.stamp, KeyRange::new(key, end), rev, want)
+        at_revision(&self.stamp, rev, |at| self.index.pages.locate(&self.index, (key, end), at, want))
     }
 
     /// Calls `f` with the stored row at a revision that [`View::locate`] has returned. The row is not copied.
     pub fn with_row<T>(&self, revision: Revision, f: impl FnOnce(&[u8]) -> T) -> Result<T, Error> {
-        self.base.with_row(revision, f).map_err(|error| self.explain(revision, error))
+        self.with_stored(revision, |stored| self.unpacked(revision, stored, f))?
     }
 
     /// Calls `f` with the rows at these revisions, as [`View::with_row`] does, until `f` returns `false`.
-    ///
-    /// Keys that were written in order have consecutive rows. These are read with one search of the tree.
     pub fn with_rows(
         &self,
         revisions: &[Revision],
         mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        self.each_stored(revisions, |revision, stored| self.unpacked(revision, stored, |row| f(revision, row))?)
+    }
+
+    /// Like [`View::with_rows`], but faster, because a row may lack its value. `f` also gets its length with the value.
+    pub fn with_heads(
+        &self,
+        revisions: &[Revision],
+        mut f: impl FnMut(Revision, &[u8], usize) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        self.each_stored(revisions, |revision, stored| f(revision, stored.head(), stored.row_len()))
+    }
+
+    fn unpacked<T>(&self, revision: Revision, stored: Stored<'_>, f: impl FnOnce(&[u8]) -> T) -> Result<T, Error> {
+        let Stored::Stub(stub) = stored else { return Ok(f(stored.head())) };
+        Ok(f(&self.base.reader.values().row(revision, &stub).map_err(|error| self.explain(revision, error))?))
+    }
+
+    fn with_stored<T>(&self, revision: Revision, f: impl FnOnce(Stored<'_>) -> T) -> Result<T, Error> {
+        self.base.with_stored(revision, f).map_err(|error| self.explain(revision, error))
+    }
+
+    /// Keys that were written in order have consecutive rows. These are read with one search of the tree.
+    fn each_stored(
+        &self,
+        revisions: &[Revision],
+        mut f: impl FnMut(Revision, Stored<'_>) -> Result<bool, Error>,
     ) -> Result<(), Error> {
         let (mut rest, mut goes_on) = (revisions, Ok(true));
         while goes_on == Ok(true)
@@ -176,18 +202,18 @@ impl View {
         {
             let before = rest.len();
             if are_consecutive(rest, SCANNED_ROWS) && self.base.pending_row(first).is_none() {
-                // A scan may fail at a row that is not wanted. If a wanted one is damaged, `with_row` reports it.
-                let _ = self.base.reader.for_each_row(first, i64::MAX, |revision, row| {
+                // A scan may fail at a row that is not wanted. If a wanted one is damaged, `with_stored` reports it.
+                let _ = self.base.reader.for_each_stored(first, i64::MAX, |revision, row| {
                     if revision != rest[0] {
                         return Ok(false);
                     }
                     let has_next = are_consecutive(rest, 2);
-                    (rest, goes_on) = (&rest[1..], f(revision, &row));
+                    (rest, goes_on) = (&rest[1..], f(revision, Stored::parse(row)));
                     Ok(has_next && goes_on == Ok(true))
                 });
             }
             if rest.len() == before {
-                (rest, goes_on) = (&rest[1..], self.with_row(first, |row| f(first, row))?);
+                (rest, goes_on) = (&rest[1..], self.with_stored(first, |row| f(first, row))?);
             }
         }
         goes_on.map(drop)
@@ -296,7 +322,7 @@ impl Base {
             let kvs = described.collect::<Result<_, Error>>()?;
             return Ok(RangeResult { kvs, count: count as i64, rev: stamp.rev });
         }
-        let (revisions, count) = locate(index, stamp, range, options.rev, want)?;
+        let (revisions, count) = at_revision(stamp, options.rev, |at| index.revisions(range, at, want))?;
         let kvs = revisions.into_iter().map(read).collect::<Result<_, _>>()?;
         Ok(RangeResult { kvs, count: count as i64, rev: stamp.rev })
     }
@@ -309,10 +335,10 @@ impl Base {
         }
     }
 
-    fn with_row<T>(&self, revision: Revision, f: impl FnOnce(&[u8]) -> T) -> Result<T, Error> {
+    fn with_stored<T>(&self, revision: Revision, f: impl FnOnce(Stored<'_>) -> T) -> Result<T, Error> {
         match self.pending_row(revision) {
-            Some(value) => Ok(f(&value)),
-            None => self.reader.with_row(revision, |row| f(&row))?.ok_or_else(|| missing(revision)),
+            Some(value) => Ok(f(Stored::Row(&value))),
+            None => self.reader.with_stored(revision, f)?.ok_or_else(|| missing(revision)),
         }
     }
 
@@ -348,18 +374,6 @@ impl Base {
         }
         Ok(entries)
     }
-}
-
-/// The revisions of the first `want` keys of a range at revision `rev`, in key order, and the number of all keys in
-/// the range.
-fn locate(
-    index: &Index,
-    stamp: &Stamp,
-    range: KeyRange<'_>,
-    rev: i64,
-    want: usize,
-) -> Result<(Vec<Revision>, usize), Error> {
-    at_revision(stamp, rev, |at| index.revisions(range, at, want))
 }
 
 /// Runs the index query `ask` for a read at `rev`, which has the same meaning as in [`RangeOptions`]. Fails if that

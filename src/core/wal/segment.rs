@@ -93,9 +93,7 @@ impl Builder<'_> {
         let file = Sectors::new(file);
         file.write_at(0, &header.encode()).map_err(Error::io("write", &from))?;
         self.sync_file(&file, &from)?;
-        if spare.is_none() {
-            file.uncache();
-        }
+        file.uncache();
         let to = join(self.dir, &segment_name(header.sequence));
         self.disk.rename(&from, &to).map_err(Error::io("rename a segment to", &to))?;
         if !mutation!(SegmentNameNotSynced) {

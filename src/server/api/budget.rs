@@ -140,8 +140,12 @@ pub(crate) fn selecting_bytes(view: &View, req: &RangeRequest) -> Result<u64, Er
     if req.count_only || req.range_end.is_empty() {
         return Ok(0);
     }
-    let (_, count) = view.locate(&req.key, &req.range_end, req.revision, 0)?;
-    let rows = count.min(range::rows_wanted(req)) as u64;
+    /// A page up to this size is taken to be full, because counting the rest of a list takes longer than reading it.
+    const PAGE_ROWS: usize = 16_384;
+    let rows = match range::rows_wanted(req) {
+        page @ ..=PAGE_ROWS => page,
+        wanted => view.locate(&req.key, &req.range_end, req.revision, 0)?.1.min(wanted),
+    } as u64;
     if range::is_in_store_order(req) {
         return Ok(rows * REVISION_BYTES);
     }
@@ -210,8 +214,8 @@ pub(crate) fn delete_bytes(view: &View, req: &DeleteRangeRequest) -> Result<u64,
 pub(crate) fn rows_bytes(view: &View, req: &RangeRequest) -> Result<u64, Error> {
     let (revisions, _) = view.locate(&req.key, &req.range_end, req.revision, range::rows_wanted(req))?;
     let mut sum = 0;
-    view.with_rows(&revisions, |_, row| {
-        sum += row.len() as u64;
+    view.with_heads(&revisions, |_, _, row_bytes| {
+        sum += row_bytes as u64;
         Ok(true)
     })?;
     Ok(sum)

@@ -126,7 +126,17 @@ pub fn each_selected(
     revisions: &[Revision],
     mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
 ) -> Result<(), Error> {
-    view.with_rows(revisions, |revision, row| f(revision, &as_answered(req, revision, row)?))
+    each_row(view, revisions, !req.keys_only, |revision, row| f(revision, &as_answered(req, revision, row)?))
+}
+
+/// Unless `needs_values` is set, a row may lack its value.
+fn each_row(
+    view: &View,
+    revisions: &[Revision],
+    needs_values: bool,
+    mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
+) -> Result<(), Error> {
+    if needs_values { view.with_rows(revisions, f) } else { view.with_heads(revisions, |at, head, _| f(at, head)) }
 }
 
 fn as_answered<'a>(req: &RangeRequest, revision: Revision, row: &'a [u8]) -> Result<Cow<'a, [u8]>, Error> {
@@ -150,7 +160,7 @@ fn filtered_and_sorted(
 ) -> Result<Vec<Revision>, Error> {
     let mut kvs = Vec::with_capacity(located.len());
     let mut nth = 0u64;
-    view.with_rows(located, |revision, row| {
+    each_row(view, located, by_value, |revision, row| {
         let mut kv = if by_value { decode_row(revision, row) } else { without_value(row, revision) }?;
         if passes(req, &kv) {
             // Replace the key by the row's position in `located`. `located` is in key order, so the positions sort

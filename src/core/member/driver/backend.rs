@@ -15,6 +15,8 @@ pub struct BackendStage {
     backend: Backend,
     snapshots: Arc<Snapshots>,
     last_commit: Instant,
+    /// The consistent index of the last commit.
+    last_index: u64,
     is_stopped: bool,
 }
 
@@ -65,7 +67,7 @@ pub fn commit(backend: &mut Backend, batch: &Batch, space: &impl Space) -> Resul
 
 impl BackendStage {
     pub(super) fn new(backend: Backend, snapshots: Arc<Snapshots>) -> BackendStage {
-        BackendStage { backend, snapshots, last_commit: Instant(0), is_stopped: false }
+        BackendStage { backend, snapshots, last_commit: Instant(0), last_index: 0, is_stopped: false }
     }
 
     pub fn backend(&self) -> &Backend {
@@ -78,10 +80,13 @@ impl BackendStage {
             ToBackend::Commit(batch) => {
                 sometimes!(self.backend.is_defragmenting(), "commit beside a defragmentation");
                 self.last_commit = now;
+                // A member that applies entries needs no snapshot, and this commit may need the space.
+                if std::mem::replace(&mut self.last_index, batch.consistent_index()) < self.last_index {
+                    self.snapshots.drop_partial();
+                }
                 match commit(&mut self.backend, &batch, space) {
                     Ok(committed) => {
                         out.push(Output::Apply(ToApply::Input(Input::Committed(committed))));
-                        self.snapshots.stored(batch.consistent_index());
                         Done::Committed { damage: self.backend.take_damage() }
                     }
                     Err(error) => self.fail(&error, out),

@@ -26,8 +26,8 @@ pub struct Snapshots {
     kept: Mutex<Option<Arc<View>>>,
     /// Whether a [`Turn`] exists.
     is_taken: AtomicBool,
-    /// What a broken transfer has left, with the index of its snapshot. Only the owner of the turn takes it.
-    partial: Mutex<Option<(u64, Receiver)>>,
+    /// What a broken transfer has left. Only the owner of the turn takes it.
+    partial: Mutex<Option<Receiver>>,
 }
 
 /// The right of one snapshot to be received.
@@ -71,14 +71,14 @@ impl Snapshots {
 
     /// The revision from which the next transfer has to send rows. `None` while it is the turn of another one.
     pub fn wanted(&self) -> Option<Revision> {
-        let wanted = || self.partial.lock().as_ref().map(|(_, partial)| partial.wanted()).unwrap_or_default();
+        let wanted = || self.partial.lock().as_ref().map(Receiver::wanted).unwrap_or_default();
         (!self.is_taken.load(Ordering::Acquire)).then(wanted)
     }
 
-    /// Removes what a broken transfer has left, if the store has reached its index in another way.
-    pub(super) fn stored(self: &Arc<Snapshots>, index: u64) {
-        let is_obsolete = self.partial.lock().as_ref().is_some_and(|(of, _)| *of <= index);
-        if is_obsolete && let Some(turn) = self.take_turn() {
+    /// Removes what a broken transfer has left, unless another one is under way.
+    pub(super) fn drop_partial(self: &Arc<Snapshots>) {
+        let has_partial = self.partial.lock().is_some();
+        if has_partial && let Some(turn) = self.take_turn() {
             drop(turn.partial());
         }
     }
@@ -118,7 +118,7 @@ impl Turn {
             Ok(entries) => snapshot::complete(&**disk, receiver.into_loader(), entries, &meta)?,
             Err(failure) => {
                 if let Failure::Broken(_) = failure {
-                    *self.snapshots.partial.lock() = Some((meta.index, receiver));
+                    *self.snapshots.partial.lock() = Some(receiver);
                 }
                 return Err(io::Error::other(failure));
             }
@@ -128,7 +128,7 @@ impl Turn {
     }
 
     fn partial(&self) -> Option<Receiver> {
-        self.snapshots.partial.lock().take().map(|(_, partial)| partial)
+        self.snapshots.partial.lock().take()
     }
 
     pub(super) fn refused(self, index: u64) -> Refused {

@@ -9,6 +9,8 @@ pub const FIRST_PAUSE_MS: u64 = 10_000;
 const STEP_BYTES: usize = 1 << 20;
 const STEP_PAUSE_MS: u64 = 50;
 const PASS_PAUSE_MS: u64 = 24 * 3_600_000;
+/// A compaction may soon remove the damaged rows, and their alert should then end.
+const DAMAGED_PAUSE_MS: u64 = 600_000;
 
 /// One pass after the other.
 #[derive(Debug, Default)]
@@ -21,7 +23,7 @@ pub struct Scrub {
 
 #[derive(Debug)]
 pub struct Step {
-    /// The first damage in this step, with the keys that it affects.
+    /// The damage in this step, with the keys that it affects.
     pub error: Option<Error>,
     /// How many rows or pages this pass has found damaged so far.
     pub damaged: u64,
@@ -35,7 +37,11 @@ impl Scrub {
         let (upto, verified) = (*self.upto.get_or_insert(view.rev()), view.verify(self.from, STEP_BYTES));
         let (damaged, next) = (self.damaged + verified.damaged, verified.next.filter(|next| next.main <= upto));
         *self = next.map_or_else(Scrub::default, |from| Scrub { from, upto: Some(upto), damaged });
-        let pause_ms = if next.is_some() { STEP_PAUSE_MS } else { PASS_PAUSE_MS };
+        let pause_ms = match (next, damaged) {
+            (Some(_), _) => STEP_PAUSE_MS,
+            (None, 0) => PASS_PAUSE_MS,
+            (None, _) => DAMAGED_PAUSE_MS,
+        };
         Step { error: verified.error, damaged, ends_pass: next.is_none(), pause_ms }
     }
 }

@@ -8,6 +8,7 @@
 
 mod compress;
 mod dictionary;
+mod hot;
 mod source;
 mod space;
 mod stub;
@@ -23,6 +24,7 @@ use redb::{ReadTransaction, WriteTransaction};
 use self::compress::Compressor;
 use self::dictionary::Dictionaries;
 pub(super) use self::dictionary::{NO_DICTIONARY, UNCOMPRESSED};
+use self::hot::Hot;
 pub(super) use self::source::Source;
 use self::space::Space;
 pub(super) use self::stub::{Stored, Stub};
@@ -48,6 +50,7 @@ pub(super) struct Values {
     space: Space,
     dictionaries: Dictionaries,
     compressor: Compressor,
+    hot: Arc<Hot>,
     run: Option<Run>,
     is_unsynced: bool,
     /// See [`Source::saved_bytes`].
@@ -98,6 +101,7 @@ impl Values {
             space: Space::default(),
             compressor: Compressor::new(&dictionaries),
             dictionaries,
+            hot: Arc::new(Hot::new()),
             run: None,
             is_unsynced: false,
             saved_bytes: 0,
@@ -129,7 +133,13 @@ impl Values {
     pub(super) fn source(&self) -> Source {
         let newest = self.commits.back().expect("the newest commit stays");
         let dictionaries = self.dictionaries.known.clone();
-        Source { file: self.file.blocks.clone(), dictionaries, saved_bytes: self.saved_bytes, _pin: newest.pin.clone() }
+        Source {
+            file: self.file.blocks.clone(),
+            dictionaries,
+            saved_bytes: self.saved_bytes,
+            hot: self.hot.clone(),
+            _pin: newest.pin.clone(),
+        }
     }
 
     /// Returns what redb gets for a row. [`Values::flush`] must come before redb writes again, because both take their

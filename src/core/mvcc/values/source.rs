@@ -4,13 +4,15 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use zstd::zstd_safe::DCtx;
 
 use super::dictionary::{Known, UNCOMPRESSED};
+use super::hot::Hot;
 use super::stub::{Stored, Stub};
 use crate::mvcc::ahead::Ahead;
 use crate::mvcc::blocks::Blocks;
-use crate::mvcc::read::Error;
+use crate::mvcc::read::{Error, Revision};
 
 thread_local! {
     static CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
@@ -22,6 +24,7 @@ pub(in crate::mvcc) struct Source {
     pub dictionaries: Known,
     /// How much smaller the packed rows are, with their stubs, than the rows themselves.
     pub saved_bytes: i64,
+    pub(super) hot: Arc<Hot>,
     pub(super) _pin: Arc<()>,
 }
 
@@ -32,11 +35,8 @@ pub(in crate::mvcc) struct Scan<'a> {
 }
 
 impl Source {
-    pub(in crate::mvcc) fn row<'a>(&self, stored: Stored<'a>) -> Result<Cow<'a, [u8]>, Error> {
-        match stored {
-            Stored::Row(row) => Ok(row.into()),
-            Stored::Stub(stub) => self.unpack(&stub, self.packed(&stub)?).map(Cow::Owned),
-        }
+    pub(in crate::mvcc) fn row(&self, revision: Revision, stub: &Stub<'_>) -> Result<Bytes, Error> {
+        self.hot.get(revision, || self.unpack(stub, self.packed(stub)?).map(Bytes::from))
     }
 
     pub(in crate::mvcc) fn scan(&self) -> Scan<'_> {

@@ -64,10 +64,15 @@ impl<'a> Stored<'a> {
         }
     }
 
+    /// The marshalled `KeyValue`, with or without its value.
+    pub(in crate::mvcc) fn head(&self) -> &'a [u8] {
+        let (Stored::Row(bytes) | Stored::Stub(Stub { header: bytes, .. })) = self;
+        bytes
+    }
+
     /// The fields beside the value. An error says that this is no row of this revision.
     pub(in crate::mvcc) fn header(&self, Revision { main, sub }: Revision) -> Result<Header<'a>, String> {
-        let (Stored::Row(bytes) | Stored::Stub(Stub { header: bytes, .. })) = self;
-        let found = header(bytes).filter(|found| found.tombstone || found.mod_revision == main);
+        let found = header(self.head()).filter(|found| found.tombstone || found.mod_revision == main);
         found.ok_or_else(|| format!("the row of revision {main}.{sub} is not a KeyValue of that revision"))
     }
 }

@@ -64,6 +64,11 @@ pub(super) fn member(node: &Node) -> Families {
             "Total size of the underlying database logically in use in bytes.",
             view.size_in_use_bytes() as f64,
         ),
+        (
+            "lockstep_store_packed_bytes",
+            "The size of the live data after compression.",
+            view.packed_size_bytes() as f64,
+        ),
         ("etcd_debugging_mvcc_current_revision", "The current revision of store.", view.rev() as f64),
         (
             "etcd_debugging_mvcc_compact_revision",
