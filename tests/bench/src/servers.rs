@@ -7,7 +7,9 @@ use crate::client;
 use crate::streams::on_this_thread;
 use crate::tls;
 use crate::usage;
-use lockstep_proto::etcdserverpb::{MemberAddRequest, MemberAddResponse, RangeRequest, RangeResponse};
+use lockstep_proto::etcdserverpb::{
+    MemberAddRequest, MemberAddResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+};
 use std::fs::File;
 use std::io;
 use std::net::TcpListener;
@@ -175,14 +177,20 @@ impl Cluster {
         self.wait_for_reads(false)
     }
 
-    fn wait_for_reads(&mut self, serializable: bool) -> Result<(), String> {
+    /// A learner answers only serializable reads.
+    fn wait_for_reads(&mut self, has_learner: bool) -> Result<(), String> {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|why| why.to_string())?;
         let deadline = Instant::now() + UP_WITHIN;
         for endpoint in self.endpoints() {
             loop {
                 self.check()?;
-                let range = RangeRequest { key: "up".into(), serializable, ..Default::default() };
+                if has_learner {
+                    // After a snapshot, an etcd refuses to publish itself until it has applied another entry.
+                    let put = PutRequest { key: "up".into(), ..Default::default() };
+                    let _ = runtime.block_on(client::unary::<PutResponse>(&self.members[0].client, client::PUT, &put));
+                }
+                let range = RangeRequest { key: "up".into(), serializable: has_learner, ..Default::default() };
                 let answer = runtime.block_on(client::unary::<RangeResponse>(&endpoint, client::RANGE, &range));
                 match answer {
                     Ok(_) => break,
