@@ -249,6 +249,27 @@ fn a_crash_after_any_operation_keeps_a_whole_commit() {
     }
 }
 
+/// A random loss of sectors hardly ever keeps all of redb's and loses a value, so this checks the order itself.
+#[test]
+fn a_value_is_durable_as_soon_as_its_commit_may_be() {
+    for operations in 0.. {
+        let mut open = Open::packed(&[secrets(0, 1), Op::Commit]);
+        open.disk.crash_after(operations);
+        let has_ended = open.run(&[secrets(1, 1), Op::Commit]).is_some();
+        open.backend.poison();
+        let [most, least] = [Loss::Nothing, Loss::Everything].map(|loss| {
+            let disk = open.disk.fork();
+            disk.restart(loss, &mut |_| 0);
+            Open::on(disk)
+        });
+        let (is_committed, value) = (most.store.consistent_index() == 2, noise(2, 32));
+        assert!(!is_committed || least.file().windows(32).any(|bytes| bytes == value), "after {operations}");
+        if has_ended {
+            return assert!(is_committed);
+        }
+    }
+}
+
 #[test]
 fn similar_values_shrink_and_random_ones_do_not_grow() {
     for (is_random, most_percent) in [(false, 25), (true, 105)] {

@@ -22,15 +22,6 @@ rows! {
         knobs: [("store_commit_ms", 100), ("quota_bytes", 0)],
     }
 
-    /// Packed rows share the fsync of their commit. A power cut may keep redb's pages, and lose a value.
-    ValuesNotSynced "values-not-synced" {
-        about: "packed rows are not durable before the commit with their stubs",
-        source: "WiscKey, FAST '16",
-        checkers: &["process", "durability"],
-        trigger: &["crash-in-commit", "crash-in-operation"],
-        knobs: [("store_commit_ms", 100), ("quota_bytes", 0), ("padding_bytes", 3_000)],
-    }
-
     /// A compaction also removes a tombstone at the compaction revision, and a starting member derives its revision
     /// only from the remaining rows. If that tombstone was the newest row, the revision is then lower than before.
     RevisionOfRowsAlone "revision-of-rows-alone" {

@@ -251,8 +251,7 @@ impl Values {
     /// Makes all values so far durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.flush()?;
-        let is_due = std::mem::take(&mut self.is_unsynced) && !mutation!(ValuesNotSynced);
-        if is_due { self.file.blocks.sync_data() } else { Ok(()) }
+        if std::mem::take(&mut self.is_unsynced) { self.file.blocks.sync_data() } else { Ok(()) }
     }
 
     /// Frees the blocks and the dictionaries that nobody needs any more.
