@@ -3,7 +3,7 @@
 //! In a work-stealing runtime, the task of a connection runs right after each finished request, so each response is
 //! written with a system call of its own. In a single-threaded runtime, a batch of answers first wakes the tasks of
 //! all its requests. The task of the connection runs after them, and writes all their responses with one system
-//! call. `docs/measurements.md` has the measurement. No task here may block for long: blocking work goes to
+//! call. See `docs/internals/decisions.md`. No task here may block for long: blocking work goes to
 //! [`blocking`].
 
 use std::future::Future;
