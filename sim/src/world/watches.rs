@@ -366,7 +366,9 @@ impl World {
             }
             Sent::Canceled => WatchEvent::Canceled,
             Sent::Refused(error) => WatchEvent::Refused { error: error.message() },
-            Sent::Lost(_) => {
+            Sent::Lost(why) => {
+                self.trace.line(self.now_us, format_args!("client {client} loses watcher {name}: {why}"));
+                self.show(&Seen::Watch { watcher: name, member, event: WatchEvent::Broken })?;
                 // The client resumes this watcher at another member, from the same revision.
                 self.leave_stream(stream, name)?;
                 self.watcher_broke(client, name);
