@@ -170,15 +170,7 @@ impl Builder {
 impl Index {
     /// Adds a put. Returns the key's creation revision and version after the put.
     pub(super) fn put(&self, key: &[u8], revision: Revision) -> (i64, i64) {
-        self.inner.write().change(
-            key,
-            revision.main,
-            |found| match found {
-                Some(index) => index.put(revision),
-                None => (revision.main, 1),
-            },
-            |&(created, version)| KeyIndex::new(Mark::new(revision, false), created, version),
-        )
+        self.inner.write().put(key, revision)
     }
 
     /// Adds a deletion. Returns `false` if the key does not exist.
@@ -426,49 +418,30 @@ impl Blocks {
         upto.next_back().expect("the first block starts at the empty key").1
     }
 
-    /// Calls `alter` with the index entry of `key`, or with `None` if there is none. In the second case, also
-    /// inserts the entry that `create` makes from the result of `alter`. Then updates how many keys of the block
-    /// exist. `main` is the main revision of the change.
-    fn change<T>(
-        &mut self,
-        key: &[u8],
-        main: i64,
-        alter: impl FnOnce(Option<&mut KeyIndex>) -> T,
-        create: impl FnOnce(&T) -> KeyIndex,
-    ) -> T {
+    /// See [`Index::put`].
+    fn put(&mut self, key: &[u8], revision: Revision) -> (i64, i64) {
         let block = self.block_mut(key);
-        match block.find(key) {
-            Ok(at) => {
-                let index = &mut block.entries[at].index;
-                let was_live = index.is_live();
-                let result = alter(Some(&mut *index));
-                let is_live = index.is_live();
-                if was_live != is_live {
-                    block.live = if is_live { block.live + 1 } else { block.live - 1 };
-                    block.live_changed = main;
-                    self.live = if is_live { self.live + 1 } else { self.live - 1 };
-                }
-                result
-            }
+        let found = block.find(key);
+        let creates = !found.is_ok_and(|at| block.entries[at].index.is_live());
+        if creates {
+            block.live += 1;
+            block.live_changed = revision.main;
+        }
+        let origin = match found {
+            Ok(at) => block.entries[at].index.put(revision),
             Err(at) => {
-                let result = alter(None);
-                let index = create(&result);
-                let is_live = index.is_live();
-                if is_live {
-                    block.live += 1;
-                    block.live_changed = main;
-                }
+                let index = KeyIndex::new(Mark::new(revision, false), revision.main, 1);
                 block.insert(at, Entry { key: key.into(), index });
-                let full = block.entries.len() > BLOCK_MAX;
-                let split = full.then(|| block.split(at));
-                if let Some(right) = split {
+                if block.entries.len() > BLOCK_MAX {
+                    let right = block.split(at);
                     self.blocks.insert(right.entries[0].key.clone(), right);
                 }
                 self.keys += 1;
-                self.live += usize::from(is_live);
-                result
+                (revision.main, 1)
             }
-        }
+        };
+        self.live += usize::from(creates);
+        origin
     }
 
     /// Removes obsolete marks from the block of the key `from`, beginning at that key, until `dropped` holds
