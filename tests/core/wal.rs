@@ -514,6 +514,21 @@ fn a_spare_segment_prepared_on_another_thread_is_used() {
 }
 
 #[test]
+fn the_log_goes_on_while_its_spare_is_being_prepared() {
+    let disk = MemDisk::new();
+    let mut wal = create(&disk, SMALL);
+    wal.append(None, &entries(1..3, 1, 600)).unwrap();
+    let late = wal.spare().unwrap();
+    wal.append(None, &entries(3..5, 1, 600)).unwrap();
+    assert_eq!(disk.counters().set_lens, 1, "no zeros are written");
+    late.prepare().unwrap();
+    wal.append(None, &entries(5..7, 1, 600)).unwrap();
+    wal.sync().unwrap();
+    disk.crash(Loss::Everything, &mut chance(&mut rng(1)));
+    assert_eq!((disk.files().len(), open(&disk).unwrap().1.last_index), (3, 6));
+}
+
+#[test]
 fn after_the_first_failure_every_operation_fails() {
     for mode in [FailedSync::Linger, FailedSync::Revert] {
         let disk = MemDisk::new();

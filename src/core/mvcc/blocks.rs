@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
@@ -47,8 +47,8 @@ pub(super) const SECTOR_BYTES: usize = 512;
 /// read yet. The function `checksum` never returns this value.
 const UNKNOWN: u32 = 0;
 const COPY_BYTES: u64 = 256 << 10;
-/// A defragmentation starts write-back each time it has written this many bytes to the copy of the store. The
-/// number is small, because the next fsync of the write-ahead log has to wait for the write-back.
+/// Write-back starts each time so many bytes were written without a sync. The number is small, because an fsync of the
+/// write-ahead log waits for what the disk is writing.
 const STREAM_BYTES: usize = 512 << 10;
 /// The free space is checked each time so many bytes of a copy were written.
 const GROWTH_BYTES: u64 = 8 << 20;
@@ -96,6 +96,8 @@ struct Shared {
     held: RwLock<Option<Held>>,
     /// The byte ranges of the file that were written since the last sync.
     unsynced: Mutex<Vec<Range<u64>>>,
+    /// Bytes written since the last sync or write-back.
+    dirty_bytes: AtomicUsize,
 }
 
 /// The length and the disk space of an unfinished copy.
@@ -109,8 +111,6 @@ struct Growth {
     headroom: u64,
     /// How many bytes may be written until the free space is checked again.
     checked: u64,
-    /// Bytes written since write-back was last started.
-    streamed: usize,
 }
 
 /// Writes that are held in memory until [`Blocks::release`]: the new length of the file, and all changed blocks.
@@ -133,7 +133,7 @@ impl Blocks {
     pub(super) fn copy(disk: &Arc<dyn Disk>, path: &str, of: &Blocks, headroom: u64) -> io::Result<Blocks> {
         of.poison().check()?;
         let file = disk.open(path, Open::CreateNew)?;
-        let growth = Growth { len: 0, written: 0, headroom, checked: 0, streamed: 0 };
+        let growth = Growth { len: 0, written: 0, headroom, checked: 0 };
         Ok(Blocks::new(disk.clone(), file, path, of.poison().clone(), Some(growth)))
     }
 
@@ -149,6 +149,7 @@ impl Blocks {
             checksums: RwLock::default(),
             held: RwLock::default(),
             unsynced: Mutex::default(),
+            dirty_bytes: AtomicUsize::new(0),
         };
         Blocks { shared: Arc::new(shared) }
     }
@@ -425,13 +426,12 @@ impl Shared {
             Some(growth) => {
                 growth.grow(&*self.file, offset, data.len())?;
                 self.file.write_at(offset, data)?;
-                growth.streamed += data.len();
-                if growth.streamed >= STREAM_BYTES {
-                    growth.streamed = 0;
-                    self.mark_if_failed(self.file.write_back())?;
-                }
             }
             None => self.file.write_at(offset, data)?,
+        }
+        if self.dirty_bytes.fetch_add(data.len(), Ordering::Relaxed) + data.len() >= STREAM_BYTES {
+            self.dirty_bytes.store(0, Ordering::Relaxed);
+            self.mark_if_failed(self.file.write_back())?;
         }
         for (block, bytes) in whole_blocks(offset, data) {
             self.record(block, checksum(bytes));
@@ -442,6 +442,7 @@ impl Shared {
     fn sync(&self) -> io::Result<()> {
         self.mark_if_failed(self.file.sync_data())?;
         self.unsynced.lock().clear();
+        self.dirty_bytes.store(0, Ordering::Relaxed);
         Ok(())
     }
 

@@ -84,7 +84,7 @@ impl Builder<'_> {
     pub(super) fn build(&self, header: &Header, spare: Option<&str>) -> Result<Sectors, Error> {
         let from = match spare {
             Some(name) => join(self.dir, name),
-            None => self.zeroed(BUILDING)?,
+            None => self.create(BUILDING, |file| self.fill(file))?,
         };
         let file = self.disk.open(&from, Open::Existing).map_err(Error::io("open", &from))?;
         if file.len().map_err(Error::io("get the length of", &from))? < self.file_bytes() {
@@ -100,6 +100,13 @@ impl Builder<'_> {
             self.sync_dir()?;
         }
         Ok(file)
+    }
+
+    /// Makes a spare at once, and returns its name. Its blocks are reserved but not written, so its fsyncs are slower.
+    pub(super) fn quick_spare(&self) -> Result<String, Error> {
+        let bytes = self.file_bytes();
+        self.create(BUILDING, |file| file.reserve(bytes).and_then(|()| file.set_len(bytes)))
+            .map(|_| BUILDING.to_owned())
     }
 
     pub(super) fn sync_file(&self, file: &Sectors, path: &str) -> Result<(), Error> {
@@ -131,13 +138,13 @@ impl Builder<'_> {
 
     /// Creates a file of zeros, and returns its path. If the disk space cannot be allocated, the file is removed
     /// again.
-    fn zeroed(&self, name: &str) -> Result<String, Error> {
+    fn create(&self, name: &str, fill: impl FnOnce(&dyn DiskFile) -> io::Result<()>) -> Result<String, Error> {
         let path = join(self.dir, name);
         if self.disk.exists(&path).map_err(Error::io("look for", &path))? {
             self.disk.remove(&path).map_err(Error::io("remove", &path))?;
         }
         let file = self.disk.open(&path, Open::CreateNew).map_err(Error::io("create", &path))?;
-        if let Err(error) = self.fill(&*file) {
+        if let Err(error) = fill(&*file) {
             // If the removal fails too, only the error of the allocation is returned.
             let _ = self.disk.remove(&path);
             return Err(Error::io("allocate", &path)(error));
@@ -157,6 +164,10 @@ pub(super) struct Preparation(AtomicU8);
 impl Preparation {
     pub(super) fn begin(&self) -> bool {
         self.0.compare_exchange(IDLE, PREPARING, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.0.load(Ordering::Acquire) == PREPARING
     }
 
     /// Returns the name of the prepared file, if it is ready. Each prepared file is returned only once.
@@ -180,7 +191,7 @@ pub struct Spare {
 impl Spare {
     pub fn prepare(self) -> Result<(), Error> {
         let builder = Builder { disk: &*self.disk, dir: &self.dir, bytes: self.bytes, sync: self.sync };
-        let from = builder.zeroed(FRESH_BUILDING)?;
+        let from = builder.create(FRESH_BUILDING, |file| builder.fill(file))?;
         let file = self.disk.open(&from, Open::Existing).map_err(Error::io("open", &from))?;
         let file = Sectors::new(file);
         builder.sync_file(&file, &from)?;

@@ -385,7 +385,13 @@ impl Wal {
         sometimes!(spare.is_some(), "segment recycled");
         sometimes!(need + RESERVE_BYTES + HEADER_BYTES > self.options.segment_bytes, "segment made long for a batch");
         let bytes = self.options.segment_bytes.max(file_bytes(HEADER_BYTES + need + RESERVE_BYTES));
-        let file = Builder { bytes, ..self.builder() }.build(&header, spare.as_deref())?;
+        let builder = Builder { bytes, ..self.builder() };
+        let spare = match spare {
+            // The log is written faster than the zeros, and all clients would wait for more of them.
+            None if self.preparation.is_running() => Some(builder.quick_spare()?),
+            spare => spare,
+        };
+        let file = builder.build(&header, spare.as_deref())?;
 
         // Now that the name of the new segment is durable, append a record that says so to the old segment. If the
         // new file is missing later, recovery detects this.

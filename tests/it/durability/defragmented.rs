@@ -10,6 +10,7 @@ use lockstep::proto::etcdserverpb::{DefragmentRequest, RangeRequest};
 
 use super::process::members;
 use super::{channel, put, runtime, server, strace_works, wait_up};
+use crate::util::load::wait_until;
 use crate::util::noise;
 use crate::util::process::http_get;
 use crate::util::volume::Volume;
@@ -61,9 +62,9 @@ fn a_copy_that_was_not_written_never_replaces_the_store() {
     let mut member = members(&program, 1, folder.path()).remove(0);
     let trace = folder.path().join("trace").display().to_string();
     let inject = "--inject=sync_file_range:error=EIO:when=3";
-    // The log uses the call, too.
-    let [copy, store] = ["db.defrag", "db"].map(|name| member.dir.join("member/snap").join(name).display().to_string());
-    let files = ["-P", &copy, "-P", &store];
+    // The log and the store use the call, too.
+    let copy = member.dir.join("member/snap/db.defrag").display().to_string();
+    let files = ["-P", &copy];
     let calls = ["-e", "trace=sync_file_range", inject];
     member.start(&[&["strace", "-D", "-f", "-qqq", "-o", &trace][..], &files, &calls].concat());
     runtime().block_on(async {
@@ -79,15 +80,26 @@ fn a_copy_that_was_not_written_never_replaces_the_store() {
         put(&mut kv, "k/020", "after it").await.expect("a put after it");
         // The error occurs only once.
         maintenance.defragment(DefragmentRequest {}).await.expect("the disk works again");
-        let calls = || std::fs::read_to_string(&trace).expect("the trace").lines().count();
-        let before = calls();
-        assert!(before > 3, "the copy is not written back while it grows");
+        let calls = std::fs::read_to_string(&trace).expect("the trace").lines().count();
+        assert!(calls > 3, "the copy is not written back while it grows");
         for n in 21..31 {
             put(&mut kv, format!("k/{n:03}"), noise(1_000_000)).await.expect("a put");
         }
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        assert_eq!(calls(), before, "the store still uses the copy's write-back");
         let all = RangeRequest { key: "k/".into(), range_end: "k0".into(), count_only: true, ..Default::default() };
         assert_eq!(kv.range(all).await.expect("a read").into_inner().count, 31);
     });
+}
+
+/// The same failure in a commit: the next start must not trust the page cache.
+#[test]
+fn a_failed_write_back_of_the_store_counts_as_a_failed_sync() {
+    let Some(program) = server().filter(|_| strace_works()) else { return };
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut member = members(&program, 1, folder.path()).remove(0);
+    let (store, inject) = (member.dir.join(STORE).display().to_string(), "--inject=sync_file_range:error=EIO");
+    member.start(&["strace", "-D", "-f", "-qqq", "-P", &store, "-e", "trace=sync_file_range", inject]);
+    // The member may stop before it answers.
+    let _ = runtime().block_on(async { put(&mut wait_up(&mut member).await, "k", noise(1_000_000)).await });
+    wait_until("the member stops", || member.log_end().contains("fatal"));
+    assert!(member.dir.join("member/snap/db.suspect").exists());
 }
