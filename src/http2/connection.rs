@@ -27,6 +27,8 @@ use crate::{Answer, Answering, Options, Service};
 const READ_BYTES: usize = 64 << 10;
 /// The number of reads after which the other tasks of the thread have their turn.
 const READS: usize = 8;
+/// The same for writes of a full buffer.
+const WRITES: usize = 3;
 
 thread_local! {
     /// What was read last. Nothing of it is kept there, so all connections of a thread share it.
@@ -60,8 +62,10 @@ pub struct Connection<I, S: Service> {
     pub(crate) receive_window: i64,
     pub(crate) returned: u32,
     pub(crate) send_window: i64,
-    /// Streams that wait for `send_window`, or for space in `output`.
-    pub(crate) queue: std::collections::VecDeque<u32>,
+    /// Streams that wait for `send_window`, or for space in `output`: those with little to send, and the others.
+    pub(crate) queues: [std::collections::VecDeque<u32>; 2],
+    /// Whether the second queue goes first next time.
+    pub(crate) long_first: bool,
 }
 
 /// Nothing in a connection is pinned: futures and bodies of the service are boxed, or `Unpin` themselves.
@@ -124,7 +128,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
             receive_window: 0,
             returned: 0,
             send_window: i64::from(crate::control::FIRST_WINDOW_BYTES),
-            queue: Default::default(),
+            queues: Default::default(),
+            long_first: false,
         };
         connection.output.begin();
         connection.greet();
@@ -198,11 +203,11 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
         }
     }
 
-    /// Lets the calls go on, and writes what they have answered.
-    fn poll_answers(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    /// Lets the calls go on, and writes what they have answered. Returns whether there is more to write at once.
+    fn poll_answers(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         self.tasks.begin_round();
         self.streams.last_processed = self.streams.last;
-        loop {
+        for _ in 0..WRITES {
             while let Poll::Ready((stream, done)) = self.tasks.poll_next(cx) {
                 match done {
                     Done::Answer(answer) => self.answer(stream, answer),
@@ -213,9 +218,10 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
             let written = self.output.poll_write(cx, Pin::new(&mut self.io))?;
             // Streams that have waited for space go on, and may begin new work.
             if written.is_pending() || !self.resume() {
-                return Ok(());
+                return Ok(false);
             }
         }
+        Ok(true)
     }
 
     /// Lets the requests under way end, and accepts no others.
@@ -239,7 +245,9 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Future for Connectio
             }
             this.poll_alarm(cx)?;
             this.poll_deadlines(cx);
-            this.poll_answers(cx)?;
+            if this.poll_answers(cx)? {
+                break;
+            }
             if this.has_ended() {
                 this.close_when_written(cx)?;
             }
@@ -249,7 +257,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Future for Connectio
                 return Poll::Pending;
             }
         }
-        cx.waker().wake_by_ref();
+        // Unlike a plain wake-up, this lets the runtime look at the other sockets first.
+        let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
         Poll::Pending
     }
 }

@@ -357,6 +357,6 @@ impl<I, S: Service> Connection<I, S> {
             }
         }
         self.tasks = Tasks::default();
-        self.queue.clear();
+        self.queues = Default::default();
     }
 }

@@ -13,6 +13,8 @@ use crate::{Answer, Service};
 /// A window is granted again once so much of it was taken.
 const STREAM_STEP_BYTES: u32 = WINDOW_BYTES / 2;
 const CONNECTION_STEP_BYTES: u32 = 1 << 20;
+/// A stream whose body produces more at a time is long, as that of a list is.
+const SHORT_BYTES: usize = 64 << 10;
 
 impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
     pub(crate) fn answer(&mut self, number: u32, answer: Answer<S::Body>) {
@@ -106,7 +108,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
             Some(Err(_)) => return self.reset(number, Code::Internal),
             Some(Ok(frame)) => {
                 match frame.into_data() {
-                    Ok(data) => sending.data = data,
+                    Ok(data) => (sending.frame_bytes, sending.data) = (data.len(), data),
                     Err(frame) => sending.trailers = frame.into_trailers().ok(),
                 }
                 sending.is_complete = sending.trailers.is_some() || body.is_end_stream();
@@ -128,7 +130,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
                 let window = stream.send_window.min(self.send_window).min(PAYLOAD_BYTES as i64);
                 if self.output.is_full() || self.send_window <= 0 {
                     sending.is_queued = true;
-                    return self.queue.push_back(number);
+                    return self.queues[usize::from(sending.frame_bytes > SHORT_BYTES)].push_back(number);
                 }
                 if window <= 0 {
                     return;
@@ -151,7 +153,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
                 return self.finish(number);
             } else if self.output.is_full() {
                 sending.is_queued = true;
-                return self.queue.push_back(number);
+                return self.queues[usize::from(sending.frame_bytes > SHORT_BYTES)].push_back(number);
             } else {
                 if let Some(body) = sending.body.take() {
                     stream.place = Some(self.tasks.insert(Work::Frame(number, Some(body))));
@@ -162,18 +164,24 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service + Unpin> Connection<I, S> {
     }
 
     /// Lets the streams go on that have waited for space or for the window of the connection. Returns whether there
-    /// were any.
+    /// were any. The queues take turns, so an event waits for one long answer at most, however many there are.
     pub(crate) fn resume(&mut self) -> bool {
+        let first = usize::from(self.long_first);
+        self.long_first ^= self.send_window > 0;
+        self.resume_queue(first) | self.resume_queue(1 - first)
+    }
+
+    fn resume_queue(&mut self, which: usize) -> bool {
         let mut has_resumed = false;
-        for _ in 0..self.queue.len() {
+        for _ in 0..self.queues[which].len() {
             if self.output.is_full() {
                 break;
             }
-            let Some(number) = self.queue.pop_front() else { break };
+            let Some(number) = self.queues[which].pop_front() else { break };
             let sending = self.streams.open.get_mut(&number).and_then(|stream| stream.sending.as_mut());
             let Some(sending) = sending else { continue };
             if self.send_window <= 0 && !sending.data.is_empty() {
-                self.queue.push_back(number);
+                self.queues[which].push_back(number);
                 continue;
             }
             sending.is_queued = false;

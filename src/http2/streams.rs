@@ -54,11 +54,13 @@ pub(crate) struct Sending<B> {
     pub is_complete: bool,
     /// Whether the stream is in the queue for space or for the window of the connection.
     pub is_queued: bool,
+    /// The length of the body's last frame.
+    pub frame_bytes: usize,
 }
 
 impl<B> Default for Sending<B> {
     fn default() -> Sending<B> {
-        Sending { body: None, data: Bytes::new(), trailers: None, is_complete: false, is_queued: false }
+        Sending { body: None, data: Bytes::new(), trailers: None, is_complete: false, is_queued: false, frame_bytes: 0 }
     }
 }
 

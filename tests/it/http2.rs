@@ -301,6 +301,20 @@ fn a_larger_window_is_used_only_after_its_acknowledgement() {
     assert_eq!(lengths, [(SETTINGS, 0), (DATA, 2)]);
 }
 
+/// Eight long answers and then a short one wait for the window of the connection.
+#[test]
+fn a_short_answer_waits_for_one_long_answer_at_most() {
+    let mut chunks = vec![frame(SETTINGS, 0, &[0, 4, 0, 16, 0, 0])];
+    for stream in (1..=17).step_by(2) {
+        chunks.push(http2::frame(HEADERS, END_HEADERS, stream, &head("POST", "/page", &[])));
+        chunks.extend(vec![http2::frame(DATA, 0, stream, &[0; 16_000]); if stream < 17 { 5 } else { 0 }]);
+        chunks.push(http2::frame(DATA, END_STREAM, stream, b"end"));
+    }
+    chunks.extend(vec![http2::frame(WINDOW_UPDATE, 0, 0, &100_u32.to_be_bytes()); 2]);
+    let sent = answers(&Vec::from_iter(chunks.iter().map(Vec::as_slice)));
+    assert_eq!(data(&sent).pop(), Some((17, b"end".to_vec())));
+}
+
 /// A request crosses the last GOAWAY. Its frames are dropped, and the earlier request is answered (RFC 9113, 6.8).
 #[test]
 fn frames_of_a_request_after_the_last_goaway_are_ignored() {
