@@ -25,6 +25,9 @@ pub mod etcdserverpb {
 pub mod leasepb {
     include!("generated/leasepb.rs");
 }
+pub mod locksteppb {
+    include!("generated/locksteppb.rs");
+}
 pub mod v3lockpb {
     include!("generated/v3lockpb.rs");
 }

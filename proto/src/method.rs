@@ -1,6 +1,7 @@
 //! The gRPC methods of request types.
 
 use crate::etcdserverpb::*;
+use crate::locksteppb::*;
 
 /// A request type and its gRPC method.
 pub trait Method {
@@ -8,12 +9,20 @@ pub trait Method {
 }
 
 macro_rules! methods {
-    ($($request:ident $path:literal)*) => {
-        $(impl Method for $request { const PATH: &'static str = concat!("/etcdserverpb.", $path); })*
+    ($package:literal: $($request:ident $path:literal)*) => {
+        $(impl Method for $request { const PATH: &'static str = concat!("/", $package, ".", $path); })*
     };
 }
 
 methods! {
+    "locksteppb":
+    TenantChange "Tenancy/Change"
+    TenantListRequest "Tenancy/List"
+    SizesRequest "Tenancy/Sizes"
+}
+
+methods! {
+    "etcdserverpb":
     RangeRequest "KV/Range"
     PutRequest "KV/Put"
     DeleteRangeRequest "KV/DeleteRange"

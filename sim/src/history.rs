@@ -19,6 +19,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use bytes::Bytes;
+use lockstep_core::member::fair::Flow;
+use lockstep_core::ports::clock::Instant;
+
 use crate::ops::{LeaseOp, LockOp, OpAnswer, UserOp, V2Op, WatchOp};
 use crate::words::Words;
 
@@ -290,4 +294,26 @@ fn short(word: &str) -> Result<String, String> {
 /// The beginning of a word, short enough for an error message.
 fn clip(word: &str) -> &str {
     word.char_indices().nth(60).map_or(word, |(end, _)| &word[..end])
+}
+
+/// What happens to the writes of clients at the gates of a member, before they are proposed.
+#[derive(Clone, Debug)]
+pub enum Turn {
+    /// A write has passed the quotas. `of_tenant` is its key if it is a put below the prefix of a tenant.
+    Arrives {
+        id: u64,
+        flow: Flow,
+        cost: u64,
+        of_tenant: Option<Bytes>,
+    },
+    Passes {
+        id: u64,
+    },
+    /// It was applied, or its time is over.
+    Leaves {
+        id: u64,
+        is_applied: bool,
+    },
+    /// The member has looked at its gates, at this time of its clock.
+    Tick(Instant),
 }

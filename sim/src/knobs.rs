@@ -127,6 +127,15 @@ knobs! {
     /// Clients make their values longer by up to this many bytes. The store packs large ones.
     padding_bytes,
 
+    /// The least size of the gates before consensus; 0: as in the server.
+    gate_bytes,
+    /// Members with an odd id leave deletions of so many keys to a sweep; 0: as the server does.
+    sweep_keys,
+    /// A neighbour sends so many writes at once, again and again.
+    flood_writes,
+    /// If this is not 0, the neighbour is a tenant with this `--max-keys`.
+    tenant_keys,
+
     /// If this is not 0, clients create users and roles, turn authentication on, and change what they may do.
     users,
 
@@ -246,6 +255,10 @@ impl Knobs {
             archive_retention_ms: 0,
             archive_log_bytes: 1 << 20,
             padding_bytes: 0,
+            gate_bytes: 0,
+            sweep_keys: 0,
+            flood_writes: 0,
+            tenant_keys: 0,
             users: 0,
             v2: 0,
             publish: 0,

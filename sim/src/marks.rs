@@ -25,6 +25,11 @@ pub const OPERATIONS: &[(&str, &str)] = &[
 
 /// Marks that random runs must hit.
 pub const REQUIRED: &[&str] = &[
+    // Fairness.
+    "write waited for its turn",
+    "gate opened because no write returned",
+    "write exceeded the quota of a tenant",
+    "deletion left to a sweep",
     // Elections.
     "election won",
     "rejection came after its position was acknowledged",
@@ -160,6 +165,9 @@ pub const REQUIRED: &[&str] = &[
 
 /// Marks that may stay at zero.
 pub const OTHERS: &[&str] = &[
+    // The checkers read the rows of each view, which completes its sweeps. `tests/core/deferring.rs` reaches these.
+    "read met a key that was not swept yet",
+    "put waited for the sweep of its key",
     "guard found that the member ran before",
     // Snapshots.
     "boot put a received snapshot in place",

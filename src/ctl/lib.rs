@@ -23,9 +23,9 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use commands::{
-    alarm, archive, auth, backups, check, cluster, compaction, completion, defrag, del, downgrade, elect, endpoint,
+    alarm, archive, auth, backups, check, cluster, compaction, completion, defrag, del, downgrade, du, elect, endpoint,
     export, get, import, lease, lock, log, make_mirror, member, migrate, move_leader, options, pki, put, role,
-    snapshot, top, txn, undo, user, version as version_command, watch as watch_command,
+    snapshot, tenant, top, txn, undo, user, version as version_command, watch as watch_command,
 };
 use flags::{Flag, Flags, Kind, flag, flag_short};
 pub use lockstep_host::command::{Failure, code, login, say_error, say_error_bytes, security};
@@ -446,6 +446,8 @@ static CHILDREN: &[Command] = &[
         long: top::LONG,
         ..leaf("top", "[options]", "Shows the status of members, live", Action::Run(top::run))
     },
+    du::COMMAND,
+    tenant::COMMAND,
     leaf(
         "move-leader",
         "<transferee-member-id>",

@@ -197,6 +197,18 @@ impl Flags {
         Ok(())
     }
 
+    /// Removes the values of a flag that `picks` chooses, as if they had not been given, and returns them.
+    pub fn take_back(&mut self, name: &str, mut picks: impl FnMut(&[u8]) -> bool) -> Vec<Vec<u8>> {
+        let flag = self.known.iter().copied().find(|flag| flag.name == name).expect("a known flag");
+        let given = self.given.extract_if(.., |(of, _)| *of == name).map(|(_, text)| text);
+        let (taken, kept): (Vec<_>, Vec<_>) = given.partition(|text| picks(text));
+        self.changed.remove(name);
+        self.values
+            .insert(flag.name, Value::parse(flag.kind, flag.default.as_bytes()).expect("a flag's default parses"));
+        kept.iter().for_each(|text| self.set(flag, text).expect("it was set before"));
+        taken
+    }
+
     /// Sets a flag as on the command line. The error is pflag's.
     pub fn set(&mut self, flag: &'static Flag, text: &[u8]) -> Result<(), String> {
         let value = Value::parse(flag.kind, text)

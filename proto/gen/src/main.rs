@@ -10,8 +10,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let protos = root.join("protos");
     let out = root.join("src/generated");
     std::fs::create_dir_all(&out)?;
-    let files = ["mvccpb", "authpb", "rpc", "raft_internal", "raftpb", "lease", "v3lock", "v3election", "health"]
-        .map(|name| protos.join(format!("{name}.proto")));
+    let files =
+        ["mvccpb", "authpb", "rpc", "lockstep", "raft_internal", "raftpb", "lease", "v3lock", "v3election", "health"]
+            .map(|name| protos.join(format!("{name}.proto")));
     let descriptors = protox::compile(files, [&protos])?;
     std::fs::write(out.join("schema.rs"), schema::write(&descriptors))?;
     tonic_prost_build::configure()
@@ -24,6 +25,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".etcdserverpb.SnapshotResponse")
         // Most requests are not of the v2 API, and should not get larger because of it.
         .boxed(".etcdserverpb.InternalRaftRequest.v2")
+        .boxed(".etcdserverpb.InternalRaftRequest.tenant_change")
         .server_mod_attribute(".", "#[cfg(feature = \"grpc\")]")
         .client_mod_attribute(".", "#[cfg(feature = \"grpc\")]")
         .out_dir(&out)

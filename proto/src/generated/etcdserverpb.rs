@@ -5665,6 +5665,10 @@ pub struct InternalRaftRequest {
     /// Lockstep's own, beside cluster_member_attr_set. Every etcd, and a Lockstep that does not know it, passes it over.
     #[prost(message, optional, tag = "20000")]
     pub announcement: ::core::option::Option<Announcement>,
+    #[prost(message, optional, boxed, tag = "20002")]
+    pub tenant_change: ::core::option::Option<
+        ::prost::alloc::boxed::Box<super::locksteppb::TenantChange>,
+    >,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EmptyResponse {}

@@ -452,6 +452,50 @@ pub static ETCDSERVERPB_AUTHROLEREVOKEPERMISSIONRESPONSE: Message = Message { na
     Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), repeated: false, in_oneof: false },
 ] };
 pub static ETCDSERVERPB_ALARMTYPE: Enum = Enum { name: "etcdserverpb.AlarmType", values: &[("NONE", 0), ("NOSPACE", 1), ("CORRUPT", 2), ] };
+pub static LOCKSTEPPB_TENANT: Message = Message { name: "locksteppb.Tenant", fields: &[
+    Field { number: 1, name: "name", json_name: "name", kind: Kind::Text, repeated: false, in_oneof: false },
+    Field { number: 2, name: "prefixes", json_name: "prefixes", kind: Kind::Bytes, repeated: true, in_oneof: false },
+    Field { number: 3, name: "users", json_name: "users", kind: Kind::Text, repeated: true, in_oneof: false },
+    Field { number: 4, name: "max_bytes", json_name: "maxBytes", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 5, name: "max_keys", json_name: "maxKeys", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 6, name: "write_rate", json_name: "writeRate", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 7, name: "read_rate", json_name: "readRate", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 8, name: "max_watches", json_name: "maxWatches", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 9, name: "weight", json_name: "weight", kind: Kind::Uint64, repeated: false, in_oneof: false },
+] };
+pub static LOCKSTEPPB_TENANTCHANGE: Message = Message { name: "locksteppb.TenantChange", fields: &[
+    Field { number: 1, name: "action", json_name: "action", kind: Kind::Enum(&LOCKSTEPPB_TENANTCHANGE_ACTION), repeated: false, in_oneof: false },
+    Field { number: 2, name: "tenant", json_name: "tenant", kind: Kind::Message(&LOCKSTEPPB_TENANT), repeated: false, in_oneof: false },
+    Field { number: 3, name: "fields", json_name: "fields", kind: Kind::Text, repeated: true, in_oneof: false },
+] };
+pub static LOCKSTEPPB_TENANTCHANGE_ACTION: Enum = Enum { name: "locksteppb.TenantChange.Action", values: &[("ADD", 0), ("SET", 1), ("DELETE", 2), ] };
+pub static LOCKSTEPPB_TENANTLISTREQUEST: Message = Message { name: "locksteppb.TenantListRequest", fields: &[
+    Field { number: 1, name: "name", json_name: "name", kind: Kind::Text, repeated: false, in_oneof: false },
+] };
+pub static LOCKSTEPPB_TENANTLIST: Message = Message { name: "locksteppb.TenantList", fields: &[
+    Field { number: 1, name: "tenants", json_name: "tenants", kind: Kind::Message(&LOCKSTEPPB_TENANTSTATUS), repeated: true, in_oneof: false },
+] };
+pub static LOCKSTEPPB_TENANTSTATUS: Message = Message { name: "locksteppb.TenantStatus", fields: &[
+    Field { number: 1, name: "tenant", json_name: "tenant", kind: Kind::Message(&LOCKSTEPPB_TENANT), repeated: false, in_oneof: false },
+    Field { number: 2, name: "keys", json_name: "keys", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 3, name: "bytes", json_name: "bytes", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 4, name: "watches", json_name: "watches", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 5, name: "refused", json_name: "refused", kind: Kind::Uint64, repeated: false, in_oneof: false },
+] };
+pub static LOCKSTEPPB_SIZESREQUEST: Message = Message { name: "locksteppb.SizesRequest", fields: &[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, repeated: false, in_oneof: false },
+    Field { number: 2, name: "depth", json_name: "depth", kind: Kind::Uint32, repeated: false, in_oneof: false },
+    Field { number: 3, name: "limit", json_name: "limit", kind: Kind::Uint32, repeated: false, in_oneof: false },
+    Field { number: 4, name: "by_keys", json_name: "byKeys", kind: Kind::Bool, repeated: false, in_oneof: false },
+] };
+pub static LOCKSTEPPB_SIZESRESPONSE: Message = Message { name: "locksteppb.SizesResponse", fields: &[
+    Field { number: 1, name: "folders", json_name: "folders", kind: Kind::Message(&LOCKSTEPPB_FOLDER), repeated: true, in_oneof: false },
+] };
+pub static LOCKSTEPPB_FOLDER: Message = Message { name: "locksteppb.Folder", fields: &[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, repeated: false, in_oneof: false },
+    Field { number: 2, name: "keys", json_name: "keys", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 3, name: "bytes", json_name: "bytes", kind: Kind::Uint64, repeated: false, in_oneof: false },
+] };
 pub static ETCDSERVERPB_REQUESTHEADER: Message = Message { name: "etcdserverpb.RequestHeader", fields: &[
     Field { number: 1, name: "ID", json_name: "ID", kind: Kind::Uint64, repeated: false, in_oneof: false },
     Field { number: 2, name: "username", json_name: "username", kind: Kind::Text, repeated: false, in_oneof: false },
@@ -511,6 +555,7 @@ pub static ETCDSERVERPB_INTERNALRAFTREQUEST: Message = Message { name: "etcdserv
     Field { number: 1302, name: "downgrade_info_set", json_name: "downgradeInfoSet", kind: Kind::Message(&ETCDSERVERPB_DOWNGRADEINFOSETREQUEST), repeated: false, in_oneof: false },
     Field { number: 9900, name: "downgrade_version_test", json_name: "downgradeVersionTest", kind: Kind::Message(&ETCDSERVERPB_DOWNGRADEVERSIONTESTREQUEST), repeated: false, in_oneof: false },
     Field { number: 20000, name: "announcement", json_name: "announcement", kind: Kind::Message(&ETCDSERVERPB_ANNOUNCEMENT), repeated: false, in_oneof: false },
+    Field { number: 20002, name: "tenant_change", json_name: "tenantChange", kind: Kind::Message(&LOCKSTEPPB_TENANTCHANGE), repeated: false, in_oneof: false },
 ] };
 pub static ETCDSERVERPB_EMPTYRESPONSE: Message = Message { name: "etcdserverpb.EmptyResponse", fields: &[
 ] };

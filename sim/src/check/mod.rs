@@ -31,6 +31,7 @@
 //! membership follows from the log            membership.rs           Ongaro 2015, etcd #21694
 //! no rejected appends on a healthy link      appends.rs              etcd 3.7.0 to 3.7.2
 //! every moment of the archive is restorable  archive.rs              gardener/etcd-backup-restore #583
+//! no caller starves, and quotas hold         fairness.rs             Golestani 1994; etcd #7381
 //! the cluster makes progress                 liveness.rs             TigerBeetle's liveness mode
 //! a healthy majority serves within a bound   availability/           Cloudflare 2020-11-02, TiKV #19626
 //! ```
@@ -52,7 +53,7 @@ use lockstep_proto::mvccpb::{Event, KeyValue};
 use lockstep_proto::raftpb::{Entry, HardState, Message};
 
 use crate::health::Health;
-use crate::history::{Operation, Outcome};
+use crate::history::{Operation, Outcome, Turn};
 use crate::knobs::Knobs;
 use crate::ops::{LockOp, WatchSpec};
 use crate::restored::Former;
@@ -68,6 +69,7 @@ pub mod digest;
 pub mod durability;
 pub mod election_safety;
 pub mod expected_log;
+pub(crate) mod fairness;
 pub mod fresh_ids;
 pub mod hash_kv;
 pub mod invariant_sum;
@@ -164,6 +166,8 @@ pub enum Seen<'a> {
     /// The operation with this number was answered or refused, or its outcome is unknown ([`Outcome::Unknown`]),
     /// for example after a timeout.
     Answered { number: u64, client: u64, member: u64, operation: &'a Operation, outcome: &'a Outcome },
+    /// Something happens at the gates of this member.
+    Turn { member: u64, turn: &'a Turn },
     /// The health of members or links has changed.
     Health(&'a Health),
     /// The liveness phase begins. During this phase these members are healthy and connected, and all others are
@@ -307,6 +311,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(v2::V2::new(knobs)),
         Box::new(appends::Appends::new(knobs)),
         Box::new(archive::Archive::new(knobs)),
+        Box::new(fairness::Fairness::new(knobs)),
         Box::new(liveness::Progress::new(members, knobs.core_ms)),
         Box::new(availability::Availability::new(knobs)),
     ]

@@ -18,12 +18,12 @@ use lockstep_core::member::driver::{
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
 use lockstep_core::member::jobs::v2_expiry::Expiry;
-use lockstep_core::member::lease;
 use lockstep_core::member::membership::{Member, Membership, ids};
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::{Fetch, Input, Persist, Proposal, ReadRequest, Standing, Status, Yielded};
 use lockstep_core::member::v2::Notice;
 use lockstep_core::member::watch;
+use lockstep_core::member::{fair, lease};
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::mvcc::{self, View};
 use lockstep_core::ports::clock::Instant;
@@ -35,11 +35,13 @@ use lockstep_proto::raftpb;
 use prost::Message;
 
 use crate::disk::{Loss, MemDisk};
+use crate::history::Turn;
 use crate::lease_driver::Keeping;
 use crate::watch_driver::{StreamResponse, Watching};
 
 mod sessions;
 mod steps;
+mod turns;
 mod v2;
 mod wires;
 
@@ -200,12 +202,14 @@ pub enum Event {
     Yielded(Yielded),
     /// The process has stopped itself, for this reason.
     Died(String),
+    Turn(Turn),
 }
 
 /// A member with its disk, which survives the end of the process.
 pub struct SimMember {
     id: u64,
     setup: Setup,
+    limits: turns::Limits,
     disk: MemDisk,
     process: Option<Process>,
     events: Vec<Event>,
@@ -238,6 +242,7 @@ struct Process {
     durable_rev: i64,
     /// The ids of the requests to which a client of this member still expects a response.
     requests: BTreeSet<u64>,
+    turns: turns::Turns,
     reads: WaitingReads,
     watching: Watching,
     keeping: Keeping,
@@ -279,7 +284,15 @@ impl SimMember {
     /// A member that has never been started, on an empty disk.
     pub fn new(id: u64, setup: Setup) -> SimMember {
         assert!(setup.joins || (1..=setup.members).contains(&id), "member {id} is not of this cluster");
-        SimMember { id, setup, disk: MemDisk::new(), process: None, events: Vec::new(), now: Instant(0) }
+        SimMember {
+            id,
+            setup,
+            disk: MemDisk::new(),
+            limits: Default::default(),
+            process: None,
+            events: Vec::new(),
+            now: Instant(0),
+        }
     }
 
     pub fn id(&self) -> u64 {
@@ -297,7 +310,15 @@ impl SimMember {
             Setup { raft, quota_bytes: None, backlog_bytes: None, forces_new_cluster: true, ..self.setup.clone() };
         let disk = self.disk.fork();
         disk.crash(Loss::Everything, &mut |_| 0);
-        SimMember { id: self.id, setup, disk, process: None, events: Vec::new(), now: Instant(0) }
+        SimMember {
+            id: self.id,
+            setup,
+            disk,
+            limits: Default::default(),
+            process: None,
+            events: Vec::new(),
+            now: Instant(0),
+        }
     }
 
     pub fn disk(&self) -> &MemDisk {
@@ -344,6 +365,11 @@ impl SimMember {
         booted.consensus.set_priority(self.setup.priority);
         booted.consensus.set_nonce(self.setup.nonce);
         booted.applier.set_quota(self.setup.quota_bytes);
+        booted.applier.set_deferring(Some(if self.limits.sweep_keys == 0 {
+            fair::SWEEP_KEYS
+        } else {
+            self.limits.sweep_keys
+        }));
         let epoch = booted.epoch;
         let Stages { consensus, log, apply, backend, first } = Stages::start(booted, snapshots.clone());
         let view = apply.applier().view();
@@ -368,6 +394,7 @@ impl SimMember {
             reads: WaitingReads::new(view.applied_index()),
             view,
             requests: BTreeSet::new(),
+            turns: turns::Turns::new(self.limits),
             watching: Watching::new(self.setup.watch, self.id),
             keeping: Keeping::new(self.setup.lease),
             v2_expiry: Expiry::default(),

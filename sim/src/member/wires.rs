@@ -110,9 +110,17 @@ impl Process {
                 }
             }
             Notice::Replies(replies) => {
-                let own = replies.into_iter().filter(|reply| self.requests.remove(&reply.id));
-                events.extend(own.map(|reply| Event::Reply { request: reply.id, result: reply.result }));
+                for apply::Reply { id, result } in replies {
+                    if self.requests.remove(&id) {
+                        self.leave(now, id, true, events);
+                        let result =
+                            if let Ok(apply::Response::Deferred(later)) = result { later.read() } else { result };
+                        events.push(Event::Reply { request: id, result });
+                    }
+                }
+                self.admit(now, events);
             }
+            Notice::Tenants(tenants) => self.turns.tenants = tenants,
             Notice::Alarms(alarms) => self.alarms = alarms,
             Notice::NoSpace => {
                 let alarm = AlarmRequest {

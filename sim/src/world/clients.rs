@@ -217,7 +217,7 @@ impl World {
                 // The checker of leases does not know who may revoke a lease, so everybody may.
                 let by = if request.lease_revoke.is_some() { Identity::MEMBER } else { by };
                 request.header = Some(member::header(0, by));
-                machine.member.propose(request, expires)
+                machine.member.propose_in_turn(client, request, machine.clock.now(now_us), expires)
             }
             (None, Operation::Lease(LeaseOp::Keys { lease })) => machine.member.lease_keys(*lease),
             (None, operation) if operation.is_serializable() => {

@@ -140,7 +140,7 @@ impl Machine {
             },
         };
         Machine {
-            member: SimMember::new(id, setup),
+            member: SimMember::new(id, setup).with_limits(knobs),
             clock: Clock::default(),
             paused_until_us: 0,
             extra_fsync_us: 0,
@@ -308,6 +308,8 @@ impl World {
         let events = match what {
             What::Tick => {
                 machine.member.input(Input::Tick);
+                machine.member.set_clock(machine.clock.now(now_us));
+                machine.member.tick_turns();
                 let period_us = machine.clock.tick_us(TICK_US);
                 self.after(period_us, id, boot, What::Tick);
                 Vec::new()
@@ -701,6 +703,7 @@ impl World {
                         self.guard_applied(id, request)?;
                     }
                 }
+                Event::Turn(turn) => self.show(&Seen::Turn { member: id, turn: &turn })?,
                 Event::Batch { consistent_index } => {
                     self.trace.line(now_us, format_args!("{id:x} Batch up to {consistent_index}"));
                 }

@@ -24,6 +24,7 @@ mod archive;
 mod clients;
 mod cluster;
 mod drill;
+mod flood;
 mod guard;
 mod health;
 mod jobs;
@@ -268,6 +269,9 @@ enum What {
     BucketArrival(Box<archive::Arrival>),
     ShowBucket,
     OperatorPoll,
+    Flood {
+        round: u64,
+    },
     Replace(wiped::Replacement),
     PollConnections,
     DrawFault,
@@ -493,6 +497,7 @@ impl World {
         self.after(rest_us, 0, 0, What::RestBegins);
         self.guarded(World::show_bucket);
         self.operator_begins();
+        self.plan_flood(0);
         self.poll_connections();
         if self.seed.is_some() {
             for client in 1..=self.knobs.clients {
@@ -529,6 +534,10 @@ impl World {
             What::BucketArrival(arrival) => self.bucket_arrival(*arrival),
             What::ShowBucket => self.show_bucket(),
             What::OperatorPoll => self.operator_poll(),
+            What::Flood { round } => {
+                self.flood(round);
+                Ok(())
+            }
             What::Replace(work) => {
                 self.replace(work);
                 Ok(())

@@ -38,6 +38,9 @@ const JOBS_PERMILLE: u64 = 300;
 /// This many in a thousand runs have an archive.
 const ARCHIVE_PERMILLE: u64 = 500;
 
+/// This many in a thousand runs have a neighbour that floods, unless their backlog is small.
+const FLOOD_PERMILLE: u64 = 300;
+
 impl Knobs {
     /// The longest interval between commits of the store with which a small backlog is drawn.
     pub(crate) const SMALL_BACKLOG_COMMIT_MS: u64 = 300;
@@ -146,6 +149,11 @@ impl Knobs {
         // Large values would fill a small quota or backlog at once.
         if drawn.quota_bytes == 0 && drawn.backlog_bytes == 0 {
             drawn.padding_bytes = *r.pick(&[0, 600, 1_000, 3_000]);
+        }
+        drawn.sweep_keys = *r.pick(&[0, 1, 3]);
+        if r.permille(FLOOD_PERMILLE) && drawn.backlog_bytes == 0 {
+            drawn.gate_bytes = *r.pick(&[3_000, 10_000]);
+            (drawn.flood_writes, drawn.tenant_keys) = *r.pick(&[(10, 0), (20, 15), (30, 50)]);
         }
         match profile {
             Profile::Swarm => drawn,

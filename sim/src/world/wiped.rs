@@ -56,6 +56,7 @@ impl Wiped {
             | Seen::Alarms { member, .. }
             | Seen::Stored { member, .. }
             | Seen::Queued { member, .. }
+            | Seen::Turn { member, .. }
             | Seen::V2Tree { member, .. } => *member,
             Seen::Stepped { status, .. } => status.id,
             Seen::Sent { message, .. } => message.from(),

@@ -52,8 +52,8 @@ impl Keep for NewCluster {
                 self.compacted = self.compacted.max(revision.main);
                 true
             }
-            // What the store records about the v2 API.
-            Bucket::Meta => key.starts_with(Bucket::V2.name().as_bytes()),
+            // What the store records about the v2 API, and the tenants.
+            Bucket::Meta => key.starts_with(super::store::OWN_META),
             Bucket::Alarm | Bucket::Auth | Bucket::AuthRoles | Bucket::AuthUsers | Bucket::Lease | Bucket::V2 => true,
         };
         Ok(is_kept.then_some(value))

@@ -30,7 +30,7 @@ use crate::ports::disk::Disk;
 const BATCH_ROWS: usize = 1_000;
 const BATCH_BYTES: usize = 4 << 20;
 /// The keys in the bucket `meta` that only Lockstep reads begin with this name.
-const OWN_META: &[u8] = Bucket::V2.name().as_bytes();
+pub(super) const OWN_META: &[u8] = b"lockstep";
 
 /// A field that etcd ignores.
 const ADDED: &str = "lockstepAdded";

@@ -103,6 +103,8 @@ errors! {
     RequestTooLarge InvalidArgument "etcdserver: request is too large";
     /// The code is `Unknown` for the same reason as for `MemberNotEnoughStarted`.
     TooManyRequests Unknown "etcdserver: too many requests";
+    /// etcd has no audit log.
+    AuditLogFails Unavailable "lockstep: this member refuses writes until it can write its --audit-log again";
 
     // Auth.
     RootUserNotExist FailedPrecondition "etcdserver: root user does not exist";

@@ -22,6 +22,8 @@ pub mod bump;
 pub mod check;
 pub mod driver;
 pub mod error;
+#[doc(hidden)]
+pub mod fair;
 mod intervals;
 #[doc(hidden)]
 pub mod jobs;
@@ -36,5 +38,7 @@ pub mod ops;
 pub mod queue;
 pub mod raft;
 pub mod snapshot;
+#[doc(hidden)]
+pub mod tenants;
 pub mod v2;
 pub mod watch;

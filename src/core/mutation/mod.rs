@@ -115,6 +115,7 @@ macro_rules! collect {
 mod archive;
 mod consensus;
 mod durability;
+mod fairness;
 mod groups;
 mod leases;
 mod requests;
@@ -124,7 +125,7 @@ mod users;
 mod v2;
 mod watches;
 
-collect! { [durability restarts consensus requests watches users v2 leases stalls archive] [] }
+collect! { [durability restarts consensus requests watches users v2 leases stalls archive fairness] [] }
 
 impl Mutation {
     /// The id of the mutation on the command line and in scenarios, such as `ack-before-fsync`.

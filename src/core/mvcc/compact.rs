@@ -11,6 +11,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::sync::{Arc, Weak};
 
 use super::backend::{META_FINISHED_COMPACT, META_SCHEDULED_COMPACT};
 use super::overlay::Bucket;
@@ -40,6 +41,10 @@ pub(super) struct Compaction {
     /// The next pass. If several compactions are requested during the running one, only the last of them gets a pass,
     /// because it includes the others.
     next: Option<Pass>,
+    /// Shared by the bookmarks since the last compaction.
+    pub pin: Arc<()>,
+    /// Earlier pins, each with the revision of the first compaction that must wait for it.
+    pins: Vec<(i64, Weak<()>)>,
 }
 
 #[derive(Debug)]
@@ -69,10 +74,11 @@ impl Compaction {
     pub(super) fn resume(finished: i64, scheduled: i64) -> Compaction {
         let pass = (scheduled > finished).then_some(Pass { revision: scheduled, former: None });
         sometimes!(pass.is_some(), "compaction resumed after a restart");
-        Compaction { running: pass.map(Running::new), next: None }
+        Compaction { running: pass.map(Running::new), ..Compaction::default() }
     }
 
     fn order(&mut self, pass: Pass) {
+        self.pins.push((pass.revision, Arc::downgrade(&std::mem::take(&mut self.pin))));
         match self.running {
             Some(_) => {
                 sometimes!("compaction ordered while another was under way");
@@ -111,13 +117,17 @@ impl Store {
     /// Does a part of the running compaction. A step deletes at most `budget_revisions` rows, and visits at most about
     /// 32 times as many keys.
     pub fn compact_step(&mut self, budget_revisions: usize) -> CompactProgress {
-        let shown = self.view().stamp().rev;
+        let (shown, is_sweeping) = (self.view().stamp().rev, self.sweeps() > 0);
+        self.compaction.pins.retain(|(_, pin)| pin.strong_count() > 0);
         let Some(Running { pass, from, superseded }) = &mut self.compaction.running else {
             return CompactProgress::Idle;
         };
         let rev = pass.revision;
         if shown < rev {
             sometimes!("compaction waited for the next view");
+            return CompactProgress::More;
+        }
+        if is_sweeping || self.compaction.pins.iter().any(|(first, _)| *first <= rev) {
             return CompactProgress::More;
         }
         if let Some(key) = from {

@@ -64,7 +64,7 @@ impl View {
             return Err(Error::FutureRev);
         }
         let overtaken = if rev == 0 { Error::Overtaken } else { Error::Compacted };
-        let kept = self.kept(at, stamp.compact_rev, |mark| !mark.tombstone).map_err(|Pruned| overtaken)?;
+        let kept = self.kept(at, stamp.compact_rev, |mark| !mark.is_tombstone()).map_err(|Pruned| overtaken)?;
         self.hash_history(at, &kept, Packed::Read)
     }
 
@@ -74,7 +74,7 @@ impl View {
         let at = pass.revision;
         let former = pass.former.ok_or(Error::Overtaken)?;
         // The compaction keeps a tombstone at its revision, so in etcd that key counts as existing.
-        let exists = |mark: Mark| !mark.tombstone || mark.main == at;
+        let exists = |mark: Mark| !mark.is_tombstone() || mark.main == at;
         let kept = self.kept(at, former, exists).map_err(|Pruned| Error::Overtaken)?;
         self.hash_history(at, &kept, Packed::Trusted)
     }
@@ -84,7 +84,7 @@ impl View {
     pub fn has_two_hashes(&self, at: i64) -> bool {
         let (mut has_keys, mut is_deletion) = (false, false);
         let walked = self.index().for_each_mark(at, |mark| {
-            has_keys |= !mark.tombstone;
+            has_keys |= !mark.is_tombstone();
             is_deletion |= mark.main == at;
         });
         walked.is_err() || is_deletion && !has_keys
@@ -130,7 +130,7 @@ impl View {
         let mut revisions = Vec::new();
         self.index().for_each_mark(at, |mark| {
             any |= exists(mark);
-            if !mark.tombstone && mark.main <= compacted {
+            if !mark.is_tombstone() && mark.main <= compacted {
                 revisions.push(mark.revision());
             }
         })?;
@@ -146,7 +146,7 @@ impl View {
         let mut revisions = Vec::new();
         if compacted > 0 {
             self.index().for_each_mark(compacted, |mark| {
-                if !mark.tombstone {
+                if !mark.is_tombstone() {
                     revisions.push(mark.revision());
                 }
             })?;
@@ -182,7 +182,7 @@ impl View {
             // A tombstone exactly at the compaction revision is kept, because a watch that starts there has to
             // report the deletion.
             let mut keep = |mark: Mark| {
-                if !mark.tombstone || mark.main == at {
+                if !mark.is_tombstone() || mark.main == at {
                     revisions.push(mark.revision());
                 }
             };
@@ -246,6 +246,7 @@ impl View {
             from = kept.after_unneeded(next.get()).ok_or_else(|| self.explain(next.get(), error))?;
             next.set(from);
         }
+        self.index().sweep_up_to(upto);
         for overlay in &self.base().overlays {
             let mut from = Revision::default();
             loop {

@@ -13,13 +13,22 @@ use super::read::Revision;
 pub(super) struct Mark {
     pub main: i64,
     sub: u32,
-    pub tombstone: bool,
+    /// The length of the value, or [`TOMBSTONE`].
+    value_bytes: u32,
 }
 
+const TOMBSTONE: u32 = u32::MAX;
+
 impl Mark {
-    pub(super) fn new(revision: Revision, tombstone: bool) -> Mark {
+    /// A deletion has no value.
+    pub(super) fn new(revision: Revision, value_bytes: Option<usize>) -> Mark {
         let sub = u32::try_from(revision.sub).expect("a transaction has fewer than 2^32 operations");
-        Mark { main: revision.main, sub, tombstone }
+        let value_bytes = value_bytes.map_or(TOMBSTONE, |bytes| bytes.min(TOMBSTONE as usize - 1) as u32);
+        Mark { main: revision.main, sub, value_bytes }
+    }
+
+    pub(super) fn is_tombstone(self) -> bool {
+        self.value_bytes == TOMBSTONE
     }
 
     pub(super) fn revision(self) -> Revision {
@@ -61,22 +70,22 @@ impl KeyIndex {
     }
 
     /// Adds a put. Returns the key's creation revision and version after the put.
-    pub(super) fn put(&mut self, revision: Revision) -> (i64, i64) {
-        if self.last.tombstone {
-            self.created = revision.main;
+    pub(super) fn put(&mut self, mark: Mark) -> (i64, i64) {
+        if self.last.is_tombstone() {
+            self.created = mark.main;
             self.version = 0;
         }
-        self.push(Mark::new(revision, false));
+        self.push(mark);
         self.version += 1;
         (self.created, self.version)
     }
 
-    /// Adds a tombstone, which ends the generation. Returns `false` if the key does not exist.
+    /// Adds a tombstone, which ends the generation. Returns `false` if the key does not exist, or was created later.
     pub(super) fn tombstone(&mut self, revision: Revision) -> bool {
-        if self.last.tombstone {
+        if self.last.is_tombstone() || self.last.revision() >= revision {
             return false;
         }
-        self.push(Mark::new(revision, true));
+        self.push(Mark::new(revision, None));
         true
     }
 
@@ -84,7 +93,7 @@ impl KeyIndex {
     /// row.
     pub(super) fn restore(&mut self, mark: Mark, created: i64, version: i64) {
         self.push(mark);
-        if !mark.tombstone {
+        if !mark.is_tombstone() {
             (self.created, self.version) = (created, version);
         }
     }
@@ -96,22 +105,25 @@ impl KeyIndex {
     }
 
     pub(super) fn is_live(&self) -> bool {
-        !self.last.tombstone
+        !self.last.is_tombstone()
     }
 
-    /// The revision of the value that the key has at revision `at`. `None` if the newest mark up to `at` is a
-    /// tombstone, or if there is no mark up to `at`.
-    pub(super) fn live_at(&self, at: i64) -> Option<Revision> {
-        self.mark_at(at).filter(|m| !m.tombstone).map(Mark::revision)
+    /// The length of the newest value; `None` if the key is deleted.
+    pub(super) fn value_bytes(&self) -> Option<u64> {
+        self.is_live().then_some(self.last.value_bytes.into())
     }
 
-    /// The newest mark whose main revision is at most `at`.
-    pub(super) fn mark_at(&self, at: i64) -> Option<Mark> {
-        if self.last.main <= at {
+    /// The revision of the value that the key has just before the change `next`; `None` if it does not exist then.
+    pub(super) fn live_before(&self, next: Revision) -> Option<Revision> {
+        self.mark_before(next).filter(|m| !m.is_tombstone()).map(Mark::revision)
+    }
+
+    pub(super) fn mark_before(&self, next: Revision) -> Option<Mark> {
+        if self.last.revision() < next {
             return Some(self.last);
         }
         let older = &self.older.as_ref()?.0;
-        older[..older.partition_point(|m| m.main <= at)].last().copied()
+        older[..older.partition_point(|m| m.revision() < next)].last().copied()
     }
 
     /// Drops marks that a compaction at revision `at` makes obsolete, and adds their revisions to `dropped`. Of the
@@ -123,7 +135,7 @@ impl KeyIndex {
         let upto = older.partition_point(|m| m.main <= at);
         let whole = self.last.main <= at;
         let newest = if whole { Some(self.last) } else { older[..upto].last().copied() };
-        let stays = newest.is_some_and(|m| !m.tombstone || m.main == at && !mutation!(RevisionOfRowsAlone));
+        let stays = newest.is_some_and(|m| !m.is_tombstone() || m.main == at && !mutation!(RevisionOfRowsAlone));
         let droppable = upto + usize::from(whole) - usize::from(stays);
 
         let cut = droppable.min(upto).min(limit);
@@ -147,7 +159,7 @@ impl KeyIndex {
 
     /// Whether the key has only one mark and that mark is a put. A compaction cannot drop anything from such a key.
     pub(super) fn is_single_put(&self) -> bool {
-        self.older.is_none() && !self.last.tombstone
+        self.older.is_none() && !self.last.is_tombstone()
     }
 
     fn push(&mut self, mark: Mark) {

@@ -3,7 +3,8 @@
 //! ```text
 //! Store    the single writer: transactions, buckets, compaction, batches     store.rs txn.rs compact.rs
 //! View     an immutable snapshot at one revision, for readers on any thread  view.rs hash.rs pages.rs
-//! Index    key -> generations of revisions, used by Store and View           index.rs key_index.rs sorter.rs
+//! Index    key -> generations of revisions, used by Store and View           index/ key_index.rs sorter.rs
+//!          the sizes of prefixes                                             prefixes.rs folders.rs
 //! Overlay  changes that redb does not have yet, used by Store and View       overlay.rs
 //! Loader   writes a whole new store, also one that another member sends      bulk.rs transfer/
 //! Backend  commits each batch to redb in one durable transaction             backend.rs blocks.rs row.rs
@@ -28,6 +29,7 @@ mod compact;
 mod crc;
 mod damage;
 mod defrag;
+pub mod folders;
 mod hash;
 mod index;
 mod key_index;
@@ -35,6 +37,7 @@ mod layout;
 mod lost;
 mod overlay;
 mod pages;
+pub(crate) mod prefixes;
 pub mod read;
 mod reader;
 mod restored;
@@ -53,6 +56,8 @@ pub use bulk::Loader;
 pub use compact::{CompactProgress, Pass};
 pub use defrag::{Expendable, Reopened, link_refusal};
 pub use hash::{HashKv, Survivors};
+pub(crate) use index::Span;
+pub use index::{Meter, Size};
 pub use layout::is_store;
 pub use overlay::{Bucket, BucketEntry};
 pub(crate) use row::damaged_row;
@@ -60,4 +65,5 @@ pub use row::{Header, Row, Rows, decode_row, header, is_tombstone, parse_row_key
 pub use store::{Options, Store};
 pub use txn::WriteTxn;
 pub use verify::Verified;
+pub(crate) use view::KeptHistory;
 pub use view::{Buckets, View, read_newest};

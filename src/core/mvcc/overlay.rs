@@ -11,10 +11,12 @@
 //! Each method releases its lock before it returns.
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 
+use super::index::Span;
 use super::read::Revision;
 use super::row::{Row, Rows};
 
@@ -83,6 +85,16 @@ pub(super) type Seq = u64;
 pub(super) struct Overlay {
     rows: RwLock<Vec<Row>>,
     buckets: RwLock<BTreeMap<Bucket, Entries>>,
+    pub sweeps: RwLock<Vec<LargeDeletion>>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct LargeDeletion {
+    pub revision: i64,
+    pub keys: Span,
+    /// The last compaction before it, and what makes later ones wait.
+    pub(super) compact_rev: i64,
+    pub(super) pin: Weak<()>,
 }
 
 type Entries = BTreeMap<Bytes, Chain>;
@@ -96,6 +108,14 @@ impl Overlay {
         let mut rows = self.rows.write();
         debug_assert!(rows.last().is_none_or(|last| last.revision < row.revision), "rows of a batch ascend");
         rows.push(row);
+    }
+
+    /// Adds consecutive rows of a sweep, before those of later transactions.
+    pub(super) fn insert_rows(&self, new: &[Row]) {
+        let Some(first) = new.first() else { return };
+        let mut rows = self.rows.write();
+        let at = rows.partition_point(|row| row.revision < first.revision);
+        rows.splice(at..at, new.iter().cloned());
     }
 
     pub(super) fn row(&self, revision: Revision) -> Option<Bytes> {

@@ -50,7 +50,7 @@ impl Restored {
                 }
             }
             live.add(ROW_KEY_LEN, stored.row_len());
-            sorter.push(revision, &found);
+            sorter.push(revision, &found, stored.row_len());
             rev = revision.main;
             Ok(true)
         });
@@ -92,8 +92,8 @@ impl Restored {
 /// Returns the index, and the keys whose newest row has a lease.
 fn index(rows: Sorter) -> (Index, Vec<(Bytes, i64)>) {
     let (mut index, mut leased) = (Builder::default(), Vec::<(Bytes, i64)>::new());
-    rows.finish(|revision, row| {
-        index.push(row.key, Mark::new(revision, row.tombstone), row.create_revision, row.version);
+    rows.finish(|revision, row, row_bytes| {
+        index.push(row.key, Mark::new(revision, row.value_bytes(row_bytes)), row.create_revision, row.version);
         leased.pop_if(|(key, _)| **key == *row.key);
         if row.lease != 0 {
             leased.push((Bytes::copy_from_slice(row.key), row.lease));

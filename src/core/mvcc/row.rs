@@ -65,6 +65,18 @@ pub struct Header<'a> {
     pub tombstone: bool,
 }
 
+impl Header<'_> {
+    /// The length of the value, if the whole row has `row_bytes`. `None` for a tombstone.
+    pub fn value_bytes(&self, row_bytes: usize) -> Option<usize> {
+        let numbers = [self.key.len() as i64, self.create_revision, self.mod_revision, self.version, self.lease];
+        let fields = numbers.iter().filter(|number| **number != 0).map(|number| 1 + encoded_len_varint(*number as u64));
+        // What remains after the value's tag is its length, and the value.
+        let rest = row_bytes.saturating_sub(fields.sum::<usize>() + self.key.len() + 1);
+        let fits = |bytes: &usize| bytes + encoded_len_varint(*bytes as u64) <= rest;
+        (!self.tombstone).then(|| (0..rest).rev().find(fits).unwrap_or(0))
+    }
+}
+
 impl Row {
     /// Decodes the row's `KeyValue`. For a tombstone, the result has only the key and, as in etcd's events, the
     /// revision of the deletion.

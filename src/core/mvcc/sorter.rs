@@ -22,8 +22,8 @@ const PIECE_BYTES: usize = 64 << 10;
 /// Keys are compared by this many bytes at a time.
 const DIGIT_BYTES: usize = 7;
 
-/// Main and sub revision, whether it is a tombstone, creation revision, version and lease.
-type Numbers = [i64; 6];
+/// Main and sub revision, whether it is a tombstone, creation revision, version, lease, and the row's length.
+type Numbers = [i64; 7];
 
 #[derive(Default)]
 pub(super) struct Sorter {
@@ -35,8 +35,10 @@ pub(super) struct Sorter {
 
 impl Sorter {
     /// Rows must arrive in the order of their revisions.
-    pub(super) fn push(&mut self, revision: Revision, row: &Header<'_>) {
-        let numbers = [revision.main, revision.sub, row.tombstone.into(), row.create_revision, row.version, row.lease];
+    pub(super) fn push(&mut self, revision: Revision, row: &Header<'_>, row_bytes: usize) {
+        let Header { tombstone, create_revision, version, lease, .. } = *row;
+        let numbers =
+            [revision.main, revision.sub, tombstone.into(), create_revision, version, lease, row_bytes as i64];
         self.rows.push((self.keys.len()..self.keys.len() + row.key.len(), numbers));
         self.keys.extend_from_slice(row.key);
         if self.rows.len() == RUN_ROWS || self.keys.len() >= RUN_KEY_BYTES {
@@ -44,8 +46,8 @@ impl Sorter {
         }
     }
 
-    /// Calls `f` with all rows, by key and then by revision.
-    pub(super) fn finish(mut self, mut f: impl FnMut(Revision, Header<'_>)) {
+    /// Calls `f` with all rows and their lengths, by key and then by revision.
+    pub(super) fn finish(mut self, mut f: impl FnMut(Revision, Header<'_>, usize)) {
         self.end_run();
         let mut fronts = BinaryHeap::new();
         for (number, run) in self.runs.iter_mut().enumerate() {
@@ -55,9 +57,10 @@ impl Sorter {
         while let Some(mut front) = fronts.peek_mut() {
             let Reverse((key, number)) = &mut *front;
             let run = &mut self.runs[*number];
-            let [main, sub, tombstone, create_revision, version, lease] = [(); 6].map(|()| varint(&mut run[0]) as i64);
+            let [main, sub, tombstone, create_revision, version, lease, row_bytes] =
+                [(); 7].map(|()| varint(&mut run[0]) as i64);
             let row = Header { key, create_revision, mod_revision: main, version, lease, tombstone: tombstone != 0 };
-            f(Revision { main, sub }, row);
+            f(Revision { main, sub }, row, row_bytes as usize);
             if next_key(run, key).is_none() {
                 PeekMut::pop(front);
             }

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use super::backend::{Backend, Batch, Committed, Live, OpenError, Pages, guard_damage};
 use super::compact::Compaction;
 use super::defrag::Reopened;
-use super::index::Index;
-use super::overlay::{Bucket, BucketEntry, Overlay, Seq};
+use super::index::{Doomed, Index, Meter};
+use super::overlay::{Bucket, BucketEntry, LargeDeletion, Overlay, Seq};
 use super::read::{Error, Revision};
 use super::reader::Reader;
 use super::restored::Restored;
@@ -72,7 +72,16 @@ pub struct Store {
     pub(super) compaction: Compaction,
     attachments: Vec<(Bytes, i64)>,
     packs: bool,
+    /// See [`Store::set_sweep_keys`].
+    sweep_keys: Option<usize>,
+    /// A pin against later compactions, for each large deletion since [`Store::sweep`] last had nothing to do.
+    sweeps: Vec<Arc<()>>,
 }
+
+/// Further deletions are done at once, because a read asks every sweep about each key, and no batch is sealed.
+const MOST_SWEEPS: usize = 128;
+/// A step of a sweep takes this part of the time of the largest deletion that is done at once.
+const SWEEP_PART: usize = 8;
 
 /// The open batch, which receives new changes.
 #[derive(Debug, Default)]
@@ -157,6 +166,8 @@ impl Store {
             base,
             attachments,
             packs: false,
+            sweep_keys: None,
+            sweeps: Vec::new(),
         }
     }
 
@@ -164,6 +175,41 @@ impl Store {
     /// releases before 0.3 cannot open. A file of that format needs no permission.
     pub fn set_packing(&mut self, packs: bool) {
         self.packs = packs;
+    }
+
+    /// Leaves deletions of so many keys or more to [`Store::sweep`].
+    pub(crate) fn set_sweep_keys(&mut self, keys: Option<usize>) {
+        self.sweep_keys = keys.map(|keys| keys.max(1));
+    }
+
+    pub(crate) fn sweeps(&self) -> usize {
+        self.sweeps.len()
+    }
+
+    /// Does a step of the large deletions, and returns its tombstones. `None` if nothing was left.
+    pub(crate) fn sweep(&mut self) -> Option<Vec<Row>> {
+        let Some(rows) = self.index.take_swept(self.sweep_keys.unwrap_or(1).div_ceil(SWEEP_PART)) else {
+            self.sweeps.clear();
+            return None;
+        };
+        rows.iter().for_each(|row| self.pending.added.add(ROW_KEY_LEN, row.value.len()));
+        self.pending.ops += rows.len();
+        self.measure();
+        Some(rows)
+    }
+
+    /// Whether the key exists after all changes so far.
+    pub(crate) fn has(&self, key: &[u8]) -> bool {
+        self.index.get(key, i64::MAX).is_ok_and(|found| found.is_some())
+    }
+
+    /// Adds the size of the keys with this prefix to `meter`, and keeps that up to date. Prefixes must not overlap.
+    pub(crate) fn start_meter(&mut self, prefix: &[u8], meter: Arc<Meter>) {
+        self.index.start_meter(prefix, meter);
+    }
+
+    pub(crate) fn stop_meter(&mut self, prefix: &[u8]) {
+        self.index.stop_meter(prefix);
     }
 
     /// The view that was published last.
@@ -255,10 +301,10 @@ impl Store {
     }
 
     /// Seals the open batch, which the caller then passes to `Backend::commit`. Returns `None` while another batch
-    /// is being committed, or if there is nothing to make durable.
+    /// is being committed or a sweep runs, or if there is nothing to make durable.
     pub fn seal(&mut self) -> Option<Arc<Batch>> {
         let moved = self.stamp.consistent_index > self.durable_index;
-        if self.committing.is_some() || (self.pending.ops == 0 && !moved) {
+        if self.committing.is_some() || self.sweeps() > 0 || (self.pending.ops == 0 && !moved) {
             return None;
         }
         let sealed = std::mem::take(&mut self.pending);
@@ -303,6 +349,29 @@ impl Store {
         if shown.seq >= self.durable_seq {
             self.show(shown);
         }
+    }
+
+    pub(super) fn sweep_keys(&self) -> Option<usize> {
+        self.sweep_keys.filter(|_| self.sweeps() < MOST_SWEEPS)
+    }
+
+    pub(super) fn doom(&mut self, doomed: Doomed, first: Revision) {
+        sometimes!("deletion left to a sweep");
+        let (compact_rev, pin) = (self.stamp.compact_rev, Arc::downgrade(&self.compaction.pin));
+        self.pending.overlay.sweeps.write().push(LargeDeletion {
+            revision: first.main,
+            keys: doomed.span(),
+            compact_rev,
+            pin,
+        });
+        self.index.doom(doomed, first, self.pending.overlay.clone());
+        self.stamp.seq += 1;
+        self.sweeps.push(self.compaction.pin.clone());
+    }
+
+    pub(super) fn bookmark(&self, rev: i64, next: Revision) -> Arc<View> {
+        let view = View::new(self.base.clone(), self.index.clone(), Stamp { rev, ..self.stamp });
+        Arc::new(view.before(next, self.compaction.pin.clone()))
     }
 
     pub(super) fn stamp(&self) -> &Stamp {

@@ -6,13 +6,17 @@
 //! committed the log entries that are applied here. When a transaction ends or is dropped, the store's revision
 //! increases by one if anything was changed.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use lockstep_proto::mvccpb::KeyValue;
 
-use super::index::KeyRange;
+use super::index::{Doomed, KeyRange, Span};
 use super::read::{Error, RangeOptions, RangeResult, Read, Revision, Write};
 use super::row::{encode, sharing};
 use super::store::Store;
+use super::view::View;
 
 #[derive(Debug)]
 pub struct WriteTxn<'a> {
@@ -20,37 +24,53 @@ pub struct WriteTxn<'a> {
     /// The main revision of all changes in this transaction.
     main: i64,
     changes: Vec<KeyValue>,
+    /// The number of changes, with those that are left to a sweep.
+    count: i64,
 }
 
 impl<'a> WriteTxn<'a> {
     pub(super) fn new(store: &'a mut Store) -> WriteTxn<'a> {
         let main = store.revision() + 1;
-        WriteTxn { store, main, changes: Vec::new() }
+        WriteTxn { store, main, changes: Vec::new(), count: 0 }
     }
 
     /// The changes so far, in order. A deletion is a `KeyValue` that has only the key and the revision, so its
-    /// `version` is 0.
+    /// `version` is 0. Those that are left to a sweep are missing.
     pub fn changes(&self) -> &[KeyValue] {
         &self.changes
     }
 
     /// Ends the transaction. Returns its changes in the form of [`WriteTxn::changes`].
     pub fn end(mut self) -> Vec<KeyValue> {
-        let changes = std::mem::take(&mut self.changes);
-        if !changes.is_empty() {
-            self.store.advance();
+        std::mem::take(&mut self.changes)
+    }
+
+    /// A view in which [`View::locate`] finds what this transaction sees now. Later compactions wait for its end.
+    pub(crate) fn bookmark(&self) -> Arc<View> {
+        self.store.bookmark(self.rev(), self.next())
+    }
+
+    /// Whether the deletion of so many more keys is left to a sweep.
+    pub(crate) fn is_large(&self, keys: usize) -> bool {
+        keys > 0 && self.store.sweep_keys().is_some_and(|least| self.changes.len() + keys >= least)
+    }
+
+    /// Leaves the deletion of these keys to a sweep. No other change may follow, because they are not counted.
+    pub(crate) fn sweep(&mut self, keys: BTreeSet<Bytes>) {
+        if keys.iter().any(|key| self.store.has(key)) {
+            self.store.doom(Doomed::Listed(keys), self.next());
+            self.count += 1;
         }
-        changes
     }
 
     fn next(&self) -> Revision {
-        Revision { main: self.main, sub: self.changes.len() as i64 }
+        Revision { main: self.main, sub: self.count }
     }
 }
 
 impl Drop for WriteTxn<'_> {
     fn drop(&mut self) {
-        if !self.changes.is_empty() {
+        if self.changed() {
             self.store.advance();
         }
     }
@@ -75,7 +95,8 @@ impl Read for WriteTxn<'_> {
 impl Write for WriteTxn<'_> {
     fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> i64 {
         let revision = self.next();
-        let (create_revision, version) = self.store.index.put(&key, revision);
+        let (create_revision, version) = self.store.index.put(&key, revision, value.len());
+        self.count += 1;
         let kv = KeyValue { key, create_revision, mod_revision: self.main, version, value, lease };
         let row = encode(&kv);
         // Most transactions have one change, and `push` would make room for four.
@@ -86,6 +107,16 @@ impl Write for WriteTxn<'_> {
     }
 
     fn delete_range(&mut self, key: &[u8], end: &[u8]) -> i64 {
+        // Only the simulator leaves single keys to a sweep.
+        if self.store.sweep_keys().is_some_and(|least| !end.is_empty() || least == 1) {
+            let found = self.store.index.revisions(KeyRange::new(key, end), self.rev(), 0);
+            let (_, count) = found.expect("the writer is never behind a compaction");
+            if self.is_large(count) {
+                self.store.doom(Doomed::Range(Span::new(key, end)), self.next());
+                self.count += count as i64;
+                return count as i64;
+            }
+        }
         let found = self.store.index.keys(KeyRange::new(key, end), self.rev());
         let keys = found.expect("the writer is never behind a compaction");
         for key in &keys {
@@ -96,11 +127,12 @@ impl Write for WriteTxn<'_> {
             self.store.push_row(revision, encode(&kv));
             kv.mod_revision = self.main;
             self.changes.push(kv);
+            self.count += 1;
         }
         keys.len() as i64
     }
 
     fn changed(&self) -> bool {
-        !self.changes.is_empty()
+        self.count > 0
     }
 }

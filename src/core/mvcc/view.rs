@@ -5,15 +5,15 @@
 //! change the results of a view. But a compaction may have removed index entries that a read needs. Such a read
 //! fails with [`Error::Compacted`] if the request specified the revision, and otherwise with [`Error::Overtaken`].
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::backend::{Live, META_CONSISTENT_INDEX, META_TERM};
-use super::index::{Described, Index, KeyRange, Pruned};
+use super::index::{Described, Index, KeyRange, Pruned, Size};
 use super::lost::explain;
-use super::overlay::{Bucket, BucketChange, BucketEntry, Overlay, Seq};
+use super::overlay::{Bucket, BucketChange, BucketEntry, LargeDeletion, Overlay, Seq};
 use super::read::{Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
 use super::reader::Reader;
 use super::row::{Row, Rows, decode_row};
@@ -49,6 +49,16 @@ pub struct View {
     base: Arc<Base>,
     index: Arc<Index>,
     stamp: Stamp,
+    /// For a view in the middle of a transaction: the next change, and what makes compactions wait.
+    bookmark: Option<(Revision, Arc<()>)>,
+}
+
+/// Compactions after `compact_rev` remove nothing until this is dropped.
+#[derive(Debug)]
+pub(crate) struct KeptHistory {
+    of: Weak<Index>,
+    compact_rev: i64,
+    _pin: Arc<()>,
 }
 
 /// The entries beside the keys, in a store or in a view of one.
@@ -70,7 +80,11 @@ impl Buckets for View {
 
 impl View {
     pub(super) fn new(base: Arc<Base>, index: Arc<Index>, stamp: Stamp) -> View {
-        View { base, index, stamp }
+        View { base, index, stamp, bookmark: None }
+    }
+
+    pub(super) fn before(self, next: Revision, pin: Arc<()>) -> View {
+        View { bookmark: Some((next, pin)), ..self }
     }
 
     /// The index of the last log entry whose changes this view contains.
@@ -115,6 +129,41 @@ impl View {
         self.index.live()
     }
 
+    /// The size of the first `most_keys` keys of a range, in the newest state of the store. This is fast, because it
+    /// ends after 100,000 keys, deleted ones included.
+    pub fn estimate(&self, key: &[u8], end: &[u8], most_keys: usize) -> Size {
+        self.index.estimate(KeyRange::new(key, end), most_keys as u64)
+    }
+
+    /// Calls `f` with the keys below a prefix and their sizes, in order and in the newest state of the store. If two
+    /// keys `are_alike`, `f` may get the first one for both, and for all between them.
+    pub fn for_each_size(&self, prefix: &[u8], are_alike: impl Fn(&[u8], &[u8]) -> bool, f: impl FnMut(&[u8], Size)) {
+        self.index.for_each_size(prefix, are_alike, f);
+    }
+
+    /// The large deletions after revision `rev`. A view that is published with changes knows all that these lack.
+    pub(crate) fn sweeps_after(&self, rev: i64) -> Vec<LargeDeletion> {
+        let all = self.base.overlays.iter().flat_map(|overlay| overlay.sweeps.read().clone());
+        all.filter(|deletion| rev < deletion.revision && deletion.revision <= self.rev()).collect()
+    }
+
+    /// Keeps the history that existed at this deletion. `None` if a compaction may have begun to remove it.
+    pub(crate) fn keep_history(&self, deletion: &LargeDeletion) -> Option<KeptHistory> {
+        let (of, compact_rev) = (Arc::downgrade(&self.index), deletion.compact_rev);
+        Some(KeptHistory { of, compact_rev, _pin: deletion.pin.upgrade()? })
+    }
+
+    /// This view without the compactions that wait for `kept`. `None` if a snapshot has replaced that store.
+    pub(crate) fn with_history(&self, kept: &KeptHistory) -> Option<View> {
+        let stamp = Stamp { compact_rev: kept.compact_rev, ..self.stamp };
+        std::ptr::eq(kept.of.as_ptr(), &*self.index).then(|| View::new(self.base.clone(), self.index.clone(), stamp))
+    }
+
+    /// Does a step of a large deletion that the history of this view still lacks. Returns `false` if there is none.
+    pub(crate) fn sweep_step(&self) -> bool {
+        self.index.sweep_step(self.stamp.rev)
+    }
+
     /// At most `limit` rows of this view from `from` on, ordered by revision. Rows that a running compaction
     /// removes may or may not be included. Fails with `Compacted` if `from` is positive and below the compaction
     /// revision.
@@ -140,6 +189,7 @@ impl View {
             return Err(Error::Compacted);
         }
         let upto = self.stamp.rev;
+        self.index.sweep_up_to(upto);
         let mut found = Rows::at_most(limit, limit_bytes);
         let read = self.base.reader.rows_from(from, upto, is_needed, &mut found);
         read.map_err(|error| self.explain(found.rows.last().map_or(from, |row| after(row.revision)), error))?;
@@ -155,7 +205,10 @@ impl View {
     /// The revisions of the first `want` keys of a range, in key order, and the number of all keys in the range.
     /// `rev` has the same meaning as in [`RangeOptions`].
     pub fn locate(&self, key: &[u8], end: &[u8], rev: i64, want: usize) -> Result<(Vec<Revision>, usize), Error> {
-        at_revision(&self.stamp, rev, |at| self.index.pages.locate(&self.index, (key, end), at, want))
+        at_revision(&self.stamp, rev, |at| match self.bookmark {
+            Some((next, _)) if rev <= 0 => self.index.revisions_before(KeyRange::new(key, end), next, want),
+            _ => self.index.pages.locate(&self.index, (key, end), at, want),
+        })
     }
 
     /// Calls `f` with the stored row at a revision that [`View::locate`] has returned. The row is not copied.

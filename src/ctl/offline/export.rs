@@ -262,6 +262,7 @@ fn translated(entry: Entry, has_v2_keys: bool, ignores_v2_keys: bool) -> Result<
                  entry, or leave out these keys with --ignore-v2-keys"
             )));
         }
+        EtcdEntry::Request(request) if request.tenant_change.is_some() => Bytes::new(),
         EtcdEntry::Request(mut request) => {
             let data = entry.data.clone().unwrap_or_default();
             let is_current = InternalRaftRequest::decode(data.clone()).is_ok_and(|request| request.v2.is_none());

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use lockstep_proto::etcdserverpb::auth_client::AuthClient;
 use lockstep_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use lockstep_proto::etcdserverpb::*;
+use lockstep_proto::locksteppb::{SizesRequest, SizesResponse, TenantChange, TenantList, TenantListRequest};
 use lockstep_proto::method::Method;
 use prost::Message;
 use tokio::runtime::Runtime;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
 
 use super::failure::{Failure, code};
-use super::{Channel, Client, Retry, cluster, final_text, kv, lease, maintenance, stream_error};
+use super::{Channel, Client, Retry, cluster, final_text, kv, lease, maintenance, stream_error, tenancy};
 
 impl Client {
     pub fn range(&self, request: RangeRequest) -> Result<RangeResponse, Failure> {
@@ -131,6 +132,20 @@ impl Client {
         runtime().block_on(client.call(deadline, Retry::Yes, request, send))
     }
 
+    pub fn tenant_change(&self, request: TenantChange) -> Result<TenantList, Failure> {
+        self.run(Retry::No, request, async |channel, request| tenancy(channel).change(request).await)
+            .map_err(of_tenancy)
+    }
+
+    pub fn tenant_list(&self, request: TenantListRequest) -> Result<TenantList, Failure> {
+        self.run(Retry::Yes, request, async |channel, request| tenancy(channel).list(request).await).map_err(of_tenancy)
+    }
+
+    pub fn sizes(&self, request: SizesRequest) -> Result<SizesResponse, Failure> {
+        self.run(Retry::Yes, request, async |channel, request| tenancy(channel).sizes(request).await)
+            .map_err(of_tenancy)
+    }
+
     fn run<Q: Method + Message + Clone, A, F>(
         &self,
         retry: Retry,
@@ -143,6 +158,18 @@ impl Client {
         let answer = runtime().block_on(self.call(self.deadline(), retry, request, send));
         answer.map_err(|why| Failure::new(code::ERROR, why))
     }
+}
+
+/// No script expects the texts of Go's client for these calls.
+fn of_tenancy(failure: Failure) -> Failure {
+    let text = match failure.message.as_deref().and_then(|text| text.split_once(" desc = ")) {
+        Some(("rpc error: code = Unimplemented", _)) => {
+            "this endpoint is an etcd, a proxy, or a Lockstep before 0.3; use --endpoints with an upgraded member"
+        }
+        Some((_, text)) => text,
+        None => return failure,
+    };
+    Failure::new(failure.code, text)
 }
 
 macro_rules! auth_calls {

@@ -41,6 +41,7 @@ use lockstep_proto::etcdserverpb::kv_client::KvClient;
 use lockstep_proto::etcdserverpb::lease_client::LeaseClient;
 use lockstep_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use lockstep_proto::etcdserverpb::*;
+use lockstep_proto::locksteppb::tenancy_client::TenancyClient;
 use lockstep_proto::method::Method;
 use parking_lot::Mutex;
 use prost::Message;
@@ -512,6 +513,10 @@ pub fn cluster(channel: Channel) -> ClusterClient<Service> {
 
 pub fn lease(channel: Channel) -> LeaseClient<Service> {
     LeaseClient::new(channel.service).max_decoding_message_size(channel.receive_bytes_max)
+}
+
+fn tenancy(channel: Channel) -> TenancyClient<Service> {
+    TenancyClient::new(channel.service).max_decoding_message_size(channel.receive_bytes_max)
 }
 
 pub fn maintenance(channel: Channel) -> MaintenanceClient<Service> {

@@ -23,6 +23,12 @@ pub fn quote(bytes: &[u8]) -> String {
     out
 }
 
+/// Like [`quote`], without the quotes. So a key or a name is safe in a terminal.
+pub fn printable(bytes: &[u8]) -> String {
+    let quoted = quote(bytes);
+    quoted[1..quoted.len() - 1].to_owned()
+}
+
 fn quote_char(out: &mut String, c: char) {
     match c {
         '"' => out.push_str("\\\""),

@@ -26,6 +26,13 @@ impl Stream {
         if let Stream::Tls(stream) = self { stream.peer_certificate() } else { None }
     }
 
+    /// For a connection that several streams share: keeps the kernel's queue short.
+    pub fn limit_unsent(&self) {
+        if let Stream::Tcp(stream) = self.socket() {
+            super::tcp::limit_unsent(stream);
+        }
+    }
+
     /// The socket, without the encryption.
     pub fn socket(&self) -> &Stream {
         if let Stream::Tls(stream) = self { stream.socket() } else { self }

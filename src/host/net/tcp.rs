@@ -12,6 +12,19 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 9;
 
+/// Lets the kernel hold only little that is not sent yet. On a slow link, an event would otherwise wait behind
+/// megabytes of a list. What is sent and not acknowledged does not count, so the throughput stays.
+pub(super) fn limit_unsent(stream: &TcpStream) {
+    #[cfg(target_os = "linux")]
+    {
+        use std::os::fd::AsRawFd;
+        let bytes: libc::c_int = 256 << 10;
+        let (value, length) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
+        // SAFETY: the socket is open, and the call only reads `bytes`.
+        unsafe { libc::setsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, length) };
+    }
+}
+
 /// Turns on `TCP_NODELAY` and keep-alive. That fails only if the connection is closed already, which the first read
 /// reports.
 pub(super) fn prepare(stream: &TcpStream) {

@@ -13,11 +13,13 @@
 //! open_files    the limit of open files, divided among connections
 //! text          texts in the encodings and with the line ends that editors choose
 //! time          times as people write them
+//! amount        sizes and counts as people write them
 //! host_name     the host name of an IP address
 //! replace       replaces files atomically
 //! yaml          YAML as a tree with line numbers
 //! ```
 
+pub mod amount;
 pub mod background;
 pub mod backup_dir;
 pub mod cached_reads;

@@ -17,14 +17,15 @@ use tonic::{Request, Response, Status};
 
 use super::kv::unexpected;
 use super::status;
-use crate::auth::caller::Caller;
-use crate::auth::denied::{deny, deny_message};
+use crate::auth::caller::{Caller, Source};
+use crate::auth::denied::{deny, deny_audited, deny_message};
 use crate::auth::login_limits::address_of;
 use crate::auth::logins::{Attempt, hash};
 use crate::connection::limits::Account;
 use crate::node::releases::check_knows_users;
 use crate::node::{Consistency, Node};
 use crate::pool::blocking::run_blocking;
+use crate::telemetry::audit;
 
 pub struct Auth {
     pub node: Arc<Node>,
@@ -37,11 +38,12 @@ macro_rules! change {
     ($self:ident, $request:ident, $field:ident, $response:ident) => {{
         let caller = $self.node.admit(&$request).await?;
         let $field = Some($request.get_ref().clone());
-        let changed = $self.change(&caller, InternalRaftRequest { $field, ..Default::default() }).await;
+        let change = $self.change(&caller, InternalRaftRequest { $field, ..Default::default() });
+        let changed = audit::change(caller.who($request.account()), $request.get_ref(), change).await;
         if changed.is_err()
             && let Err(error) = $self.node.require_root(&caller)
         {
-            deny(&caller, &$request, error);
+            deny_audited(&caller, &$request, error);
         }
         let header = changed?;
         Ok(Response::new(pb::$response { header }))

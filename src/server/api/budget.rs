@@ -12,25 +12,24 @@
 //!   to sort and filter the rows.
 //!
 //! Before a request starts, it acquires all the memory that it needs from a pool in one step. It never waits for a
-//! pool from which it holds memory already. So requests cannot deadlock. A request that waits for longer than the
-//! request timeout is refused.
+//! pool from which it holds memory already. So requests cannot deadlock. Waiting requests take turns by caller.
+//! One that waits for longer than the request timeout is refused.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::member::apply::range;
+use lockstep_core::member::fair::Flow;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Error;
 use lockstep_proto::etcdserverpb::compare::CompareTarget;
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use crate::connection::limits::{Account, Expected, exhausted};
+use crate::pool::turns::{Held, Turns};
 
-/// The unit in which memory is acquired.
-const UNIT_BYTES: u64 = 1 << 10;
 /// The size of each pool.
 const POOL_BYTES: u64 = 256 << 20;
 /// An amount up to this size needs no permit, because every open request takes about as much memory anyway.
@@ -48,57 +47,52 @@ const OP_BYTES: u64 = 64;
 
 /// The four memory pools.
 pub struct Budget {
-    buffered: Arc<Semaphore>,
-    whole: Arc<Semaphore>,
-    single_key: Arc<Semaphore>,
-    selections: Arc<Semaphore>,
+    buffered: Turns,
+    whole: Turns,
+    single_key: Turns,
+    selections: Turns,
     /// How long a request waits for memory before it is refused.
     limit: Duration,
 }
 
 /// Memory acquired from a pool, released on drop. Empty if the amount is so small that it needs no permit.
 #[derive(Debug, Default)]
-pub struct Permit(Option<OwnedSemaphorePermit>, Option<Expected>);
+pub struct Permit(Option<Box<Held>>, Option<Expected>);
 
 impl Budget {
     pub fn new(limit: Duration) -> Arc<Budget> {
-        let pool = || Arc::new(Semaphore::new(units(POOL_BYTES) as usize));
+        let pool = || Turns::new(POOL_BYTES);
         Arc::new(Budget { buffered: pool(), whole: pool(), single_key: pool(), selections: pool(), limit })
     }
 
     /// Acquires memory for a chunk of a long range; `None` if the pool is exhausted.
     pub fn buffered(&self, bytes: usize) -> Option<Permit> {
-        Some(Permit(Some(self.buffered.clone().try_acquire_many_owned(units(bytes as u64)).ok()?), None))
+        Some(Permit(Some(self.buffered.try_take(bytes as u64)?.into()), None))
     }
 
     /// Acquires memory for an answer of `bytes` bytes that is held whole. If the pool is too small for the answer,
     /// this acquires the whole pool.
-    pub async fn whole(&self, bytes: u64) -> Result<Permit, Status> {
-        self.acquire(&self.whole, bytes.saturating_mul(WHOLE_FACTOR)).await
+    pub async fn whole(&self, flow: Flow, bytes: u64) -> Result<Permit, Status> {
+        self.acquire(flow, &self.whole, bytes.saturating_mul(WHOLE_FACTOR)).await
     }
 
     /// Acquires memory for an answer with one key. Such answers have their own pool, so they do not wait for long
     /// answers.
-    pub async fn single_key(&self, bytes: u64) -> Result<Permit, Status> {
-        self.acquire(&self.single_key, bytes.saturating_mul(WHOLE_FACTOR)).await
+    pub async fn single_key(&self, flow: Flow, bytes: u64) -> Result<Permit, Status> {
+        self.acquire(flow, &self.single_key, bytes.saturating_mul(WHOLE_FACTOR)).await
     }
 
     /// Acquires memory for selecting the rows of a range; see [`selecting_bytes`].
-    pub async fn selections(&self, bytes: u64) -> Result<Permit, Status> {
-        self.acquire(&self.selections, bytes).await
+    pub async fn selections(&self, flow: Flow, bytes: u64) -> Result<Permit, Status> {
+        self.acquire(flow, &self.selections, bytes).await
     }
 
-    async fn acquire(&self, pool: &Arc<Semaphore>, bytes: u64) -> Result<Permit, Status> {
+    async fn acquire(&self, flow: Flow, pool: &Turns, bytes: u64) -> Result<Permit, Status> {
         if bytes <= FREE_BYTES {
             return Ok(Permit::default());
         }
-        // The semaphore is fair: requests that need little cannot starve one that needs much.
-        let permit = tokio::time::timeout(self.limit, pool.clone().acquire_many_owned(units(bytes)));
-        match permit.await {
-            // Acquiring fails only on a closed semaphore, and the pools are never closed.
-            Ok(permit) => Ok(Permit(permit.ok(), None)),
-            Err(_) => Err(exhausted()),
-        }
+        let held = tokio::time::timeout(self.limit, pool.take(flow, bytes, bytes.min(POOL_BYTES)));
+        Ok(Permit(Some(Box::new(Box::pin(held).await.map_err(|_| exhausted())?)), None))
     }
 }
 
@@ -121,18 +115,17 @@ impl Permit {
     /// Releases everything except the memory for `bytes` bytes.
     pub fn shrink_to(&mut self, bytes: u64) {
         if let Some(permit) = &mut self.0 {
-            drop(permit.split(permit.num_permits().saturating_sub(units(bytes) as usize)));
+            permit.shrink_to(bytes);
         }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.as_ref().map_or(0, |held| held.units)
     }
 
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
-}
-
-fn units(bytes: u64) -> u32 {
-    // The result fits in 32 bits, because a pool has far fewer than 2^32 units.
-    bytes.min(POOL_BYTES).div_ceil(UNIT_BYTES) as u32
 }
 
 /// Estimates the memory for selecting the rows of a range.

@@ -15,10 +15,11 @@ use std::task::{Context, Poll};
 
 use axum::body::Body;
 use axum::response::Response;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::Frame;
 use lockstep_core::member::apply::range::{self, Selection};
+use lockstep_core::member::fair::Flow;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Error, Revision};
 use lockstep_proto::etcdserverpb as pb;
@@ -31,7 +32,7 @@ use super::budget::{Budget, Permit};
 use super::held_view::HeldView;
 use super::store_status;
 use crate::node::Node;
-use crate::pool::blocking::{BlockingJob, run_blocking};
+use crate::pool::blocking::{BlockingJob, Share, run_in_turn};
 
 /// A chunk ends with the row that reaches this size. A client that does not read its answer occupies the memory of
 /// one chunk, in addition to its permits.
@@ -46,6 +47,7 @@ const KVS_TAG: u8 = 0x12;
 /// The rows of an answer that are still to be read: those in `revisions` from the position `at` on.
 struct Rest {
     view: HeldView,
+    flow: Flow,
     request: Arc<pb::RangeRequest>,
     revisions: Vec<Revision>,
     at: usize,
@@ -106,6 +108,7 @@ impl LongAnswer {
     pub(super) fn prepare(
         node: Arc<Node>,
         budget: &Budget,
+        flow: Flow,
         mut permit: Permit,
         view: Arc<View>,
         request: Arc<pb::RangeRequest>,
@@ -115,7 +118,7 @@ impl LongAnswer {
         let head = pb::RangeResponse { header: node.header(rev), ..Default::default() }.encode_to_vec();
         let tail: Bytes = pb::RangeResponse { more, count, ..Default::default() }.encode_to_vec().into();
         let view = HeldView::new(node, view);
-        let mut rest = Rest { view, request, revisions, at: 0, _permit: permit };
+        let mut rest = Rest { view, flow, request, revisions, at: 0, _permit: permit };
         let (mut ready, mut kept) = (VecDeque::new(), 0);
         let mut len = (head.len() + tail.len()) as u64;
         while kept < KEPT_BYTES {
@@ -169,6 +172,11 @@ impl LongAnswer {
         Ok(LongAnswer { ready, later: Later::Trailers(Status::ok("")), tail: Bytes::new() })
     }
 
+    /// The length of the message. Nothing may have been sent yet.
+    pub(super) fn bytes(&self) -> usize {
+        self.ready.front().and_then(|first| first.get(1..5)).map_or(0, |mut length| length.get_u32() as usize)
+    }
+
     /// An answer that is encoded already, with its prefix of gRPC.
     pub(super) fn ready(message: Bytes) -> LongAnswer {
         LongAnswer { ready: [message].into(), later: Later::Trailers(Status::ok("")), tail: Bytes::new() }
@@ -194,7 +202,8 @@ impl LongAnswer {
         loop {
             match std::mem::replace(&mut self.later, Later::Nothing) {
                 Later::Rows(mut rest) => {
-                    self.later = Later::Reading(run_blocking(move || {
+                    let share = Share { flow: rest.flow, cost: CHUNK_BYTES as u64 };
+                    self.later = Later::Reading(run_in_turn(share, move || {
                         let chunk = rest.chunk();
                         (rest, chunk)
                     }));

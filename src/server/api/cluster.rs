@@ -26,33 +26,39 @@ type Answer<T> = Result<Response<T>, Status>;
 #[tonic::async_trait]
 impl cluster_server::Cluster for Cluster {
     async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Answer<pb::MemberAddResponse> {
-        self.node.admit_root(&request).await?;
-        let request = request.into_inner();
-        let peer_urls = urls(&request.peer_ur_ls)?;
-        let member = self.reconfigure.newcomer(peer_urls, request.is_learner);
-        let added = member.to_pb();
-        let members = self.reconfigure.add(member).await.map_err(status)?;
-        Ok(Response::new(pb::MemberAddResponse {
-            header: self.node.header(0),
-            member: Some(added),
-            members: to_pb(&members),
-        }))
+        let change = async |_| {
+            let request = request.get_ref();
+            let peer_urls = urls(&request.peer_ur_ls)?;
+            let member = self.reconfigure.newcomer(peer_urls, request.is_learner);
+            let added = member.to_pb();
+            let members = self.reconfigure.add(member).await.map_err(status)?;
+            Ok(Response::new(pb::MemberAddResponse {
+                header: self.node.header(0),
+                member: Some(added),
+                members: to_pb(&members),
+            }))
+        };
+        self.node.administrate(&request, change).await
     }
 
     async fn member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> Answer<pb::MemberRemoveResponse> {
-        self.node.admit_root(&request).await?;
-        let members = self.reconfigure.remove(request.into_inner().id).await.map_err(status)?;
-        Ok(Response::new(pb::MemberRemoveResponse { header: self.node.header(0), members: to_pb(&members) }))
+        let change = async |_| {
+            let members = self.reconfigure.remove(request.get_ref().id).await.map_err(status)?;
+            Ok(Response::new(pb::MemberRemoveResponse { header: self.node.header(0), members: to_pb(&members) }))
+        };
+        self.node.administrate(&request, change).await
     }
 
     async fn member_update(&self, request: Request<pb::MemberUpdateRequest>) -> Answer<pb::MemberUpdateResponse> {
-        self.node.admit_root(&request).await?;
-        let request = request.into_inner();
-        // Unlike etcd, this call refuses a text that is not a URL. etcd accepts such a text, and every member stops
-        // when it applies the change.
-        let peer_urls = urls(&request.peer_ur_ls)?;
-        let members = self.reconfigure.update(request.id, peer_urls).await.map_err(status)?;
-        Ok(Response::new(pb::MemberUpdateResponse { header: self.node.header(0), members: to_pb(&members) }))
+        let change = async |_| {
+            let request = request.get_ref();
+            // Unlike etcd, this call refuses a text that is not a URL. etcd accepts such a text, and every member stops
+            // when it applies the change.
+            let peer_urls = urls(&request.peer_ur_ls)?;
+            let members = self.reconfigure.update(request.id, peer_urls).await.map_err(status)?;
+            Ok(Response::new(pb::MemberUpdateResponse { header: self.node.header(0), members: to_pb(&members) }))
+        };
+        self.node.administrate(&request, change).await
     }
 
     async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Answer<pb::MemberListResponse> {
@@ -65,14 +71,16 @@ impl cluster_server::Cluster for Cluster {
     }
 
     async fn member_promote(&self, request: Request<pb::MemberPromoteRequest>) -> Answer<pb::MemberPromoteResponse> {
-        self.node.admit_root(&request).await?;
-        let headers: &HeaderMap = request.metadata().as_ref();
-        let token = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION));
-        let members = self.reconfigure.promote(request.get_ref().id, token).await.map_err(|error| match error {
-            EtcdError::NotLeader => Status::failed_precondition(LEADER_NEEDS_TOKEN),
-            error => status(error),
-        })?;
-        Ok(Response::new(pb::MemberPromoteResponse { header: self.node.header(0), members: to_pb(&members) }))
+        let change = async |_| {
+            let headers: &HeaderMap = request.metadata().as_ref();
+            let token = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION));
+            let members = self.reconfigure.promote(request.get_ref().id, token).await.map_err(|error| match error {
+                EtcdError::NotLeader => Status::failed_precondition(LEADER_NEEDS_TOKEN),
+                error => status(error),
+            })?;
+            Ok(Response::new(pb::MemberPromoteResponse { header: self.node.header(0), members: to_pb(&members) }))
+        };
+        self.node.administrate(&request, change).await
     }
 }
 

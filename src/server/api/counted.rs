@@ -20,6 +20,7 @@ use tokio::time::Sleep;
 use tonic::{Code, Status};
 
 use super::gzip;
+use crate::auth::caller::Caller;
 use crate::connection::limits::{Account, exhausted};
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::calls::MethodMetrics;
@@ -121,15 +122,16 @@ impl Drop for Call {
         let code = self.code.unwrap_or(Code::Cancelled);
         let took = self.began.elapsed();
         METRICS.calls.handled(self.of, code, took.as_secs_f64());
-        // The KV service reports its slow requests itself, because it knows their content. But it never hears of a
-        // client that no longer waits.
-        let is_reported_here =
-            self.of.is_unary() && (self.code.is_none() || !self.of.path.starts_with("/etcdserverpb.KV/"));
-        if slow::is_slow_answer(took) && is_reported_here && slow::may_write() {
-            let remote = self.account.as_ref().map_or("", Account::remote);
+        // Calls on keys, grants and revocations report themselves, because they know their content and their user.
+        let has_own_report = || {
+            let method = self.of.path.trim_start_matches("/etcdserverpb.");
+            method.starts_with("KV/") || ["Lease/LeaseGrant", "Lease/LeaseRevoke"].contains(&method)
+        };
+        if slow::is_slow_answer(took) && self.of.is_unary() && !has_own_report() && slow::may_write() {
+            let who = Caller::Client.who(self.account.as_ref());
             let stage = stages::of_write(self.began, Stage::Other);
             let error = self.code.is_none().then_some("the client has given up");
-            slow::answered(self.began, stage, remote, self.of.path, Sizes::UNKNOWN, "", error);
+            slow::answered(self.began, stage, who, self.of.path, Sizes::UNKNOWN, "", error);
         }
     }
 }

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::{Response as Applied, kv, range, txn};
 use lockstep_core::member::check;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::fair::{Flow, cost};
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::mvcc::read::{Error as StoreError, Overtaken, RangeOptions, Read};
 use lockstep_core::mvcc::{View, read_newest};
@@ -25,8 +27,8 @@ use crate::auth::caller::{Caller, Source};
 use crate::auth::denied::deny_message;
 use crate::connection::limits::Account;
 use crate::node::releases::all_decode_nested_txns;
-use crate::node::{Consistency, Encoded, Node};
-use crate::pool::blocking::run_blocking;
+use crate::node::{Consistency, Node};
+use crate::pool::blocking::{Share, run_in_turn};
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::requests::Op;
 use crate::telemetry::request_text::text;
@@ -44,6 +46,8 @@ const SHORT_RANGE_KEYS: i64 = 1_000;
 /// If a read on the connection's thread finds more bytes than this, or needs the disk, it is repeated on the blocking
 /// pool.
 const SHORT_RANGE_BYTES: usize = 256 << 10;
+/// The clients of the v2 API take turns as one caller.
+const OF_V2: Share = Share { flow: Flow::MEMBER, cost: cost::REQUEST };
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -58,22 +62,27 @@ impl kv_server::Kv for Kv {
 
     async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Answer<RangeStream> {
         let caller = self.node.admit(&request).await?;
-        let account = request.extensions().get::<Account>().cloned();
-        let request = request.into_inner();
+        let (ref source, request) = taken_apart(request);
+        let mut asked =
+            Asked::new(&self.node, caller, "/etcdserverpb.KV/RangeStream", source, Command::Range(&request));
+        asked.paced().await?;
         check::range_stream(&request).map_err(status)?;
         let span = spans::range("range_streaming", &request);
-        let view = self.view(&caller, request.serializable, &span).await?;
-        let permitted = self.node.permit(&caller, |auth, by| auth.may_read(by, &request.key, &request.range_end));
-        permitted.map_err(|error| deny_message(&caller, account.as_ref(), &request, error))?;
+        let view = asked.waited(self.view(&asked.caller, request.serializable, &span).await)?;
+        let permitted = self.node.permit(&asked.caller, |auth, by| auth.may_read(by, &request.key, &request.range_end));
+        permitted.map_err(|error| deny_message(&asked.caller, source.account(), &request, error))?;
         METRICS.ranged();
-        let mut permit = self.selection_permit(&view, &request).await?;
+        let share = asked.share(cost::of_ranges(&view, [&request]));
+        let waiting = self.selection_permit(share, &view, &request);
+        let mut permit = asked.waited(waiting.await)?;
         let select = {
             let request = request.clone();
             move |view: &Arc<View>| Ok((range::select(view, &request)?, view.clone()))
         };
-        let (selection, view) = self.read_blocking(view, select).await?.map_err(store_status)?;
+        let (selection, view) = self.read_blocking(share, view, select).await?.map_err(store_status)?;
         permit.shrink_to_rows(selection.revisions.len());
-        Ok(Response::new(RangeStream::new(self.node.clone(), view, request, selection, permit)))
+        asked.end();
+        Ok(Response::new(RangeStream::new(self.node.clone(), asked, view, request, selection, permit)))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {
@@ -108,9 +117,11 @@ impl Kv {
             true => self.node.admit_at_learner(source).await?,
             false => self.node.admit(source).await?,
         };
-        let (takes_body, asked) = (takes_body(source), Asked::new(caller, "/etcdserverpb.KV/Range", source));
+        let mut asked = Asked::new(&self.node, caller, "/etcdserverpb.KV/Range", source, Command::Range(&request));
+        asked.paced().await?;
         check::range(&request).map_err(status)?;
-        let answer = self.read(&asked, request.clone(), source.account(), takes_body).await;
+        let answer = self.read(&asked, request.clone(), source.account(), takes_body(source)).await;
+        asked.count_bytes(request.key.len() + answer.as_ref().map_or(0, |answer| answer.get_ref().encoded_len()));
         METRICS.requests.served(Op::Range, answer.is_ok(), asked.began);
         asked.ranged(&request, &answer);
         answer
@@ -119,24 +130,29 @@ impl Kv {
     pub async fn answer_put(&self, source: &(impl Source + Sync), put: pb::PutRequest) -> Answer<pb::PutResponse> {
         let caller = self.node.admit(source).await?;
         let (takes_body, is_crowded) = (takes_body(source), is_crowded(source));
-        let asked = Asked::new(caller, "/etcdserverpb.KV/Put", source);
+        let mut asked = Asked::new(&self.node, caller, "/etcdserverpb.KV/Put", source, Command::Put(&put));
+        asked.paced().await?;
         check::put(&put).map_err(status)?;
         if kv::needs_previous(&put) {
             // Applying this put reads the previous row, and a member that cannot read it then has to stop. So the
             // row is read here first, and the put is refused if that fails.
             let key = put.key.clone();
             let read = move |view: &Arc<View>| view.range(&key, b"", RangeOptions::default());
-            self.read_blocking(self.node.local_view(), read).await?.map_err(store_status)?;
+            self.read_blocking(asked.share(cost::REQUEST), self.node.local_view(), read)
+                .await?
+                .map_err(store_status)?;
         }
         let mut permit = Permit::default();
         if put.prev_kv && is_crowded {
             let previous = pb::DeleteRangeRequest { key: put.key.clone(), prev_kv: true, ..Default::default() };
-            permit = self.single_key_permit(source.account(), |view| budget::delete_bytes(view, &previous)).await?;
+            let waiting =
+                self.single_key_permit(asked.flow, source.account(), |view| budget::delete_bytes(view, &previous));
+            permit = asked.waited(waiting.await)?;
         }
-        match self.propose(&asked, InternalRaftRequest { put: Some(put), ..Default::default() }).await? {
+        match asked.propose(&self.node, InternalRaftRequest { put: Some(put), ..Default::default() }).await? {
             Applied::Put(mut response) => {
                 self.node.fill(&mut response.header);
-                answer_whole(response, permit, takes_body).await
+                answer_whole(&asked, response, permit, takes_body).await
             }
             other => Err(unexpected(other)),
         }
@@ -149,20 +165,25 @@ impl Kv {
     ) -> Answer<pb::DeleteRangeResponse> {
         let caller = self.node.admit(source).await?;
         let (takes_body, is_crowded) = (takes_body(source), is_crowded(source));
-        let asked = Asked::new(caller, "/etcdserverpb.KV/DeleteRange", source);
+        let mut asked =
+            Asked::new(&self.node, caller, "/etcdserverpb.KV/DeleteRange", source, Command::DeleteRange(&delete_range));
+        asked.paced().await?;
         check::delete_range(&delete_range).map_err(status)?;
         let mut permit = Permit::default();
         if delete_range.prev_kv && !delete_range.range_end.is_empty() {
-            let request = delete_range.clone();
-            permit = self.whole_permit(source.account(), move |view| budget::delete_bytes(view, &request)).await?;
+            let (request, share) = (delete_range.clone(), self.share(&asked, Command::DeleteRange(&delete_range)));
+            let waiting = self.whole_permit(share, source.account(), move |view| budget::delete_bytes(view, &request));
+            permit = asked.waited(waiting.await)?;
         } else if is_crowded {
-            permit = self.single_key_permit(source.account(), |view| budget::delete_bytes(view, &delete_range)).await?;
+            let waiting =
+                self.single_key_permit(asked.flow, source.account(), |view| budget::delete_bytes(view, &delete_range));
+            permit = asked.waited(waiting.await)?;
         }
         let delete_range = Some(delete_range);
-        match self.propose(&asked, InternalRaftRequest { delete_range, ..Default::default() }).await? {
+        match asked.propose(&self.node, InternalRaftRequest { delete_range, ..Default::default() }).await? {
             Applied::DeleteRange(mut response) => {
                 self.node.fill(&mut response.header);
-                answer_whole(response, permit, takes_body).await
+                answer_whole(&asked, response, permit, takes_body).await
             }
             other => Err(unexpected(other)),
         }
@@ -171,35 +192,40 @@ impl Kv {
     pub async fn answer_txn(&self, source: &(impl Source + Sync), request: pb::TxnRequest) -> Answer<pb::TxnResponse> {
         let caller = self.node.admit(source).await?;
         let (takes_body, is_crowded) = (takes_body(source), is_crowded(source));
-        let asked = Asked::new(caller, "/etcdserverpb.KV/Txn", source);
+        let mut asked = Asked::new(&self.node, caller, "/etcdserverpb.KV/Txn", source, Command::Txn(&request));
+        asked.paced().await?;
         self.check_txn(&request).await.map_err(status)?;
         let mut permit = Permit::default();
         if budget::txn_may_be_long(&request) {
-            let request = request.clone();
-            permit = self.whole_permit(source.account(), move |view| budget::txn_bytes(view, &request)).await?;
+            let (request, share) = (request.clone(), self.share(&asked, Command::Txn(&request)));
+            let waiting = self.whole_permit(share, source.account(), move |view| budget::txn_bytes(view, &request));
+            permit = asked.waited(waiting.await)?;
         } else if is_crowded {
-            permit = self.single_key_permit(source.account(), |view| budget::txn_bytes(view, &request)).await?;
+            let waiting =
+                self.single_key_permit(asked.flow, source.account(), |view| budget::txn_bytes(view, &request));
+            permit = asked.waited(waiting.await)?;
         }
         if txn::depends_on_rows(&request) {
-            let request = request.clone();
+            let (request, share) = (request.clone(), self.share(&asked, Command::Txn(&request)));
             let read = move |view: &Arc<View>| txn::check_readable(&**view, &request);
-            self.read_blocking(self.node.local_view(), read).await?.map_err(kv_status)?;
+            self.read_blocking(share, self.node.local_view(), read).await?.map_err(kv_status)?;
         }
         let mut response = if txn::is_readonly(&request) {
             let began = Instant::now();
             let request = Arc::new(request);
             let answer = self.read_txn(&asked, request.clone()).await;
             METRICS.requests.served(Op::ReadonlyTxn, answer.is_ok(), began);
+            asked.count_bytes(request.encoded_len() + answer.as_ref().map_or(0, Message::encoded_len));
             asked.read_txn(&request, &answer);
             answer?
         } else {
-            match self.propose(&asked, InternalRaftRequest { txn: Some(request), ..Default::default() }).await? {
+            match asked.propose(&self.node, InternalRaftRequest { txn: Some(request), ..Default::default() }).await? {
                 Applied::Txn(response) => response,
                 other => return Err(unexpected(other)),
             }
         };
         self.node.fill(&mut response.header);
-        answer_whole(response, permit, takes_body).await
+        answer_whole(&asked, response, permit, takes_body).await
     }
 
     pub async fn answer_compact(
@@ -208,9 +234,10 @@ impl Kv {
         request: pb::CompactionRequest,
     ) -> Answer<pb::CompactionResponse> {
         let caller = self.node.admit(source).await?;
-        let asked = Asked::new(caller, "/etcdserverpb.KV/Compact", source);
+        let mut asked = Asked::new(&self.node, caller, "/etcdserverpb.KV/Compact", source, Command::Compact(&request));
+        asked.paced().await?;
         let compaction = Some(request);
-        match self.propose(&asked, InternalRaftRequest { compaction, ..Default::default() }).await? {
+        match asked.propose(&self.node, InternalRaftRequest { compaction, ..Default::default() }).await? {
             Applied::Compaction(mut response) => {
                 self.node.fill(&mut response.header);
                 Ok(Response::new(response))
@@ -256,7 +283,7 @@ impl Kv {
         METRICS.ranged();
         let _reading = span.as_ref().map(|span| span.begin("read"));
         let began = *asked.reading.get_or_init(Instant::now);
-        let answer = self.read_view(view, request, takes_body).await;
+        let answer = self.read_view(asked, view, request, takes_body, account.is_some_and(Account::is_crowded)).await;
         METRICS.requests.ranged(answer.is_ok(), began);
         answer
     }
@@ -278,7 +305,7 @@ impl Kv {
     ) -> Result<T, Status> {
         match cached_reads::only(|| read_from(&self.node, view.clone(), &read)) {
             Some(result) => result.map_err(store_status),
-            None => self.read_blocking(view, read).await?.map_err(store_status),
+            None => self.read_blocking(OF_V2, view, read).await?.map_err(store_status),
         }
     }
 
@@ -289,38 +316,48 @@ impl Kv {
         weigh: impl Fn(&Arc<View>) -> Result<u64, StoreError> + Send + 'static,
         read: impl Fn(&Arc<View>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<(T, Permit), Status> {
-        let permit = self.whole_permit(None, weigh).await?;
-        Ok((self.read_blocking(view, read).await?.map_err(store_status)?, permit))
+        let permit = self.whole_permit(OF_V2, None, weigh).await?;
+        Ok((
+            self.read_blocking(Share { cost: permit.bytes(), ..OF_V2 }, view, read).await?.map_err(store_status)?,
+            permit,
+        ))
     }
 
     async fn read_view(
         &self,
+        asked: &Asked,
         view: Arc<View>,
         request: pb::RangeRequest,
         takes_body: bool,
+        is_crowded: bool,
     ) -> Answer<pb::RangeResponse> {
         let is_short = request.range_end.is_empty() || (1..=SHORT_RANGE_KEYS).contains(&request.limit);
         let is_plain = range::is_default_order(&request) && !range::has_revision_filter(&request);
+        let share = || asked.share(cost::of_ranges(&view, [&request]));
         let mut short = None;
         if is_short && is_plain {
             let read = |view: &Arc<View>| range::short(view, &request, SHORT_RANGE_BYTES);
-            short = match cached_reads::only(|| read_from(&self.node, view.clone(), read)) {
+            // Hundreds of lists in a row would keep the other connections of this thread waiting.
+            let is_inline = request.range_end.is_empty() || !is_crowded;
+            short = match is_inline.then(|| cached_reads::only(|| read_from(&self.node, view.clone(), read))).flatten()
+            {
                 Some(result) => result.map_err(store_status)?,
                 None => {
                     let request = request.clone();
                     let read = move |view: &Arc<View>| range::short(view, &request, SHORT_RANGE_BYTES);
-                    Box::pin(self.read_blocking(view.clone(), read)).await?.map_err(store_status)?
+                    Box::pin(self.read_blocking(share(), view.clone(), read)).await?.map_err(store_status)?
                 }
             };
         }
         let mut response = match short {
             Some(response) => response,
-            None if takes_body => return self.long(view, request).await,
+            None if takes_body => return Box::pin(self.long(asked, share(), view, request)).await,
             // An in-process caller needs the message itself. Such callers read little, so the message may be held
             // whole.
             None => {
+                let share = share();
                 let read = move |view: &Arc<View>| range::short(view, &request, usize::MAX);
-                self.read_blocking(view, read).await?.map_err(store_status)?.unwrap_or_default()
+                self.read_blocking(share, view, read).await?.map_err(store_status)?.unwrap_or_default()
             }
         };
         self.node.fill(&mut response.header);
@@ -328,17 +365,25 @@ impl Kv {
     }
 
     /// Answers with a body that is read and sent in chunks.
-    async fn long(&self, view: Arc<View>, request: pb::RangeRequest) -> Answer<pb::RangeResponse> {
-        let permit = self.selection_permit(&view, &request).await?;
+    async fn long(
+        &self,
+        asked: &Asked,
+        share: Share,
+        view: Arc<View>,
+        request: pb::RangeRequest,
+    ) -> Answer<pb::RangeResponse> {
+        let permit = self.selection_permit(share, &view, &request).await?;
         let (node, budget, request) = (self.node.clone(), self.budget.clone(), Arc::new(request));
         let permit = Mutex::new(Some(permit));
         let prepare = move |view: &Arc<View>| {
             // If a compaction overtakes the first attempt, this closure is called again. The first call has used up
             // the permit, so later calls continue without one.
             let permit = permit.lock().take().unwrap_or_default();
-            LongAnswer::prepare(node.clone(), &budget, permit, view.clone(), request.clone())
+            LongAnswer::prepare(node.clone(), &budget, share.flow, permit, view.clone(), request.clone())
         };
-        Ok(self.read_blocking(view, prepare).await?.map_err(store_status)??.into_response())
+        let answer = self.read_blocking(share, view, prepare).await?.map_err(store_status)??;
+        asked.count_bytes(answer.bytes());
+        Ok(answer.into_response())
     }
 
     async fn read_txn(&self, asked: &Asked, request: Arc<pb::TxnRequest>) -> Result<pb::TxnResponse, Status> {
@@ -349,19 +394,25 @@ impl Kv {
         permitted.map_err(|error| asked.deny(error, shown))?;
         let _reading = span.as_ref().map(|span| span.begin("read"));
         asked.reading.get_or_init(Instant::now);
+        let share = self.share(asked, Command::Txn(&request));
         let read = move |view: &Arc<View>| txn::txn_readonly_counted(&**view, &request);
-        let (response, operations) = self.read_blocking(view, read).await?.map_err(kv_status)?;
+        let (response, operations) = self.read_blocking(share, view, read).await?.map_err(kv_status)?;
         METRICS.operations(operations);
         Ok(response)
     }
 
     /// Acquires the memory for selecting the rows of a range.
-    async fn selection_permit(&self, view: &Arc<View>, request: &pb::RangeRequest) -> Result<Permit, Status> {
+    async fn selection_permit(
+        &self,
+        share: Share,
+        view: &Arc<View>,
+        request: &pb::RangeRequest,
+    ) -> Result<Permit, Status> {
         let request = request.clone();
         let weigh = move |view: &Arc<View>| budget::selecting_bytes(view, &request);
         // An error of `weigh` is ignored, because the read itself reports it.
-        let bytes = self.read_blocking(view.clone(), weigh).await?.unwrap_or(0);
-        self.budget.selections(bytes).await
+        let bytes = self.read_blocking(share, view.clone(), weigh).await?.unwrap_or(0);
+        self.budget.selections(share.flow, bytes).await
     }
 
     /// Acquires the memory for an answer that has to be held whole. `weigh` estimates the answer's size on the
@@ -369,19 +420,21 @@ impl Kv {
     /// is applied.
     async fn whole_permit(
         &self,
+        share: Share,
         account: Option<&Account>,
         weigh: impl Fn(&Arc<View>) -> Result<u64, StoreError> + Send + 'static,
     ) -> Result<Permit, Status> {
         // An error of `weigh` is ignored, because the request itself reports it.
-        let bytes = self.read_blocking(self.node.local_view(), weigh).await?.unwrap_or(0);
+        let bytes = self.read_blocking(share, self.node.local_view(), weigh).await?.unwrap_or(0);
         chunked_range::check_length(bytes)?;
-        Ok(self.budget.whole(bytes).await?.or_expected(bytes, account).await)
+        Ok(self.budget.whole(share.flow, bytes).await?.or_expected(bytes, account).await)
     }
 
     /// Acquires the memory for an answer with one key. A few such answers take little memory, so this is called
     /// only if the connection has many open requests.
     async fn single_key_permit(
         &self,
+        flow: Flow,
         account: Option<&Account>,
         weigh: impl Fn(&View) -> Result<u64, StoreError>,
     ) -> Result<Permit, Status> {
@@ -389,18 +442,19 @@ impl Kv {
         // large as any.
         let weighed = cached_reads::only(|| weigh(&self.node.local_view()).unwrap_or(0));
         let bytes = weighed.unwrap_or(self.node.max_request_bytes as u64);
-        Ok(self.budget.single_key(bytes).await?.or_expected(bytes, account).await)
+        Ok(self.budget.single_key(flow, bytes).await?.or_expected(bytes, account).await)
     }
 
     /// Runs a read on the blocking pool, because it may take long and would delay the other requests of this
     /// thread.
     async fn read_blocking<T: Send + 'static, E: Overtaken + Send + 'static>(
         &self,
+        share: Share,
         view: Arc<View>,
         read: impl Fn(&Arc<View>) -> Result<T, E> + Send + 'static,
     ) -> Result<Result<T, E>, Status> {
         let node = self.node.clone();
-        let reading = run_blocking(move || read_from(&node, view, read));
+        let reading = run_in_turn(share, move || read_from(&node, view, read));
         reading.await.map_err(|e| Status::internal(format!("the read did not complete: {e}")))
     }
 
@@ -411,32 +465,9 @@ impl Kv {
         self.node.view(caller, consistency).await.map_err(status)
     }
 
-    /// Proposes a request, if the quota has room for it.
-    fn propose(
-        &self,
-        asked: &Asked,
-        request: InternalRaftRequest,
-    ) -> impl Future<Output = Result<Applied, Status>> + Send {
-        let permitted = self.node.permit(&asked.caller, |auth, by| auth.may_propose(by, &request));
-        let within_quota = self.node.check_quota(&request);
-        let encoded = self.node.encode(&asked.caller, request);
-        async move {
-            // A stranger must not be able to raise an alarm, or to fill the log with requests that will be refused.
-            let shown = |entry: &Encoded| text(&schema::ETCDSERVERPB_INTERNALRAFTREQUEST, &entry.data);
-            permitted.map_err(|error| asked.deny(error, || encoded.as_ref().map(shown).unwrap_or_default()))?;
-            within_quota.await.map_err(status)?;
-            let mut encoded = encoded.map_err(status)?;
-            let answer = self.node.propose_encoded(&mut encoded).await;
-            asked.proposed(&self.node, &encoded.data, &answer);
-            answer.map_err(|error| match error {
-                EtcdError::PermissionDenied | EtcdError::UserEmpty => status(asked.deny(error, || shown(&encoded))),
-                EtcdError::AnswerLost => {
-                    let lost = self.node.local_view().lost();
-                    Status::data_loss(format!("{error}: {lost}"))
-                }
-                error => status(error),
-            })
-        }
+    /// What the reads of a request cost.
+    fn share(&self, asked: &Asked, command: Command<'_>) -> Share {
+        asked.share(cost::of_reads(&self.node.local_view(), command))
     }
 }
 
@@ -459,6 +490,7 @@ fn is_crowded(source: &impl Source) -> bool {
 
 /// Answers with a complete message. `permit` provides the memory for that message.
 async fn answer_whole<M: Message + Default + Clone + Send + Sync + 'static>(
+    asked: &Asked,
     response: M,
     permit: Permit,
     takes_body: bool,
@@ -466,7 +498,7 @@ async fn answer_whole<M: Message + Default + Clone + Send + Sync + 'static>(
     if permit.is_empty() || !takes_body {
         return Ok(Response::new(response));
     }
-    let marshalled = run_blocking(move || LongAnswer::whole(response, permit)).await;
+    let marshalled = run_in_turn(asked.share(permit.bytes()), move || LongAnswer::whole(response, permit)).await;
     Ok(marshalled.map_err(|e| Status::internal(format!("encoding the answer did not complete: {e}")))??.into_response())
 }
 

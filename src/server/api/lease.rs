@@ -4,12 +4,13 @@
 use std::sync::Arc;
 
 use lockstep_core::member::apply::Response as Applied;
+use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::auth::Auth;
-use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::ids;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, lease_server};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::asked::Asked;
 use super::kv::unexpected;
 use super::lease_forwarder::Forwarder;
 use super::lease_rights::permit_lease;
@@ -41,6 +42,9 @@ impl Lease {
         mut grant: pb::LeaseGrantRequest,
     ) -> Answer<pb::LeaseGrantResponse> {
         let caller = self.node.admit_user(source, &grant).await?;
+        let mut asked =
+            Asked::new(&self.node, caller, "/etcdserverpb.Lease/LeaseGrant", source, Command::LeaseGrant(&grant));
+        asked.paced().await?;
         while grant.id == 0 {
             grant.id = ids::lease_id(self.node.next_id());
         }
@@ -48,8 +52,7 @@ impl Lease {
         // applied, so that all members use the same TTL.
         grant.ttl = grant.ttl.max(self.node.leases.min_ttl_s);
         let request = InternalRaftRequest { lease_grant: Some(grant), ..Default::default() };
-        self.node.check_quota(&request).await.map_err(status)?;
-        match self.node.propose(&caller, request).await.map_err(status)? {
+        match asked.propose(&self.node, request).await? {
             Applied::LeaseGrant(mut response) => {
                 self.node.fill(&mut response.header);
                 Ok(Response::new(response))
@@ -64,14 +67,11 @@ impl Lease {
         revoke: pb::LeaseRevokeRequest,
     ) -> Answer<pb::LeaseRevokeResponse> {
         let caller = self.node.admit_user(source, &revoke).await?;
+        let mut asked =
+            Asked::new(&self.node, caller, "/etcdserverpb.Lease/LeaseRevoke", source, Command::LeaseRevoke(&revoke));
+        asked.paced().await?;
         let request = InternalRaftRequest { lease_revoke: Some(revoke), ..Default::default() };
-        let refused = |error| match error {
-            EtcdError::PermissionDenied | EtcdError::UserEmpty => {
-                deny_message(&caller, source.account(), &revoke, error)
-            }
-            error => error,
-        };
-        match self.node.propose(&caller, request).await.map_err(refused)? {
+        match asked.propose(&self.node, request).await? {
             Applied::LeaseRevoke(mut response) => {
                 self.node.fill(&mut response.header);
                 Ok(Response::new(response))

@@ -16,6 +16,7 @@ use crate::auth::caller::Caller;
 use crate::auth::denied::deny_message;
 use crate::connection::limits::Account;
 use crate::node::Node;
+use crate::telemetry::Who;
 
 /// The maximum number of leases that a stream remembers. They take 3 KiB.
 const MAX_PERMITTED: usize = 64;
@@ -31,6 +32,10 @@ pub(super) struct Rights {
 impl Rights {
     pub(super) fn new(caller: Caller, account: Option<Account>) -> Rights {
         Rights { caller, account, permitted: BTreeMap::new() }
+    }
+
+    pub(super) fn who(&self) -> Who<'_> {
+        self.caller.who(self.account.as_ref())
     }
 
     /// Fails unless the user may renew all of these leases.

@@ -17,7 +17,7 @@ use super::downgrade::downgrade;
 use super::kv::unexpected;
 use super::snapshot::{SnapshotStream, Snapshots};
 use super::{status, store_status};
-use crate::auth::denied::{deny, deny_message};
+use crate::auth::denied::deny;
 use crate::cluster::reconfigure::Reconfigure;
 use crate::node::space::reported_quota;
 use crate::node::{Consistency, Node};
@@ -38,11 +38,10 @@ impl maintenance_server::Maintenance for Maintenance {
     /// goes through the log; here it waits for a linearizable view.
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Answer<pb::AlarmResponse> {
         let caller = self.node.admit_user(&request, request.get_ref()).await?;
-        let request = request.into_inner();
-        if request.action != AlarmAction::Get as i32 {
-            self.node.require_root(&caller).map_err(|error| deny_message(&caller, None, &request, error))?;
-            let request = InternalRaftRequest { alarm: Some(request), ..Default::default() };
-            return match self.node.propose(&caller, request).await.map_err(status)? {
+        if request.get_ref().action != AlarmAction::Get as i32 {
+            let alarm = InternalRaftRequest { alarm: Some(*request.get_ref()), ..Default::default() };
+            let change = async |caller| Ok(self.node.propose(&caller, alarm).await?);
+            return match self.node.administrate(&request, change).await? {
                 Applied::Alarm(mut response) => {
                     self.node.fill(&mut response.header);
                     Ok(Response::new(response))
@@ -50,6 +49,7 @@ impl maintenance_server::Maintenance for Maintenance {
                 other => Err(unexpected(other)),
             };
         }
+        let request = request.into_inner();
         let view = self.node.view(&caller, Consistency::Linearizable).await.map_err(status)?;
         let raised = self.node.raised_alarms();
         let wanted = |kind| request.alarm == pb::AlarmType::None as i32 || request.alarm == kind;
@@ -128,15 +128,15 @@ impl maintenance_server::Maintenance for Maintenance {
     }
 
     async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Answer<pb::MoveLeaderResponse> {
-        self.node.admit_root(&request).await?;
-        self.reconfigure.move_leader(request.into_inner().target_id).await.map_err(status)?;
+        let change = async |_| Ok(self.reconfigure.move_leader(request.get_ref().target_id).await?);
+        self.node.administrate(&request, change).await?;
         // As in etcd, the response has no header.
         Ok(Response::new(pb::MoveLeaderResponse::default()))
     }
 
     async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Answer<pb::DowngradeResponse> {
-        let caller = self.node.admit_root(&request).await?;
-        let version = downgrade(&self.node, &caller, request.get_ref()).await.map_err(status)?.short();
+        let change = async |caller| Ok(downgrade(&self.node, &caller, request.get_ref()).await?);
+        let version = self.node.administrate(&request, change).await?.short();
         let header = self.node.header(self.node.local_view().rev());
         Ok(Response::new(pb::DowngradeResponse { header, version }))
     }

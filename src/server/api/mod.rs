@@ -24,7 +24,9 @@ mod queue;
 mod range_stream;
 mod snapshot;
 mod stream_codec;
+mod tenancy;
 pub mod watch;
+mod watch_load;
 mod watch_rights;
 
 use std::sync::Arc;
@@ -39,6 +41,7 @@ use lockstep_proto::etcdserverpb::kv_server::KvServer;
 use lockstep_proto::etcdserverpb::lease_server::LeaseServer;
 use lockstep_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use lockstep_proto::health::health_server::HealthServer;
+use lockstep_proto::locksteppb::tenancy_server::TenancyServer;
 use lockstep_proto::v3electionpb::election_server::ElectionServer;
 use lockstep_proto::v3lockpb::lock_server::LockServer;
 use tonic::{Code, Status};
@@ -97,6 +100,9 @@ pub fn services(node: Arc<Node>, reconfigure: Arc<Reconfigure>, max_txn_ops: usi
         .add_service(serve!(MaintenanceServer, Arc::new(maintenance::Maintenance::new(node.clone(), reconfigure))))
         .add_service(serve!(AuthServer, Arc::new(auth::Auth { node: node.clone() })))
         .add_service(serve!(HealthServer, Arc::new(health::Health { node: node.clone() })))
+        .add_service(
+            TenancyServer::new(tenancy::Tenancy(node.clone())).max_decoding_message_size(tenancy::REQUEST_BYTES),
+        )
         .add_service(watch::WatchServer { node, max_request })
         .prepare()
         .into_axum_router();

@@ -21,6 +21,7 @@ use super::lease::Lease;
 use super::watch::WatchStream;
 use crate::auth::caller::Caller;
 use crate::auth::users::Proof;
+use crate::connection::limits::Account;
 use crate::node::Node;
 use crate::telemetry::traces::calls;
 
@@ -41,6 +42,7 @@ pub(super) struct Queues {
 pub(super) struct Session {
     queues: Queues,
     caller: Caller,
+    account: Option<Account>,
 }
 
 /// A contender with its request in progress.
@@ -64,7 +66,11 @@ impl Queues {
             error => error.into(),
         })?;
         self.node.require_new_identity(&caller).map_err(|error| without_code(error.into()))?;
-        Ok(Session { queues: self.clone(), caller: Proof::of(request).name(caller) })
+        Ok(Session {
+            queues: self.clone(),
+            caller: Proof::of(request).name(caller),
+            account: request.extensions().get().cloned(),
+        })
     }
 }
 
@@ -73,6 +79,9 @@ impl Session {
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.extensions_mut().insert(self.queues.node.renewed(&self.caller));
+        if let Some(account) = &self.account {
+            request.extensions_mut().insert(account.clone());
+        }
         request
     }
 

@@ -15,11 +15,12 @@ use lockstep_proto::etcdserverpb as pb;
 use prost::Message;
 use tonic::Status;
 
+use super::asked::Asked;
 use super::budget::Permit;
 use super::held_view::HeldView;
 use super::store_status;
 use crate::node::Node;
-use crate::pool::blocking::{BlockingJob, run_blocking};
+use crate::pool::blocking::{BlockingJob, Share, run_in_turn};
 
 const FIRST_CHUNK_KEYS: usize = 10;
 
@@ -33,6 +34,7 @@ type Step = Result<(pb::RangeResponse, Option<Box<Chunks>>), Error>;
 
 struct Chunks {
     node: Arc<Node>,
+    asked: Asked,
     view: HeldView,
     request: pb::RangeRequest,
     selection: Selection,
@@ -44,21 +46,22 @@ struct Chunks {
 
 impl RangeStream {
     /// `selection` must have been made on `view`.
-    pub fn new(
+    pub(super) fn new(
         node: Arc<Node>,
+        asked: Asked,
         view: Arc<View>,
         request: pb::RangeRequest,
         selection: Selection,
         permit: Permit,
     ) -> RangeStream {
         let view = HeldView::new(node.clone(), view);
-        let chunks = Chunks { node, view, request, selection, at: 0, keys: FIRST_CHUNK_KEYS, _permit: permit };
+        let chunks = Chunks { node, asked, view, request, selection, at: 0, keys: FIRST_CHUNK_KEYS, _permit: permit };
         RangeStream { next: Some(start(Box::new(chunks))) }
     }
 }
 
 fn start(chunks: Box<Chunks>) -> BlockingJob<Step> {
-    run_blocking(move || chunks.chunk())
+    run_in_turn(Share { flow: chunks.asked.flow, cost: chunks.node.max_request_bytes as u64 }, move || chunks.chunk())
 }
 
 impl Chunks {
@@ -72,13 +75,15 @@ impl Chunks {
             Ok(true)
         })?;
         self.at += chunk.kvs.len();
+        let size = chunk.encoded_len();
+        self.asked.count_bytes(size);
         if self.at == self.selection.revisions.len() {
             chunk.header = self.node.header(self.selection.rev);
             chunk.more = self.selection.more;
             chunk.count = self.selection.count;
             return Ok((chunk, None));
         }
-        let (size, target) = (chunk.encoded_len(), self.node.max_request_bytes);
+        let target = self.node.max_request_bytes;
         if size < target / 2 {
             self.keys *= 2;
         } else if size > target.saturating_mul(2) {

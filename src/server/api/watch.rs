@@ -26,6 +26,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::status;
 use super::stream_codec::{StreamCodec, buffers};
+use super::watch_load::{self, TenantWatches};
 use super::watch_rights::Rights;
 use crate::auth::caller::Caller;
 use crate::auth::users::Proof;
@@ -65,6 +66,7 @@ pub struct WatchStream<S> {
     is_over: bool,
     watches: WatchMemory,
     rights: Rights,
+    of_tenants: TenantWatches,
 }
 
 /// The memory of a stream's watches, which is charged to the connection's account. In-process callers have no
@@ -139,6 +141,7 @@ impl<S> WatchStream<S> {
             taken: 0,
             in_a_row: 0,
             is_over: false,
+            of_tenants: TenantWatches::default(),
             watches: WatchMemory::default(),
         })
     }
@@ -149,9 +152,17 @@ impl<S> WatchStream<S> {
         self
     }
 
+    /// Finds as whom a new watch takes turns. Returns `false` if its tenant has too many.
+    fn begin_turns(&mut self, request: &WatchRequest) -> bool {
+        let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return true };
+        let flow = self.of_tenants.begin(&self.node, &self.rights.caller, self.watches.account.as_ref(), create);
+        flow.inspect(|flow| self.watching.set_caller(self.id, flow.id)).is_some()
+    }
+
     fn frame(&mut self, response: watch::Response) -> Frame {
         self.taken += response.charge;
         self.rights.follow(&response);
+        self.of_tenants.follow(&response);
         let is_over = match &response.what {
             // A watch that was refused for its memory was never charged.
             What::Refused(error) => *error != EtcdError::TooManyRequests,
@@ -175,9 +186,12 @@ impl<S: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<S> {
         match Pin::new(requests).poll_next(cx) {
             Poll::Ready(Some(request)) => {
                 let request = request.map_err(super::as_grpc_go)?;
+                let has_room = self.begin_turns(&request);
                 match self.rights.permit(&self.node, self.watches.account.as_ref(), &request) {
                     Err(refusal) => self.watching.refuse(&self.node, self.id, refusal),
-                    Ok(()) if self.watches.begin(&request) => self.watching.request(&self.node, self.id, request),
+                    Ok(()) if has_room && self.watches.begin(&request) => {
+                        self.watching.request(&self.node, self.id, request)
+                    }
                     Ok(()) => self.watching.refuse(&self.node, self.id, EtcdError::TooManyRequests),
                 }
                 Ok(true)
@@ -202,8 +216,11 @@ impl<S: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<S> {
             }
             let taken = std::mem::take(&mut self.taken);
             match self.watching.take(self.id, taken, &mut self.ready, cx.waker()) {
-                // These responses may be newer than the last check.
-                Taken::Some => self.rights.check(&self.node, self.watches.account.as_ref())?,
+                Taken::Some => {
+                    // These responses may be newer than the last check.
+                    self.rights.check(&self.node, self.watches.account.as_ref())?;
+                    watch_load::count(self.rights.caller.who(self.watches.account.as_ref()), &self.ready);
+                }
                 Taken::Nothing if self.poll_request(cx)? => {}
                 Taken::Nothing => {
                     // A change between the first check and this call did not find a waker yet.

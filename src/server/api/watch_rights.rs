@@ -12,7 +12,7 @@ use crate::connection::limits::Account;
 use crate::node::Node;
 
 pub(super) struct Rights {
-    caller: Caller,
+    pub caller: Caller,
     proof: Proof,
     keys: WatchedKeys,
     /// The [`Node::auth_changes`] at the last check.

@@ -7,6 +7,7 @@ use lockstep_core::member::auth::Identity;
 use lockstep_proto::etcdserverpb::RequestHeader;
 
 use crate::connection::limits::Account;
+use crate::telemetry::Who;
 
 /// The origin of a proposal or a read. [`Node`](crate::node::Node) requires a caller for each of them, so that no
 /// code path can bypass a check of permissions.
@@ -30,6 +31,15 @@ impl Caller {
             Caller::User(user, revision) => Identity { user, revision: *revision },
             Caller::Member => Identity::MEMBER,
         }
+    }
+
+    /// How statistics and logs name this caller. Without a user, the name in its certificate counts.
+    pub(crate) fn who<'a>(&'a self, account: Option<&'a Account>) -> Who<'a> {
+        let user = match self {
+            Caller::Client => account.and_then(Account::user).map_or("", |name| name),
+            caller => caller.identity().user,
+        };
+        Who { user, remote: account.map_or("", Account::remote), address: account.map_or("", Account::address) }
     }
 
     /// The header of a log entry that this caller proposes.

@@ -3,20 +3,21 @@
 //! A client that is denied all the time must not fill the log. So only the first denials of each user in a minute are
 //! logged. The metric counts all of them.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_proto::method::Method;
-use lockstep_proto::schema;
 use parking_lot::Mutex;
 use prost::Message;
 use tonic::Request;
 
 use super::caller::Caller;
 use crate::connection::limits::Account;
+use crate::telemetry::audit;
 use crate::telemetry::metrics::METRICS;
-use crate::telemetry::request_text::text;
+use crate::telemetry::request_text::of_request;
 
 /// How many denials of the same kind are logged for one user in a minute.
 const LINES: u64 = 10;
@@ -32,6 +33,11 @@ pub(crate) fn deny<T: Method + Message>(caller: &Caller, request: &Request<T>, e
     deny_message(caller, request.extensions().get(), request.get_ref(), error)
 }
 
+/// Like [`deny`], for a request that has its own line in the audit log.
+pub(crate) fn deny_audited<T: Method + Message>(caller: &Caller, request: &Request<T>, error: EtcdError) {
+    report_audited(caller, request.extensions().get(), T::PATH, error, || of_request(request.get_ref()));
+}
+
 /// Like [`deny`]. `account` is that of the client's connection, if there is one.
 pub(crate) fn deny_message<T: Method + Message>(
     caller: &Caller,
@@ -39,14 +45,28 @@ pub(crate) fn deny_message<T: Method + Message>(
     request: &T,
     error: EtcdError,
 ) -> EtcdError {
-    let shown = || schema::Method::find(T::PATH).map(|method| text(method.input, &request.encode_to_vec()));
-    report(caller, account, T::PATH, error, || shown().unwrap_or_default());
+    report(caller, account, T::PATH, error, || of_request(request));
     error
 }
 
 /// Reports that a request was denied. `method` is its path, in the v2 API after the method of HTTP. It is empty if the
 /// client's token is not valid. `request` describes the content.
 pub(crate) fn report(
+    caller: &Caller,
+    account: Option<&Account>,
+    method: &str,
+    error: EtcdError,
+    request: impl FnOnce() -> String,
+) {
+    let request = LazyCell::new(request);
+    if error != EtcdError::AuthOldRevision {
+        audit::note(caller.who(account), method, || request.clone(), error.message());
+    }
+    report_audited(caller, account, method, error, || request.clone());
+}
+
+/// Like [`report`], for a request that has its own line in the audit log.
+pub(crate) fn report_audited(
     caller: &Caller,
     account: Option<&Account>,
     method: &str,
@@ -60,8 +80,8 @@ pub(crate) fn report(
     let kind = kind_of(method);
     METRICS.denied.with_label_values(&[kind]).inc();
     let (user, remote) = (caller.identity().user, account.map_or("", Account::remote));
-    // A client without a user is recognised by its address. Each of its connections has another port.
-    let address = remote.rsplit_once(':').map_or(remote, |(address, _)| address);
+    // A client without a user is recognised by its address.
+    let address = account.map_or("", Account::address);
     if may_write(if user.is_empty() { address } else { user }, kind) {
         let (request, error) = (request(), error.message());
         tracing::warn!("user-name" = user, "remote-addr" = remote, method, request, error, "denied a request");

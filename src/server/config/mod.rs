@@ -6,6 +6,7 @@
 //! advertised URLs are the defaults. [`Config::bootstrap`] and [`Config::join`] resolve host names.
 
 mod archive;
+mod audit;
 pub mod cluster;
 pub mod defs;
 pub mod discovery;
@@ -152,6 +153,7 @@ pub struct Config {
     /// set.
     pub backups: Option<Schedule>,
     pub(crate) archive: Option<crate::jobs::archive::Setup>,
+    pub(crate) audit: Option<crate::telemetry::audit::Setup>,
     pub unsafe_no_fsync: bool,
     pub log: LogConfig,
 }
@@ -252,6 +254,7 @@ fn check(flags: &FlagSet, notes: &mut Vec<Note>) -> Result<Config, Stop> {
         notes.push(Note::DataDirDefault(dir));
     }
     validate::backup_dir(&config).map_err(Stop::Refused)?;
+    config.audit = audit::setup(flags).map_err(Stop::Refused)?;
     config.archive = archive::setup(flags, &config.data_dir).map_err(Stop::Refused)?;
     let timeouts =
         [("raft-read-timeout", config.peer_timeouts.read), ("raft-write-timeout", config.peer_timeouts.write)];
@@ -416,6 +419,7 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
             retention: Duration::from_millis(flags.duration_ms("backup-retention")),
         }),
         archive: None,
+        audit: None,
         unsafe_no_fsync: flags.bool("unsafe-no-fsync"),
     })
 }

@@ -20,6 +20,7 @@ use axum::response::IntoResponse;
 use futures_util::future::Either;
 use hyper::body::{Frame, SizeHint};
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::fair::Flow;
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 use tonic::Status;
@@ -115,6 +116,10 @@ struct Usage {
     is_encrypted: bool,
     /// The name in the client's certificate, if it is that of a user.
     user: Option<Arc<str>>,
+    /// The name in the client's certificate, else the connection.
+    flow: Flow,
+    /// The length of `remote` without the port.
+    address_bytes: usize,
     max_streams: usize,
     streams: AtomicUsize,
     received: AtomicUsize,
@@ -132,10 +137,25 @@ impl Account {
     /// Opens the account of a new connection. `max_streams` is the number of open streams that HTTP/2 allows
     /// the client.
     pub fn open(remote: String, max_streams: u32, is_encrypted: bool, user: Option<Arc<str>>) -> Account {
+        Account::certified(remote, max_streams, is_encrypted, user, "")
+    }
+
+    /// Like [`Account::open`]. Connections with the same `name` in their certificates take turns as one caller.
+    pub(super) fn certified(
+        remote: String,
+        max_streams: u32,
+        is_encrypted: bool,
+        user: Option<Arc<str>>,
+        name: &str,
+    ) -> Account {
+        static OPENED: AtomicUsize = AtomicUsize::new(1);
+        let own = Flow::numbered(OPENED.fetch_add(1, Ordering::Relaxed) as u64);
         CONNECTIONS.fetch_add(1, Ordering::Relaxed);
         let zero = || AtomicUsize::new(0);
         let max_streams = max_streams as usize;
         Account(Arc::new(Usage {
+            flow: if name.is_empty() { own } else { Flow::named(b'c', name) },
+            address_bytes: remote.rfind(':').unwrap_or(remote.len()),
             remote,
             is_encrypted,
             user,
@@ -159,6 +179,15 @@ impl Account {
 
     pub fn remote(&self) -> &str {
         &self.0.remote
+    }
+
+    /// [`Account::remote`] without the port, which differs between the connections of a client.
+    pub(crate) fn address(&self) -> &str {
+        &self.0.remote[..self.0.address_bytes]
+    }
+
+    pub(crate) fn flow(&self) -> Flow {
+        self.0.flow
     }
 
     /// Answers a request with `app`, or refuses it if a limit is reached.

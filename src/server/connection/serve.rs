@@ -231,10 +231,19 @@ impl Connection {
         if received.first() == Some(&TLS_HANDSHAKE) {
             tracing::warn!("remote-addr" = remote, error = TLS_CLIENT, "rejected connection on client endpoint");
         }
-        let certificate = stream.peer_certificate().filter(|_| self.options.certificates_name_users);
-        let user = certificate.map(|certificate| certificate.common_name.as_str().into());
-        let account = Account::open(remote, max_streams(self.options), stream.is_encrypted(), user);
+        let name = stream.peer_certificate().map(|certificate| certificate.common_name.as_str());
+        let user = name.filter(|_| self.options.certificates_name_users).map(Arc::from);
+        let account = Account::certified(
+            remote,
+            max_streams(self.options),
+            stream.is_encrypted(),
+            user,
+            name.unwrap_or_default(),
+        );
         let requests = Requests::new(self.app.clone(), self.early.take(), account, LocalAddress::of(&stream));
+        if is_http2 {
+            stream.limit_unsent();
+        }
         match is_http2 {
             true => self.run_http2(stream, &received[PREFACE.len()..], requests).await,
             false => self.run_text(stream, received.into(), requests).await,

@@ -7,12 +7,13 @@ use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb as pb;
 use lockstep_proto::method::Method;
 use prost::Message;
-use tonic::Request;
+use tonic::{Request, Status};
 
 use super::Node;
 use super::users::Identifying;
 use crate::auth::caller::{Caller, Source};
 use crate::auth::denied::{deny, deny_message};
+use crate::telemetry::audit;
 
 impl Node {
     pub(crate) fn header(&self, revision: i64) -> Option<pb::ResponseHeader> {
@@ -71,6 +72,16 @@ impl Node {
         let caller = self.admit(request).await?;
         self.require_root(&caller).map_err(|error| deny(&caller, request, error))?;
         Ok(caller)
+    }
+
+    /// Runs a change that needs the role `root`, and has a line in the audit log.
+    pub(crate) async fn administrate<R: Method + Message, T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        request: &Request<R>,
+        work: impl FnOnce(Caller) -> F,
+    ) -> Result<T, Status> {
+        let caller = self.admit_root(request).await?;
+        audit::change(caller.who(request.account()), request.get_ref(), work(caller.clone())).await
     }
 }
 

@@ -15,6 +15,7 @@
 //! attachments   notices when the keys of a lease may have changed
 //! snapshots     snapshots to and from other members
 //! admission     the checks before a request, and the header of its answer
+//! fairness      whose turn it is, and the limits of tenants
 //! users         identifies callers, and applies the rules for users
 //! space         the quota, alarms and defragmentation
 //! releases      what the other members run
@@ -24,6 +25,7 @@
 pub(crate) mod admission;
 mod attachments;
 mod batch;
+mod fairness;
 pub(crate) mod leases;
 mod published;
 pub(crate) mod registry;
@@ -43,6 +45,7 @@ use bytes::Bytes;
 use lockstep_core::member::apply::{self, Change, Reply, Response};
 use lockstep_core::member::driver::{self, Confirmed};
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::fair::Flow;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
 use lockstep_core::member::lease::Change as LeaseChange;
 use lockstep_core::member::membership::{Member, Membership};
@@ -61,6 +64,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use self::attachments::Attachments;
+use self::fairness::Fairness;
 use self::leases::Leases;
 use self::published::Published;
 use self::registry::{Answers, Granted, Registry, Sorted};
@@ -71,6 +75,7 @@ use self::watching::Watching;
 use crate::auth::caller::Caller;
 use crate::auth::users::Users;
 use crate::peer::Peers;
+use crate::pool::blocking::Share;
 use crate::telemetry::log::RAFT;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::requests::Op;
@@ -89,7 +94,7 @@ pub struct Node {
     pub(crate) dialer: Dialer,
     pub(crate) mailbox: Mailbox,
     pub(crate) leases: Leases,
-    clock: RealClock,
+    pub(crate) clock: RealClock,
     /// The ids of the requests of this boot count up from this number.
     first_request_id: u64,
     /// The registries, which hold the requests that wait for an answer. Each thread that serves clients has its own
@@ -107,6 +112,7 @@ pub struct Node {
     pub(crate) moments: Mutex<Moments>,
     pub users: Users,
     attachments: Attachments,
+    fairness: Fairness,
     pub(crate) programs: Programs,
     pub(crate) v2: V2,
     membership: watch::Sender<Arc<Membership>>,
@@ -205,6 +211,7 @@ impl Node {
             moments: Mutex::default(),
             users: parts.users,
             attachments: Attachments::default(),
+            fairness: Fairness::default(),
             programs: Programs::default(),
             v2: V2::default(),
             membership: watch::Sender::new(parts.membership),
@@ -249,7 +256,22 @@ impl Node {
 
     /// Like [`Node::propose`], for a request that [`Node::encode`] has encoded.
     pub async fn propose_encoded(&self, encoded: &mut Encoded) -> Result<Response, EtcdError> {
-        let expires = self.expires();
+        match self.propose_until(encoded, self.expires()).await? {
+            Response::Deferred(deferred) => Box::pin(self.read_deferred(Flow::MEMBER, deferred)).await,
+            answer => Ok(answer),
+        }
+    }
+
+    /// Proposes a client's request when it is its turn. The answer may lack its rows.
+    pub(crate) async fn propose_in_turn(&self, encoded: &mut Encoded, share: Share) -> Result<Response, EtcdError> {
+        let now = self.clock.at(encoded.began);
+        let turn = self.turn(now, share.flow, share.cost + encoded.data.len() as u64).await?;
+        let answer = self.propose_until(encoded, Instant(now.0 + self.request_timeout.as_millis() as u64)).await;
+        turn.end(!matches!(answer, Err(EtcdError::Timeout | EtcdError::Stopped)));
+        answer
+    }
+
+    async fn propose_until(&self, encoded: &mut Encoded, expires: Instant) -> Result<Response, EtcdError> {
         match self.propose_once(encoded, expires).await {
             Err(EtcdError::AuthOldRevision) => {}
             answer => return answer,

@@ -146,7 +146,7 @@ pub(crate) fn unix_ns(time: SystemTime) -> i64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64)
 }
 
-fn cluster_error(error: impl ToString) -> Error {
+pub(crate) fn cluster_error(error: impl ToString) -> Error {
     Error::new(Code::RaftInternal, error.to_string(), 0)
 }
 

@@ -165,7 +165,11 @@ impl Watching {
                     has_news = false;
                     pause.as_mut().reset(self.notify_early());
                 }
-                _ = self.work.notified() => self.catch_up(&node),
+                _ = self.work.notified() => {
+                    self.catch_up(&node);
+                    // The next step is due at once, and must not come before the requests that have arrived.
+                    tokio::task::yield_now().await;
+                }
                 _ = tick.tick(), if self.is_subscribed() => self.tick(&node),
             }
         }
@@ -206,6 +210,11 @@ impl Watching {
         let mut state = self.state.lock();
         let newest = node.local_view().rev();
         state.step(self, self.clock.now(), Input::Request { stream, request, newest });
+    }
+
+    /// See [`Watchers::set_caller`].
+    pub(crate) fn set_caller(&self, stream: StreamId, caller: u64) {
+        self.state.lock().watchers.set_caller(stream, caller);
     }
 
     /// Refuses a client's request to create a watcher. The client receives `error` in the order of its requests,

@@ -1,4 +1,5 @@
 //! The threads that serve clients, and the threads for their blocking work.
 
 pub(crate) mod blocking;
+pub(crate) mod turns;
 pub mod workers;

@@ -29,7 +29,7 @@ use crate::node::releases;
 use crate::node::snapshots::Snapshots;
 use crate::node::threads::{self, RealClock};
 use crate::pool::workers::Workers;
-use crate::telemetry::{log, slow, traces};
+use crate::telemetry::{audit, log, slow, traces};
 use crate::{http, peer};
 
 /// How long a shutdown waits for the clients' streams to end. Watches would go on.
@@ -53,6 +53,7 @@ pub fn run(mut config: Config) -> Result<(), Error> {
         memory_lock::lock()?;
     }
     slow::set_limits(config.slow);
+    config.audit.as_ref().map(audit::start).transpose()?;
     let connections = open_files::connections()?;
     let bucket = config.archive.as_ref().map(archive::Setup::open).transpose()?;
     let (mailbox, inbox) = threads::mailbox();
@@ -66,6 +67,7 @@ pub fn run(mut config: Config) -> Result<(), Error> {
     let stopped = runtime.block_on(serve(config, Shell { workers, connections, mailbox, inbox, clock, bucket }));
     // This call does not wait for the remaining tasks, so connections that are still open do not delay the exit.
     runtime.shutdown_background();
+    audit::flush();
     match stopped? {
         Stopped::Signal(signal) => end_by_signal(signal),
         // As in etcd, a removed member exits with status 0, because restarting it would be pointless.

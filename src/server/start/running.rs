@@ -7,6 +7,7 @@ use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::apply::Portions;
 use lockstep_core::member::boot::Booted;
 use lockstep_core::member::driver::Stages;
+use lockstep_core::member::fair;
 use lockstep_core::member::lease::min_ttl_s;
 use lockstep_core::member::membership::guard::{Guard, Local};
 use lockstep_core::member::membership::version::Version;
@@ -91,6 +92,7 @@ impl Running {
         booted
             .applier
             .set_min_lease_ttl(min_ttl_s(config.election_ms / config.heartbeat_ms.max(1), config.heartbeat_ms));
+        booted.applier.set_deferring(Some(fair::SWEEP_KEYS));
         booted.applier.set_portions(Portions {
             compact_revisions: config.work.compaction_revisions,
             batch_operations: config.work.batch_operations,
@@ -213,6 +215,7 @@ impl Running {
         if let Some(interval) = config.early_progress {
             node.watching.iter().for_each(|watching| _ = watching.early_progress.set(interval));
         }
+        tokio::spawn(node.clone().keep_turns());
         tokio::spawn(scrub::run(node.clone()));
         tokio::spawn(v2_expiry::run(node.clone()));
         tokio::spawn(releases::look_after(node.clone()));

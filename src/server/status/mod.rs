@@ -6,6 +6,7 @@
 //! page            the report in HTML
 //! chart, html     its charts, and how text gets into it
 //! latencies       fsyncs and applied requests in the last ten minutes
+//! callers         who causes the load, and what takes the space
 //! access          who may open the page
 //! ```
 //!
@@ -13,6 +14,7 @@
 //! which may differ from what others know.
 
 mod access;
+mod callers;
 mod chart;
 mod html;
 mod latencies;
@@ -47,6 +49,7 @@ pub(crate) struct Status {
     backups: Option<Arc<Backups>>,
     archive: Option<Arc<Archiving>>,
     latencies: Latencies,
+    largest: Arc<callers::Largest>,
     /// The leader's id, or 0, and since when.
     leader: Mutex<(u64, Instant)>,
 }
@@ -68,6 +71,7 @@ impl Status {
             backups,
             archive,
             latencies: Latencies::default(),
+            largest: Arc::default(),
             leader: Mutex::new((0, now)),
         }
     }
@@ -113,7 +117,7 @@ async fn page(State(status): State<Arc<Status>>, request: Request) -> Response {
     if let Err(refused) = only(Method::GET, request.method()) {
         return *refused;
     }
-    let mut response = answer("text/html; charset=utf-8", page::html(&Report::of(&status)));
+    let mut response = answer("text/html; charset=utf-8", page::html(&Report::of(&status).await));
     let policy = HeaderValue::from_str(&page::POLICY).expect("a header value");
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, policy);
     response.headers_mut().insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
@@ -124,7 +128,7 @@ async fn json(State(status): State<Arc<Status>>, request: Request) -> Response {
     if let Err(refused) = only(Method::GET, request.method()) {
         return *refused;
     }
-    let report = serde_json::to_string(&Report::of(&status)).expect("texts and numbers");
+    let report = serde_json::to_string(&Report::of(&status).await).expect("texts and numbers");
     answer("application/json", report + "\n")
 }
 

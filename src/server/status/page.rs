@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use lockstep_core::base64;
-use lockstep_host::golang::human_bytes;
+use lockstep_host::golang::{human_bytes, printable};
 use sha2::{Digest, Sha256};
 
 use super::chart::{Chart, ms};
@@ -47,6 +47,7 @@ pub(super) fn html(report: &Report) -> String {
     backups(&mut html, report.backups.as_ref());
     archive(&mut html, report.archive.as_ref());
     html.raw("</div>");
+    report.callers.draw(&mut html);
     slow_requests(&mut html, report);
     html.raw("</main><footer>Lockstep ").text(report.version).raw(" · cluster ").text(&report.cluster_id);
     html.raw(" · term ").text(report.raft_term).raw(" · log entry ").text(report.applied_index);
@@ -207,6 +208,13 @@ fn slow_requests(html: &mut Html, report: &Report) {
     for slow in &report.slow_requests {
         html.raw("<li><span>").text(clock(&slow.time)).raw("</span> <b>").text(ms(slow.took_ms)).raw("</b> <span>");
         html.text(slow.stage).raw("</span> <code>").text(&slow.method).raw(" ").text(&slow.request).raw("</code>");
+        if !(slow.user.is_empty() && slow.address.is_empty()) {
+            html.raw("<em>from <bdi>")
+                .text(printable(slow.user.as_bytes()))
+                .raw("</bdi> ")
+                .text(&slow.address)
+                .raw("</em>");
+        }
         if let Some(error) = &slow.error {
             html.raw("<em>").text(error).raw("</em>");
         }

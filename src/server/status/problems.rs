@@ -6,6 +6,7 @@ use lockstep_host::golang::human_bytes;
 use serde::Serialize;
 
 use super::report::{MemberReport, Report};
+use crate::telemetry::audit;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -53,6 +54,13 @@ pub(super) fn problems(report: &Report, backup_interval: Option<Duration>) -> Ve
     }
     if let Some(place) = &report.full_disk {
         add(Severity::Critical, format!("The disk is full: {place} cannot be written, and the member refuses writes."));
+    }
+    if audit::is_failing() {
+        let (severity, result) = match audit::check() {
+            Ok(()) => (Severity::Warning, "lines may be lost"),
+            Err(_) => (Severity::Critical, "this member refuses writes"),
+        };
+        add(severity, format!("The audit log cannot be written: {result}."));
     }
     if let Some(lag) = report.lag_reason {
         add(Severity::Critical, format!("This member does not keep up: {lag}. Requests to it may fail or be stale."));

@@ -9,6 +9,7 @@ use lockstep_core::member::raft::Lag;
 use serde::{Serialize, Serializer};
 
 use super::Status;
+use super::callers::CallersReport;
 use super::latencies::{self, Point, Quantiles};
 use super::problems::{Problem, Severity, problems};
 use crate::jobs::archive::Archiving;
@@ -42,6 +43,7 @@ pub(super) struct Report {
     pub archive: Option<ArchiveReport>,
     pub latencies: Vec<LatencyReport>,
     pub slow_requests: Vec<SlowReport>,
+    pub callers: CallersReport,
 }
 
 #[derive(Serialize)]
@@ -96,14 +98,17 @@ pub(super) struct SlowReport {
     pub time: String,
     pub took_ms: f64,
     pub stage: &'static str,
+    pub user: String,
+    pub address: String,
     pub method: String,
     pub request: String,
     pub error: Option<String>,
 }
 
 impl Report {
-    pub(super) fn of(status: &Status) -> Report {
+    pub(super) async fn of(status: &Status) -> Report {
         let node = &status.node;
+        status.largest.clone().refresh(node).await;
         let (raft, view, membership) = (node.status(), node.local_view(), node.membership());
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let name = |id: u64| membership.member(id).map_or_else(|| hex(id), |member| member.shown());
@@ -137,6 +142,7 @@ impl Report {
             archive: status.archive.as_deref().map(ArchiveReport::of),
             latencies: status.latencies.points().iter().map(LatencyReport::of).collect(),
             slow_requests: slow_requests::last().into_iter().rev().map(SlowReport::of).collect(),
+            callers: CallersReport::of(node, &status.largest),
         };
         report.problems = problems(&report, status.backups.as_ref().map(|backups| backups.interval()));
         report.severity = report.problems.iter().map(|problem| problem.severity).max().unwrap_or(Severity::Ok);
@@ -238,9 +244,18 @@ impl LatencyReport {
 
 impl SlowReport {
     fn of(request: SlowRequest) -> SlowReport {
-        let SlowRequest { ended, took, stage, method, request, error } = request;
+        let SlowRequest { ended, took, stage, user, address, method, request, error } = request;
         let time = utc(ended.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
-        SlowReport { time, took_ms: rounded_ms(took.as_secs_f64()), stage: stage.name(), method, request, error }
+        SlowReport {
+            time,
+            took_ms: rounded_ms(took.as_secs_f64()),
+            stage: stage.name(),
+            user,
+            address,
+            method,
+            request,
+            error,
+        }
     }
 }
 

@@ -130,7 +130,28 @@ impl LogFile {
         let _ = io::stderr().write_all(text.as_bytes());
     }
 
+    /// Writes lines, and removes those that were written whole from `lines`. The caller deals with an error.
+    pub(super) fn write_lines(&mut self, lines: &mut &str) -> io::Result<()> {
+        let describe = |trouble: Trouble<'_>| {
+            tracing::warn!(?trouble, "the audit log grows beyond its limit");
+            String::new()
+        };
+        let result = self.make_room(lines.len(), &describe).and_then(|open| {
+            let before = open.bytes + u64::from(open.is_torn);
+            let result = open.append(lines);
+            let written = &lines.as_bytes()[..open.bytes.saturating_sub(before) as usize];
+            *lines = &lines[written.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1)..];
+            result
+        });
+        result.inspect_err(|_| self.is_torn |= self.open.take().is_some_and(|open| open.is_torn))
+    }
+
     fn try_write(&mut self, text: &str, describe: &impl Fn(Trouble<'_>) -> String) -> io::Result<()> {
+        self.make_room(text.len(), describe)?.append(text)
+    }
+
+    /// Opens or rotates the file, as needed for so many more bytes.
+    fn make_room(&mut self, bytes: usize, describe: &impl Fn(Trouble<'_>) -> String) -> io::Result<&mut Open> {
         if self.open.as_ref().is_none_or(|open| open.was_moved(&self.path)) {
             self.open = None;
             let mut open = Open::again(&self.path, self.rotation.is_some())?;
@@ -140,7 +161,7 @@ impl LogFile {
         let most = self.rotation.map_or(u64::MAX, |rotation| rotation.max_bytes);
         let length = self.open.as_ref().map_or(0, |open| open.bytes);
         let mut notice = String::new();
-        if length > 0 && length + text.len() as u64 > most {
+        if length > 0 && length + bytes as u64 > most {
             match self.rotate() {
                 Ok(()) => self.is_too_long = false,
                 Err(error) if self.open.is_none() => return Err(error),
@@ -152,7 +173,7 @@ impl LogFile {
             }
         }
         let open = self.open.as_mut().ok_or(io::ErrorKind::NotFound)?;
-        open.append(&notice).and_then(|()| open.append(text))
+        open.append(&notice).map(|()| open)
     }
 
     /// Renames the file, and begins a new one.

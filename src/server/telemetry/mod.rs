@@ -4,6 +4,8 @@
 //! log, log_file   the log in zap's formats, and its rotation
 //! log_output      the threads that write the log
 //! log_queue       the lines that wait for one of them
+//! audit           a line for each change and each denied request
+//! load            the heaviest users, addresses and prefixes
 //! metrics         the counters of `/metrics`
 //! traces          spans for an OpenTelemetry collector
 //! profile         CPU profiles
@@ -13,6 +15,8 @@
 //! request_text    requests as text, without their values
 //! ```
 
+pub(crate) mod audit;
+pub(crate) mod load;
 pub mod log;
 pub mod log_file;
 mod log_output;
@@ -24,3 +28,12 @@ pub(crate) mod slow;
 pub(crate) mod slow_requests;
 pub(crate) mod stages;
 pub mod traces;
+
+/// Who has sent a request. What is not known is empty.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Who<'a> {
+    pub user: &'a str,
+    /// With the port.
+    pub remote: &'a str,
+    pub address: &'a str,
+}

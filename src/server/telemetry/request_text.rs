@@ -4,7 +4,8 @@
 use std::fmt::Write;
 
 use lockstep_host::golang::quote;
-use lockstep_proto::schema::{Field, Kind, Message};
+use lockstep_proto::method::Method;
+use lockstep_proto::schema::{self, Field, Kind, Message};
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 /// A text is cut after about this many bytes.
@@ -17,6 +18,15 @@ pub fn text(message: &Message, bytes: &[u8]) -> String {
         out.push_str("...");
     }
     out
+}
+
+pub(crate) fn of_request<T: Method + prost::Message>(request: &T) -> String {
+    let message = match T::PATH {
+        "/locksteppb.Tenancy/Change" => Some(&schema::LOCKSTEPPB_TENANTCHANGE),
+        "/locksteppb.Tenancy/Sizes" => Some(&schema::LOCKSTEPPB_SIZESREQUEST),
+        path => schema::Method::find(path).map(|method| method.input),
+    };
+    message.map(|message| text(message, &request.encode_to_vec())).unwrap_or_default()
 }
 
 /// Appends the fields of a message, in the order of the `.proto` file. Returns `None` if the text is too long, or the

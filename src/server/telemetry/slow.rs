@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use super::request_text::text;
-use super::slow_requests;
 use super::stages::Stage;
+use super::{Who, slow_requests};
 
 /// The limits of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,24 +70,25 @@ impl Outcome {
 
 /// Reports a log entry that took long to apply, or a slow read, if [`may_write`] allows it. `prefix` is empty for a log
 /// entry. `stage` is what took the time.
-pub(crate) fn applied(took: Duration, stage: Stage, prefix: &'static str, outcome: &Outcome) {
+pub(crate) fn applied(took: Duration, stage: Stage, who: Who<'_>, prefix: &'static str, outcome: &Outcome) {
     let limit = LIMITS.get().map_or(Duration::ZERO, |limits| limits.apply);
     let Outcome { request, response, error } = outcome;
-    slow_requests::applied(took, stage, prefix, request, error.as_deref());
-    match error {
-        None => {
-            warn!(took = ?took, "expected-duration" = ?limit, prefix, request, response, "apply request took too long")
-        }
-        Some(error) => warn!(
-            took = ?took,
-            "expected-duration" = ?limit,
-            prefix,
-            request,
-            response,
-            error,
-            "apply request took too long"
-        ),
-    }
+    slow_requests::applied(took, stage, who, prefix, request, error.as_deref());
+    warn!(
+        took = ?took,
+        "expected-duration" = ?limit,
+        prefix,
+        request,
+        response,
+        error,
+        user = known(who.user),
+        remote = known(who.remote),
+        "apply request took too long"
+    );
+}
+
+fn known(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
 }
 
 /// Sizes of a request and its response. -1 stands for an unknown number, as in etcd.
@@ -108,26 +109,27 @@ impl Sizes {
 pub(crate) fn answered(
     began: Instant,
     stage: Stage,
-    remote: &str,
+    who: Who<'_>,
     method: &str,
     sizes: Sizes,
     request: &str,
     error: Option<&str>,
 ) {
     let took = began.elapsed();
-    slow_requests::answered(took, stage, method, request, error);
+    slow_requests::answered(took, stage, who, method, request, error);
     let start = (SystemTime::now() - took).duration_since(UNIX_EPOCH).unwrap_or_default();
     let start = format!("{}.{:06}Z", Civil::of_unix(start.as_secs() as i64), start.subsec_micros());
     warn!(
         "start time" = start,
         "time spent" = ?took,
-        remote,
+        remote = who.remote,
         "response type" = method,
         "request count" = sizes.request.0,
         "request size" = sizes.request.1,
         "response count" = sizes.response.0,
         "response size" = sizes.response.1,
         "request content" = request,
+        user = known(who.user),
         "request stats"
     );
 }

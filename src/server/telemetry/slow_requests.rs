@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 
+use super::Who;
 use super::stages::Stage;
 
 #[derive(Clone, Debug)]
@@ -12,6 +13,8 @@ pub(crate) struct SlowRequest {
     pub ended: SystemTime,
     pub took: Duration,
     pub stage: Stage,
+    pub user: String,
+    pub address: String,
     /// Such as `Put`. Empty for a log entry of which only the type is known.
     pub method: String,
     pub request: String,
@@ -30,17 +33,27 @@ pub(crate) fn last() -> Vec<SlowRequest> {
 
 /// Remembers a log entry that took long to apply, or a read. `prefix` and `text` are what the log says about it. The
 /// prefix is empty for a log entry.
-pub(crate) fn applied(took: Duration, stage: Stage, prefix: &str, text: &str, error: Option<&str>) {
+pub(crate) fn applied(took: Duration, stage: Stage, who: Who<'_>, prefix: &str, text: &str, error: Option<&str>) {
     let (method, request) = match prefix.trim_end().rsplit(' ').next() {
         None | Some("") => split(text),
         Some(read) => (title(read), cut(text)),
     };
-    add(SlowRequest { ended: SystemTime::now(), took, stage, method, request, error: error.map(str::to_owned) });
+    let (user, address) = (cut(who.user), who.remote.to_owned());
+    add(SlowRequest {
+        ended: SystemTime::now(),
+        took,
+        stage,
+        user,
+        address,
+        method,
+        request,
+        error: error.map(str::to_owned),
+    });
 }
 
 /// Remembers a request whose client has waited long. `path` is that of its method. If a stage of the same request has
 /// been remembered already, this replaces it.
-pub(crate) fn answered(took: Duration, stage: Stage, path: &str, text: &str, error: Option<&str>) {
+pub(crate) fn answered(took: Duration, stage: Stage, who: Who<'_>, path: &str, text: &str, error: Option<&str>) {
     let (ended, request) = (SystemTime::now(), cut(text));
     let began = ended - took;
     let method = path.rsplit('/').next().unwrap_or_default().to_owned();
@@ -50,7 +63,8 @@ pub(crate) fn answered(took: Duration, stage: Stage, path: &str, text: &str, err
         let part = last.iter().rposition(|one| one.request == request && one.ended >= began && one.took <= took);
         error = error.or(part.and_then(|at| last.remove(at)).and_then(|part| part.error));
     }
-    add(SlowRequest { ended, took, stage, method, request, error });
+    let (user, address) = (cut(who.user), who.remote.to_owned());
+    add(SlowRequest { ended, took, stage, user, address, method, request, error });
 }
 
 fn add(request: SlowRequest) {

@@ -92,7 +92,7 @@ async fn run(api: &Api, asked: Asked, account: Option<Account>) -> Result<Respon
             Ok(succeeded(api, StatusCode::OK, index, listed(listing, permit)))
         }
         _ => {
-            let event = api.write(request).await?;
+            let event = api.write_in_turn(request, account).await?;
             let status = if event.is_created() { StatusCode::CREATED } else { StatusCode::OK };
             let is_removal = matches!(event.action, Action::Delete | Action::CompareAndDelete);
             let nodes = match api.v3_keys.is_some() && is_removal && event.node.is_dir {

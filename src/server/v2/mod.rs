@@ -8,6 +8,7 @@
 //! auth      /v2/auth, and who may do what
 //! form      the fields of a request, as Go reads them
 //! print     the JSON of nodes, events and errors
+//! record    the audit log, and the statistics of callers
 //! source    where the keys are
 //! v2v3      the keys in the v3 store, with `--experimental-enable-v2v3`
 //! ```
@@ -17,6 +18,7 @@ pub mod form;
 mod keys;
 mod members;
 pub mod print;
+mod record;
 mod source;
 pub(crate) mod stats;
 pub mod v2v3;
@@ -60,7 +62,7 @@ pub(crate) fn router(
     v3_keys: Option<V3Keys>,
 ) -> Router {
     let api = Api { node, reconfigure, stats, v3_keys: v3_keys.map(Arc::new) };
-    Router::new().route("/v2/{*path}", any(answer)).with_state(api)
+    Router::new().route("/v2/{*path}", any(answer).layer(axum::middleware::from_fn(record::record))).with_state(api)
 }
 
 async fn answer(State(api): State<Api>, request: Request) -> Response {

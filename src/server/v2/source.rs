@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use lockstep_core::member::apply::v2::Question;
+use lockstep_core::member::fair::cost;
 use lockstep_core::member::v2::{Answer, Error, Event, Found};
 use lockstep_proto::etcdserverpb::V2Request;
 
@@ -11,7 +12,7 @@ use super::Api;
 use super::v2v3::EventStream;
 use crate::api::Permit;
 use crate::connection::limits::Account;
-use crate::node::v2::Wanted;
+use crate::node::v2::{Wanted, cluster_error};
 
 /// The start of a watch.
 pub(super) struct Watching {
@@ -43,6 +44,20 @@ impl Api {
             Answer::Found(found) => Ok((found, Permit::default())),
             other => unreachable!("the tree was asked for a key and says {other:?}"),
         }
+    }
+
+    /// Writes to the v3 store take their turns there.
+    pub(super) async fn write_in_turn(
+        &self,
+        request: V2Request,
+        account: Option<Account>,
+    ) -> Result<Arc<Event>, Error> {
+        let Some(account) = account.filter(|_| self.v3_keys.is_none()) else { return self.write(request).await };
+        let cost = cost::REQUEST + (request.path.len() + request.val.len()) as u64;
+        let turn = self.node.turn(self.node.now(), account.flow(), cost).await.map_err(cluster_error)?;
+        let event = self.write(request).await;
+        turn.end(event.is_ok());
+        event
     }
 
     pub(super) async fn write(&self, request: V2Request) -> Result<Arc<Event>, Error> {

@@ -351,7 +351,8 @@ impl Checker for Linearizability {
             Seen::Answered { number, outcome, .. } => self.answer(now_us, *number, outcome),
             Seen::Made { revision, events } => {
                 let is_session = |key: &[u8]| {
-                    ops::KEYS.iter().chain([&restored::PREFIX]).any(|prefix| key.starts_with(prefix.as_bytes()))
+                    let unasked = [restored::PREFIX, super::fairness::FLOOD_PREFIX];
+                    ops::KEYS.iter().chain(&unasked).any(|prefix| key.starts_with(prefix.as_bytes()))
                 };
                 if !events.is_empty() && events.iter().all(|kv| is_session(&kv.key)) {
                     self.aside.insert(*revision);

@@ -91,6 +91,7 @@ impl Alarms {
                 | Command::ChangeAuth(_)
                 | Command::LogIn(_)
                 | Command::V2(_)
+                | Command::ChangeTenant(_)
         );
         if self.is_raised(AlarmType::Corrupt) && !is_exempt {
             return Some(EtcdError::Corrupt);

@@ -6,6 +6,7 @@ use lockstep_proto::etcdserverpb::{
     DeleteRangeRequest, DowngradeInfoSetRequest, InternalAuthenticateRequest, InternalRaftRequest,
     LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, TxnRequest, V2Request,
 };
+use lockstep_proto::locksteppb::TenantChange;
 
 use crate::member::auth;
 
@@ -27,6 +28,7 @@ pub enum Command<'a> {
     ChangeAuth(auth::Change<'a>),
     LogIn(&'a InternalAuthenticateRequest),
     V2(&'a V2Request),
+    ChangeTenant(&'a TenantChange),
 }
 
 impl Command<'_> {
@@ -50,5 +52,6 @@ impl Command<'_> {
             .or_else(|| auth::Change::of(r).map(Command::ChangeAuth))
             .or_else(|| r.authenticate.as_ref().map(Command::LogIn))
             .or_else(|| r.v2.as_deref().map(Command::V2))
+            .or_else(|| r.tenant_change.as_deref().map(Command::ChangeTenant))
     }
 }

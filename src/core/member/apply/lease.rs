@@ -4,6 +4,7 @@
 //! The functions are pure and synchronous. The row of a lease is written in the same batch as the other changes of
 //! the entry, so a crash preserves either all of them or none.
 
+use bytes::Bytes;
 use lockstep_proto::etcdserverpb::{
     LeaseCheckpointRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
 };
@@ -30,14 +31,23 @@ pub(super) fn grant(
 /// Deletes the keys of a lease, in key order and in one revision, so that the result is the same on every member.
 pub(super) fn delete_keys(
     txn: &mut WriteTxn<'_>,
-    table: &Table,
+    table: &mut Table,
     request: &LeaseRevokeRequest,
 ) -> Result<Operations, EtcdError> {
-    let keys = table.keys(request.id).ok_or(EtcdError::LeaseNotFound)?;
-    for key in &keys {
-        txn.delete_range(key, b"");
+    let keys = table.take_keys(request.id).ok_or(EtcdError::LeaseNotFound)?;
+    let deletes = keys.len() as u64;
+    match txn.is_large(keys.len()) {
+        true => txn.sweep(keys),
+        false => keys.iter().for_each(|key| _ = txn.delete_range(key, b"")),
     }
-    Ok(Operations { deletes: keys.len() as u64, ..Operations::default() })
+    Ok(Operations { deletes, ..Operations::default() })
+}
+
+/// The keys of a lease. The table still has those that a sweep is about to delete.
+pub(super) fn keys(store: &Store, table: &Table, id: i64) -> Option<Vec<Bytes>> {
+    let mut keys = table.keys(id)?;
+    keys.retain(|key| store.sweeps() == 0 || store.has(key));
+    Some(keys)
 }
 
 /// Completes a revocation: removes the lease itself, after [`delete_keys`] has deleted its keys.

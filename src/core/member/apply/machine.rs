@@ -3,198 +3,27 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use lockstep_proto::etcdserverpb::{self as pb, AlarmType, InternalRaftRequest};
-use lockstep_proto::mvccpb::KeyValue;
 use lockstep_proto::raftpb;
-use prost::Message;
 
-use super::Operations;
 use super::alarm::{self, Alarms};
 use super::command::Command;
+use super::deferred::Executor;
 use super::entry::{self, Decoded, Unsupported};
-use super::{kv, lease, range, txn, v2};
+use super::sweeping::Sweeping;
+use super::{Change, Effect, Input, Operations, Portions, Reply, Response, Timing, kv, lease, range, txn, v2};
 use crate::interop::wal::nested;
 use crate::interop::wal::request::v2_steps;
 use crate::member::auth::{Auth, Identity};
 use crate::member::error::EtcdError;
 use crate::member::lease::{Change as LeaseChange, Table};
+use crate::member::membership::Membership;
 use crate::member::membership::generation::Generation;
-use crate::member::membership::{Member, Membership};
 use crate::member::raft::SnapshotMeta;
+use crate::member::tenants::Tenants;
 use crate::member::v2::State as V2State;
 use crate::mvcc::read::Error as StoreError;
-use crate::mvcc::{Batch, Bucket, Committed, CompactProgress, Pass, Reopened, Store, View, WriteTxn};
-
-/// Inputs of the apply machine.
-#[derive(Debug)]
-pub enum Input {
-    /// Committed entries, in order, without gaps.
-    Entries(Vec<raftpb::Entry>),
-    /// The index up to which this member's log is durable. A batch with later entries must wait. `None` if the log has
-    /// all entries that are applied, as after boot.
-    LogDurable(Option<u64>),
-    /// Make the changes since the last commit durable.
-    Commit,
-    /// The backend has committed the batch of the last [`Effect::Commit`].
-    Committed(Committed),
-    /// Do the next step of the compaction in progress. The work of one step is bounded.
-    CompactStep,
-    /// Provide a view of the store for a snapshot: a follower needs log entries that have been released.
-    Snapshot,
-    /// List the keys that are attached to `lease`. The answer is an [`Effect::Reply`] with this `id`.
-    LeaseKeys { id: u64, lease: i64 },
-    /// Free the unused disk space in the store's file. The answer is an [`Effect::Reply`] with this `id`, and is
-    /// sent when the file has been defragmented.
-    Defragment { id: u64 },
-    /// The backend has completed the last [`Effect::Defragment`], or reports why it gave up.
-    Defragmented(Result<Reopened, String>),
-    /// Read or watch the keys of the v2 API. The answer is an [`Effect::Reply`] with this `id`.
-    V2 { id: u64, question: Box<v2::Question> },
-    /// The client of a watcher of the v2 API has left.
-    V2Unwatch { id: u64, key: Vec<u8> },
-}
-
-/// What the caller of [`Applier::step`] must do, in the order of the effects.
-#[derive(Debug)]
-pub enum Effect {
-    /// Changes of leases, for this member's lease keeper. They come before the [`Effect::Publish`] of the view that
-    /// contains them.
-    Leases(Arc<[LeaseChange]>),
-    /// Readers use this view from now on, and watchers receive the changes since the previous view.
-    Publish { view: Arc<View>, changes: Arc<[Change]> },
-    /// All entries up to and including this index are applied, and readers see their changes.
-    Applied { index: u64, term: u64 },
-    /// An accepted membership change, for consensus. It comes before the [`Effect::Applied`] of its entry.
-    ConfChange(raftpb::ConfChange),
-    /// For consensus, after a snapshot was installed: the ids of all members that the cluster has removed.
-    Removed(Vec<u64>),
-    /// The members, the cluster version and the state of a downgrade: at the start, and whenever they may have
-    /// changed.
-    Membership(Arc<Membership>),
-    /// For consensus: the log up to this index must not be sent to other members any more.
-    ObsoleteLog(u64),
-    /// The raised alarms: at the start, and whenever they may have changed.
-    Alarms(Vec<pb::AlarmMember>),
-    /// The users and roles: at the start, and whenever they may have changed.
-    Auth(Arc<Auth>),
-    /// The tokens of this user are no longer valid. `None`: those of all users.
-    LoggedOut(Option<String>),
-    /// A user has logged in. It may use the simple token `PREFIX.INDEX` at every member. The prefix is empty if the
-    /// members use other tokens.
-    LoggedIn { user: String, prefix: String, index: u64 },
-    /// A request exceeded this member's quota, and no `NOSPACE` alarm is raised yet: propose one for this member.
-    NoSpace,
-    /// The answer to a request. Every member emits this effect, but only the member on which a client waits for the
-    /// answer uses it.
-    Reply(Reply),
-    /// The backend must commit this batch durably, and then answer with [`Input::Committed`].
-    Commit(Arc<Batch>),
-    /// The backend must defragment the store's file, in steps between its commits, and then answer with
-    /// [`Input::Defragmented`].
-    Defragment,
-    /// The store is durable up to this index: a restart needs only the log entries after this index.
-    StoreDurable(u64),
-    /// The result of [`Input::Snapshot`]: a view, and the metadata that consensus needs.
-    Snapshot { view: Arc<View>, meta: SnapshotMeta },
-    /// There may be more to compact: send [`Input::CompactStep`] after a pause.
-    Compacting,
-    /// The keys of the v2 API may have changed. Comes before the answers to the requests.
-    V2(v2::News),
-    /// Fatal error: the member must stop.
-    Stop(String),
-}
-
-/// The changes of one revision, in the order of its operations. A deletion is a `KeyValue` with only a key and a
-/// revision. Its `version` is 0, which no put has.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Change {
-    pub revision: i64,
-    pub events: Vec<KeyValue>,
-}
-
-/// The answer to one request.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Reply {
-    pub id: u64,
-    pub result: Result<Response, EtcdError>,
-}
-
-/// The result of a request. Response headers contain only the revision; the server adds the other fields.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Response {
-    Range(pb::RangeResponse),
-    Put(pb::PutResponse),
-    DeleteRange(pb::DeleteRangeResponse),
-    Txn(pb::TxnResponse),
-    Compaction(pb::CompactionResponse),
-    LeaseGrant(pb::LeaseGrantResponse),
-    LeaseRevoke(pb::LeaseRevokeResponse),
-    /// The members, after a membership change was applied.
-    Members(Vec<Member>),
-    /// The keys that are attached to a lease, in key order.
-    LeaseKeys(Vec<Bytes>),
-    Alarm(pb::AlarmResponse),
-    Defragmented(Result<(), String>),
-    /// The user has logged in, at this auth revision. `index` is that of its simple token.
-    LoggedIn {
-        index: u64,
-        revision: u64,
-    },
-    /// The v2 API has errors of its own.
-    V2(Box<Result<crate::member::v2::Answer, crate::member::v2::Error>>),
-    /// The request was applied, and has no result.
-    Empty,
-}
-
-impl Response {
-    /// The length of the message in which the client gets this response; 0 if it is no message of its own.
-    pub fn encoded_len(&self) -> usize {
-        match self {
-            Response::Range(response) => response.encoded_len(),
-            Response::Put(response) => response.encoded_len(),
-            Response::DeleteRange(response) => response.encoded_len(),
-            Response::Txn(response) => response.encoded_len(),
-            Response::Compaction(response) => response.encoded_len(),
-            Response::LeaseGrant(response) => response.encoded_len(),
-            Response::LeaseRevoke(response) => response.encoded_len(),
-            Response::Alarm(response) => response.encoded_len(),
-            Response::Members(_)
-            | Response::LeaseKeys(_)
-            | Response::Defragmented(_)
-            | Response::LoggedIn { .. }
-            | Response::V2(_)
-            | Response::Empty => 0,
-        }
-    }
-}
-
-/// Learns when entries are applied. The machine has no clock, so a caller that measures times does that here.
-pub trait Timing {
-    /// The next entries are about to be applied.
-    fn begin(&mut self) {}
-
-    /// An entry was applied. `reply` is the answer to its request, if there is one already.
-    fn applied(&mut self, _entry: &raftpb::Entry, _reply: Option<&Reply>) {}
-}
-
-impl Timing for () {}
-
-/// How much the machine does at a time. The result does not depend on it.
-#[derive(Clone, Copy, Debug)]
-pub struct Portions {
-    /// The maximum number of revisions that one [`Input::CompactStep`] removes.
-    pub compact_revisions: usize,
-    /// The number of changes after which a batch is committed without waiting for the next [`Input::Commit`].
-    pub batch_operations: usize,
-}
-
-/// For work without clients. A server commits smaller batches: see `--backend-batch-limit`.
-impl Default for Portions {
-    fn default() -> Portions {
-        Portions { compact_revisions: 1_000, batch_operations: 10_000 }
-    }
-}
+use crate::mvcc::{Batch, Bucket, CompactProgress, Pass, Store, View, WriteTxn};
 
 /// The replicated store of one member, with its leases, membership and alarms.
 pub struct Applier {
@@ -204,6 +33,10 @@ pub struct Applier {
     alarms: Alarms,
     auth: Arc<Auth>,
     v2: Box<V2State>,
+    tenants: Arc<Tenants>,
+    /// See [`Applier::set_deferring`].
+    sweep_keys: Option<usize>,
+    sweeping: Sweeping,
     /// This member's own quota; see [`alarm`].
     quota_bytes: Option<u64>,
     /// This member's own limit on the number of learners; see [`Membership::set_max_learners`].
@@ -253,6 +86,9 @@ impl Applier {
         let auth = Arc::new(Auth::load(&store)?);
         let v2 = v2::load(&store.view())?;
         Ok(Applier {
+            tenants: Arc::new(Tenants::load(&mut store)?),
+            sweep_keys: None,
+            sweeping: Sweeping::default(),
             store,
             leases,
             membership,
@@ -284,6 +120,7 @@ impl Applier {
         let mut effects = vec![
             Effect::Leases(self.leases.take_changes().into()),
             Effect::Auth(self.auth.clone()),
+            Effect::Tenants(self.tenants.clone()),
             Effect::Membership(self.membership.clone()),
             Effect::Publish { view: self.store.publish(self.applied), changes: Arc::default() },
             Effect::Alarms(self.alarms.list(AlarmType::None as i32)),
@@ -305,13 +142,16 @@ impl Applier {
         let mut next = Applier { quota_bytes, min_lease_ttl_s, portions, ..Applier::new(store)? };
         next.v2.succeed(*std::mem::take(&mut self.v2));
         let logged_out = Arc::make_mut(&mut next.auth).succeed(&self.auth);
-        *self = next;
+        Arc::make_mut(&mut next.tenants).succeed(&self.tenants);
+        next.set_deferring(self.sweep_keys);
+        let swept = std::mem::replace(self, next).sweeping.replies;
         self.set_max_learners(max_learners);
         let mut effects = vec![Effect::Leases(gone)];
         effects.extend(logged_out.into_iter().map(|user| Effect::LoggedOut(Some(user))));
         // The new store has no unused space, so the requested defragmentations are complete.
         effects.extend(defragmenting.into_iter().map(|id| defragmented(id, Ok(()))));
         effects.extend(self.start());
+        effects.extend(swept.into_iter().map(Effect::Reply));
         effects.push(Effect::Removed(self.membership.removed().collect()));
         effects.push(Effect::Applied { index: self.applied, term });
         effects.push(Effect::StoreDurable(self.store.durable_index()));
@@ -322,6 +162,13 @@ impl Applier {
     /// there is no limit.
     pub fn set_quota(&mut self, bytes: Option<u64>) {
         self.quota_bytes = bytes;
+    }
+
+    /// Keeps long work out of the way of later entries, for a member with clients. Answers with rows become
+    /// [`Response::Deferred`], and deletions of `sweep_keys` keys or more cause [`Effect::Sweeping`].
+    pub fn set_deferring(&mut self, sweep_keys: Option<usize>) {
+        self.sweep_keys = sweep_keys;
+        self.store.set_sweep_keys(sweep_keys);
     }
 
     pub fn set_portions(&mut self, portions: Portions) {
@@ -369,6 +216,10 @@ impl Applier {
 
     pub fn auth(&self) -> &Arc<Auth> {
         &self.auth
+    }
+
+    pub fn tenants(&self) -> &Arc<Tenants> {
+        &self.tenants
     }
 
     pub fn membership(&self) -> &Arc<Membership> {
@@ -443,6 +294,15 @@ impl Applier {
                 step.compacting = progress != CompactProgress::Idle;
                 step.visible = true;
             }
+            Input::SweepStep => {
+                self.sweeping.is_due = false;
+                if !self.sweeping.step(&mut self.store, &mut self.leases, &mut step.after) {
+                    step.visible = true;
+                    if self.sweeping.holds_commit {
+                        self.commit(step);
+                    }
+                }
+            }
             Input::Snapshot => {
                 let view = self.store.publish(self.applied);
                 let conf_state = self.membership.conf_state();
@@ -450,7 +310,7 @@ impl Applier {
                 step.after.push(Effect::Snapshot { view, meta });
             }
             Input::LeaseKeys { id, lease } => {
-                let keys = self.leases.keys(lease).ok_or(EtcdError::LeaseNotFound);
+                let keys = lease::keys(&self.store, &self.leases, lease).ok_or(EtcdError::LeaseNotFound);
                 step.after.push(Effect::Reply(Reply { id, result: keys.map(Response::LeaseKeys) }));
             }
             Input::Defragment { id } => {
@@ -554,6 +414,7 @@ impl Applier {
         let by = request.header.as_ref().map(|h| Identity { user: &h.username, revision: h.auth_revision });
         let fits = alarm::fits_quota(self.quota_bytes, self.store.size_bytes(), command);
         let refusal = self.alarms.refusal(command).or_else(|| self.permit(by.unwrap_or_default(), command).err());
+        let sweeps = self.store.sweeps();
         let result = match refusal {
             Some(error) => Err(error.into()),
             None => match self.run(command, id, step) {
@@ -579,6 +440,8 @@ impl Applier {
         if reply.result == Err(EtcdError::NoSpaceLeft) && !self.alarms.is_raised(AlarmType::Nospace) {
             self.out_of_space.push(reply);
             step.after.push(Effect::NoSpace);
+        } else if self.store.sweeps() > sweeps {
+            self.sweeping.replies.push(reply);
         } else {
             step.after.push(Effect::Reply(reply));
         }
@@ -591,14 +454,14 @@ impl Applier {
         if !self.auth.is_enabled() {
             return Ok(());
         }
-        let keys_of = |lease| self.leases.keys(lease).unwrap_or_default();
+        let keys_of = |lease| lease::keys(&self.store, &self.leases, lease).unwrap_or_default();
         match command {
             Command::Put(put) => self.auth.may_put(by, &keys_of, put),
             Command::Range(read) => self.auth.may_read(by, &read.key, &read.range_end),
             Command::DeleteRange(delete) => self.auth.may_delete(by, delete),
             Command::Txn(txn) => self.auth.may_run(by, &keys_of, txn),
             Command::LeaseRevoke(revoke) => self.auth.may_change_lease(by, &keys_of, revoke.id),
-            Command::ChangeAuth(_) => self.auth.may_administrate(by),
+            Command::ChangeAuth(_) | Command::ChangeTenant(_) => self.auth.may_administrate(by),
             // The proposing member has checked its client, or proposes these itself.
             Command::Compact(_)
             | Command::LeaseGrant(_)
@@ -618,13 +481,15 @@ impl Applier {
     fn run(&mut self, command: Command<'_>, id: u64, step: &mut Step) -> Option<Result<Response, kv::KvError>> {
         let result = match command {
             Command::Put(put) => {
-                let answer = self.write(step, |w, leases| kv::put(w, put, &|id| leases.exists(id)));
+                let answer = self.execute(step, |w, executor, leases| {
+                    executor.put(w, put, &|id| leases.exists(id)).map(Response::Put)
+                });
                 match answer {
                     Err(kv::KvError::Refused(EtcdError::LeaseNotFound)) => {}
                     Err(kv::KvError::Refused(EtcdError::KeyNotFound)) => self.operations += Operations::RANGE,
                     _ => self.operations.add_txn(Operations::of_put(put)),
                 }
-                answer.map(Response::Put)
+                answer
             }
             Command::Range(read) => {
                 self.operations += Operations::RANGE;
@@ -632,14 +497,16 @@ impl Applier {
             }
             Command::DeleteRange(delete) => {
                 self.operations.add_txn(Operations::of_delete(delete));
-                self.write(step, |w, _| kv::delete_range(w, delete)).map(Response::DeleteRange)
+                self.execute(step, |w, executor, _| executor.delete(w, delete).map(Response::DeleteRange))
             }
             Command::Txn(request) => {
-                let mut count = self.operations;
-                let answer =
-                    self.write(step, |w, leases| txn::txn_counted(w, request, &|id| leases.exists(id), &mut count));
+                let (mut count, nests_deep) = (self.operations, step.nests_deep);
+                let answer = self.execute(step, |w, executor, leases| {
+                    let answer = txn::txn_counted(w, executor, request, &|id| leases.exists(id), &mut count)?;
+                    Ok(Response::Txn(if nests_deep { txn::shallow(answer) } else { answer }))
+                });
                 self.operations = count;
-                answer.map(|answer| Response::Txn(if step.nests_deep { txn::shallow(answer) } else { answer }))
+                answer
             }
             Command::Compact(compaction) => return Some(self.compact(compaction, id, step)?.map(Response::Compaction)),
             Command::LeaseGrant(grant) => {
@@ -694,6 +561,10 @@ impl Applier {
                 }
                 changed.map(|()| Response::Empty).map_err(Into::into)
             }
+            Command::ChangeTenant(change) => {
+                step.tenants = true;
+                Ok(Response::TenantChanged(Arc::make_mut(&mut self.tenants).change(&mut self.store, change)))
+            }
             Command::LogIn(request) => self.log_in(request, step).map_err(Into::into),
             Command::V2(request) => {
                 step.v2 = true;
@@ -718,17 +589,30 @@ impl Applier {
         Ok(Response::LoggedIn { index, revision: self.auth.revision() })
     }
 
+    /// Runs a request whose answer may need rows.
+    fn execute<F>(&mut self, step: &mut Step, run: F) -> Result<Response, kv::KvError>
+    where
+        F: for<'a> FnOnce(&mut WriteTxn<'a>, &mut Executor<WriteTxn<'a>>, &Table) -> Result<Response, kv::KvError>,
+    {
+        let defers = self.sweep_keys.is_some() && !step.nests_deep;
+        self.write(step, |w, leases| {
+            let mut executor = Executor::new(if defers { Some(WriteTxn::bookmark) } else { None });
+            run(w, &mut executor, leases).map(|answer| executor.answer(answer))
+        })
+    }
+
     /// Runs one write transaction. Its changes update the lease table, and reach watchers with the next view.
-    fn write<T>(&mut self, step: &mut Step, change: impl FnOnce(&mut WriteTxn<'_>, &Table) -> T) -> T {
+    fn write<T>(&mut self, step: &mut Step, change: impl FnOnce(&mut WriteTxn<'_>, &mut Table) -> T) -> T {
+        let revision = self.store.revision() + 1;
         let mut txn = self.store.write();
-        let result = change(&mut txn, &self.leases);
+        let result = change(&mut txn, &mut self.leases);
         let mut events = txn.end();
         if mutation!(TxnEventTwice) && events.len() > 1 {
             events.extend(events.last().cloned());
         }
         self.leases.follow(&events);
-        if let Some(first) = events.first() {
-            step.changes.push(Change { revision: first.mod_revision, events });
+        if self.store.revision() == revision {
+            step.changes.push(Change { revision, events });
         }
         result
     }
@@ -762,6 +646,7 @@ impl Applier {
     fn defragment(&mut self, step: &mut Step) {
         self.defragment_due = self.store.is_committing();
         if !self.defragment_due {
+            while self.sweeping.step(&mut self.store, &mut self.leases, &mut step.after) {}
             self.commit(step);
             match &mut self.held {
                 Some(held) => held.defragments = true,
@@ -771,6 +656,7 @@ impl Applier {
     }
 
     fn commit(&mut self, step: &mut Step) {
+        self.sweeping.holds_commit = self.store.sweeps() > 0;
         self.store.set_packing(self.membership.all_apply(Generation::PackedRows));
         if !self.store.is_committing()
             && let Some(batch) = self.store.seal()
@@ -806,6 +692,7 @@ impl Applier {
             // As for alarms, a client that sees the new view is held to the new permissions.
             effects.push(Effect::Auth(self.auth.clone()));
         }
+        effects.extend(step.tenants.then(|| Effect::Tenants(self.tenants.clone())));
         if step.membership {
             // Likewise for the cluster version and the state of a downgrade.
             effects.push(Effect::Membership(self.membership.clone()));
@@ -823,6 +710,9 @@ impl Applier {
             effects.push(Effect::V2(v2::news(&mut self.v2)));
         }
         effects.extend(step.after);
+        if self.store.sweeps() > 0 && !std::mem::replace(&mut self.sweeping.is_due, true) {
+            effects.push(Effect::Sweeping);
+        }
         if step.compacting && !self.compact_step_due {
             self.compact_step_due = true;
             effects.push(Effect::Compacting);
@@ -857,6 +747,7 @@ struct Step {
     alarms: bool,
     /// Whether users or roles may have changed.
     auth: bool,
+    tenants: bool,
     /// Whether the membership may have changed.
     membership: bool,
     /// The users whose tokens have ended; `None` stands for all.

@@ -14,15 +14,21 @@
 
 pub mod alarm;
 pub mod command;
+mod deferred;
 mod entry;
+mod interface;
 pub mod kv;
 mod lease;
 mod machine;
 mod operations;
 pub mod range;
+mod sweeping;
+pub mod touched;
 pub mod txn;
 pub mod v2;
 
+pub use deferred::Deferred;
 pub use entry::{Unsupported, check};
-pub use machine::{Applier, Change, Effect, Input, Portions, Reply, Response, Timing};
+pub use interface::{Change, Effect, Input, Portions, Reply, Response, Timing};
+pub use machine::Applier;
 pub use operations::Operations;

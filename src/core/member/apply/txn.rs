@@ -29,6 +29,7 @@ use lockstep_proto::etcdserverpb::{
 };
 use lockstep_proto::mvccpb::KeyValue;
 
+use super::deferred::Executor;
 use super::kv::{self, KvError};
 use super::{Operations, range};
 use crate::member::error::EtcdError;
@@ -46,12 +47,13 @@ pub fn txn<W: Write + ?Sized>(
     req: &TxnRequest,
     lease_exists: &dyn Fn(i64) -> bool,
 ) -> Result<TxnResponse, KvError> {
-    txn_counted(w, req, lease_exists, &mut Operations::default())
+    txn_counted(w, &mut Executor::new(None), req, lease_exists, &mut Operations::default())
 }
 
 /// Like [`txn`], and adds its operations to `count`.
 pub(super) fn txn_counted<W: Write + ?Sized>(
     w: &mut W,
+    executor: &mut Executor<W>,
     req: &TxnRequest,
     lease_exists: &dyn Fn(i64) -> bool,
     count: &mut Operations,
@@ -63,7 +65,7 @@ pub(super) fn txn_counted<W: Write + ?Sized>(
     count.add_txn(Operations { ranges: check.reads, ..Operations::default() });
     let path = path?;
     count.add_txn(check.chosen);
-    let mut response = execute(w, req, &mut path.iter())?;
+    let mut response = execute(w, executor, req, &mut path.iter())?;
     response.header = Some(kv::header(begin + i64::from(w.changed())));
     Ok(response)
 }
@@ -308,6 +310,7 @@ impl<'a, R: Read + ?Sized> Check<'a, R> {
 /// completely, and the result is [`EtcdError::AnswerLost`].
 fn execute<W: Write + ?Sized>(
     w: &mut W,
+    executor: &mut Executor<W>,
     req: &TxnRequest,
     path: &mut std::slice::Iter<'_, bool>,
 ) -> Result<TxnResponse, KvError> {
@@ -317,13 +320,11 @@ fn execute<W: Write + ?Sized>(
     let mut lost = None;
     for op in ops {
         let done = match &op.request {
-            Some(Request::RequestRange(r)) => {
-                range::range(w, r).map(Response::ResponseRange).map(Some).map_err(kv::for_answer)
-            }
+            Some(Request::RequestRange(r)) => executor.range(w, r).map(Response::ResponseRange).map(Some),
             // `Check` has already verified that the lease exists.
-            Some(Request::RequestPut(r)) => kv::put(w, r, &|_| true).map(Response::ResponsePut).map(Some),
-            Some(Request::RequestDeleteRange(r)) => kv::delete_range(w, r).map(Response::ResponseDeleteRange).map(Some),
-            Some(Request::RequestTxn(r)) => execute(w, r, path).map(Response::ResponseTxn).map(Some),
+            Some(Request::RequestPut(r)) => executor.put(w, r, &|_| true).map(Response::ResponsePut).map(Some),
+            Some(Request::RequestDeleteRange(r)) => executor.delete(w, r).map(Response::ResponseDeleteRange).map(Some),
+            Some(Request::RequestTxn(r)) => execute(w, executor, r, path).map(Response::ResponseTxn).map(Some),
             None => Ok(None),
         };
         match done {

@@ -225,6 +225,8 @@ impl ApplyStage {
                 Effect::Auth(auth) => Output::Clients(Notice::Auth(auth)),
                 Effect::LoggedOut(user) => Output::Clients(Notice::LoggedOut(user)),
                 Effect::LoggedIn { user, prefix, index } => Output::Clients(Notice::LoggedIn { user, prefix, index }),
+                Effect::Sweeping => Output::Apply(ToApply::Input(Input::SweepStep)),
+                Effect::Tenants(tenants) => Output::Clients(Notice::Tenants(tenants)),
                 Effect::NoSpace => Output::Clients(Notice::NoSpace),
                 Effect::V2(news) => Output::Clients(Notice::V2(news)),
                 Effect::Stop(reason) => Output::Fatal(reason),

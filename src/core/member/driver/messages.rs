@@ -11,6 +11,7 @@ use crate::member::auth::Auth;
 use crate::member::lease::Change as LeaseChange;
 use crate::member::membership::Membership;
 use crate::member::raft::{Fetch, Input, Persist, Yielded};
+use crate::member::tenants::Tenants;
 use crate::mvcc::{Batch, Pass, Store, View};
 use crate::wal::Spare;
 
@@ -87,6 +88,7 @@ pub enum Notice {
     Membership(Arc<Membership>),
     Alarms(Vec<AlarmMember>),
     Auth(Arc<Auth>),
+    Tenants(Arc<Tenants>),
     LoggedOut(Option<String>),
     LoggedIn {
         user: String,

@@ -143,6 +143,15 @@ impl Table {
         Some(self.leases.get(&id)?.keys.iter().cloned().collect())
     }
 
+    /// Empties a lease that is about to be revoked. Its keys count as attached until their deletions are reported.
+    pub(crate) fn take_keys(&mut self, id: i64) -> Option<BTreeSet<Bytes>> {
+        Some(match std::mem::take(&mut self.leases.get_mut(&id)?.keys) {
+            Keys::None => BTreeSet::new(),
+            Keys::One(key) => BTreeSet::from([key]),
+            Keys::Many(keys) => keys,
+        })
+    }
+
     /// The id of the lease to which a key is attached.
     pub fn lease_of(&self, key: &[u8]) -> Option<i64> {
         self.attached.get(key).copied()
@@ -157,7 +166,8 @@ impl Table {
             }
             let lease = if kv.version == 0 { 0 } else { kv.lease };
             match self.lease_of(&kv.key) {
-                Some(old) if old == lease => {}
+                // A key that is created again may still count as attached to an earlier lease with this id.
+                Some(old) if old == lease && kv.version > 1 => {}
                 None if lease == 0 => {}
                 old => {
                     if let Some(old) = old {
@@ -197,7 +207,7 @@ impl Table {
         self.attached.insert(key, id);
     }
 
-    fn detach(&mut self, key: &[u8], id: i64) {
+    pub(crate) fn detach(&mut self, key: &[u8], id: i64) {
         self.attached.remove(key);
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.keys.remove(key);

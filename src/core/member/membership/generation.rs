@@ -35,11 +35,13 @@ pub enum Generation {
     GuardedPromotions = 4,
     /// No entry, but format 3 of the store. A release that does not know this variant cannot open such a store.
     PackedRows = 5,
+    /// Changes of tenants. A release that does not know this variant stops before such an entry.
+    Tenants = 6,
 }
 
 impl Generation {
     /// The newest generation that this build knows.
-    pub const NEWEST: Generation = Generation::PackedRows;
+    pub const NEWEST: Generation = Generation::Tenants;
 }
 
 /// The request with which a member publishes its attributes at each start, and announces [`Generation::NEWEST`]. With

@@ -1,22 +1,57 @@
 //! Catching up: reads the history in bounded steps, for watchers that are behind.
 //!
 //! A step reads a range of revisions, and serves every watcher whose next revision is in this range. So many
-//! watchers that are behind by about the same amount cost little more than one watcher. The next step continues with
-//! watchers that are further ahead than this range, if there are any, and otherwise with the one that is furthest
-//! behind. So a watcher that starts at the beginning of a long history does not delay the others.
+//! watchers that are behind by about the same amount cost little more than one watcher. A revision that is longer than
+//! a step is collected over several, together with the previous values that its watchers want.
 
-use lockstep_proto::mvccpb::KeyValue;
+use std::collections::BTreeSet;
 
-use super::deliver::Round;
-use super::machine::Watchers;
-use crate::mvcc::View;
+use super::deliver::{Changed, Round};
+use super::machine::{State, Watchers};
 use crate::mvcc::read::{Error, Read, Revision};
+use crate::mvcc::{KeptHistory, View};
+use crate::ports::clock::Instant;
+
+/// The next sub revision, and the changes before it.
+pub(super) type Long = (i64, Vec<Changed>);
+/// The changes of whole revisions, and the last of these revisions. `None` if the first one needs further steps.
+type Step = Result<Option<(Vec<Changed>, i64)>, Error>;
+
+/// The watchers that are behind only because of a large deletion. A compaction often follows one, and must not cancel
+/// them. So it waits until they are synced or their streams are full, but at most for [`SHIELD_MS`].
+#[derive(Debug, Default)]
+pub(super) struct Shielded {
+    pub watchers: BTreeSet<usize>,
+    history: Option<KeptHistory>,
+    since: Option<Instant>,
+}
+
+const SHIELD_MS: u64 = 60_000;
+
+impl Shielded {
+    pub(super) fn add(&mut self, history: Option<KeptHistory>, watchers: Vec<usize>) {
+        self.history = self.history.take().or(history);
+        if self.history.is_some() {
+            self.watchers.extend(watchers);
+        }
+    }
+
+    /// Must be called after each input.
+    pub(super) fn expire(&mut self, now: Instant) {
+        if self.watchers.is_empty() || now.saturating_since(*self.since.get_or_insert(now)) >= SHIELD_MS {
+            *self = Shielded::default();
+        }
+    }
+}
 
 impl Watchers {
     /// Does one step of catching up. It reads only revisions that the view contains, and that this machine has
     /// already received as published.
     pub(super) fn catch_up(&mut self, view: &View) {
-        while let Some(&(_, watcher)) = self.cursors.first().filter(|(next, _)| *next < view.compact_rev()) {
+        let longer = self.shielded.history.as_ref().and_then(|kept| view.with_history(kept));
+        let mut overtaken: Vec<usize> = self.cursors.within(i64::MIN, view.compact_rev() - 1).collect();
+        overtaken.retain(|watcher| longer.is_none() || !self.shielded.watchers.contains(watcher));
+        for watcher in overtaken {
             if mutation!(CompactionLosesEvents) {
                 self.fall_behind(watcher, view.compact_rev());
                 continue;
@@ -24,27 +59,32 @@ impl Watchers {
             sometimes!("watcher canceled because compaction overtook it");
             self.cancel_compacted(watcher, view.compact_rev());
         }
-        let upto = self.revision.min(view.rev());
-        let later = self.cursors.range((self.turn + 1, 0)..).next().or(self.cursors.first());
-        let Some(&(from, _)) = later.filter(|(from, _)| *from <= upto).or(self.cursors.first()) else { return };
-        if from > upto {
+        let view = longer.as_ref().unwrap_or(view);
+        self.long.retain(|revision, _| self.cursors.within(*revision, *revision).next().is_some());
+        if self.cursors.first().is_none() || view.sweep_step() {
             return;
         }
-        let (changes, last) = match self.read(view, from, upto) {
-            Ok(read) => read,
+        let upto = self.revision.min(view.rev());
+        let Some(from) = self.cursors.begin_turn(upto) else { return };
+        let read = match self.long.remove(&from) {
+            Some(long) => self.read_long(view, from, long),
+            None => self.read(view, from, upto),
+        };
+        let (changes, last) = match read {
+            Ok(Some(read)) => read,
+            Ok(None) => return self.cursors.end_turn(from),
             Err(error) => {
                 // Only the watchers whose next revision is `from` are canceled. Watchers that are further ahead may
                 // not need the unreadable revisions.
-                let stuck: Vec<usize> = self.cursors.range((from, 0)..=(from, usize::MAX)).map(|(_, w)| *w).collect();
+                let stuck: Vec<usize> = self.cursors.within(from, from).collect();
                 stuck.into_iter().for_each(|watcher| self.cancel_lost(watcher, &error));
-                self.turn = from;
-                return;
+                return self.cursors.end_turn(from);
             }
         };
-        self.turn = last + 1;
+        self.cursors.end_turn(last + 1);
         let mut round =
             Round::new(view, changes.into_iter(), &self.groups, self.options.fragment_bytes, self.chunks_made);
-        let served: Vec<usize> = self.cursors.range((from, 0)..=(last, usize::MAX)).map(|(_, w)| *w).collect();
+        let served: Vec<usize> = self.cursors.within(from, last).collect();
         sometimes!(served.len() > 1, "several watchers caught up together");
         for watcher in served {
             match self.send_round(&mut round, watcher, Some(last)) {
@@ -61,7 +101,12 @@ impl Watchers {
 
     fn advance(&mut self, watcher: usize, next: i64) {
         if next <= self.revision {
-            return self.fall_behind(watcher, next);
+            let is_shielded = self.shielded.watchers.contains(&watcher);
+            self.fall_behind(watcher, next);
+            if is_shielded && self.watchers[watcher].state == State::Behind {
+                self.shielded.watchers.insert(watcher);
+            }
+            return;
         }
         self.unlist(watcher);
         let w = &mut self.watchers[watcher];
@@ -71,28 +116,38 @@ impl Watchers {
         self.answer_progress(stream);
     }
 
-    /// Reads changes from the revision `from` up to at most `upto`, until the limits of a step are reached. Reads
-    /// only whole revisions, and at least one. Returns the changes, and the last revision that was read.
-    fn read(&self, view: &View, from: i64, upto: i64) -> Result<(Vec<KeyValue>, i64), Error> {
-        let mut changes: Vec<KeyValue> = Vec::new();
-        let mut at = Revision { main: from, sub: 0 };
-        loop {
-            let (rows, bytes) = (self.options.catch_up_rows, self.options.catch_up_bytes);
-            let chunk = view.rows_for(at, rows, bytes, |key| self.groups.is_behind(key))?;
-            for row in &chunk.rows {
-                if row.revision.main > upto {
-                    return Ok((changes, upto));
-                }
-                changes.push(row.decode()?);
-            }
-            let Some(last) = chunk.rows.last().filter(|_| chunk.more) else { return Ok((changes, upto)) };
-            let whole = changes.partition_point(|kv| kv.mod_revision < last.revision.main);
-            if whole > 0 || last.revision.main > from {
-                changes.truncate(whole);
-                return Ok((changes, last.revision.main - 1));
-            }
+    /// Reads changes from the revision `from` up to at most `upto`, until the limits of a step are reached.
+    fn read(&mut self, view: &View, from: i64, upto: i64) -> Step {
+        let (rows, bytes) = (self.options.catch_up_rows, self.options.catch_up_bytes);
+        let chunk = view.rows_for(Revision { main: from, sub: 0 }, rows, bytes, |key| self.groups.is_behind(key))?;
+        let last = chunk.rows.last().filter(|_| chunk.more).map_or(upto, |row| upto.min(row.revision.main - 1));
+        if last < from {
             sometimes!("one revision was longer than a step of catching up");
-            at = Revision { main: last.revision.main, sub: last.revision.sub + 1 };
+            return self.read_long(view, from, Long::default());
         }
+        let whole = chunk.rows.iter().take_while(|row| row.revision.main <= last);
+        Ok(Some((whole.map(|row| row.decode().map(Changed::from)).collect::<Result<_, _>>()?, last)))
+    }
+
+    /// Reads on in a long revision. It has all values, because other watchers may fall behind before its end.
+    fn read_long(&mut self, view: &View, main: i64, (sub, mut changes): Long) -> Step {
+        let chunk =
+            view.rows_within(Revision { main, sub }, self.options.catch_up_rows, self.options.catch_up_bytes)?;
+        let watchers = self.cursors.within(main, main).map(|watcher| &self.watchers[watcher]);
+        let want_previous: BTreeSet<usize> = watchers.filter(|w| w.wants.prev_kv).map(|w| w.group).collect();
+        for row in chunk.rows.iter().take_while(|row| row.revision.main == main) {
+            let (mut changed, mut is_wanted) = (Changed::from(row.decode()?), false);
+            self.groups.of_key(&changed.kv.key, |group| is_wanted |= want_previous.contains(&group));
+            if is_wanted {
+                // The round reads it again after an error, and cancels only the watchers that need it.
+                let _ = changed.prev(view);
+            }
+            changes.push(changed);
+        }
+        let Some(last) = chunk.rows.last().filter(|row| chunk.more && row.revision.main == main) else {
+            return Ok(Some((changes, main)));
+        };
+        self.long.insert(main, (last.revision.sub + 1, changes));
+        Ok(None)
     }
 }

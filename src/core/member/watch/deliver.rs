@@ -56,8 +56,9 @@ pub(super) struct Round<'a> {
     chunks_made: u64,
 }
 
-struct Changed {
-    kv: KeyValue,
+#[derive(Debug)]
+pub(super) struct Changed {
+    pub kv: KeyValue,
     /// `None` until the previous version of the key has been read; `Some(None)` if there is no previous version.
     prev: Option<Option<KeyValue>>,
 }
@@ -66,21 +67,21 @@ impl<'a> Round<'a> {
     /// `changes` are in the order of their revisions; a deletion has version 0.
     pub(super) fn new(
         view: &'a View,
-        changes: impl Iterator<Item = KeyValue>,
+        changes: impl Iterator<Item = Changed>,
         groups: &Groups,
         fragment_bytes: usize,
         chunks_made: u64,
     ) -> Round<'a> {
         let mut touched: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
         let mut kept = Vec::new();
-        for kv in changes {
+        for changed in changes {
             let mut is_watched = false;
-            groups.of_key(&kv.key, |group| {
+            groups.of_key(&changed.kv.key, |group| {
                 touched.entry(group).or_default().push(kept.len());
                 is_watched = true;
             });
             if is_watched {
-                kept.push(Changed { kv, prev: None });
+                kept.push(changed);
             }
         }
         Round { view, changes: kept, touched, made: BTreeMap::new(), fragment_bytes, chunks_made }
@@ -126,10 +127,16 @@ impl<'a> Round<'a> {
     }
 }
 
+impl From<KeyValue> for Changed {
+    fn from(kv: KeyValue) -> Changed {
+        Changed { kv, prev: None }
+    }
+}
+
 impl Changed {
     /// Returns the previous version of the key. `None` if this change created the key, or if a compaction removed
     /// that version.
-    fn prev(&mut self, view: &View) -> Result<Option<KeyValue>, Error> {
+    pub(super) fn prev(&mut self, view: &View) -> Result<Option<KeyValue>, Error> {
         if let Some(known) = &self.prev {
             return Ok(known.clone());
         }

@@ -77,6 +77,15 @@ impl Groups {
         &self.groups[group].synced
     }
 
+    /// The synced watchers of any of these keys.
+    pub(super) fn synced_within(&self, keys: &Range) -> Vec<usize> {
+        let groups = self.groups.iter().filter(|(_, group)| match &group.keys {
+            Keys::One(key) => keys.begin <= *key && keys.ends_after(key),
+            Keys::Range(range) => range.ends_after(&keys.begin) && keys.ends_after(&range.begin),
+        });
+        groups.flat_map(|(_, group)| &group.synced).copied().collect()
+    }
+
     /// Adds a watcher to the synced list of its group, and returns its position in the list.
     pub(super) fn add_synced(&mut self, group: usize, watcher: usize) -> usize {
         let synced = &mut self.groups[group].synced;

@@ -10,12 +10,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use slab::Slab;
 
-/// The keys from `begin` up to `end`, which is not included. Without an `end`, all keys from `begin` on.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Range {
-    pub begin: Bytes,
-    pub end: Option<Bytes>,
-}
+pub(super) use crate::mvcc::Span as Range;
 
 /// A set of distinct ranges, each with a value. [`Groups`](super::groups::Groups) uses the index of a group as the
 /// value.

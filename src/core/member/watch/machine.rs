@@ -11,7 +11,9 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use slab::Slab;
 
-use super::deliver::{Chunk, Round, Wants};
+use super::catch_up::{Long, Shielded};
+use super::cursors::Cursors;
+use super::deliver::{Changed, Chunk, Round, Wants};
 use super::groups::{Groups, Keys};
 use super::intervals::Range;
 use super::response::{Response, What};
@@ -140,11 +142,11 @@ pub struct Watchers {
     pub(super) streams: Slab<Stream>,
     pub(super) watchers: Slab<Watcher>,
     pub(super) groups: Groups,
-    /// (next revision, watcher) of each watcher that can catch up now, because its stream has capacity.
-    pub(super) cursors: BTreeSet<(i64, usize)>,
-    /// The revision that the last step of catching up has reached. The next step begins with a watcher that needs
-    /// only later revisions, if there is one, so that all watchers get their turn.
-    pub(super) turn: i64,
+    /// The watchers that can catch up now, because their streams have capacity.
+    pub(super) cursors: Cursors,
+    /// What has been read of the revisions that are longer than a step of catching up.
+    pub(super) long: BTreeMap<i64, Long>,
+    pub(super) shielded: Shielded,
     catch_up_asked: bool,
     /// (revision, watcher): the watcher must not receive progress notifications before this revision is published.
     early: BTreeSet<(i64, usize)>,
@@ -164,6 +166,8 @@ pub struct Watchers {
 #[derive(Debug)]
 pub(super) struct Stream {
     id: StreamId,
+    /// See [`Watchers::set_caller`].
+    caller: u64,
     opened: Instant,
     interval_ms: u64,
     next_tick: Option<Instant>,
@@ -192,7 +196,8 @@ pub(super) struct Watcher {
     pub state: State,
     /// The watcher needs no changes before this revision. The field is not updated while the watcher is synced.
     pub next: i64,
-    wants: Wants,
+    pub wants: Wants,
+    caller: u64,
     /// This watcher receives no progress notification with a lower revision than this one. A client that resumed
     /// from a lower revision would receive changes from before the start of its watcher.
     progress_from: i64,
@@ -224,8 +229,9 @@ impl Watchers {
             streams: Slab::new(),
             watchers: Slab::new(),
             groups: Groups::default(),
-            cursors: BTreeSet::new(),
-            turn: 0,
+            cursors: Cursors::default(),
+            long: BTreeMap::new(),
+            shielded: Shielded::default(),
             catch_up_asked: false,
             early: BTreeSet::new(),
             awaited: BTreeSet::new(),
@@ -280,7 +286,15 @@ impl Watchers {
             }
         }
         self.eager = eager;
+        self.shielded.expire(now);
         std::mem::take(&mut self.effects)
+    }
+
+    /// The next watchers of this stream take turns with the others of this caller. At first, each stream is a caller.
+    pub fn set_caller(&mut self, stream: StreamId, caller: u64) {
+        if let Some(stream) = self.by_id.get(&stream) {
+            self.streams[*stream].caller = caller;
+        }
     }
 
     /// The revision up to which synced watchers have received everything.
@@ -302,6 +316,7 @@ impl Watchers {
         let jitter_ms = self.rng.next_u64() % (interval_ms / 10).max(1);
         let stream = self.streams.insert(Stream {
             id,
+            caller: id,
             opened: now,
             interval_ms: interval_ms + jitter_ms,
             next_tick: None,
@@ -381,6 +396,7 @@ impl Watchers {
         let watcher = Watcher {
             stream,
             id,
+            caller: self.streams[stream].caller,
             group: self.groups.join(keys),
             state: State::Compacted,
             next,
@@ -431,11 +447,20 @@ impl Watchers {
             return;
         }
         let known = changes.partition_point(|change| change.revision <= self.revision);
-        let changes = &changes[known..];
+        let mut changes = &changes[known..];
         if changes.len() as i64 == newest - self.revision {
+            // The events of a large deletion are read from the history, in steps.
+            for deletion in view.sweeps_after(self.revision) {
+                let revision = deletion.revision;
+                let (before, rest) = changes.split_at(changes.partition_point(|change| change.revision < revision));
+                self.deliver(view, before);
+                let watchers = self.fall_behind_all(revision, revision, &deletion.keys);
+                self.shielded.add(view.keep_history(&deletion), watchers);
+                changes = rest;
+            }
             self.deliver(view, changes);
         } else {
-            self.fall_behind_all(newest);
+            self.fall_behind_all(self.revision + 1, newest, &Range::new(b"", b"\0"));
         }
         self.revision = newest;
         while let Some(&(_, watcher)) = self.early.first().filter(|(from, _)| *from <= newest) {
@@ -459,7 +484,7 @@ impl Watchers {
         if self.watchers.is_empty() {
             return;
         }
-        let events = changes.iter().flat_map(|change| change.events.iter().cloned());
+        let events = changes.iter().flat_map(|change| change.events.iter().cloned().map(Changed::from));
         let mut round = Round::new(view, events, &self.groups, self.options.fragment_bytes, self.chunks_made);
         let (mut slow, mut lost) = (Vec::new(), Vec::new());
         for group in round.groups() {
@@ -485,18 +510,18 @@ impl Watchers {
         }
     }
 
-    /// Makes the synced watchers fall behind, because the changes of some revisions up to `newest` have not arrived.
-    /// Watchers that start after `newest` stay synced.
-    fn fall_behind_all(&mut self, newest: i64) {
-        let from = self.revision + 1;
-        let synced: Vec<usize> =
-            self.watchers.iter().filter(|(_, w)| matches!(w.state, State::Synced(_))).map(|(i, _)| i).collect();
-        for watcher in synced {
+    /// Makes the synced watchers of these keys fall behind, because changes from the revision `from` up to `newest`
+    /// have not arrived. Watchers that start after `newest` stay synced. Returns those that can catch up at once.
+    fn fall_behind_all(&mut self, from: i64, newest: i64, keys: &Range) -> Vec<usize> {
+        let mut watchers = self.groups.synced_within(keys);
+        watchers.retain(|&watcher| {
             let next = self.watchers[watcher].next.max(from);
             if next <= newest {
                 self.fall_behind(watcher, next);
             }
-        }
+            self.watchers[watcher].state == State::Behind
+        });
+        watchers
     }
 
     /// Sends a watcher its chunks of a round. If the stream fills up, returns the revision from which the watcher
@@ -538,7 +563,7 @@ impl Watchers {
         for watcher in std::mem::take(&mut self.streams[index].stalled) {
             let w = &mut self.watchers[watcher];
             w.state = State::Behind;
-            self.cursors.insert((w.next, watcher));
+            self.cursors.insert(w.caller, (w.next, watcher));
         }
         self.ask_for_catch_up();
     }
@@ -584,7 +609,7 @@ impl Watchers {
     }
 
     pub(super) fn ask_for_catch_up(&mut self) {
-        if !self.catch_up_asked && !self.cursors.is_empty() {
+        if !self.catch_up_asked && self.cursors.first().is_some() {
             self.catch_up_asked = true;
             self.effects.push(Effect::CatchUp);
         }
@@ -605,7 +630,7 @@ impl Watchers {
         w.next = next;
         if has_capacity {
             w.state = State::Behind;
-            self.cursors.insert((next, watcher));
+            self.cursors.insert(w.caller, (next, watcher));
         } else {
             w.state = State::Stalled;
             self.streams[stream].stalled.insert(watcher);
@@ -617,7 +642,7 @@ impl Watchers {
     /// Removes a watcher from the list that its state names. The state itself does not change: the caller must put
     /// the watcher into another list, cancel it or remove it.
     pub(super) fn unlist(&mut self, watcher: usize) {
-        let Watcher { stream, group, state, next, .. } = self.watchers[watcher];
+        let Watcher { stream, group, state, next, caller, .. } = self.watchers[watcher];
         match state {
             State::Synced(place) => {
                 if let Some(moved) = self.groups.remove_synced(group, place) {
@@ -625,7 +650,10 @@ impl Watchers {
                 }
                 return;
             }
-            State::Behind => drop(self.cursors.remove(&(next, watcher))),
+            State::Behind => {
+                self.cursors.remove(caller, (next, watcher));
+                self.shielded.watchers.remove(&watcher);
+            }
             State::Stalled => drop(self.streams[stream].stalled.remove(&watcher)),
             State::Compacted => return,
         }

@@ -25,6 +25,7 @@
 //! ```
 
 mod catch_up;
+mod cursors;
 mod deliver;
 mod groups;
 mod intervals;

@@ -3,10 +3,12 @@
 //! ```text
 //! ask      asks the members
 //! table    lays out what they say
+//! callers  the same for --callers
 //! screen   the terminal: drawing, keys, and how it was before
 //! ```
 
 mod ask;
+mod callers;
 mod screen;
 mod table;
 
@@ -24,7 +26,10 @@ use crate::printer::Format;
 use crate::progress::terminal_size;
 use crate::{Context, Failure, code, emit, say_error};
 
-pub static FLAGS: &[Flag] = &[flag("once", Kind::Bool, "false", "print one table and end")];
+pub static FLAGS: &[Flag] = &[
+    flag("once", Kind::Bool, "false", "print one table and end"),
+    flag("callers", Kind::Bool, "false", "show the heaviest users, addresses and prefixes, and the largest prefixes"),
+];
 pub static LONG: &str =
     "Shows role, state, lag, size and latencies of the members at the endpoints, or with --cluster of all
 members, the last backup, and the last slow requests. Refreshes every two seconds; 'q' or Ctrl-C ends it.
@@ -47,20 +52,28 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     let limit = settings.command_timeout;
     let mut members = Members::new(settings, &context.flags);
     let format = context.printer.format;
+    let of_callers = context.flags.bool("callers");
+    let lines = if of_callers { callers::lines } else { table::lines };
     if format == Format::Simple && !context.flags.bool("once") && std::io::stdout().is_terminal() {
-        runtime().block_on(live(&mut members));
+        runtime().block_on(live(&mut members, lines));
         return Ok(());
     }
     let answers = runtime().block_on(members.ask(limit));
+    if of_callers && callers::reports(&answers).count() == 0 && ask::statuses(&answers).count() > 0 {
+        return Err(Failure::new(code::ERROR, callers::MISSING));
+    }
     match format {
         Format::Simple => {
             // A file or a program gets whole lines.
             let columns = terminal_size(libc::STDOUT_FILENO).map_or(usize::MAX, |(columns, _)| columns);
-            emit((table::lines(&answers, columns).join("\n") + "\n").as_bytes());
+            emit((lines(&answers, columns).join("\n") + "\n").as_bytes());
         }
         _ => {
             let json = Value::Array(answers.iter().map(Answer::json).collect());
-            context.printer.listing(&table::HEAD, table::rows(&answers), &json)?;
+            match of_callers {
+                true => context.printer.listing(&callers::HEAD, callers::rows(&answers), &json)?,
+                false => context.printer.listing(&table::HEAD, table::rows(&answers), &json)?,
+            }
         }
     }
     if answers.iter().any(|answer| answer.status.is_ok()) {
@@ -72,7 +85,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     Err(Failure::new(code::BAD_CONNECTION, "no member has told its status"))
 }
 
-async fn live(members: &mut Members<'_>) {
+async fn live(members: &mut Members<'_>, lines: fn(&[Answer], usize) -> Vec<String>) {
     let screen = Screen::open();
     let left = screen::left();
     tokio::pin!(left);
@@ -80,7 +93,7 @@ async fn live(members: &mut Members<'_>) {
         let next = Instant::now() + REFRESH;
         tokio::select! {
             _ = &mut left => return,
-            answers = members.ask(REFRESH) => screen.draw(|columns| table::lines(&answers, columns)),
+            answers = members.ask(REFRESH) => screen.draw(|columns| lines(&answers, columns)),
         }
         tokio::select! {
             _ = &mut left => return,

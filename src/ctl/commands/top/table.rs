@@ -131,7 +131,7 @@ fn latency(status: &Value, name: &str) -> String {
     present.find_map(|point| point[name].as_f64()).map_or_else(|| UNKNOWN.to_owned(), ms)
 }
 
-fn ms(value: f64) -> String {
+pub(super) fn ms(value: f64) -> String {
     match value {
         10_000.0.. => format!("{:.0} s", value / 1_000.0),
         10.0.. => format!("{value:.0} ms"),
@@ -140,7 +140,7 @@ fn ms(value: f64) -> String {
     }
 }
 
-fn summary(answers: &[Answer]) -> String {
+pub(super) fn summary(answers: &[Answer]) -> String {
     let statuses: Vec<&Value> = statuses(answers).collect();
     let count = format!("{} of {} members answer", statuses.len(), rows(answers).len());
     let led = statuses.iter().find(|status| !status["leader_id"].is_null());
@@ -190,6 +190,10 @@ fn slow_requests(answers: &[Answer]) -> Rows {
             if let Some(error) = slow["error"].as_str() {
                 request += &format!(" ({})", plain(error));
             }
+            let caller = format!("{} {}", text(&slow["user"]), text(&slow["address"]));
+            if !caller.trim().is_empty() {
+                request += &format!(" from {}", caller.trim());
+            }
             let took = slow["took_ms"].as_f64().map_or_else(String::new, ms);
             let row = vec![plain(clock(time)), text_of_name(status), took, text(&slow["stage"]), request];
             found.push((time, row));
@@ -208,7 +212,7 @@ fn name_of(member: &Value) -> String {
     text(if member["name"] == "" { &member["id"] } else { &member["name"] })
 }
 
-fn text(value: &Value) -> String {
+pub(super) fn text(value: &Value) -> String {
     plain(value.as_str().unwrap_or_default())
 }
 
@@ -225,7 +229,7 @@ fn plain(text: &str) -> String {
 }
 
 /// Joins cells. Those beyond `widths` are not cut.
-fn line(cells: &[String], widths: &[usize]) -> String {
+pub(super) fn line(cells: &[String], widths: &[usize]) -> String {
     let widths = widths.iter().map(|width| Some(*width)).chain(std::iter::repeat(None));
     let cells = cells.iter().zip(widths).map(|(cell, width)| match width {
         Some(width) => {
@@ -239,7 +243,7 @@ fn line(cells: &[String], widths: &[usize]) -> String {
 }
 
 /// Breaks a text into lines of at most `width` columns, if no word is longer. All but the first are indented.
-fn wrap(text: &str, width: usize) -> Vec<String> {
+pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
     for word in text.split(' ') {
@@ -256,7 +260,7 @@ fn wrap(text: &str, width: usize) -> Vec<String> {
 }
 
 /// Cuts a text that takes more than `width` columns, and marks its end.
-fn cut(text: &str, width: usize) -> String {
+pub(super) fn cut(text: &str, width: usize) -> String {
     if columns(text) <= width {
         return text.to_owned();
     }

@@ -10,6 +10,7 @@ use prometheus::{Histogram, IntCounterVec, IntGaugeVec, Opts};
 use crate::node::Node;
 use crate::node::space::reported_quota;
 use crate::peer::{PeerReport, TransferReport};
+use crate::telemetry::audit;
 use crate::telemetry::metrics::process::{Families, counter, gauge};
 
 /// Metrics of the member's current state.
@@ -63,6 +64,12 @@ pub(super) fn member(node: &Node) -> Families {
             "etcd_mvcc_db_total_size_in_use_in_bytes",
             "Total size of the underlying database logically in use in bytes.",
             view.size_in_use_bytes() as f64,
+        ),
+        ("lockstep_audit_log_failing", "1 while the audit log cannot be written.", flag(audit::is_failing())),
+        (
+            "lockstep_tenant_quota_used_ratio",
+            "The fraction of its quota that the fullest tenant uses.",
+            node.tenants().all().map(|tenant| tenant.fill()).fold(0.0, f64::max),
         ),
         (
             "lockstep_store_packed_bytes",

@@ -6,9 +6,12 @@ use lockstep_core::member::apply::{Reply, Timing};
 use lockstep_core::member::driver::{ApplyStage, Notice, Output, ToApply};
 use lockstep_core::mvcc::read::Read;
 use lockstep_host::os::queue::Receiver;
+use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::Entry;
+use prost::Message;
 
 use super::{Pace, Wires};
+use crate::telemetry::Who;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::slow::{self, Outcome};
 use crate::telemetry::stages::{self, Stage};
@@ -42,7 +45,9 @@ impl Timing for Timer {
         if slow::is_slow_apply(took) {
             METRICS.slow_apply.inc();
             if slow::may_write() {
-                slow::applied(took, Stage::Apply, "", &Outcome::of(entry, reply));
+                let header = InternalRaftRequest::decode(entry.data()).ok().and_then(|request| request.header);
+                let who = Who { user: header.as_ref().map_or("", |header| &header.username), ..Who::default() };
+                slow::applied(took, Stage::Apply, who, "", &Outcome::of(entry, reply));
             }
             self.began = StdInstant::now();
         }

@@ -47,11 +47,15 @@ impl RealClock {
     pub fn start() -> RealClock {
         RealClock { start: StdInstant::now() }
     }
+
+    pub(crate) fn at(&self, time: StdInstant) -> Instant {
+        Instant(time.saturating_duration_since(self.start).as_millis() as u64)
+    }
 }
 
 impl Clock for RealClock {
     fn now(&self) -> Instant {
-        Instant(self.start.elapsed().as_millis() as u64)
+        self.at(StdInstant::now())
     }
 }
 

@@ -69,6 +69,7 @@ impl Wires {
             // Without a prefix, the member that the user has logged in at signs a token.
             Notice::LoggedIn { prefix, .. } if prefix.is_empty() => {}
             Notice::LoggedIn { user, prefix, index } => drop(node.users.tokens.assign(&user, &prefix, index, 0)),
+            Notice::Tenants(tenants) => node.set_tenants(tenants),
             Notice::NoSpace => node.ask_for_alarm(),
             Notice::V2(news) => node.v2_changed(news),
             Notice::Replies(replies) => node.replies(replies),

@@ -217,6 +217,19 @@ metrics! {
         "lockstep_log_lines_dropped_total",
         "Total number of log lines that were dropped because a log output hung, was too slow or failed.",
     );
+    pub(crate) audit_lines_lost: counter(
+        "lockstep_audit_lines_lost_total",
+        "Total number of lines that were lost because the audit log hung, was too slow or failed.",
+    );
+    pub(crate) writes_queued: counter(
+        "lockstep_writes_queued_total",
+        "Total number of writes that waited for their turn before they were proposed.",
+    );
+    pub(crate) tenant_refusals: counters(
+        "lockstep_tenant_refusals_total",
+        "Total number of requests that were refused because of a limit of their tenant.",
+        &["limit"],
+    );
     pub backup_failures: counter("lockstep_backup_failures_total", "Total number of failed backups of this member.");
     pub backup_seconds: histogram(
         "lockstep_backup_duration_seconds",
@@ -395,6 +408,9 @@ impl Metrics {
         self.scrapes_in_flight.inc();
         for code in ["200", "500", "503"] {
             self.scrapes.with_label_values(&[code]);
+        }
+        for limit in ["quota", "rate", "watches"] {
+            self.tenant_refusals.with_label_values(&[limit]);
         }
         for kind in DENIED_KINDS {
             self.denied.with_label_values(&[kind]);

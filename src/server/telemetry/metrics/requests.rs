@@ -99,7 +99,7 @@ impl Requests {
     /// Records requests that were applied as one batch in the time `took`. Each request is recorded with an equal
     /// part of that time.
     pub fn applied(&self, took: Duration, replies: &[Reply]) {
-        let counted = || replies.iter().filter_map(|reply| Some((op_of(&reply.result)?, reply.result.is_ok())));
+        let counted = || replies.iter().filter_map(|reply| Some((op_of(reply.result.as_ref())?, reply.result.is_ok())));
         let part = took.as_secs_f64() / counted().count().max(1) as f64;
         for (op, success) in counted() {
             let series = self.applied_by_op[op as usize][usize::from(success)]
@@ -114,7 +114,7 @@ fn label(success: bool) -> &'static str {
 }
 
 /// The type of the request that a result belongs to; `None` for requests that etcd's histogram does not cover.
-fn op_of<E>(result: &Result<Response, E>) -> Option<Op> {
+fn op_of<E>(result: Result<&Response, E>) -> Option<Op> {
     Some(match result {
         Ok(Response::Range(_)) => Op::Range,
         Ok(Response::Put(_)) => Op::Put,
@@ -127,7 +127,8 @@ fn op_of<E>(result: &Result<Response, E>) -> Option<Op> {
         Ok(Response::Members(_) | Response::LeaseKeys(_) | Response::Defragmented(_) | Response::V2(_)) => {
             return None;
         }
-        Ok(Response::LoggedIn { .. }) => Op::Unknown,
+        Ok(Response::Deferred(later)) => return op_of::<E>(Ok(later.without_rows())),
+        Ok(Response::LoggedIn { .. } | Response::TenantChanged(_)) => Op::Unknown,
         Ok(Response::Empty) | Err(_) => Op::Unknown,
     })
 }

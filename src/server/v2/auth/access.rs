@@ -17,6 +17,7 @@ use crate::auth::login_limits::address_of;
 use crate::auth::logins::Attempt;
 use crate::connection::limits::Account;
 use crate::v2::Api;
+use crate::v2::record::Identified;
 
 /// The directory of the tree that has the users, as in etcd.
 pub(crate) const DIRECTORY: &str = "/2";
@@ -141,7 +142,12 @@ impl Client<'_> {
             None => Err(EtcdError::AuthFailed),
         };
         match result {
-            Ok(user) => Identity::User(user),
+            Ok(user) => {
+                if let Some(Identified(caller)) = self.head.extensions.get() {
+                    let _ = caller.set(Caller::User(user.name.as_str().into(), 0));
+                }
+                Identity::User(user)
+            }
             Err(error) => {
                 self.deny(&name, error, "");
                 Identity::Refused

@@ -1,16 +1,20 @@
 //! Bounds the memory of a member whose disk is slower than its clients, or hangs.
 //!
 //! An entry stays in memory until the store has committed it. These entries are the backlog. When it is full, a leader
-//! holds proposals back, and a follower drops appends; its leader sends them again later.
+//! holds proposals back, and a follower drops appends; its leader sends them again later. Large proposals are
+//! held back from half of the limit on, so that they leave room for the others.
 //!
 //! raft-rs holds back all messages of a follower until the log has caught up, and keeps a record of each step until
 //! then. While the log is slow, what does not depend on it takes a way around that. So a slow disk costs no memory for
 //! each read, and no leader its quorum.
 
+use std::collections::VecDeque;
+
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Consensus, Effect};
+use super::{Consensus, Effect, Proposal};
+use crate::member::fair::SMALL_BYTES;
 
 /// The size of a full backlog.
 pub(super) const BACKLOG_BYTES: u64 = 64 << 20;
@@ -46,6 +50,31 @@ impl Consensus {
         let raft = &self.node.raft;
         raft.state == StateRole::Leader
             && (raft.raft_log.unstable.entries_size as u64 > self.backlog_bytes / 4 || self.is_backlog_full())
+    }
+
+    /// Whether this member leads, and must not append a large proposal now. Some pass after each commit of the store,
+    /// so small ones cannot starve them.
+    pub(super) fn holds_large(&self) -> bool {
+        let log = self.node.store();
+        self.node.raft.state == StateRole::Leader
+            // Otherwise a stalled store would never fill the backlog, and nothing would be refused.
+            && self.paces.longest_wait() < self.limits.stall
+            && self.large_passed == self.store_durable
+            && log.step_back(log.last(), self.backlog_bytes / 2) > self.store_durable
+    }
+
+    /// Removes the proposals that must wait for their size from the queue. Those of a term keep their order.
+    pub(super) fn set_large_aside(&mut self) -> VecDeque<Proposal> {
+        let is_large = |proposal: &Proposal| proposal.term.is_none() && proposal.data.len() as u64 > SMALL_BYTES;
+        let mut large = VecDeque::new();
+        if self.proposals.iter().any(is_large) {
+            if self.holds_large() {
+                (large, self.proposals) = self.proposals.drain(..).partition(is_large);
+            } else if !self.holds_proposals() {
+                self.large_passed = self.store_durable;
+            }
+        }
+        large
     }
 
     /// Whether the proposals that are held back take as much memory as they may.

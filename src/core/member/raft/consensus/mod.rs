@@ -42,6 +42,7 @@ use super::report::Report;
 use super::stamp::{AcceptedStamps, Stamp};
 use super::translate as tr;
 use super::wrong;
+use crate::member::fair::SMALL_BYTES;
 use crate::member::nonce::Nonce;
 use crate::ports::clock::Instant;
 use crate::wal::SnapshotMark;
@@ -91,6 +92,8 @@ pub struct Consensus {
     backlog_bytes: u64,
     /// About the size of `proposals`. It is exact after each tick.
     held_bytes: u64,
+    /// What `store_durable` was when large proposals were last appended.
+    large_passed: u64,
     /// See [`Consensus::bypass_slow_log`].
     heartbeat_response: Option<eraftpb::Message>,
     limits: Limits,
@@ -190,6 +193,7 @@ impl Consensus {
             log_slack_bytes: release::SLACK_BYTES,
             backlog_bytes: backlog::BACKLOG_BYTES,
             held_bytes: 0,
+            large_passed: 0,
             heartbeat_response: None,
             limits: Limits::new(config.election_ticks),
             paces: Paces::default(),
@@ -494,7 +498,8 @@ impl Consensus {
             if inbound.entries.is_empty() {
                 return;
             }
-            if self.node.raft.lead_transferee.is_some() || self.holds_proposals() {
+            let has_large = inbound.entries.iter().any(|entry| entry.data.len() as u64 > SMALL_BYTES);
+            if self.node.raft.lead_transferee.is_some() || self.holds_proposals() || has_large {
                 return self.pass_on(now, inbound);
             }
         }
@@ -511,9 +516,9 @@ impl Consensus {
         }
     }
 
-    /// Queues forwarded proposals, because this leader's backlog is full, or it transfers its leadership, or has just
-    /// lost it. Nobody has appended them: they were sent only to this member, which knows all stamps of the term that
-    /// it has led.
+    /// Queues forwarded proposals, because they are large, or this leader's backlog is full, or it transfers its
+    /// leadership, or has just lost it. Nobody has appended them: they were sent only to this member, which knows all
+    /// stamps of the term that it has led.
     fn pass_on(&mut self, now: Instant, message: eraftpb::Message) {
         let expires = Instant(now.0 + PASS_ON_MS);
         for entry in
@@ -587,6 +592,7 @@ impl Consensus {
     fn propose(&mut self, now: Instant) {
         self.drop_proposals_of_other_terms();
         sometimes!(!self.proposals.is_empty() && self.node.raft.leader_id == 0, "proposal waited for a leader");
+        let mut large = self.set_large_aside();
         while !self.proposals.is_empty() && self.node.raft.leader_id != 0 && !self.leader_is_lost && !self.stopped {
             if self.holds_proposals() {
                 sometimes!("proposal waited because the backlog was full");
@@ -617,6 +623,7 @@ impl Consensus {
             sometimes!(count > 1, "several proposals went into one message");
             sometimes!(self.node.raft.leader_id != self.config.id, "proposal forwarded to the leader");
         }
+        self.proposals.append(&mut large);
         self.after_raft();
     }
 

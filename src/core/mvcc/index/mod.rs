@@ -12,12 +12,23 @@
 //! many of its keys exist. It also records the revision at which one of its keys was last created or deleted. A
 //! read at that revision or a later one can count the existing keys of the whole block in one step.
 
+mod block;
+mod sizes;
+mod sweep;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockWriteGuard};
 
+use self::block::{Block, Entry};
+pub(super) use self::block::{head, shared_len};
+use self::sizes::Totals;
+pub use self::sizes::{Meter, Size};
+pub(super) use self::sweep::Doomed;
+pub(crate) use self::sweep::Span;
+use self::sweep::{Sight, Sweeps};
 use super::key_index::{Compacted, KeyIndex, Mark};
 use super::pages::Pages;
 use super::read::Revision;
@@ -28,6 +39,8 @@ const BLOCK_MAX: usize = 128;
 /// A start leaves some room in each block, so that not every new key splits one.
 const BLOCK_BUILT: usize = 116;
 const BLOCK_MERGE: usize = 48;
+/// Comes after every change.
+const NEWEST: Revision = Revision { main: i64::MAX, sub: 0 };
 
 /// The error of a read whose revision is too old. The index may lack revisions that the read needs, because a
 /// compaction has removed them.
@@ -101,28 +114,8 @@ struct Blocks {
     /// The revision up to which compactions may have removed marks.
     pruned: i64,
     keys: usize,
-    /// The sum of [`Block::live`].
-    live: usize,
-}
-
-#[derive(Debug, Default)]
-struct Block {
-    entries: Vec<Entry>,
-    /// The length of the prefix that all keys of the block share.
-    shared: usize,
-    /// For each key, the eight bytes after the shared prefix, as a number. A search compares whole keys only if
-    /// these numbers are equal.
-    heads: Vec<u64>,
-    /// The number of keys that exist at the newest revision.
-    live: usize,
-    /// The main revision at which a key of this block was last created or deleted, or a later one.
-    live_changed: i64,
-}
-
-#[derive(Debug)]
-struct Entry {
-    key: Box<[u8]>,
-    index: KeyIndex,
+    totals: Totals,
+    sweeps: Sweeps,
 }
 
 /// Builds the index of a store that is opened.
@@ -150,17 +143,14 @@ impl Builder {
     pub(super) fn finish(mut self) -> Index {
         self.close();
         let keys = self.blocks.iter().map(|(_, block)| block.entries.len()).sum();
-        let live = self.blocks.iter().map(|(_, block)| block.live).sum();
-        Index {
-            inner: RwLock::new(Blocks { blocks: BTreeMap::from_iter(self.blocks), pruned: -1, keys, live }),
-            pages: Pages::default(),
-        }
+        let totals = Totals::new(self.blocks.iter().map(|(_, block)| block.live).sum());
+        let (blocks, sweeps) = (BTreeMap::from_iter(self.blocks), Sweeps::default());
+        Index { inner: RwLock::new(Blocks { blocks, pruned: -1, keys, totals, sweeps }), pages: Pages::default() }
     }
 
     fn close(&mut self) {
-        let next = Block { entries: Vec::with_capacity(BLOCK_MAX), ..Block::default() };
-        let mut block = std::mem::replace(&mut self.open, next);
-        block.live = block.entries.iter().filter(|entry| entry.index.is_live()).count();
+        let mut block = std::mem::replace(&mut self.open, Block::with_room());
+        block.live = block.entries.iter().map(Entry::size).sum();
         block.measure();
         let least = if self.blocks.is_empty() { Box::default() } else { block.entries[0].key.clone() };
         self.blocks.push((least, block));
@@ -169,37 +159,30 @@ impl Builder {
 
 impl Index {
     /// Adds a put. Returns the key's creation revision and version after the put.
-    pub(super) fn put(&self, key: &[u8], revision: Revision) -> (i64, i64) {
-        self.inner.write().put(key, revision)
+    pub(super) fn put(&self, key: &[u8], revision: Revision, value_bytes: usize) -> (i64, i64) {
+        let mut inner = self.inner.write();
+        while inner.awaits_sweep(key) {
+            sometimes!("put waited for the sweep of its key");
+            inner.sweep(CHUNK);
+            RwLockWriteGuard::bump(&mut inner);
+        }
+        inner.put(key, Mark::new(revision, Some(value_bytes)))
     }
 
-    /// Adds a deletion. Returns `false` if the key does not exist.
+    /// Adds a deletion. Returns `false` if the key does not exist before it.
     pub(super) fn tombstone(&self, key: &[u8], revision: Revision) -> bool {
-        let mut inner = self.inner.write();
-        let block = inner.block_mut(key);
-        let Ok(at) = block.find(key) else {
-            return false;
-        };
-        let deleted = block.entries[at].index.tombstone(revision);
-        if deleted {
-            block.live -= 1;
-            block.live_changed = revision.main;
-            inner.live -= 1;
-        }
-        deleted
+        self.inner.write().tombstone(key, revision)
     }
 
     /// The revision of the value that `key` has at revision `at`. `None` if the key does not exist then.
     pub(super) fn get(&self, key: &[u8], at: i64) -> Result<Option<Revision>, Pruned> {
-        self.find(key, at, |_, revision| revision)
+        self.find(key, following(at), |_, revision| revision)
     }
 
-    fn find<T>(&self, key: &[u8], at: i64, show: impl Fn(&Entry, Revision) -> T) -> Result<Option<T>, Pruned> {
+    fn find<T>(&self, key: &[u8], next: Revision, show: impl Fn(&Entry, Revision) -> T) -> Result<Option<T>, Pruned> {
         let inner = self.inner.read();
-        inner.check(at)?;
-        let block = inner.block(key);
-        let entry = block.find(key).ok().map(|i| &block.entries[i]);
-        Ok(entry.and_then(|entry| Some(show(entry, entry.index.live_at(at)?))))
+        let sight = inner.sight(next)?;
+        Ok(inner.entry(key).and_then(|entry| Some(show(entry, sight.live(entry)?))))
     }
 
     /// Looks up the keys of a range that exist at revision `at`. Returns the revisions of the first `want` of them,
@@ -210,7 +193,17 @@ impl Index {
         at: i64,
         want: usize,
     ) -> Result<(Vec<Revision>, usize), Pruned> {
-        self.select(range, at, want, |_, revision| revision)
+        self.revisions_before(range, following(at), want)
+    }
+
+    /// Like [`Index::revisions`], just before the change `next`, which may be in the middle of a transaction.
+    pub(super) fn revisions_before(
+        &self,
+        range: KeyRange<'_>,
+        next: Revision,
+        want: usize,
+    ) -> Result<(Vec<Revision>, usize), Pruned> {
+        self.select(range, next, want, |_, revision| revision)
     }
 
     /// Like [`Index::revisions`], but does not count. Returns the last of the `want` keys, if there are so many.
@@ -221,9 +214,9 @@ impl Index {
         want: usize,
     ) -> Result<(Vec<Revision>, Option<Bytes>), Pruned> {
         let (mut revisions, mut last) = (Vec::new(), None);
-        self.walk_while(range, at, |block, from, to| {
+        self.walk_while(range, following(at), |sight, block, from, to| {
             for entry in &block.entries[from..to] {
-                revisions.extend(entry.index.live_at(at));
+                revisions.extend(sight.live(entry));
                 if revisions.len() == want {
                     last = Some(Bytes::copy_from_slice(&entry.key));
                     return None;
@@ -241,7 +234,7 @@ impl Index {
         at: i64,
         want: usize,
     ) -> Result<(Vec<Described>, usize), Pruned> {
-        self.select(range, at, want, |entry, revision| Described {
+        self.select(range, following(at), want, |entry, revision| Described {
             key: Bytes::copy_from_slice(&entry.key),
             revision,
             origin: entry.index.origin(revision),
@@ -251,24 +244,24 @@ impl Index {
     fn select<T>(
         &self,
         range: KeyRange<'_>,
-        at: i64,
+        next: Revision,
         want: usize,
         show: impl Fn(&Entry, Revision) -> T,
     ) -> Result<(Vec<T>, usize), Pruned> {
         if let KeyRange::One(key) = range {
-            let found = self.find(key, at, show)?;
+            let found = self.find(key, next, show)?;
             let count = usize::from(found.is_some());
             return Ok((found.into_iter().take(want).collect(), count));
         }
         let mut selected = Vec::new();
         let mut count = 0;
-        self.walk(range, at, |block, from, to| {
-            if selected.len() >= want && from == 0 && to == block.entries.len() && block.live_changed <= at {
-                count += block.live;
+        self.walk(range, next, |sight, block, from, to| {
+            if selected.len() >= want && to - from == block.entries.len() && sight.is_newest(block) {
+                count += block.live.keys as usize;
                 return 1;
             }
             for entry in &block.entries[from..to] {
-                if let Some(revision) = entry.index.live_at(at) {
+                if let Some(revision) = sight.live(entry) {
                     count += 1;
                     if selected.len() < want {
                         selected.push(show(entry, revision));
@@ -283,8 +276,8 @@ impl Index {
     /// The keys of a range that exist at revision `at`, in order.
     pub(super) fn keys(&self, range: KeyRange<'_>, at: i64) -> Result<Vec<Bytes>, Pruned> {
         let mut keys = Vec::new();
-        self.walk(range, at, |block, from, to| {
-            let live = block.entries[from..to].iter().filter(|e| e.index.live_at(at).is_some());
+        self.walk(range, following(at), |sight, block, from, to| {
+            let live = block.entries[from..to].iter().filter(|e| sight.live(e).is_some());
             keys.extend(live.map(|e| Bytes::copy_from_slice(&e.key)));
             to - from
         })?;
@@ -293,9 +286,9 @@ impl Index {
 
     /// Calls `f` with every key that exists at revision `at`, in order, and with the revision of its value.
     pub(super) fn for_each_live(&self, at: i64, mut f: impl FnMut(&[u8], Revision)) -> Result<(), Pruned> {
-        self.walk(KeyRange::From(b""), at, |block, from, to| {
+        self.walk(KeyRange::From(b""), following(at), |sight, block, from, to| {
             for entry in &block.entries[from..to] {
-                if let Some(revision) = entry.index.live_at(at) {
+                if let Some(revision) = sight.live(entry) {
                     f(&entry.key, revision);
                 }
             }
@@ -305,8 +298,9 @@ impl Index {
 
     /// Calls `f` for every key with its newest mark up to revision `at`. Skips keys that have no such mark.
     pub(super) fn for_each_mark(&self, at: i64, mut f: impl FnMut(Mark)) -> Result<(), Pruned> {
-        self.walk(KeyRange::From(b""), at, |block, from, to| {
-            block.entries[from..to].iter().filter_map(|e| e.index.mark_at(at)).for_each(&mut f);
+        self.sweep_up_to(at);
+        self.walk(KeyRange::From(b""), following(at), |_, block, from, to| {
+            block.entries[from..to].iter().filter_map(|e| e.index.mark_before(following(at))).for_each(&mut f);
             to - from
         })
     }
@@ -318,7 +312,7 @@ impl Index {
 
     /// The number of keys that exist at the newest revision.
     pub(super) fn live(&self) -> usize {
-        self.inner.read().live
+        self.inner.read().totals.all.keys as usize
     }
 
     /// Removes marks that a compaction at revision `at` makes obsolete. Begins at the key `from`, and removes at
@@ -352,23 +346,23 @@ impl Index {
     fn walk(
         &self,
         range: KeyRange<'_>,
-        at: i64,
-        mut f: impl FnMut(&Block, usize, usize) -> usize,
+        next: Revision,
+        mut f: impl FnMut(Sight<'_>, &Block, usize, usize) -> usize,
     ) -> Result<(), Pruned> {
-        self.walk_while(range, at, |block, from, to| Some(f(block, from, to)))
+        self.walk_while(range, next, |sight, block, from, to| Some(f(sight, block, from, to)))
     }
 
     /// Like [`Index::walk`], until `f` returns `None`.
     fn walk_while(
         &self,
         range: KeyRange<'_>,
-        at: i64,
-        mut f: impl FnMut(&Block, usize, usize) -> Option<usize>,
+        next: Revision,
+        mut f: impl FnMut(Sight<'_>, &Block, usize, usize) -> Option<usize>,
     ) -> Result<(), Pruned> {
         let mut cursor: Option<Box<[u8]>> = None;
         loop {
             let inner = self.inner.read();
-            inner.check(at)?;
+            let sight = inner.sight(next)?;
             let from = cursor.as_deref().unwrap_or(range.start());
             let first = inner.least(from);
             let mut blocks = inner.blocks.range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
@@ -389,7 +383,7 @@ impl Index {
                     _ => block.entries.len(),
                 };
                 if start < end {
-                    let Some(visited) = f(block, start, end) else { return Ok(()) };
+                    let Some(visited) = f(sight, block, start, end) else { return Ok(()) };
                     held += visited;
                 }
             };
@@ -398,8 +392,8 @@ impl Index {
 }
 
 impl Blocks {
-    fn check(&self, at: i64) -> Result<(), Pruned> {
-        if at < self.pruned { Err(Pruned) } else { Ok(()) }
+    fn sight(&self, next: Revision) -> Result<Sight<'_>, Pruned> {
+        if next.main <= self.pruned { Err(Pruned) } else { Ok(self.sweeps.sight(next)) }
     }
 
     /// The lower bound of the block that `key` belongs to.
@@ -408,40 +402,37 @@ impl Blocks {
         upto.next_back().expect("the first block starts at the empty key").0
     }
 
-    fn block(&self, key: &[u8]) -> &Block {
-        let mut upto = self.blocks.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
-        upto.next_back().expect("the first block starts at the empty key").1
-    }
-
-    fn block_mut(&mut self, key: &[u8]) -> &mut Block {
-        let mut upto = self.blocks.range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
-        upto.next_back().expect("the first block starts at the empty key").1
+    fn entry(&self, key: &[u8]) -> Option<&Entry> {
+        let (_, block) = self.blocks.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
+        Some(&block.entries[block.find(key).ok()?])
     }
 
     /// See [`Index::put`].
-    fn put(&mut self, key: &[u8], revision: Revision) -> (i64, i64) {
-        let block = self.block_mut(key);
-        let found = block.find(key);
-        let creates = !found.is_ok_and(|at| block.entries[at].index.is_live());
-        if creates {
-            block.live += 1;
-            block.live_changed = revision.main;
-        }
-        let origin = match found {
-            Ok(at) => block.entries[at].index.put(revision),
+    fn put(&mut self, key: &[u8], mark: Mark) -> (i64, i64) {
+        let block = block_mut(&mut self.blocks, key);
+        match block.find(key) {
+            Ok(at) => {
+                let before = block.entries[at].size();
+                let origin = block.entries[at].index.put(mark);
+                self.totals.changed(block, at, before, mark.main);
+                origin
+            }
             Err(at) => {
-                let index = KeyIndex::new(Mark::new(revision, false), revision.main, 1);
-                block.insert(at, Entry { key: key.into(), index });
+                block.insert(at, Entry { key: key.into(), index: KeyIndex::new(mark, mark.main, 1) });
+                self.totals.changed(block, at, Size::default(), mark.main);
                 if block.entries.len() > BLOCK_MAX {
                     let right = block.split(at);
                     self.blocks.insert(right.entries[0].key.clone(), right);
                 }
                 self.keys += 1;
-                (revision.main, 1)
+                (mark.main, 1)
             }
-        };
-        self.live += usize::from(creates);
-        origin
+        }
+    }
+
+    fn tombstone(&mut self, key: &[u8], revision: Revision) -> bool {
+        let block = block_mut(&mut self.blocks, key);
+        block.find(key).is_ok_and(|at| self.totals.delete(block, at, revision))
     }
 
     /// Removes obsolete marks from the block of the key `from`, beginning at that key, until `dropped` holds
@@ -508,93 +499,12 @@ impl Blocks {
     }
 }
 
-impl Block {
-    fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        let Some(first) = self.entries.first() else {
-            return Err(0);
-        };
-        let shared = &first.key[..self.shared];
-        if !key.starts_with(shared) {
-            return Err(if key < shared { 0 } else { self.entries.len() });
-        }
-        let head = head(key, self.shared);
-        let from = count_below(&self.heads, head);
-        let equal = match self.heads.get(from + 1) {
-            Some(next) if *next == head => self.heads[from..].partition_point(|h| *h == head),
-            _ => usize::from(self.heads.get(from) == Some(&head)),
-        };
-        // If the head has the whole rest of the key, the other key need not be read.
-        if equal == 1 && key.len() <= self.shared + 8 && key.len() == self.entries[from].key.len() {
-            return Ok(from);
-        }
-        let found = self.entries[from..from + equal].binary_search_by(|e| (*e.key).cmp(key));
-        found.map(|at| from + at).map_err(|at| from + at)
-    }
-
-    fn insert(&mut self, at: usize, entry: Entry) {
-        let shared = match self.entries.first() {
-            Some(first) => shared_len(&first.key[..self.shared], &entry.key),
-            None => entry.key.len(),
-        };
-        self.heads.insert(at, head(&entry.key, shared));
-        self.entries.insert(at, entry);
-        if shared < self.shared {
-            self.measure();
-        }
-        self.shared = shared;
-    }
-
-    /// Recomputes the shared prefix and the heads.
-    fn measure(&mut self) {
-        self.shared = match &self.entries[..] {
-            [first, .., last] => shared_len(&first.key, &last.key),
-            [only] => only.key.len(),
-            [] => 0,
-        };
-        self.heads.clear();
-        self.heads.extend(self.entries.iter().map(|e| head(&e.key, self.shared)));
-    }
-
-    /// Splits the block in the middle, and returns the right part. `inserted` is the position of the entry that was
-    /// just inserted. If this is the last position, only that entry is split off. So when keys arrive in order, the
-    /// blocks on the left stay full.
-    fn split(&mut self, inserted: usize) -> Block {
-        let at = if inserted + 1 == self.entries.len() { inserted } else { self.entries.len() / 2 };
-        let entries = self.entries.split_off(at);
-        let live = entries.iter().filter(|e| e.index.is_live()).count();
-        self.live -= live;
-        if at < inserted {
-            self.entries.shrink_to(BLOCK_MAX * 3 / 4);
-        }
-        self.measure();
-        let mut right = Block { entries, live, live_changed: self.live_changed, ..Block::default() };
-        right.measure();
-        right
-    }
+fn block_mut<'a>(blocks: &'a mut BTreeMap<Box<[u8]>, Block>, key: &[u8]) -> &'a mut Block {
+    let mut upto = blocks.range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+    upto.next_back().expect("the first block starts at the empty key").1
 }
 
-/// The number of heads below `head`. The heads are seldom in the processor's cache, and each step of a binary search
-/// would wait for the one before. These reads, one for each cache line, do not depend on each other.
-fn count_below(heads: &[u64], head: u64) -> usize {
-    const LINE: usize = 8;
-    let from = heads.chunks_exact(LINE).filter(|line| line[LINE - 1] < head).count() * LINE;
-    from + heads[from..].iter().take(LINE).filter(|other| **other < head).count()
-}
-
-pub(super) fn shared_len(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
-}
-
-/// The eight bytes of a key after its first `skip` bytes, as a number. If there are fewer than eight bytes, zeros
-/// are appended. A greater key never has a smaller head, but different keys may have equal heads.
-pub(super) fn head(key: &[u8], skip: usize) -> u64 {
-    let rest = &key[skip..];
-    match rest.first_chunk::<8>() {
-        Some(bytes) => u64::from_be_bytes(*bytes),
-        None => {
-            let mut bytes = [0; 8];
-            bytes[..rest.len()].copy_from_slice(rest);
-            u64::from_be_bytes(bytes)
-        }
-    }
+/// The first change that a read at revision `at` does not see.
+fn following(at: i64) -> Revision {
+    Revision { main: at.saturating_add(1), sub: 0 }
 }

@@ -1,0 +1,138 @@
+//! What a member does with a client's write before consensus gets it: the quotas of tenants, and the fair gates.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_core::member::apply::command::Command;
+use lockstep_core::member::driver::admission;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost};
+use lockstep_core::member::raft::{Input, Proposal};
+use lockstep_core::member::tenants::{Reserved, Tenants};
+use lockstep_core::ports::clock::Instant;
+use lockstep_proto::etcdserverpb::InternalRaftRequest;
+use prost::Message;
+
+use super::{Event, Process, SimMember};
+use crate::history::Turn;
+use crate::knobs::Knobs;
+
+/// Zero means: as in the server.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Limits {
+    pub gate_bytes: u64,
+    pub sweep_keys: usize,
+}
+
+pub(super) struct Turns {
+    pub tenants: Arc<Tenants>,
+    gates: Proposals<(u64, Bytes)>,
+    /// The writes without an answer, by their ids.
+    open: BTreeMap<u64, Write>,
+}
+
+struct Write {
+    cost: u64,
+    expires: Instant,
+    place: Result<Passed, Ticket>,
+    _reserved: Reserved,
+}
+
+impl Turns {
+    pub(super) fn new(limits: Limits) -> Turns {
+        let gates = if limits.gate_bytes == 0 { Proposals::default() } else { Proposals::new(limits.gate_bytes) };
+        Turns { tenants: Arc::default(), gates, open: BTreeMap::new() }
+    }
+}
+
+impl SimMember {
+    /// Only members with an odd id sweep small deletions, so that the checkers compare both ways.
+    pub(crate) fn with_limits(mut self, knobs: &Knobs) -> SimMember {
+        self.limits = Limits { gate_bytes: knobs.gate_bytes, sweep_keys: (knobs.sweep_keys * (self.id % 2)) as usize };
+        self
+    }
+
+    pub(crate) fn has_tenants(&self) -> bool {
+        self.process.as_ref().is_some_and(|process| !process.turns.tenants.is_empty())
+    }
+
+    /// Like [`SimMember::propose`], for a request that takes turns with those of other clients.
+    pub(crate) fn propose_in_turn(
+        &mut self,
+        client: u64,
+        mut request: InternalRaftRequest,
+        now: Instant,
+        expires: Instant,
+    ) -> Option<u64> {
+        let process = self.process.as_mut()?;
+        let id = process.next_id(self.id);
+        request.header.get_or_insert_default().id = id;
+        if let Err(error) = process.enter((now, expires), (client, id), &request, &mut self.events) {
+            self.events.push(Event::Reply { request: id, result: Err(error) });
+        }
+        Some(id)
+    }
+
+    /// Ends the writes whose time is over, and lets the gates look for a stall.
+    pub(crate) fn tick_turns(&mut self) {
+        let (Some(process), now) = (&mut self.process, self.now) else { return };
+        let expired = process.turns.open.iter().filter(|(_, write)| write.expires <= now);
+        for id in Vec::from_iter(expired.map(|(id, _)| *id)) {
+            process.leave(now, id, false, &mut self.events);
+        }
+        process.turns.gates.tick(now);
+        process.admit(now, &mut self.events);
+        self.events.push(Event::Turn(Turn::Tick(now)));
+    }
+}
+
+impl Process {
+    fn enter(
+        &mut self,
+        (now, expires): (Instant, Instant),
+        (client, id): (u64, u64),
+        request: &InternalRaftRequest,
+        events: &mut Vec<Event>,
+    ) -> Result<(), EtcdError> {
+        admission::check(&self.status(), self.consensus.consensus().standing())?;
+        let (command, data) = (Command::of(request).expect("a known request"), Bytes::from(request.encode_to_vec()));
+        let reserved = self.turns.tenants.reserve(command, &|_| Ok(()), &|key| self.view.estimate(key, b"", 1))?;
+        let reserved = reserved.map_err(|_| EtcdError::NoSpace)?;
+        let tenant = request.put.as_ref().and_then(|put| Some((put.key.clone(), self.turns.tenants.of_key(&put.key)?)));
+        let flow = tenant.as_ref().map_or(Flow::numbered(client), |(_, tenant)| tenant.flow);
+        let cost = cost::of_write(command, || &self.view) + data.len() as u64;
+        events.push(Event::Turn(Turn::Arrives { id, flow, cost, of_tenant: tenant.map(|(key, _)| key) }));
+        let place = self.turns.gates.enter(now, flow, cost, || (id, data.clone()));
+        self.turns.open.insert(id, Write { cost, expires, place, _reserved: reserved });
+        self.requests.insert(id);
+        if let Ok(passed) = place {
+            self.pass(id, passed, data, events);
+        }
+        self.admit(now, events);
+        Ok(())
+    }
+
+    pub(super) fn leave(&mut self, now: Instant, id: u64, is_applied: bool, events: &mut Vec<Event>) {
+        let Some(write) = self.turns.open.remove(&id) else { return };
+        match write.place {
+            Ok(passed) => self.turns.gates.leave(now, passed, is_applied),
+            Err(ticket) => drop(self.turns.gates.withdraw(write.cost, ticket)),
+        }
+        events.push(Event::Turn(Turn::Leaves { id, is_applied }));
+    }
+
+    pub(super) fn admit(&mut self, now: Instant, events: &mut Vec<Event>) {
+        while let Some((passed, (id, data))) = self.turns.gates.admit(now) {
+            self.pass(id, passed, data, events);
+        }
+    }
+
+    fn pass(&mut self, id: u64, passed: Passed, data: Bytes, events: &mut Vec<Event>) {
+        let write = self.turns.open.get_mut(&id).expect("a write that has ended was withdrawn");
+        write.place = Ok(passed);
+        let proposal = Proposal { data, expires: write.expires, term: None };
+        self.input(Input::Propose(proposal));
+        events.push(Event::Turn(Turn::Passes { id }));
+    }
+}

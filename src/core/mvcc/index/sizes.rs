@@ -1,0 +1,165 @@
+//! How many keys and bytes there are below a prefix. The index knows the length of each value, so no row is read.
+//!
+//! Sizes are those of the newest state, without history. The keys of a large deletion count until they are swept.
+
+use std::iter::Sum;
+use std::ops::{Add, AddAssign, Sub, SubAssign};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use super::{Block, Entry, Index, KeyRange, NEWEST};
+use crate::mvcc::prefixes::Prefixes;
+use crate::mvcc::read::{Revision, prefix_end};
+
+/// A number of keys, and the length of these keys and their values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    pub keys: u64,
+    pub bytes: u64,
+}
+
+/// A [`Size`] that threads share.
+#[derive(Debug, Default)]
+pub struct Meter {
+    keys: AtomicU64,
+    bytes: AtomicU64,
+}
+
+/// The sizes that each change keeps up to date.
+#[derive(Debug)]
+pub(super) struct Totals {
+    pub all: Size,
+    meters: Prefixes<Arc<Meter>>,
+}
+
+/// An estimate counts no further.
+const ESTIMATED_KEYS: u64 = 100_000;
+
+impl Meter {
+    pub fn get(&self) -> Size {
+        Size { keys: self.keys.load(Relaxed), bytes: self.bytes.load(Relaxed) }
+    }
+
+    /// Replaces a part of the sum. Returns the former sum.
+    pub fn replace(&self, before: Size, after: Size) -> Size {
+        let keys = self.keys.fetch_add(after.keys.wrapping_sub(before.keys), Relaxed);
+        Size { keys, bytes: self.bytes.fetch_add(after.bytes.wrapping_sub(before.bytes), Relaxed) }
+    }
+}
+
+impl Totals {
+    pub(super) fn new(all: Size) -> Totals {
+        Totals { all, meters: Prefixes::default() }
+    }
+
+    /// The entry at position `at` had the size `before`, until revision `main`.
+    pub(super) fn changed(&mut self, block: &mut Block, at: usize, before: Size, main: i64) {
+        let after = block.entries[at].size();
+        if after == before {
+            return;
+        }
+        if after.keys != before.keys {
+            block.live_changed = block.live_changed.max(main);
+        }
+        block.live = block.live + after - before;
+        self.all = self.all + after - before;
+        if let Some(meter) = self.meters.of_key(&block.entries[at].key) {
+            meter.replace(before, after);
+        }
+    }
+
+    /// Deletes the key at position `at`. Returns `false` if it does not exist before `revision`.
+    pub(super) fn delete(&mut self, block: &mut Block, at: usize, revision: Revision) -> bool {
+        let before = block.entries[at].size();
+        let is_deleted = block.entries[at].index.tombstone(revision);
+        self.changed(block, at, before, revision.main);
+        is_deleted
+    }
+}
+
+impl Index {
+    /// Adds the size of a prefix to `meter`, and keeps that up to date. Only the writer may call this.
+    pub(in crate::mvcc) fn start_meter(&self, prefix: &[u8], meter: Arc<Meter>) {
+        // Readers could sweep between the two steps.
+        self.sweep_up_to(i64::MAX);
+        self.for_each_size(prefix, |_, _| true, |_, size| _ = meter.replace(Size::default(), size));
+        self.inner.write().totals.meters.insert(prefix, meter);
+    }
+
+    pub(in crate::mvcc) fn stop_meter(&self, prefix: &[u8]) {
+        self.inner.write().totals.meters.remove(prefix);
+    }
+
+    /// See [`View::estimate`](crate::mvcc::View::estimate).
+    pub(in crate::mvcc) fn estimate(&self, range: KeyRange<'_>, most_keys: u64) -> Size {
+        if let KeyRange::One(key) = range {
+            return self.inner.read().entry(key).map(Entry::size).unwrap_or_default();
+        }
+        let (mut sum, mut visited) = (Size::default(), 0);
+        // The newest state is never pruned.
+        let _ = self.walk_while(range, NEWEST, |_, block, from, to| {
+            let count = ((to - from) as u64).min(most_keys - sum.keys);
+            sum += size_of(block, from, from + count as usize);
+            visited += (to - from) as u64;
+            (sum.keys < most_keys && visited < ESTIMATED_KEYS).then_some(1)
+        });
+        sum
+    }
+
+    /// See [`View::for_each_size`](crate::mvcc::View::for_each_size).
+    pub(in crate::mvcc) fn for_each_size(
+        &self,
+        prefix: &[u8],
+        are_alike: impl Fn(&[u8], &[u8]) -> bool,
+        mut f: impl FnMut(&[u8], Size),
+    ) {
+        let _ = self.walk(KeyRange::new(prefix, &prefix_end(prefix)), NEWEST, |_, block, from, to| {
+            let first = &block.entries[from].key;
+            if are_alike(first, &block.entries[to - 1].key) {
+                f(first, size_of(block, from, to));
+                return 1;
+            }
+            block.entries[from..to].iter().for_each(|entry| f(&entry.key, entry.size()));
+            to - from
+        });
+    }
+}
+
+fn size_of(block: &Block, from: usize, to: usize) -> Size {
+    if to - from == block.entries.len() { block.live } else { block.entries[from..to].iter().map(Entry::size).sum() }
+}
+
+impl Add for Size {
+    type Output = Size;
+
+    fn add(self, more: Size) -> Size {
+        Size { keys: self.keys + more.keys, bytes: self.bytes + more.bytes }
+    }
+}
+
+/// Saturates at zero.
+impl Sub for Size {
+    type Output = Size;
+
+    fn sub(self, less: Size) -> Size {
+        Size { keys: self.keys.saturating_sub(less.keys), bytes: self.bytes.saturating_sub(less.bytes) }
+    }
+}
+
+impl AddAssign for Size {
+    fn add_assign(&mut self, more: Size) {
+        *self = *self + more;
+    }
+}
+
+impl SubAssign for Size {
+    fn sub_assign(&mut self, less: Size) {
+        *self = *self - less;
+    }
+}
+
+impl Sum for Size {
+    fn sum<I: Iterator<Item = Size>>(sizes: I) -> Size {
+        sizes.fold(Size::default(), Size::add)
+    }
+}

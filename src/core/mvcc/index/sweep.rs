@@ -1,0 +1,192 @@
+//! Large deletions, which take effect at once and are carried out later.
+//!
+//! The transaction only records which keys are doomed, and from which revision on. Readers apply that rule. A sweep
+//! then gives each key the tombstone and the row that it would have got at once, in small steps between later entries.
+//!
+//! Sweeps run in the order of their revisions. Whatever needs their result does the remaining steps itself, on its own
+//! thread: a hash, a snapshot, a read of the history, and a put of a key that is still doomed.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_proto::mvccpb::KeyValue;
+use parking_lot::RwLockWriteGuard;
+
+use super::{Block, Blocks, CHUNK, Entry, Index, NEWEST};
+use crate::mvcc::overlay::Overlay;
+use crate::mvcc::read::Revision;
+use crate::mvcc::row::{Row, encode};
+
+/// The keys from `begin` up to `end`, which is not included. Without an `end`, all keys from `begin` on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Span {
+    pub begin: Bytes,
+    pub end: Option<Bytes>,
+}
+
+/// The keys that a sweep has not reached yet.
+#[derive(Debug)]
+pub(in crate::mvcc) enum Doomed {
+    Range(Span),
+    /// The keys of a lease.
+    Listed(BTreeSet<Bytes>),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sweeps {
+    running: VecDeque<Sweep>,
+    /// The rows of each step that the writer has not taken yet.
+    swept: VecDeque<Vec<Row>>,
+}
+
+#[derive(Debug)]
+struct Sweep {
+    doomed: Doomed,
+    /// The revision of the first tombstone. A key that is put later is not doomed.
+    first: Revision,
+    done: i64,
+    /// The batch of the transaction.
+    overlay: Arc<Overlay>,
+}
+
+/// The index as a reader sees it, just before the change `next`.
+#[derive(Clone, Copy)]
+pub(super) struct Sight<'a> {
+    next: Revision,
+    running: &'a VecDeque<Sweep>,
+}
+
+impl Span {
+    /// `end` is etcd's `range_end`.
+    pub(crate) fn new(key: &[u8], end: &[u8]) -> Span {
+        let after = if end.is_empty() { [key, b"\0"].concat() } else { end.to_vec() };
+        Span { begin: Bytes::copy_from_slice(key), end: (end != b"\0").then(|| after.into()) }
+    }
+
+    pub(crate) fn ends_after(&self, key: &[u8]) -> bool {
+        self.end.as_ref().is_none_or(|end| *key < **end)
+    }
+}
+
+impl Doomed {
+    /// Whether a key from `first` up to and including `last` may be doomed.
+    fn meets(&self, first: &[u8], last: &[u8]) -> bool {
+        match self {
+            Doomed::Range(span) => *span.begin <= *last && span.ends_after(first),
+            Doomed::Listed(keys) => {
+                keys.range::<[u8], _>((Bound::Included(first), Bound::Included(last))).next().is_some()
+            }
+        }
+    }
+
+    pub(in crate::mvcc) fn span(&self) -> Span {
+        match self {
+            Doomed::Range(span) => span.clone(),
+            Doomed::Listed(keys) => Span {
+                begin: keys.first().cloned().unwrap_or_default(),
+                end: keys.last().map(|last| [last, &b"\0"[..]].concat().into()),
+            },
+        }
+    }
+}
+
+impl Sweeps {
+    pub(super) fn sight(&self, next: Revision) -> Sight<'_> {
+        Sight { next, running: &self.running }
+    }
+}
+
+impl Sight<'_> {
+    /// The revision of the key's value; `None` if the key does not exist.
+    pub(super) fn live(self, entry: &Entry) -> Option<Revision> {
+        let put = entry.index.live_before(self.next)?;
+        let dooms =
+            |sweep: &Sweep| put < sweep.first && sweep.first < self.next && sweep.doomed.meets(&entry.key, &entry.key);
+        let is_doomed = !self.running.is_empty() && self.running.iter().any(dooms);
+        sometimes!(is_doomed, "read met a key that was not swept yet");
+        (!is_doomed).then_some(put)
+    }
+
+    /// Whether the reader sees exactly the keys that [`Block::live`] counts. The block must not be empty.
+    pub(super) fn is_newest(self, block: &Block) -> bool {
+        let meets =
+            |sweep: &Sweep| sweep.doomed.meets(&block.entries[0].key, &block.entries[block.entries.len() - 1].key);
+        block.live_changed < self.next.main && !self.running.iter().any(meets)
+    }
+}
+
+impl Index {
+    pub(in crate::mvcc) fn doom(&self, doomed: Doomed, first: Revision, overlay: Arc<Overlay>) {
+        self.inner.write().sweeps.running.push_back(Sweep { doomed, first, done: 0, overlay });
+    }
+
+    /// Does a step of the oldest sweep, unless there is none up to revision `upto`. Returns whether there was one.
+    pub(in crate::mvcc) fn sweep_step(&self, upto: i64) -> bool {
+        let is_due = self.inner.read().sweeps.running.front().is_some_and(|oldest| oldest.first.main <= upto);
+        if is_due {
+            let mut inner = self.inner.write();
+            inner.sweep(CHUNK);
+            RwLockWriteGuard::unlock_fair(inner);
+        }
+        is_due
+    }
+
+    pub(in crate::mvcc) fn sweep_up_to(&self, upto: i64) {
+        while self.sweep_step(upto) {}
+    }
+
+    /// Returns the rows of the next step, whoever has done it. `None` if nothing is left.
+    pub(in crate::mvcc) fn take_swept(&self, keys: usize) -> Option<Vec<Row>> {
+        let mut inner = self.inner.write();
+        if inner.sweeps.swept.is_empty() {
+            inner.sweep(keys);
+        }
+        let rows = inner.sweeps.swept.pop_front();
+        RwLockWriteGuard::unlock_fair(inner);
+        rows
+    }
+}
+
+impl Blocks {
+    pub(super) fn awaits_sweep(&self, key: &[u8]) -> bool {
+        let is_doomed = |entry: &Entry| entry.index.is_live() && self.sweeps.sight(NEWEST).live(entry).is_none();
+        !self.sweeps.running.is_empty() && self.entry(key).is_some_and(is_doomed)
+    }
+
+    /// Visits the next `keys` keys of the oldest sweep.
+    pub(super) fn sweep(&mut self, keys: usize) {
+        let Some(mut sweep) = self.sweeps.running.pop_front() else { return };
+        let mut rows = Vec::new();
+        for key in self.next_doomed(&mut sweep.doomed, keys) {
+            let revision = Revision { sub: sweep.first.sub + sweep.done, ..sweep.first };
+            if self.tombstone(&key, revision) {
+                rows.push(Row { revision, value: encode(&KeyValue { key, ..KeyValue::default() }) });
+                sweep.done += 1;
+            }
+        }
+        sweep.overlay.insert_rows(&rows);
+        self.sweeps.swept.push_back(rows);
+        if !matches!(&sweep.doomed, Doomed::Listed(rest) if rest.is_empty()) {
+            self.sweeps.running.push_front(sweep);
+        }
+    }
+
+    /// Removes up to `count` keys from `doomed`. What remains after the last one is an empty list.
+    fn next_doomed(&self, doomed: &mut Doomed, count: usize) -> Vec<Bytes> {
+        let span = match doomed {
+            Doomed::Listed(keys) => return std::iter::from_fn(|| keys.pop_first()).take(count).collect(),
+            Doomed::Range(span) => span,
+        };
+        let blocks = self.blocks.range::<[u8], _>((Bound::Included(self.least(&span.begin)), Bound::Unbounded));
+        let all = blocks.flat_map(|(_, block)| &block.entries).map(|entry| &*entry.key);
+        let mut within = all.skip_while(|key| **key < *span.begin).take_while(|key| span.ends_after(key));
+        let keys = within.by_ref().take(count).map(Bytes::copy_from_slice).collect();
+        match within.next() {
+            Some(next) => span.begin = Bytes::copy_from_slice(next),
+            None => *doomed = Doomed::Listed(BTreeSet::new()),
+        }
+        keys
+    }
+}

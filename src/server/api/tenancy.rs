@@ -1,0 +1,81 @@
+//! `locksteppb.Tenancy`: tenants, and the sizes of prefixes. etcd has no such service.
+
+use std::sync::Arc;
+
+use lockstep_core::member::apply::Response as Applied;
+use lockstep_core::member::apply::command::Command;
+use lockstep_core::member::fair::cost;
+use lockstep_core::member::membership::generation::Generation;
+use lockstep_core::mvcc::folders::{self, By, Largest};
+use lockstep_core::mvcc::read::prefix_end;
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, RangeRequest};
+use lockstep_proto::locksteppb::{self as pb, tenancy_server};
+use lockstep_proto::method::Method;
+use tonic::{Request, Response, Status};
+
+use super::asked::Asked;
+use super::kv::unexpected;
+use crate::auth::denied::deny;
+use crate::node::{Consistency, Node};
+use crate::pool::blocking::run_in_turn;
+
+/// More than the largest valid tenant takes.
+pub(super) const REQUEST_BYTES: usize = 48 << 10;
+
+pub(super) struct Tenancy(pub Arc<Node>);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl tenancy_server::Tenancy for Tenancy {
+    async fn change(&self, request: Request<pb::TenantChange>) -> Answer<pb::TenantList> {
+        let (node, change) = (&self.0, request.get_ref());
+        let work = async |caller| {
+            node.view(&caller, Consistency::Linearizable).await?;
+            // Even a refused entry would close the way back to an earlier release.
+            let (name, _) = node.tenants().after(change).map_err(Status::failed_precondition)?;
+            let old = node.membership().lacking(Generation::Tenants).join(", ");
+            if !old.is_empty() {
+                return Err(Status::failed_precondition(format!(
+                    "these members run a release without tenants, or have not started yet: {old}; upgrade them first"
+                )));
+            }
+            let entry = InternalRaftRequest { tenant_change: Some(change.clone().into()), ..Default::default() };
+            match node.propose(&caller, entry).await? {
+                Applied::TenantChanged(result) => result.map_err(Status::failed_precondition)?,
+                other => return Err(unexpected(other)),
+            }
+            let tenants = Vec::from_iter(node.tenants().named(name).map(|tenant| tenant.status()));
+            Ok(Response::new(pb::TenantList { tenants }))
+        };
+        node.administrate(&request, work).await
+    }
+
+    async fn list(&self, request: Request<pb::TenantListRequest>) -> Answer<pb::TenantList> {
+        self.0.view(&self.0.admit_root(&request).await?, Consistency::Linearizable).await?;
+        let tenants = match (self.0.tenants(), request.get_ref().name.as_str()) {
+            (tenants, "") => tenants.all().map(|tenant| tenant.status()).collect(),
+            (tenants, name) => vec![tenants.named(name).map_err(Status::not_found)?.status()],
+        };
+        Ok(Response::new(pb::TenantList { tenants }))
+    }
+
+    async fn sizes(&self, request: Request<pb::SizesRequest>) -> Answer<pb::SizesResponse> {
+        let (node, pb::SizesRequest { prefix, depth, limit, by_keys }) = (&self.0, request.get_ref().clone());
+        let caller = node.admit(&request).await?;
+        folders::check(&prefix, limit as usize).map_err(Status::invalid_argument)?;
+        let key = if prefix.is_empty() { vec![0] } else { prefix.clone() }.into();
+        let range = RangeRequest { key, range_end: prefix_end(&prefix), keys_only: true, ..Default::default() };
+        let mut asked = Asked::new(node, caller, pb::SizesRequest::PATH, &request, Command::Range(&range));
+        asked.paced().await?;
+        let view = asked.waited(node.view(&asked.caller, Consistency::Linearizable).await.map_err(Status::from))?;
+        let permitted = node.permit(&asked.caller, |auth, by| auth.may_read(by, &range.key, &range.range_end));
+        permitted.map_err(|error| deny(&asked.caller, &request, error))?;
+        let largest = Largest::new(if by_keys { By::Keys } else { By::Bytes }, limit as usize);
+        let share = asked.share(cost::of_ranges(&view, [&range]));
+        let found = run_in_turn(share, move || folders::tree(&view, &prefix, depth as usize, largest)).await;
+        asked.end();
+        let found = found.map_err(|error| Status::internal(format!("the count did not complete: {error}")))?;
+        Ok(Response::new(pb::SizesResponse { folders: found }))
+    }
+}

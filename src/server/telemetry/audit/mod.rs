@@ -1,0 +1,161 @@
+//! `--audit-log`: a line of JSON for each change that a client asks this member for, and for each denied request.
+//!
+//! ```text
+//! line     the fields, and how text gets into them
+//! output   the lines that wait, and the thread that writes them
+//! ```
+
+mod line;
+mod output;
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use lockstep_core::member::apply::Response as Applied;
+use lockstep_core::member::apply::command::Command;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::read::prefix_end;
+use lockstep_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
+use lockstep_proto::method::Method;
+use prost::Message;
+use tonic::Status;
+
+use self::line::Line;
+use self::output::Output;
+use super::Who;
+use super::log_file::Rotation;
+use super::request_text::of_request;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Setup {
+    pub path: String,
+    pub rotation: Rotation,
+    /// Only writes below one of these prefixes are logged; all if there is none.
+    pub included: Vec<String>,
+    pub excluded: Vec<String>,
+    /// Whether writes are refused while the log fails. Otherwise lines are lost.
+    pub refuses: bool,
+}
+
+/// The line of a request that is under way. If it is dropped, it says that the result is unknown.
+pub(crate) struct Entry<'a> {
+    who: Who<'a>,
+    method: &'a str,
+    /// `None` once the line is written.
+    subject: Option<Subject>,
+}
+
+/// What a request asks for. No value of it is ever printed.
+enum Subject {
+    /// The key and the lease.
+    Put(Bytes, i64),
+    Delete(Box<DeleteRangeRequest>),
+    Txn(TxnRequest),
+    Text(String),
+}
+
+pub(crate) const OK: &str = "ok";
+pub(crate) const UNKNOWN: &str = "unknown: the client has left before the answer";
+
+static LOG: OnceLock<(Setup, Output)> = OnceLock::new();
+
+pub(crate) fn start(setup: &Setup) -> Result<(), String> {
+    let output = Output::start(setup)?;
+    LOG.set((setup.clone(), output)).map_err(|_| "--audit-log: this process has an audit log already".to_owned())
+}
+
+/// Writes the lines that wait, unless the file hangs.
+pub(crate) fn flush() {
+    LOG.get().inspect(|(_, output)| output.flush());
+}
+
+pub(crate) fn is_on() -> bool {
+    LOG.get().is_some()
+}
+
+/// Whether lines do not reach the file.
+pub(crate) fn is_failing() -> bool {
+    LOG.get().is_some_and(|(_, output)| output.is_failing())
+}
+
+/// Refuses a change that could not be logged, if the flags say so.
+pub(crate) fn check() -> Result<(), EtcdError> {
+    if LOG.get().is_some_and(|(setup, _)| setup.refuses) && is_failing() {
+        Err(EtcdError::AuditLogFails)
+    } else {
+        Ok(())
+    }
+}
+
+/// Logs a request that has ended.
+pub(crate) fn note(who: Who<'_>, method: &str, request: impl FnOnce() -> String, result: &str) {
+    if is_on() {
+        Entry { who, method, subject: Some(Subject::Text(request())) }.end(None, result);
+    }
+}
+
+/// Runs a change of users, members or the like, and logs it.
+pub(crate) async fn change<R: Method + Message, T>(
+    who: Who<'_>,
+    request: &R,
+    work: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    check()?;
+    let mut entry = Entry { who, method: R::PATH, subject: is_on().then(|| Subject::Text(of_request(request))) };
+    let result = work.await;
+    entry.end(None, result.as_ref().map_or_else(Status::message, |_| OK));
+    result
+}
+
+/// Whether the filters let a write of these keys into the log. `end` is etcd's `range_end`.
+pub(crate) fn covers(key: &[u8], end: &[u8]) -> bool {
+    let meets = |prefix: &[u8]| key.starts_with(prefix) || key < prefix && (end == b"\0" || prefix < end);
+    let lies_within =
+        |prefix: &[u8]| key.starts_with(prefix) && (end.is_empty() || end != b"\0" && *end <= *prefix_end(prefix));
+    LOG.get().is_some_and(|(Setup { included, excluded, .. }, _)| {
+        (included.is_empty() || included.iter().any(|prefix| meets(prefix.as_bytes())))
+            && !excluded.iter().any(|prefix| lies_within(prefix.as_bytes()))
+    })
+}
+
+impl<'a> Entry<'a> {
+    /// Begins the line of a write. `None` if there is no audit log, or its filters leave the write out.
+    pub(crate) fn begin(
+        who: Who<'a>,
+        method: &'a str,
+        command: Command<'_>,
+    ) -> Result<Option<Box<Entry<'a>>>, EtcdError> {
+        if !is_on() {
+            return Ok(None);
+        }
+        let subject = match command {
+            Command::Put(put) => Subject::Put(put.key.clone(), put.lease),
+            Command::DeleteRange(delete) => Subject::Delete(delete.clone().into()),
+            Command::Txn(txn) => Subject::Txn(txn.clone()),
+            Command::Compact(request) => Subject::Text(of_request(request)),
+            Command::LeaseGrant(request) => Subject::Text(of_request(request)),
+            Command::LeaseRevoke(request) => Subject::Text(of_request(request)),
+            _ => Subject::Text(String::new()),
+        };
+        let mut is_covered = matches!(subject, Subject::Text(_));
+        command.touches(&mut |touch| {
+            is_covered |= touch.writes() && covers(touch.keys().0, touch.keys().1);
+        });
+        if !is_covered {
+            return Ok(None);
+        }
+        check().map(|()| Some(Box::new(Entry { who, method, subject: Some(subject) })))
+    }
+
+    pub(crate) fn end(&mut self, answer: Option<&Applied>, result: &str) {
+        if let Some(((_, output), subject)) = LOG.get().zip(self.subject.take()) {
+            output.push(|text| Line::begin(text).request(self.who, self.method, &subject, answer, result));
+        }
+    }
+}
+
+impl Drop for Entry<'_> {
+    fn drop(&mut self) {
+        self.end(None, UNKNOWN);
+    }
+}
