@@ -492,7 +492,8 @@ fn flags_listed(tree: &Tree) -> Vec<String> {
         ("Removed", "Flags that etcd has removed\n"),
     ];
     /// Flags whose default the page describes in words.
-    const IN_WORDS: &[&str] = &["data-dir", "wal-dir", "version", "log-rotation-config-json"];
+    const IN_WORDS: &[&str] =
+        &["data-dir", "wal-dir", "version", "log-rotation-config-json", "audit-log-rotation-config-json"];
     let page = tree.text("docs/reference/configuration.md");
     let mut found = Vec::new();
     let rows = tree.text("src/server/config/defs.rs").lines();

@@ -2,6 +2,7 @@
 //! binary has to be linked.
 
 mod archive;
+mod audit;
 mod backups;
 mod big_reads;
 mod config_file;
@@ -64,6 +65,7 @@ mod snapshot;
 mod space;
 mod stalls;
 mod status;
+mod tenants;
 mod tls;
 mod tokens;
 mod tracing;

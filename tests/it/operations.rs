@@ -249,7 +249,8 @@ fn slow_requests_are_logged_as_by_etcd() {
             // The member's own requests are not the same in both.
             let request = plain(&line["request"]);
             if request.contains("foo") || request.contains("lease_grant") {
-                let fields: Vec<&String> = line.as_object().unwrap().keys().collect();
+                // etcd does not name the caller here.
+                let fields: Vec<&String> = line.as_object().unwrap().keys().filter(|name| *name != "remote").collect();
                 seen.insert(format!("{fields:?} {} {} {request}", line["prefix"], line["expected-duration"]));
             }
         }

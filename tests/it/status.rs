@@ -14,6 +14,8 @@ use lockstep::proto::etcdserverpb::*;
 use serde_json::Value;
 
 use crate::users::with_alice;
+use crate::util::ctl::Ctl;
+use crate::util::load::wait_until;
 use crate::util::process::{Cluster, Kind, Member, http_get};
 
 /// Every request is a slow one.
@@ -119,7 +121,10 @@ fn page_and_json_tell_the_same_and_text_stays_text() {
     let status = status(member);
     let mut found = BTreeSet::new();
     fields(&status, "", &mut found);
-    assert_eq!(found, documented());
+    // The table describes the rows of these lists in words.
+    let list =
+        |name: &String| name.split_once("[]").filter(|_| name.starts_with("callers.")).map(|(list, _)| list.into());
+    assert_eq!(BTreeSet::from_iter(found.into_iter().map(|name| list(&name).unwrap_or(name))), documented());
     assert_eq!((&status["severity"], &status["leader_id"]), (&"critical".into(), &leader), "{status:#}");
     assert_eq!((&status["members"][0]["name"], &status["members"][0]["role"]), (&"<i>m0".into(), &"leader".into()));
     let slow = status["slow_requests"].as_array().expect("a list");
@@ -144,6 +149,45 @@ fn page_and_json_tell_the_same_and_text_stays_text() {
     let table = printed(top(&["--endpoints", &member.client_url()]));
     assert!(table.contains("<i>m0") && table.contains("leader") && table.contains(SCRIPT), "{table}");
     assert!(table.contains("leader   NOSPACE") && table.contains("\nlast backup: "), "{table}");
+}
+
+#[test]
+fn the_heaviest_callers_are_found_among_many() {
+    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &[SLOW[1], "--bcrypt-cost=4"]).expect("a member");
+    let ((root, alice), ctl) = (with_alice(&cluster), Ctl::of(&cluster).with("ETCDCTL_USER", "root:root"));
+    let mut watch = alice.watch(WatchCreateRequest { key: "a".into(), ..Default::default() });
+    watch.next().expect("it is created");
+    alice.put(put("a")).expect("a put");
+    watch.next().expect("its event");
+    let table = ctl.ok("top");
+    assert!(table.contains(" from alice 127.0.0.1:"), "{table}");
+
+    (0..20).for_each(|nth| _ = root.put(put(&format!("/registry/minions/{nth}"))).expect("a put"));
+    root.put(put("/<i>\x1b[2J/key")).expect("a put");
+    for nth in 0..2_500 {
+        root.range(RangeRequest { key: format!("/{nth}/").into(), serializable: true, ..Default::default() })
+            .expect("a read");
+    }
+    let page = |path| open(&cluster.members[0], path, root.token().expect("a token")).2;
+    wait_until("the sizes are counted again", || {
+        page("/status").rsplit("Largest prefixes").take(1).any(|rest| rest.contains("/&lt;i&gt;\\x1b[2J/</bdi>"))
+    });
+    let callers = &serde_json::from_str::<Value>(&page("/status.json")).expect("JSON")["callers"];
+    let rows = |list: &str| callers[list].as_array().expect("a list");
+    let row = |list, name: &str| rows(list).iter().find(|row| row["name"] == name).unwrap_or(&Value::Null);
+    assert_eq!(row("users", "root")["requests"], 2_521);
+    assert_eq!(row("users", "alice")["watch_events"], 1);
+    assert_eq!(row("addresses", "127.0.0.1")["requests"], 2_523);
+    assert_eq!(row("prefixes", "/registry/minions/")["requests"], 20);
+    assert_eq!(row("largest", "/registry/minions/")["keys"], 20);
+    assert!(rows("prefixes").len() <= 80);
+
+    let table = ctl.ok("top --callers");
+    assert!(
+        table.contains("alice") && table.contains("/registry/minions/  (nodes)") && !table.contains('\x1b'),
+        "{table}"
+    );
+    assert!(!Ctl::of(&cluster).run("--user alice:alice top --callers").stdout.contains("minions"));
 }
 
 #[test]

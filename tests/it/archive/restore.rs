@@ -14,7 +14,8 @@ use crate::util::process::{Cluster, Kind, http_get};
 /// Everything that clients can see, without the ids of the cluster.
 fn state(archived: &Archived) -> Vec<String> {
     let ctl = &archived.ctl;
-    let mut state = ["endpoint hashkv", "lease list", "user list", "role list"].map(|line| ctl.ok(line)).to_vec();
+    let mut state =
+        ["endpoint hashkv", "lease list", "user list", "role list", "tenant list"].map(|line| ctl.ok(line)).to_vec();
     state.push(ctl.json("get --prefix k")["kvs"].to_string());
     state.push(format!(
         "{:?}",
@@ -34,6 +35,7 @@ fn every_moment_is_restored_exactly() {
     for round in 0..3 {
         let lease = ctl.ok("lease grant 5000").split(' ').nth(1).expect("an id").to_owned();
         ctl.ok(&format!("user add user{round}:password"));
+        ctl.ok(&format!("tenant add tenant{round} --prefix k{round}"));
         v2.ok(&format!("set /old{round} value"));
         ctl.ok(&format!("put k{round} leased --lease {lease}"));
         moments.push((format!("--to-revision {}", ctl.revision()), state(&archived)));

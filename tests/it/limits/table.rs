@@ -112,7 +112,8 @@ fn unread_answers_of_every_size_are_limited() {
         let (mut client, count) = (server.deaf(), 72 * MEGABYTE / bytes);
         send_all(&mut client, count, frames);
         let held = answered(&server, &client, 60 * MEGABYTE / bytes) * bytes;
-        assert!(held <= 65 * MEGABYTE, "{what}: {held} bytes");
+        // The first 64 requests count only once they are answered.
+        assert!(held <= 65 * MEGABYTE + 64 * bytes, "{what}: {held} bytes");
         // When the client reads, the other requests are answered.
         let window = [&INITIAL_WINDOW_SIZE.to_be_bytes()[..], &65_535u32.to_be_bytes()].concat();
         client.send(&frame(SETTINGS, 0, 0, &window));
