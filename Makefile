@@ -26,7 +26,7 @@ SIM_PASSED = target/sim/passed
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-streams bench-ops bench-move bench-archive sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-streams bench-ops bench-move bench-archive sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -100,6 +100,10 @@ bench-kubernetes: programs ## compare under the requests of Kubernetes, about 25
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench kubernetes $(ARGS)
 
+bench-neighbours: programs ## compare a light client beside heavy ones, about 15 minutes (ARGS="--only light-1": three)
+	$(CARGO) build --release -p lockstep-bench
+	$(BUILT)/release/lockstep-bench neighbours $(ARGS)
+
 bench-streams: programs ## compare watches, leases, long ranges, restarts, about ten minutes (ARGS="--only grant --rounds 1")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench streams $(ARGS)
@@ -142,6 +146,7 @@ sim-test: sim-build ## the simulator's part of `make test`: fixed seeds, determi
 	$(call fails_with,hung-leader-disk-loses-leases,stalled-leader-stays,availability)
 	$(call fails_with,hung-leader-disk-stops-writes,stalled-leader-stays,availability)
 	$(SIM) mutants --id ack-before-fsync,lease-reads,torn-tail-refused,epoch-reused,nonce-ignored --budget 90s
+	$(SIM) mutants --id first-come-first-served,quota-without-reservation --budget 90s
 
 # The simulator is deterministic, so its verdict stands until one of these changes.
 $(SIM_PASSED): $(shell find src/core sim proto/src) Cargo.toml Cargo.lock Makefile rust-toolchain.toml

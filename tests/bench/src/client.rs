@@ -18,6 +18,8 @@ pub type Failure = Cow<'static, str>;
 
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
+pub const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
+pub const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
 pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
@@ -114,6 +116,11 @@ impl Calls {
             return Err(format!("{path}: no message in the answer"));
         }
         T::decode(answer.freeze().slice(FRAME_HEAD..)).map_err(|why| format!("{path}: {why}"))
+    }
+
+    /// Sends a [`frame`], and drops the answer as it arrives. That leaves more of the machine to the server.
+    pub async fn discard(&self, path: &str, frame: Bytes) -> Result<(), Failure> {
+        exchange(&mut self.send.clone(), &head(&self.endpoint, path), frame, drop).await
     }
 
     pub async fn stream(&self, path: &str) -> Result<Stream, String> {

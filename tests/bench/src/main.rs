@@ -33,6 +33,7 @@ const HELP: &str = "\
 usage: lockstep-bench load    [--endpoints HOST:PORT,...] [--leader] [options]
        lockstep-bench compare [--a ETCD] [--b LOCKSTEPD] [options]
        lockstep-bench kubernetes [--a ETCD] [--b LOCKSTEPD] [--only LIST]
+       lockstep-bench neighbours [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench streams [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench ops     [--a ETCD] [--b LOCKSTEPD] [--quick] [--only LIST]
        lockstep-bench move    [--a ETCD] [--b LOCKSTEPD] [--megabytes N]
@@ -77,6 +78,12 @@ kubernetes: the requests of Kubernetes; A and B in turn, a fresh cluster each ti
   --keys N             objects of 2.5 KB, for the costs (200000)   --tenfold: B with these, and with ten times as many
   --nodes N            where the search begins (8000)   --pods N: for each node (1)   --seconds S: of each try (30)
 
+neighbours: a light client beside heavy ones; A and B in turn, a fresh cluster each time; prints Markdown
+  --a --b --a-name --b-name --rounds --keys --dir   as above   --seconds S: beside each neighbour (10)
+  --only LIST          of light-1,light-3 (with one member or three), streams-1 (expiry, and events beside lists),
+                       tenants-1,tenants-3 (100 tenants, of which one floods), and costs, which only runs if it is
+                       named: the CPU of B with 1,000 tenants, and with an audit log
+
 streams: watches, keep-alives, grants, long ranges, restarts; A and B in turn, a fresh member each time; prints Markdown
   --a --b --a-name --b-name --rounds --seconds --dir   as above (5 rounds of 3 s)
   --only LIST          of watch-1x10000,watch-100x1000,watch-latency,keep-alive,grant,range,restart
@@ -110,6 +117,7 @@ fn main() -> ExitCode {
         "load" => load::main(args),
         "compare" => compare::main(args),
         "kubernetes" => kubernetes::main(args),
+        "neighbours" => kubernetes::neighbours::main(args),
         "streams" => streams::main(args),
         "ops" => ops::main(args),
         "move" => moving::main(args),

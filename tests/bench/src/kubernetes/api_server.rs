@@ -25,7 +25,7 @@ const EVENTS_WITHIN: Duration = Duration::from_secs(60);
 const QUIET: &str = "/registry/configmaps/";
 
 #[derive(Clone)]
-pub struct ApiServer(Calls);
+pub struct ApiServer(pub Calls);
 
 /// A resource, and what has been written to it.
 pub struct Resource {
@@ -237,7 +237,7 @@ impl QuietWatch {
     }
 }
 
-fn all_of(prefix: &'static str) -> RangeRequest {
+pub fn all_of(prefix: &'static str) -> RangeRequest {
     let range_end = format!("{}0", prefix.trim_end_matches('/')).into();
     RangeRequest { key: prefix.into(), range_end, ..Default::default() }
 }

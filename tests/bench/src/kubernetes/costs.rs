@@ -14,13 +14,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, sleep_until, timeout};
 
-const VALUE_BYTES: usize = 2_500;
+pub const VALUE_BYTES: usize = 2_500;
 const LARGE_VALUE_BYTES: usize = 500_000;
 const LARGE_VALUES: usize = 4_000;
 const MOST_READS: usize = 200_000;
 const API_SERVERS: usize = 3;
 /// Both servers commit their store within this time after the last write.
-const SETTLED: Duration = Duration::from_millis(500);
+pub const SETTLED: Duration = Duration::from_millis(500);
 const LIGHT_INTERVAL: Duration = Duration::from_millis(10);
 /// The light client runs at least this long, because the p99 of a few requests means little.
 const LIGHT_TIME: Duration = Duration::from_secs(3);

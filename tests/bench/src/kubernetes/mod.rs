@@ -5,12 +5,16 @@
 //! api_server  the requests that an API server sends
 //! costs       CPU, disk and time for one kind of request after the other
 //! nodes       all kinds together at a fixed rate: how many nodes a store carries
+//! neighbours  a light client beside heavy ones
+//! tenants     the same for tenants, and what they and the audit log cost
 //! ```
 
 mod api_server;
 mod costs;
+pub mod neighbours;
 mod nodes;
 mod objects;
+mod tenants;
 
 use crate::args::Args;
 use crate::compare::{Side, sides};
