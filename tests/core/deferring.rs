@@ -120,7 +120,7 @@ impl Member {
     }
 
     fn settle(&mut self) {
-        loop {
+        for _ in 0..100_000 {
             for reply in self.replies.values_mut() {
                 if let Ok(Response::Deferred(later)) = reply {
                     *reply = later.read();
@@ -132,6 +132,7 @@ impl Member {
             self.catch_up(1);
             self.work();
         }
+        panic!("this work never ends: {:?}", self.due);
     }
 
     fn read(&self, request: &RangeRequest) -> Option<RangeResponse> {

@@ -272,6 +272,7 @@ impl Watchers {
             }
             Input::Tick => self.tick(now),
         }
+        self.shielded.expire(now);
         std::mem::take(&mut self.effects)
     }
 
@@ -286,7 +287,6 @@ impl Watchers {
             }
         }
         self.eager = eager;
-        self.shielded.expire(now);
         std::mem::take(&mut self.effects)
     }
 
