@@ -7,7 +7,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -434,7 +434,11 @@ impl Port {
                 Err(e) if e.kind() == ErrorKind::PermissionDenied => continue,
                 Err(e) => panic!("opening the port lock {}: {e}", path.display()),
             };
-            if lock.try_lock().is_ok() && TcpListener::bind(("127.0.0.1", number)).is_ok() {
+            // The probe does not listen: a child that another test is just starting would keep such a socket open
+            // until its exec, and the port would be in use.
+            let probe = TcpSocket::new_v4().expect("a socket");
+            probe.set_reuseaddr(true).expect("SO_REUSEADDR");
+            if lock.try_lock().is_ok() && probe.bind(([127, 0, 0, 1], number).into()).is_ok() {
                 return Port { number, _lock: lock, _bound: None };
             }
         }
