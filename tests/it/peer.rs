@@ -313,6 +313,23 @@ async fn a_peer_that_moves_is_followed_and_one_that_is_removed_is_forgotten() {
     assert!(!has_vote);
 }
 
+/// A former leader passed on the proposal of a member that had just been removed. It took the refusal for its own
+/// removal, and stopped.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_passes_on_a_proposal_of_a_removed_one_stays() {
+    let (a, b) = (Node::start(1).await, Node::start(2).await);
+    b.recorder.removed.lock().insert(9);
+    // Without streams, messages go by POST.
+    a.transport.add_remote(2, vec![b.url.clone()]);
+    a.transport.send(vec![message(MessageType::MsgProp, 9, 2)]);
+    until("the refusal", || a.unreachable() > 0).await;
+    assert!(!a.recorder.was_removed.load(Ordering::SeqCst));
+
+    b.recorder.removed.lock().insert(1);
+    a.transport.send(vec![message(MessageType::MsgProp, 1, 2)]);
+    until("its own removal", || a.recorder.was_removed.load(Ordering::SeqCst)).await;
+}
+
 /// The host of a peer vanishes without closing its connections, and the peer returns elsewhere under the same name, as
 /// a pod does. A message to the old host fails only after that, and says nothing about the new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

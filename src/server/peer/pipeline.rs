@@ -39,7 +39,8 @@ async fn run(shared: Arc<Shared>, peer: Arc<Remote>, queued: Arc<Mutex<mpsc::Rec
         let Some(message) = queued.lock().await.recv().await else { return };
         let body = Bytes::from(message.encode_to_vec());
         let length = body.len() as u64;
-        match within(READ_TIMEOUT, "the answer to a POST", post(&shared, &peer, &mut link, body)).await {
+        let is_own = message.from() == shared.identity.member_id;
+        match within(READ_TIMEOUT, "the answer to a POST", post(&shared, &peer, &mut link, body, is_own)).await {
             Ok(()) => {
                 peer.counters.sent_bytes.fetch_add(length, Ordering::Relaxed);
                 peer.status.activate();
@@ -60,7 +61,14 @@ async fn run(shared: Arc<Shared>, peer: Arc<Remote>, queued: Arc<Mutex<mpsc::Rec
     }
 }
 
-async fn post(shared: &Shared, peer: &Remote, link: &mut Option<Link>, body: Bytes) -> Result<(), RequestError> {
+/// A proposal that this member only passes on keeps its first sender. If that one is removed, this member is not.
+async fn post(
+    shared: &Shared,
+    peer: &Remote,
+    link: &mut Option<Link>,
+    body: Bytes,
+    is_own: bool,
+) -> Result<(), RequestError> {
     let url = peer.urls.pick().ok_or(RequestError::NoUrl)?;
     let sent = async {
         // If the peer has closed the connection since the last message, a new one is opened.
@@ -79,7 +87,7 @@ async fn post(shared: &Shared, peer: &Remote, link: &mut Option<Link>, body: Byt
         let text = read_body(response).await?;
         match status {
             StatusCode::NO_CONTENT => Ok(()),
-            StatusCode::FORBIDDEN if text.starts_with(b"cannot process message from removed member") => {
+            StatusCode::FORBIDDEN if is_own && text.starts_with(b"cannot process message from removed member") => {
                 Err(RequestError::Removed)
             }
             _ => Err(RequestError::refused(status, &text)),
