@@ -9,7 +9,8 @@
 //! | use the store or the log alone | [`mvcc`], [`wal`] | |
 //! | read and write etcd's files | [`interop`] | |
 //! | build and read etcd's messages | [`proto`] | |
-//! | run a server or a proxy in your process | [`server`], [`proxy`] | `server` |
+//! | start and stop members inside your program or test | [`embed`] | `server` |
+//! | make your process a server or a proxy | [`server`], [`proxy`] | `server` |
 //! | call a cluster | [`client`], with connections from [`net`] | `server` or `ctl` |
 //! | run a command of `lockstepctl` | [`ctl`] | `ctl` |
 //! | restore, import or inspect a data directory | [`offline`] | `ctl` |
@@ -25,6 +26,9 @@ pub use lockstep_core::{CLUSTER_VERSION, ETCD_VERSION, VERSION, mvcc, ports, wal
 #[doc(inline)]
 pub use lockstep_host::{client, net};
 pub use lockstep_proto as proto;
+#[cfg(feature = "server")]
+#[doc(inline)]
+pub use lockstep_server::start::embed;
 
 #[cfg(feature = "ctl")]
 pub use self::released::offline;

@@ -31,7 +31,10 @@ pub struct RealDisk {
     /// reports a write error only once. So after one thread has received the error, the sync of another thread
     /// would succeed.
     unsynced: Arc<Mutex<BTreeMap<PathBuf, String>>>,
+    held: Option<Held>,
 }
+
+type Held = Arc<dyn std::any::Any + Send + Sync>;
 
 impl RealDisk {
     /// Opens the folder `root`. If it is missing, it is created durably.
@@ -52,7 +55,12 @@ impl RealDisk {
                 above = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
             }
         }
-        Ok(RealDisk { root, unsynced: Arc::default() })
+        Ok(RealDisk { root, unsynced: Arc::default(), held: None })
+    }
+
+    /// Keeps a value, such as a lock, until this disk is dropped and the last of its files is closed.
+    pub fn holding(self, held: Held) -> RealDisk {
+        RealDisk { held: Some(held), ..self }
     }
 
     pub fn root(&self) -> &Path {
@@ -81,7 +89,7 @@ impl Disk for RealDisk {
         }
         let path = self.locate(path)?;
         let file = retried(&path, || options.open(&path))?;
-        Ok(Arc::new(RealFile { file, path }))
+        Ok(Arc::new(RealFile { file, path, _held: self.held.clone() }))
     }
 
     fn exists(&self, path: &str) -> io::Result<bool> {
@@ -135,6 +143,7 @@ struct RealFile {
     file: File,
     /// The path as it was opened.
     path: PathBuf,
+    _held: Option<Held>,
 }
 
 impl RealFile {

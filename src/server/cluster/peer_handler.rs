@@ -1,7 +1,7 @@
 //! Connects the peer transport with the member. Messages from peers go into the member's mailbox, and the
 //! transport's list of peers follows the cluster's membership.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -28,7 +28,8 @@ use crate::peer::{self, LeaseAnswer, LeaseQuestion, PromoteAnswer};
 pub(crate) struct PeerHandler {
     mailbox: Mailbox,
     node: std::sync::OnceLock<Arc<Node>>,
-    reconfigure: std::sync::OnceLock<Arc<Reconfigure>>,
+    /// Weak, because it has the transport, which has this handler.
+    reconfigure: std::sync::OnceLock<Weak<Reconfigure>>,
     pub guard: Arc<GuardDriver>,
     snapshots: Arc<Snapshots>,
 }
@@ -46,8 +47,8 @@ impl PeerHandler {
         let _ = self.node.set(node);
     }
 
-    pub(crate) fn set_reconfigure(&self, reconfigure: Arc<Reconfigure>) {
-        let _ = self.reconfigure.set(reconfigure);
+    pub(crate) fn set_reconfigure(&self, reconfigure: &Arc<Reconfigure>) {
+        let _ = self.reconfigure.set(Arc::downgrade(reconfigure));
     }
 
     fn membership(&self) -> Arc<Membership> {
@@ -191,18 +192,18 @@ impl peer::Handler for PeerHandler {
 
     fn may_promote<'a>(&'a self, token: Option<&'a [u8]>) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
-            let reconfigure = self.reconfigure.get().ok_or(NOT_STARTED)?;
+            let reconfigure = self.reconfigure.get().and_then(Weak::upgrade).ok_or(NOT_STARTED)?;
             reconfigure.admit_peer(token).await.map_err(|error| error.to_string())
         })
     }
 
     fn has_caught_up(&self, id: u64) -> BoxFuture<'_, Option<bool>> {
-        Box::pin(async move { self.reconfigure.get()?.is_promotable(id).await })
+        Box::pin(async move { self.reconfigure.get().and_then(Weak::upgrade)?.is_promotable(id).await })
     }
 
     fn promote(&self, id: u64) -> peer::PromoteFuture<'_> {
         Box::pin(async move {
-            let Some(reconfigure) = self.reconfigure.get() else {
+            let Some(reconfigure) = self.reconfigure.get().and_then(Weak::upgrade) else {
                 return PromoteAnswer::Failed(NOT_STARTED.to_owned());
             };
             match reconfigure.promote_as_leader(id).await {

@@ -139,7 +139,7 @@ impl Certificates {
         let sources = self.sources();
         sources.iter().for_each(Source::report);
         export(&sources);
-        if !sources.is_empty() || systemd.is_listening() {
+        if !sources.is_empty() && !systemd.is_embedded || systemd.is_listening() {
             // A member can take long to start. A signal that arrives in this time must not end it.
             let hangups = signal(SignalKind::hangup()).map_err(|error| format!("listening for signals: {error}"))?;
             self.hangups = Some(hangups);
@@ -161,12 +161,15 @@ impl Certificates {
     /// certificates stay in use.
     pub async fn keep_current(self, mut stopping: watch::Receiver<bool>, systemd: Systemd) {
         let sources = Arc::new(self.sources());
-        let Some(mut hangups) = self.hangups else { return };
+        let mut hangups = self.hangups;
+        if hangups.is_none() && sources.is_empty() {
+            return;
+        }
         let mut warned = Instant::now();
         loop {
             let is_asked = tokio::select! {
                 _ = sleep(CHECK_INTERVAL) => false,
-                _ = hangups.recv() => true,
+                Some(()) = async { hangups.as_mut()?.recv().await } => true,
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             };
             if warned.elapsed() >= WARNING_INTERVAL {

@@ -10,13 +10,14 @@ use lockstep_core::ports::disk::Disk;
 use lockstep_host::os::disk::{DirLock, LogLock, RealDisk};
 use tracing::warn;
 
+use super::owner::Owner;
 use crate::config::Config;
 
 /// The disk of the data directory, and the disk of the log. Both are the same unless `--wal-dir` is set.
 pub(super) struct Disks {
     pub data: Arc<dyn Disk>,
     pub wal: Arc<dyn Disk>,
-    _lock: DirLock,
+    _lock: Arc<DirLock>,
     log_lock: Option<LogLock>,
 }
 
@@ -29,11 +30,9 @@ impl Disks {
     }
 }
 
-pub(super) fn open(config: &Config) -> Result<Disks, String> {
-    let open = |path: &Path| -> Result<Arc<dyn Disk>, String> {
-        let disk = RealDisk::new(path).map_err(|e| format!("cannot use the data directory {}: {e}", path.display()))?;
-        Ok(Arc::new(disk))
-    };
+pub(super) fn open(config: &Config, owner: &Owner) -> Result<Disks, String> {
+    let open =
+        |path: &Path| RealDisk::new(path).map_err(|e| format!("cannot use the data directory {}: {e}", path.display()));
     let disk = open(&config.data_dir)?;
     // The lock below creates the directory of the member, which would stand in the way of the import.
     if config.data_dir.join(boot::RESTORING_DIR).exists() {
@@ -42,7 +41,15 @@ pub(super) fn open(config: &Config) -> Result<Disks, String> {
     if config.data_dir.join(boot::PREPARED_DIR).exists() && !config.member_dir().exists() {
         return Err(boot::Error::Prepared.to_string());
     }
-    let lock = DirLock::acquire(&config.member_dir()).map_err(|e| e.to_string())?;
+    let lock = Arc::new(DirLock::acquire(&config.member_dir()).map_err(|e| e.to_string())?);
+    let shared = |disk: RealDisk| -> Arc<dyn Disk> {
+        match owner {
+            Owner::Process => Arc::new(disk),
+            // No exit ends the threads of this member, and the store writes to its file when it is closed.
+            Owner::Program(link) => Arc::new(disk.holding(Arc::new((lock.clone(), link.files.clone())))),
+        }
+    };
+    let disk = shared(disk);
     warn_if_open_to_others(&config.data_dir);
     if let Some(target) = disk.link_target(boot::STORE_PATH) {
         warn!(
@@ -55,7 +62,7 @@ pub(super) fn open(config: &Config) -> Result<Disks, String> {
     let wal_disk = match &config.wal_dir {
         Some(dir) => {
             warn_if_open_to_others(dir);
-            open(parent_of(dir))?
+            shared(open(parent_of(dir))?)
         }
         None => disk.clone(),
     };

@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! run            one process from start to exit
+//! embed          members inside another program
+//! owner          what differs between these two
 //! disks          opens and locks the directories
 //! boot           boots the member, and finds its cluster
 //! running        the member's threads, transport and jobs
@@ -16,6 +18,8 @@ mod boot;
 pub mod certificates;
 mod clients;
 mod disks;
+pub mod embed;
+mod owner;
 mod recovery;
 mod routes;
 mod run;

@@ -14,6 +14,7 @@ use tracing::{info, warn};
 use super::boot::{boot_member, check_initially, check_peers};
 use super::certificates::Certificates;
 use super::clients::Clients;
+use super::owner::Owner;
 use super::routes::{client_routes, metrics_routes};
 use super::running::{Running, Shell};
 use super::signals::{Signals, end_by_signal};
@@ -54,6 +55,18 @@ pub fn run(mut config: Config) -> Result<(), Error> {
     }
     slow::set_limits(config.slow);
     config.audit.as_ref().map(audit::start).transpose()?;
+    let stopped = run_for(Owner::Process, config);
+    audit::flush();
+    match stopped? {
+        Stopped::Signal(signal) => end_by_signal(signal),
+        // As in etcd, a removed member exits with status 0, because restarting it would be pointless.
+        Stopped::Removed | Stopped::Embedded { .. } => {}
+        Stopped::Recovery(amount) => return Err(recovery::restart(amount).into()),
+    }
+    Ok(())
+}
+
+pub(super) fn run_for(owner: Owner, config: Config) -> Result<Stopped, Error> {
     let connections = open_files::connections()?;
     let bucket = config.archive.as_ref().map(archive::Setup::open).transpose()?;
     let (mailbox, inbox) = threads::mailbox();
@@ -64,22 +77,19 @@ pub fn run(mut config: Config) -> Result<(), Error> {
         .enable_all()
         .build()
         .map_err(|e| format!("starting the thread that serves peers: {e}"))?;
-    let stopped = runtime.block_on(serve(config, Shell { workers, connections, mailbox, inbox, clock, bucket }));
+    let stopped = runtime.block_on(serve(config, Shell { workers, connections, mailbox, inbox, clock, bucket, owner }));
     // This call does not wait for the remaining tasks, so connections that are still open do not delay the exit.
     runtime.shutdown_background();
-    audit::flush();
-    match stopped? {
-        Stopped::Signal(signal) => end_by_signal(signal),
-        // As in etcd, a removed member exits with status 0, because restarting it would be pointless.
-        Stopped::Removed => {}
-        Stopped::Recovery(amount) => return Err(recovery::restart(amount).into()),
-    }
-    Ok(())
+    stopped
 }
 
 /// Why the server stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stopped {
+pub(super) enum Stopped {
+    /// An embedded member was asked to stop, or has failed.
+    Embedded {
+        has_failed: bool,
+    },
     Signal(i32),
     /// This member was removed from the cluster.
     Removed,
@@ -90,7 +100,8 @@ enum Stopped {
 /// Serves until the server stops, and returns why.
 async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     let (workers, connections) = (shell.workers.clone(), shell.connections);
-    let systemd = Systemd::from_env();
+    let (owner, is_process) = (shell.owner.clone(), matches!(shell.owner, Owner::Process));
+    let systemd = if is_process { Systemd::from_env() } else { Systemd::embedded() };
     systemd.status("starting");
     let traces = config.traces.as_ref().map(traces::start).transpose()?;
     let sockets = SocketOptions::from(&config);
@@ -103,9 +114,12 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     let http_listeners = Listener::bind_all(&config.listen_client_http_urls, sockets, certificates.clients.as_ref())?;
     let metrics_listeners = Listener::bind_all(&config.listen_metrics_urls, sockets, certificates.metrics.as_ref())?;
 
-    let mut disks = disks::open(&config)?;
+    let mut disks = disks::open(&config, &owner)?;
     let snapshots = Arc::new(Snapshots(Arc::new(driver::Snapshots::new(disks.data.clone(), mvcc::Options::default()))));
-    let (booted, remotes) = boot_member(&config, &dialer, &mut disks).await?;
+    let (booted, remotes) = tokio::select! {
+        booted = boot_member(&config, &dialer, &mut disks) => booted?,
+        has_failed = owner.ended() => return Ok(Stopped::Embedded { has_failed }),
+    };
     let peers = peer::Peers { dialer: &dialer, cluster_id: booted.cluster_id };
     if !booted.is_new {
         check_peers(peers, &booted).await?;
@@ -116,7 +130,11 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
         check_initially(&config, peers, &booted).await?;
     }
     let member = Running::start(&config, dialer, booted, remotes, snapshots, shell);
-    let mut signals = Signals::listen()?;
+    let mut signals = is_process.then(Signals::listen).transpose()?;
+    let mut asked_to_stop = async || match &mut signals {
+        Some(signals) => Stopped::Signal(signals.next().await),
+        None => Stopped::Embedded { has_failed: owner.ended().await },
+    };
 
     let peer_stop = member.node.watch_stopping();
     for listener in peer_listeners {
@@ -177,7 +195,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
         tokio::select! {
             biased;
             stopped = &mut removed => break Some(stopped),
-            signal = signals.next() => break Some(Stopped::Signal(signal)),
+            stopped = asked_to_stop() => break Some(stopped),
             _ = &mut ready_anyway, if !is_ready => {
                 systemd.ready(systemd::WAITING);
                 is_ready = true;
@@ -203,23 +221,31 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
             tokio::spawn(versions::publish_when_asked(node.clone(), name, urls, asked_before));
             info!("ready to serve client requests");
             clients.begin();
+            if let Owner::Program(link) = &owner {
+                (link.ready)();
+            }
             if !is_ready {
                 systemd.ready("serving clients");
             }
             let role = tokio::spawn(systemd.clone().show_role(node.clone()));
             let stopped = tokio::select! {
                 stopped = &mut removed => stopped,
-                signal = signals.next() => Stopped::Signal(signal),
+                stopped = asked_to_stop() => stopped,
             };
             role.abort();
             stopped
         }
     };
+    if matches!(stopped, Stopped::Embedded { has_failed: true }) {
+        member.transport.stop();
+        member.stop().await;
+        return Ok(stopped);
+    }
     log_stop(stopped);
     if !matches!(stopped, Stopped::Recovery(_)) {
         systemd.stopping();
     }
-    signals.exit_on_second();
+    signals.into_iter().for_each(Signals::exit_on_second);
     if first.is_none() {
         // The successor may be stopping, too.
         member.flush_archive().await;
@@ -271,7 +297,7 @@ fn local_address(config: &Config) -> Option<IpAddr> {
 fn log_stop(stopped: Stopped) {
     let signal = match stopped {
         Stopped::Signal(signal) => signal,
-        Stopped::Recovery(_) => return,
+        Stopped::Recovery(_) | Stopped::Embedded { .. } => return,
         Stopped::Removed => {
             warn!(error = REMOVED, "server error");
             warn!("this member cannot start again; keep its data-dir until you know that the cluster has the data");

@@ -22,7 +22,7 @@ use lockstep_host::os::open_files::Connections;
 use tracing::{info, warn};
 
 use super::boot::{disk_root, hex, random_seed};
-use super::signals::end_process;
+use super::owner::Owner;
 use crate::api;
 use crate::auth::tokens::Tokens;
 use crate::auth::users::Users;
@@ -59,6 +59,7 @@ pub(super) struct Shell {
     pub inbox: Inbox,
     pub clock: RealClock,
     pub bucket: Option<Archive>,
+    pub owner: Owner,
 }
 
 /// The member's threads, and the handles that reach them.
@@ -82,7 +83,7 @@ impl Running {
         snapshots: Arc<Snapshots>,
         shell: Shell,
     ) -> Running {
-        let Shell { workers, connections, mailbox, inbox, clock, bucket } = shell;
+        let Shell { workers, connections, mailbox, inbox, clock, bucket, owner } = shell;
         let nonce = Nonce(random_seed());
         booted.consensus.set_nonce(nonce);
         booted.consensus.set_priority(config.leader_priority);
@@ -130,10 +131,10 @@ impl Running {
         watching::serve_watching(&workers, &node, watch_inboxes);
         let data_dir = disk_root(config);
         let fatal = |message: &'static str| -> threads::Fatal {
-            let data_dir = data_dir.clone();
+            let (data_dir, owner) = (data_dir.clone(), owner.clone());
             Arc::new(move |reason| {
                 tracing::error!(target: FATAL, { "data-dir" = data_dir, reason }, "{message}");
-                end_process(1);
+                owner.fail(format!("{message}: {reason}"));
             })
         };
         let excluded = fatal("fatal: shutting down, this member must not take part in the cluster");
@@ -165,7 +166,7 @@ impl Running {
             max_learners: config.max_learners,
             tick: Duration::from_millis(config.heartbeat_ms),
         });
-        handler.set_reconfigure(reconfigure.clone());
+        handler.set_reconfigure(&reconfigure);
         let network: Arc<dyn Network> = Arc::new(transport.clone());
         let pace = Pace {
             tick: Duration::from_millis(config.heartbeat_ms),

@@ -28,12 +28,18 @@ pub struct Systemd {
     /// The path of the socket. An abstract name begins with `@`.
     socket: Option<Arc<OsString>>,
     is_ready: Arc<AtomicBool>,
+    /// Messages to systemd and SIGHUP belong to the program that embeds this member.
+    pub(super) is_embedded: bool,
 }
 
 impl Systemd {
     pub fn from_env() -> Systemd {
         let socket = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty());
-        Systemd { socket: socket.map(Arc::new), is_ready: Arc::default() }
+        Systemd { socket: socket.map(Arc::new), is_ready: Arc::default(), is_embedded: false }
+    }
+
+    pub(super) fn embedded() -> Systemd {
+        Systemd { socket: None, is_ready: Arc::default(), is_embedded: true }
     }
 
     /// Whether systemd, or a program that acts like it, has started this process and waits for its messages.

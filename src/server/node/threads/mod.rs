@@ -59,7 +59,7 @@ impl Clock for RealClock {
     }
 }
 
-/// Logs the reason and ends the process. Any thread may call this.
+/// Logs the reason and ends the process, or makes an embedded member stop. Any thread may call this.
 pub type Fatal = Arc<dyn Fn(String) + Send + Sync>;
 
 /// The intervals of the member's periodic work.
@@ -178,7 +178,7 @@ impl MemberThreads {
     }
 }
 
-/// Spawns a thread. If the thread panics, the process ends: a member without this thread would leave requests
+/// Spawns a thread. If the thread panics, that is fatal: a member without this thread would leave requests
 /// unanswered.
 fn spawn(name: &'static str, fatal: &Fatal, run: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
     let fatal = fatal.clone();

@@ -45,7 +45,11 @@ impl Wires {
             Output::Job(Job::Spare(spare)) => drop(self.spares.send(spare)),
             Output::Job(Job::Hash(job)) => hashing::start(job, &self.node),
             Output::Job(Job::Remove(refused)) => remove(refused),
-            Output::Fatal(reason) => (self.fatal)(reason),
+            Output::Fatal(reason) => {
+                (self.fatal)(reason);
+                // The process of an embedded member goes on, but this stage must not.
+                std::panic::resume_unwind(Box::new(()));
+            }
         }
     }
 

@@ -1,0 +1,72 @@
+//! `lockstep::embed`. This is a program of its own with one test, because it looks at the whole process.
+
+use std::time::{Duration, Instant};
+
+use lockstep::embed::{Builder, Member};
+use lockstep::proto::etcdserverpb::PutRequest;
+use lockstep::proto::etcdserverpb::kv_client::KvClient;
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+fn ready(builder: &Builder) -> Member {
+    let member = builder.start().unwrap();
+    member.wait_until_ready(LIMIT).unwrap();
+    member
+}
+
+/// Returns the revision.
+fn put(member: &Member) -> Option<i64> {
+    let endpoint = tonic::transport::Endpoint::from_shared(member.client_urls()[0].clone()).unwrap();
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let put = PutRequest { key: "k".into(), ..Default::default() };
+        Some(KvClient::new(endpoint.connect().await.ok()?).put(put).await.ok()?.into_inner().header?.revision)
+    })
+}
+
+/// The process's number of threads, and the signals that it handles.
+fn status() -> Vec<String> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    status.lines().filter(|line| line.starts_with("Threads") || line.starts_with("SigCgt")).map(Into::into).collect()
+}
+
+fn limit_files(bytes: u64) {
+    // SAFETY: neither call keeps a pointer.
+    unsafe {
+        libc::signal(libc::SIGXFSZ, libc::SIG_IGN);
+        libc::setrlimit(libc::RLIMIT_FSIZE, &libc::rlimit { rlim_cur: bytes, rlim_max: libc::RLIM_INFINITY });
+    }
+}
+
+#[test]
+fn members_start_fail_and_stop_without_a_trace_in_the_process() {
+    let (folder, before) = (tempfile::tempdir().unwrap(), status());
+    let builder = Builder::new(folder.path().join("one")).unwrap().flag("enable-v2", true);
+    for revision in 2..5 {
+        let member = ready(&builder);
+        assert_eq!(put(&member), Some(revision));
+        member.stop().unwrap();
+    }
+    for (flag, cause) in [("frog", "not defined"), ("enable-pprof", "needs a process of its own")] {
+        assert!(builder.clone().flag(flag, true).start().unwrap_err().to_string().contains(cause), "{flag}");
+    }
+
+    let member = ready(&builder);
+    let second = Builder::new(folder.path().join("one")).unwrap().start().unwrap();
+    assert!(second.wait_until_ready(LIMIT).unwrap_err().to_string().contains("in use"));
+    limit_files(1);
+    let (answer, ended) = (put(&member), member.wait());
+    limit_files(libc::RLIM_INFINITY);
+    assert!(answer.is_none() && ended.clone().unwrap_err().to_string().contains("too large"), "{answer:?} {ended:?}");
+    assert_eq!(put(&ready(&builder)), Some(5));
+
+    let alone = Builder::cluster(folder.path(), 3).unwrap().remove(0).flag("auto-tls", true);
+    let alone = alone.flag("listen-client-urls", "https://127.0.0.1:0").start().unwrap();
+    assert!(alone.wait_until_ready(Duration::from_secs(1)).unwrap_err().to_string().contains("majority"));
+    alone.stop().unwrap();
+
+    let began = Instant::now();
+    while status() != before {
+        assert!(began.elapsed() < LIMIT, "{before:?} has become {:?}", status());
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
