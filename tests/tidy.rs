@@ -78,9 +78,9 @@ const ORDERS: &[(&str, &[&str])] = &[
         "peer", "telemetry", "pool", "wire",
     ]),
     ("sim", &[
-        "program", "runner", "shrink", "explain",
+        "program", "runner", "shrink", "explain", "export",
         // A fault acts on the world, and a scenario lists the faults of a world.
-        "world fault scenario report",
+        "world fault scenario director report", "figures",
         "check", "requests", "restored", "scripted_cluster", "quiet_cluster", "member", "watch_driver", "lease_driver",
         "bucket", "network", "choices", "knobs", "workload", "timeline", "history ops", "links", "words", "notation", "disk",
         "clock", "health", "trace", "profiler", "random", "marks",
@@ -452,7 +452,7 @@ fn no_orphans(tree: &Tree) -> Vec<String> {
     let mut found = Vec::new();
     let manifests = || tree.files.iter().filter(|f| f.path.ends_with("Cargo.toml"));
     let roots = ["tests/it/main.rs", "tests/tidy.rs"].map(|root| tree.text(root));
-    let ours = ["src/", "sim/", "tests/"];
+    let ours = ["src/", "sim/", "lab/src/", "tests/"];
     for file in tree.rust().filter(|f| ours.iter().any(|folder| f.path.starts_with(folder))) {
         let path = file.path.trim_end_matches(".rs").trim_end_matches("/mod");
         let (folder, name) = path.rsplit_once('/').expect("it is in a folder");
@@ -460,7 +460,7 @@ fn no_orphans(tree: &Tree) -> Vec<String> {
         let parents = ["/main.rs", "/lib.rs", "/mod.rs", ".rs"].map(|end| format!("{folder}{end}"));
         let by_path = format!("{}\"", file.path.trim_start_matches("tests/"));
         let is_declared = ["lib", "main"].contains(&name)
-            || folder.ends_with("/bin")
+            || ["/bin", "/examples"].iter().any(|end| folder.ends_with(end))
             || tree.rust().any(|f| parents.contains(&f.path) && f.code.contains(&declared))
             || roots.iter().any(|root| root.contains(&by_path))
             || manifests().any(|f| f.text.contains(&by_path));

@@ -15,7 +15,7 @@ pub enum Condition {
     Healthy,
     /// The member's log, store or apply is slow or hangs. Its consensus runs, so the member can notice this.
     Stalled,
-    /// The member is down or paused, its clock is wrong, or its disk is damaged.
+    /// The member is down, paused or cut from its clients, its clock is wrong, or its disk is damaged.
     Faulty,
 }
 

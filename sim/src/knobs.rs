@@ -57,6 +57,15 @@ knobs! {
     /// The length of the final phase, in which all members are healthy. At its end they must have the same state.
     rest_ms,
 
+    /// `--heartbeat-interval`
+    heartbeat_ms,
+    /// `--election-timeout`
+    election_ms,
+    /// `--pre-vote`
+    pre_vote,
+    /// If this is not 0, a leader without a quorum steps down. Real servers have no flag for it.
+    check_quorum,
+
     /// The time that a message takes if it is not delayed further.
     delay_us,
     /// This many in a thousand messages are delayed further, by up to `late_most_us`.
@@ -157,6 +166,8 @@ knobs! {
     /// The seed of what a replay draws because no line says it: election timeouts, and the messages that `loss`,
     /// `duplicate` and `reorder` affect.
     replay_seed,
+    /// If this is not 0, a replay ignores its exceptions and `replay_seed`, and draws all choices from this seed.
+    draw_seed,
     /// If this is not 0, only the checkers that the run's mutation names take part. `lockstep-sim mutants` sets it:
     /// otherwise another checker could object to the same bug earlier, and the named ones would never be tested.
     named_checkers_only,
@@ -202,6 +213,24 @@ impl Knobs {
         self.members + self.spares
     }
 
+    /// The seed of what the run of a scenario draws.
+    pub fn scenario_seed(&self) -> u64 {
+        if self.draw_seed > 0 { self.draw_seed } else { self.replay_seed }
+    }
+
+    pub(crate) fn election_ticks(&self) -> usize {
+        (self.election_ms / self.heartbeat_ms) as usize
+    }
+
+    /// Refuses what a server refuses.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let Knobs { election_ms, heartbeat_ms, .. } = *self;
+        if election_ms < 5 * heartbeat_ms {
+            return Err(format!("election_ms ({election_ms}) must be at least 5 times heartbeat_ms ({heartbeat_ms})"));
+        }
+        Ok(())
+    }
+
     pub(crate) fn priority(&self, member: u64) -> u64 {
         10u64.checked_pow(member as u32 - 1).map_or(0, |unit| self.priorities / unit % 10)
     }
@@ -219,6 +248,10 @@ impl Knobs {
             safety_ms: until_ms - core_ms - rest_ms,
             core_ms,
             rest_ms,
+            heartbeat_ms: 100,
+            election_ms: 1_000,
+            pre_vote: 1,
+            check_quorum: 1,
             delay_us: 1_000,
             late_permille: 0,
             late_most_us: 0,
@@ -266,6 +299,7 @@ impl Knobs {
             fault_every_ms: 0,
             fault_most_ms: 5_000,
             replay_seed: PLAIN_REPLAY_SEED,
+            draw_seed: 0,
             named_checkers_only: 0,
             faults: BTreeSet::new(),
             work: crate::workload::KINDS.iter().map(|kind| kind.name.to_owned()).collect(),

@@ -11,7 +11,10 @@
 //! member    one member, driven stage by stage                 member/ watch_driver.rs lease_driver.rs
 //! quiet     a cluster for tests of a single failure           quiet_cluster.rs
 //! scripted  a cluster that only a script drives               scripted_cluster.rs   (tests/core/scripts)
-//! scenario  runs as text files, and their minimization        scenario.rs words.rs shrink/
+//! scenario  runs as text files, and their minimization        scenario/ words.rs shrink/
+//! director  loads, roles, conditions and expectations         director/
+//! figures   the availability of a run                         figures/
+//! export    histories and messages for other tools            export.rs
 //! explain   pictures of runs                                  explain/ timeline.rs
 //! notation  etcd's notation for messages and entries          notation.rs
 //! runner    the thread or madsim runtime of a simulation      runner.rs
@@ -27,9 +30,12 @@ pub mod bucket;
 pub mod check;
 pub mod choices;
 pub mod clock;
+pub mod director;
 pub mod disk;
 pub mod explain;
+pub mod export;
 pub mod fault;
+pub mod figures;
 pub mod health;
 pub mod history;
 pub mod knobs;
@@ -56,6 +62,6 @@ pub mod shrink;
 pub mod timeline;
 pub mod trace;
 pub mod watch_driver;
-mod words;
+pub mod words;
 pub mod workload;
 pub mod world;

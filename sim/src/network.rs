@@ -41,6 +41,28 @@ use crate::knobs::Knobs;
 use crate::links::Links;
 use crate::random::{Purpose, Random};
 
+/// A message is lost if it would wait longer than this for a link with a limited bandwidth.
+const LONGEST_QUEUE_US: u64 = 5_000_000;
+
+/// One part of a fault of the network.
+#[derive(Clone, Debug)]
+pub enum Impairment {
+    /// From a sender to a receiver.
+    Link(u64, u64, Effect),
+    Rule(Rule),
+}
+
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Effect {
+    Cut,
+    HalfOpen,
+    Clog,
+    Latency { us: u64 },
+    Bandwidth { bytes_per_s: u64 },
+    Window(Window),
+}
+
 /// What happens to a message that is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
@@ -112,6 +134,8 @@ pub struct Network {
     held: Vec<Released>,
     /// In a replay: draws the effects of windows that were not recorded.
     unrecorded: Option<Random>,
+    /// The caller keeps this time current. Only links with a limited bandwidth need it.
+    pub now_us: u64,
 }
 
 #[derive(Debug, Default)]
@@ -123,6 +147,9 @@ struct Link {
     clogs: u64,
     latency_us: u64,
     windows: Vec<Window>,
+    bytes_per_s: Vec<u64>,
+    /// When a link with a limited bandwidth has sent all its messages.
+    busy_until_us: u64,
     /// Since the last call of [`Network::take_state`], a choice has lost a message, or delayed it beyond the knobs.
     was_hit: bool,
 }
@@ -163,7 +190,8 @@ impl Network {
         let again_us = again_us.max(unrecorded("duplicate", Link::again_us));
         link.was_hit |= late_us > knobs.late_most_us;
         let is_held = link.clogs > 0 || does(Act::Hold);
-        let way_us = knobs.delay_us.saturating_add(link.latency_us).saturating_add(late_us);
+        let Some(queued_us) = link.queue(self.now_us, message) else { return Fate::Lost { noticed: false } };
+        let way_us = (knobs.delay_us + queued_us).saturating_add(link.latency_us).saturating_add(late_us);
         let mut arrivals = vec![Arrival { after_us: way_us, outlives: late_us > 0 || is_held }];
         let mut copy = |later_us: u64| {
             arrivals.push(Arrival { after_us: way_us.saturating_add(later_us), outlives: true });
@@ -214,16 +242,48 @@ impl Network {
 
     /// The state of a link now, and since the last call. Single messages count, because a scenario may lose them by
     /// its lines, without any fault.
-    pub(crate) fn take_state(&mut self, from: u64, to: u64) -> LinkState {
+    pub fn take_state(&mut self, from: u64, to: u64) -> LinkState {
         let is_ruled = self.rules.iter().any(|rule| rule.links.covers(from, to));
         let link = self.link(from, to);
         let was_hit = std::mem::take(&mut link.was_hit);
         if link.cuts + link.half_opens + link.clogs > 0 {
             LinkState::Cut
-        } else if was_hit || is_ruled || link.latency_us > 0 || !link.windows.is_empty() {
+        } else if was_hit || is_ruled || link.latency_us > 0 || !link.windows.is_empty() || !link.bytes_per_s.is_empty()
+        {
             LinkState::Impaired
         } else {
             LinkState::Healthy
+        }
+    }
+
+    pub fn impair(&mut self, impairment: &Impairment) {
+        match *impairment {
+            Impairment::Rule(ref rule) => self.add_rule(rule.clone()),
+            Impairment::Link(from, to, effect) => match effect {
+                Effect::Cut => self.cut(from, to),
+                Effect::HalfOpen => self.half_open(from, to),
+                Effect::Clog => self.clog(from, to),
+                Effect::Latency { us } => self.add_latency(from, to, us),
+                Effect::Bandwidth { bytes_per_s } => self.link(from, to).bytes_per_s.push(bytes_per_s),
+                Effect::Window(window) => self.open(from, to, window),
+            },
+        }
+    }
+
+    /// Undoes [`Network::impair`]. [`Network::take_released`] then returns the messages that are no longer held.
+    pub fn mend(&mut self, impairment: &Impairment) {
+        match *impairment {
+            Impairment::Rule(ref rule) => self.remove_rule(rule),
+            Impairment::Link(from, to, effect) => match effect {
+                Effect::Cut => self.uncut(from, to),
+                Effect::HalfOpen => drop(self.half_closed(from, to)),
+                Effect::Clog => self.unclog(from, to),
+                Effect::Latency { us } => self.sub_latency(from, to, us),
+                Effect::Bandwidth { bytes_per_s } => {
+                    self.link(from, to).bytes_per_s.extract_if(.., |limit| *limit == bytes_per_s).next();
+                }
+                Effect::Window(window) => self.close(from, to, window),
+            },
         }
     }
 
@@ -292,6 +352,14 @@ impl Network {
 }
 
 impl Link {
+    /// The time until the link has sent this message; `None` if its queue is full.
+    fn queue(&mut self, now_us: u64, message: &Message) -> Option<u64> {
+        let Some(bytes_per_s) = self.bytes_per_s.iter().min() else { return Some(0) };
+        let wait_us = Some(self.busy_until_us.saturating_sub(now_us)).filter(|us| *us <= LONGEST_QUEUE_US)?;
+        self.busy_until_us = now_us + wait_us + message.encoded_len() as u64 * 1_000_000 / bytes_per_s;
+        Some(self.busy_until_us - now_us)
+    }
+
     /// Draws whether a message is lost: 1 if it is, otherwise 0.
     fn losses(&self, random: &mut Random) -> u64 {
         let mut is_lost = false;

@@ -2,9 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use crate::figures::{Details, Figures};
 use crate::knobs::Knobs;
 use crate::scenario::Scenario;
 use crate::timeline::Timeline;
+
+/// A finished run, of simulated or of real members.
+#[derive(Clone, Debug)]
+pub struct Run {
+    pub report: Report,
+    pub figures: Figures,
+    /// Empty unless the report has a timeline.
+    pub details: Details,
+}
 
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -25,7 +35,8 @@ pub struct Report {
     pub work: BTreeMap<String, u64>,
     /// The number of requests of all clients that were answered without an error.
     pub acknowledged: u64,
-    /// For each drawn fault that the fault budget refused: the time, the fault and the reason.
+    /// For each drawn fault that the fault budget refused, and each line of a scenario that had no effect: the time,
+    /// the fault and the reason.
     pub notes: Vec<String>,
     /// The `sometimes!` marks that this run hit, and how often.
     pub marks: BTreeMap<&'static str, u64>,

@@ -16,8 +16,8 @@ use std::panic;
 use std::sync::Once;
 use std::thread;
 
-use crate::report::{Report, Verdict};
-use crate::world::{self, Options, Script};
+use crate::report::{Report, Run, Verdict};
+use crate::world::{self, Options, Plugins, Script};
 
 /// The usual stack size of a main thread. Other threads have a smaller stack by default, which simulations in debug
 /// builds overflow.
@@ -35,8 +35,13 @@ pub fn fresh<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 }
 
 /// Runs a simulation to its end or its first failure. Must be called inside [`fresh`].
-#[cfg(madsim)]
 pub fn run(script: Script, options: Options) -> Report {
+    measure(script, options).report
+}
+
+/// Like [`run`], with the figures.
+#[cfg(madsim)]
+pub fn measure(script: Script, options: Options) -> Run {
     use std::time::Duration;
 
     use madsim::runtime::Runtime;
@@ -69,21 +74,25 @@ pub fn run(script: Script, options: Options) -> Report {
                     world.step();
                 }
             }
-            world.finish()
+            world.into_run()
         })
     })
 }
 
-/// Runs a simulation to its end or its first failure. Must be called inside [`fresh`].
+/// Like [`run`], with the figures.
 #[cfg(not(madsim))]
-pub fn run(script: Script, options: Options) -> Report {
-    run_bare(script, options)
+pub fn measure(script: Script, options: Options) -> Run {
+    measure_bare(script, options)
 }
 
 /// Like [`run`], but outside of madsim in every build. The traces of both are equal unless something is
 /// nondeterministic.
 pub fn run_bare(script: Script, options: Options) -> Report {
-    silently(|| world::run(script, options))
+    measure_bare(script, options).report
+}
+
+pub(crate) fn measure_bare(script: Script, options: Options) -> Run {
+    silently(|| world::run_with(script, options, Plugins::default()))
 }
 
 thread_local! {
@@ -93,7 +102,7 @@ thread_local! {
 
 /// Runs a simulation without printing its panics to the terminal. If the product panics, the run has failed, and
 /// the report states where the panic occurred.
-fn silently(run: impl FnOnce() -> Report) -> Report {
+fn silently(run: impl FnOnce() -> Run) -> Run {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let usual = panic::take_hook();
@@ -111,12 +120,12 @@ fn silently(run: impl FnOnce() -> Report) -> Report {
     IN_A_WORLD.set(false);
     let place = LAST_PANIC.take();
     // The simulation catches panics of the product. A panic that arrives here is a bug of the simulator itself.
-    let mut report = outcome.unwrap_or_else(|payload| {
+    let mut run = outcome.unwrap_or_else(|payload| {
         eprintln!("the simulator itself panicked at {}", place.clone().unwrap_or_default());
         panic::resume_unwind(payload)
     });
-    if let (Verdict::Fail { checker: "panic", story, .. }, Some(place)) = (&mut report.verdict, place) {
+    if let (Verdict::Fail { checker: "panic", story, .. }, Some(place)) = (&mut run.report.verdict, place) {
         story.push_str(&format!(" (at {place})"));
     }
-    report
+    run
 }

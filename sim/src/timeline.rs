@@ -94,3 +94,12 @@ pub struct Verdict {
     /// Numbers of the operations that the checker's explanation names.
     pub operations: Vec<u64>,
 }
+
+impl Verdict {
+    /// A checker may end its story with "operations:" and the numbers of the operations that the story is about.
+    pub fn new(checker: &str, place: &str, story: &str) -> Verdict {
+        let named = story.rsplit_once("operations:").map_or("", |(_, list)| list);
+        let operations = named.split_ascii_whitespace().map_while(|word| word.parse().ok()).collect();
+        Verdict { checker: checker.to_owned(), place: place.to_owned(), story: story.to_owned(), operations }
+    }
+}

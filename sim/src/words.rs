@@ -55,6 +55,11 @@ impl<'a> Words<'a> {
         parse_time_us(word).ok_or_else(|| format!("{what}: {word:?} is not a time like 1.5s, 20ms or 300us"))
     }
 
+    /// Takes all remaining words, with one blank between them.
+    pub fn rest(&mut self) -> String {
+        self.rest.by_ref().collect::<Vec<_>>().join(" ")
+    }
+
     pub fn end(&mut self) -> Result<(), String> {
         self.rest.next().map_or(Ok(()), |word| Err(format!("{word:?} is too much")))
     }

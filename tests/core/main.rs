@@ -16,6 +16,7 @@ mod faults;
 mod go_sort;
 mod hostile_peers;
 mod jobs;
+mod laboratory;
 mod lease_calls;
 mod linearizability;
 mod lock_queue;

@@ -13,7 +13,7 @@ use crate::util::soak;
 /// Arguments that are refused, and a part of the one-line error. `$DIR` is the test's own directory.
 #[rustfmt::skip]
 const REFUSALS: &[(&str, &str)] = &[
-    ("", "a command is missing: run, swarm, check, replay, shrink, explain, mutants, coverage, bench or help"),
+    ("", "a command is missing: run, swarm, check, replay, sweep, real, shrink, explain, mutants, hunt, coverage, bench or help"),
     ("frobnicate", "unrecognized subcommand 'frobnicate'"),
     ("run", "the following required arguments were not provided: --seed <NUMBER>"),
     ("run --seed", "a value is required for '--seed <NUMBER>'"),
@@ -333,6 +333,7 @@ fn sha256(path: &PathBuf) -> String {
 fn row(line: &str) -> Value {
     let row: Value = serde_json::from_str(line).expect("JSON");
     let keys: Vec<&String> = row.as_object().expect("an object").keys().collect();
-    assert_eq!(keys, ["seed", "trace_hash", "faults", "ops", "verdict", "checker", "repro"]);
+    assert!(row["longest_gap_ms"].is_u64() && row["elections"].is_u64(), "{row}");
+    assert_eq!(keys[..7], ["seed", "trace_hash", "faults", "ops", "verdict", "checker", "repro"]);
     row
 }

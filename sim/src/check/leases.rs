@@ -35,8 +35,6 @@ use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 use crate::ops::{LeaseOp, OpAnswer};
 
-/// The time by which a new leader extends every lease.
-const EXTEND_MS: u64 = 1_000;
 /// The time that a revocation may take.
 const REVOKE_MS: u64 = 4_000;
 /// The time that a checkpoint may take.
@@ -50,6 +48,8 @@ const ROUNDING_MS: u64 = 2;
 
 #[derive(Debug)]
 pub struct Leases {
+    /// The time by which a new leader extends every lease.
+    extend_ms: u64,
     checkpoint_ms: u64,
     patience_us: u64,
     clocks: BTreeMap<u64, Instant>,
@@ -139,6 +139,7 @@ struct Leadership {
 impl Leases {
     pub fn new(knobs: &Knobs) -> Leases {
         Leases {
+            extend_ms: knobs.election_ms,
             checkpoint_ms: knobs.lease_checkpoint_ms,
             patience_us: knobs.request_timeout_ms * 1_000,
             clocks: BTreeMap::new(),
@@ -197,7 +198,7 @@ impl Leases {
                 let Some(known) = self.leases.get_mut(lease) else { return };
                 known.settle(now_us, patience_us, &self.clocks, leadership);
                 if known.open.is_empty() && known.ttl_ms > 0 {
-                    let most_ms = known.ttl_ms + EXTEND_MS - (known.used_ms.max(0) as u64).min(known.ttl_ms);
+                    let most_ms = known.ttl_ms + self.extend_ms - (known.used_ms.max(0) as u64).min(known.ttl_ms);
                     self.left.insert(number, most_ms);
                 }
             }
@@ -306,7 +307,7 @@ impl Leases {
 
     fn leadership_ended(&mut self) {
         let Leadership { term, steady_ms, .. } = self.leadership;
-        let owed_ms = (EXTEND_MS + self.checkpoint_ms + CHECKPOINT_MS) as i64;
+        let owed_ms = (self.extend_ms + self.checkpoint_ms + CHECKPOINT_MS) as i64;
         for lease in self.leases.values_mut().filter(|lease| lease.exists) {
             let before_ms = if lease.touched_in.0 == term { lease.touched_in.1 } else { 0 };
             let passed_ms = steady_ms.saturating_sub(before_ms) as i64;
@@ -326,7 +327,7 @@ impl Leases {
             lease.settle(now_us, self.patience_us, &self.clocks, (term, steady_ms));
             let touched = lease.touched.get(&member).copied().unwrap_or_default();
             let passed_ms = clock.saturating_since(touched.max(since).max(begun));
-            if lease.open.is_empty() && passed_ms > lease.ttl_ms + EXTEND_MS + REVOKE_MS {
+            if lease.open.is_empty() && passed_ms > lease.ttl_ms + self.extend_ms + REVOKE_MS {
                 let story = format!(
                     "lease {id} has a TTL of {} ms, but {passed_ms} ms have passed on the clock of member {member}, \
                      which leads term {term}, since it was last renewed",

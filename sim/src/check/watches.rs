@@ -88,6 +88,12 @@ struct Watcher {
 }
 
 impl Watches {
+    /// For members that show no views: this one may have compacted its history up to this revision.
+    pub fn may_have_compacted(&mut self, member: u64, revision: i64) {
+        let compacted = self.compacted.entry(member).or_default();
+        *compacted = revision.max(*compacted);
+    }
+
     fn made(&mut self, revision: i64, events: &[KeyValue]) -> Result<(), Objection> {
         if revision > self.last + 1 {
             // The revisions in between were compacted before any member showed them.

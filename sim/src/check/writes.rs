@@ -5,7 +5,7 @@ use crate::ops::{LeaseOp, LockOp, UserOp, lock};
 
 /// The key and the value that an operation on a lease, a lock or a user may put. Such a key can also be deleted
 /// without a request for it, when its lease ends. So the checkers of plain reads and writes cannot know its state.
-pub(super) fn of_session(operation: &Operation) -> Option<(String, &str)> {
+pub(crate) fn of_session(operation: &Operation) -> Option<(String, &str)> {
     match operation {
         Operation::Lease(LeaseOp::Attach { key, value, .. }) | Operation::User(UserOp::Swap { key, value, .. }) => {
             Some((key.clone(), value))

@@ -4,6 +4,7 @@
 //! html   one self-contained page with lanes, arrows, zoom and filters     mod.rs data.rs *.js explain.css
 //! text   the same for a terminal, one line per important event            text.rs
 //! svg    a still picture of a time span, for documentation                svg.rs
+//! paper  links, answers, logs and causes, for a paper or a post-mortem    paper/
 //! ```
 //!
 //! Everything is drawn from the [`Timeline`] in the report of a finished run. The HTML page loads nothing, and runs
@@ -12,6 +13,7 @@
 //! markup.
 
 mod data;
+pub mod paper;
 mod svg;
 mod text;
 

@@ -11,7 +11,7 @@
 
 use crate::fault::timed_links::{self, LinkEffect};
 use crate::fault::{DrawContext, Fault, Kind};
-use crate::network::Network;
+use crate::network::Effect;
 use crate::random::Random;
 use crate::words::Words;
 use crate::world::World;
@@ -34,12 +34,8 @@ impl LinkEffect for Clog {
         KIND.name
     }
 
-    fn begin(&self, network: &mut Network, from: u64, to: u64) {
-        network.clog(from, to);
-    }
-
-    fn undo(&self, world: &mut World, from: u64, to: u64) {
-        world.network().unclog(from, to);
+    fn effect(&self) -> Effect {
+        Effect::Clog
     }
 
     fn ended(&self, world: &mut World) {

@@ -11,7 +11,7 @@ use std::fmt;
 use super::links::{self, lasting_or_endless, print_lasting};
 use super::{DrawContext, Fault, Kind};
 use crate::links::Links;
-use crate::network::{Act, Rule};
+use crate::network::{Act, Impairment, Rule};
 use crate::random::Random;
 use crate::words::Words;
 use crate::world::World;
@@ -59,6 +59,10 @@ impl Fault for DropLarge {
 
     fn lasts_us(&self) -> Option<u64> {
         Some(self.lasts_us)
+    }
+
+    fn impairments(&self, _: &[u64]) -> Option<Vec<Impairment>> {
+        Some(vec![Impairment::Rule(self.rule())])
     }
 
     fn strike(&self, world: &mut World) -> Result<(), String> {

@@ -14,7 +14,7 @@ use lockstep_core::member::raft::Input;
 
 use crate::fault::timed_links::{self, LinkEffect};
 use crate::fault::{DrawContext, Fault, Kind};
-use crate::network::Network;
+use crate::network::Effect;
 use crate::random::Random;
 use crate::words::Words;
 use crate::world::World;
@@ -37,8 +37,8 @@ impl LinkEffect for HalfOpen {
         KIND.name
     }
 
-    fn begin(&self, network: &mut Network, from: u64, to: u64) {
-        network.half_open(from, to);
+    fn effect(&self) -> Effect {
+        Effect::HalfOpen
     }
 
     fn undo(&self, world: &mut World, from: u64, to: u64) {

@@ -9,10 +9,9 @@
 
 use crate::fault::timed_links::{self, LinkEffect};
 use crate::fault::{DrawContext, Fault, Kind, links};
-use crate::network::Network;
+use crate::network::Effect;
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "latency", draw, parse };
 
@@ -38,11 +37,7 @@ impl LinkEffect for Latency {
         format!("by {}", print_time(self.added_us))
     }
 
-    fn begin(&self, network: &mut Network, from: u64, to: u64) {
-        network.add_latency(from, to, self.added_us);
-    }
-
-    fn undo(&self, world: &mut World, from: u64, to: u64) {
-        world.network().sub_latency(from, to, self.added_us);
+    fn effect(&self) -> Effect {
+        Effect::Latency { us: self.added_us }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A fault is a value that can be printed as a line of a scenario, and parsed from that line. The line contains
 //! everything that was drawn for the fault, so parsing it gives the same fault. Random decisions about its effect,
-//! such as which messages it loses, are recorded separately ([`crate::choices`]). [`KINDS`] lists all kinds of
+//! such as which messages it loses, are recorded separately ([`crate::choices`]). [`KINDS`] lists the kinds of
 //! fault. A run from a seed draws among the kinds that its knobs enable.
 //!
 //! A fault either takes effect at one moment, or lasts for some time ([`Fault::lasts_us`]) and is then undone by
@@ -14,13 +14,16 @@ use std::fmt;
 
 use change::Change;
 
+use crate::director::Step;
 use crate::disk::MemDisk;
 use crate::knobs::Knobs;
+use crate::network::Impairment;
 use crate::random::Random;
 #[doc(hidden)]
 pub use crate::words::{Words, parse_time_us, print_members, print_time};
 use crate::world::World;
 
+mod bandwidth;
 pub mod bit_flip;
 pub(crate) mod bucket;
 pub mod budget;
@@ -33,6 +36,7 @@ pub mod corrupt;
 pub mod crash;
 pub mod crash_all;
 pub mod crash_inside;
+mod cut_clients;
 pub mod defragment;
 mod drop_large;
 pub mod duplicate;
@@ -83,6 +87,17 @@ pub trait Fault: fmt::Display + fmt::Debug {
         None
     }
 
+    /// What a fault of the network does in a cluster of these members; `None` for all other faults. Relays between real
+    /// members do the same.
+    fn impairments(&self, _ids: &[u64]) -> Option<Vec<Impairment>> {
+        None
+    }
+
+    /// `Some` if this is no fault, but a line for the director.
+    fn step(&self) -> Option<&Step> {
+        None
+    }
+
     /// Injects the fault, without any random decision. `Err` says why the fault had no effect, for example because
     /// the member is down. Such a fault appears in the trace, but is not counted.
     fn strike(&self, world: &mut World) -> Result<(), String>;
@@ -110,6 +125,7 @@ pub struct DrawContext<'a> {
     pub disks: BTreeMap<u64, MemDisk>,
 }
 
+#[derive(Debug)]
 pub struct Kind {
     pub name: &'static str,
     /// Draws a fault of this kind; `None` if no such fault is possible in the current state of the cluster.
@@ -118,7 +134,10 @@ pub struct Kind {
     pub parse: fn(&mut Words) -> Result<Box<dyn Fault>, String>,
 }
 
-/// All kinds of fault, in the order in which reports and error messages list them.
+/// Further kinds of fault, which no seed draws.
+pub const WRITTEN: &[Kind] = &[bandwidth::KIND, cut_clients::KIND];
+
+/// The kinds of fault, in the order in which reports and error messages list them.
 pub const KINDS: &[Kind] = &[
     // Faults of the network.
     message_loss::KIND,
@@ -191,5 +210,5 @@ pub fn drawable_kinds() -> impl Iterator<Item = &'static Kind> {
 pub const STALLS: &[&str] = &[stall::KIND.name, stall::SLOW_DISKS.name, drop_large::KIND.name];
 
 pub fn kind(name: &str) -> Option<&'static Kind> {
-    KINDS.iter().find(|kind| kind.name == name)
+    KINDS.iter().chain(WRITTEN).find(|kind| kind.name == name)
 }

@@ -22,6 +22,7 @@ use std::fmt;
 use crate::fault::links::{self, lasting, shuffled};
 use crate::fault::{DrawContext, Fault, Kind};
 use crate::links::Links;
+use crate::network::{Effect, Impairment};
 use crate::random::Random;
 use crate::words::{Words, print_members, print_time};
 use crate::world::World;
@@ -92,6 +93,10 @@ impl Fault for Partition {
 
     fn lasts_us(&self) -> Option<u64> {
         Some(self.lasts_us)
+    }
+
+    fn impairments(&self, ids: &[u64]) -> Option<Vec<Impairment>> {
+        Some(self.shape.cuts(ids).into_iter().map(|(from, to)| Impairment::Link(from, to, Effect::Cut)).collect())
     }
 
     fn strike(&self, world: &mut World) -> Result<(), String> {

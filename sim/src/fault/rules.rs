@@ -24,7 +24,7 @@ use lockstep_proto::raftpb::MessageType;
 use crate::fault::links::{self, lasting, time_after};
 use crate::fault::{DrawContext, Fault, Kind};
 use crate::links::Links;
-use crate::network::{Act, Rule};
+use crate::network::{Act, Impairment, Rule};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 use crate::world::World;
@@ -54,6 +54,10 @@ impl Fault for Ruled {
 
     fn lasts_us(&self) -> Option<u64> {
         Some(self.lasts_us)
+    }
+
+    fn impairments(&self, _: &[u64]) -> Option<Vec<Impairment>> {
+        Some(vec![Impairment::Rule(self.rule.clone())])
     }
 
     fn strike(&self, world: &mut World) -> Result<(), String> {
@@ -114,7 +118,7 @@ fn parse(words: &mut Words, act: fn(&mut Words) -> Result<Act, String>) -> Resul
 
 /// Parses the name of a kind of message; `*` is every kind. A name may end in `Response`, as in raft-rs, instead of
 /// `Resp`: `MsgHeartbeatResponse`.
-fn parse_kind(word: &str) -> Result<Option<MessageType>, String> {
+pub(crate) fn parse_kind(word: &str) -> Result<Option<MessageType>, String> {
     if word == "*" {
         return Ok(None);
     }

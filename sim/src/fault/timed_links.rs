@@ -6,7 +6,7 @@ use std::fmt;
 use crate::fault::links::{duration_us, lasting};
 use crate::fault::{DrawContext, Fault, duplicate, message_loss, reorder};
 use crate::links::Links;
-use crate::network::{Network, Window};
+use crate::network::{Effect, Impairment, Window};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 use crate::world::World;
@@ -20,9 +20,11 @@ pub(super) trait LinkEffect: fmt::Debug + 'static {
         String::new()
     }
 
-    fn begin(&self, network: &mut Network, from: u64, to: u64);
+    fn effect(&self) -> Effect;
 
-    fn undo(&self, world: &mut World, from: u64, to: u64);
+    fn undo(&self, world: &mut World, from: u64, to: u64) {
+        world.network().mend(&Impairment::Link(from, to, self.effect()));
+    }
 
     /// Called once, after the effect has been undone on all links.
     fn ended(&self, _: &mut World) {}
@@ -67,12 +69,24 @@ impl<E: LinkEffect> Fault for TimedLinks<E> {
         Some(self.lasts_us)
     }
 
+    fn impairments(&self, ids: &[u64]) -> Option<Vec<Impairment>> {
+        Some(
+            self.links
+                .pairs(ids)
+                .into_iter()
+                .map(|(from, to)| Impairment::Link(from, to, self.effect.effect()))
+                .collect(),
+        )
+    }
+
     fn strike(&self, world: &mut World) -> Result<(), String> {
         let pairs = self.links.pairs(&world.ids());
         if pairs.is_empty() {
             return Err(format!("no link of this cluster is one of {}", self.links));
         }
-        pairs.into_iter().for_each(|(from, to)| self.effect.begin(world.network(), from, to));
+        pairs
+            .into_iter()
+            .for_each(|(from, to)| world.network().impair(&Impairment::Link(from, to, self.effect.effect())));
         Ok(())
     }
 
@@ -112,11 +126,7 @@ impl LinkEffect for Window {
         }
     }
 
-    fn begin(&self, network: &mut Network, from: u64, to: u64) {
-        network.open(from, to, *self);
-    }
-
-    fn undo(&self, world: &mut World, from: u64, to: u64) {
-        world.network().close(from, to, *self);
+    fn effect(&self) -> Effect {
+        Effect::Window(*self)
     }
 }

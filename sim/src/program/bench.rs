@@ -29,6 +29,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
+    args.world.check()?;
     let cores = jobs(None);
     let line = args.world.line();
     writeln!(console.out, "worlds      seeds {}, {line}, checkers on; {}", args.seeds, console.version())?;

@@ -66,6 +66,7 @@ impl Runner {
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
+    args.world.check()?;
     let mut runners = Vec::new();
     if let Some(program) = &console.program {
         runners.push(Runner::Process { program: program.clone(), bare: false });

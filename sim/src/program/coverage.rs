@@ -33,6 +33,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
+    args.world.check()?;
     if !mutation::COMPILED_IN {
         let message = "this build has no coverage marks: `make sim-build` makes one that has";
         return Err(CommandError::Usage(message.to_owned()));

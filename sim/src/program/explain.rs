@@ -2,17 +2,20 @@
 
 use std::path::PathBuf;
 
-use super::options::{read_scenario, write_file};
+use super::options::write_file;
 use super::output::{Keep, Source, play_with};
-use super::{CommandError, Console, Outcome};
+use super::scenario_file::ScenarioArgs;
+use super::{Artifacts, CommandError, Console, Outcome};
 use crate::explain;
 use crate::report::Report;
 use crate::world::Options;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
-    /// Scenario file to run
-    file: PathBuf,
+    #[command(flatten)]
+    scenario: ScenarioArgs,
+    #[command(flatten)]
+    artifacts: Artifacts,
     /// Write a self-contained HTML page to this file
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
@@ -25,17 +28,25 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
-    if args.html.is_none() && args.svg.is_none() && !args.text {
-        return Err(CommandError::Usage("what is it to be: --html FILE, --svg FILE or --text?".to_owned()));
+    if args.html.is_none() && args.svg.is_none() && !args.text && !args.artifacts.are_wanted() {
+        let message = "what is it to be: --html FILE, --svg FILE or --text? Or --pictures FOLDER, or --export FOLDER?";
+        return Err(CommandError::Usage(message.to_owned()));
     }
-    let (_, text) = read_scenario(&args.file)?;
-    let source = Source::Text(text);
+    let source = Source::Text(args.scenario.read()?.to_string());
+    args.artifacts.prepare()?;
     let keep = Keep { timeline: true, ..Keep::default() };
-    let name = args.file.file_stem().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
+    let name = args.scenario.name();
     let (html, svg, text) = (args.html.is_some(), args.svg.is_some(), args.text);
-    let (_, (html, svg, text)) = play_with(source, Options::default(), keep, false, |report| {
-        (html.then(|| explain::html(&name, report)), svg.then(|| picture(report)), text.then(|| explain::text(report)))
+    let (_, (written, html, svg, text)) = play_with(source, Options::default(), keep, false, |run| {
+        let report = &run.report;
+        (
+            args.artifacts.write(&name, run),
+            html.then(|| explain::html(&name, report)),
+            svg.then(|| picture(report)),
+            text.then(|| explain::text(report)),
+        )
     });
+    written?;
     if let (Some(path), Some(page)) = (&args.html, html) {
         write_file(path, "page", &page)?;
     }

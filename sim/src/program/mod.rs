@@ -7,20 +7,28 @@
 //! Results go to stdout; progress and errors go to stderr. The exit code is 0 when everything passed, 1 when
 //! something failed, and 2 when the command could not be carried out (an invalid option, an unreadable file).
 
+mod artifacts;
 mod bench;
 mod check;
 mod coverage;
 mod explain;
+#[doc(hidden)]
+pub mod figures;
+mod hunt;
 mod mutants;
 mod options;
 mod output;
 mod pool;
 mod progress_bar;
+mod real;
 mod replay;
 mod run;
 mod save;
+mod scenario_file;
+mod series;
 mod shrink;
 mod swarm;
+mod sweep;
 mod tally;
 
 use std::ffi::OsString;
@@ -30,6 +38,15 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{Parser, Subcommand};
+
+/// For `lockstep-lab`, which has the same options and output.
+#[doc(hidden)]
+pub use self::{
+    artifacts::Artifacts,
+    options::{Seeds, parse_budget, parse_knob, parse_seeds},
+    progress_bar::Progress,
+    scenario_file::read_scenario,
+};
 
 /// Runs the program. `commit` is the source revision, if it was known at build time.
 pub fn main(commit: Option<&'static str>) -> ExitCode {
@@ -72,14 +89,20 @@ enum Command {
     Swarm(swarm::Args),
     /// Check determinism: run seeds several times, in several processes, and compare their traces
     Check(check::Args),
-    /// Replay a scenario file, without any random decision
+    /// Run a scenario file, once or with many seeds, and report its availability
     Replay(replay::Args),
+    /// Run a scenario for each value of one knob; print a table and a plot
+    Sweep(sweep::Args),
+    /// Play a scenario on real processes of Lockstep or etcd
+    Real(real::Args),
     /// Minimize a failing scenario
     Shrink(shrink::Args),
-    /// Render a scenario's run as an HTML page, an SVG picture or text
+    /// Render a scenario's run as a page, as pictures or as text, or export it
     Explain(explain::Args),
     /// Check that each deliberate bug is caught by a checker that should catch it
     Mutants(mutants::Args),
+    /// Measure the CPU time until a swarm finds each deliberate bug
+    Hunt(hunt::Args),
     /// Count which rare situations (coverage marks) the seeds reach
     Coverage(coverage::Args),
     /// Measure how fast the simulation runs, and profile it
@@ -108,6 +131,12 @@ pub(crate) enum CommandError {
 
 /// Whether everything passed, or why the command could not be carried out.
 pub(crate) type Outcome = Result<bool, CommandError>;
+
+impl From<String> for CommandError {
+    fn from(message: String) -> CommandError {
+        CommandError::Usage(message)
+    }
+}
 
 impl From<io::Error> for CommandError {
     fn from(error: io::Error) -> CommandError {
@@ -153,9 +182,12 @@ impl Console<'_> {
             Command::Swarm(args) => swarm::run(self, args),
             Command::Check(args) => check::run(self, args),
             Command::Replay(args) => replay::run(self, args),
+            Command::Sweep(args) => sweep::run(self, args),
+            Command::Real(args) => real::run(self, args),
             Command::Shrink(args) => shrink::run(self, args),
             Command::Explain(args) => explain::run(self, args),
             Command::Mutants(args) => mutants::run(self, args),
+            Command::Hunt(args) => hunt::run(self, args),
             Command::Coverage(args) => coverage::run(self, args),
             Command::Bench(args) => bench::run(self, args),
         }
@@ -171,7 +203,8 @@ impl Console<'_> {
                 Ok(true)
             }
             ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => Err(CommandError::Usage(
-                "a command is missing: run, swarm, check, replay, shrink, explain, mutants, coverage, bench or help"
+                "a command is missing: run, swarm, check, replay, sweep, real, shrink, explain, mutants, hunt, \
+                 coverage, bench or help"
                     .to_owned(),
             )),
             _ => {

@@ -12,10 +12,12 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use lockstep_core::mutation::{self, Mutation};
+use lockstep_core::mutation::Mutation;
 use serde_json::json;
 
-use super::options::{Seeds, jobs, parse_budget, parse_jobs, parse_mutation, parse_seeds, parse_until_ms, write_file};
+use super::options::{
+    Seeds, check_compiled_in, jobs, parse_budget, parse_jobs, parse_mutation, parse_seeds, parse_until_ms, write_file,
+};
 use super::output::{Keep, Row, Source, play};
 use super::pool::{InOrder, Update, each};
 use super::progress_bar::Progress;
@@ -134,10 +136,7 @@ impl Kill {
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
-    if !mutation::COMPILED_IN {
-        let message = "this build does not contain the deliberate bugs: `make sim-build` makes one that does";
-        return Err(CommandError::Usage(message.to_owned()));
-    }
+    check_compiled_in(Mutation::ALL.first().copied())?;
     if let Some(folder) = &args.save {
         save::prepare(folder)?;
     }
@@ -250,8 +249,8 @@ fn hunt(
 }
 
 /// The knobs of the cluster in which this seed tests the mutant.
-fn knobs(args: &Args, mutation: Mutation, seed: u64) -> Knobs {
-    let mut knobs = Knobs::draw(seed, mutation.members(), args.until, Profile::Swarm);
+pub(super) fn guided_knobs(until_ms: u64, mutation: Mutation, seed: u64) -> Knobs {
+    let mut knobs = Knobs::draw(seed, mutation.members(), until_ms, Profile::Swarm);
     knobs.named_checkers_only = 1;
     if !mutation.trigger().is_empty() {
         // Here the cluster must not start from restored data. Such a start resembles a restart of all members, and
@@ -277,7 +276,7 @@ fn knobs(args: &Args, mutation: Mutation, seed: u64) -> Knobs {
 
 fn play_mutant(args: &Args, mutation: Mutation, seed: u64) -> Row {
     let options = Options { mutation: Some(mutation), ..Options::default() };
-    play(Source::seed(seed, knobs(args, mutation, seed)), options, Keep::default(), false)
+    play(Source::seed(seed, guided_knobs(args.until, mutation, seed)), options, Keep::default(), false)
 }
 
 /// Returns the run's failure if one of the checkers that the mutation names reported it.
@@ -294,7 +293,7 @@ fn objection(mutation: Mutation, seed: u64, row: &Row) -> Option<Found> {
 fn doubt(console: &Console, args: &Args, mutation: Mutation, last: u64) -> Result<Option<String>, CommandError> {
     let seeds = Seeds { first: args.seeds.first, last };
     let without: BTreeSet<String> = mutation.trigger().iter().map(|kind| (*kind).to_owned()).collect();
-    let source = |seed| Source::seed(seed, knobs(args, mutation, seed));
+    let source = |seed| Source::seed(seed, guided_knobs(args.until, mutation, seed));
     let work = |seed| {
         let clean = play(source(seed), Options::default(), Keep::default(), false);
         if let Some(signature) = clean.verdict.signature() {
@@ -331,7 +330,7 @@ fn doubt(console: &Console, args: &Args, mutation: Mutation, last: u64) -> Resul
 }
 
 fn shrunk(args: &Args, mutation: Mutation, found: &Found, time: Duration) -> Small {
-    let source = Source::seed(found.seed, knobs(args, mutation, found.seed));
+    let source = Source::seed(found.seed, guided_knobs(args.until, mutation, found.seed));
     let options = Options { mutation: Some(mutation), ..Options::default() };
     let keep =
         Keep { record: Some(vec![mutation.about().to_owned(), mutation.source().to_owned()]), ..Keep::default() };

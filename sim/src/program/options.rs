@@ -12,7 +12,7 @@ use lockstep_core::mutation::Mutation;
 use super::CommandError;
 use crate::fault;
 use crate::knobs::{Knobs, Profile};
-use crate::scenario::{Scenario, check_knob};
+use crate::scenario::check_knob;
 use crate::words::{parse_time_us, print_time};
 use crate::world::Options;
 
@@ -52,6 +52,11 @@ impl WorldArgs {
         knobs
     }
 
+    pub(super) fn check(&self) -> Result<(), String> {
+        check_compiled_in(self.mutation)?;
+        self.draw(0).check()
+    }
+
     pub(super) fn options(&self) -> Options {
         let without: BTreeSet<String> = self.without.iter().cloned().collect();
         Options { without, mutation: self.mutation, ..Options::default() }
@@ -83,7 +88,7 @@ impl WorldArgs {
 
 /// A range of seeds, both ends included. It is written `1..500`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Seeds {
+pub struct Seeds {
     pub first: u64,
     pub last: u64,
 }
@@ -109,7 +114,7 @@ pub(crate) fn jobs(asked: Option<NonZeroUsize>) -> usize {
     asked.or_else(|| thread::available_parallelism().ok()).map_or(1, NonZeroUsize::get)
 }
 
-pub(crate) fn parse_seeds(word: &str) -> Result<Seeds, String> {
+pub fn parse_seeds(word: &str) -> Result<Seeds, String> {
     let number =
         |part: &str| part.parse::<u64>().map_err(|_| format!("{part:?} is not a seed: a range is like 1..500"));
     let Some((first, last)) = word.split_once("..") else {
@@ -128,7 +133,7 @@ pub(crate) fn parse_jobs(word: &str) -> Result<NonZeroUsize, String> {
 }
 
 /// Parses a wall-clock duration.
-pub(crate) fn parse_budget(word: &str) -> Result<Duration, String> {
+pub fn parse_budget(word: &str) -> Result<Duration, String> {
     let minutes = word.strip_suffix('m').and_then(|number| number.parse::<u64>().ok());
     let us = minutes.and_then(|m| m.checked_mul(60_000_000)).or_else(|| parse_time_us(word));
     us.map(Duration::from_micros).ok_or_else(|| "a time is like 60s or 5m".to_owned())
@@ -155,7 +160,7 @@ fn parse_kind(word: &str) -> Result<String, String> {
     fault::kind(word).map(|kind| kind.name.to_owned()).ok_or_else(|| format!("the kinds of fault are {}", known()))
 }
 
-fn parse_knob(word: &str) -> Result<(String, u64), String> {
+pub fn parse_knob(word: &str) -> Result<(String, u64), String> {
     let parts = word.split_once('=').and_then(|(name, number)| Some((name, number.parse().ok()?)));
     let (name, value) = parts.ok_or("a knob is like users=1")?;
     if name == "members" {
@@ -166,18 +171,16 @@ fn parse_knob(word: &str) -> Result<(String, u64), String> {
     Ok((name.to_owned(), value))
 }
 
+pub(crate) fn check_compiled_in(mutation: Option<Mutation>) -> Result<(), String> {
+    if mutation.is_some() && !lockstep_core::mutation::COMPILED_IN {
+        return Err("this build does not contain the deliberate bugs: `make sim-build` makes one that does".to_owned());
+    }
+    Ok(())
+}
+
 pub(crate) fn parse_mutation(word: &str) -> Result<Mutation, String> {
     let known = || Mutation::ALL.iter().map(|mutation| mutation.name()).collect::<Vec<_>>().join(", ");
     Mutation::parse(word).ok_or_else(|| format!("the deliberate bugs are {}", known()))
-}
-
-/// Reads and parses a scenario file; returns its text as well.
-pub(crate) fn read_scenario(path: &Path) -> Result<(Scenario, String), CommandError> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|error| CommandError::Usage(format!("cannot read the scenario {}: {error}", path.display())))?;
-    let scenario =
-        Scenario::parse(&text).map_err(|error| CommandError::Usage(format!("{}: {error}", path.display())))?;
-    Ok((scenario, text))
 }
 
 /// Checks that a result can be written to `path`. Commands call this before the work that produces the result. The

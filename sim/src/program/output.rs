@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::figures;
+use crate::figures::Figures;
 use crate::knobs::Knobs;
 use crate::profiler;
-use crate::report::{Report, Verdict};
+use crate::report::{Run, Verdict};
 use crate::runner;
 use crate::scenario::Scenario;
 use crate::world::{Options, Script};
@@ -17,6 +19,7 @@ use crate::world::{Options, Script};
 const TAIL_LINES: usize = 30;
 /// Number of equal lines that are printed before the first difference of two traces.
 const BEFORE: usize = 3;
+const NOTES: usize = 10;
 
 /// What to run: a seed or a scenario. Unlike a [`Script`], a `Source` can be sent to another thread.
 #[derive(Clone, Debug)]
@@ -47,6 +50,42 @@ pub(crate) struct Keep {
     pub watched: bool,
 }
 
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub(crate) struct Format {
+    /// Print one JSON object for each run, and nothing else
+    #[arg(long)]
+    json: bool,
+    /// Print the availability of each run as CSV, and nothing else
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
+}
+
+impl Format {
+    pub(super) fn is_text(self) -> bool {
+        !self.json && !self.csv
+    }
+
+    /// `knob` is the one that a sweep varies.
+    pub(super) fn head(self, out: &mut dyn Write, knob: Option<&str>) -> io::Result<()> {
+        let knob = knob.map_or(String::new(), |name| format!("{name},"));
+        if self.csv { writeln!(out, "{knob}seed,verdict,{}", figures::CSV_HEAD) } else { Ok(()) }
+    }
+
+    /// Prints nothing if the format is text.
+    pub(super) fn row(self, out: &mut dyn Write, knob: Option<(&str, u64)>, row: &Row, repro: &str) -> io::Result<()> {
+        if self.json {
+            let mut object = row.json(repro);
+            knob.into_iter().for_each(|(name, value)| object[name] = json!(value));
+            writeln!(out, "{object}")?;
+        } else if self.csv {
+            let value = knob.map_or(String::new(), |(_, value)| format!("{value},"));
+            let seed = row.seed.map_or(String::new(), |seed| seed.to_string());
+            figures::csv(out, &format!("{value}{seed},{}", row.verdict.word()), &row.figures)?;
+        }
+        Ok(())
+    }
+}
+
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
@@ -66,6 +105,9 @@ pub(crate) struct Row {
     pub tail: String,
     /// CPU time of the thread on which the simulation ran.
     pub cpu: Duration,
+    pub figures: Figures,
+    /// The lines of a scenario that had no effect.
+    pub notes: Vec<String>,
     pub trace: Option<String>,
     pub record: Option<String>,
 }
@@ -76,13 +118,13 @@ pub(crate) fn play(source: Source, options: Options, keep: Keep, bare: bool) -> 
 }
 
 /// Like [`play`], but also calls `inspect` with the report, and returns its result. `inspect` is called on the
-/// run's thread, because a [`Report`] cannot be sent to another thread.
+/// run's thread, because a [`Run`] cannot be sent to another thread.
 pub(crate) fn play_with<T: Send>(
     source: Source,
     options: Options,
     keep: Keep,
     bare: bool,
-    inspect: impl FnOnce(&Report) -> T + Send,
+    inspect: impl FnOnce(&Run) -> T + Send,
 ) -> (Row, T) {
     runner::fresh(move || {
         if keep.watched {
@@ -94,9 +136,10 @@ pub(crate) fn play_with<T: Send>(
             Source::Seed { seed, knobs } => Script::Seed { seed, knobs: *knobs },
             Source::Text(text) => Script::Scenario(Scenario::parse(&text).expect("the text has been parsed before")),
         };
-        let report = if bare { runner::run_bare(script, options) } else { runner::run(script, options) };
+        let run = if bare { runner::measure_bare(script, options) } else { runner::measure(script, options) };
         let cpu = cpu_time(libc::CLOCK_THREAD_CPUTIME_ID).saturating_sub(begin);
-        let inspected = inspect(&report);
+        let inspected = inspect(&run);
+        let Run { report, figures, .. } = run;
         let record = keep.record.map(|head| {
             let mut scenario = report.scenario;
             scenario.head = head;
@@ -119,6 +162,8 @@ pub(crate) fn play_with<T: Send>(
             verdict: report.verdict,
             tail: report.trace_tail,
             cpu,
+            figures,
+            notes: if report.seed.is_none() { report.notes } else { Vec::new() },
             trace: report.trace,
             record,
         };
@@ -136,13 +181,13 @@ pub(crate) fn cpu_time(clock: libc::clockid_t) -> Duration {
 }
 
 impl Row {
-    /// The result as a JSON object, for other programs. The set of keys is stable.
-    pub(super) fn json(&self, repro: &str) -> String {
+    /// The result as a JSON object, for other programs. No key is ever removed.
+    fn json(&self, repro: &str) -> Value {
         let checker = match &self.verdict {
             Verdict::Ok => None,
             Verdict::Fail { checker, .. } | Verdict::Unknown { checker, .. } => Some(*checker),
         };
-        json!({
+        let object = json!({
             "seed": self.seed,
             "trace_hash": self.trace_hash,
             "faults": self.faults,
@@ -150,8 +195,8 @@ impl Row {
             "verdict": self.verdict.word(),
             "checker": checker,
             "repro": repro,
-        })
-        .to_string()
+        });
+        figures::add_json(object, &self.figures)
     }
 
     /// Prints faults, operations, figures, verdict, and the command that reproduces the run.
@@ -176,6 +221,8 @@ impl Row {
         )?;
         writeln!(out, "marks       {} rare situations reached", self.marks.len())?;
         writeln!(out, "trace       {} {} lines", self.trace_hash, self.trace_lines)?;
+        figures::print(out, &self.figures)?;
+        self.notes.iter().take(NOTES).try_for_each(|note| writeln!(out, "note        {note}"))?;
         self.print_verdict(out)?;
         writeln!(out, "again       {repro}")
     }
@@ -185,7 +232,8 @@ impl Row {
             Verdict::Ok => writeln!(out, "verdict     ok"),
             Verdict::Unknown { checker, story } => writeln!(out, "verdict     unknown: {checker}: {story}"),
             Verdict::Fail { checker, place, story } => {
-                let skip = self.tail.lines().count().saturating_sub(TAIL_LINES);
+                let shown = if *checker == crate::director::CHECKER { 0 } else { TAIL_LINES };
+                let skip = self.tail.lines().count().saturating_sub(shown);
                 for line in self.tail.lines().skip(skip) {
                     writeln!(out, "  {line}")?;
                 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 const BAR_COLUMNS: u64 = 30;
 const REDRAW: Duration = Duration::from_millis(100);
 
-pub(crate) struct Progress {
+pub struct Progress {
     /// The time at which the bar was created; `None` if stderr is not a terminal, so that no bar is drawn.
     begun: Option<Instant>,
     total: u64,
@@ -14,12 +14,12 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(terminal: bool, total: u64) -> Progress {
+    pub fn new(terminal: bool, total: u64) -> Progress {
         Progress { begun: terminal.then(Instant::now), total, drawn: None }
     }
 
     /// Redraws the bar; `done` is the number of finished seeds.
-    pub(super) fn show(&mut self, err: &mut dyn Write, done: u64, note: &str) {
+    pub fn show(&mut self, err: &mut dyn Write, done: u64, note: &str) {
         let Some(begun) = self.begun else { return };
         if self.drawn.is_some_and(|drawn| drawn.elapsed() < REDRAW) {
             return;
@@ -38,7 +38,7 @@ impl Progress {
     }
 
     /// Removes the bar, so that other output can be printed.
-    pub(super) fn clear(&mut self, err: &mut dyn Write) {
+    pub fn clear(&mut self, err: &mut dyn Write) {
         if self.drawn.take().is_some() {
             let _ = write!(err, "\r\x1b[K");
             let _ = err.flush();

@@ -1,11 +1,14 @@
-//! `lockstep-sim replay`: replays a scenario file, which always gives the same run.
+//! `lockstep-sim replay`: replays a scenario file, which always gives the same run, or runs it with many seeds.
 
 use std::fs;
 use std::io::{self, Write};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
-use super::options::{read_scenario, write_file};
-use super::output::{Keep, Row, Source, first_difference, play};
+use super::options::{Seeds, jobs, parse_jobs, parse_seeds, write_file};
+use super::output::{Format, Keep, Row, Source, first_difference, play};
+use super::scenario_file::ScenarioArgs;
+use super::series::Series;
 use super::{Console, Outcome};
 use crate::report::Verdict;
 use crate::scenario::{Expect, Scenario};
@@ -13,42 +16,68 @@ use crate::world::Options;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
-    /// Scenario file to replay
-    file: PathBuf,
+    #[command(flatten)]
+    scenario: ScenarioArgs,
+    /// Like --seed, for each of these seeds; prints the spread of the figures
+    #[arg(long, value_name = "A..B", value_parser = parse_seeds, conflicts_with_all = ["seed", "trace"])]
+    seeds: Option<Seeds>,
+    /// Number of seeds to run in parallel; one per core unless given
+    #[arg(long, value_name = "COUNT", value_parser = parse_jobs)]
+    jobs: Option<NonZeroUsize>,
     /// Write the trace of events to this file; its SHA-256 is the trace hash
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Print one JSON object instead of text
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: Format,
     /// Run outside of madsim, even in a build that has it
     #[arg(long, hide = true)]
     bare: bool,
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
-    let (scenario, text) = read_scenario(&args.file)?;
-    let repro = format!("lockstep-sim replay {}", args.file.display());
-    if !args.json {
-        writeln!(console.out, "{}, {}", console.version(), args.file.display())?;
+    let (scenario, repro) = (args.scenario.read()?, args.scenario.repro(args.scenario.seed));
+    args.format.head(console.out, None)?;
+    if let Some(seeds) = args.seeds {
+        return run_seeds(console, &args, &scenario, seeds);
+    }
+    if args.format.is_text() {
+        writeln!(console.out, "{}, {}", console.version(), args.scenario.file.display())?;
         if let Some(mutation) = scenario.mutation {
             writeln!(console.out, "mutation {}", mutation.name())?;
         }
-        write!(console.out, "{}", scenario.knobs)?;
+        if !scenario.has_load() {
+            write!(console.out, "{}", scenario.knobs)?;
+        }
         console.out.flush()?;
     }
     let keep = Keep { trace: true, ..Keep::default() };
-    let row = play(Source::Text(text), Options::default(), keep, args.bare);
+    let row = play(Source::Text(scenario.to_string()), Options::default(), keep, args.bare);
+    let row = Row { seed: args.scenario.seed, ..row };
     if let Some(path) = &args.trace {
         write_file(path, "trace", row.trace.as_deref().unwrap_or_default())?;
     }
-    if args.json {
-        writeln!(console.out, "{}", row.json(&repro))?;
+    if !args.format.is_text() {
+        args.format.row(console.out, None, &row, &repro)?;
     } else {
         row.print(console.out, &repro)?;
-        compare(console.out, &args.file, &scenario, &row)?;
+        compare(console.out, &args.scenario.file, &scenario, &row)?;
     }
     Ok(row.verdict == Verdict::Ok)
+}
+
+fn run_seeds(console: &mut Console, args: &Args, scenario: &Scenario, seeds: Seeds) -> Outcome {
+    let series = Series::run(console, scenario, (seeds, jobs(args.jobs)), |out, row| {
+        args.format.row(out, None, row, &args.scenario.repro(row.seed))
+    })?;
+    if args.format.is_text() {
+        series.print(console.out)?;
+        series.note.iter().try_for_each(|note| writeln!(console.out, "note        {note}"))?;
+        writeln!(console.out, "longest gap {}", args.scenario.repro(Some(series.worst.1)))?;
+        for (signature, (seed, count)) in &series.failures {
+            writeln!(console.out, "failure     {signature}, in {count} seeds: {}", args.scenario.repro(Some(*seed)))?;
+        }
+    }
+    Ok(series.failures.is_empty())
 }
 
 /// Compares the run with the outcome and the trace hash that the scenario's head states.

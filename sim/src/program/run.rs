@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::options::{WorldArgs, write_file};
-use super::output::{Keep, Source, play};
+use super::output::{Format, Keep, Source, play};
 use super::{Console, Outcome};
 use crate::report::Verdict;
 
@@ -20,16 +20,17 @@ pub(crate) struct Args {
     /// Write the run to this file as a scenario, which replays without the seed
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
-    /// Print one JSON object instead of text
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: Format,
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
+    args.world.check()?;
+    args.format.head(console.out, None)?;
     let Args { seed, world, .. } = &args;
     let repro = world.repro(*seed);
     let knobs = world.draw(*seed);
-    if !args.json {
+    if args.format.is_text() {
         writeln!(console.out, "{}, seed {seed}", console.version())?;
         write!(console.out, "{knobs}")?;
         console.out.flush()?;
@@ -46,9 +47,9 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     if let Some(path) = &args.record {
         write_file(path, "record", row.record.as_deref().unwrap_or_default())?;
     }
-    match args.json {
-        true => writeln!(console.out, "{}", row.json(&repro))?,
-        false => row.print(console.out, &repro)?,
+    match args.format.is_text() {
+        false => args.format.row(console.out, None, &row, &repro)?,
+        true => row.print(console.out, &repro)?,
     }
     Ok(row.verdict == Verdict::Ok)
 }

@@ -28,7 +28,7 @@ pub(crate) fn save(
     repro: &str,
 ) -> Result<Row, CommandError> {
     let keep = Keep { trace: true, timeline: true, record: Some(console.record_head(repro)), ..Keep::default() };
-    let (row, page) = play_with(source, options, keep, bare, |report| explain::html(name, report));
+    let (row, page) = play_with(source, options, keep, bare, |run| explain::html(name, &run.report));
     let file = |extension: &str| folder.join(format!("{name}.{extension}"));
     write_file(&file("scenario"), "scenario", row.record.as_deref().unwrap_or_default())?;
     write_file(&file("trace"), "trace", row.trace.as_deref().unwrap_or_default())?;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::options::{can_write, parse_budget, read_scenario, write_file};
+use super::options::{can_write, parse_budget, write_file};
 use super::output::{Keep, Source, play};
 use super::{CommandError, Console, Outcome};
 use crate::scenario::{Expect, Scenario};
@@ -22,10 +22,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
-    let (scenario, text) = read_scenario(&args.file)?;
+    let scenario = super::scenario_file::read_to_simulate(&args.file)?;
     can_write(&args.output, "scenario")?;
     let lines = event_lines(&scenario);
-    let Some(signature) = signature_of(&text) else {
+    let Some(signature) = signature_of(&scenario.to_string()) else {
         let message = format!("{} does not fail, so there is nothing to shrink", args.file.display());
         return Err(CommandError::Usage(message));
     };
@@ -101,5 +101,7 @@ pub(crate) fn event_lines(scenario: &Scenario) -> u64 {
 }
 
 fn signature_of(text: &str) -> Option<String> {
+    // A line for the director may name a client that the shrinker has removed.
+    Scenario::parse(text).ok()?;
     play(Source::Text(text.to_owned()), Options::default(), Keep::default(), false).verdict.signature()
 }

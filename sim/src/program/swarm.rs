@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::options::{Seeds, WorldArgs, jobs, parse_budget, parse_jobs, parse_seeds};
-use super::output::{Keep, Row, Source, play};
+use super::output::{Format, Keep, Row, Source, play};
 use super::pool::{InOrder, Update, each};
 use super::progress_bar::Progress;
 use super::tally::Tally;
@@ -29,12 +29,13 @@ pub(crate) struct Args {
     /// Directory to save each failure in
     #[arg(long, value_name = "FOLDER")]
     save: Option<PathBuf>,
-    /// Print one JSON object per seed, and nothing else
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: Format,
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
+    args.world.check()?;
+    args.format.head(console.out, None)?;
     if let Some(folder) = &args.save {
         save::prepare(folder)?;
     }
@@ -51,9 +52,9 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
                 progress.clear(console.err);
                 report_failure(console, &args, seed, &row)?;
             }
-            if args.json {
+            if !args.format.is_text() {
                 for (seed, row) in in_order.put(seed, row) {
-                    writeln!(console.out, "{}", row.json(&args.world.repro(seed)))?;
+                    args.format.row(console.out, None, &row, &args.world.repro(seed))?;
                 }
                 console.out.flush()?;
             }
@@ -66,9 +67,9 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     if tally.runs == 0 {
         return Err(CommandError::Usage("the time budget ended before the first seed was run".to_owned()));
     }
-    if args.json {
+    if !args.format.is_text() {
         for (seed, row) in in_order.rest() {
-            writeln!(console.out, "{}", row.json(&args.world.repro(seed)))?;
+            args.format.row(console.out, None, &row, &args.world.repro(seed))?;
         }
     } else {
         if tally.runs < args.seeds.count() {
@@ -89,7 +90,7 @@ pub(crate) fn play_seed(world: &WorldArgs, seed: u64, keep: Keep) -> Row {
 /// is also saved.
 fn report_failure(console: &mut Console, args: &Args, seed: u64, row: &Row) -> Result<(), CommandError> {
     let repro = args.world.repro(seed);
-    if !args.json {
+    if args.format.is_text() {
         match &row.verdict {
             Verdict::Fail { checker, place, .. } => writeln!(console.out, "seed {seed} fails: {checker}: {place}")?,
             Verdict::Unknown { checker, .. } => writeln!(console.out, "seed {seed} is unknown: {checker}")?,

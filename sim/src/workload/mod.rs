@@ -16,7 +16,9 @@ pub mod bank;
 pub mod cas;
 pub mod compaction;
 pub mod deletes;
+pub mod kubernetes;
 pub mod lease;
+pub mod probes;
 pub mod ranges;
 pub mod registers;
 pub mod serializable;
@@ -48,6 +50,7 @@ pub trait Work: fmt::Debug {
     fn lost(&mut self, _client: u64, _lease: i64) {}
 }
 
+#[derive(Debug)]
 pub struct Kind {
     pub name: &'static str,
     pub make: fn(clients: u64) -> Box<dyn Work>,
@@ -55,7 +58,7 @@ pub struct Kind {
     pub weight: u64,
 }
 
-/// All workloads but [`users`] and [`v2`]. These belong to the runs in which all clients are users, or use the v2 API.
+/// The workloads among which every seed draws. [`users`] and [`v2`] have knobs of their own.
 pub const KINDS: &[Kind] = &[
     registers::KIND,
     shared::KIND,

@@ -68,7 +68,7 @@ struct Pending {
 }
 
 impl Clients {
-    pub(super) fn new(knobs: &Knobs, seed: Option<u64>) -> Clients {
+    pub(super) fn new(knobs: &Knobs, seed: Option<u64>, own: &[workload::Kind]) -> Clients {
         let users = (knobs.users > 0).then_some(&workload::users::KIND);
         let v2 = (knobs.v2 > 0).then_some(&workload::v2::KIND);
         let kinds = workload::KINDS.iter().filter(|kind| knobs.work.contains(kind.name)).chain(users).chain(v2);
@@ -80,7 +80,7 @@ impl Clients {
             operations: 0,
             entries: Entries::new(),
             values: BTreeMap::new(),
-            works: kinds.map(|kind| (kind.name, kind.weight, (kind.make)(knobs.clients))).collect(),
+            works: kinds.chain(own).map(|kind| (kind.name, kind.weight, (kind.make)(knobs.clients))).collect(),
             random: seed.map(|seed| Random::new(seed, Purpose::Workload)),
         }
     }
@@ -194,6 +194,9 @@ impl World {
         }
         let timeout_ms = self.patience_ms();
         self.after(timeout_ms * 1_000, 0, 0, What::TimeOut { client, number });
+        if self.machines[&member].client_cuts > 0 {
+            return Ok(());
+        }
         let request = match &operation {
             Operation::Watch(ask) => return self.ask_watch(client, member, ask),
             Operation::V2(ask) => return self.ask_v2(client, number, member, ask, timeout_ms),
@@ -360,7 +363,7 @@ impl World {
     }
 
     /// Called when a member's process has ended. Its clients lose their connections and do not learn the outcome.
-    pub(super) fn drop_client_connections(&mut self, member: u64) {
+    pub(crate) fn drop_client_connections(&mut self, member: u64) {
         self.clients.waiting.retain(|(at, _), _| *at != member);
         let here = self.clients.pending.iter().filter(|(_, pending)| pending.member == member);
         for client in here.map(|(client, _)| *client).collect::<Vec<_>>() {
@@ -382,24 +385,28 @@ impl World {
         self.clients.pending.get(&client).is_some_and(|pending| pending.number == number)
     }
 
+    fn works(&mut self) -> impl Iterator<Item = &mut Box<dyn Work>> {
+        self.clients.works.iter_mut().map(|(_, _, work)| work).chain(self.director.works())
+    }
+
     /// Tells the workloads that a watcher has lost its stream, or was canceled by a compaction.
     pub(super) fn watcher_broke(&mut self, client: u64, watcher: u64) {
-        self.clients.works.iter_mut().for_each(|(_, _, work)| work.broke(client, watcher));
+        self.works().for_each(|work| work.broke(client, watcher));
     }
 
     /// Tells the workloads that the user of this client may not watch these keys.
     pub(super) fn watcher_denied(&mut self, client: u64, watcher: u64) {
-        self.clients.works.iter_mut().for_each(|(_, _, work)| work.denied(client, watcher));
+        self.works().for_each(|work| work.denied(client, watcher));
     }
 
     /// Tells the workloads that a lease no longer exists although a client keeps it alive.
     pub(super) fn lease_lost(&mut self, client: u64, lease: i64) {
-        self.clients.works.iter_mut().for_each(|(_, _, work)| work.lost(client, lease));
+        self.works().for_each(|work| work.lost(client, lease));
     }
 
     /// Tells the workloads the outcome of a call that ran in the background.
     pub(super) fn call_ended(&mut self, client: u64, operation: &Operation, outcome: &Outcome) {
-        self.clients.works.iter_mut().for_each(|(_, _, work)| work.ended(client, operation, outcome));
+        self.works().for_each(|work| work.ended(client, operation, outcome));
     }
 
     /// A client has learned the create revision of its key in a room.

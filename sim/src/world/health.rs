@@ -90,7 +90,7 @@ impl World {
     fn condition(&self, id: u64) -> Condition {
         let (machine, now_us) = (&self.machines[&id], self.now_us);
         let is_kept = |condition| self.monitor.until_us.get(&(id, condition)).is_some_and(|until| *until > now_us);
-        let runs = machine.member.is_up() && machine.paused_until_us <= now_us;
+        let runs = machine.member.is_up() && machine.paused_until_us <= now_us && machine.client_cuts == 0;
         if !runs || machine.damaged > 0 || !machine.clock.is_steady(now_us) || is_kept(Condition::Faulty) {
             Condition::Faulty
         } else if self.stalls.affects(id) || machine.extra_fsync_us > 0 || is_kept(Condition::Stalled) {

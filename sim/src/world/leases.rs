@@ -116,7 +116,9 @@ impl World {
         let ids = self.ids();
         let from = ids.iter().position(|id| *id == before).unwrap_or(0);
         let around = (0..ids.len()).map(|step| ids[(from + step) % ids.len()]);
-        let found = around.into_iter().find(|id| self.is_up(*id) && !self.schedule.is_out(*id));
+        let found = around
+            .filter(|id| self.machines[id].client_cuts == 0)
+            .find(|id| self.is_up(*id) && !self.schedule.is_out(*id));
         let Some(member) = found else {
             self.after(every_us, 0, 0, What::Renew { lease, turn });
             return Ok(());

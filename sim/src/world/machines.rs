@@ -29,7 +29,7 @@ use crate::network::{Arrival, Fate, Released};
 use crate::words::print_time;
 use crate::{notation, restored, timeline};
 
-const TICK_US: u64 = 100_000;
+const BEAT_US: u64 = 100_000;
 const COMPACT_PAUSE_US: u64 = 10_000;
 /// The sender of a snapshot considers the transfer failed if no result has arrived after this time.
 const SNAPSHOT_PATIENCE_US: u64 = 3_000_000;
@@ -61,6 +61,8 @@ pub struct Machine {
     pub(super) alarms_seen: Vec<AlarmMember>,
     /// The operator has compacted because of `alarms_seen`, and disarms these alarms at the next poll.
     pub(super) has_compacted: bool,
+    /// The number of faults that cut the clients from this member.
+    pub(crate) client_cuts: u64,
     pub(super) place: Place,
     /// The log index up to which the store is durable.
     pub(super) stored: u64,
@@ -109,10 +111,10 @@ impl Machine {
             nonce: if knobs.restored_puts > 0 && knobs.former_clients > 0 { restored::NONCE } else { Nonce(0) },
             members: knobs.members,
             raft: RaftConfig {
-                election_ticks: 10,
+                election_ticks: knobs.election_ticks(),
                 heartbeat_ticks: 1,
-                pre_vote: true,
-                check_quorum: true,
+                pre_vote: knobs.pre_vote > 0,
+                check_quorum: knobs.check_quorum > 0,
                 log_cache_bytes: knobs.log_cache_bytes,
                 log_slack_entries: knobs.log_slack_entries,
                 log_catch_up_entries: knobs.log_catch_up_entries,
@@ -136,7 +138,7 @@ impl Machine {
             },
             lease: lease::Settings {
                 checkpoint_ms: knobs.lease_checkpoint_ms,
-                ..lease::Settings::new(10 * TICK_US / 1_000)
+                ..lease::Settings::new(knobs.election_ms)
             },
         };
         Machine {
@@ -150,6 +152,7 @@ impl Machine {
             alarms_seen: Vec::new(),
             has_compacted: false,
             place: if id > knobs.members { Place::Spare } else { Place::Member },
+            client_cuts: 0,
             stored: 0,
             damaged: 0,
             excused: 0,
@@ -310,7 +313,7 @@ impl World {
                 machine.member.input(Input::Tick);
                 machine.member.set_clock(machine.clock.now(now_us));
                 machine.member.tick_turns();
-                let period_us = machine.clock.tick_us(TICK_US);
+                let period_us = machine.clock.tick_us(self.knobs.heartbeat_ms * 1_000);
                 self.after(period_us, id, boot, What::Tick);
                 Vec::new()
             }
@@ -343,7 +346,7 @@ impl World {
                 Vec::new()
             }
             What::Beat => {
-                let period_us = machine.clock.tick_us(TICK_US);
+                let period_us = machine.clock.tick_us(BEAT_US);
                 let now = machine.clock.now(now_us);
                 machine.member.set_clock(now);
                 let events = machine.member.beat();
@@ -586,9 +589,9 @@ impl World {
                 self.start_archiver(id);
                 self.happened(id, events)?;
                 let point = Point::FirstTick { member: id, boot };
-                let tick_us = self.choices.choose(point, |random| random.below(TICK_US));
+                let tick_us = self.choices.choose(point, |random| random.below(self.knobs.heartbeat_ms * 1_000));
                 self.after(tick_us, id, boot, What::Tick);
-                self.after(tick_us + TICK_US / 2, id, boot, What::Beat);
+                self.after(tick_us + BEAT_US / 2, id, boot, What::Beat);
                 self.after(self.knobs.store_commit_ms * 1_000, id, boot, What::StoreCommitDue);
                 self.wake(id);
                 Ok(())
@@ -914,7 +917,7 @@ impl World {
     fn draw_arrival(&mut self, (from, to): (u64, u64), number: u64) {
         let Some(timeline) = &mut self.timeline else { return };
         if let Some(arrow) = self.schedule.arrows.get(&(from, to, number)) {
-            timeline.messages[*arrow].arrived_us.get_or_insert(self.now_us);
+            self.director.meter.arrived(self.now_us, &mut timeline.messages[*arrow]);
         }
     }
 }

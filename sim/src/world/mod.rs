@@ -23,6 +23,7 @@
 mod archive;
 mod clients;
 mod cluster;
+mod directed;
 mod drill;
 mod flood;
 mod guard;
@@ -56,14 +57,15 @@ use lockstep_proto::raftpb::Message;
 
 use crate::check::{self, Checker, Seen};
 use crate::choices::{Choices, ElectionDice, Point, Stage};
+use crate::director::{self, Director};
 use crate::disk::Loss;
 use crate::fault::{Fault, wipe};
 use crate::history::Operation;
 use crate::knobs::Knobs;
 use crate::network::Network;
 use crate::profiler::{self, Part};
-use crate::report::{Report, Verdict};
-use crate::scenario::{self, Expect, Scenario};
+use crate::report::{Report, Run, Verdict};
+use crate::scenario::{self, Expect, Kinds, Scenario};
 use crate::timeline::{self, Timeline};
 use crate::trace::Trace;
 use archive::Archives;
@@ -83,6 +85,9 @@ use v2::V2Watches;
 use watches::Watches;
 use wiped::Wiped;
 
+/// With a load, member 1 campaigns this long after the members have written their first entries.
+const FIRST_ELECTION_US: u64 = 20_000;
+
 /// What drives a run: a seed or a scenario.
 pub enum Script {
     Seed { seed: u64, knobs: Knobs },
@@ -101,13 +106,26 @@ pub struct Options {
     pub mutation: Option<Mutation>,
 }
 
+/// Your own parts of a run.
+#[derive(Default)]
+pub struct Plugins {
+    pub kinds: Kinds,
+    /// They see each event after the built-in checkers.
+    pub checkers: Vec<Box<dyn Checker>>,
+}
+
 /// Runs the world to its end, or to the first failure.
 pub fn run(script: Script, options: Options) -> Report {
-    let mut world = World::new(script, options);
+    run_with(script, options, Plugins::default()).report
+}
+
+/// Like [`run`], with your own parts. The result also has the figures of availability.
+pub fn run_with(script: Script, options: Options, plugins: Plugins) -> Run {
+    let mut world = World::with_plugins(script, options, plugins);
     while world.next_time_us().is_some() {
         world.step();
     }
-    world.finish()
+    world.into_run()
 }
 
 /// A simulated cluster and the state of its run.
@@ -148,6 +166,12 @@ pub struct World {
     verdict: Option<Verdict>,
     counted: Counted,
     record: Vec<scenario::Event>,
+    director: Director,
+    /// The times for which a [`What::Direct`] is scheduled.
+    director_turns_us: BTreeSet<u64>,
+    /// The lines of the scenario, if some are for the director. They are its record, too.
+    directed: Option<Vec<scenario::Event>>,
+    own: Kinds,
     trace: Trace,
     timeline: Option<Timeline>,
 }
@@ -274,6 +298,8 @@ enum What {
     },
     Replace(wiped::Replacement),
     PollConnections,
+    Direct,
+    FirstElection,
     DrawFault,
     Strike(Rc<dyn Fault>),
     FaultOver(u64),
@@ -308,6 +334,10 @@ impl What {
 
 impl World {
     pub fn new(script: Script, options: Options) -> World {
+        World::with_plugins(script, options, Plugins::default())
+    }
+
+    pub fn with_plugins(script: Script, options: Options, plugins: Plugins) -> World {
         let (seed, knobs, scenario) = match script {
             Script::Seed { seed, knobs } => (Some(seed), knobs, None),
             Script::Scenario(scenario) => (None, scenario.knobs.clone(), Some(scenario)),
@@ -316,7 +346,13 @@ impl World {
             (Some(scenario), _) => Choices::record(&scenario.exceptions),
             (None, seed) => Choices::chance(seed.unwrap_or(0)),
         };
-        let (choices, dice) = (choices(), ElectionDice::with_replay_seed(choices(), knobs.replay_seed));
+        let is_redrawn = seed.is_none() && knobs.draw_seed > 0;
+        let (choices, timeouts) = match is_redrawn {
+            true => (Choices::chance(knobs.draw_seed), Choices::record(&[])),
+            false => (choices(), choices()),
+        };
+        let dice = ElectionDice::with_replay_seed(timeouts, knobs.scenario_seed());
+        let has_load = scenario.as_ref().is_some_and(Scenario::has_load);
         let machine = |id| (id, Machine::new(id, &knobs, &dice));
         let machines = (1..=knobs.machines()).map(machine).collect();
         let (mutation, expect, head, lines) = match scenario {
@@ -330,8 +366,15 @@ impl World {
         if let Some(mutation) = mutation.filter(|_| knobs.named_checkers_only > 0) {
             checkers.retain(|checker| mutation.checkers().contains(&checker.name()));
         }
-        let wipes =
-            |line: &scenario::Event| matches!(&line.what, scenario::What::Fault(f) if f.kind() == wipe::KIND.name);
+        if knobs.pre_vote == 0 || knobs.check_quorum == 0 {
+            // Raft needs both for the bound of that checker. The figures show what their lack costs.
+            checkers.retain(|checker| checker.name() != "availability");
+        }
+        checkers.extend(plugins.checkers);
+        let wipes = |line: &scenario::Event| {
+            let example = line.what.step().and_then(director::Step::example);
+            matches!(example.as_ref().unwrap_or(&line.what), scenario::What::Fault(f) if f.kind() == wipe::KIND.name)
+        };
         let guards = Guards::new(knobs.publish > 0 || knobs.strict_reconfig > 0 || lines.iter().any(wipes));
         let mut world = World {
             seed,
@@ -349,8 +392,8 @@ impl World {
             guards,
             wiped: Wiped::default(),
             connections: Connections::new(),
-            network: if seed.is_some() { Network::new() } else { Network::for_replay(knobs.replay_seed) },
-            clients: Clients::new(&knobs, seed),
+            network: if seed.is_some() || is_redrawn { Network::new() } else { Network::for_replay(knobs.replay_seed) },
+            clients: Clients::new(&knobs, seed, plugins.kinds.workloads),
             watches: Watches::default(),
             v2_watches: V2Watches::default(),
             lease_calls: LeaseCalls::default(),
@@ -366,12 +409,19 @@ impl World {
             verdict: None,
             counted: Counted::default(),
             record: Vec::new(),
+            director: Director::new(&knobs, options.keep_timeline),
+            director_turns_us: BTreeSet::new(),
+            directed: lines.iter().any(|line| line.what.step().is_some()).then(|| lines.clone()),
+            own: plugins.kinds,
             trace: Trace::default(),
             timeline: options.keep_timeline.then(|| Timeline { members: knobs.members, ..Timeline::default() }),
             options,
             knobs,
         };
         world.begin(lines);
+        if has_load {
+            world.after(FIRST_ELECTION_US + 4 * world.knobs.fsync_us, 0, 0, What::FirstElection);
+        }
         world
     }
 
@@ -386,20 +436,34 @@ impl World {
     /// Executes the next event. A panic of the product counts as a failure like any other.
     pub fn step(&mut self) {
         let Some(((time_us, ..), happening)) = self.events.pop_first() else { return };
-        self.now_us = time_us;
+        (self.now_us, self.network.now_us) = (time_us, time_us);
         self.counted.events += 1;
         self.guarded(|world| {
             world.happen(happening)?;
             world.show_health()
         });
+        self.wake_director();
     }
 
     /// Checks the final state, and returns the report.
-    pub fn finish(mut self) -> Report {
+    pub fn finish(self) -> Report {
+        self.into_run().report
+    }
+
+    /// Like [`World::finish`], with the figures.
+    pub fn into_run(mut self) -> Run {
         if !self.has_failed() {
             self.now_us = self.end_us;
             self.guarded(World::check_the_end);
         }
+        let figures = self.director.meter.figures();
+        let judged = self.director.judge(&figures);
+        self.note(judged.map_err(|unmet| Failure {
+            checker: director::CHECKER,
+            place: unmet.place,
+            story: unmet.story,
+        }));
+        self.counted.notes.extend(self.director.notes());
         mutation::set(None);
         let verdict = self.verdict.take().unwrap_or(Verdict::Ok);
         if let Some(signature) = verdict.signature() {
@@ -410,7 +474,7 @@ impl World {
             exceptions.filter(|e| !matches!(e.point, Point::Election { .. })).chain(self.dice.exceptions());
         let trace_hash = self.trace.hash();
         let timeline = self.timeline.take().map(|timeline| self.complete(timeline, &verdict));
-        Report {
+        let report = Report {
             seed: self.seed,
             knobs: self.knobs.clone(),
             trace_hash: trace_hash.clone(),
@@ -430,14 +494,15 @@ impl World {
                 knobs: self.knobs,
                 mutation: self.mutation,
                 expect: self.expect,
-                events: self.record,
+                events: self.directed.unwrap_or(self.record),
                 exceptions: exceptions.collect(),
                 trace: Some(trace_hash),
             },
             trace: self.options.keep_trace.then(|| self.trace.into_text()),
             timeline,
             verdict,
-        }
+        };
+        Run { report, figures, details: self.director.meter.details.unwrap_or_default() }
     }
 
     pub fn has_failed(&self) -> bool {
@@ -546,6 +611,11 @@ impl World {
                 self.poll_connections();
                 Ok(())
             }
+            What::Direct => self.direct(),
+            What::FirstElection => {
+                self.hasten_first_election();
+                Ok(())
+            }
             What::DrawFault => self.draw_fault(),
             What::Strike(fault) => self.strike(fault),
             What::FaultOver(number) => self.fault_over(number),
@@ -582,6 +652,7 @@ impl World {
         if self.wiped.hides(seen) {
             return Ok(());
         }
+        self.director.see(self.now_us, seen);
         show(&mut self.checkers, &mut self.verdict, self.now_us, seen)
     }
 
@@ -607,15 +678,7 @@ impl World {
         timeline.lines = self.trace.text().lines().map(str::to_owned).collect();
         self.bars_to_the_end(&mut timeline);
         if let Verdict::Fail { checker, place, story } = verdict {
-            // A checker may end its story with "operations:" and the numbers of the operations that the story is
-            // about.
-            let named = story.rsplit_once("operations:").map_or("", |(_, list)| list);
-            timeline.verdict = Some(timeline::Verdict {
-                checker: (*checker).to_owned(),
-                place: (*place).to_owned(),
-                story: story.clone(),
-                operations: named.split_ascii_whitespace().map_while(|word| word.parse().ok()).collect(),
-            });
+            timeline.verdict = Some(timeline::Verdict::new(checker, place, story));
         }
         timeline
     }

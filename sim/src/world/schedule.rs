@@ -94,7 +94,9 @@ impl World {
         self.next_fault();
         let kinds: Vec<_> = fault::KINDS
             .iter()
-            .filter(|kind| self.knobs.faults.contains(kind.name) && !self.options.without.contains(kind.name))
+            .filter(|kind| self.knobs.faults.contains(kind.name))
+            .chain(self.own.faults)
+            .filter(|kind| !self.options.without.contains(kind.name))
             .collect();
         let knobs = self.knobs.clone();
         let sight = self.sight(&knobs);
@@ -114,6 +116,10 @@ impl World {
 
     /// Injects a scripted fault. The fault budget does not limit scripted faults.
     pub(super) fn strike(&mut self, fault: Rc<dyn Fault>) -> Result<(), Failure> {
+        if fault.step().is_some() {
+            self.director.plan(self.now_us, scenario::What::Fault(fault));
+            return self.direct();
+        }
         self.strike_now(fault, false)
     }
 
@@ -125,6 +131,8 @@ impl World {
             self.say(&format!("it has no effect: {why}"));
             if is_drawn {
                 self.schedule.budget.over(&*fault);
+            } else {
+                self.director.note(self.now_us, &fault, &why);
             }
             return Ok(());
         }

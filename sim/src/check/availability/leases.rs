@@ -11,8 +11,8 @@ use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::Entry;
 use prost::Message;
 
+use super::Bounds;
 use super::majority::Majorities;
-use super::{Bounds, ELECTION_US};
 use crate::check::{Objection, Seen, object};
 use crate::history::{Operation, Outcome};
 use crate::ops::{LeaseOp, OpAnswer};
@@ -90,7 +90,7 @@ impl Leases {
     /// Objects to a lease that should have expired.
     pub(super) fn judge(&self, now_us: u64, majorities: &Majorities, bounds: &Bounds) -> Result<(), Objection> {
         // A leader may notice its stall only when it revokes the lease. Its successor then begins the TTL anew.
-        let bound_us = |lease: &Lease| 2 * (lease.ttl_us + ELECTION_US) + bounds.recovery_us;
+        let bound_us = |lease: &Lease| 2 * (lease.ttl_us + bounds.election_us) + bounds.recovery_us;
         let granted = self.leases.iter().filter(|(_, lease)| lease.ttl_us > 0);
         for (id, lease) in granted.filter(|(_, lease)| lease.touched_us + bound_us(lease) < now_us) {
             let Some(since_us) = majorities.any_obliged_since_us() else { break };
@@ -147,7 +147,8 @@ impl Lease {
         let Some(first) = self.unanswered.first() else { return false };
         let is_in_time = first.sent_us + bounds.worst_round_trip_us < self.renewed_us + self.ttl_us;
         let ends_us = self.unanswered.iter().skip(1).map(|next| next.sent_us).chain([now_us]);
-        let waits = |(sent, end_us): (&KeepAlive, u64)| end_us <= sent.sent_us + bounds.patience_us + ELECTION_US / 10;
+        let waits =
+            |(sent, end_us): (&KeepAlive, u64)| end_us <= sent.sent_us + bounds.patience_us + bounds.election_us / 10;
         let is_obliged = |sent: &KeepAlive| {
             majorities.obliged_through_stalls_since_us(sent.member).is_some_and(|since_us| since_us <= self.renewed_us)
         };

@@ -29,8 +29,6 @@ use majority::Majorities;
 use queues::Queues;
 use requests::Requests;
 
-/// The shortest election timeout of a simulated member. The longest is twice as long.
-const ELECTION_US: u64 = 1_000_000;
 /// The bound in a network without delays, in election timeouts: two until a leader that has lost its quorum steps
 /// down, two until a follower campaigns, and two for each of two split votes.
 const RECOVERY_ELECTIONS: u64 = 8;
@@ -54,6 +52,8 @@ pub struct Availability {
 
 #[derive(Debug)]
 struct Bounds {
+    /// The shortest election timeout. The longest is twice as long.
+    election_us: u64,
     /// The longest gap in the answers of a member that is obliged to serve.
     recovery_us: u64,
     /// The time that a request takes at most if no message or step is late.
@@ -72,9 +72,12 @@ impl Availability {
             + late_us(knobs.late_permille, knobs.late_most_us)
             + late_us(knobs.slow_fsync_permille, knobs.slow_fsync_most_us)
             + late_us(knobs.late_stage_permille, knobs.late_stage_most_us);
+        // Timers for retries and leases do not shrink with the election timeout.
+        let election_us = knobs.election_ms.max(1_000) * 1_000;
         Availability {
             bounds: Bounds {
-                recovery_us: RECOVERY_ELECTIONS * ELECTION_US + HOPS * worst_hop_us,
+                election_us,
+                recovery_us: RECOVERY_ELECTIONS * election_us + HOPS * worst_hop_us,
                 round_trip_us: HOPS * hop_us,
                 worst_round_trip_us: HOPS * worst_hop_us,
                 patience_us: knobs.request_timeout_ms * 1_000,

@@ -1,0 +1,138 @@
+//! The few messages behind a failure, or behind the longest gap, as a sequence diagram in logical time.
+//!
+//! Rules choose the messages; no experiment proves that each is needed. In the order of their rank:
+//!
+//! 1. messages that arrive much later than usual, or a second time;
+//! 2. the votes of the last election;
+//! 3. messages of a member while it serves an operation that the verdict names;
+//! 4. lost messages.
+//!
+//! Of those with the same rank, link and type, only the first is drawn.
+
+use std::collections::BTreeSet;
+
+use super::canvas::{BLUE, Canvas, DIM, GRID, INK, ORANGE, RED, WHITE};
+use super::{members, seconds};
+use crate::explain::mark;
+use crate::report::{Run, Verdict};
+use crate::timeline::{Arrow, Span, Timeline};
+
+const MESSAGES: usize = 16;
+const NOTES: usize = 8;
+const LATE_US: u64 = 100_000;
+const ROW: f64 = 22.0;
+const LABELS: f64 = 370.0;
+
+enum Row<'a> {
+    Sent(&'a Arrow),
+    Late(&'a Arrow),
+    /// An event of a member, or of the cluster, with its colour.
+    Note(Option<u64>, &'static str, String),
+}
+
+pub fn cause(run: &Run) -> String {
+    let nothing = Timeline::default();
+    let rows = rows(run, run.report.timeline.as_ref().unwrap_or(&nothing));
+    let gap = format!("The longest gap, {}", seconds(run.figures.all.longest_gap_us()));
+    let title = run.report.verdict.signature().unwrap_or(gap);
+    let (members, mut canvas) = (members(run), Canvas::default());
+    canvas.title(20.0, &title);
+    let pitch = (LABELS - 120.0) / (members.len().max(2) - 1) as f64;
+    let x = |member: u64| 96.0 + members.iter().position(|id| *id == member).unwrap_or(0) as f64 * pitch;
+    let y = |row: usize| 76.0 + row as f64 * ROW;
+    for member in &members {
+        canvas.line(&[(x(*member), 46.0), (x(*member), y(rows.len()))], GRID);
+        canvas.circle((x(*member), 46.0), 11.0, WHITE, INK);
+        canvas.centred((x(*member), 50.0), INK, &member.to_string());
+    }
+    for (nth, (at_us, row)) in rows.iter().enumerate() {
+        let here = |member: u64| (x(member), y(nth));
+        let (colour, label) = match row {
+            Row::Sent(arrow) if arrow.arrived_us.is_none() => {
+                let end = (x(arrow.to) + (x(arrow.from) - x(arrow.to)).signum() * pitch / 3.0, y(nth));
+                canvas.line(&[here(arrow.from), end], RED);
+                canvas.cross(end, RED);
+                (RED, format!("lost: {}", arrow.text))
+            }
+            Row::Sent(arrow) if is_late(run, arrow) => (INK, arrow.text.clone()),
+            Row::Sent(arrow) => {
+                canvas.arrow(here(arrow.from), here(arrow.to), INK);
+                (INK, arrow.text.clone())
+            }
+            Row::Late(arrow) => {
+                let sent = rows.iter().position(|row| matches!(row.1, Row::Sent(sent) if sent.line == arrow.line));
+                canvas.arrow((x(arrow.from), y(sent.unwrap_or(nth))), here(arrow.to), ORANGE);
+                let is_copy = run.details.copies.iter().any(|copy| std::ptr::eq(copy, *arrow));
+                (INK, format!("arrives {}: {}", if is_copy { "again" } else { "late" }, arrow.text))
+            }
+            Row::Note(member, colour, text) => {
+                member.iter().for_each(|member| canvas.circle(here(*member), 4.0, colour, colour));
+                (*colour, text.clone())
+            }
+        };
+        canvas.ending((70.0, y(nth) + 4.0), DIM, &format!("{:.3} s", *at_us as f64 / 1e6));
+        canvas.text((LABELS, y(nth) + 4.0), colour, &label);
+    }
+    let legend =
+        [(INK, "message"), (ORANGE, "late or repeated"), (RED, "lost"), (BLUE, "leader or client"), (DIM, "fault")];
+    canvas.legend(y(rows.len()) + 20.0, &legend);
+    canvas.finish(&title, y(rows.len()) + 32.0)
+}
+
+fn is_late(run: &Run, arrow: &Arrow) -> bool {
+    arrow.arrived_us.is_some_and(|arrived_us| arrived_us > arrow.sent_us + run.report.knobs.delay_us + LATE_US)
+}
+
+fn rows<'a>(run: &'a Run, timeline: &'a Timeline) -> Vec<(u64, Row<'a>)> {
+    let report = &run.report;
+    let named: Vec<&Span> =
+        timeline.operations.iter().filter(|span| mark(report, span).is_some()).take(NOTES).collect();
+    let end_us = |span: &Span| span.told_us.unwrap_or(timeline.end_us);
+    let (from_us, to_us) = match report.verdict {
+        Verdict::Fail { checker, .. } if checker != crate::director::CHECKER => {
+            let from_us = named.iter().map(|span| span.from_us).min().unwrap_or(timeline.end_us);
+            let to_us = named.iter().map(|span| end_us(span)).max().unwrap_or(timeline.end_us);
+            (from_us.saturating_sub(3_000 * report.knobs.election_ms), to_us)
+        }
+        _ => (run.figures.all.gap_us.0.saturating_sub(LATE_US), run.figures.all.gap_us.1),
+    };
+    let is_inside = |at_us: u64| (from_us..=to_us).contains(&at_us);
+    let leaders: Vec<_> = run.figures.leaders.iter().skip(1).filter(|leader| is_inside(leader.from_us)).collect();
+    let term = leaders.last().map(|leader| format!("Term:{}", leader.term));
+    let rank = |arrow: &Arrow| {
+        let is_vote = arrow.kind.starts_with("MsgVote") && arrow.text.split(' ').nth(2) == term.as_deref();
+        let serves = |span: &&Span| {
+            [arrow.from, arrow.to].contains(&span.member) && (span.from_us..end_us(span)).contains(&arrow.sent_us)
+        };
+        let is_lost = arrow.arrived_us.is_none();
+        let rules = [is_late(run, arrow), is_vote, named.iter().any(serves), is_lost];
+        let is_in_flight = is_lost && arrow.sent_us + report.knobs.delay_us >= timeline.end_us;
+        rules.iter().position(|applies| *applies && !is_in_flight)
+    };
+    let arrows = timeline.messages.iter().chain(&run.details.copies);
+    let arrows = arrows.filter(|arrow| is_inside(arrow.arrived_us.unwrap_or(arrow.sent_us)));
+    let mut ranked: Vec<(usize, &Arrow)> = arrows.filter_map(|arrow| Some((rank(arrow)?, arrow))).collect();
+    let mut known = BTreeSet::new();
+    ranked.retain(|(rank, arrow)| known.insert((*rank, arrow.from, arrow.to, arrow.kind)));
+    ranked.sort_by_key(|(rank, _)| *rank);
+
+    let mut rows = Vec::new();
+    let faults = timeline.faults.iter().filter(|bar| bar.from_us <= to_us && bar.to_us >= from_us);
+    rows.extend(faults.take(NOTES).map(|bar| (bar.from_us, Row::Note(None, DIM, bar.text.clone()))));
+    for leader in leaders.iter().rev().take(NOTES) {
+        let text = format!("{} leads term {}", leader.member, leader.term);
+        rows.push((leader.from_us, Row::Note(Some(leader.member), BLUE, text)));
+    }
+    for (_, arrow) in ranked.into_iter().take(MESSAGES) {
+        rows.push((arrow.sent_us, Row::Sent(arrow)));
+        rows.extend(arrow.arrived_us.filter(|_| is_late(run, arrow)).map(|at_us| (at_us, Row::Late(arrow))));
+    }
+    for span in named {
+        let note = |text: String| Row::Note(Some(span.member), BLUE, format!("client {} {text}", span.client));
+        let part = mark(report, span).unwrap_or_default();
+        rows.push((span.from_us, note(format!("asks: {}", span.operation))));
+        rows.extend(span.outcome.iter().map(|outcome| (end_us(span), note(format!("is told: {outcome} ({part})")))));
+    }
+    rows.sort_by_key(|(at_us, _)| *at_us);
+    rows
+}

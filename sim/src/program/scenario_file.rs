@@ -1,0 +1,68 @@
+//! Reads a scenario from a file as editors save it, and applies the options that vary it.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use super::options::{check_compiled_in, parse_knob};
+use crate::scenario::Scenario;
+
+const MOST_BYTES: u64 = 256 << 20;
+
+#[derive(clap::Args, Clone, Debug)]
+pub(crate) struct ScenarioArgs {
+    /// Scenario file
+    pub file: PathBuf,
+    /// Knobs to set, instead of those of the file
+    #[arg(long = "knob", value_name = "NAME=NUMBER", value_delimiter = ',', value_parser = parse_knob)]
+    pub knobs: Vec<(String, u64)>,
+    /// Keep the lines of the file, and draw timeouts, delays and load from this seed
+    #[arg(long, value_name = "NUMBER")]
+    pub seed: Option<u64>,
+}
+
+impl ScenarioArgs {
+    pub(super) fn read(&self) -> Result<Scenario, String> {
+        let knobs = self.knobs.iter().cloned().chain(self.seed.map(|seed| ("draw_seed".to_owned(), seed)));
+        read_to_simulate(&self.file)?.with_knobs(&knobs.collect::<Vec<_>>())
+    }
+
+    pub(super) fn name(&self) -> String {
+        self.file.file_stem().map_or_else(String::new, |name| name.to_string_lossy().into_owned())
+    }
+
+    /// The command line that repeats a run.
+    pub(super) fn repro(&self, seed: Option<u64>) -> String {
+        let knobs = self.knobs.iter().map(|(name, value)| format!(" --knob {name}={value}"));
+        let options: String = knobs.chain(seed.map(|seed| format!(" --seed {seed}"))).collect();
+        format!("lockstep-sim replay {}{options}", self.file.display())
+    }
+}
+
+pub fn read_scenario(path: &Path) -> Result<Scenario, String> {
+    let text = read_text(path).map_err(|error| format!("cannot read the scenario {}: {error}", path.display()))?;
+    Scenario::parse(&text).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+pub(super) fn read_to_simulate(path: &Path) -> Result<Scenario, String> {
+    let scenario = read_scenario(path)?;
+    check_compiled_in(scenario.mutation).map(|()| scenario)
+}
+
+fn read_text(path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(MOST_BYTES).read_to_end(&mut bytes));
+    if read.map_err(|error| error.to_string())? as u64 == MOST_BYTES {
+        return Err(format!("a scenario has less than {} MiB", MOST_BYTES >> 20));
+    }
+    let utf16 = |unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
+        (pairs, []) => char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok(),
+        _ => None,
+    };
+    let text = match bytes[..] {
+        [0xff, 0xfe, ..] | [1..=127, 0, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=127, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8(bytes).ok(),
+    };
+    let text = text.ok_or("it is neither UTF-8 nor UTF-16; save it as UTF-8")?;
+    Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
+}

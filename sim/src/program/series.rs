@@ -1,0 +1,98 @@
+//! Runs one scenario with many seeds, and sums the runs up.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::ops::ControlFlow;
+
+use super::options::Seeds;
+use super::output::{Keep, Row, Source, play};
+use super::pool::{InOrder, Update, each};
+use super::progress_bar::Progress;
+use super::{CommandError, Console};
+use crate::figures::{Figures, percentile};
+use crate::report::Verdict;
+use crate::scenario::Scenario;
+use crate::world::Options;
+
+#[derive(Default)]
+pub(super) struct Series {
+    runs: Vec<Figures>,
+    /// By signature: the first seed, and the number of runs.
+    pub failures: BTreeMap<String, (u64, u64)>,
+    /// The longest gap, and its seed.
+    pub worst: (u64, u64),
+    /// The first note of any run.
+    pub note: Option<String>,
+}
+
+impl Series {
+    /// Calls `print` for each run, in the order of the seeds.
+    pub(super) fn run(
+        console: &mut Console,
+        scenario: &Scenario,
+        (seeds, jobs): (Seeds, usize),
+        mut print: impl FnMut(&mut dyn Write, &Row) -> io::Result<()>,
+    ) -> Result<Series, CommandError> {
+        let mut plain = scenario.clone();
+        plain.knobs.draw_seed = 0;
+        let text = plain.to_string();
+        let work = |seed| {
+            let source = Source::Text(format!("knob draw_seed {seed}\n{text}"));
+            Row { seed: Some(seed), ..play(source, Options::default(), Keep::default(), false) }
+        };
+        let (mut series, mut in_order) = (Series::default(), InOrder::new(seeds));
+        let mut progress = Progress::new(console.terminal, seeds.count());
+        each(seeds, jobs, None, work, |update| {
+            if let Update::Done(seed, row) = update {
+                for (seed, row) in in_order.put(seed, row) {
+                    progress.clear(console.err);
+                    print(console.out, &row)?;
+                    console.out.flush()?;
+                    series.add(seed, row);
+                }
+            }
+            progress.show(console.err, series.runs.len() as u64, "");
+            Ok(ControlFlow::Continue(()))
+        })?;
+        progress.clear(console.err);
+        Ok(series)
+    }
+
+    pub(super) fn sorted(&self, figure: impl Fn(&Figures) -> u64) -> Vec<u64> {
+        let mut values: Vec<u64> = self.runs.iter().map(figure).collect();
+        values.sort_unstable();
+        values
+    }
+
+    pub(super) fn failed(&self) -> u64 {
+        self.failures.values().map(|(_, count)| count).sum()
+    }
+
+    pub(super) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{:16}{:>10}{:>10}{:>10}{:>10}", "", "least", "median", "p99", "most")?;
+        let mut row = |name: &str, unit: f64, digits: usize, figure: &dyn Fn(&Figures) -> u64| {
+            let values = self.sorted(figure);
+            let cells = [0, 50, 99, 100].map(|at| format!("{:10.digits$}", percentile(&values, at) as f64 / unit));
+            writeln!(out, "{name:16}{}", cells.concat())
+        };
+        row("longest gap, s", 1e6, 3, &|run| run.all.longest_gap_us())?;
+        row("elections", 1.0, 0, &|run| run.elections)?;
+        row("p99 latency, ms", 1e3, 1, &|run| run.all.p99_us)?;
+        row("answered, %", 10.0, 1, &|run| run.all.answered_permille())?;
+        let members = self.runs.iter().take(1).flat_map(|run| run.members.keys());
+        for member in members.filter(|member| self.runs.iter().all(|run| run.members.contains_key(member))) {
+            row(&format!("  at member {member}"), 10.0, 1, &|run| run.members[member].answered_permille())?;
+        }
+        writeln!(out, "seeds       {}: {} did not pass", self.runs.len(), self.failed())
+    }
+
+    fn add(&mut self, seed: u64, row: Row) {
+        if row.verdict != Verdict::Ok {
+            let signature = row.verdict.signature().unwrap_or_else(|| row.verdict.word().to_owned());
+            self.failures.entry(signature).or_insert((seed, 0)).1 += 1;
+        }
+        self.note = self.note.take().or(row.notes.first().map(|note| format!("seed {seed}: {note}")));
+        self.worst = self.worst.max((row.figures.all.longest_gap_us(), seed));
+        self.runs.push(row.figures);
+    }
+}
