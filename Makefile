@@ -20,13 +20,17 @@ export LOCKSTEP_SKIPS ?= $(abspath $(BUILT))/skips
 # The simulator has its own target directory. Its compiler flags would cause rebuilds of everything in target/.
 SIM_TARGET = $(CURDIR)/target/sim
 SIM = $(SIM_TARGET)/release/lockstep-sim
+# Has the programs of `make lab`.
+LAB = target/lab
+# The etcd of `make gallery`; .ci/oracles builds this one.
+ETCD ?= $(or $(LOCKSTEP_ORACLES),$(HOME)/.cache/lockstep-oracles)/3.7.5/etcd
 # Records when `make test` has last seen the simulator pass.
 SIM_PASSED = target/sim/passed
 # The commit is printed with every run, if this is a git repository.
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-streams bench-ops bench-move bench-archive sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-streams bench-ops bench-move bench-archive lab gallery all-programs sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -56,7 +60,9 @@ soak: ## all that is long or random, for some hours: all cases, fresh seeds, all
 	$(CARGO) test --workspace --features simulation -- scenarios_end_as_expected a_failure_is_saved_and_shrunk
 	for features in '' server ctl; do $(CARGO) clippy --no-default-features --features "$$features" -- -D warnings || exit; done
 	first=$$(date +%s) && $(MAKE) chaos SEEDS=$$first..$$((first + 499))
-	$(MAKE) mutants
+	$(MAKE) mutants lab
+	first=$$(date +%s) && $(LAB)/lockstep-sim real --seeds $$first..$$((first + 999)) --budget 60m \
+		--server $(LAB)/lockstepd --save target/real-failures
 	.ci/oracles h2spec
 	$(CARGO) build --workspace --bin lockstepd
 	python3 tests/h2spec/run.py --server $(BUILT)/debug/lockstepd
@@ -126,6 +132,15 @@ sim-build: ## build the simulator (release, with madsim; includes deliberate bug
 		$(CARGO) --config 'build.rustflags=["--cfg","madsim"]' \
 		build --release -p lockstep-sim --bin lockstep-sim --features simulation --target-dir "$(SIM_TARGET)"
 
+lab: sim-build ## put lockstep-sim, its part for real members, and lockstepd into target/lab
+	$(CARGO) build --release -p lockstepd -p lockstep-lab --bin lockstepd --bin lockstep-lab
+	mkdir -p $(LAB)
+	install $(SIM) $(BUILT)/release/lockstepd $(BUILT)/release/lockstep-lab $(LAB)
+	ln -sf ../../lab/lockstep-lab "$(SIM_TARGET)/release"
+
+gallery: lab ## play docs/gallery on the simulator, on lockstepd and on ETCD, and write its page; four minutes
+	$(LAB)/lockstep-sim real --gallery docs/gallery --jobs 3 --server $(LAB)/lockstepd --server "$(ETCD)"
+
 sim-path: ## print where sim-build puts the simulator
 	@echo "$(SIM)"
 
@@ -137,6 +152,7 @@ sim-test: sim-build ## the simulator's part of `make test`: fixed seeds, determi
 	$(CARGO) build --workspace --bin lockstep-sim
 	$(SIM) check --seeds 1..6 --until 30s --other $(BUILT)/debug/lockstep-sim
 	$(SIM) swarm --seeds 1..60
+	python3 tests/porcupine.py $(SIM)
 	$(SIM) replay sim/scenarios/etcd-20418.scenario | grep 'expected .*: it does$$'
 	$(call fails_with,cloudflare-2020,no-pre-vote,availability: needless elections)
 	$(call mutated,cloudflare-2020,no-pre-vote) | $(SIM) explain /dev/stdin --text | grep 'at 3: put .*timed out'
@@ -146,10 +162,11 @@ sim-test: sim-build ## the simulator's part of `make test`: fixed seeds, determi
 	$(call fails_with,hung-leader-disk-loses-leases,stalled-leader-stays,availability)
 	$(call fails_with,hung-leader-disk-stops-writes,stalled-leader-stays,availability)
 	$(SIM) mutants --id ack-before-fsync,lease-reads,torn-tail-refused,epoch-reused,nonce-ignored --budget 90s
+	$(SIM) hunt --id txn-event-twice --starts 2
 	$(SIM) mutants --id first-come-first-served,quota-without-reservation --budget 90s
 
 # The simulator is deterministic, so its verdict stands until one of these changes.
-$(SIM_PASSED): $(shell find src/core sim proto/src) Cargo.toml Cargo.lock Makefile rust-toolchain.toml
+$(SIM_PASSED): $(shell find src/core sim proto/src tests/porcupine.py) Cargo.toml Cargo.lock Makefile rust-toolchain.toml
 	$(MAKE) sim-test
 	touch "$@"
 
@@ -159,12 +176,17 @@ chaos: sim-build ## simulate many seeds: make chaos SEEDS=1..500 (ARGS="--save f
 mutants: sim-build ## check that the simulator finds every deliberate bug, about 15 minutes (ARGS="--id ack-before-fsync")
 	$(SIM) mutants $(ARGS)
 
-install: programs ## install into PREFIX (/usr/local); ETCD_NAMES=1 also links etcd, etcdctl and etcdutl
+install: all-programs ## install into PREFIX (/usr/local); ETCD_NAMES=1 also links etcd, etcdctl and etcdutl
 	dist/install $(BUILT)/dist "$(DESTDIR)$(PREFIX)" lockstep $(if $(filter 1,$(ETCD_NAMES)),etcd)
 
 # The programs that are installed and benchmarked: see the profile in Cargo.toml.
 programs:
 	$(CARGO) build --profile dist --bin lockstepd --bin lockstepctl
+
+# The simulator has a build of its own, so that no deliberate bug is compiled into the server.
+all-programs: sim-build
+	$(CARGO) build --profile dist -p lockstepd -p lockstep-lab --bins
+	install $(SIM) $(BUILT)/dist
 
 image: programs ## write a container image to target/lockstep-image.tar (ARGS="--tag registry.example.com/lockstep:1.0")
 	dist/image/build --programs $(BUILT)/dist $(ARGS)
@@ -172,7 +194,7 @@ image: programs ## write a container image to target/lockstep-image.tar (ARGS="-
 test-image: ## run the file system of `make image` under chroot as kubeadm's etcd (needs root)
 	tests/image/run.py $(ARGS)
 
-package: programs ## build Debian packages in target/package (needs dpkg-dev)
+package: all-programs ## build Debian packages in target/package (needs dpkg-dev)
 	dist/debian/build --programs $(BUILT)/dist $(ARGS)
 
 # Not a part of CI: it needs root, debootstrap and systemd-nspawn.

@@ -1,0 +1,184 @@
+//! Which lines of a scenario can be played for real, and how.
+
+use std::os::unix::process::ExitStatusExt;
+use std::rc::Rc;
+use std::time::Duration;
+
+use lockstep_proto::etcdserverpb::DefragmentRequest;
+use lockstep_sim::fault::Fault;
+use lockstep_sim::history::Operation;
+use lockstep_sim::knobs::Knobs;
+use lockstep_sim::network::Impairment;
+use lockstep_sim::ops::{LeaseOp, WatchOp};
+use lockstep_sim::scenario::{Scenario, What};
+use lockstep_sim::words::parse_time_us;
+use tokio::time::sleep;
+
+use crate::cluster::Change;
+use crate::disk::Slowness;
+use crate::play::Lab;
+
+/// The knobs that have the same meaning for real members.
+const KNOBS: &str = "spares clients safety_ms core_ms rest_ms heartbeat_ms election_ms pre_vote delay_us late_permille \
+                     late_most_us request_timeout_ms strict_reconfig publish replay_seed draw_seed";
+
+enum Action {
+    Network(Vec<Impairment>),
+    CutClients,
+    End {
+        signal: i32,
+        down_us: u64,
+    },
+    Pause,
+    /// Of the fault's members, or of all.
+    Disk(Slowness),
+    Change {
+        change: Change,
+        member: u64,
+        by: u64,
+    },
+    MoveLeader,
+    Defragment,
+}
+
+/// Refuses a scenario with a line that cannot be played. Returns whether it has faults of disks.
+pub(crate) fn check(scenario: &Scenario) -> Result<bool, String> {
+    let refuse = |line: &dyn std::fmt::Display, why: &str| Err(format!("`{line}` cannot be played for real: {why}"));
+    if let Some(mutation) = scenario.mutation {
+        return refuse(&format!("mutation {}", mutation.name()), "only the simulator has deliberate bugs");
+    }
+    if let Some(exception) = scenario.exceptions.first() {
+        return refuse(exception, "real members make their own choices");
+    }
+    let plain = Knobs::plain(scenario.knobs.members, scenario.until_ms());
+    for ((name, value), (_, usual)) in scenario.knobs.numbers().into_iter().zip(plain.numbers()) {
+        if value != usual && !KNOBS.split(' ').any(|known| known == name) {
+            return refuse(&format!("knob {name} {value}"), "remove it; flags for the members go behind `--`");
+        }
+    }
+    let mut slows_disks = false;
+    for event in &scenario.events {
+        match check_line(&event.what) {
+            Ok(is_disk) => slows_disks |= is_disk,
+            Err(why) => return refuse(&event.what, why),
+        }
+    }
+    Ok(slows_disks)
+}
+
+fn check_line(what: &What) -> Result<bool, &'static str> {
+    const CLIENTS: &str = "real clients use keys, leases without `keys`, and watchers without `beside`";
+    match (what, what.step()) {
+        (_, Some(step)) if matches!(step.workload(), Some("lock" | "election")) => Err(CLIENTS),
+        (_, Some(step)) => step.example().map_or(Ok(false), |example| check_line(&example)),
+        (What::Fault(fault), None) => Ok(matches!(Action::of(&**fault, &[])?, Action::Disk(_))),
+        (What::Client { operation, .. }, None) => match operation {
+            Operation::Lock(_) | Operation::User(_) | Operation::V2(_) => Err(CLIENTS),
+            Operation::Lease(LeaseOp::Keys { .. }) | Operation::Watch(WatchOp::Create { beside: Some(_), .. }) => {
+                Err(CLIENTS)
+            }
+            _ => Ok(false),
+        },
+    }
+}
+
+impl Action {
+    fn of(fault: &dyn Fault, ids: &[u64]) -> Result<Action, &'static str> {
+        if let Some(impairments) = fault.impairments(ids) {
+            return Ok(Action::Network(impairments));
+        }
+        let time = |word: &str| parse_time_us(word).expect("a fault prints times");
+        let id = |word: &str| word.parse().expect("a fault prints numbers");
+        let change = |change, member, by| Action::Change { change, member: id(member), by: id(by) };
+        let line = fault.to_string();
+        Ok(match line.split(' ').collect::<Vec<_>>()[..] {
+            ["cut-clients", ..] => Action::CutClients,
+            ["kill", _, "for", down] => Action::End { signal: libc::SIGKILL, down_us: time(down) },
+            ["restart", _, "for", down] => Action::End { signal: libc::SIGTERM, down_us: time(down) },
+            ["pause", ..] => Action::Pause,
+            ["stall", _, files, ..] => {
+                Action::Disk(Slowness { log: files != "store", store: files != "log", by: Duration::MAX })
+            }
+            ["slow-disk", _, "by", by, ..] | ["slow-disks", "by", by, ..] => {
+                Action::Disk(Slowness { log: true, store: true, by: Duration::from_micros(time(by)) })
+            }
+            ["add", member, "by", by] => change(Change::Add, member, by),
+            ["learner", member, "by", by] => change(Change::Learner, member, by),
+            ["promote", member, "by", by] => change(Change::Promote, member, by),
+            ["remove", member, "by", by] => change(Change::Remove, member, by),
+            ["move-leader", _] => Action::MoveLeader,
+            ["defragment", _] => Action::Defragment,
+            _ if line.starts_with("crash") => return Err("the page cache would survive; use `kill`"),
+            _ => return Err("only the simulator has this fault"),
+        })
+    }
+}
+
+/// Injects a fault, and undoes it when it ends, or when the time for faults does.
+pub(crate) async fn strike(lab: Rc<Lab>, fault: Rc<dyn Fault>) {
+    let bar = lab.record().fault_begins(&*fault);
+    let outcome = carry_out(&lab, &*fault).await;
+    lab.record().fault_ends(bar, &*fault, outcome);
+    lab.show_health();
+}
+
+async fn carry_out(lab: &Rc<Lab>, fault: &dyn Fault) -> Result<(), String> {
+    let ids: Vec<u64> = (1..=lab.knobs.machines()).collect();
+    let named = Some(fault.members()).filter(|named| !named.is_empty()).unwrap_or_else(|| ids.clone());
+    let (member, members) = (lab.member(named[0]), || named.iter().map(|id| lab.member(*id)));
+    let wait = |us: u64| {
+        lab.show_health();
+        let now_us = lab.record().now_us();
+        let ends_us = [lab.knobs.safety_ms, lab.knobs.safety_ms + lab.knobs.core_ms].map(|ms| ms * 1_000);
+        let left_us = ends_us.iter().find_map(|end_us| end_us.checked_sub(now_us));
+        sleep(Duration::from_micros(us.min(left_us.unwrap_or(lab.knobs.rest_ms * 1_000))))
+    };
+    let lasts_us = fault.lasts_us().unwrap_or(0);
+    match Action::of(fault, &ids)? {
+        Action::Network(impairments) => {
+            impairments.iter().for_each(|impairment| lab.wire.network.borrow_mut().impair(impairment));
+            wait(lasts_us).await;
+            impairments.iter().for_each(|impairment| lab.wire.network.borrow_mut().mend(impairment));
+            lab.wire.release();
+        }
+        Action::CutClients => {
+            members().for_each(|member| member.client_cuts.update(|cuts| cuts + 1));
+            wait(lasts_us).await;
+            members().for_each(|member| member.client_cuts.update(|cuts| cuts - 1));
+        }
+        Action::End { signal, down_us } => {
+            let process = member.process.take().ok_or("the member is down")?;
+            member.is_held.set(true);
+            lab.show_health();
+            let status = process.end(signal).await;
+            lab.record().process_ends(named[0], fault.kind());
+            let is_killed = status.signal() == Some(libc::SIGKILL);
+            if !is_killed && let Err(crash) = lab.check_exit(named[0], status, true) {
+                lab.crash.set(Some(crash));
+            }
+            wait(down_us).await;
+            member.is_held.set(false);
+            if is_killed && signal != libc::SIGKILL {
+                return Err("the member did not stop in time, and was killed".to_owned());
+            }
+        }
+        Action::Pause => {
+            let process = member.process.borrow().clone().ok_or("the member is down")?;
+            process.pause(1);
+            wait(lasts_us).await;
+            process.pause(-1);
+        }
+        Action::Disk(slowness) => {
+            members().for_each(|member| member.disk.slow_down(slowness));
+            wait(lasts_us).await;
+            members().for_each(|member| member.disk.speed_up(slowness));
+        }
+        Action::Change { change, member, by } => lab.change(change, member, by).await?,
+        Action::MoveLeader => {
+            let leader = lab.record().director.meter.leader();
+            lab.move_leader(leader, named[0]).await?;
+        }
+        Action::Defragment => lab.admin(named[0], "Maintenance/Defragment", DefragmentRequest::default()).await?,
+    }
+    Ok(())
+}

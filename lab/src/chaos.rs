@@ -1,0 +1,101 @@
+//! Draws scenarios from seeds, and plays them. A seed fixes the scenario, but not the timing of real processes.
+
+use std::time::Instant;
+
+use lockstep_sim::program::Seeds;
+use lockstep_sim::random::{Purpose, Random};
+use lockstep_sim::scenario::Scenario;
+
+use crate::{Args, Setup, jobs, play, verdict};
+
+const UNTIL_MS: u64 = 20_000;
+const WORKLOADS: [&str; 9] =
+    ["shared", "cas", "bank", "ranges", "deletes", "serializable", "compaction", "watch", "lease"];
+/// `$` is a member. Each line gets a duration.
+const FAULTS: &[&str] = &[
+    "isolate $",
+    "split leader|follower",
+    "one-way $->*",
+    "one-way *->$",
+    "half-open $->*",
+    "clog *->$",
+    "flap $ down 300ms up 400ms",
+    "latency $->* by 150ms",
+    "bandwidth $->* 8000 bytes/s",
+    "loss *->* 100 permille",
+    "drop-large $->* above 100 bytes",
+    "cut-clients $",
+    "kill $",
+    "kill $",
+    "restart $",
+    "pause $",
+    "pause $",
+    "stall $ log",
+    "stall $ disk",
+    "slow-disk $ by 100ms",
+    "after MsgVote kill receiver",
+    "when leader changes isolate leader",
+];
+
+pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
+    let began = Instant::now();
+    let has_time = |seed: &u64| *seed == seeds.first || args.budget.is_none_or(|budget| began.elapsed() < budget);
+    let verdicts = jobs::each((seeds.first..=seeds.last).take_while(has_time), args.jobs, |seed, clear_bar| {
+        let setup = Setup {
+            tls: args.setup.tls || seed & 1 != 0,
+            users: args.setup.users || seed & 2 != 0,
+            ..args.setup.clone()
+        };
+        let options = [(setup.tls, " --tls"), (setup.users, " --users")]
+            .map(|(is_on, flag)| if is_on { flag } else { "" })
+            .concat();
+        let text = format!("# lockstep-sim real --seeds {seed}{options}\n{}", draw(seed));
+        let played = play::play(&Scenario::parse(&text)?.with_knobs(&args.knobs)?, &setup, false)?;
+        let (run, word) = (&played.run, played.run.report.verdict.word());
+        if let Some(folder) = args.save.as_ref().filter(|_| word != "ok") {
+            played.save(&folder.join(format!("seed-{seed}")))?;
+        }
+        clear_bar();
+        args.report(Some(seed), run, |out| {
+            let (faults, operations) = (run.report.faults.values().sum::<u64>(), run.report.acknowledged);
+            writeln!(out, "seed {seed}{options}: {faults} faults, {operations} operations, {}", verdict(run))
+        })?;
+        Ok(word)
+    })?;
+    let [passed, failed, unknown] =
+        ["ok", "fail", "unknown"].map(|word| verdicts.iter().filter(|it| **it == word).count());
+    if !args.json && !args.csv {
+        crate::print(|out| {
+            writeln!(out, "seeds       {}: {passed} passed, {failed} failed, {unknown} unknown", verdicts.len())
+        })?;
+    }
+    // As in a swarm, one in a hundred may be unknown.
+    Ok(failed == 0 && unknown * 100 <= verdicts.len())
+}
+
+fn draw(seed: u64) -> String {
+    let random = &mut Random::new(seed, Purpose::Process);
+    let members = *random.pick(&[3, 3, 5]);
+    let mut text = format!("members {members}\nuntil {UNTIL_MS}ms\nknob draw_seed {seed}\nknob spares 1\n");
+    text += "knob heartbeat_ms 50\nknob election_ms 500\nknob request_timeout_ms 1000\n";
+    text += "load kubernetes every 40ms failover\n";
+    for workload in WORKLOADS.iter().filter(|_| random.permille(500)) {
+        text += &format!("load {workload} every 80ms\n");
+    }
+    let mut at_ms = 1_000;
+    while at_ms < UNTIL_MS {
+        let member = if random.permille(500) { "leader".to_owned() } else { random.between(1, members).to_string() };
+        let fault = match random.below(12) {
+            0 => "move-leader follower".to_owned(),
+            1 => format!("defragment {member}"),
+            _ => format!("{} for {}ms", random.pick(FAULTS).replace('$', &member), random.between(100, 5_000)),
+        };
+        text += &format!("{at_ms}ms {fault}\n");
+        at_ms += random.between(100, 4_000);
+    }
+    if random.permille(400) {
+        let (spare, gone) = (members + 1, random.between(1, members));
+        text += &format!("3s learner {spare} by leader\n9s promote {spare} by leader\n14s remove {gone} by leader\n");
+    }
+    text
+}

@@ -1,0 +1,267 @@
+//! The members: their ports, flags and processes, and changes of the membership.
+
+use std::cell::{Cell, RefCell};
+use std::fs::File;
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus, Stdio};
+use std::rc::Rc;
+
+use lockstep_proto::etcdserverpb::{
+    MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,
+    MoveLeaderRequest, StatusRequest, StatusResponse,
+};
+use lockstep_sim::check::Seen;
+use lockstep_sim::health::{Condition, Health, LinkState};
+use tokio::net::{TcpListener, TcpSocket};
+
+use crate::disk::Disk;
+use crate::grpc::Connection;
+use crate::play::Lab;
+use crate::process::Process;
+
+pub(crate) struct Member {
+    pub number: u64,
+    /// The id that the cluster has given it.
+    id: Cell<u64>,
+    pub place: Cell<Place>,
+    pub client_url: String,
+    /// Where the member listens for peers.
+    pub peer_url: String,
+    /// What it advertises.
+    pub relay_url: String,
+    pub relay: TcpListener,
+    /// Bound, but not listening. So the member can bind the ports, and they stay free while it is down.
+    _ports: [TcpSocket; 2],
+    pub process: RefCell<Option<Rc<Process>>>,
+    /// A fault keeps it down.
+    pub is_held: Cell<bool>,
+    /// Its process may end by itself, because it cannot reach its new cluster.
+    is_joining: Cell<bool>,
+    /// The same, because its removal was requested.
+    may_be_removed: Cell<bool>,
+    pub client_cuts: Cell<u64>,
+    pub disk: Disk,
+    pub connection: Connection,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Place {
+    Spare,
+    Learner,
+    Voter,
+    Gone,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Change {
+    Add,
+    Learner,
+    Promote,
+    Remove,
+}
+
+impl Member {
+    pub(crate) fn new(number: u64, is_spare: bool, is_tls: bool) -> io::Result<Member> {
+        let reserve = || {
+            let socket = TcpSocket::new_v4()?;
+            socket.bind(([127, 0, 0, 1], 0).into())?;
+            socket.set_reuseaddr(true)?;
+            io::Result::Ok((format!("http{}://{}", if is_tls { "s" } else { "" }, socket.local_addr()?), socket))
+        };
+        let ((client_url, client), (peer_url, peer), (relay_url, relay)) = (reserve()?, reserve()?, reserve()?);
+        Ok(Member {
+            number,
+            id: Cell::new(0),
+            place: Cell::new(if is_spare { Place::Spare } else { Place::Voter }),
+            client_url,
+            peer_url,
+            relay_url,
+            relay: relay.listen(1_024)?,
+            _ports: [client, peer],
+            process: RefCell::new(None),
+            is_held: Cell::new(false),
+            is_joining: Cell::new(is_spare),
+            may_be_removed: Cell::new(false),
+            client_cuts: Cell::new(0),
+            disk: Disk::default(),
+            connection: Connection::default(),
+        })
+    }
+
+    fn belongs(&self) -> bool {
+        matches!(self.place.get(), Place::Voter | Place::Learner)
+    }
+}
+
+impl Lab {
+    pub(crate) fn member(&self, number: u64) -> &Member {
+        &self.members[number as usize - 1]
+    }
+
+    pub(crate) fn voters(&self) -> Vec<u64> {
+        self.members.iter().filter(|member| member.place.get() == Place::Voter).map(|member| member.number).collect()
+    }
+
+    pub(crate) fn next_voter(&self, after: u64) -> u64 {
+        let voters = self.voters();
+        voters.iter().find(|id| **id > after).or(voters.first()).copied().unwrap_or(after)
+    }
+
+    pub(crate) fn program(&self, number: u64) -> &PathBuf {
+        &self.setup.servers[(number as usize - 1) % self.setup.servers.len()]
+    }
+
+    pub(crate) fn log_path(&self, number: u64) -> PathBuf {
+        self.folder.join(format!("member-{number}.log"))
+    }
+
+    /// Fails unless the member had a reason to end, and has not crashed on its way out.
+    pub(crate) fn check_exit(&self, number: u64, status: ExitStatus, has_reason: bool) -> Result<(), String> {
+        let log = std::fs::read(self.log_path(number)).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        let line_with = |words: &[&str]| log.lines().find(|line| words.iter().any(|word| line.contains(word)));
+        let panic = line_with(&["panicked", "panic:"]);
+        let is_orderly = matches!(status.code(), Some(0 | 1)) || status.signal() == Some(libc::SIGTERM);
+        if has_reason && is_orderly && panic.is_none() {
+            return Ok(());
+        }
+        let cause = panic.or(line_with(&["\"fatal\"", "server error", "flag provided", "invalid value"]));
+        let cause = cause.or(log.lines().last()).unwrap_or("its log is empty");
+        Err(format!("member {number} ({}) has ended with {status}: {cause:.1000}", self.program(number).display()))
+    }
+
+    /// Starts the members that should run. Fails if one has ended by itself.
+    pub(crate) fn supervise(&self) -> Result<(), String> {
+        self.crash.take().map_or(Ok(()), Err)?;
+        for member in &self.members {
+            let (number, program) = (member.number, self.program(member.number).display());
+            let exit = member.process.borrow().as_ref().map(|process| process.exit());
+            match exit {
+                Some(Some(status)) => {
+                    self.check_exit(number, status, member.is_joining.get() || member.may_be_removed.get())?;
+                    member.process.take();
+                    self.record().process_ends(number, "exit");
+                }
+                None if member.belongs() && !member.is_held.get() => {
+                    let process = self.start(member).map_err(|error| format!("cannot start {program}: {error}"))?;
+                    member.process.replace(Some(Rc::new(process)));
+                    self.record().process_begins(number);
+                }
+                _ => continue,
+            }
+            self.show_health();
+        }
+        Ok(())
+    }
+
+    fn start(&self, member: &Member) -> io::Result<Process> {
+        let Member { number, client_url, peer_url, relay_url, .. } = member;
+        let cluster = self.members.iter().filter(|member| member.belongs());
+        let cluster: Vec<String> = cluster.map(|member| format!("m{}={}", member.number, member.relay_url)).collect();
+        let mut command = Command::new(self.program(*number));
+        // Settings and proxies of the user's real cluster must not apply to this one.
+        for (name, _) in std::env::vars_os() {
+            let upper = name.to_string_lossy().to_uppercase();
+            if upper.starts_with("ETCD_") || upper.starts_with("LOCKSTEP_") || upper.ends_with("_PROXY") {
+                command.env_remove(name);
+            }
+        }
+        command.arg("--data-dir").arg(self.folder.join(format!("data-{number}"))).args([
+            format!("--name=m{number}"),
+            format!("--listen-client-urls={client_url}"),
+            format!("--advertise-client-urls={client_url}"),
+            format!("--listen-peer-urls={peer_url}"),
+            format!("--initial-advertise-peer-urls={relay_url}"),
+            format!("--initial-cluster={}", cluster.join(",")),
+            format!("--initial-cluster-state={}", if *number > self.knobs.members { "existing" } else { "new" }),
+            format!("--heartbeat-interval={}", self.knobs.heartbeat_ms),
+            format!("--election-timeout={}", self.knobs.election_ms),
+            format!("--pre-vote={}", self.knobs.pre_vote > 0),
+            format!("--strict-reconfig-check={}", self.knobs.strict_reconfig > 0),
+            "--bcrypt-cost=4".to_owned(),
+        ]);
+        command.args(self.tls.iter().flat_map(|tls| &tls.flags)).args(&self.setup.flags);
+        let log = File::options().create(true).append(true).open(self.log_path(*number))?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        Process::start(command, self.slows_disks.then(|| member.disk.clone()))
+    }
+
+    /// Learns the membership from this member. A change may take effect although its request has failed.
+    ///
+    /// The list is not linearizable, because the quorum may need a member that starts only once it is listed. A member
+    /// that lags can only postpone a change here.
+    pub(crate) async fn list_members(&self, at: u64) -> Result<(), String> {
+        let list: MemberListResponse =
+            self.admin(at, "Cluster/MemberList", MemberListRequest { linearizable: false }).await?;
+        for member in self.members.iter().filter(|member| member.place.get() != Place::Gone) {
+            match list.members.iter().find(|listed| listed.peer_ur_ls.contains(&member.relay_url)) {
+                Some(listed) => {
+                    member.id.set(listed.id);
+                    let is_learner = listed.is_learner && member.place.get() != Place::Voter;
+                    member.place.set(if is_learner { Place::Learner } else { Place::Voter });
+                    member.is_joining.update(|is_joining| is_joining && listed.name.is_empty());
+                }
+                None if member.belongs() && member.may_be_removed.get() => member.place.set(Place::Gone),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn change(&self, change: Change, number: u64, by: u64) -> Result<(), String> {
+        let (member, id) = (self.member(number), self.member(number).id.get());
+        self.has_changes.set(true);
+        match change {
+            Change::Add | Change::Learner if member.place.get() != Place::Spare => Err(format!("{number} is no spare")),
+            Change::Add | Change::Learner => {
+                let add = MemberAddRequest {
+                    peer_ur_ls: vec![member.relay_url.clone()],
+                    is_learner: change == Change::Learner,
+                };
+                let added: lockstep_proto::etcdserverpb::MemberAddResponse =
+                    self.admin(by, "Cluster/MemberAdd", add).await?;
+                member.id.set(added.member.map_or(0, |added| added.id));
+                member.place.set(if change == Change::Add { Place::Voter } else { Place::Learner });
+                Ok(())
+            }
+            Change::Promote => self.admin(by, "Cluster/MemberPromote", MemberPromoteRequest { id }).await,
+            Change::Remove => {
+                member.may_be_removed.set(true);
+                self.admin(by, "Cluster/MemberRemove", MemberRemoveRequest { id }).await
+            }
+        }
+    }
+
+    pub(crate) async fn move_leader(&self, from: u64, to: u64) -> Result<(), String> {
+        self.admin(from, "Maintenance/MoveLeader", MoveLeaderRequest { target_id: self.member(to).id.get() }).await
+    }
+
+    /// Every scenario begins with member 1 as its leader. Succeeds if it is, and otherwise works towards that.
+    pub(crate) async fn let_first_lead(&self) -> Result<(), String> {
+        let status: StatusResponse = self.admin(1, "Maintenance/Status", StatusRequest::default()).await?;
+        match self.members.iter().find(|member| member.belongs() && member.id.get() == status.leader) {
+            Some(Member { number: 1, .. }) => return Ok(()),
+            Some(leader) => self.move_leader(leader.number, 1).await?,
+            None => {}
+        }
+        Err("member 1 does not lead".to_owned())
+    }
+
+    pub(crate) fn show_health(&self) {
+        let mut health = Health::default();
+        for member in &self.members {
+            let runs = member.process.borrow().as_ref().is_some_and(|process| !process.is_paused());
+            if !runs || member.client_cuts.get() > 0 {
+                health.members.insert(member.number, Condition::Faulty);
+            } else if member.disk.is_slow() {
+                health.members.insert(member.number, Condition::Stalled);
+            }
+            let links = self.members.iter().map(|to| (member.number, to.number));
+            let states = links.map(|link| (link, self.wire.state(link)));
+            health.links.extend(states.filter(|(_, state)| *state != LinkState::Healthy));
+        }
+        self.record().show(&Seen::Health(&health));
+    }
+}

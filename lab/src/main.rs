@@ -1,0 +1,178 @@
+//! `lockstep-sim real`: plays a scenario on real members, on loopback.
+//!
+//! The simulator's director, network model, figures and checkers of histories take part unchanged. This crate has
+//! what is real. One run has one thread with all its tasks, and one further thread for each process.
+//!
+//! ```text
+//! chaos      draws scenarios from seeds            gallery   plays a folder of scenarios, and writes their page
+//! play       one run from start to verdict         judge     gives the history to the checkers
+//! action     what can be played, and how           record    what has happened
+//! cluster    the members, their flags and users    process   one process
+//! disk       fsyncs that hang                      security  certificates
+//! relay      stands before each peer port          wire      the fate of raft's messages
+//! client     operations and keep-alives            watch     watchers
+//! grpc       connections and logins                jobs      runs side by side, and the signals that end them
+//! ```
+
+mod action;
+mod chaos;
+mod client;
+mod cluster;
+mod disk;
+mod gallery;
+mod grpc;
+mod jobs;
+mod judge;
+mod play;
+mod process;
+mod record;
+mod relay;
+mod security;
+mod watch;
+mod wire;
+
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Parser;
+use lockstep_sim::program::{Artifacts, Seeds, figures, parse_budget, parse_knob, parse_seeds, read_scenario};
+use lockstep_sim::report::{Run, Verdict};
+use serde_json::json;
+
+/// Play a scenario on real members of Lockstep, of etcd, or of both
+#[derive(Parser)]
+#[command(name = "lockstep-sim real", bin_name = "lockstep-sim real", version)]
+#[command(group = clap::ArgGroup::new("what").args(["file", "seeds", "gallery"]).required(true))]
+struct Args {
+    /// Scenario file to play
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    setup: Setup,
+    /// Knobs to set, instead of those of the file
+    #[arg(long = "knob", value_name = "NAME=NUMBER", value_delimiter = ',', value_parser = parse_knob)]
+    knobs: Vec<(String, u64)>,
+    /// Draw a scenario from each of these seeds, some with TLS and users
+    #[arg(long, value_name = "A..B", value_parser = parse_seeds, conflicts_with_all = ["pictures", "export"])]
+    seeds: Option<Seeds>,
+    /// Start no new seed after this much time
+    #[arg(long, value_name = "TIME", value_parser = parse_budget, conflicts_with_all = ["file", "gallery"])]
+    budget: Option<Duration>,
+    /// Play each scenario of this folder on the simulator and on each server, and write README.md there
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["pictures", "export", "knobs", "save", "json", "csv"])]
+    gallery: Option<PathBuf>,
+    /// Number of clusters that run side by side
+    #[arg(long, value_name = "COUNT", default_value = "1", value_parser = clap::value_parser!(u8).range(1..=32))]
+    jobs: u8,
+    /// Keep scenario, trace, pictures and the members' logs here; with --seeds, those of each failure
+    #[arg(long, value_name = "FOLDER")]
+    save: Option<PathBuf>,
+    #[command(flatten)]
+    artifacts: Artifacts,
+    /// Print one JSON object for each run, and nothing else
+    #[arg(long)]
+    json: bool,
+    /// Print the availability of each run as CSV, and nothing else
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
+}
+
+/// How members are started.
+#[derive(clap::Args, Clone)]
+struct Setup {
+    /// lockstepd or etcd; several are given to the members in turn
+    #[arg(long = "server", value_name = "PATH", required = true)]
+    servers: Vec<PathBuf>,
+    /// Use TLS with client certificates, for clients and between members
+    #[arg(long)]
+    tls: bool,
+    /// Enable authentication; clients log in as a user that is not root
+    #[arg(long)]
+    users: bool,
+    /// Further flags for each member
+    #[arg(last = true)]
+    flags: Vec<String>,
+}
+
+fn main() -> ExitCode {
+    let args = Args::parse();
+    jobs::take_signals();
+    match run(&args) {
+        Ok(has_passed) => ExitCode::from(u8::from(!has_passed)),
+        Err(error) => {
+            let _ = writeln!(io::stderr(), "lockstep-sim: {error}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+fn run(args: &Args) -> Result<bool, String> {
+    Artifacts { pictures: args.save.clone(), export: None }.prepare()?;
+    if args.csv {
+        print(|out| writeln!(out, "seed,verdict,{}", figures::CSV_HEAD))?;
+    }
+    match (&args.file, args.seeds, &args.gallery) {
+        (Some(file), ..) => play_file(args, file),
+        (_, Some(seeds), _) => chaos::run(args, seeds),
+        (.., folder) => gallery::write(args, folder.as_deref().expect("clap requires one of the three")).map(|()| true),
+    }
+}
+
+fn play_file(args: &Args, file: &Path) -> Result<bool, String> {
+    let scenario = read_scenario(file)?.with_knobs(&args.knobs)?;
+    args.artifacts.prepare()?;
+    let played = play::play(&scenario, &args.setup, io::stderr().is_terminal())?;
+    args.artifacts.write(&file.to_string_lossy(), &played.run)?;
+    args.save.iter().try_for_each(|folder| played.save(folder))?;
+    args.report(None, &played.run, |out| {
+        writeln!(out, "members     {}", played.programs.join(", "))?;
+        figures::print(out, &played.run.figures)?;
+        played.run.report.notes.iter().try_for_each(|note| writeln!(out, "note        {note}"))?;
+        writeln!(out, "verdict     {}", verdict(&played.run))
+    })?;
+    Ok(played.run.report.verdict == Verdict::Ok)
+}
+
+impl Args {
+    /// Prints a run as JSON, as CSV, or with `text`.
+    fn report(
+        &self,
+        seed: Option<u64>,
+        run: &Run,
+        text: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), String> {
+        let (report, word) = (&run.report, run.report.verdict.word());
+        let checker = match report.verdict {
+            Verdict::Ok => None,
+            Verdict::Fail { checker, .. } | Verdict::Unknown { checker, .. } => Some(checker),
+        };
+        let object = json!({
+            "seed": seed, "faults": report.faults, "ops": report.acknowledged, "verdict": word, "checker": checker,
+        });
+        let seed = seed.map_or(String::new(), |seed| seed.to_string());
+        print(|out| match (self.json, self.csv) {
+            (true, _) => writeln!(out, "{}", figures::add_json(object, &run.figures)),
+            (_, true) => figures::csv(out, &format!("{seed},{word}"), &run.figures),
+            _ => text(out),
+        })
+    }
+}
+
+fn print(text: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), String> {
+    text(&mut io::stdout().lock()).map_err(|error| format!("cannot write the results: {error}"))
+}
+
+fn verdict(run: &Run) -> String {
+    match &run.report.verdict {
+        Verdict::Ok => "ok".to_owned(),
+        Verdict::Unknown { checker, story } => format!("unknown: {checker}: {story}"),
+        Verdict::Fail { checker, place, story } => {
+            format!("fail: {checker}: {place}\n{story}").replace('\n', "\n            ")
+        }
+    }
+}
+
+fn write_file(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), String> {
+    std::fs::write(path, contents).map_err(|error| format!("cannot write {}: {error}", path.display()))
+}

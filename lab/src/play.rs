@@ -1,0 +1,296 @@
+//! One run: start the members, let the director play the scenario, bring the cluster to rest, and judge.
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use lockstep_host::client::channel::Dialing;
+use lockstep_host::net::dialer::Dialer;
+use lockstep_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
+use lockstep_sim::director::{self, Order};
+use lockstep_sim::history::Outcome;
+use lockstep_sim::knobs::Knobs;
+use lockstep_sim::ops::OpAnswer;
+use lockstep_sim::program::{Artifacts, Progress};
+use lockstep_sim::report::{Report, Run, Verdict};
+use lockstep_sim::scenario::Scenario;
+use lockstep_sim::timeline;
+use tempfile::TempDir;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{Mutex, Notify};
+use tokio::task::{JoinHandle, JoinSet, LocalSet, spawn_local};
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::Member;
+use crate::judge::{self, Ends, fail};
+use crate::record::Record;
+use crate::security::Tls;
+use crate::wire::{self, Wire};
+use crate::{Setup, action, client, jobs, relay, watch, write_file};
+
+pub(crate) const POLL: Duration = Duration::from_millis(20);
+/// A cluster without faults must serve within this time, plus ten election timeouts.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// What the tasks of a run share. None of them keeps a borrow while it waits.
+pub(crate) struct Lab {
+    pub setup: Setup,
+    pub knobs: Knobs,
+    pub folder: PathBuf,
+    pub members: Vec<Member>,
+    pub tls: Option<Tls>,
+    pub dialing: Dialing,
+    pub slows_disks: bool,
+    pub has_users: Cell<bool>,
+    /// A change of the membership has been requested.
+    pub has_changes: Cell<bool>,
+    /// A member has crashed while a fault was stopping it.
+    pub crash: Cell<Option<String>>,
+    pub wire: Wire,
+    /// A message may have met a condition of the director.
+    pub news: Notify,
+    /// A client holds its lock during an operation.
+    pub clients: RefCell<BTreeMap<u64, Rc<Mutex<()>>>>,
+    pub keepers: RefCell<BTreeMap<i64, JoinHandle<()>>>,
+    pub watchers: RefCell<BTreeMap<u64, UnboundedSender<watch::Command>>>,
+    record: RefCell<Record>,
+}
+
+pub(crate) struct Played {
+    pub run: Run,
+    /// The program of each initial member, with its version.
+    pub programs: Vec<String>,
+    logs: Vec<PathBuf>,
+    _folder: TempDir,
+}
+
+/// An error says that the scenario could not be played.
+pub(crate) fn play(scenario: &Scenario, setup: &Setup, shows_progress: bool) -> Result<Played, String> {
+    let slows_disks = action::check(scenario)?;
+    let folder =
+        TempDir::with_prefix("lockstep-lab-").map_err(|error| format!("cannot make a folder in TMPDIR: {error}"))?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
+    let _inside = runtime.enter();
+    let lab = Rc::new(Lab::new(scenario.knobs.clone(), setup.clone(), folder.path(), slows_disks)?);
+    let (programs, ends) = LocalSet::new().block_on(&runtime, async {
+        let programs = lab.supervised(lab.start_cluster()).await??;
+        let ends = lab.supervised(async {
+            lab.direct(scenario, shows_progress).await;
+            lab.come_to_rest().await
+        });
+        Ok::<_, String>((programs, ends.await.unwrap_or_else(|story| fail("process", "a member stops", story))))
+    })?;
+    lab.members.iter().for_each(|member| drop(member.process.take()));
+    if jobs::is_interrupted() {
+        return Err("interrupted".to_owned());
+    }
+    let logs = (1..=lab.knobs.machines()).map(|member| lab.log_path(member)).collect();
+    Ok(Played {
+        run: report(lab.record.replace(Record::new(&lab.knobs)), scenario, ends),
+        programs,
+        logs,
+        _folder: folder,
+    })
+}
+
+impl Lab {
+    fn new(knobs: Knobs, setup: Setup, folder: &Path, slows_disks: bool) -> Result<Lab, String> {
+        let members = (1..=knobs.machines()).map(|number| Member::new(number, number > knobs.members, setup.tls));
+        let members =
+            members.collect::<Result<_, _>>().map_err(|error| format!("cannot bind a port of 127.0.0.1: {error}"))?;
+        let tls = setup.tls.then(|| Tls::make(folder)).transpose()?;
+        let dialing = Dialing {
+            dialer: Dialer { tls: tls.as_ref().map(|tls| tls.client.clone()), ..Dialer::default() },
+            is_tls: setup.tls,
+            keepalive_time: Duration::ZERO,
+            keepalive_timeout: Duration::ZERO,
+            keeps_idle_alive: false,
+            window_bytes: None,
+        };
+        Ok(Lab {
+            wire: Wire::new(knobs.scenario_seed()),
+            record: RefCell::new(Record::new(&knobs)),
+            folder: folder.to_owned(),
+            has_users: Cell::new(false),
+            has_changes: Cell::new(false),
+            crash: Cell::new(None),
+            news: Notify::new(),
+            clients: RefCell::default(),
+            keepers: RefCell::default(),
+            watchers: RefCell::default(),
+            setup,
+            knobs,
+            members,
+            tls,
+            dialing,
+            slows_disks,
+        })
+    }
+
+    pub(crate) fn record(&self) -> RefMut<'_, Record> {
+        self.record.borrow_mut()
+    }
+
+    /// Keeps the members running during `work`. Ends early if one stops by itself, or if a signal arrives.
+    async fn supervised<T>(&self, work: impl Future<Output = T>) -> Result<T, String> {
+        let mut work = std::pin::pin!(work);
+        while !jobs::is_interrupted() {
+            self.supervise()?;
+            if let Ok(done) = timeout(POLL, &mut work).await {
+                return Ok(done);
+            }
+        }
+        Err("interrupted".to_owned())
+    }
+
+    async fn patiently<T>(&self, mut attempt: impl AsyncFnMut() -> Result<T, String>) -> Result<T, String> {
+        let (began, limit) = (Instant::now(), PATIENCE + Duration::from_millis(10 * self.knobs.election_ms));
+        loop {
+            match attempt().await {
+                Err(_) if began.elapsed() < limit => sleep(POLL).await,
+                done => return done.map_err(|error| format!("after {} s without faults: {error}", limit.as_secs())),
+            }
+        }
+    }
+
+    async fn start_cluster(self: &Rc<Self>) -> Result<Vec<String>, String> {
+        spawn_local(wire::carry(self.clone()));
+        self.members.iter().for_each(|member| drop(spawn_local(relay::serve(self.clone(), member.number))));
+        let mut programs = Vec::new();
+        for member in self.voters() {
+            self.patiently(async || self.all_keys(member).await).await?;
+            let status: StatusResponse = self.admin(member, "Maintenance/Status", StatusRequest::default()).await?;
+            let name = self.program(member).file_name().unwrap_or_default().to_string_lossy();
+            // Lockstep reports the version of the etcd that it equals.
+            programs.push(if name == "lockstepd" { name.into_owned() } else { format!("{name} {}", status.version) });
+        }
+        self.patiently(async || self.list_members(1).await).await?;
+        if self.setup.users {
+            self.enable_users().await?;
+        }
+        self.patiently(async || self.let_first_lead().await).await?;
+        for member in self.voters() {
+            self.patiently(async || self.all_keys(member).await).await?;
+        }
+        self.members.iter().for_each(|member| watch::witness(self, member.number));
+        Ok(programs)
+    }
+
+    /// Returns when the time for faults is over, and all lines, requests and faults have ended.
+    async fn direct(self: &Rc<Self>, scenario: &Scenario, shows_progress: bool) {
+        let lines = scenario.events.iter().filter(|line| line.at_us <= scenario.until_ms() * 1_000);
+        lines.for_each(|line| self.record().director.plan(line.at_us, line.what.clone()));
+        self.record().began = Some(Instant::now());
+        spawn_local(self.clone().follow_membership());
+        let end_us = (self.knobs.safety_ms + self.knobs.core_ms) * 1_000;
+        let (mut tasks, mut bar) = (JoinSet::new(), Progress::new(shows_progress, end_us / 1_000_000));
+        loop {
+            let now_us = self.record().now_us();
+            let orders = self.record().director.orders(now_us, &self.voters());
+            for order in orders {
+                match order {
+                    Order::Ask { client, member, operation } => {
+                        tasks.spawn_local(client::ask(self.clone(), client, member, operation))
+                    }
+                    Order::Strike(fault) => tasks.spawn_local(action::strike(self.clone(), fault)),
+                };
+            }
+            while let Some(ended) = tasks.try_join_next() {
+                ended.expect("no task panics");
+            }
+            let wake_us = self.record().director.wake_us();
+            if now_us >= end_us && wake_us.is_none() && tasks.is_empty() {
+                return bar.clear(&mut std::io::stderr());
+            }
+            bar.show(&mut std::io::stderr(), now_us.min(end_us) / 1_000_000, "");
+            let pause = wake_us.map_or(POLL, |wake_us| POLL.min(Duration::from_micros(wake_us.saturating_sub(now_us))));
+            let _ = timeout(pause, self.news.notified()).await;
+        }
+    }
+
+    async fn follow_membership(self: Rc<Self>) {
+        let mut member = 1;
+        loop {
+            if self.has_changes.get() {
+                let _ = timeout(Duration::from_secs(1), self.list_members(member)).await;
+                member = self.next_voter(member);
+            }
+            sleep(10 * POLL).await;
+        }
+    }
+
+    /// Each voter must answer a linearizable read, and show its witness all revisions up to that answer.
+    async fn come_to_rest(&self) -> Result<Ends, Verdict> {
+        let mut ends = Ends::new();
+        for member in self.voters() {
+            let is_gone = || !self.voters().contains(&member);
+            let end = self.patiently(async || if is_gone() { Ok(None) } else { self.all_keys(member).await.map(Some) });
+            let Some(end) = end.await.or_else(|story| fail("progress", "no progress", story))? else { continue };
+            let revision = end.header.as_ref().map_or(0, |header| header.revision);
+            let witnessed = self.patiently(async || match self.record().shown.get(&member).copied().unwrap_or(1) {
+                shown if shown >= revision || is_gone() => Ok(()),
+                shown => Err(format!("member {member} has revision {revision}, but its watcher has only {shown}")),
+            });
+            witnessed.await.or_else(|story| fail("watches", "event never came", story))?;
+            ends.insert(member, end);
+        }
+        Ok(ends)
+    }
+
+    async fn all_keys(&self, member: u64) -> Result<RangeResponse, String> {
+        self.admin(member, "KV/Range", RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() })
+            .await
+    }
+}
+
+impl Played {
+    pub(crate) fn save(&self, folder: &Path) -> Result<(), String> {
+        let artifacts = Artifacts { pictures: Some(folder.to_owned()), export: Some(folder.to_owned()) };
+        artifacts.prepare().and_then(|()| artifacts.write("run", &self.run))?;
+        write_file(&folder.join("run.scenario"), self.run.report.scenario.to_string())?;
+        write_file(&folder.join("run.trace"), self.run.report.trace.as_deref().unwrap_or_default())?;
+        let mut logs = self.logs.iter().filter_map(|path| Some((path.file_name()?, std::fs::read(path).ok()?)));
+        logs.try_for_each(|(name, log)| write_file(&folder.join(name), log))
+    }
+}
+
+fn report(record: Record, scenario: &Scenario, ends: Result<Ends, Verdict>) -> Run {
+    let (end_us, figures) = (record.now_us(), record.director.meter.figures());
+    let expected = record.director.judge(&figures).or_else(|unmet| fail(director::CHECKER, unmet.place, unmet.story));
+    let verdict = judge::judge(&record, scenario.knobs.machines(), ends).and(expected).err().unwrap_or(Verdict::Ok);
+    let Record { director, mut timeline, trace, faults, .. } = record;
+    (timeline.end_us, timeline.lines) = (end_us, trace.text().lines().map(str::to_owned).collect());
+    if let Verdict::Fail { checker, place, story } = &verdict {
+        timeline.verdict = Some(timeline::Verdict::new(checker, place, story));
+    }
+    let acknowledged = timeline.operations.iter().flat_map(|span| &span.outcome).filter(|outcome| {
+        !matches!(
+            outcome,
+            Outcome::Refused { .. } | Outcome::Unknown { .. } | Outcome::Answer { answer: OpAnswer::Sent, .. }
+        )
+    });
+    let report = Report {
+        seed: None,
+        knobs: scenario.knobs.clone(),
+        trace_hash: trace.hash(),
+        trace_lines: trace.lines(),
+        simulated_us: end_us,
+        events: trace.lines(),
+        messages: timeline.messages.len() as u64,
+        faults,
+        refused: BTreeMap::new(),
+        work: BTreeMap::new(),
+        acknowledged: acknowledged.count() as u64,
+        notes: director.notes(),
+        marks: BTreeMap::new(),
+        verdict,
+        trace_tail: trace.tail(),
+        trace: Some(trace.into_text()),
+        timeline: Some(timeline),
+        scenario: scenario.clone(),
+    };
+    Run { report, figures, details: director.meter.details.unwrap_or_default() }
+}

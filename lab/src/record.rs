@@ -1,0 +1,213 @@
+//! What has happened in a run: the history for the checkers, the trace, and the timeline for pictures.
+
+use std::collections::BTreeMap;
+use std::fmt::Arguments;
+use std::time::Instant;
+
+use lockstep_proto::mvccpb::{Event, KeyValue};
+use lockstep_proto::raftpb::{Message, MessageType};
+use lockstep_sim::check::Seen;
+use lockstep_sim::director::Director;
+use lockstep_sim::fault::Fault;
+use lockstep_sim::history::{Operation, Outcome};
+use lockstep_sim::knobs::Knobs;
+use lockstep_sim::notation;
+use lockstep_sim::ops::WatchSpec;
+use lockstep_sim::timeline::{Arrow, Bar, ProcessRun, RoleChange, Span, Timeline};
+use lockstep_sim::trace::Trace;
+
+use crate::watch::WITNESS;
+
+pub(crate) const LEADER: &str = "StateLeader";
+
+pub(crate) struct Record {
+    /// The time 0 of the scenario, at which the cluster is ready.
+    pub began: Option<Instant>,
+    pub director: Director,
+    pub timeline: Timeline,
+    pub trace: Trace,
+    pub history: Vec<(u64, Entry)>,
+    /// The rows of each revision, as the first witness has reported them.
+    pub made: BTreeMap<i64, Vec<KeyValue>>,
+    /// The newest revision that each member has shown to its witness.
+    pub shown: BTreeMap<u64, i64>,
+    pub faults: BTreeMap<&'static str, u64>,
+}
+
+pub(crate) enum Entry {
+    /// With the index of the operation in the timeline.
+    Asked(usize),
+    Answered(usize),
+    Renewed {
+        lease: i64,
+        sent_us: u64,
+        ttl_s: i64,
+    },
+    Watch {
+        watcher: u64,
+        member: u64,
+        heard: Heard,
+    },
+}
+
+/// A [`lockstep_sim::check::WatchEvent`] that owns its data. Each number is a revision.
+pub(crate) enum Heard {
+    Asked(WatchSpec, i64),
+    Created(i64),
+    Events(i64, Vec<Event>),
+    Progress(i64),
+    Compacted(i64),
+    Canceled,
+}
+
+impl Heard {
+    pub(crate) fn event(&self) -> lockstep_sim::check::WatchEvent<'_> {
+        use lockstep_sim::check::WatchEvent;
+        match *self {
+            Heard::Asked(ref spec, from) => WatchEvent::Asked { spec, from },
+            Heard::Created(revision) => WatchEvent::Created { revision },
+            Heard::Events(revision, ref events) => WatchEvent::Events { revision, events },
+            Heard::Progress(revision) => WatchEvent::Progress { revision, asked: false },
+            Heard::Compacted(revision) => WatchEvent::Compacted { revision },
+            Heard::Canceled => WatchEvent::Canceled,
+        }
+    }
+}
+
+impl Record {
+    pub(crate) fn new(knobs: &Knobs) -> Record {
+        let (began, trace, history, made, shown, faults) = Default::default();
+        let timeline = Timeline { members: knobs.members, ..Timeline::default() };
+        Record { began, director: Director::new(knobs, true), timeline, trace, history, made, shown, faults }
+    }
+
+    pub(crate) fn now_us(&self) -> u64 {
+        self.began.map_or(0, |began| began.elapsed().as_micros() as u64)
+    }
+
+    pub(crate) fn witnessed(&self) -> i64 {
+        self.made.keys().next_back().copied().unwrap_or(1)
+    }
+
+    pub(crate) fn show(&mut self, seen: &Seen) {
+        self.director.see(self.now_us(), seen);
+    }
+
+    /// Returns the time and the number of the line.
+    fn say(&mut self, what: Arguments) -> (u64, u64) {
+        let now_us = self.now_us();
+        (now_us, self.trace.line(now_us, what))
+    }
+
+    pub(crate) fn asked(&mut self, client: u64, member: u64, operation: &Operation) -> usize {
+        let index = self.timeline.operations.len();
+        let number = index as u64 + 1;
+        let (from_us, line) = self.say(format_args!("client {client} asks {member} #{number}: {operation}"));
+        self.show(&Seen::Asked { number, client, member, operation });
+        let (operation, to_us, outcome, told_us) = (operation.clone(), None, None, None);
+        self.timeline.operations.push(Span {
+            number,
+            client,
+            member,
+            from_us,
+            to_us,
+            operation,
+            outcome,
+            told_us,
+            line,
+        });
+        self.history.push((from_us, Entry::Asked(index)));
+        index
+    }
+
+    pub(crate) fn answered(&mut self, index: usize, outcome: Outcome) {
+        let Span { number, client, member, .. } = self.timeline.operations[index];
+        let (now_us, _) = self.say(format_args!("client {client} is told #{number}: {outcome}"));
+        let span = &mut self.timeline.operations[index];
+        self.director
+            .see(now_us, &Seen::Answered { number, client, member, operation: &span.operation, outcome: &outcome });
+        span.to_us = (!matches!(outcome, Outcome::Unknown { .. })).then_some(now_us);
+        (span.outcome, span.told_us) = (Some(outcome), Some(now_us));
+        self.history.push((now_us, Entry::Answered(index)));
+    }
+
+    pub(crate) fn renewed(&mut self, member: u64, lease: i64, sent_us: u64, ttl_s: i64) {
+        let (now_us, number) = self.say(format_args!("keep-alive of lease {lease} at {member}: {ttl_s} s"));
+        self.show(&Seen::Renewed { number, lease, ttl_s });
+        self.history.push((now_us, Entry::Renewed { lease, sent_us, ttl_s }));
+    }
+
+    pub(crate) fn heard(&mut self, watcher: u64, member: u64, heard: Heard) {
+        if let (WITNESS.., Heard::Events(last, events)) = (watcher, &heard) {
+            let rows: Vec<KeyValue> = events.iter().filter_map(|event| event.kv.clone()).collect();
+            for rows in rows.chunk_by(|a, b| a.mod_revision == b.mod_revision) {
+                self.made.entry(rows[0].mod_revision).or_insert_with(|| rows.to_vec());
+            }
+            self.shown.insert(member, *last);
+        }
+        let (now_us, _) = self.say(format_args!("watcher {watcher} at {member}: {}", heard.event()));
+        self.history.push((now_us, Entry::Watch { watcher, member, heard }));
+    }
+
+    /// Returns the index of the message's arrow. Its type shows the role of its sender.
+    pub(crate) fn sent(&mut self, message: &Message) -> Option<usize> {
+        self.began?;
+        let (member, term, text) = (message.from(), message.term(), notation::message(message));
+        let (at_us, line) = self.say(format_args!("{text}"));
+        self.show(&Seen::Sent { message, in_time: false });
+        let role = match message.r#type() {
+            MessageType::MsgApp | MessageType::MsgHeartbeat => Some((LEADER, term)),
+            MessageType::MsgAppResp | MessageType::MsgHeartbeatResp => Some(("StateFollower", term)),
+            MessageType::MsgVote => Some(("StateCandidate", term)),
+            MessageType::MsgPreVote => Some(("StatePreCandidate", term.saturating_sub(1))),
+            _ => None,
+        };
+        let before = self.timeline.roles.iter().rfind(|change| change.member == member);
+        if let Some((role, term)) = role.filter(|role| before.is_none_or(|before| (before.role, before.term) != *role))
+        {
+            self.timeline.roles.push(RoleChange {
+                at_us,
+                member,
+                role,
+                term,
+                commit: message.commit(),
+                applied: 0,
+                line,
+            });
+        }
+        let (to, kind) = (message.to(), message.r#type().as_str_name());
+        self.timeline.messages.push(Arrow { from: member, to, sent_us: at_us, arrived_us: None, kind, text, line });
+        Some(self.timeline.messages.len() - 1)
+    }
+
+    pub(crate) fn arrived(&mut self, arrow: usize) {
+        self.director.meter.arrived(self.now_us(), &mut self.timeline.messages[arrow]);
+    }
+
+    pub(crate) fn fault_begins(&mut self, fault: &dyn Fault) -> usize {
+        let (from_us, line) = self.say(format_args!("fault {fault}"));
+        let (members, kind, text) = (fault.members(), fault.kind(), fault.to_string());
+        self.timeline.faults.push(Bar { from_us, to_us: from_us, members, kind, text, line });
+        self.timeline.faults.len() - 1
+    }
+
+    pub(crate) fn fault_ends(&mut self, bar: usize, fault: &dyn Fault, outcome: Result<(), String>) {
+        self.timeline.faults[bar].to_us = self.say(format_args!("over: {fault}")).0;
+        match outcome {
+            Ok(()) => *self.faults.entry(fault.kind()).or_default() += 1,
+            Err(why) => self.director.note(self.timeline.faults[bar].from_us, &fault, &why),
+        }
+    }
+
+    pub(crate) fn process_begins(&mut self, member: u64) {
+        let (from_us, line) = self.say(format_args!("{member} starts"));
+        self.timeline.processes.push(ProcessRun { member, from_us, to_us: None, ended_by: String::new(), line });
+    }
+
+    pub(crate) fn process_ends(&mut self, member: u64, why: &str) {
+        let (now_us, _) = self.say(format_args!("{member} ends: {why}"));
+        if let Some(process) = self.timeline.processes.iter_mut().rfind(|process| process.member == member) {
+            (process.to_us, process.ended_by) = (Some(now_us), why.to_owned());
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! The relay before a member's peer port: an HTTP proxy that understands etcd's rafthttp.
+//!
+//! Raft's messages, in streams and in POSTs, go through the [`crate::wire`]. Every other request, such as a forwarded
+//! keep-alive, waits while its link is cut, as it would in TCP, and so does its response.
+
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::rc::Rc;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt;
+use http::{Request, Response, StatusCode};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper_util::rt::TokioIo;
+use lockstep_host::net::stream::Stream;
+use lockstep_host::net::tls::Protocol;
+use lockstep_proto::raftpb::Message;
+use lockstep_server::peer::codec::{self, Decoder, Encoder, MessageDecoder, MsgAppV2Decoder};
+use lockstep_sim::health::LinkState;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+
+use crate::play::{Lab, POLL};
+use crate::wire::Link;
+
+/// Of a message or a snapshot.
+const MOST_BYTES: usize = 512 << 20;
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+type Body = UnsyncBoxBody<Bytes, Infallible>;
+
+pub(crate) async fn serve(lab: Rc<Lab>, member: u64) {
+    loop {
+        match lab.member(member).relay.accept().await {
+            Ok((socket, _)) => drop(spawn_local(connection(lab.clone(), member, socket))),
+            Err(_) => sleep(POLL).await,
+        }
+    }
+}
+
+async fn connection(lab: Rc<Lab>, to: u64, socket: TcpStream) -> Result<(), Error> {
+    socket.set_nodelay(true)?;
+    let ports = (socket.peer_addr()?.port(), socket.local_addr()?.port());
+    let stream = match &lab.tls {
+        Some(tls) => Stream::Tls(Box::new(tls.server.accept(Stream::Tcp(socket)).await?)),
+        None => Stream::Tcp(socket),
+    };
+    let service = hyper::service::service_fn(|request| answer(lab.clone(), to, ports, request));
+    Ok(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await?)
+}
+
+/// An error closes the connection.
+async fn answer(lab: Rc<Lab>, to: u64, ports: (u16, u16), request: Request<Incoming>) -> Result<Response<Body>, Error> {
+    let urls = request.headers().get("x-peerurls");
+    let named = lab.members.iter().find(|member| urls.is_some_and(|urls| *urls == member.relay_url));
+    let path = request.uri().path().to_owned();
+    let is_cut = |other| [(other, to), (to, other)].iter().any(|link| lab.wire.state(*link) == LinkState::Cut);
+    let matters = || path.starts_with("/raft") && path != "/raft/probing" || (1..=lab.knobs.machines()).any(is_cut);
+    let from = named.map(|member| member.number).or_else(|| matters().then(|| owner(&lab, ports))?).unwrap_or(to);
+    let (head, body) = request.into_parts();
+    let body = Limited::new(body, MOST_BYTES).collect().await?.to_bytes();
+    let request = Request::from_parts(head, Full::new(body.clone()));
+
+    if path.starts_with("/raft/stream/") {
+        // The member that answers is the one that sends messages.
+        until_open(&lab, (to, from)).await;
+        let response = forward(&lab, to, request).await?;
+        if response.status() != StatusCode::OK {
+            return collected(response).await;
+        }
+        let ((head, body), (sender, pieces)) = (response.into_parts(), unbounded_channel());
+        spawn_local(pump(lab, (to, from), path.contains("/msgapp"), body, sender));
+        let frames = UnboundedReceiverStream::new(pieces).map(|piece| Ok(Frame::data(piece)));
+        return Ok(Response::from_parts(head, StreamBody::new(frames).boxed_unsync()));
+    }
+    let message = match path.as_str() {
+        "/raft" => codec::decode_message(body, MOST_BYTES).ok(),
+        "/raft/snapshot" => snapshot(body),
+        _ => None,
+    };
+    if let Some(message) = message {
+        return post(lab, (from, to), message, request).await;
+    }
+    until_open(&lab, (from, to)).await;
+    let response = collected(forward(&lab, to, request).await?).await;
+    until_open(&lab, (to, from)).await;
+    response
+}
+
+/// The message before a snapshot, with the size of all of it.
+fn snapshot(body: Bytes) -> Option<Message> {
+    let mut message = MessageDecoder::new(MOST_BYTES).decode(&mut BytesMut::from(&body[..])).ok()??;
+    message.snapshot.as_mut()?.data = Some(body);
+    Some(message)
+}
+
+/// Passes on a request with one message. The sender gets the response to its first arrival.
+async fn post(
+    lab: Rc<Lab>,
+    link: Link,
+    message: Message,
+    request: Request<Full<Bytes>>,
+) -> Result<Response<Body>, Error> {
+    let ((sender, mut responses), weak) = (unbounded_channel(), Rc::downgrade(&lab));
+    let is_snapshot = request.uri().path() != "/raft";
+    let deliver = move || {
+        let (Some(lab), sender, request) = (weak.upgrade(), sender.clone(), request.clone()) else { return false };
+        let runs = lab.member(link.1).process.borrow().is_some();
+        spawn_local(async move { sender.send(forward(&lab, link.1, request).await).is_ok() });
+        runs
+    };
+    let is_noticed = lab.wire.send(&lab, link, message, Rc::new(deliver));
+    match responses.recv().await {
+        Some(response) => collected(response?).await,
+        None if is_noticed || is_snapshot => Err("the link is cut".into()),
+        None => Ok(Response::builder().status(StatusCode::NO_CONTENT).body(Body::default())?),
+    }
+}
+
+/// Reads the messages of a stream, and writes those that arrive into another one.
+async fn pump(
+    lab: Rc<Lab>,
+    link: Link,
+    has_appends: bool,
+    mut body: Incoming,
+    out: UnboundedSender<Bytes>,
+) -> Result<(), Error> {
+    let (mut decoder, encoder) = match has_appends {
+        true => (Decoder::MsgAppV2(MsgAppV2Decoder::new(0, 0, MOST_BYTES)), Encoder::MsgAppV2(Default::default())),
+        false => (Decoder::Message(MessageDecoder::new(MOST_BYTES)), Encoder::Message),
+    };
+    let (encoder, sender) = (RefCell::new(encoder), out.clone());
+    let write = Rc::new(move |message: &Message| {
+        let mut bytes = BytesMut::new();
+        encoder.borrow_mut().encode(message, &mut bytes);
+        sender.send(bytes.freeze()).is_ok()
+    });
+    let (mut buffer, mut ids) = (BytesMut::new(), (None, None));
+    loop {
+        let frame = tokio::select! {
+            frame = body.frame() => frame.ok_or("the stream has ended")??,
+            () = out.closed() => return Ok(()),
+        };
+        buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
+        while let Some(message) = decoder.decode(&mut buffer)? {
+            if codec::is_link_heartbeat(&message) {
+                if lab.wire.network.borrow().is_open(link.0, link.1) {
+                    write(&message);
+                }
+                continue;
+            }
+            // Only the first append of a stream is sure to name its ends.
+            ids = if message.from() == 0 { ids } else { (message.from, message.to) };
+            let (whole, write) = (Message { from: ids.0, to: ids.1, ..message.clone() }, write.clone());
+            lab.wire.send(&lab, link, message, Rc::new(move || write(&whole)));
+        }
+    }
+}
+
+async fn until_open(lab: &Lab, link: Link) {
+    while lab.wire.state(link) == LinkState::Cut {
+        sleep(POLL).await;
+    }
+}
+
+async fn forward(lab: &Lab, to: u64, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Error> {
+    let stream = lab.dialing.dialer.dial(&lab.dialing.address(&lab.member(to).peer_url), Protocol::Http1).await?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    spawn_local(connection);
+    Ok(sender.send_request(request).await?)
+}
+
+async fn collected(response: Response<Incoming>) -> Result<Response<Body>, Error> {
+    let (head, body) = response.into_parts();
+    Ok(Response::from_parts(head, Full::new(Limited::new(body, MOST_BYTES).collect().await?.to_bytes()).boxed_unsync()))
+}
+
+/// The member that has the connection between these ports. Requests outside of raft do not name their sender.
+fn owner(lab: &Lab, (local, remote): (u16, u16)) -> Option<u64> {
+    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
+    let (local, remote) = (format!(":{local:04X}"), format!(":{remote:04X}"));
+    let mut rows =
+        table.lines().filter(|row| row.contains(&local)).map(|row| row.split_whitespace().collect::<Vec<_>>());
+    let row = rows.find(|row| row.len() > 9 && row[1].ends_with(&local) && row[2].ends_with(&remote))?;
+    let socket = std::path::PathBuf::from(format!("socket:[{}]", row[9]));
+    lab.members.iter().find_map(|member| {
+        let files = std::fs::read_dir(format!("/proc/{}/fd", member.process.borrow().as_ref()?.id())).ok()?;
+        files.flatten().any(|file| file.path().read_link().is_ok_and(|to| to == socket)).then_some(member.number)
+    })
+}
