@@ -138,8 +138,9 @@ lab: sim-build ## put lockstep-sim, its part for real members, and lockstepd int
 	install $(SIM) $(BUILT)/release/lockstepd $(BUILT)/release/lockstep-lab $(LAB)
 	ln -sf ../../lab/lockstep-lab "$(SIM_TARGET)/release"
 
-gallery: lab ## play docs/gallery on the simulator, on lockstepd and on ETCD, and write its page; four minutes
+gallery: lab ## play docs/gallery on the simulator, on lockstepd and on ETCD, and time the mutants; half an hour
 	$(LAB)/lockstep-sim real --gallery docs/gallery --jobs 3 --server $(LAB)/lockstepd --server "$(ETCD)"
+	$(LAB)/lockstep-sim hunt >docs/gallery/hunt.md || [ $$? = 1 ]
 
 sim-path: ## print where sim-build puts the simulator
 	@echo "$(SIM)"

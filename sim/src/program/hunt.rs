@@ -78,10 +78,8 @@ fn search(console: &mut Console, args: &Args, mutation: Mutation) -> Result<Vec<
         };
         let options = Options { mutation: Some(mutation), ..Options::default() };
         let row = play(Source::seed(seed, knobs), options, Keep::default(), false);
-        (
-            row.cpu,
-            matches!(row.verdict, Verdict::Fail { checker, .. } if args.blind || mutation.checkers().contains(&checker)),
-        )
+        let counts = |checker| args.blind || mutation.checkers().contains(&checker);
+        (row.cpu, matches!(row.verdict, Verdict::Fail { checker, .. } if counts(checker)))
     };
     let (all, wanted) = (Seeds { first: 1, last: u64::MAX }, args.starts.get());
     let (mut in_order, mut progress) = (InOrder::new(all), Progress::new(console.terminal, wanted as u64));
