@@ -273,6 +273,8 @@ impl Member {
                 | Effect::StoreDurable(_)
                 | Effect::Snapshot { .. }
                 | Effect::V2(_)
+                | Effect::Sweeping
+                | Effect::Tenants(_)
                 | Effect::ObsoleteLog(_) => {}
             }
         }
