@@ -123,7 +123,8 @@ impl Lab {
         let log = String::from_utf8_lossy(&log);
         let line_with = |words: &[&str]| log.lines().find(|line| words.iter().any(|word| line.contains(word)));
         let panic = line_with(&["panicked", "panic:"]);
-        let is_orderly = matches!(status.code(), Some(0 | 1)) || status.signal() == Some(libc::SIGTERM);
+        // 143: SIGTERM has reached a removed member that was stopping already.
+        let is_orderly = matches!(status.code(), Some(0 | 1 | 143)) || status.signal() == Some(libc::SIGTERM);
         if has_reason && is_orderly && panic.is_none() {
             return Ok(());
         }
