@@ -2,7 +2,7 @@
 
 use crate::compare::oracles;
 use crate::servers::{free_ports, spawn};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -70,11 +70,13 @@ impl Drop for S3 {
     }
 }
 
+/// Reads only the status. On a busy machine, SeaweedFS keeps a connection open after its last answer.
 fn succeeds(port: u16, request: &str) -> bool {
-    let answer = TcpStream::connect(("127.0.0.1", port)).and_then(|mut stream| {
+    let mut status = [0; 11];
+    let read = TcpStream::connect(("127.0.0.1", port)).and_then(|mut stream| {
         stream.set_read_timeout(Some(UP_WITHIN))?;
         stream.write_all(format!("{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n").as_bytes())?;
-        std::io::read_to_string(stream)
+        stream.read_exact(&mut status)
     });
-    answer.is_ok_and(|answer| answer.starts_with("HTTP/1.0 20"))
+    read.is_ok() && status == *b"HTTP/1.0 20"
 }

@@ -1,12 +1,14 @@
 //! A real S3 server on loopback: SeaweedFS.
 
 use std::fs;
-use std::path::Path;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use super::load::wait_until;
 use super::oracle;
-use super::process::{Port, http_get, log_to, read_log};
+use super::process::{Port, log_to};
 
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "Write", "List"],
     "credentials": [{"accessKey": "test-key", "secretKey": "test-secret"}]}]}"#;
@@ -22,15 +24,7 @@ pub struct S3 {
 impl S3 {
     /// Starts a server with the bucket `backups`. Returns `None` if SeaweedFS is not installed.
     pub fn start() -> Option<S3> {
-        let weed = oracle::seaweedfs()?;
-        // After a long build, its start can take more than a minute. Reading its 200 MB first keeps a cold disk out of
-        // the time limit.
-        std::io::copy(&mut fs::File::open(&weed).expect("a file"), &mut std::io::sink()).expect("it is readable");
-        Some((0..2).find_map(|_| S3::try_start(&weed)).expect("SeaweedFS answers"))
-    }
-
-    fn try_start(weed: &Path) -> Option<S3> {
-        let dir = tempfile::tempdir().expect("a folder");
+        let (weed, dir) = (oracle::seaweedfs()?, tempfile::tempdir().expect("a folder"));
         fs::write(dir.path().join("s3.json"), IDENTITIES).expect("a file");
         let ports = SERVICES.map(|_| (Port::reserve(), Port::reserve()));
         let mut command = Command::new(weed);
@@ -54,22 +48,11 @@ impl S3 {
                 format!("-{service}.port.grpc={}", grpc.number()),
             ]);
         }
-        let (log, began) = (dir.path().join("log"), Instant::now());
-        log_to(&mut command, &log);
-        let mut s3 = S3 { child: command.spawn().expect("SeaweedFS starts"), ports, _dir: dir };
-        while http_get(&s3.ports[3].0.url(), "/healthz").is_none() {
-            if began.elapsed() > Duration::from_secs(120) || !matches!(s3.child.try_wait(), Ok(None)) {
-                eprintln!("SeaweedFS does not answer:\n{}", read_log(&log));
-                return None;
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        log_to(&mut command, &dir.path().join("log"));
+        let s3 = S3 { child: command.spawn().expect("SeaweedFS starts"), ports, _dir: dir };
+        wait_until("SeaweedFS answers", || succeeds(&s3.ports[3].0, "GET /healthz"));
         // The filer makes a bucket of each folder in `/buckets`.
-        let mut filer = std::net::TcpStream::connect(s3.ports[2].0.address()).expect("the filer answers");
-        let request = b"POST /buckets/backups/ HTTP/1.0\r\nContent-Length: 0\r\n\r\n";
-        std::io::Write::write_all(&mut filer, request).expect("a request");
-        let answer = std::io::read_to_string(filer).expect("an answer");
-        assert!(answer.starts_with("HTTP/1.0 20"), "{answer}");
+        assert!(succeeds(&s3.ports[2].0, "POST /buckets/backups/"), "the bucket is made");
         Some(s3)
     }
 
@@ -96,4 +79,15 @@ impl Drop for S3 {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Reads only the status. On a busy machine, SeaweedFS keeps a connection open after its last answer.
+fn succeeds(port: &Port, request: &str) -> bool {
+    let mut status = [0; 11];
+    let read = TcpStream::connect(port.address()).and_then(|mut stream| {
+        stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+        stream.write_all(format!("{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n").as_bytes())?;
+        stream.read_exact(&mut status)
+    });
+    read.is_ok() && status == *b"HTTP/1.0 20"
 }
