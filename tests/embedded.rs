@@ -1,12 +1,26 @@
 //! `lockstep::embed`. This is a program of its own with one test, because it looks at the whole process.
 
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use lockstep::embed::{Builder, Member};
 use lockstep::proto::etcdserverpb::PutRequest;
 use lockstep::proto::etcdserverpb::kv_client::KvClient;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 const LIMIT: Duration = Duration::from_secs(60);
+
+/// The next line of the log whose target ends in this name causes a panic.
+static DOOMED: Mutex<Option<&str>> = Mutex::new(None);
+
+struct Doom;
+
+impl<S: tracing::Subscriber> Layer<S> for Doom {
+    fn on_event(&self, event: &tracing::Event, _: Context<S>) {
+        let doomed = DOOMED.lock().unwrap().take_if(|name| event.metadata().target().ends_with(*name));
+        assert_eq!(doomed, None, "a deliberate panic");
+    }
+}
 
 fn ready(builder: &Builder) -> Member {
     let member = builder.start().unwrap();
@@ -27,6 +41,15 @@ fn put(member: &Member) -> Option<i64> {
 fn status() -> Vec<String> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     status.lines().filter(|line| line.starts_with("Threads") || line.starts_with("SigCgt")).map(Into::into).collect()
+}
+
+#[track_caller]
+fn wait_for<T: PartialEq + std::fmt::Debug>(expected: T, found: impl Fn() -> T) {
+    let began = Instant::now();
+    while found() != expected {
+        assert!(began.elapsed() < LIMIT, "{:?} instead of {expected:?}", found());
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }
 
 fn limit_files(bytes: u64) {
@@ -64,9 +87,17 @@ fn members_start_fail_and_stop_without_a_trace_in_the_process() {
     assert!(alone.wait_until_ready(Duration::from_secs(1)).unwrap_err().to_string().contains("majority"));
     alone.stop().unwrap();
 
-    let began = Instant::now();
-    while status() != before {
-        assert!(began.elapsed() < LIMIT, "{before:?} has become {:?}", status());
-        std::thread::sleep(Duration::from_millis(20));
+    // Apply logs its compactions, and consensus its leaders.
+    tracing::subscriber::set_global_default(tracing_subscriber::registry().with(Doom)).unwrap();
+    let builder = builder.flag("auto-compaction-retention", "100ms");
+    for (target, cause) in [("apply", "the apply thread panicked"), ("raft", "consensus panicked")] {
+        *DOOMED.lock().unwrap() = Some(target);
+        let member = builder.start().unwrap();
+        wait_for(None, || *DOOMED.lock().unwrap());
+        let reason = member.wait().unwrap_err().to_string();
+        assert!(reason.contains(cause), "{reason}");
+        assert!(put(&ready(&builder)) > Some(5));
     }
+
+    wait_for(before, status);
 }

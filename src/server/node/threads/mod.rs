@@ -20,7 +20,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant as StdInstant};
 
 use lockstep_core::member::apply::Input as ApplyInput;
-use lockstep_core::member::driver::{Received, Stages, ToApply, ToConsensus, ToLog};
+use lockstep_core::member::driver::{Received, Stages, ToApply, ToBackend, ToConsensus, ToLog};
 use lockstep_core::member::raft::Input;
 use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_core::ports::network::Network;
@@ -124,7 +124,9 @@ impl Mailbox {
 /// The running threads of a member.
 pub struct MemberThreads {
     mailbox: Mailbox,
+    apply: JoinHandle<()>,
     threads: Vec<JoinHandle<()>>,
+    backend: Sender<ToBackend>,
     pub(crate) log: Sender<ToLog>,
 }
 
@@ -146,7 +148,7 @@ impl MemberThreads {
             node: node.clone(),
             network,
             log: to_log.clone(),
-            backend: to_backend,
+            backend: to_backend.clone(),
             spares: to_spares,
             fatal: fatal.clone(),
         };
@@ -155,15 +157,15 @@ impl MemberThreads {
         let backend = BackendThread::new(backend, wires.clone());
         mailbox.steps.start(Machine::new(consensus, wires, pace.tick));
         let steps = mailbox.steps.clone();
+        let apply = spawn("apply", &fatal, move || apply.run(inbox.0, first));
         let threads = vec![
             spawn("consensus", &fatal, move || steps.run(pace.tick)),
             spawn("log", &fatal, move || log.run(log_inbox)),
-            spawn("apply", &fatal, move || apply.run(inbox.0, first)),
             spawn("backend", &fatal, move || backend.run(backend_inbox)),
             spawn("leases", &fatal, move || leases::run(node)),
             spawn("spares", &fatal, move || spares_inbox.iter().for_each(|spare| drop(spare.prepare()))),
         ];
-        MemberThreads { mailbox, threads, log: to_log }
+        MemberThreads { mailbox, apply, threads, backend: to_backend, log: to_log }
     }
 
     /// Stops the threads, and waits until all have ended. Consensus stops first. The log, apply and backend
@@ -171,7 +173,13 @@ impl MemberThreads {
     pub fn stop(self) {
         if let Some(machine) = self.mailbox.steps.stop() {
             machine.stop();
+        } else {
+            // In an embedded member, a stage that has failed does not stop the next ones.
+            self.log.send(ToLog::Stop);
+            self.mailbox.apply.send(ToApply::Stop);
         }
+        let _ = self.apply.join();
+        self.backend.send(ToBackend::Stop);
         for thread in self.threads {
             let _ = thread.join();
         }
