@@ -9,6 +9,8 @@ use lockstep_sim::scenario::Scenario;
 use crate::{Args, Setup, jobs, play, verdict};
 
 const UNTIL_MS: u64 = 20_000;
+/// With this flag, a lockstepd that was away needs a snapshot. An etcd still keeps 5,000 entries.
+const SHORT_LOG: &str = "--snapshot-count=20";
 const WORKLOADS: [&str; 9] =
     ["shared", "cas", "bank", "ranges", "deletes", "serializable", "compaction", "watch", "lease"];
 /// `$` is a member. Each line gets a duration.
@@ -41,14 +43,19 @@ pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
     let began = Instant::now();
     let has_time = |seed: &u64| *seed == seeds.first || args.budget.is_none_or(|budget| began.elapsed() < budget);
     let verdicts = jobs::each((seeds.first..=seeds.last).take_while(has_time), args.jobs, |seed, clear_bar| {
+        let short_log = (seed & 4 != 0).then(|| SHORT_LOG.to_owned());
         let setup = Setup {
+            flags: short_log.into_iter().chain(args.setup.flags.clone()).collect(),
             tls: args.setup.tls || seed & 1 != 0,
             users: args.setup.users || seed & 2 != 0,
             ..args.setup.clone()
         };
-        let options = [(setup.tls, " --tls"), (setup.users, " --users")]
+        let mut options = [(setup.tls, " --tls"), (setup.users, " --users")]
             .map(|(is_on, flag)| if is_on { flag } else { "" })
             .concat();
+        if !setup.flags.is_empty() {
+            options += &format!(" -- {}", setup.flags.join(" "));
+        }
         let text = format!("# lockstep-sim real --seeds {seed}{options}\n{}", draw(seed));
         let played = play::play(&Scenario::parse(&text)?.with_knobs(&args.knobs)?, &setup, false)?;
         let (run, word) = (&played.run, played.run.report.verdict.word());
@@ -58,7 +65,10 @@ pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
         clear_bar();
         args.report(Some(seed), run, |out| {
             let (faults, operations) = (run.report.faults.values().sum::<u64>(), run.report.acknowledged);
-            writeln!(out, "seed {seed}{options}: {faults} faults, {operations} operations, {}", verdict(run))
+            let messages = run.report.timeline.iter().flat_map(|timeline| &timeline.messages);
+            let snapshots = messages.filter(|arrow| arrow.kind == "MsgSnap" && arrow.arrived_us.is_some()).count();
+            let counts = format!("{faults} faults, {operations} operations, {snapshots} snapshots");
+            writeln!(out, "seed {seed}{options}: {counts}, {}", verdict(run))
         })?;
         Ok(word)
     })?;

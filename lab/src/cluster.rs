@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::rc::Rc;
 
+use lockstep_host::net::port;
 use lockstep_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,
     MoveLeaderRequest, StatusRequest, StatusResponse,
@@ -32,7 +33,7 @@ pub(crate) struct Member {
     /// What it advertises.
     pub relay_url: String,
     pub relay: TcpListener,
-    /// Bound, but not listening. So the member can bind the ports, and they stay free while it is down.
+    /// From [`port::reserve`].
     _ports: [TcpSocket; 2],
     pub process: RefCell<Option<Rc<Process>>>,
     /// A fault keeps it down.
@@ -41,6 +42,8 @@ pub(crate) struct Member {
     is_joining: Cell<bool>,
     /// The same, because its removal was requested.
     may_be_removed: Cell<bool>,
+    /// Why it has ended by itself after that request. Only a removal excuses this.
+    pub early_end: Cell<Option<String>>,
     pub client_cuts: Cell<u64>,
     pub disk: Disk,
     pub connection: Connection,
@@ -64,12 +67,8 @@ pub(crate) enum Change {
 
 impl Member {
     pub(crate) fn new(number: u64, is_spare: bool, is_tls: bool) -> io::Result<Member> {
-        let reserve = || {
-            let socket = TcpSocket::new_v4()?;
-            socket.bind(([127, 0, 0, 1], 0).into())?;
-            socket.set_reuseaddr(true)?;
-            io::Result::Ok((format!("http{}://{}", if is_tls { "s" } else { "" }, socket.local_addr()?), socket))
-        };
+        let scheme = if is_tls { "https" } else { "http" };
+        let reserve = || port::reserve().map(|(address, socket)| (format!("{scheme}://{address}"), socket));
         let ((client_url, client), (peer_url, peer), (relay_url, relay)) = (reserve()?, reserve()?, reserve()?);
         Ok(Member {
             number,
@@ -84,6 +83,7 @@ impl Member {
             is_held: Cell::new(false),
             is_joining: Cell::new(is_spare),
             may_be_removed: Cell::new(false),
+            early_end: Cell::new(None),
             client_cuts: Cell::new(0),
             disk: Disk::default(),
             connection: Connection::default(),
@@ -142,6 +142,9 @@ impl Lab {
             match exit {
                 Some(Some(status)) => {
                     self.check_exit(number, status, member.is_joining.get() || member.may_be_removed.get())?;
+                    if !member.is_joining.get() {
+                        member.early_end.set(self.check_exit(number, status, false).err());
+                    }
                     member.process.take();
                     self.record().process_ends(number, "exit");
                 }

@@ -168,7 +168,8 @@ fn verdict(run: &Run) -> String {
         Verdict::Ok => "ok".to_owned(),
         Verdict::Unknown { checker, story } => format!("unknown: {checker}: {story}"),
         Verdict::Fail { checker, place, story } => {
-            format!("fail: {checker}: {place}\n{story}").replace('\n', "\n            ")
+            let lines = story.lines().map(|line| format!("\n            {}", line.replace(char::is_control, "?")));
+            format!("fail: {checker}: {place}{}", lines.collect::<String>())
         }
     }
 }

@@ -235,6 +235,9 @@ impl Lab {
                 shown => Err(format!("member {member} has revision {revision}, but its watcher has only {shown}")),
             });
             witnessed.await.or_else(|story| fail("watches", "event never came", story))?;
+            if let Some(story) = self.member(member).early_end.take().filter(|_| !is_gone()) {
+                return fail("process", "a member stops", story);
+            }
             ends.insert(member, end);
         }
         Ok(ends)

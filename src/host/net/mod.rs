@@ -6,6 +6,7 @@
 //! http1              the HTTP/1 client
 //! acceptor           accepts connections
 //! tcp                the options of TCP connections
+//! port               free ports for members on this machine
 //! limited            time limits for reads and writes
 //! url                URLs as etcd accepts them
 //! tls                encrypted connections
@@ -19,6 +20,8 @@ pub mod dialer;
 pub mod http1;
 pub mod initial_cluster;
 pub mod limited;
+#[doc(hidden)]
+pub mod port;
 pub mod srv;
 pub mod stream;
 mod tcp;

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use lockstep_host::net::port;
 use lockstep_host::net::url::strings;
 use parking_lot::{Condvar, Mutex};
 use tokio::net::TcpSocket;
@@ -32,7 +33,7 @@ pub struct Error(String);
 #[derive(Clone, Debug)]
 pub struct Builder {
     flags: BTreeMap<String, String>,
-    /// Bound, but not listening: the member can bind these ports, and the kernel gives them to nobody else.
+    /// From [`port::reserve`].
     ports: Arc<[TcpSocket; 2]>,
 }
 
@@ -62,13 +63,10 @@ impl Builder {
     pub fn new(data_dir: impl AsRef<Path>) -> Result<Builder, Error> {
         let data_dir =
             data_dir.as_ref().to_str().ok_or_else(|| Error("the data directory's name is not UTF-8".into()))?;
-        let reserve = || {
-            let socket = TcpSocket::new_v4()?;
-            socket.bind(([127, 0, 0, 1], 0).into())?;
-            socket.set_reuseaddr(true)?;
-            std::io::Result::Ok((format!("http://{}", socket.local_addr()?), socket))
+        let reserve = || match port::reserve() {
+            Ok((address, socket)) => Ok((format!("http://{address}"), socket)),
+            Err(error) => Err(Error(format!("cannot bind a port of 127.0.0.1: {error}"))),
         };
-        let reserve = || reserve().map_err(|error| Error(format!("cannot bind a port of 127.0.0.1: {error}")));
         let ((client_url, client), (peer_url, peer)) = (reserve()?, reserve()?);
         let builder = Builder { flags: BTreeMap::new(), ports: Arc::new([client, peer]) }.flag("name", "embedded");
         Ok(builder.flag("data-dir", data_dir).flag("listen-client-urls", client_url).flag("listen-peer-urls", peer_url))
