@@ -158,6 +158,9 @@ sim-test: sim-build ## the simulator's part of `make test`: fixed seeds, determi
 	$(call fails_with,cloudflare-2020,no-pre-vote,availability: needless elections)
 	$(call mutated,cloudflare-2020,no-pre-vote) | $(SIM) explain /dev/stdin --text | grep 'at 3: put .*timed out'
 	$(call fails_with,crash-between-append-and-fsync,ack-before-fsync,state-machine-safety)
+	$(call fails_with,figure-8,commit-of-old-term,leader-completeness)
+	$(call mutated,figure-8,commit-of-old-term) | $(SIM) explain /dev/stdin --pictures "$(SIM_TARGET)/pictures"
+	grep -c '3-&gt;1 MsgAppResp Term:4' "$(SIM_TARGET)/pictures/cause.svg"
 	$(call fails_with,appends-lost-heartbeats-pass,idle-leader-stays,availability)
 	$(call fails_with,hung-leader-disk,stalled-leader-stays,availability)
 	$(call fails_with,hung-leader-disk-loses-leases,stalled-leader-stays,availability)

@@ -2,12 +2,14 @@
 //!
 //! Rules choose the messages; no experiment proves that each is needed. In the order of their rank:
 //!
-//! 1. messages that arrive much later than usual, or a second time;
-//! 2. the votes of the last election;
-//! 3. messages of a member while it serves an operation that the verdict names;
-//! 4. lost messages.
+//! 1. appends and acknowledgements at the index of an entry that the verdict names;
+//! 2. messages that arrive much later than usual, or a second time;
+//! 3. the votes of the last election;
+//! 4. messages of a member while it serves an operation that the verdict names;
+//! 5. lost messages.
 //!
-//! Of those with the same rank, link and type, only the first is drawn.
+//! Of those with the same rank, link and type, only the first is drawn. Lost ones, and those for a read, count as
+//! types of their own.
 
 use std::collections::BTreeSet;
 
@@ -83,16 +85,34 @@ fn is_late(run: &Run, arrow: &Arrow) -> bool {
     arrow.arrived_us.is_some_and(|arrived_us| arrived_us > arrow.sent_us + run.report.knobs.delay_us + LATE_US)
 }
 
+/// The indexes of the entries that a text names as `term/index`.
+fn indexes(text: &str) -> impl Iterator<Item = u64> {
+    let pairs = text.split([' ', ',', '[', ']', ':']).filter_map(|word| word.split_once('/'));
+    pairs.filter_map(|(term, index)| term.parse::<u64>().and(index.parse()).ok())
+}
+
+fn is_about_entry(arrow: &Arrow, index: u64) -> bool {
+    let entries = match arrow.kind {
+        "MsgApp" => arrow.text.split_once("Entries:").unwrap_or_default().1,
+        "MsgAppResp" if !arrow.text.contains("Rejected") => &arrow.text,
+        _ => "",
+    };
+    indexes(entries).any(|named| named == index)
+}
+
 fn rows<'a>(run: &'a Run, timeline: &'a Timeline) -> Vec<(u64, Row<'a>)> {
     let report = &run.report;
     let named: Vec<&Span> =
         timeline.operations.iter().filter(|span| mark(report, span).is_some()).take(NOTES).collect();
     let end_us = |span: &Span| span.told_us.unwrap_or(timeline.end_us);
+    let entry = timeline.verdict.as_ref().and_then(|verdict| indexes(&verdict.story).next());
+    let has_entry = |arrow: &Arrow| entry.is_some_and(|index| is_about_entry(arrow, index));
     let (from_us, to_us) = match report.verdict {
         Verdict::Fail { checker, .. } if checker != crate::director::CHECKER => {
             let from_us = named.iter().map(|span| span.from_us).min().unwrap_or(timeline.end_us);
             let to_us = named.iter().map(|span| end_us(span)).max().unwrap_or(timeline.end_us);
-            (from_us.saturating_sub(3_000 * report.knobs.election_ms), to_us)
+            let appended_us = timeline.messages.iter().find(|arrow| has_entry(arrow)).map_or(to_us, |it| it.sent_us);
+            (from_us.saturating_sub(3_000 * report.knobs.election_ms).min(appended_us), to_us)
         }
         _ => (run.figures.all.gap_us.0.saturating_sub(LATE_US), run.figures.all.gap_us.1),
     };
@@ -105,7 +125,7 @@ fn rows<'a>(run: &'a Run, timeline: &'a Timeline) -> Vec<(u64, Row<'a>)> {
             [arrow.from, arrow.to].contains(&span.member) && (span.from_us..end_us(span)).contains(&arrow.sent_us)
         };
         let is_lost = arrow.arrived_us.is_none();
-        let rules = [is_late(run, arrow), is_vote, named.iter().any(serves), is_lost];
+        let rules = [has_entry(arrow), is_late(run, arrow), is_vote, named.iter().any(serves), is_lost];
         let is_in_flight = is_lost && arrow.sent_us + report.knobs.delay_us >= timeline.end_us;
         rules.iter().position(|applies| *applies && !is_in_flight)
     };
@@ -113,7 +133,8 @@ fn rows<'a>(run: &'a Run, timeline: &'a Timeline) -> Vec<(u64, Row<'a>)> {
     let arrows = arrows.filter(|arrow| is_inside(arrow.arrived_us.unwrap_or(arrow.sent_us)));
     let mut ranked: Vec<(usize, &Arrow)> = arrows.filter_map(|arrow| Some((rank(arrow)?, arrow))).collect();
     let mut known = BTreeSet::new();
-    ranked.retain(|(rank, arrow)| known.insert((*rank, arrow.from, arrow.to, arrow.kind)));
+    let kind = |arrow: &Arrow| (arrow.kind, arrow.arrived_us.is_none(), arrow.text.contains(" Ctx:"));
+    ranked.retain(|(rank, arrow)| known.insert((*rank, arrow.from, arrow.to, kind(arrow))));
     ranked.sort_by_key(|(rank, _)| *rank);
 
     let mut rows = Vec::new();
