@@ -19,11 +19,14 @@ rows! {
         about: "a duplicated read index request reopens its round",
         source: "etcd #20418, etcd-io/raft #397; unfixed in raft-rs 0.7",
         checkers: STALE,
-        trigger: &["duplicate", "repeat"],
+        trigger: &["repeat"],
+        members: 3,
+        // A new leader must be elected before the copies arrive. Unrelated work would only cost time.
         knobs: [("clients", 6), ("think_most_ms", 50), ("request_timeout_ms", 1_000), ("late_permille", 0),
-            ("slow_fsync_permille", 0), ("late_stage_permille", 0), ("fault_every_ms", 1_000), ("fault_most_ms", 3_000),
-            ("safety_ms", 40_000)],
-        faults: ["duplicate", "repeat", "isolate"],
+            ("slow_fsync_permille", 0), ("late_stage_permille", 0), ("fault_every_ms", 500), ("fault_most_ms", 3_000),
+            ("safety_ms", 40_000), ("election_ms", 500), ("store_commit_ms", 5_000), ("quota_bytes", 0),
+            ("archive_ms", 0), ("flood_writes", 0), ("padding_bytes", 0), ("users", 0), ("v2", 0)],
+        faults: ["repeat", "isolate"],
     }
 
     /// A leader answers every follower's read-index request at once, although the two are no majority. If both are cut

@@ -19,7 +19,11 @@ rows! {
         source: "etcd #14685",
         checkers: DIVERGED,
         trigger: &["crash-after-defragment"],
-        knobs: [("store_commit_ms", 100), ("quota_bytes", 0)],
+        members: 3,
+        // With slow stages, the copying lasts beyond the next commit.
+        knobs: [("store_commit_ms", 100), ("quota_bytes", 0), ("stage_us", 5_000), ("fault_every_ms", 500),
+            ("fault_most_ms", 500)],
+        faults: ["crash-after-defragment"],
     }
 
     /// A compaction also removes a tombstone at the compaction revision, and a starting member derives its revision
