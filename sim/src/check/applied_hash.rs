@@ -23,6 +23,8 @@ use super::{Checker, Objection, PerMember, Seen, object};
 
 /// The HashKV of the whole store is compared at indexes that are divisible by this number.
 const HASH_EVERY: u64 = 64;
+/// While the index doubles, at most so many of them are. Otherwise a long run would take quadratic time.
+const HASHES_A_DOUBLING: u64 = 64;
 /// A running member's rows are compared in batches: whenever the member has this many new revisions.
 const ROWS_EVERY: i64 = 16;
 /// The number of newest revisions that are compared again after a boot.
@@ -86,7 +88,8 @@ impl AppliedHash {
     }
 
     fn hashes(&self, member: u64, index: u64) -> bool {
-        index > 0 && index.is_multiple_of(HASH_EVERY) && (member + index / HASH_EVERY) % self.members < 2
+        let every = HASH_EVERY.max(index.next_power_of_two() / (2 * HASHES_A_DOUBLING));
+        index > 0 && index.is_multiple_of(every) && (member + index / every) % self.members < 2
     }
 
     /// Compares the member's rows that were not compared yet, if they belong to at least `least` revisions.

@@ -189,12 +189,31 @@ pub(super) struct Whole<'a> {
     floors: Vec<i64>,
     /// The revisions whose writer is known, as ranges: the first and the last revision of each.
     taken: Vec<(i64, i64)>,
+    /// The cases that name each key.
+    by_key: BTreeMap<&'a str, Vec<usize>>,
+    /// The cases with an interval.
+    ranges: Vec<usize>,
+    /// The writes without a known revision, in the order of their floors.
+    unranked: Vec<usize>,
 }
 
 impl<'a> Whole<'a> {
     /// `aside` contains the revisions of writes that are not in this history.
     pub(super) fn new(cases: Vec<Case<'a>>, aside: &BTreeSet<i64>) -> Whole<'a> {
-        Whole { floors: floors(&cases), taken: taken(&cases, aside), cases }
+        let (mut by_key, mut ranges, mut unranked) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
+        for (nth, Case { footprint, .. }) in cases.iter().enumerate() {
+            footprint.keys().for_each(|key| by_key.entry(key).or_default().push(nth));
+            ranges.extend(footprint.interval.map(|_| nth));
+            unranked.extend((!footprint.wrote.is_empty() && footprint.revision == 0).then_some(nth));
+        }
+        let floors = floors(&cases);
+        unranked.sort_by_key(|nth| floors[*nth]);
+        Whole { floors, taken: taken(&cases, aside), cases, by_key, ranges, unranked }
+    }
+
+    fn touching(&self, keys: &[&str]) -> BTreeSet<usize> {
+        let ranges = self.ranges.iter().filter(|nth| self.cases[**nth].footprint.touches(keys));
+        keys.iter().filter_map(|key| self.by_key.get(key)).flatten().chain(ranges).copied().collect()
     }
 }
 
@@ -278,7 +297,7 @@ impl Problem {
     /// Builds the problem for a group of keys. `keys` must be sorted. A case that touches one of these keys must
     /// not touch keys of other groups.
     pub(super) fn new(whole: &Whole<'_>, keys: &[&str]) -> Problem {
-        Problem::without(whole, keys, &vec![false; whole.cases.len()])
+        Problem::of(whole, keys, &whole.touching(keys))
     }
 
     /// Builds a smaller problem, without the unanswered writes that no operation can have read. It allows more
@@ -288,17 +307,15 @@ impl Problem {
     /// `explain` needs this, because it treats most answered operations as unanswered. With all these unanswered
     /// writes, the search would take too long.
     pub(super) fn lean(whole: &Whole<'_>, keys: &[&str]) -> Problem {
-        Problem::without(whole, keys, &droppable(&whole.cases, keys))
+        let dropped = droppable(&whole.cases, keys);
+        Problem::of(whole, keys, &whole.touching(keys).into_iter().filter(|nth| !dropped[*nth]).collect())
     }
 
-    fn without(whole: &Whole<'_>, keys: &[&str], dropped: &[bool]) -> Problem {
-        let Whole { cases, floors, taken } = whole;
-        let mut problem = Problem { keys: keys.len(), taken: taken.clone(), ..Problem::default() };
-        let mine: Vec<bool> = cases.iter().map(|case| case.footprint.touches(keys)).collect();
-        let seen: BTreeSet<(&str, &str)> = (cases.iter().zip(dropped).zip(&mine))
-            .filter(|((_, dropped), mine)| **mine && !**dropped)
-            .flat_map(|((case, _), _)| values_seen(case))
-            .collect();
+    fn of(whole: &Whole<'_>, keys: &[&str], mine: &BTreeSet<usize>) -> Problem {
+        let Whole { cases, floors, taken, unranked, .. } = whole;
+        let strangers = unranked.iter().find(|nth| !mine.contains(nth)).map(|nth| floors[*nth]);
+        let mut problem = Problem { keys: keys.len(), taken: taken.clone(), strangers, ..Problem::default() };
+        let seen: BTreeSet<(&str, &str)> = mine.iter().flat_map(|nth| values_seen(&cases[*nth])).collect();
         let mut numbers: BTreeMap<(&str, &str), u32> = BTreeMap::new();
         for (number, pair) in seen.into_iter().enumerate() {
             numbers.insert(pair, UNSEEN + 1 + number as u32);
@@ -309,14 +326,7 @@ impl Problem {
             What::Value(value) => numbers.get(&(key, value)).copied().unwrap_or(UNSEEN),
         };
         let place = |key: &str| keys.binary_search(&key).expect("a problem holds all keys of its cases");
-        for (nth, case) in cases.iter().enumerate() {
-            if !mine[nth] || dropped[nth] {
-                let writes = !case.footprint.wrote.is_empty() && case.footprint.revision == 0;
-                if writes && problem.strangers.is_none_or(|floor| floors[nth] < floor) {
-                    problem.strangers = Some(floors[nth]);
-                }
-                continue;
-            }
+        for (nth, case) in mine.iter().map(|nth| (*nth, &cases[*nth])) {
             let footprint = &case.footprint;
             let mut saw: Vec<(usize, Cell, bool)> = footprint
                 .saw
