@@ -73,6 +73,20 @@ fn the_packages_are_complete() {
     the_unit_names_what_is_installed(&installed);
     the_manual_has_every_flag_of_the_server(&installed);
     the_manual_has_every_command_and_flag_of_the_client(&installed);
+    the_laboratory_runs_and_has_a_manual(&installed);
+}
+
+/// `make test` builds both of its programs.
+fn the_laboratory_runs_and_has_a_manual(installed: &Installed) {
+    if !["lockstep-sim", "lockstep-lab"].iter().all(|name| lockstepd().with_file_name(name).is_file()) {
+        return lockstep_testing::skip::skip("the laboratory is not built (run cargo build --workspace)");
+    }
+    let help = run(Command::new(installed.path("/usr/bin/lockstep-sim")).args(["real", "--help"]));
+    assert!(help.contains("--server"), "{help}");
+    let page = installed.manual("man1/lockstep-sim.1");
+    for part in ["\n.SS sweep\n", "\n.SS real\n", "\n\\fB\\-\\-server\\fR <PATH>\n"] {
+        assert!(page.contains(part), "{part:?} is missing");
+    }
 }
 
 fn the_unit_names_what_is_installed(installed: &Installed) {
