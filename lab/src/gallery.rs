@@ -11,6 +11,7 @@ use lockstep_sim::report::Run;
 use lockstep_sim::runner;
 use lockstep_sim::world::{Options, Script};
 
+use crate::record::LAGGED;
 use crate::{Args, Setup, jobs, play, write_file};
 
 const MARKER: &str = "<!-- make gallery writes the rest -->";
@@ -61,6 +62,9 @@ fn row(name: &str, Run { report, figures, .. }: &Run) -> String {
     let mut verdict = report.verdict.signature().unwrap_or_else(|| report.verdict.word().to_owned());
     if figures.leases_lost > 0 {
         verdict += "; a lease is lost";
+    }
+    if report.notes.iter().any(|note| note.contains(LAGGED)) {
+        verdict += "; the machine was too busy";
     }
     let gap_s = figures.all.longest_gap_us() as f64 / 1e6;
     format!("| {name} | {gap_s:.1} | {} | {} | {verdict} |\n", shares.join(", "), figures.elections)

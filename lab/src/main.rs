@@ -12,9 +12,11 @@
 //! relay      stands before each peer port          wire      the fate of raft's messages
 //! client     operations and keep-alives            watch     watchers
 //! grpc       connections and logins                jobs      runs side by side, and the signals that end them
+//! caller     who has opened a connection
 //! ```
 
 mod action;
+mod caller;
 mod chaos;
 mod client;
 mod cluster;
@@ -149,6 +151,7 @@ impl Args {
         };
         let object = json!({
             "seed": seed, "faults": report.faults, "ops": report.acknowledged, "verdict": word, "checker": checker,
+            "notes": report.notes,
         });
         let seed = seed.map_or(String::new(), |seed| seed.to_string());
         print(|out| match (self.json, self.csv) {

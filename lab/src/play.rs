@@ -208,6 +208,7 @@ impl Lab {
             bar.show(&mut std::io::stderr(), now_us.min(end_us) / 1_000_000, "");
             let pause = wake_us.map_or(POLL, |wake_us| POLL.min(Duration::from_micros(wake_us.saturating_sub(now_us))));
             let _ = timeout(pause, self.news.notified()).await;
+            self.record().woke(now_us + pause.as_micros() as u64);
         }
     }
 
@@ -261,7 +262,7 @@ impl Played {
 }
 
 fn report(record: Record, scenario: &Scenario, ends: Result<Ends, Verdict>) -> Run {
-    let (end_us, figures) = (record.now_us(), record.director.meter.figures());
+    let (end_us, figures, notes) = (record.now_us(), record.director.meter.figures(), record.notes());
     let expected = record.director.judge(&figures).or_else(|unmet| fail(director::CHECKER, unmet.place, unmet.story));
     let verdict = judge::judge(&record, scenario.knobs.machines(), ends).and(expected).err().unwrap_or(Verdict::Ok);
     let Record { director, mut timeline, trace, faults, .. } = record;
@@ -287,7 +288,7 @@ fn report(record: Record, scenario: &Scenario, ends: Result<Ends, Verdict>) -> R
         refused: BTreeMap::new(),
         work: BTreeMap::new(),
         acknowledged: acknowledged.count() as u64,
-        notes: director.notes(),
+        notes,
         marks: BTreeMap::new(),
         verdict,
         trace_tail: trace.tail(),

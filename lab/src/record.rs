@@ -19,6 +19,8 @@ use lockstep_sim::trace::Trace;
 use crate::watch::WITNESS;
 
 pub(crate) const LEADER: &str = "StateLeader";
+pub(crate) const LAGGED: &str = "the laboratory itself stood still";
+const NOTED_LAG_MS: u64 = 200;
 
 pub(crate) struct Record {
     /// The time 0 of the scenario, at which the cluster is ready.
@@ -32,6 +34,8 @@ pub(crate) struct Record {
     /// The newest revision that each member has shown to its witness.
     pub shown: BTreeMap<u64, i64>,
     pub faults: BTreeMap<&'static str, u64>,
+    /// The longest time by which this program was late, and when that began.
+    pub lag_us: (u64, u64),
 }
 
 pub(crate) enum Entry {
@@ -76,9 +80,9 @@ impl Heard {
 
 impl Record {
     pub(crate) fn new(knobs: &Knobs) -> Record {
-        let (began, trace, history, made, shown, faults) = Default::default();
+        let (began, trace, history, made, shown, faults, lag_us) = Default::default();
         let timeline = Timeline { members: knobs.members, ..Timeline::default() };
-        Record { began, director: Director::new(knobs, true), timeline, trace, history, made, shown, faults }
+        Record { began, director: Director::new(knobs, true), timeline, trace, history, made, shown, faults, lag_us }
     }
 
     pub(crate) fn now_us(&self) -> u64 {
@@ -87,6 +91,21 @@ impl Record {
 
     pub(crate) fn witnessed(&self) -> i64 {
         self.made.keys().next_back().copied().unwrap_or(1)
+    }
+
+    pub(crate) fn woke(&mut self, due_us: u64) {
+        self.lag_us = self.lag_us.max((self.now_us().saturating_sub(due_us), due_us));
+    }
+
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let (lag_ms, at_ms) = (self.lag_us.0 / 1_000, self.lag_us.1 / 1_000);
+        let lag = (lag_ms > NOTED_LAG_MS).then(|| {
+            format!(
+                "{at_ms}ms: {LAGGED} for {lag_ms}ms, which delayed messages and skipped requests; for exact \
+                 figures, use a quieter machine or less load"
+            )
+        });
+        self.director.notes().into_iter().chain(lag).collect()
     }
 
     pub(crate) fn show(&mut self, seen: &Seen) {

@@ -25,6 +25,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
+use crate::caller::Caller;
 use crate::play::{Lab, POLL};
 use crate::wire::Link;
 
@@ -45,23 +46,27 @@ pub(crate) async fn serve(lab: Rc<Lab>, member: u64) {
 
 async fn connection(lab: Rc<Lab>, to: u64, socket: TcpStream) -> Result<(), Error> {
     socket.set_nodelay(true)?;
-    let ports = (socket.peer_addr()?.port(), socket.local_addr()?.port());
+    let caller = Caller::of(&socket)?;
     let stream = match &lab.tls {
         Some(tls) => Stream::Tls(Box::new(tls.server.accept(Stream::Tcp(socket)).await?)),
         None => Stream::Tcp(socket),
     };
-    let service = hyper::service::service_fn(|request| answer(lab.clone(), to, ports, request));
+    let service = hyper::service::service_fn(|request| answer(lab.clone(), to, &caller, request));
     Ok(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await?)
 }
 
 /// An error closes the connection.
-async fn answer(lab: Rc<Lab>, to: u64, ports: (u16, u16), request: Request<Incoming>) -> Result<Response<Body>, Error> {
+async fn answer(lab: Rc<Lab>, to: u64, caller: &Caller, request: Request<Incoming>) -> Result<Response<Body>, Error> {
     let urls = request.headers().get("x-peerurls");
     let named = lab.members.iter().find(|member| urls.is_some_and(|urls| *urls == member.relay_url));
     let path = request.uri().path().to_owned();
     let is_cut = |other| [(other, to), (to, other)].iter().any(|link| lab.wire.state(*link) == LinkState::Cut);
     let matters = || path.starts_with("/raft") && path != "/raft/probing" || (1..=lab.knobs.machines()).any(is_cut);
-    let from = named.map(|member| member.number).or_else(|| matters().then(|| owner(&lab, ports))?).unwrap_or(to);
+    let from = match named {
+        Some(member) => member.number,
+        None if matters() => caller.member(&lab).await.unwrap_or(to),
+        None => to,
+    };
     let (head, body) = request.into_parts();
     let body = Limited::new(body, MOST_BYTES).collect().await?.to_bytes();
     let request = Request::from_parts(head, Full::new(body.clone()));
@@ -178,18 +183,4 @@ async fn forward(lab: &Lab, to: u64, request: Request<Full<Bytes>>) -> Result<Re
 async fn collected(response: Response<Incoming>) -> Result<Response<Body>, Error> {
     let (head, body) = response.into_parts();
     Ok(Response::from_parts(head, Full::new(Limited::new(body, MOST_BYTES).collect().await?.to_bytes()).boxed_unsync()))
-}
-
-/// The member that has the connection between these ports. Requests outside of raft do not name their sender.
-fn owner(lab: &Lab, (local, remote): (u16, u16)) -> Option<u64> {
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    let (local, remote) = (format!(":{local:04X}"), format!(":{remote:04X}"));
-    let mut rows =
-        table.lines().filter(|row| row.contains(&local)).map(|row| row.split_whitespace().collect::<Vec<_>>());
-    let row = rows.find(|row| row.len() > 9 && row[1].ends_with(&local) && row[2].ends_with(&remote))?;
-    let socket = std::path::PathBuf::from(format!("socket:[{}]", row[9]));
-    lab.members.iter().find_map(|member| {
-        let files = std::fs::read_dir(format!("/proc/{}/fd", member.process.borrow().as_ref()?.id())).ok()?;
-        files.flatten().any(|file| file.path().read_link().is_ok_and(|to| to == socket)).then_some(member.number)
-    })
 }

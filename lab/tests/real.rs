@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use lockstep_testing::skip::skip;
@@ -55,6 +55,11 @@ impl Bench {
 /// `cargo test --workspace` builds it.
 fn lockstepd() -> PathBuf {
     Path::new(LAB).with_file_name("lockstepd")
+}
+
+fn send(lab: &Child, signal: i32) {
+    // SAFETY: kill(2) accesses no memory, and the child has not been reaped.
+    unsafe { libc::kill(lab.id() as libc::pid_t, signal) };
 }
 
 fn etcd(version: &str) -> Option<PathBuf> {
@@ -141,10 +146,23 @@ fn no_signal_leaves_a_member_behind() {
         };
         let mut lab = bench.command(&[lockstepd()], "file").spawn().unwrap();
         wait_for(3);
-        // SAFETY: kill(2) accesses no memory, and the child has not been waited for.
-        unsafe { libc::kill(lab.id() as libc::pid_t, signal) };
+        send(&lab, signal);
         assert!(!lab.wait().unwrap().success());
         wait_for(0);
         assert_eq!(bench.files(), files);
     }
+}
+
+#[test]
+fn a_pause_of_the_laboratory_is_noted() {
+    let bench = Bench::new("members 1; until 3s; load put every 100ms");
+    let mut lab = bench.command(&[lockstepd()], "file").stdout(Stdio::piped()).spawn().unwrap();
+    while lab.try_wait().unwrap().is_none() {
+        for signal in [libc::SIGSTOP, libc::SIGCONT] {
+            send(&lab, signal);
+            std::thread::sleep(Duration::from_millis(400));
+        }
+    }
+    let text = std::io::read_to_string(lab.stdout.unwrap()).unwrap();
+    assert!(text.contains("the laboratory itself stood still"), "{text}");
 }
