@@ -61,7 +61,9 @@ impl<'a> Words<'a> {
     }
 
     pub fn end(&mut self) -> Result<(), String> {
-        self.rest.next().map_or(Ok(()), |word| Err(format!("{word:?} is too much")))
+        let Some(word) = self.rest.next() else { return Ok(()) };
+        let hint = if word.starts_with('#') { "; a comment needs a blank after its #" } else { "" };
+        Err(format!("{word:?} is too much{hint}"))
     }
 }
 

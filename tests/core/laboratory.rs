@@ -42,6 +42,10 @@ const REFUSED: &[(&str, &str)] = &[
     ("1s flap 1 down 1us up 1us for 9s", "flaps at most"),
     ("expect answered above 0.9", "a share is like 90%"),
     ("load put every 1s; 11s expect 3 leads", "the time for faults ends at 10s"),
+    ("load put every 1s; 11s isolate 1 for 1s", "the time for faults ends at 10s"),
+    ("1s kill followers for 1s", "`followers` are several"),
+    ("1s add 4 by 1", "need `knob spares`"),
+    ("1s kill 1 for 1s #now", "a comment needs a blank"),
     ("knob election_ms 100", "must be at least 5 times heartbeat_ms"),
 ];
 
@@ -85,6 +89,13 @@ fn what_is_not_met_is_named() {
     }
     let notes = play(parse("when 3 leads kill 3 for 1s").unwrap()).report.notes;
     assert_eq!(notes, ["the condition of `kill 3 for 1s` was never met"]);
+    let report = play(parse("3s promote 2 by 1; 3s expect 2 leads; expect elections above 5").unwrap()).report;
+    assert!(
+        report.notes.concat().contains("`promote 2 by 1` had no effect: etcdserver: can only"),
+        "{:?}",
+        report.notes
+    );
+    assert_eq!(format!("{:?}", report.verdict).matches("is not met").count(), 2);
 }
 
 #[test]

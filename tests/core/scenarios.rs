@@ -224,7 +224,7 @@ fn errors_name_their_line() {
         ("knob segment_bytes 0", "from 1 to"),
         ("faults flood", "\"flood\" is not known here"),
         ("work sleep", "\"sleep\" is not known here"),
-        ("fnord", "\"fnord\" is no time, no choice and no word of the head"),
+        ("fnord", "a line begins with a time, a setting or an exception, not with \"fnord\""),
         ("1s client 1 at 1 put k 1", "say `members 3` and `until 20s`"),
     ];
     for (line, why) in in_head {

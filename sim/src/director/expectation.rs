@@ -77,7 +77,7 @@ impl Expectation {
 
     fn print(&self, value: u64) -> String {
         match self.figure {
-            Figure::Gap | Figure::P99 if value > 100_000 => print_time(value / 1_000 * 1_000),
+            Figure::Gap | Figure::P99 if value > 100_000 => print_time((value + 500) / 1_000 * 1_000),
             Figure::Gap | Figure::P99 => print_time(value),
             Figure::Answered => format!("{}%", value as f64 / 10.0),
             Figure::Elections => value.to_string(),

@@ -126,10 +126,11 @@ impl Director {
         self.loads.works.values_mut()
     }
 
-    /// Objects to the first expectation that the finished run has not met.
+    /// Objects to the expectations that the finished run has not met.
     pub fn judge(&self, figures: &Figures) -> Result<(), Objection> {
-        self.unmet.clone().map_or(Ok(()), Err)?;
-        self.expectations.iter().try_for_each(|expectation| expectation.judge(figures))
+        let unmet = self.expectations.iter().filter_map(|expectation| expectation.judge(figures).err());
+        let join = |first: Objection, next: Objection| Objection::new(first.place, first.story + "\n" + &next.story);
+        self.unmet.clone().into_iter().chain(unmet).reduce(join).map_or(Ok(()), Err)
     }
 
     /// Names the lines that had no effect.

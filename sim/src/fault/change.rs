@@ -182,6 +182,11 @@ impl Fault for Ask {
     }
 }
 
+/// The line of a scenario that requests this change.
+pub(crate) fn line(change: Change, by: u64) -> String {
+    Ask { change, by }.to_string()
+}
+
 impl fmt::Display for Ask {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{} {}", self.kind(), self.change.member)?;

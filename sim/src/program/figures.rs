@@ -55,7 +55,7 @@ pub fn csv(out: &mut dyn Write, first: &str, figures: &Figures) -> io::Result<()
 
 fn values(served: &Served) -> [Value; 6] {
     let [p50, p99, max] = [served.p50_us, served.p99_us, served.max_us].map(|us| json!(ms(us)));
-    [json!(served.asked), json!(served.answered), json!(served.longest_gap_us().div_ceil(1_000)), p50, p99, max]
+    [json!(served.asked), json!(served.answered), json!((served.longest_gap_us() + 500) / 1_000), p50, p99, max]
 }
 
 fn ms(us: u64) -> f64 {

@@ -155,6 +155,9 @@ impl Scenario {
         let (end_us, has_load) = (self.knobs.safety_ms * 1_000, self.has_load());
         let is_late = |event: &&Event| match event.what.step() {
             Some(_) => event.at_us > end_us,
+            None if matches!(event.what, What::Fault(_)) => {
+                has_load && event.at_us > end_us + self.knobs.core_ms * 1_000
+            }
             None => has_load && event.at_us > self.until_ms() * 1_000,
         };
         if let Some(Event { at_us, what }) = self.events.iter().find(is_late) {
@@ -301,8 +304,10 @@ impl Reader {
         let name = words.word("a word")?;
         if !matches!(name, "members" | "until" | "mutation" | "expect" | "trace" | "knob" | "faults" | "work") {
             let needs_time = matches!(name, "client" | "flap") || fault::kind(name).is_some();
-            let hint = if needs_time { format!(": say when, like `3s {name} …`") } else { String::new() };
-            return Err(format!("{:?} is no time, no choice and no word of the head{hint}", clip(name)));
+            return Err(match needs_time {
+                true => format!("this line has no time: say when, like `3s {name} …`"),
+                false => format!("a line begins with a time, a setting or an exception, not with {:?}", clip(name)),
+            });
         }
         if self.scenario.is_some() {
             return Err(format!("{name:?} belongs above the first event"));
@@ -486,7 +491,9 @@ fn check_member(member: u64, members: u64) -> Result<(), String> {
     if (1..=members).contains(&member) {
         return Ok(());
     }
-    Err(format!("{member} is not from 1 to {members}: members are counted from 1"))
+    Err(format!(
+        "{member} is not from 1 to {members}: members are counted from 1, and those that join need `knob spares`"
+    ))
 }
 
 pub(crate) fn members_of(point: Point) -> Vec<u64> {

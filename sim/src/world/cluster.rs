@@ -8,9 +8,10 @@
 //! The fault budget, which refuses faults that no cluster could survive, needs all former configurations: a member
 //! that was down, or has lost unsynced entries, may still use the voters of an older configuration.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::Membership;
 use lockstep_proto::raftpb::{ConfChange, Entry, EntryType};
 use prost::Message;
@@ -18,7 +19,7 @@ use prost::Message;
 use super::{Failure, What, World};
 use crate::check::Seen;
 use crate::fault::budget::Standing;
-use crate::fault::change::Change;
+use crate::fault::change::{self, Change};
 
 /// The delay before the machine of an added member starts, counted from the first report of the addition.
 const JOIN_US: u64 = 100_000;
@@ -30,6 +31,8 @@ pub(super) struct Cluster {
     /// All configurations, oldest first.
     history: Vec<Config>,
     open: Vec<Open>,
+    /// All proposed changes, by the member that was asked and the id of the request.
+    asked: BTreeMap<(u64, u64), Change>,
 }
 
 #[derive(Clone, Debug)]
@@ -68,7 +71,7 @@ impl Cluster {
         // The log begins with one bootstrap entry for each initial member, so the last bootstrap entry has the index
         // `members`.
         let initial = Config { index: members, voters: (1..=members).collect(), learners: BTreeSet::new() };
-        Cluster { history: vec![initial], open: Vec::new() }
+        Cluster { history: vec![initial], open: Vec::new(), asked: BTreeMap::new() }
     }
 
     fn newest(&self) -> &Config {
@@ -117,6 +120,7 @@ impl World {
     /// Proposes a membership change at the member `by`. A proposal that fails is not repeated.
     pub fn change_membership(&mut self, by: u64, change: Change) {
         if let Err(error) = self.check_change(by, &change.request()) {
+            self.note_refusal(by, change, &error);
             return self.say(&format!("{by:x} refuses the change: {}", error.message()));
         }
         let (now_us, patience_ms) = (self.now_us, self.knobs.request_timeout_ms);
@@ -125,8 +129,22 @@ impl World {
         expires.0 += patience_ms;
         if let Some(id) = machine.member.propose_conf_change(change.to_conf_change(), expires) {
             self.cluster.open.push(Open { id, change, index: None });
+            self.cluster.asked.insert((by, id), change);
         }
         self.wake(by);
+    }
+
+    /// The request may be a change that was refused when it was applied.
+    pub(super) fn request_failed(&mut self, by: u64, request: u64, error: &EtcdError) {
+        if let Some(change) = self.cluster.asked.remove(&(by, request)) {
+            self.note_refusal(by, change, error);
+        }
+    }
+
+    fn note_refusal(&mut self, by: u64, change: Change, error: &EtcdError) {
+        if !self.schedule.is_drawn() {
+            self.director.note(self.now_us, &change::line(change, by), error.message());
+        }
     }
 
     /// Removes a machine permanently, together with its disk.

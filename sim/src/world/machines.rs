@@ -702,8 +702,9 @@ impl World {
                 }
                 Event::Reply { request, result } => {
                     self.reply(id, request, &result)?;
-                    if result.is_ok() {
-                        self.guard_applied(id, request)?;
+                    match &result {
+                        Ok(_) => self.guard_applied(id, request)?,
+                        Err(error) => self.request_failed(id, request, error),
                     }
                 }
                 Event::Turn(turn) => self.show(&Seen::Turn { member: id, turn: &turn })?,

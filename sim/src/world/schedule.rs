@@ -46,6 +46,10 @@ impl FaultSchedule {
         }
     }
 
+    pub(super) fn is_drawn(&self) -> bool {
+        self.random.is_some()
+    }
+
     /// Whether this member is left out of the liveness phase.
     pub(super) fn is_out(&self, id: u64) -> bool {
         self.out.contains_key(&id)
