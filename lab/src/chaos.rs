@@ -6,6 +6,7 @@ use lockstep_sim::program::Seeds;
 use lockstep_sim::random::{Purpose, Random};
 use lockstep_sim::scenario::Scenario;
 
+use crate::record::LAGGED;
 use crate::{Args, Setup, jobs, play, verdict};
 
 const UNTIL_MS: u64 = 20_000;
@@ -68,7 +69,9 @@ pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
             let messages = run.report.timeline.iter().flat_map(|timeline| &timeline.messages);
             let snapshots = messages.filter(|arrow| arrow.kind == "MsgSnap" && arrow.arrived_us.is_some()).count();
             let counts = format!("{faults} faults, {operations} operations, {snapshots} snapshots");
-            writeln!(out, "seed {seed}{options}: {counts}, {}", verdict(run))
+            writeln!(out, "seed {seed}{options}: {counts}, {}", verdict(run))?;
+            let mut lags = run.report.notes.iter().filter(|note| word != "ok" && note.contains(LAGGED));
+            lags.try_for_each(|note| writeln!(out, "            {note}"))
         })?;
         Ok(word)
     })?;

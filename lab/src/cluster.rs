@@ -21,6 +21,7 @@ use crate::disk::Disk;
 use crate::grpc::Connection;
 use crate::play::Lab;
 use crate::process::Process;
+use crate::relay::Upstream;
 
 pub(crate) struct Member {
     pub number: u64,
@@ -33,6 +34,7 @@ pub(crate) struct Member {
     /// What it advertises.
     pub relay_url: String,
     pub relay: TcpListener,
+    pub idle_upstreams: RefCell<Vec<Upstream>>,
     /// From [`port::reserve`].
     _ports: [TcpSocket; 2],
     pub process: RefCell<Option<Rc<Process>>>,
@@ -78,6 +80,7 @@ impl Member {
             peer_url,
             relay_url,
             relay: relay.listen(1_024)?,
+            idle_upstreams: RefCell::default(),
             _ports: [client, peer],
             process: RefCell::new(None),
             is_held: Cell::new(false),

@@ -13,6 +13,7 @@ use http::{Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
+use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use lockstep_host::net::stream::Stream;
 use lockstep_host::net::tls::Protocol;
@@ -34,6 +35,8 @@ const MOST_BYTES: usize = 512 << 20;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 type Body = UnsyncBoxBody<Bytes, Infallible>;
+/// A connection to a member's peer port.
+pub(crate) type Upstream = SendRequest<Full<Bytes>>;
 
 pub(crate) async fn serve(lab: Rc<Lab>, member: u64) {
     loop {
@@ -74,9 +77,10 @@ async fn answer(lab: Rc<Lab>, to: u64, caller: &Caller, request: Request<Incomin
     if path.starts_with("/raft/stream/") {
         // The member that answers is the one that sends messages.
         until_open(&lab, (to, from)).await;
-        let response = forward(&lab, to, request).await?;
+        let mut upstream = upstream(&lab, to).await?;
+        let response = upstream.send_request(request).await?;
         if response.status() != StatusCode::OK {
-            return collected(response).await;
+            return finish(&lab, to, upstream, response).await;
         }
         let ((head, body), (sender, pieces)) = (response.into_parts(), unbounded_channel());
         spawn_local(pump(lab, (to, from), path.contains("/msgapp"), body, sender));
@@ -92,9 +96,9 @@ async fn answer(lab: Rc<Lab>, to: u64, caller: &Caller, request: Request<Incomin
         return post(lab, (from, to), message, request).await;
     }
     until_open(&lab, (from, to)).await;
-    let response = collected(forward(&lab, to, request).await?).await;
+    let response = forward(&lab, to, request).await?;
     until_open(&lab, (to, from)).await;
-    response
+    Ok(response)
 }
 
 /// The message before a snapshot, with the size of all of it.
@@ -121,7 +125,7 @@ async fn post(
     };
     let is_noticed = lab.wire.send(&lab, link, message, Rc::new(deliver));
     match responses.recv().await {
-        Some(response) => collected(response?).await,
+        Some(response) => response,
         None if is_noticed || is_snapshot => Err("the link is cut".into()),
         None => Ok(Response::builder().status(StatusCode::NO_CONTENT).body(Body::default())?),
     }
@@ -173,14 +177,31 @@ async fn until_open(lab: &Lab, link: Link) {
     }
 }
 
-async fn forward(lab: &Lab, to: u64, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Error> {
-    let stream = lab.dialing.dialer.dial(&lab.dialing.address(&lab.member(to).peer_url), Protocol::Http1).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    spawn_local(connection);
-    Ok(sender.send_request(request).await?)
+async fn forward(lab: &Lab, to: u64, request: Request<Full<Bytes>>) -> Result<Response<Body>, Error> {
+    let mut upstream = upstream(lab, to).await?;
+    let response = upstream.send_request(request).await?;
+    finish(lab, to, upstream, response).await
 }
 
-async fn collected(response: Response<Incoming>) -> Result<Response<Body>, Error> {
+/// Prefers an idle connection. A member that joins gets all messages by POST, and a TLS handshake for each of them
+/// would delay all links.
+async fn upstream(lab: &Lab, to: u64) -> Result<Upstream, Error> {
+    let next_idle = || lab.member(to).idle_upstreams.borrow_mut().pop();
+    while let Some(mut idle) = next_idle() {
+        if idle.ready().await.is_ok() {
+            return Ok(idle);
+        }
+    }
+    let stream = lab.dialing.dialer.dial(&lab.dialing.address(&lab.member(to).peer_url), Protocol::Http1).await?;
+    let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    spawn_local(connection);
+    Ok(sender)
+}
+
+/// Reads the whole response, and keeps its connection for the next request.
+async fn finish(lab: &Lab, to: u64, upstream: Upstream, response: Response<Incoming>) -> Result<Response<Body>, Error> {
     let (head, body) = response.into_parts();
-    Ok(Response::from_parts(head, Full::new(Limited::new(body, MOST_BYTES).collect().await?.to_bytes()).boxed_unsync()))
+    let body = Limited::new(body, MOST_BYTES).collect().await?.to_bytes();
+    lab.member(to).idle_upstreams.borrow_mut().push(upstream);
+    Ok(Response::from_parts(head, Full::new(body).boxed_unsync()))
 }
