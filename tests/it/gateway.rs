@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::util::load::LIMIT;
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, http_get};
 
@@ -36,7 +37,7 @@ const HEADERS: [&str; 8] = [
 
 pub fn connect(url: &str) -> TcpStream {
     let stream = TcpStream::connect(url.trim_start_matches("http://")).expect("the server accepts");
-    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a socket takes a time-out");
+    stream.set_read_timeout(Some(LIMIT)).expect("a socket takes a time-out");
     stream
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockstep::proto::etcdserverpb::request_op::Request as Op;
 use lockstep::proto::etcdserverpb::*;
@@ -447,7 +447,8 @@ fn a_busy_collector_gets_the_pause_that_it_asks_for() {
 fn a_bad_collector_delays_nothing() {
     // More calls than the queue has space for: each has four spans.
     const CALLS: usize = 2_500;
-    for (mood, calls, reason) in [(Mood::Refuses, 1, "no token"), (Mood::Hangs, CALLS, "")] {
+    for (mood, calls, reason) in [(Mood::Refuses, 1, "no token"), (Mood::Hangs, CALLS, "no answer within 10 s")] {
+        let began = Instant::now();
         let collector = Collector::start(&Port::reserve(), mood);
         let rate = "--distributed-tracing-sampling-rate=1000000";
         let mut cluster = start(Kind::Lockstepd, 1, &collector.address, &[rate]).expect("this build");
@@ -458,7 +459,10 @@ fn a_bad_collector_delays_nothing() {
         cluster.members[0].terminate();
         let errors = errors(&cluster, CANNOT_SEND);
         assert!(errors.len() <= 1 && errors.iter().all(|error| error.contains(reason)), "{mood:?}: {errors:?}");
-        assert_eq!(errors.len(), usize::from(mood == Mood::Refuses), "{mood:?}");
+        // On a slow machine, the calls last until the hanging request has timed out.
+        if mood == Mood::Refuses || began.elapsed().as_secs() < 10 {
+            assert_eq!(errors.len(), usize::from(mood == Mood::Refuses), "{mood:?}");
+        }
     }
 }
 

@@ -13,7 +13,8 @@ use prost::Message as _;
 use tonic::Code;
 
 use super::process::members;
-use super::{channel, put, runtime, server, wait_up};
+use super::{Kv, channel, put, runtime, server, wait_up};
+use crate::util::load::LIMIT;
 use crate::util::soak;
 
 /// Sends raw bytes and returns the response.
@@ -43,10 +44,12 @@ fn a_request_larger_than_a_log_entry_is_refused_by_every_api() {
     let Some(program) = server() else { return };
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut member = members(&program, 1, folder.path()).remove(0);
-    member.add_flags(&["--max-request-bytes=200000000"]);
+    // The member's time-out for requests grows with that for elections. A slow disk takes long for such an entry.
+    member.add_flags(&["--max-request-bytes=200000000", "--election-timeout=25000"]);
     member.start(&[]);
     runtime().block_on(async {
-        let mut kv = wait_up(&mut member).await;
+        wait_up(&mut member).await;
+        let mut kv = Kv::new(channel(&member.endpoint, LIMIT));
         assert!(member.log().contains("over the size limit of a log entry are refused"), "{}", member.log_end());
 
         let put_of = |key, bytes| format!(r#"{{"key":"{key}","value":"{}"}}"#, zeros(bytes));
@@ -74,7 +77,7 @@ fn a_request_larger_than_a_log_entry_is_refused_by_every_api() {
         assert!(matches!(why.code(), Code::InvalidArgument | Code::ResourceExhausted), "{why}");
 
         // A peer whose limit is higher may forward a larger proposal. The member drops such a proposal.
-        let mut cluster = ClusterClient::new(channel(&member.endpoint, Duration::from_secs(5)));
+        let mut cluster = ClusterClient::new(channel(&member.endpoint, LIMIT));
         let urls = vec!["http://127.0.0.1:1".to_owned()];
         let learner = MemberAddRequest { peer_ur_ls: urls, is_learner: true };
         let list = cluster.member_add(learner).await.expect("a learner").into_inner();

@@ -20,7 +20,7 @@ use tokio_stream::StreamExt;
 /// The time between two writes of the same writer. The load must not keep the machine busy.
 const PAUSE: Duration = Duration::from_millis(25);
 /// How long a test waits for anything that normally takes less than a second.
-const LIMIT: Duration = Duration::from_secs(60);
+pub const LIMIT: Duration = Duration::from_secs(60);
 
 /// The running clients. Each key is written once.
 pub struct Load {

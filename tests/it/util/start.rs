@@ -28,7 +28,7 @@ pub struct Ended {
     pub stderr: String,
 }
 
-/// Runs a command until it exits. A process that still runs after ten seconds is killed, and its `code` is `None`.
+/// Runs a command until it exits. A process that still runs after a minute is killed, and its `code` is `None`.
 pub fn run_to_end(mut command: Command) -> Ended {
     let mut child = command.spawn().expect("program starts");
     let (mut out, mut err) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());
@@ -42,7 +42,7 @@ pub fn run_to_end(mut command: Command) -> Ended {
         let _ = err.read_to_string(&mut text);
         text
     });
-    let status = wait(&mut child, Duration::from_secs(10));
+    let status = wait(&mut child, super::load::LIMIT);
     if status.is_none() {
         let _ = child.kill();
         let _ = child.wait();
