@@ -252,7 +252,7 @@ impl Exception {
         let mut words = Words::new(line);
         let head = words.word("a choice")?;
         let link = if head == "message" { words.link()? } else { (0, 0) };
-        let member = if matches!(head, "message" | "look" | "forward") { 0 } else { words.number("a member")? };
+        let member = if matches!(head, "message" | "look" | "forward") { 0 } else { words.member("a member")? };
         let number = words.word("a number like #17")?;
         let counted = number.strip_prefix('#').and_then(|n| n.parse().ok());
         let number = counted.ok_or(format!("{number:?} is not like #17"))?;

@@ -36,6 +36,15 @@ impl<'a> Words<'a> {
         word.parse().map_err(|_| format!("{what}: {word:?} is not a number"))
     }
 
+    /// Parses one member. A role has been replaced by its numbers before.
+    pub fn member(&mut self, what: &str) -> Result<u64, String> {
+        let word = self.word(what)?;
+        if word.contains(',') {
+            return Err(format!("{what}: {word:?} are several: name one, like 2, `follower` or `follower2`"));
+        }
+        Words::new(word).number(what)
+    }
+
     /// Parses a list of members: `1,2,5`.
     pub fn members(&mut self, what: &str) -> Result<Vec<u64>, String> {
         let word = self.word(what)?;

@@ -150,14 +150,8 @@ impl Cue {
             let link = matches!(condition, Condition::Sent { .. }).then_some((next(leader), next(next(leader))));
             grammar.line(&Cast { leader, voters: &voters, link }.fill(&line)?)
         };
-        let example = with_leader(1).or_else(|error| voters.iter().find_map(|id| with_leader(*id).ok()).ok_or(error));
         let example =
-            example.map_err(|error| match line.contains("followers") && error.contains("is not a number") {
-                true => {
-                    "this line takes one member, and `followers` are several: use `follower`, `follower2` …".to_owned()
-                }
-                false => error,
-            })?;
+            with_leader(1).or_else(|error| voters.iter().find_map(|id| with_leader(*id).ok()).ok_or(error))?;
         Ok(Cue { condition, wait_us, line, grammar, example })
     }
 

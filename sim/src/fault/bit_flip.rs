@@ -98,7 +98,7 @@ pub(super) fn used_place(random: &mut Random, contents: &[u8]) -> Option<u64> {
 }
 
 fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("the member")?;
+    let member = words.member("the member")?;
     let path = words.word("a path")?.to_owned();
     let mut bits = Vec::new();
     loop {

@@ -36,7 +36,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("a member")?;
+    let member = words.member("a member")?;
     let trouble = match words.word("fails, loses, delays or lingers")? {
         "fails" => Trouble::Fails,
         "loses" => Trouble::Loses,

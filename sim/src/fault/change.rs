@@ -139,7 +139,7 @@ fn draw_update(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault
 }
 
 fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("the member")?;
+    let member = words.member("the member")?;
     let what = match kind {
         "add" => What::Add,
         "learner" => What::Learner,
@@ -151,7 +151,7 @@ fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String
         }
     };
     words.expect("by")?;
-    let by = words.number("the member that is asked")?;
+    let by = words.member("the member that is asked")?;
     words.end()?;
     Ok(Box::new(Ask { change: Change { what, member }, by }))
 }
@@ -216,11 +216,11 @@ fn draw_replace(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Faul
 }
 
 fn parse_replace(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let lost = words.number("the lost member")?;
+    let lost = words.member("the lost member")?;
     words.expect("with")?;
-    let with = words.number("the new member")?;
+    let with = words.member("the new member")?;
     words.expect("by")?;
-    let by = words.number("the member that is asked")?;
+    let by = words.member("the member that is asked")?;
     words.end()?;
     Ok(Box::new(Replace { lost, with, by }))
 }
@@ -278,7 +278,7 @@ fn draw_move_leader(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn 
 }
 
 fn parse_move_leader(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let to = words.number("the new leader")?;
+    let to = words.member("the new leader")?;
     words.end()?;
     Ok(Box::new(MoveLeader { to }))
 }

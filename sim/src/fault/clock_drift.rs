@@ -39,7 +39,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("a member")?;
+    let member = words.member("a member")?;
     let is_fast = words.take("fast");
     if !is_fast {
         words.expect("slow")?;

@@ -31,7 +31,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let (member, by_us) = (words.number("a member")?, time_after(words, "ahead")?);
+    let (member, by_us) = (words.member("a member")?, time_after(words, "ahead")?);
     words.end()?;
     Ok(Box::new(ClockJump { member, by_us }))
 }

@@ -37,7 +37,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("a member")?;
+    let member = words.member("a member")?;
     let is_ahead = words.take("ahead");
     let by_us = if is_ahead { links::time(words, "ahead")? } else { time_after(words, "behind")? };
     Ok(Timed::boxed(member, ClockOffset { is_ahead, by_us }, lasting(words)?))

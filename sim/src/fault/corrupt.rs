@@ -53,7 +53,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("the member")?;
+    let member = words.member("the member")?;
     let path = words.word("a path")?.to_owned();
     let offset = words.number("an offset")?;
     words.expect("by")?;

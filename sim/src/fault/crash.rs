@@ -66,7 +66,7 @@ fn draw(kind: &'static str, random: &mut Random, sight: &DrawContext) -> Option<
 }
 
 fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("the member")?;
+    let member = words.member("the member")?;
     let after = if words.take("after") { Some(words.number("how many operations")?) } else { None };
     let down_us = for_us(words)?;
     Ok(match after {

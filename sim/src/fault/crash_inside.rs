@@ -74,7 +74,7 @@ pub const DIR_SYNC: Kind = Kind {
     name: "crash-before-dir-sync",
     draw: |random, sight| draw("crash-before-dir-sync", Place::DirSync, random, sight),
     parse: |words| {
-        let member = words.number("the member")?;
+        let member = words.member("the member")?;
         finish("crash-before-dir-sync", member, Place::DirSync, words)
     },
 };
@@ -123,7 +123,7 @@ fn draw(kind: &'static str, place: Place, random: &mut Random, sight: &DrawConte
 }
 
 fn parse_after(words: &mut Words) -> Result<(u64, u64), String> {
-    let member = words.number("the member")?;
+    let member = words.member("the member")?;
     words.expect("after")?;
     Ok((member, words.number("how many operations")?))
 }

@@ -28,7 +28,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    Ok(Box::new(Defragment { member: words.number("a member")? }))
+    Ok(Box::new(Defragment { member: words.member("a member")? }))
 }
 
 impl Fault for Defragment {

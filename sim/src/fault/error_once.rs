@@ -48,7 +48,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("the member")?;
+    let member = words.member("the member")?;
     let what = words.word("what fails")?;
     let what = *WHAT.iter().find(|(name, _)| *name == what).ok_or("what fails: read, write or write-back")?;
     let place = parse_place(words)?;

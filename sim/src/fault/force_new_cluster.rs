@@ -28,7 +28,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("a member")?;
+    let member = words.member("a member")?;
     words.end()?;
     Ok(Box::new(ForceNewCluster { member }))
 }

@@ -32,7 +32,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("the member")?;
+    let member = words.member("the member")?;
     words.expect("after")?;
     let bytes = words.number("how many bytes")?;
     Ok(Timed::boxed(member, Full { bytes }, for_us(words)?))

@@ -70,14 +70,14 @@ impl LeftOut {
     }
 
     fn parse(words: &mut Words) -> Result<LeftOut, String> {
-        let member = words.number("a member")?;
+        let member = words.member("a member")?;
         let how = match words.word("dead, cut, deaf, mute, stalled or but")? {
             "dead" => How::Dead,
             "cut" => How::Cut,
             "deaf" => How::Deaf,
             "mute" => How::Mute,
             "stalled" => How::Stalled,
-            "but" => How::But(words.number("the member that it still sees")?),
+            "but" => How::But(words.member("the member that it still sees")?),
             other => return Err(format!("out: {other:?} is not dead, cut, deaf, mute, stalled or but")),
         };
         words.end()?;

@@ -58,7 +58,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("the member")?;
+    let member = words.member("the member")?;
     let place = parse_place(words)?;
     words.expect("to")?;
     let path = words.word("a path")?.to_owned();

@@ -191,7 +191,7 @@ fn parse_one_way(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 }
 
 fn parse_isolate(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("a member")?;
+    let member = words.member("a member")?;
     parsed(words, Shape::Isolate(member))
 }
 

@@ -31,7 +31,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    Ok(Box::new(Pause { member: words.number("a member")?, lasts_us: lasting(words)? }))
+    Ok(Box::new(Pause { member: words.member("a member")?, lasts_us: lasting(words)? }))
 }
 
 impl Fault for Pause {

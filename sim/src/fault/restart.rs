@@ -29,7 +29,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    Ok(Box::new(Restart { member: words.number("a member")?, down_us: lasting(words)? }))
+    Ok(Box::new(Restart { member: words.member("a member")?, down_us: lasting(words)? }))
 }
 
 impl Fault for Restart {

@@ -30,7 +30,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("the member")?;
+    let member = words.member("the member")?;
     words.expect("by")?;
     let by_us = words.time_us("by how much")?;
     Ok(Timed::boxed(member, SlowDisk { by_us }, for_us(words)?))

@@ -35,7 +35,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("a member")?;
+    let member = words.member("a member")?;
     let longer_us = time_after(words, "by")?;
     Ok(Timed::boxed(member, SlowStart { longer_us }, lasting(words)?))
 }

@@ -49,7 +49,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("a member")?;
+    let member = words.member("a member")?;
     let word = words.word("log, store or disk")?;
     let files = Files::ALL.into_iter().find(|files| files.name() == word);
     let files = files.ok_or_else(|| format!("{word:?} is not log, store or disk"))?;

@@ -35,7 +35,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.number("a member")?;
+    let member = words.member("a member")?;
     let (starts_first, down_us) = match words.word("first or for")? {
         "first" => (true, links::time_after(words, "for")?),
         "for" => (false, links::time(words, "for")?),

@@ -71,7 +71,7 @@ impl Grammar {
     }
 
     pub(crate) fn member(self, words: &mut Words) -> Result<u64, String> {
-        let member = words.number("a member")?;
+        let member = words.member("a member")?;
         check_member(member, self.machines).map(|()| member)
     }
 
