@@ -1,5 +1,9 @@
 //! `lockstep::embed`. This is a program of its own with one test, because it looks at the whole process.
 
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -60,6 +64,20 @@ fn limit_files(bytes: u64) {
     }
 }
 
+/// Runs `work` while a child of this process is between its fork and its exec, and so shares all open files.
+fn beside_a_starting_child(work: impl FnOnce()) {
+    let (mut ours, mut theirs) = UnixStream::pair().unwrap();
+    theirs.set_read_timeout(Some(LIMIT)).unwrap();
+    let mut command = Command::new("true");
+    // SAFETY: the closure makes only system calls.
+    unsafe { command.pre_exec(move || theirs.write_all(&[0]).and_then(|()| theirs.read_exact(&mut [0]))) };
+    let child = std::thread::spawn(move || command.status());
+    ours.read_exact(&mut [0]).unwrap();
+    work();
+    ours.write_all(&[0]).unwrap();
+    assert!(child.join().unwrap().unwrap().success());
+}
+
 #[test]
 fn members_start_fail_and_stop_without_a_trace_in_the_process() {
     let (folder, before) = (tempfile::tempdir().unwrap(), status());
@@ -69,6 +87,11 @@ fn members_start_fail_and_stop_without_a_trace_in_the_process() {
         assert_eq!(put(&member), Some(revision));
         member.stop().unwrap();
     }
+    let member = ready(&builder);
+    beside_a_starting_child(|| {
+        member.stop().unwrap();
+        ready(&builder).stop().unwrap();
+    });
     for (flag, cause) in [("frog", "not defined"), ("enable-pprof", "needs a process of its own")] {
         assert!(builder.clone().flag(flag, true).start().unwrap_err().to_string().contains(cause), "{flag}");
     }

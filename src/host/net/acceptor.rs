@@ -30,7 +30,17 @@ pub struct Acceptor {
 #[derive(Debug)]
 enum Socket {
     Tcp(TcpListener),
+    /// From [`Acceptor::exclusive`].
+    ExclusiveTcp(TcpListener),
     Unix(UnixListener),
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        if let Socket::ExclusiveTcp(listener) = self {
+            let _ = rustix::net::shutdown(listener, rustix::net::Shutdown::Read);
+        }
+    }
 }
 
 impl From<TcpListener> for Acceptor {
@@ -46,6 +56,12 @@ impl From<UnixListener> for Acceptor {
 }
 
 impl Acceptor {
+    /// Frees the port when it is dropped, even if the descriptor has copies. Each child of this process has one between
+    /// its fork and its exec.
+    pub fn exclusive(listener: TcpListener) -> Acceptor {
+        Acceptor { socket: Socket::ExclusiveTcp(listener), tls: None, accepts_plain: true }
+    }
+
     /// Whether connections can be encrypted.
     pub fn has_tls(&self) -> bool {
         self.tls.is_some()
@@ -69,7 +85,7 @@ impl Acceptor {
 
     pub async fn accept(&self) -> io::Result<Accepted> {
         let socket = match &self.socket {
-            Socket::Tcp(listener) => {
+            Socket::Tcp(listener) | Socket::ExclusiveTcp(listener) => {
                 let (stream, _) = listener.accept().await?;
                 tcp::prepare(&stream);
                 AcceptedSocket::Tcp(stream.into_std()?)

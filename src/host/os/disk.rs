@@ -231,13 +231,23 @@ impl DiskFile for RealFile {
     }
 }
 
+/// A locked file. Closing it would not unlock it while a child of this process is between its fork and its exec.
+#[derive(Debug)]
+struct Locked(File);
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
+
 /// A lock that keeps other processes out of a data directory until it is dropped.
 ///
 /// etcd locks `member/snap/db` and each WAL file. Here, a single lock file is locked before the store or the log is
 /// opened. The log has a [`LogLock`] too, because it can be reached without its data directory.
 #[derive(Debug)]
 pub struct DirLock {
-    _file: File,
+    _file: Locked,
 }
 
 impl DirLock {
@@ -273,7 +283,7 @@ impl DirLock {
         }
         file.set_len(0).map_err(named)?;
         writeln!(file, "{}", std::process::id()).map_err(named)?;
-        Ok(DirLock { _file: file })
+        Ok(DirLock { _file: Locked(file) })
     }
 }
 
@@ -281,7 +291,7 @@ impl DirLock {
 /// `--wal-dir` by mistake. The lock is on the directory itself, so the log has no file beside its segments.
 #[derive(Debug)]
 pub struct LogLock {
-    _dir: File,
+    _dir: Locked,
     /// The directory, if it was created for this lock.
     created: Option<PathBuf>,
 }
@@ -303,9 +313,9 @@ impl LogLock {
         Ok(LogLock { _dir: locked.map_err(|error| LogLock::explain(dir, error, advice))?, created: None })
     }
 
-    fn open(dir: &Path, lock: fn(&File) -> Result<(), TryLockError>) -> Result<File, TryLockError> {
+    fn open(dir: &Path, lock: fn(&File) -> Result<(), TryLockError>) -> Result<Locked, TryLockError> {
         let file = File::open(dir).map_err(TryLockError::Error)?;
-        lock(&file).map(|()| file)
+        lock(&file).map(|()| Locked(file))
     }
 
     fn explain(dir: &Path, error: TryLockError, advice: &str) -> io::Error {

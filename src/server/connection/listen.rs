@@ -160,7 +160,7 @@ fn bind_tcp(url: &Url, options: SocketOptions) -> Result<Listener, String> {
     };
     let socket = socket.map_err(|e| format!("listen tcp {wanted}: bind: {}", errno_text(&e)))?;
     let address = socket.local_addr().map_or_else(|_| wanted.to_string(), |addr| addr.to_string());
-    Ok(Listener { socket: socket.into(), address, file: None, early: None })
+    Ok(Listener { socket: Acceptor::exclusive(socket), address, file: None, early: None })
 }
 
 fn listen_tcp(addr: SocketAddr, options: SocketOptions) -> io::Result<TcpListener> {
