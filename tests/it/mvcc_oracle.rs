@@ -1,6 +1,5 @@
 //! Compares the store with real etcds: the same requests must give the same revisions, rows and HashKV.
 
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +17,13 @@ use lockstep::proto::etcdserverpb::{
 use tonic::transport::{Channel, Endpoint};
 
 use crate::util::oracle::Etcd;
+use crate::util::process::Port;
 use crate::util::small_disk::SmallDisk;
 
 struct Server {
     child: Child,
     endpoint: String,
+    _ports: [Port; 2],
     _dir: tempfile::TempDir,
 }
 
@@ -30,7 +31,8 @@ impl Server {
     fn start(etcd: Etcd) -> Option<Server> {
         let program = etcd.program("etcd")?;
         let dir = tempfile::tempdir().unwrap();
-        let [client, peer] = free_ports().map(|port| format!("http://127.0.0.1:{port}"));
+        let ports = [Port::reserve(), Port::reserve()];
+        let [client, peer] = ports.each_ref().map(Port::url);
         let child = Command::new(program)
             .arg("--data-dir")
             .arg(dir.path())
@@ -42,11 +44,11 @@ impl Server {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        Some(Server { child, endpoint: client, _dir: dir })
+        Some(Server { child, endpoint: client, _ports: ports, _dir: dir })
     }
 
     async fn connect(&self) -> Channel {
-        for _ in 0..200 {
+        for _ in 0..1_200 {
             if let Ok(channel) = Endpoint::new(self.endpoint.clone()).unwrap().connect().await {
                 let probe = RangeRequest { key: Bytes::from_static(b"probe"), ..RangeRequest::default() };
                 if KvClient::new(channel.clone()).range(probe).await.is_ok() {
@@ -64,12 +66,6 @@ impl Drop for Server {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// Finds two free ports. Both listeners are open at the same time, so that the ports differ.
-fn free_ports() -> [u16; 2] {
-    let held = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    held.each_ref().map(|listener| listener.local_addr().unwrap().port())
 }
 
 /// Pseudo-random numbers, the same in every run.

@@ -19,6 +19,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::time::{sleep, timeout};
 
+use crate::util::process::Port;
+
 const CLUSTER: u64 = 0xc1c1;
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -97,7 +99,7 @@ impl Node {
     async fn start_at(id: u64, address: &str) -> Node {
         let listener = TcpListener::bind(address).await.expect("bind");
         let url = format!("http://{}", listener.local_addr().expect("address"));
-        Node::serve(id, CLUSTER, url, listener.into())
+        Node::serve(id, CLUSTER, url, Listener::exclusive(listener))
     }
 
     fn serve(id: u64, cluster_id: u64, url: String, listener: Listener) -> Node {
@@ -335,8 +337,9 @@ async fn a_member_that_passes_on_a_proposal_of_a_removed_one_stays() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_returns_at_another_address_stays_active() {
     let a = Node::start(1).await;
-    let old_host = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let address = old_host.local_addr().expect("address").to_string();
+    let port = Port::reserve();
+    let address = port.address();
+    let old_host = Listener::exclusive(TcpListener::bind(&address).await.expect("bind"));
     a.transport.add_peer(2, vec![format!("http://{address}")]);
     let mut unanswered = Vec::new();
     for _ in ["stream MsgApp v2", "stream Message"] {
@@ -420,8 +423,8 @@ async fn members_meet_over_unix_sockets() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_and_versions_can_be_requested() {
     let node = Node::start(1).await;
-    let nobody = TcpListener::bind("127.0.0.1:0").await.expect("bind").local_addr().expect("address");
-    let urls = ["https://127.0.0.1:1".to_owned(), format!("http://{nobody}"), node.url.clone()];
+    let nobody = Port::reserve();
+    let urls = ["https://127.0.0.1:1".to_owned(), nobody.url(), node.url.clone()];
     let cluster = get_cluster_from_peers(&Dialer::default(), &urls, PATIENCE).await.expect("a cluster");
     let member = RemoteMember {
         id: u64::MAX,

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use crate::peer::{raw, request};
 use crate::util::oracle::Etcd;
+use crate::util::process::Port;
 
 const TOKEN: &str = "etcd-cluster";
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -60,12 +61,6 @@ impl Drop for Running {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-/// Finds a free address. Another process may take this address before the test uses it.
-fn free_address() -> String {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("bind");
-    listener.local_addr().expect("address").to_string()
 }
 
 fn start_etcd(program: &Path, dir: &Path, client: &str, peer: &str, initial_cluster: &str) -> Running {
@@ -181,7 +176,8 @@ async fn check(release: Etcd, version: &str) {
     let dir = tempfile::tempdir().expect("a folder");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let our_url = format!("http://{}", listener.local_addr().expect("address"));
-    let (client, peer) = (format!("http://{}", free_address()), format!("http://{}", free_address()));
+    let ports = [Port::reserve(), Port::reserve()];
+    let [client, peer] = ports.each_ref().map(Port::url);
     let etcd_id = first_eight(format!("{peer}{TOKEN}").as_bytes());
     let our_id = first_eight(format!("{our_url}{TOKEN}").as_bytes());
     let mut ids = [etcd_id, our_id];

@@ -49,30 +49,32 @@ impl Full {
         self.store.publish(self.store.consistent_index());
     }
 
-    /// Fills the disk, and begins a commit of 1.2 MB. Returns when it has ended or waits for space.
-    fn commit_without_space(mut self, volume: &Volume) -> (Option<String>, JoinHandle<Full>) {
+    /// Fills the disk, and begins a commit of 1.2 MB. Returns when it waits for space for this file, or else has ended.
+    fn commit_without_space(mut self, volume: &Volume, waits_for: Option<&str>) -> JoinHandle<Full> {
         volume.fill(0);
         let space = self.space.clone();
         let committing = spawn(move || {
             self.commit(20);
             self
         });
-        wait_until("the commit ends or waits", || committing.is_finished() || space.lacking().is_some());
-        let waits_for = space.lacking().map(|(_, path)| path);
+        match waits_for {
+            Some(file) => wait_until(file, || space.lacking().is_some_and(|(_, path)| path.ends_with(file))),
+            // It may wait for a moment: a child that another test is just starting keeps closed files open.
+            None => wait_until("the commit ends", || committing.is_finished()),
+        }
         volume.remove_ballast();
-        (waits_for, committing)
+        committing
     }
 }
 
-/// `prepare` runs before the disk is filled. `then` gets the file for which the commit has waited.
-fn check(prepare: impl FnOnce(&mut Full), then: impl FnOnce(Option<String>, &mut Full, &Volume)) {
+/// `prepare` runs before the disk is filled, and `then` after the commit.
+fn check(prepare: impl FnOnce(&mut Full), waits_for: Option<&str>, then: impl FnOnce(&mut Full, &Volume)) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let Some(volume) = Volume::tmpfs(&folder.path().join("disk"), 64) else { return };
     let mut full = Full::on(&volume);
     prepare(&mut full);
-    let (waited_for, committing) = full.commit_without_space(&volume);
-    let mut full = committing.join().expect("the commit succeeds");
-    then(waited_for, &mut full, &volume);
+    let mut full = full.commit_without_space(&volume, waits_for).join().expect("the commit succeeds");
+    then(&mut full, &volume);
     let hash = full.store.view().hash().expect("all rows are readable");
     full.defragment();
     assert_eq!(full.store.view().hash().expect("all rows are readable"), hash);
@@ -86,8 +88,7 @@ fn the_copy_of_a_defragmentation_is_given_up_for_a_commit() {
             assert!(full.backend.defragment_stride().expect("there is space").is_none());
         }
     };
-    check(copy_most, |waited_for, full, volume| {
-        assert_eq!(waited_for, None);
+    check(copy_most, None, |full, volume| {
         assert!(!volume.path("store/db.defrag").exists());
         let error = full.backend.defragment_step().expect_err("it was given up").to_string();
         assert!(error.contains("no space left") && error.contains("then defragment again"), "{error}");
@@ -96,7 +97,7 @@ fn the_copy_of_a_defragmentation_is_given_up_for_a_commit() {
 
 #[test]
 fn the_file_that_a_defragmentation_has_replaced_is_closed_for_a_commit() {
-    check(Full::defragment, |waited_for, _, _| assert_eq!(waited_for, None));
+    check(Full::defragment, None, |_, _| ());
 }
 
 #[test]
@@ -105,7 +106,5 @@ fn a_commit_that_waits_names_the_store_by_its_present_path() {
         full.defragment();
         full.commit(1);
     };
-    check(replace_and_close, |waited_for, _, _| {
-        assert!(waited_for.as_ref().is_some_and(|path| path.ends_with("/store/db")), "{waited_for:?}");
-    });
+    check(replace_and_close, Some("/store/db"), |_, _| ());
 }

@@ -98,6 +98,8 @@ impl Volume {
     }
 
     pub fn remove_ballast(&self) {
+        // Emptied first: a child that another test is just starting may have the file open, and would keep its space.
+        File::create(self.path("ballast")).expect("empty the ballast file");
         std::fs::remove_file(self.path("ballast")).expect("remove the ballast file");
     }
 
