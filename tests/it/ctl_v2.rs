@@ -17,7 +17,7 @@ use crate::util::process::{Cluster, Kind, Port};
 /// What every command of a session gets. `@E` is the address of the server.
 const PREFIX: &str = "ETCDCTL_API=2 ETCDCTL_ENDPOINTS=http://@E";
 /// On a busy machine, a server may take longer than the default limits.
-const LIMITS: [&str; 2] = ["--timeout=30s", "--total-timeout=60s"];
+pub const LIMITS: [&str; 2] = ["--timeout=30s", "--total-timeout=60s"];
 
 #[test]
 fn lockstepctl_prints_what_etcdctl_prints_for_the_v2_api() {

@@ -471,7 +471,7 @@ fn the_service_may_need_certificates_and_a_user() {
     let tls = [format!("--cert-file={cert}"), format!("--key-file={key}")];
     let client = Port::reserve();
     let urls = ["listen", "advertise"].map(|kind| format!("--{kind}-client-urls=https://{}", client.address()));
-    let args = [&tls[0], &tls[1], &urls[0], &urls[1], "--listen-peer-urls=http://127.0.0.1:0"];
+    let args = [&tls[0], &tls[1], &urls[0], &urls[1], "--listen-peer-urls=http://127.0.0.1:0", "--bcrypt-cost=4"];
     let mut service = start(command(&etcd, dir.path(), &args, &[]));
     service.line("serving client traffic securely");
     let (endpoint, trusted) = (format!("--endpoints={}", client.address()), format!("--cacert={cert}"));
@@ -485,7 +485,7 @@ fn the_service_may_need_certificates_and_a_user() {
 
     let words = format!(
         "--name m0 --initial-advertise-peer-urls http://127.0.0.1:1 --discovery-endpoints {} --discovery-token t \
-         --discovery-keepalive-time 10s",
+         --discovery-keepalive-time 10s --discovery-dial-timeout 30s",
         client.address()
     );
     let ca = format!("--discovery-cacert={cert}");

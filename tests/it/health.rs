@@ -126,7 +126,9 @@ struct Sample {
 
 #[test]
 fn a_cpu_profile_shows_running_functions() {
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--enable-pprof"]).expect("lockstepd is built");
+    // A member that waits for a slow disk gives hardly any samples.
+    let flags = ["--enable-pprof", "--unsafe-no-fsync"];
+    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
     let url = cluster.members[0].client_url();
     let is_over = AtomicBool::new(false);
     let (profile, refused, puts) = std::thread::scope(|scope| {

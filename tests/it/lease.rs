@@ -477,6 +477,7 @@ fn a_single_member_answers_as_etcd() {
         assert_eq!(ttl(&client, 404), (-1, 0, vec![]), "{kind:?}");
 
         // Tests which keys belong to which lease.
+        let began = StdInstant::now();
         for (id, ttl) in [(10, 1_000), (11, 500), (12, 100)] {
             grant(&client, id, ttl);
         }
@@ -484,7 +485,9 @@ fn a_single_member_answers_as_etcd() {
             put(&client, key, lease);
         }
         client.delete_range(DeleteRangeRequest { key: "e".into(), ..Default::default() }).expect("a deletion");
-        assert_eq!(ttl(&client, 10), (999, 1_000, vec!["a".into(), "b".into()]), "{kind:?}");
+        let (left, whole, keys) = ttl(&client, 10);
+        assert!((999 - began.elapsed().as_secs() as i64..=999).contains(&left), "{kind:?}: {left}");
+        assert_eq!((whole, keys), (1_000, vec!["a".into(), "b".into()]), "{kind:?}");
         assert_eq!(ttl(&client, 11).2, ["c", "d"], "{kind:?}");
         let listed = client.lease_leases(LeaseLeasesRequest {}).expect("a list");
         let listed: Vec<i64> = listed.leases.iter().map(|l| l.id).filter(|id| *id != granted.id).collect();

@@ -34,6 +34,9 @@ enum Call {
 
 use Call::*;
 
+/// For a cluster that grows. The usual times of a single member are too short for several.
+const GROWING: &[&str] = &["--heartbeat-interval=100", "--election-timeout=1000", "--strict-reconfig-check=false"];
+
 /// These calls are made in order on a single-member cluster. `$OWN` stands for the peer URL of the first member.
 const CALLS: &[Call] = &[
     Add(&[]),
@@ -189,8 +192,7 @@ fn leader(cluster: &Cluster, i: usize) -> u64 {
 /// Adds a member with a request to member `at`, and starts it. `of` has the indices of the existing members. Returns
 /// the index of the new member.
 pub fn add(cluster: &mut Cluster, at: usize, of: &[usize], is_learner: bool) -> usize {
-    let i =
-        cluster.newcomer(of, &["--heartbeat-interval=100", "--election-timeout=1000", "--strict-reconfig-check=false"]);
+    let i = cluster.newcomer(of, GROWING);
     let peer_ur_ls = vec![cluster.members[i].peer_url()];
     retry("add", || cluster.client(at).member_add(MemberAddRequest { peer_ur_ls: peer_ur_ls.clone(), is_learner }));
     cluster.members[i].spawn();
@@ -261,8 +263,7 @@ pub fn assert_all_there(cluster: &Cluster, i: usize, acknowledged: &[String]) {
 
 #[test]
 fn a_cluster_grows_and_shrinks_under_load() {
-    let flags = ["--heartbeat-interval=100", "--election-timeout=1000", "--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, GROWING).expect("lockstepd is built");
     let urls = Arc::new(parking_lot::Mutex::new(vec![cluster.members[0].client_url()]));
     let writer = Writer::start(urls.clone());
     let mut alive = vec![0];
@@ -311,7 +312,7 @@ fn a_cluster_grows_and_shrinks_under_load() {
 /// lost.
 #[test]
 fn the_first_message_of_a_new_member_is_accepted() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, GROWING).expect("lockstepd is built");
     let mut members = vec![0];
     for _ in 0..3 {
         let i = add(&mut cluster, 0, &members.clone(), false);
@@ -357,8 +358,7 @@ fn a_dead_member_is_replaced_under_its_old_urls() {
 
 #[test]
 fn a_learner_serves_little_and_is_promoted() {
-    let flags = ["--heartbeat-interval=100", "--election-timeout=1000", "--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, GROWING).expect("lockstepd is built");
     let put = PutRequest { key: "a".into(), value: "1".into(), ..Default::default() };
     cluster.client(0).put(put.clone()).expect("a put");
     let i = add(&mut cluster, 0, &[0], true);
@@ -461,7 +461,7 @@ fn a_member_removed_and_added_again_has_another_id() {
 /// knows the first member, of course. This is no sign of lost data, so the first member must accept its messages.
 #[test]
 fn an_initial_member_accepts_members_that_joined_under_another_leader() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, GROWING).expect("lockstepd is built");
     add(&mut cluster, 0, &[0], false);
     let second = member_id(&cluster, 1);
     retry("move", || cluster.client(0).move_leader(MoveLeaderRequest { target_id: second }));
@@ -595,8 +595,7 @@ fn a_learner_is_added_while_a_quorum_is_connected() {
 
 #[test]
 fn a_learner_that_reports_ready_is_promoted_at_the_first_try() {
-    let flags = ["--heartbeat-interval=100", "--election-timeout=1000", "--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, GROWING).expect("lockstepd is built");
     let mut members = vec![0];
     for _ in 0..4 {
         let i = add(&mut cluster, 0, &members.clone(), true);

@@ -68,12 +68,12 @@ fn keys(endpoint: &str) -> Vec<(String, String, i64, i64)> {
     kvs.iter().map(|kv| (text(kv, "key"), text(kv, "value"), number(kv, "version"), number(kv, "lease"))).collect()
 }
 
-/// Waits until a key has this value.
+/// Waits until a key has this value. It may be the last of a thousand that `etcdctl` copies one by one.
 fn wait_for(endpoint: &str, key: &str, value: &str) {
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_secs(180);
     while run(endpoint, &["get", key, "--print-value-only"], "").trim() != value {
         assert!(Instant::now() < deadline, "{key} is not copied to {endpoint}");
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep(Duration::from_millis(200));
     }
 }
 

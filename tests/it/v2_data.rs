@@ -293,7 +293,12 @@ fn import<'a>(from: &'a Path, made: &'a Path) -> Vec<&'a OsStr> {
 /// Runs a v2 command of the real etcdctl.
 fn etcdctl_v2(words: &[&str]) {
     let etcdctl = Etcd::V34.program("etcdctl").expect("its server is installed");
-    let done = Command::new(etcdctl).env("ETCDCTL_API", "2").args(words).output().expect("etcdctl runs");
+    let done = Command::new(etcdctl)
+        .env("ETCDCTL_API", "2")
+        .args(crate::ctl_v2::LIMITS)
+        .args(words)
+        .output()
+        .expect("etcdctl runs");
     assert!(done.status.success(), "{words:?}: {done:?}");
 }
 

@@ -104,7 +104,9 @@ fn lines(text: &str) -> Vec<String> {
 }
 
 fn lockstepctl(words: &[&str]) -> String {
-    let done = Command::new(env!("CARGO_BIN_EXE_lockstepctl")).args(words).output().expect("the program runs");
+    let limits = ["--dial-timeout=30s", "--command-timeout=30s"];
+    let done =
+        Command::new(env!("CARGO_BIN_EXE_lockstepctl")).args(limits).args(words).output().expect("the program runs");
     let said = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
     assert!(done.status.success(), "{words:?}: {said}");
     said

@@ -20,7 +20,7 @@ use crate::util::soak;
 /// Sends raw bytes and returns the response.
 fn exchange(url: &str, request: &[u8]) -> String {
     let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("a server");
-    stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a time-out");
+    stream.set_read_timeout(Some(3 * LIMIT)).expect("a time-out");
     // A server that refuses the request may close the connection before it has read everything.
     let _ = stream.write_all(request);
     let mut answer = Vec::new();

@@ -234,6 +234,7 @@ fn the_check_looks_at_every_member() {
 #[test]
 fn the_check_knows_users() {
     let users: fn(&mut Cluster) = |cluster| with_users(cluster, 0);
+    let login = &["--user=root:secret", "--dial-timeout=30s"];
     let cases = [
         Case {
             name: "no login",
@@ -245,12 +246,12 @@ fn the_check_knows_users() {
         Case {
             name: "releases that check less",
             arrange: users,
-            with: &["--user=root:secret"],
+            with: login,
             code: 1,
             says: &["error: m0, m1, m2: etcd 3.5.1 checks fewer permissions of users: upgrade it to 3.5.30"],
             ..FINE
         },
-        Case { name: "a login", release: Etcd::V35Newest, arrange: users, with: &["--user=root:secret"], ..FINE },
+        Case { name: "a login", release: Etcd::V35Newest, arrange: users, with: login, ..FINE },
         Case {
             name: "no login, and a member that needs one",
             release: Etcd::V35Newest,

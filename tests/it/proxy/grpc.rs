@@ -17,7 +17,7 @@ use crate::util::start::{Running, command, lockstepd, start};
 const LIMIT: Duration = Duration::from_secs(60);
 
 fn one_member() -> Cluster {
-    Cluster::start(Kind::Lockstepd, 1).expect("our program")
+    Cluster::start_with(Kind::Lockstepd, 1, &["--bcrypt-cost=4"]).expect("our program")
 }
 
 /// etcd's own proxy. `None`: it is not installed.

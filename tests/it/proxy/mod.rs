@@ -56,7 +56,7 @@ fn ctl(endpoint: &str, args: &[&str]) -> Ended {
 
 /// Runs a command that must succeed, and returns its output.
 fn ctl_ok(endpoint: &str, args: &[&str]) -> String {
-    let ended = ctl(endpoint, args);
+    let ended = ctl(endpoint, &[&["--dial-timeout=30s", "--command-timeout=30s"], args].concat());
     assert_eq!((ended.code, ended.stderr.as_str()), (Some(0), ""), "{args:?}: {}", ended.stdout);
     ended.stdout
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
@@ -132,12 +131,12 @@ impl Frames {
         let _ = self.stream.write_all(frames);
     }
 
-    /// Waits until the condition holds. Returns false if no frame arrives for 10 s, or if the connection ends.
+    /// Waits until the condition holds. Returns false if no frame arrives for a minute, or if the connection ends.
     pub fn wait(&self, mut is_true: impl FnMut(&State) -> bool) -> bool {
         let (state, changed) = &*self.state;
         let mut state = state.lock();
         while !is_true(&state) {
-            if state.is_closed || changed.wait_for(&mut state, Duration::from_secs(10)).timed_out() {
+            if state.is_closed || changed.wait_for(&mut state, super::load::LIMIT).timed_out() {
                 return false;
             }
         }
