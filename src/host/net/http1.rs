@@ -77,8 +77,11 @@ pub async fn read_body(mut body: Incoming, limit: usize) -> hyper::Result<Bytes>
 /// if the server closes the connection without a response, or does not speak HTTP/1.
 pub(super) async fn fetch(stream: Stream, request: Request<Full<Bytes>>, limit: usize) -> Result<(u16, Bytes), String> {
     let describe = |error: hyper::Error| io_text(&error).unwrap_or_else(|| error.to_string());
-    let mut connection = Connection::new(stream).await.map_err(describe)?;
-    let error = match connection.send(request).await {
+    let (mut sender, driver) = handshake(TokioIo::new(stream)).await.map_err(describe)?;
+    // Queued before the driver runs: a request that is queued just as the driver ends may never get an answer.
+    let response = sender.send_request(request);
+    let mut connection = Connection { sender, driver: tokio::spawn(driver) };
+    let error = match response.await {
         Ok(response) => {
             let status = response.status().as_u16();
             return Ok((status, read_body(response.into_body(), limit).await.map_err(describe)?));
@@ -86,7 +89,7 @@ pub(super) async fn fetch(stream: Stream, request: Request<Full<Bytes>>, limit: 
         Err(error) => error,
     };
     let mut text = io_text(&error);
-    // The socket can fail before the request is queued, for example when a TLS 1.3 server refuses the certificate.
+    // The socket can fail before the request is sent, for example when a TLS 1.3 server refuses the certificate.
     if text.is_none()
         && error.is_canceled()
         && let Ok(Err(cause)) = (&mut connection.driver).await
