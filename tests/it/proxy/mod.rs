@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use crate::util::oracle::Etcd;
 use crate::util::process::{Cluster, Kind, Port};
-use crate::util::start::{Ended, Running, command, lockstepd, run_to_end, start};
+use crate::util::start::{Ended, Running, command, lockstepd, run_for, run_to_end, start};
 
 /// A running proxy, and the port on which it listens.
 pub struct Proxy {
@@ -51,7 +51,11 @@ fn servers(dir: &Path) -> (PathBuf, Option<PathBuf>) {
 fn ctl(endpoint: &str, args: &[&str]) -> Ended {
     let program = Etcd::V37.program("etcdctl").unwrap_or_else(|| env!("CARGO_BIN_EXE_lockstepctl").into());
     let endpoint = format!("--endpoints={endpoint}");
-    run_to_end(command(&program, &std::env::temp_dir(), &[&[endpoint.as_str()], args].concat(), &[]))
+    let command = command(&program, &std::env::temp_dir(), &[&[endpoint.as_str()], args].concat(), &[]);
+    match args {
+        ["elect", "-l", ..] => run_for(command, std::time::Duration::from_secs(10)),
+        _ => run_to_end(command),
+    }
 }
 
 /// Runs a command that must succeed, and returns its output.

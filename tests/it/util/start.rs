@@ -29,7 +29,12 @@ pub struct Ended {
 }
 
 /// Runs a command until it exits. A process that still runs after a minute is killed, and its `code` is `None`.
-pub fn run_to_end(mut command: Command) -> Ended {
+pub fn run_to_end(command: Command) -> Ended {
+    run_for(command, super::load::LIMIT)
+}
+
+/// Like [`run_to_end`], for a command that may never end by itself.
+pub fn run_for(mut command: Command, limit: Duration) -> Ended {
     let mut child = command.spawn().expect("program starts");
     let (mut out, mut err) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());
     let read = std::thread::spawn(move || {
@@ -42,7 +47,7 @@ pub fn run_to_end(mut command: Command) -> Ended {
         let _ = err.read_to_string(&mut text);
         text
     });
-    let status = wait(&mut child, super::load::LIMIT);
+    let status = wait(&mut child, limit);
     if status.is_none() {
         let _ = child.kill();
         let _ = child.wait();
