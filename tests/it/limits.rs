@@ -153,7 +153,6 @@ fn streams_of_all_connections_are_limited_and_newcomers_served() {
         assert!(Instant::now() < deadline, "nothing is refused");
         std::thread::sleep(Duration::from_millis(50));
     }
-    server.cluster.members[0].wait_idle();
     server.check_unharmed("streams of all connections", 700 * MEGABYTE);
     drop(clients);
     server.put("k", b"v".to_vec());
