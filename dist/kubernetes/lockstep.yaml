@@ -70,7 +70,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: lockstep}
       containers:
         - name: lockstep
-          image: localhost/lockstep:0.3.0
+          image: localhost/lockstep:0.4.0
           env:
             - name: ETCD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
