@@ -221,11 +221,11 @@ fuzz: ## run every fuzz target for FUZZ_SECONDS each (needs cargo-fuzz and a nig
 fuzz-check: ## check that the fuzz targets compile (needs a C++ compiler)
 	$(CARGO) check --config Cargo.toml --manifest-path fuzz/Cargo.toml --target-dir target
 
-audit: ## look the dependencies up in the RustSec advisory database (needs cargo-deny and a network)
+audit: ## look the dependencies up in the RustSec advisory database (needs cargo-deny; ARGS=--offline: in its last copy)
 	@$(CARGO) deny --version >/dev/null 2>&1 || { echo "cargo-deny is missing: cargo install cargo-deny" >&2; exit 1; }
-	@$(CARGO) deny fetch db || { \
+	@$(if $(filter --offline,$(ARGS)),true,$(CARGO) deny fetch db) || { \
 		echo "the advisory database cannot be fetched: nothing was checked; try again with a network" >&2; exit 1; }
-	$(CARGO) deny check advisories
+	$(CARGO) deny $(ARGS) check advisories
 
 clean: ## remove the output of builds and benchmarks
 	$(CARGO) clean
