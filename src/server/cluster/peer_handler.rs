@@ -22,6 +22,7 @@ use crate::node::Node;
 use crate::node::snapshots::Snapshots;
 use crate::node::threads::Mailbox;
 use crate::peer::{self, LeaseAnswer, LeaseQuestion, PromoteAnswer};
+use crate::telemetry::{Who, audit};
 
 /// Handles the transport's callbacks. `set_node` and `set_reconfigure` add the parts that are created after the
 /// handler.
@@ -206,7 +207,10 @@ impl peer::Handler for PeerHandler {
             let Some(reconfigure) = self.reconfigure.get().and_then(Weak::upgrade) else {
                 return PromoteAnswer::Failed(NOT_STARTED.to_owned());
             };
-            match reconfigure.promote_as_leader(id).await {
+            let mut entry = audit::Entry::of_text(Who::default(), "POST /members/promote", || format!("ID:{id}"));
+            let promoted = reconfigure.promote_as_leader(id).await;
+            entry.end(None, promoted.as_ref().map_or_else(|error| error.message(), |_| audit::OK));
+            match promoted {
                 Ok(members) => PromoteAnswer::Members(serde_json::to_vec(&members).expect("strings and numbers")),
                 Err(EtcdError::MemberNotFound) => PromoteAnswer::NotFound,
                 Err(EtcdError::MemberNotLearner) => PromoteAnswer::NotLearner,

@@ -11,7 +11,7 @@ use lockstep_core::member::membership::reconfigure::{self, Change, Checks, Promo
 use lockstep_core::member::raft::Input;
 use tracing::{info, warn};
 
-use crate::auth::caller::Client;
+use crate::auth::caller::ClientAt;
 use crate::auth::denied;
 use crate::node::Node;
 use crate::peer::{self, PromoteAnswer};
@@ -126,7 +126,7 @@ impl Reconfigure {
         }
         let token = token.and_then(|token| HeaderValue::from_bytes(token).ok());
         let headers = HeaderMap::from_iter(token.map(|token| (header::AUTHORIZATION, token)));
-        let caller = self.node.identify(&Client(&headers, None)).await?;
+        let caller = self.node.identify(&ClientAt(&headers, None, "/members/promote")).await?;
         let report = |error: &EtcdError| denied::report(&caller, None, "/members/promote", *error, String::new);
         self.node.require_root(&caller).inspect_err(report)
     }
