@@ -30,7 +30,7 @@ SIM_PASSED = target/sim/passed
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-streams bench-ops bench-move bench-archive lab gallery all-programs sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-streams bench-ops bench-move bench-archive lab gallery all-programs sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -48,8 +48,13 @@ quick: ## formatting, clippy, and the tests without processes
 	@mkdir -p "$(BUILT)" && : >"$(LOCKSTEP_SKIPS)"
 	$(CARGO) test --workspace --test tidy --test core-tests
 
+# The same clippy as in `make quick`, so after that nothing is compiled.
+api: ## compare the libraries' public paths with those of the releases (ARGS=--update: list the new ones)
+	$(CARGO) clippy --workspace --all-targets --message-format json-render-diagnostics -- -D warnings \
+		| python3 tests/released/api.py $(filter --update,$(ARGS))
+
 # Always with --workspace: cargo would build the dependencies of a single package again, with other features.
-test: quick ## all tests, with fixed cases and seeds
+test: quick api ## all tests, with fixed cases and seeds
 	$(MAKE) "$(SIM_PASSED)"
 	$(CARGO) test --workspace --test hand-offs
 	$(CARGO) test --workspace --exclude lockstep-testing

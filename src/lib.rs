@@ -20,58 +20,20 @@
 
 mod released;
 
-#[doc(inline)]
-pub use lockstep_core::{CLUSTER_VERSION, ETCD_VERSION, VERSION, mvcc, ports, wal};
-#[cfg(any(feature = "server", feature = "ctl"))]
-#[doc(inline)]
-pub use lockstep_host::{client, net};
-pub use lockstep_proto as proto;
-#[cfg(feature = "server")]
-#[doc(inline)]
-pub use lockstep_server::start::embed;
-
-#[cfg(feature = "ctl")]
-pub use self::released::offline;
+pub use lockstep_core::{CLUSTER_VERSION, ETCD_VERSION, VERSION};
 #[doc(hidden)]
-pub use self::released::top::*;
-pub use self::released::{interop, member};
+pub use lockstep_core::{mutation, sometimes};
+pub use lockstep_proto as proto;
 
-/// The commands of `lockstepctl`.
+#[doc(hidden)]
+pub use self::released::{base64, calendar, marks};
+#[cfg(any(feature = "server", feature = "ctl"))]
+pub use self::released::{client, net};
 #[cfg(feature = "ctl")]
-pub mod ctl {
-    pub use lockstep_ctl::{code, program_name, run};
-
-    #[doc(hidden)]
-    pub use crate::released::ctl::*;
-}
-
-/// etcd's proxies.
+pub use self::released::{ctl, offline};
 #[cfg(feature = "server")]
-pub mod proxy {
-    pub use lockstep_proxy::{main, v2};
-
-    #[doc(hidden)]
-    pub use crate::released::proxy::*;
-}
-
-/// One member with a real clock, real sockets and real files.
-#[cfg(feature = "server")]
-pub mod server {
-    pub use lockstep_server::start::run;
-
-    #[doc(hidden)]
-    pub use crate::released::server::*;
-
-    /// Reads flags, variables and files.
-    pub mod config {
-        pub use lockstep_server::config::{Config, Failed, Loaded, Note, Stop, load};
-
-        #[doc(hidden)]
-        pub use crate::released::config::*;
-    }
-
-    /// From the arguments of a process to its exit code.
-    pub mod start {
-        pub use lockstep_server::start::{main, main_of};
-    }
-}
+pub use self::released::{embed, proxy, server};
+#[cfg(any(feature = "server", feature = "ctl"))]
+#[doc(hidden)]
+pub use self::released::{golang, os, pflag};
+pub use self::released::{interop, member, mvcc, ports, wal};

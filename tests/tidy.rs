@@ -315,7 +315,9 @@ fn orders(tree: &Tree) -> Vec<String> {
     for file in tree.rust() {
         let module = file.module();
         let [root, own, ..] = module.as_slice() else { continue };
-        let Some((_, order)) = ORDERS.iter().find(|(name, _)| name == root && own != "bin") else { continue };
+        // `released` has earlier names for all modules, which re-export them.
+        let is_ordered = own != "bin" && own != "released";
+        let Some((_, order)) = ORDERS.iter().find(|(name, _)| name == root && is_ordered) else { continue };
         let rank = |name: &str| order.iter().position(|names| names.split(' ').any(|known| known == name));
         let Some(own_rank) = rank(own) else {
             found.push(format!("{} has no place in the order of {root}", file.path));
@@ -336,7 +338,8 @@ fn orders(tree: &Tree) -> Vec<String> {
 
 fn node_methods(tree: &Tree) -> Vec<String> {
     // The discovery by URL has a `Node` of its own.
-    let may = |path: &str| path.starts_with("src/server/node/") || path == "src/server/discovery/v2.rs";
+    let allowed = ["src/server/node/", "src/server/released.rs", "src/server/discovery/v2.rs"];
+    let may = |path: &str| allowed.iter().any(|start| path.starts_with(start));
     let others = tree.rust().filter(|f| f.path.starts_with("src/server/") && !may(&f.path));
     others.flat_map(|file| file.code_with(&["impl Node "])).collect()
 }
@@ -404,7 +407,7 @@ fn closed_crates(tree: &Tree) -> Vec<String> {
 
 fn short_files(tree: &Tree) -> Vec<String> {
     let lines = |file: &File| file.text.lines().count();
-    let is_generated = |path: &str| path.starts_with(GENERATED) || path.starts_with("tests/released/6714f38/");
+    let is_generated = |path: &str| path.starts_with(GENERATED) || path.starts_with("tests/released/") && path.ends_with("/paths.rs");
     let long = tree.rust().filter(|f| !is_generated(&f.path) && lines(f) > MAX_LINES);
     long.map(|f| format!("{} has {} lines: split it", f.path, lines(f))).collect()
 }

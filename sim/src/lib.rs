@@ -19,6 +19,7 @@
 //! notation  etcd's notation for messages and entries          notation.rs
 //! runner    the thread or madsim runtime of a simulation      runner.rs
 //! program   the program lockstep-sim                          program/
+//! released  the names of earlier releases                     released/
 //! ```
 //!
 //! Architecture invariant: the same seed or scenario always gives the same run. So simulated code uses no thread,
@@ -51,6 +52,7 @@ pub mod profiler;
 pub mod program;
 pub mod quiet_cluster;
 pub mod random;
+mod released;
 pub mod report;
 pub mod requests;
 pub mod restored;
@@ -65,3 +67,6 @@ pub mod watch_driver;
 pub mod words;
 pub mod workload;
 pub mod world;
+
+#[doc(hidden)]
+pub use self::released::{asks, calm, host, keeping, lab, meter, watching};

@@ -17,6 +17,7 @@ use lockstep_core::member::raft::{Input, Role, Yielded};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{RangeOptions, Read};
 use lockstep_core::ports::clock::Instant;
+use lockstep_core::member::boot::STORE_PATH;
 use lockstep_core::ports::dice::SeededDice;
 use lockstep_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestOp, TxnRequest, compare,
@@ -93,6 +94,7 @@ stabilize [ID ...]             deliver, append, fsync and apply until nothing is
 run TICKS [STALL ...]          ticks of all clocks, with all work and commits; prints only what concerns the leadership
                                and clients. A STALL is log:ID, store:ID, apply:ID, or appends:ID (its entries are lost)
 priority ID N                  the leader priority of a member that is down
+flip ID TEXT                   flip a bit after each TEXT in the store's file; the member then verifies its store
 put ID K V, delete ID K, cas ID K OLD NEW, compact ID REV; the value x*9 is nine x
 read ID K, get ID K            a linearizable read; a serializable read
 transfer FROM TO               transfer leadership
@@ -207,6 +209,7 @@ quiet COMMAND                  without output";
                 events
             }),
             ("run", [ticks, stalled @ ..]) => self.run_for(number(ticks)?, stalled),
+            ("flip", [id, text]) => self.flip(self.id(id)?, text.as_bytes()),
             ("priority", [id, priority]) => {
                 let id = self.id(id)?;
                 let slot = self.down(id)?;
@@ -347,6 +350,7 @@ quiet COMMAND                  without output";
                 "prevote" => setup.raft.pre_vote = value != 0,
                 "checkquorum" => setup.raft.check_quorum = value != 0,
                 "cache" => setup.raft.log_cache_bytes = value,
+                "storecache" => setup.store_cache_bytes = value as usize,
                 "slack" => setup.raft.log_slack_entries = value,
                 "catchup" => setup.raft.log_catch_up_entries = value,
                 "slackbytes" => setup.log_slack_bytes = Some(value),
@@ -363,6 +367,19 @@ quiet COMMAND                  without output";
         }
         self.stabilize(&[])?;
         self.out.clear();
+        Ok(())
+    }
+
+    fn flip(&mut self, id: u64, text: &[u8]) -> Result<()> {
+        let member = &self.members[&id].member;
+        let (view, disk) = (member.view().ok_or("the member is down")?, member.disk());
+        let file = disk.contents(STORE_PATH).map_err(|error| error.to_string())?;
+        for at in (0..file.len()).filter(|at| file[..*at].ends_with(text)) {
+            disk.flip_bit(STORE_PATH, at as u64, 0).map_err(|error| error.to_string())?;
+        }
+        view.verify(Default::default(), usize::MAX);
+        let state = if view.review_damage().is_some() { "damaged" } else { "sound" };
+        line(&mut self.out, format!("{id:x} is {state}"));
         Ok(())
     }
 

@@ -4,6 +4,8 @@
 //! counted from 1.
 
 use crate::history::{Operation, Outcome};
+#[doc(hidden)]
+pub use crate::released::timeline::Life;
 
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {

@@ -31,6 +31,7 @@ pub mod interop;
 pub mod member;
 pub mod mvcc;
 pub mod ports;
+mod released;
 pub mod wal;
 
 /// The etcd release whose API, errors and defaults this build implements.

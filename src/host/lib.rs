@@ -19,3 +19,4 @@ pub mod golang;
 pub mod net;
 pub mod os;
 pub mod pflag;
+mod released;

@@ -33,6 +33,7 @@ pub mod jobs;
 pub mod node;
 pub mod peer;
 pub mod pool;
+mod released;
 pub mod start;
 mod status;
 pub mod telemetry;

@@ -1,6 +1,8 @@
 //! How a member applies log entries. It must apply every kind of entry that etcd and released builds of Lockstep
 //! write, and must stop at an entry that it cannot apply.
 
+mod releases;
+
 use std::sync::Arc;
 
 use lockstep_core::member::apply::{Applier, Effect, Input, Response};

@@ -5,6 +5,7 @@ use lockstep_core::member::jobs::compactor::Compactor;
 use lockstep_core::member::jobs::corruption::{
     Answers, CompactionCheck, Hashed, Input, PeriodicCheck, Rule, Step, Verdict,
 };
+use lockstep_core::member::jobs::defrag::AutoDefrag;
 use lockstep_core::member::jobs::quota::{Effect, Quota, Usage};
 use lockstep_core::member::jobs::v2_expiry::Expiry;
 use lockstep_core::mvcc::HashKv;
@@ -177,5 +178,19 @@ fn the_leader_removes_expired_v2_keys_without_flooding_the_log() {
         expiry.changed(next_ms.map(|ms: i64| ms * 1_000_000));
         assert_eq!(expiry.check(now, unix_ns, leads).is_some(), proposes, "at {at_ms} ms");
         assert_eq!(expiry.wait_ms(now, unix_ns, leads), wait_ms, "at {at_ms} ms");
+    }
+}
+
+#[test]
+fn a_lease_of_a_client_delays_a_defragmentation_no_longer_than_all_turns() {
+    // The TTL of the lease, which never ends, the number of members, and the seconds of waiting.
+    for (ttl_s, members, wait_s) in [(9_000_000, 3, 0), (60, 3, 0), (120, 1, 0), (120, 3, 240), (130, 5, 520)] {
+        let mut defrag = AutoDefrag::default();
+        let start = (0..1_000).map(|second| Instant(second * 1_000)).find(|now| {
+            defrag.check(*now, 100 << 20, 1 << 20).expect("it is due");
+            defrag.refused(*now, ttl_s, members)
+        });
+        assert_eq!(start, Some(Instant(wait_s * 1_000)), "{ttl_s} s, {members} members");
+        assert_eq!(defrag.finished(Instant(wait_s * 1_000)), None, "the client's lease is revoked");
     }
 }

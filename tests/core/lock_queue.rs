@@ -17,11 +17,12 @@ const OWN: i64 = 5;
 const LOCKS: &[&str] = &[
     "created > won 5",
     "found > won 9",
-    "created-behind > look, key > watch, put >, delete > look, key > watch, delete > look, none > check, key > won 9",
-    "created-behind > look, key > watch, compacted > look, none > check, key > won 9",
+    "created-behind > look, key > watch, put >, delete > look, key > watch, delete > look, none > check, own > won 9",
+    "created-behind > look, key > watch, compacted > look, none > check, own > won 9",
     "created-behind > look, none > check, none > leave, refused > mutex: session is expired",
+    "created-behind > look, none > check, recreated > leave, refused > mutex: session is expired",
     // Timeouts cost no place while there is a leader.
-    "busy > enter, found-behind > look, busy > look, none > check, busy > check, key > won 9",
+    "busy > enter, found-behind > look, busy > look, none > check, busy > check, own > won 9",
     "leaderless > etcdserver: request timed out",
     "created-behind > look, leaderless > leave, applied > etcdserver: request timed out",
     "created-behind > look, key > watch, denied > leave, busy > leave denied, busy >",
@@ -34,9 +35,11 @@ const LOCKS: &[&str] = &[
 ];
 
 const CAMPAIGNS: &[&str] = &[
-    "created > look, key > watch, delete > look, none > won 5",
-    "found > look, none > won 9",
-    "found-other-value > proclaim, applied > look, none > won 9",
+    "created > look, key > watch, delete > look, none > check, own > won 5",
+    "created > look, none > check, none > leave, refused > election: not leader",
+    "created > look, none > check, recreated > leave, refused > election: not leader",
+    "found > look, none > check, busy > check, own > won 9",
+    "found-other-value > proclaim, applied > look, none > check, own > won 9",
     "found-other-value > proclaim, refused > leave, refused > election: not leader",
     "found-other-value > proclaim, busy > leave, applied > etcdserver: request timed out",
     "found-other-value > proclaim, cancel >",
@@ -104,6 +107,8 @@ fn input(word: &str) -> Input {
         "found-other-value" => txn(false, 9, vec![read(kv(OWN, "w"))]),
         "applied" | "refused" => txn(word == "applied", 9, Vec::new()),
         "key" => Input::Range(range(vec![kv(2, "")])),
+        "own" => Input::Range(range(vec![kv(OWN, "")])),
+        "recreated" => Input::Range(range(vec![kv(OWN + 2, "")])),
         "none" => Input::Range(range(Vec::new())),
         "put" => event(EventType::Put),
         "delete" => event(EventType::Delete),

@@ -85,6 +85,7 @@ scripts! {
     commit_lazily
     compaction
     crash_all
+    damaged_leader
     election
     fetch
     fetch_overwritten

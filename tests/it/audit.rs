@@ -1,5 +1,8 @@
 //! `--audit-log`.
 
+mod routes;
+mod strangers;
+
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;

@@ -81,3 +81,12 @@ fn every_dependency_comes_from_an_allowed_registry() {
     let refused: Vec<_> = sources.filter(|(_, source)| !is_allowed(source)).collect();
     assert!(refused.is_empty(), "not allowed by deny.toml: {refused:#?}");
 }
+
+#[test]
+fn every_ignored_advisory_is_explained() {
+    let page = include_str!("../../SECURITY.md");
+    for ignored in policy()["advisories"]["ignore"].as_array().expect("an array") {
+        let id = ignored["id"].as_str().expect("an ID");
+        assert!(page.contains(&format!("| {id}")), "SECURITY.md has no row for {id}");
+    }
+}

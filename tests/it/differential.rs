@@ -6,6 +6,9 @@
 //! When two answers differ, the sequence is repeated on a new pair and then shrunk. `util::differences` lists what may
 //! differ between releases.
 
+mod draw;
+mod every_field;
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};

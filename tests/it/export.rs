@@ -224,6 +224,19 @@ fn an_export_needs_enough_space() {
     assert!(!made.exists());
 }
 
+#[test]
+fn an_export_tells_the_size_that_counts_for_the_quota_of_etcd() {
+    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let put = PutRequest { key: "k".into(), value: vec![b'v'; 1 << 20].into(), ..Default::default() };
+    cluster.client(0).put(put).expect("a put");
+    cluster.members[0].terminate();
+    let made = cluster.dir().join("made");
+    let words = ["export", "--data-dir", text(&cluster.members[0].data_dir), "--to-etcd", text(&made)];
+    let done = Command::new(env!("CARGO_BIN_EXE_lockstepctl")).args(words).output().expect("the program runs");
+    let bytes = made.join("member/snap/db").metadata().expect("a database").len();
+    assert!(String::from_utf8_lossy(&done.stderr).contains(&format!("({bytes} bytes) against its quota")), "{done:?}");
+}
+
 fn text(path: &Path) -> &str {
     path.to_str().expect("temporary folders have plain names")
 }

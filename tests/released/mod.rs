@@ -3,8 +3,10 @@
 //!
 //! `<commit>/README.md` describes `<commit>/data.tar.xz`, the data that a release has written. `<commit>/api.rs` is
 //! a separate test program. It uses the library as programs for that release do, and must still compile and pass.
-//! `<commit>/paths.rs` imports every public path of the release, and must still compile.
+//! `<commit>/paths.rs` imports every public path of the release, and must still compile. Its examples must still run.
+//! `api.py` compares names and signatures with `<commit>/api.tsv`.
 
+mod names;
 mod upgrade;
 
 use std::path::Path;
@@ -20,7 +22,7 @@ use crate::util::oracle::missing;
 use crate::util::process::{Cluster, Kind, Port, http_get};
 
 /// The commits of the released builds that are tested.
-const RELEASES: &[&str] = &["a536095", "6714f38"];
+const RELEASES: &[&str] = &["a536095", "6714f38", "00751aa"];
 /// The peer ports of the three members whose data directories are in `three/` of the archive.
 const PEER_PORTS: [u16; 3] = [45301, 45302, 45303];
 
@@ -130,7 +132,9 @@ fn a_released_member_that_was_killed_gives_the_same_answers() {
 
 #[test]
 fn a_released_member_with_users_and_v2_keys_gives_the_same_answers() {
-    let Some(data) = unpack("6714f38", &["users", "users.answers"]) else { return };
+    // The first release had neither.
+    for release in &RELEASES[1..] {
+    let Some(data) = unpack(release, &["users", "users.answers"]) else { return };
     let expected = std::fs::read_to_string(data.path().join("users.answers")).expect("its answers");
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--enable-v2", "--peer-auto-tls"]).expect("lockstepd");
     cluster.members[0].switch_to(Kind::Lockstepd, &data.path().join("users"));
@@ -144,8 +148,31 @@ fn a_released_member_with_users_and_v2_keys_gives_the_same_answers() {
         found.push(sha256(&ctl("root:released", &["role", "get", "app"])));
         found.push(ctl("app:app", &["get", "k7", "--print-value-only"]).trim_end().to_owned());
         found.push(sha256(&http_get(&url, "/v2/keys/?recursive=true&sorted=true").expect("the v2 API").1));
-        assert_eq!(found, lines(&expected));
+        assert_eq!(found, lines(&expected), "{release}");
         cluster.members[0].terminate();
+    }}
+}
+
+#[test]
+fn a_released_packed_store_and_its_archive_give_the_same_answers() {
+    // The first two releases had neither.
+    for release in &RELEASES[2..] {
+        let Some(data) = unpack(release, &["packed", "packed.answers", "archive", "archive-key.txt"]) else { return };
+        let path = |name: &str| data.path().join(name).display().to_string();
+        let expected = std::fs::read_to_string(path("packed.answers")).expect("its answers");
+        let (archive, key) = (format!("file://{}", path("archive")), format!("--identity={}", path("archive-key.txt")));
+        lockstepctl(&["archive", "verify", &archive, &key]);
+        lockstepctl(&["archive", "restore", &archive, &key, "--keep-revision", "--data-dir", &path("restored")]);
+        let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd is built");
+        for name in ["packed", "packed", "restored"] {
+            cluster.members[0].switch_to(Kind::Lockstepd, &data.path().join(name));
+            cluster.members[0].restart();
+            let mut found = answers(&cluster.client(0));
+            let tenants = lockstepctl(&["--endpoints", &cluster.members[0].client_url(), "tenant", "list"]);
+            found.push(tenants.lines().filter(|line| line.contains("shop")).count().to_string());
+            assert_eq!(found, lines(&expected), "{release}, {name}");
+            cluster.members[0].terminate();
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! * **One holder.** When a client is told that it holds a lock, or has won an election, its key must be the oldest
 //!   among the contenders' keys at the revision of that answer. So the next client can become the holder only after
 //!   the key of the current holder is gone, because this holder has released the lock or its lease has ended.
-//!   As in etcd, `Campaign` may succeed although the client's own key is gone, but never while an older key exists.
+//!   The answer of `Campaign` has the revision at which it began, so its key must have been the oldest at some time.
 //! * **Fenced writes.** A fenced write is a txn that compares the create revision of the holder's key. It may take
 //!   effect only while this key exists, and never after a fenced write of a later contender.
 //! * **Observers.** An observer of an election must be told who was the leader at the revision of the answer.
@@ -135,6 +135,13 @@ impl Locks {
                 older.key, older.from
             );
             return object_naming("two holders", story, &[number]);
+        }
+        if let Some(room) = self.rooms.get(ask.room()).filter(|_| !self.is_blind)
+            && let Some(own) = room.contenders.iter().find(|c| c.from == create_revision)
+            && let Some(older) = room.first(own.to - 1).filter(|first| first.from < own.from)
+        {
+            let story = format!("operation {number} ({ask}) wins with a key that was deleted behind {}", older.key);
+            return object_naming("holder without a key", story, &[number]);
         }
         if ask.is_election() { Ok(()) } else { self.answered(number, ask, revision, &OpAnswer::Owns) }
     }

@@ -56,6 +56,8 @@ use crate::health::Health;
 use crate::history::{Operation, Outcome, Turn};
 use crate::knobs::Knobs;
 use crate::ops::{LockOp, WatchSpec};
+#[doc(hidden)]
+pub use crate::released::check::{Heard, mirror, progress, space};
 use crate::restored::Former;
 
 pub mod alarm_agreement;

@@ -20,6 +20,8 @@ use crate::knobs::Knobs;
 use crate::network::Impairment;
 use crate::random::Random;
 #[doc(hidden)]
+pub use crate::released::fault::{Sight, loss, out, rot, weather};
+#[doc(hidden)]
 pub use crate::words::{Words, parse_time_us, print_members, print_time};
 use crate::world::World;
 

@@ -30,7 +30,7 @@ use lockstep_core::member::queue::{self, Goal, Place};
 use lockstep_core::mutation;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Error, Read};
-use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RangeRequest, TxnRequest, request_op};
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest, TxnRequest, request_op};
 
 use super::{OpAnswer, prefix_end};
 use crate::history::Outcome;
@@ -153,9 +153,8 @@ impl LockOp {
             }
             Some(None) => OpAnswer::Ousted,
             Some(Some(since)) => {
-                let own = RangeRequest { min_create_revision: since, max_create_revision: since, ..place.own() };
                 let is_first = range(view, &place.predecessor(since))?.kvs.is_empty();
-                match (queue::is_queued(&range(view, &own)?), is_first) {
+                match (queue::has_place(&range(view, &place.own())?, since), is_first) {
                     (false, _) => OpAnswer::Ousted,
                     (true, true) => OpAnswer::Owns,
                     (true, false) => OpAnswer::Waits,

@@ -4,6 +4,8 @@ use std::fmt;
 
 /// The first releases, in their lines, that check the permissions of every put and read inside a txn.
 const FIRST_WITH_TXN_RIGHTS: [Release; 3] = [Release(3, 5, 30), Release(3, 6, 11), Release(3, 7, 0)];
+/// The first releases, in their lines, that refuse the puts of nested txns under `NOSPACE`.
+const FIRST_WITH_NESTED_COSTS: [Release; 3] = [Release(3, 5, 33), Release(3, 6, 14), Release(3, 7, 1)];
 
 /// A major, a minor and a patch number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +34,17 @@ impl Release {
     /// Whether this etcd checks the permissions for what a txn writes with a lease, and for the previous values that it
     /// returns. The error is the release that does, if there is one in the same line.
     pub fn check_txn_rights(self) -> Result<(), Option<Release>> {
-        let first = FIRST_WITH_TXN_RIGHTS.iter().rev().find(|first| first.minor() <= self.minor()).copied();
+        self.check(&FIRST_WITH_TXN_RIGHTS)
+    }
+
+    /// Whether this etcd refuses the puts of nested txns under `NOSPACE`.
+    #[doc(hidden)]
+    pub fn counts_nested_puts(self) -> bool {
+        self.check(&FIRST_WITH_NESTED_COSTS).is_ok()
+    }
+
+    fn check(self, firsts: &[Release]) -> Result<(), Option<Release>> {
+        let first = firsts.iter().rev().find(|first| first.minor() <= self.minor()).copied();
         if first.is_some_and(|first| self >= first) { Ok(()) } else { Err(first) }
     }
 }

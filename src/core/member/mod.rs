@@ -35,6 +35,8 @@ pub mod nonce;
 #[doc(hidden)]
 pub mod ops;
 #[doc(hidden)]
+pub mod portable;
+#[doc(hidden)]
 pub mod queue;
 pub mod raft;
 pub mod snapshot;

@@ -23,7 +23,7 @@ use crate::mvcc::read::prefix_end;
 
 /// The error of `Lock` if the contender's key is gone at the end of its wait.
 pub const SESSION_EXPIRED: &str = "mutex: session is expired";
-/// The error of a proclamation if the contender's key is gone.
+/// The error of a campaign or a proclamation if the contender's key is gone.
 pub const NOT_LEADER: &str = "election: not leader";
 
 /// A contender's key in a queue.
@@ -175,8 +175,7 @@ impl Contender {
             (State::Proclaiming, Input::Txn(_)) => self.leave(Some(NOT_LEADER.to_owned())),
             (State::Looking, Input::Range(response)) => self.looked(&response),
             (State::Watching, Input::Watched(response)) => self.watched(&response),
-            (State::Checking, Input::Range(own)) if is_queued(&own) => self.win(own.header),
-            (State::Checking, Input::Range(_)) => self.leave(Some(SESSION_EXPIRED.to_owned())),
+            (State::Checking, Input::Range(own)) => self.checked(&own),
             (State::Leaving { error, .. }, Input::Txn(_)) => self.end(error.clone().map(Err)),
             (state, input) => unreachable!("{input:?} is no response to the request of {state:?}"),
         }
@@ -205,7 +204,7 @@ impl Contender {
     }
 
     fn looked(&mut self, response: &RangeResponse) -> Effects {
-        let Some(predecessor) = response.kvs.first() else { return self.reached_front() };
+        let Some(predecessor) = response.kvs.first() else { return self.check() };
         let (key, start_revision) = (predecessor.key.clone(), revision_of(&response.header));
         self.request(State::Watching, Request::Watch { key, start_revision })
     }
@@ -218,19 +217,21 @@ impl Contender {
         }
         sometimes!(is_deleted, "contender woken by the deletion of its predecessor");
         // The predecessor may have left without ever winning, so older keys may remain.
-        if mutation!(LockAfterOneWait) { self.reached_front() } else { self.look() }
+        if mutation!(LockAfterOneWait) { self.check() } else { self.look() }
     }
 
-    /// No key is older. As in etcd, only `Lock` checks that the contender's own key still exists.
-    fn reached_front(&mut self) -> Effects {
-        match self.goal {
-            Goal::Lock => self.check(),
-            Goal::Lead(_) => self.win(self.header),
-        }
-    }
-
+    /// No key is older. That is also true if the contender has lost its own key, and a younger one has won.
     fn check(&mut self) -> Effects {
         self.request(State::Checking, Request::Range(self.place.own()))
+    }
+
+    fn checked(&mut self, own: &RangeResponse) -> Effects {
+        match (&self.goal, has_place(own, self.revision)) {
+            (Goal::Lock, true) => self.win(own.header),
+            (Goal::Lead(_), true) => self.win(self.header),
+            (Goal::Lock, false) => self.leave(Some(SESSION_EXPIRED.to_owned())),
+            (Goal::Lead(_), false) => self.leave(Some(NOT_LEADER.to_owned())),
+        }
     }
 
     fn failed(&mut self, message: String, has_leader: bool) -> Effects {
@@ -246,7 +247,7 @@ impl Contender {
             State::Entering { is_canceled: true } => self.end(None),
             State::Entering { is_canceled: false } => self.end(Some(Err(message))),
             // `Campaign` reports a failed wait at once, and `Lock` after it has left.
-            State::Looking | State::Watching if self.goal != Goal::Lock => {
+            State::Looking | State::Watching | State::Checking if self.goal != Goal::Lock => {
                 Effects { answer: Some(Err(message)), ..self.leave(None) }
             }
             State::Proclaiming | State::Looking | State::Watching | State::Checking => self.leave(Some(message)),
@@ -314,10 +315,16 @@ pub fn create_revision(entered: &TxnResponse) -> i64 {
     first_pair(entered.responses.first()).map_or(revision_of(&entered.header), |found| found.create_revision)
 }
 
-/// Whether a contender is still in its queue, from the response to [`Place::own`]. Its lease may have expired during
-/// the wait. It then finds no older key, but does not hold the lock.
+/// Whether a contender still has the key that was created at `revision`, from the response to [`Place::own`]. A key of
+/// the same name that was created later has another place in the queue.
+pub fn has_place(own: &RangeResponse, revision: i64) -> bool {
+    own.kvs.first().is_some_and(|kv| kv.create_revision == revision) || mutation!(LockNotRechecked)
+}
+
+/// Whether the key exists. Only [`has_place`] tells whether it is the contender's.
+#[doc(hidden)]
 pub fn is_queued(own: &RangeResponse) -> bool {
-    !own.kvs.is_empty() || mutation!(LockNotRechecked)
+    !own.kvs.is_empty()
 }
 
 /// Changes the value of `key` if it was created at `revision`.

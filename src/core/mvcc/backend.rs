@@ -21,6 +21,7 @@ use super::blocks::{Blocks, Poison, directory};
 use super::damage;
 use super::defrag::{self, Copy, Old};
 use super::layout::StoreFile;
+use super::findings::{DamageSignal, Place};
 use super::lost::Lost;
 use super::overlay::{Bucket, Overlay, Seq};
 use super::read::{Error, Revision};
@@ -187,6 +188,7 @@ pub struct Backend {
     /// The damaged parts of the file that reads have found. Every reader holds a reference, so the reference count
     /// also tells whether the file still has readers.
     pub(super) readers: Arc<Lost>,
+    pub(super) signal: DamageSignal,
     /// Replaced files of the store that still have readers.
     pub(super) old: Arc<Mutex<Vec<Old>>>,
     pub(super) copy: Option<Copy>,
@@ -303,6 +305,12 @@ impl Backend {
         self.file.poison().clone()
     }
 
+    /// The signal stays valid over defragmentations and received snapshots.
+    pub(crate) fn damage_signal(&self) -> DamageSignal {
+        self.signal.follow(&self.readers);
+        self.signal.clone()
+    }
+
     pub(super) fn path(&self) -> &str {
         &self.path
     }
@@ -337,7 +345,9 @@ impl Backend {
             // Only the rows before them in `deletes` may stay in the file.
             let stored = deletes.partition_point(|&revision| new.first().is_none_or(|first| revision < first.revision));
             let upto = stored.min(at + around);
-            let left = deletes.drain(at.saturating_sub(around).min(upto)..upto).count();
+            let mut skipped = deletes.drain(at.saturating_sub(around).min(upto)..upto);
+            let (left, reader) = (skipped.len(), self.reader()?);
+            skipped.any(|revision| reader.suspect(Place::Row(revision)));
             if left == 0 {
                 return Err(redb::Error::Io(error));
             }
@@ -663,6 +673,7 @@ fn open_file(
             is_damage_news: false,
             failed: false,
             readers: Arc::default(),
+        signal: DamageSignal::default(),
             old: Arc::default(),
             copy: None,
             copy_error: None,

@@ -32,6 +32,7 @@ use super::backend::{
 };
 use super::blocks::{Blocks, Poison, directory};
 use super::layout::StoreFile;
+use super::findings::Place;
 use super::lost::{Lost, span};
 use super::overlay::Bucket;
 use super::read::{Error, Revision};
@@ -270,12 +271,13 @@ impl Backend {
     fn unreadable(&self, progress: &Progress, error: &Error) -> Error {
         let key = progress.key.as_deref();
         let error = error.detail();
-        let next = match progress.table {
-            rows if rows == Bucket::EVERY.len() => key.and_then(parse_row_key).map_or_else(Revision::default, after),
-            bucket => return Error::Storage(format!("{error}; this affects bucket {}", Bucket::EVERY[bucket].name())),
-        };
-        let lost =
-            self.reader().ok().and_then(|reader| span(&reader, reader.first_from(next).unwrap_or(next), i64::MAX));
+        let Ok(reader) = self.reader() else { return Error::Storage(error) };
+        if let Some(&bucket) = Bucket::EVERY.get(progress.table) {
+            reader.suspect(Place::Bucket(bucket));
+            return Error::Storage(format!("{error}; this affects bucket {}", bucket.name()));
+        }
+        let next = key.and_then(parse_row_key).map_or_else(Revision::default, after);
+        let lost = reader.suspect_from(next).and_then(|first| span(&reader, first, i64::MAX));
         Error::Storage(match lost {
             Some((first, i64::MAX)) => format!("{error}; all rows after revision {first} are unreadable"),
             Some((first, last)) => format!("{error}; rows after revision {first}, up to {last}, are unreadable"),
@@ -318,6 +320,7 @@ impl Backend {
         self.forget_damage();
         let old = self.db.replace(db).expect("the store is open");
         self.old.lock().push(Old::new(old, std::mem::take(&mut self.readers), self.file.poison().clone()));
+        self.signal.follow(&self.readers);
         // Until the directory is synced, a power failure may leave either the old or the new file under the store's
         // name. So an error here is fatal.
         self.disk.sync_dir(directory(&self.path)).map_err(|error| {
@@ -329,6 +332,8 @@ impl Backend {
     /// Makes this backend the successor of `former`, whose store was replaced by a received snapshot. Readers of
     /// the former store can continue. If the former store was being defragmented, its copy is abandoned.
     pub fn succeed(&mut self, mut former: Backend) {
+        self.signal = former.signal.clone();
+        self.signal.follow(&self.readers);
         if former.copy.is_some() {
             let _ = former.abandon(Error::Storage("the store was replaced".to_owned()));
         }

@@ -31,6 +31,10 @@ impl Mark {
         self.value_bytes == TOMBSTONE
     }
 
+    pub(super) fn value_len(self) -> Option<usize> {
+        (!self.is_tombstone()).then_some(self.value_bytes as usize)
+    }
+
     pub(super) fn revision(self) -> Revision {
         Revision { main: self.main, sub: i64::from(self.sub) }
     }

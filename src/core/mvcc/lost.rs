@@ -1,4 +1,4 @@
-//! Finds the keys whose values lie in a damaged part of the store's file, to name them in errors.
+//! Finds the keys whose values lie in a damaged part of the store's file, to name them to operators.
 //!
 //! Rows are stored in the order of their revisions, so a damaged page contains neighbouring revisions of unrelated
 //! keys. Operators need to know these keys. Trial reads find the unreadable revisions, and one walk over the key
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::blocks::NOT_CACHED;
+use super::findings::{Findings, Place};
 use super::index::Index;
 use super::read::{Error, Revision};
 use super::reader::Reader;
@@ -24,7 +25,10 @@ const NAMED_BYTES: usize = 1_000;
 
 /// The damaged parts of one file, as far as reads have found them.
 #[derive(Debug, Default)]
-pub(super) struct Lost(Mutex<Vec<Arc<Part>>>);
+pub(super) struct Lost {
+    parts: Mutex<Vec<Arc<Part>>>,
+    pub(super) findings: Findings,
+}
 
 /// A range of unreadable revisions, and the keys whose values were written at these revisions, in key order.
 #[derive(Debug)]
@@ -37,8 +41,12 @@ struct Part {
 }
 
 impl Lost {
+    pub(super) fn forget_keys(&self) {
+        self.parts.lock().clear();
+    }
+
     pub(super) fn describe(&self, index: &Index, at: i64) -> String {
-        let parts = self.0.lock().clone();
+        let parts = self.parts.lock().clone();
         parts.iter().map(|part| part.name(index, at)).collect::<Vec<_>>().join("; ")
     }
 }
@@ -51,7 +59,8 @@ pub(super) fn explain(base: &Base, index: &Index, at: i64, revision: Revision, e
         error => return error,
     };
     let revision = base.reader.first_from(revision).unwrap_or(revision);
-    let known = base.reader.lost().0.lock().iter().find(|part| part.holds(revision)).cloned();
+    base.reader.suspect(Place::Row(revision));
+    let known = base.reader.lost().parts.lock().iter().find(|part| part.holds(revision)).cloned();
     let Some(part) = known.or_else(|| Part::find(base, index, at, revision)) else { return Error::Storage(text) };
     Error::Storage(format!("{text}; not readable on this member: {}; other members have it", part.name(index, at)))
 }
@@ -112,7 +121,7 @@ impl Part {
         keys.retain(|(_, found)| base.row(*found).is_err());
         let part = Arc::new(Part { first, last, keys, more });
         if walked.is_ok() {
-            base.reader.lost().0.lock().push(part.clone());
+            base.reader.lost().parts.lock().push(part.clone());
         }
         Some(part)
     }

@@ -12,6 +12,7 @@
 //!          keeps large rows compressed, beside redb's pages                  values/ layout.rs
 //!          online defragmentation                                            defrag.rs
 //!          damaged pages: which requests fail, which keys are unreadable     damage.rs lost.rs verify.rs
+//!          whether the file is known to be damaged                           findings.rs
 //! ```
 //!
 //! A change is in memory at once, and readers see it after the next `Store::publish`. To make changes durable,
@@ -29,6 +30,7 @@ mod compact;
 mod crc;
 mod damage;
 mod defrag;
+mod findings;
 pub mod folders;
 mod hash;
 mod index;
@@ -55,6 +57,7 @@ pub use blocks::Poison;
 pub use bulk::Loader;
 pub use compact::{CompactProgress, Pass};
 pub use defrag::{Expendable, Reopened, link_refusal};
+pub(crate) use findings::DamageSignal;
 pub use hash::{HashKv, Survivors};
 pub(crate) use index::Span;
 pub use index::{Meter, Size};

@@ -24,6 +24,8 @@ pub enum Error {
     Overtaken,
     /// The disk failed, or the file is damaged. If a commit fails, or a log entry cannot be applied without the
     /// unreadable data, the member must stop. Otherwise, only the request that needs the data fails.
+    ///
+    /// The text is for operators: it may name the keys of any user.
     #[error("the store cannot be read: {0}")]
     Storage(String),
 }
@@ -83,6 +85,10 @@ pub trait Read {
     /// The revision up to which the history is compacted. If there was no compaction, this is 0 or less.
     fn compact_rev(&self) -> i64;
     fn range(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error>;
+    /// Like [`Read::range`], but values may be missing. So a damaged value does not fail this read.
+    fn heads(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error> {
+        self.range(key, end, options)
+    }
 }
 
 /// A write transaction: all its changes share one main revision.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use redb::{ReadOnlyTable, ReadTransaction, ReadableTable};
 
 use super::backend::{BucketReader, ROWS, Trouble, read_bucket, read_guarded};
+use super::findings::Place;
 use super::lost::Lost;
 use super::overlay::{Bucket, BucketEntry};
 use super::read::{Error, Revision};
@@ -100,7 +101,7 @@ impl Reader {
         })
     }
 
-    /// A packed row is added without its value unless `is_needed` holds for its key.
+    /// A packed row is added without its value unless `is_needed` holds for its key, and the value is readable.
     pub(super) fn rows_from(
         &self,
         from: Revision,
@@ -108,11 +109,18 @@ impl Reader {
         is_needed: impl Fn(&[u8]) -> bool,
         into: &mut Rows,
     ) -> Result<(), Error> {
+        if into.more {
+            return Ok(());
+        }
         let mut scan = self.values.scan();
         self.for_each_stored(from, upto, |revision, stored| {
             let value = match Stored::parse(stored) {
                 Stored::Stub(stub) if header(stub.header).is_some_and(|row| !is_needed(row.key)) => stub.header.into(),
-                stored => scan.row(stored)?,
+                stored => scan.row(stored).unwrap_or_else(|_| {
+                    self.suspect(Place::Row(revision));
+                    into.unreadable.push(into.rows.len());
+                    stored.head().into()
+                }),
             };
             Ok(into.push(Row { revision, value: value.into_owned().into() }))
         })
@@ -129,9 +137,14 @@ impl Reader {
             let found = table.get(key)?;
             Ok(found.map(|value| value.value().to_vec()))
         })
+        .inspect_err(|_| _ = self.suspect(Place::Bucket(bucket)))
     }
 
     pub(super) fn entries(&self, bucket: Bucket) -> Result<Vec<BucketEntry>, Error> {
+        self.read_entries(bucket).inspect_err(|_| _ = self.suspect(Place::Bucket(bucket)))
+    }
+
+    pub(super) fn read_entries(&self, bucket: Bucket) -> Result<Vec<BucketEntry>, Error> {
         let Some(table) = self.buckets.get(bucket as usize) else { return Ok(Vec::new()) };
         read_guarded(|| {
             let mut entries = Vec::new();

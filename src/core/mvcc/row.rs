@@ -31,13 +31,15 @@ pub struct Rows {
     pub rows: Vec<Row>,
     /// Whether a limit was reached, so that there may be more rows.
     pub more: bool,
+    /// The positions in `rows` of those that lack a value because it is unreadable.
+    pub(crate) unreadable: Vec<usize>,
     left: usize,
     left_bytes: usize,
 }
 
 impl Rows {
     pub(super) fn at_most(limit: usize, limit_bytes: usize) -> Rows {
-        Rows { rows: Vec::new(), more: limit == 0, left: limit, left_bytes: limit_bytes }
+        Rows { rows: Vec::new(), more: limit == 0, unreadable: Vec::new(), left: limit, left_bytes: limit_bytes }
     }
 
     /// Adds a row unless a limit was reached. Returns whether another row fits.
@@ -124,6 +126,14 @@ pub(super) fn sharing(row: &Bytes, kv: KeyValue) -> KeyValue {
 /// Decodes the row of a revision. The result shares the memory of `Bytes`, and copies from a slice.
 pub fn decode_row(revision: Revision, value: impl Buf) -> Result<KeyValue, Error> {
     KeyValue::decode(value).map_err(|error| damaged_row(revision, error))
+}
+
+/// Decodes all fields of a row, or of its head, except the value.
+pub(crate) fn without_value(row: &[u8], revision: Revision) -> Result<KeyValue, Error> {
+    let found = header(row).ok_or_else(|| damaged_row(revision, "it is not a KeyValue"))?;
+    let Header { key, create_revision, mod_revision, version, lease, .. } = found;
+    let key = Bytes::copy_from_slice(key);
+    Ok(KeyValue { key, create_revision, mod_revision, version, lease, value: Bytes::new() })
 }
 
 pub(crate) fn damaged_row(revision: Revision, why: impl std::fmt::Display) -> Error {

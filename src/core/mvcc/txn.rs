@@ -90,6 +90,12 @@ impl Read for WriteTxn<'_> {
         stamp.rev = self.rev();
         self.store.base().range(&self.store.index, &stamp, KeyRange::new(key, end), options)
     }
+
+    fn heads(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error> {
+        let mut stamp = *self.store.stamp();
+        stamp.rev = self.rev();
+        self.store.base().heads(&self.store.index, &stamp, KeyRange::new(key, end), options)
+    }
 }
 
 impl Write for WriteTxn<'_> {

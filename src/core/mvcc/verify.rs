@@ -1,5 +1,6 @@
 //! Verifies the rows of a store that is in use. A start does not read packed rows, and a disk can fail later, too.
 
+use super::findings::Place;
 use super::read::{Error, Revision};
 use super::row::header;
 use super::values::Stored;
@@ -28,6 +29,7 @@ impl View {
             if let Stored::Stub(stub) = Stored::parse(stored) {
                 read += stub.len as usize;
                 if let Err(error) = scan.packed(&stub) {
+                    reader.suspect(Place::Row(revision));
                     verified.error.get_or_insert(error);
                     let key = header(stub.header).unwrap_or_default().key;
                     keys.push(format!("\"{}\" at revision {}", key.escape_ascii(), revision.main));

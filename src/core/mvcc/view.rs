@@ -16,7 +16,7 @@ use super::lost::explain;
 use super::overlay::{Bucket, BucketChange, BucketEntry, LargeDeletion, Overlay, Seq};
 use super::read::{Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
 use super::reader::Reader;
-use super::row::{Row, Rows, decode_row};
+use super::row::{Row, Rows, decode_row, without_value};
 use super::values::Stored;
 
 /// At least this many consecutive rows are read with one scan. For fewer, a scan gains little.
@@ -173,11 +173,15 @@ impl View {
 
     /// Like [`View::rows`], but also stops when the values have `limit_bytes` bytes in total.
     pub fn rows_within(&self, from: Revision, limit: usize, limit_bytes: usize) -> Result<Rows, Error> {
-        self.rows_for(from, limit, limit_bytes, |_| true)
+        let mut found = self.rows_for(from, limit, limit_bytes, |_| true)?;
+        for at in std::mem::take(&mut found.unreadable) {
+            found.rows[at].value = self.with_row(found.rows[at].revision, Bytes::copy_from_slice)?;
+        }
+        Ok(found)
     }
 
     /// Like [`View::rows_within`], but a row may lack its value unless `is_needed` holds for its key. So a watcher of
-    /// node leases that catches up does not decompress pods.
+    /// node leases that catches up does not decompress pods. An unreadable value is no error: the result lists it.
     pub(crate) fn rows_for(
         &self,
         from: Revision,
@@ -200,6 +204,25 @@ impl View {
             overlay.rows_from(next, upto, &mut found);
         }
         Ok(found)
+    }
+
+    /// The changes from revision `from` to `upto`, in order, of the keys for which `is_needed` holds. Each has the
+    /// length of its value, unless it is a deletion. This reads no page of the file, but walks the whole key index.
+    pub(crate) fn indexed_changes(
+        &self,
+        from: i64,
+        upto: i64,
+        is_needed: impl Fn(&[u8]) -> bool,
+    ) -> Result<Vec<(Revision, Bytes, Option<usize>)>, Error> {
+        let mut changes = Vec::new();
+        let walked = self.index.for_each_change(from, upto, |key, mark| {
+            if is_needed(key) {
+                changes.push((mark.revision(), Bytes::copy_from_slice(key), mark.value_len()));
+            }
+        });
+        walked.map_err(|Pruned| Error::Compacted)?;
+        changes.sort_unstable();
+        Ok(changes)
     }
 
     /// The revisions of the first `want` keys of a range, in key order, and the number of all keys in the range.
@@ -324,6 +347,10 @@ impl Read for View {
     fn range(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error> {
         self.base.range(&self.index, &self.stamp, KeyRange::new(key, end), options)
     }
+
+    fn heads(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error> {
+        self.base.heads(&self.index, &self.stamp, KeyRange::new(key, end), options)
+    }
 }
 
 /// Runs `read` on the newest view, which `view` returns. If a compaction may have removed index entries that `read`
@@ -355,14 +382,39 @@ impl Base {
         range: KeyRange<'_>,
         options: RangeOptions,
     ) -> Result<RangeResult, Error> {
+        if options.keys_only {
+            return self.heads(index, stamp, range, options);
+        }
+        Base::collect(index, stamp, range, options, |revision| {
+            let row = self.row(revision).map_err(|error| explain(self, index, stamp.rev, revision, error))?;
+            decode_row(revision, row)
+        })
+    }
+
+    pub(super) fn heads(
+        &self,
+        index: &Index,
+        stamp: &Stamp,
+        range: KeyRange<'_>,
+        options: RangeOptions,
+    ) -> Result<RangeResult, Error> {
+        Base::collect(index, stamp, range, options, |revision| {
+            let head = self.with_stored(revision, |stored| without_value(stored.head(), revision));
+            head.map_err(|error| explain(self, index, stamp.rev, revision, error))?
+        })
+    }
+
+    fn collect(
+        index: &Index,
+        stamp: &Stamp,
+        range: KeyRange<'_>,
+        options: RangeOptions,
+        read: impl Fn(Revision) -> Result<KeyValue, Error>,
+    ) -> Result<RangeResult, Error> {
         let want = match options {
             RangeOptions { count_only: true, .. } => 0,
             RangeOptions { limit: 0, .. } => usize::MAX,
             RangeOptions { limit, .. } => limit,
-        };
-        let read = |revision| {
-            let row = self.row(revision).map_err(|error| explain(self, index, stamp.rev, revision, error))?;
-            decode_row(revision, row)
         };
         if options.keys_only && want > 0 {
             let (found, count) = at_revision(stamp, options.rev, |at| index.describe(range, at, want))?;
@@ -370,7 +422,7 @@ impl Base {
                 Some((create_revision, version)) => {
                     Ok(KeyValue { key, create_revision, mod_revision: revision.main, version, ..KeyValue::default() })
                 }
-                None => Ok(KeyValue { value: Bytes::new(), lease: 0, ..read(revision)? }),
+                None => Ok(KeyValue { lease: 0, ..read(revision)? }),
             });
             let kvs = described.collect::<Result<_, Error>>()?;
             return Ok(RangeResult { kvs, count: count as i64, rev: stamp.rev });

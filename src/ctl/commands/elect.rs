@@ -2,10 +2,9 @@
 
 use lockstep_host::client::concurrency::{Contender, observe};
 use lockstep_host::client::lease::{Session, TTL_DEFAULT_S};
-use lockstep_proto::etcdserverpb::RangeRequest;
 use tokio::sync::mpsc;
 
-use crate::client::{Client, never, runtime};
+use crate::client::{Client, runtime};
 use crate::exec::Signals;
 use crate::flags::{Flag, Kind, flag_short};
 use crate::{Context, Failure, code};
@@ -62,9 +61,7 @@ async fn campaign(context: &Context, client: &Client) -> Result<(), Failure> {
         let _ = contender.resign().await;
         return Err(error(why));
     }
-    let response =
-        client.range_until(never(), RangeRequest { key: contender.key.clone().into(), ..Default::default() });
-    context.printer.range(&response.await.map_err(error)?)?;
+    context.printer.range(&contender.read_own("elect: session expired").await.map_err(error)?)?;
     tokio::select! {
         () = signals.next() => contender.resign().await.map_err(error),
         () = session.expired() => Err(error("elect: session expired")),

@@ -1,13 +1,17 @@
 //! `export`: converts the data directory of a stopped member to one of etcd, for the same member of the same cluster.
 
 use lockstep_core::member::membership::version::Version;
+use lockstep_host::golang::human_bytes;
 
 use super::offline::compaction;
 use super::snapshot::{failed, path_of};
 use crate::flags::{Flag, Kind, flag};
 use crate::offline::export::{Request, export};
 use crate::progress::Flow;
-use crate::{Context, Failure, code, emit};
+use crate::{Context, Failure, code, emit, say_error};
+
+/// A smaller database fits every quota that is of any use.
+const NOTABLE_BYTES: u64 = 512 << 10;
 
 pub static FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "the data directory of the stopped lockstepd, which is only read"),
@@ -43,7 +47,11 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         ignore_v2_keys: flags.bool("ignore-v2-keys"),
     };
     let mut writing: Option<Flow> = None;
-    let made = export(&request, &mut |bytes, of| writing.get_or_insert_with(|| Flow::new(of)).at(bytes));
+    let mut database_bytes = 0;
+    let made = export(&request, &mut |bytes, of| {
+        database_bytes = of;
+        writing.get_or_insert_with(|| Flow::new(of)).at(bytes);
+    });
     writing.into_iter().for_each(Flow::finish);
     let made = made.map_err(failed)?;
     let which = if made.has_v2_keys { "the only release with the v2 API" } else { "or later" };
@@ -60,5 +68,14 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         made.oldest.short(),
     );
     emit(text.as_bytes());
+    // The data directory does not record the member's quota.
+    if database_bytes >= NOTABLE_BYTES {
+        say_error(&format!(
+            "Warning: etcd counts {} ({database_bytes} bytes) against its quota, which can be twice what lockstepd \
+             counted. Start it with a --quota-backend-bytes well above that (the default is 2 GiB), or it raises \
+             NOSPACE for the whole cluster.",
+            human_bytes(database_bytes)
+        ));
+    }
     Ok(())
 }

@@ -3,9 +3,8 @@
 use lockstep_host::client::concurrency::Contender;
 use lockstep_host::client::lease::{Session, TTL_DEFAULT_S};
 use lockstep_host::golang::now_iso8601;
-use lockstep_proto::etcdserverpb::RangeRequest;
 
-use crate::client::{Client, never, runtime};
+use crate::client::{Client, runtime};
 use crate::exec::{self, Signals, Variables};
 use crate::flags::{Flag, Kind, flag};
 use crate::{Context, Failure, code, say_error};
@@ -63,16 +62,11 @@ async fn hold(context: &mut Context, client: &Client) -> Result<(), Failure> {
         ended.map_err(|ended| Failure::new(ended.code.unwrap_or(code::ERROR), ended.text))?;
         return unlocked.map_err(error);
     }
-    let get = client.range_until(never(), RangeRequest { key: contender.key.clone().into(), ..Default::default() });
     let response = tokio::select! {
-        response = get => response,
+        response = contender.read_own("lock lost on init") => response,
         () = signals.next() => return contender.unlock().await.map_err(error),
     };
-    let response = response.map_err(error)?;
-    if response.kvs.is_empty() {
-        return Err(error("lock lost on init"));
-    }
-    context.printer.range(&response)?;
+    context.printer.range(&response.map_err(error)?)?;
     tokio::select! {
         () = signals.next() => contender.unlock().await.map_err(error),
         () = session.expired() => Err(error("session expired")),

@@ -1,5 +1,7 @@
 //! `user add | delete | get | list | passwd | grant-role | revoke-role`: shows and changes users.
 
+use std::io::IsTerminal;
+
 use lockstep_proto::authpb::UserAddOptions;
 use lockstep_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
@@ -10,7 +12,7 @@ use super::{text, texts};
 use crate::client::Client;
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::login::{not_empty, prompt_for_line, read_line};
-use crate::{Context, Failure, code, emit};
+use crate::{Context, Failure, code, emit, say_error};
 
 const INTERACTIVE: Flag =
     flag("interactive", Kind::Bool, "true", "ask twice for the password; if false, read it once from standard input");
@@ -105,7 +107,12 @@ fn name_and_password(flags: &Flags, given: String) -> Result<(String, String), F
 fn read_password(flags: &Flags, name: &str) -> Result<String, Failure> {
     let refused = |why: String| Failure::new(code::BAD_ARGS, why);
     if !flags.bool("interactive") {
-        return read_line().and_then(not_empty).map_err(refused);
+        // Scripts add the user of a certificate with a blank line.
+        let password = not_empty(read_line().map_err(refused)?).unwrap_or_default();
+        if password.is_empty() && std::io::stderr().is_terminal() {
+            say_error("Warning: the password is empty; for the user of a certificate, use `user add --no-password`");
+        }
+        return Ok(password);
     }
     let ask =
         |prompt: String| prompt_for_line(&prompt).map_err(|why| refused(format!("failed to ask password: {why}")));

@@ -27,7 +27,8 @@ use lockstep_core::interop::wal::{Mark, Metadata};
 use lockstep_core::member::apply::{self, Unsupported};
 use lockstep_core::member::membership::Membership;
 use lockstep_core::member::membership::version::Version;
-use lockstep_core::member::{boot, snapshot};
+use lockstep_core::member::{boot, portable, snapshot};
+use lockstep_core::mvcc::Bucket;
 use lockstep_core::mvcc::read::Error as StoreError;
 use lockstep_core::wal::{self, Recovered, Wal};
 use lockstep_host::golang::human_bytes;
@@ -232,9 +233,11 @@ impl Source {
         let mut writer = Writer::new(out, Metadata { member_id, cluster_id }, mark)?;
         let (reader, end) = (self.wal.reader(), self.log.last_index + 1);
         let mut next = mark.index + 1;
+        let mut may_have_alarms = !self.looked.store.bucket_scan(Bucket::Alarm)?.is_empty();
         while next < end {
             for entry in reader.read(next, end, CHUNK_BYTES)? {
                 next = entry.index() + 1;
+                check_portable(&entry, &mut may_have_alarms)?;
                 writer.entry(&translated(entry, has_v2_keys, ignores_v2_keys)?)?;
             }
         }
@@ -243,6 +246,20 @@ impl Source {
         writer.finish(&HardState { commit, ..self.log.hard_state })?;
         Ok(())
     }
+}
+
+/// Refuses an entry that the etcd could apply differently from the other members.
+fn check_portable(entry: &Entry, may_have_alarms: &mut bool) -> Result<(), Error> {
+    let Ok(EtcdEntry::Request(request)) = EtcdEntry::of(entry) else { return Ok(()) };
+    *may_have_alarms |= request.alarm.is_some();
+    if portable::is_disputed(&request, *may_have_alarms) {
+        return Err(Error::Refused(format!(
+            "etcd could apply entry {} of the log differently: start this member again so that it applies the entry, \
+             and stop it with SIGTERM",
+            entry.index()
+        )));
+    }
+    Ok(())
 }
 
 /// Converts an entry to what every release of etcd reads. An entry that comes from an older release may have another

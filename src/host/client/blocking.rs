@@ -10,11 +10,11 @@ use lockstep_proto::locksteppb::{SizesRequest, SizesResponse, TenantChange, Tena
 use lockstep_proto::method::Method;
 use prost::Message;
 use tokio::runtime::Runtime;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Response, Status};
 
 use super::failure::{Failure, code};
-use super::{Channel, Client, Retry, cluster, final_text, kv, lease, maintenance, stream_error, tenancy};
+use super::{BACKOFF, Channel, Client, Retry, cluster, final_text, kv, lease, maintenance, stream_error, tenancy};
 
 impl Client {
     pub fn range(&self, request: RangeRequest) -> Result<RangeResponse, Failure> {
@@ -27,7 +27,12 @@ impl Client {
         runtime().block_on(async {
             let deadline = self.deadline();
             let send = async |channel, request| kv(channel).range_stream(request).await;
-            let chunks = self.attempt_on(deadline, request, &send, &mut None).await;
+            let chunks = loop {
+                match self.attempt_on(deadline, request.clone(), &send, &mut None).await {
+                    Err(status) if Retry::No.repeats(&status) => sleep(BACKOFF).await,
+                    opened => break opened,
+                }
+            };
             let mut chunks = chunks.map_err(|status| failed(final_text(&status, deadline)))?;
             let mut whole = RangeResponse::default();
             loop {

@@ -2,6 +2,7 @@
 //! the name of the lock or election; the oldest key wins. Each waiting contender watches the next older key.
 
 use bytes::Bytes;
+use lockstep_core::member::queue::{NOT_LEADER, SESSION_EXPIRED, has_place};
 use lockstep_core::mvcc::read::prefix_end;
 use lockstep_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -49,12 +50,7 @@ impl Contender {
             return Ok(revision_of(&response.header));
         }
         self.wait_for_older().await?;
-        // While this contender waited, its lease may have expired, which deletes the key.
-        let own = self.client.range_until(never(), at(&self.key)).await?;
-        if own.kvs.is_empty() {
-            return Err("mutex: session is expired".into());
-        }
-        Ok(revision_of(&own.header))
+        Ok(revision_of(&self.read_own(SESSION_EXPIRED).await?.header))
     }
 
     /// Waits until this contender is the leader. Its key then has the value `value`.
@@ -63,14 +59,25 @@ impl Contender {
         if !response.succeeded && pair_of(response.responses.first()).is_some_and(|kv| kv.value != value) {
             self.proclaim(value).await?;
         }
-        self.wait_for_older().await
+        self.wait_for_older().await?;
+        self.read_own(NOT_LEADER).await.map(drop)
     }
 
-    /// Releases the lock.
+    /// Reads this contender's key. Fails with `lost` if the key was deleted, even if it was created again since then.
+    pub async fn read_own(&self, lost: &str) -> Result<RangeResponse, String> {
+        let own = self.client.range_until(never(), at(&self.key)).await?;
+        if has_place(&own, self.revision) { Ok(own) } else { Err(lost.into()) }
+    }
+
+    /// Releases the lock. A key that another call has created since is kept.
     pub async fn unlock(&self) -> Result<(), String> {
         if self.is_denied {
             return Ok(());
         }
+        if self.revision != 0 {
+            return self.resign().await;
+        }
+        // The txn that creates the key has no answer, and may have been applied.
         let request = DeleteRangeRequest { key: self.key.clone().into(), ..Default::default() };
         self.client.delete_range_until(never(), request).await.map(drop)
     }
@@ -91,7 +98,7 @@ impl Contender {
         let success = vec![self.put(Bytes::copy_from_slice(value))];
         let request = TxnRequest { compare: vec![created_at(&self.key, self.revision)], success, failure: Vec::new() };
         let response = self.client.txn_until(never(), request).await?;
-        if response.succeeded { Ok(()) } else { Err("election: not leader".into()) }
+        if response.succeeded { Ok(()) } else { Err(NOT_LEADER.into()) }
     }
 
     /// Creates this contender's key or, if the key exists already, reads it. The same transaction executes the

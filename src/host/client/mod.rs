@@ -3,6 +3,7 @@
 //! ```text
 //! channel        opens a gRPC connection to one endpoint
 //! first_frame    whether the server at the other end speaks HTTP/2
+//! retry          which failed calls are repeated, and where
 //! blocking       calls that block, for commands
 //! failure        the error of such a call
 //! credentials    user, password and token
@@ -27,14 +28,15 @@ pub(crate) mod failure;
 mod first_frame;
 pub mod http;
 pub mod lease;
+mod retry;
 pub mod warning;
 pub mod watch;
 
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb::auth_client::AuthClient;
 use lockstep_proto::etcdserverpb::cluster_client::ClusterClient;
 use lockstep_proto::etcdserverpb::kv_client::KvClient;
@@ -52,8 +54,9 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport;
 use tonic::{Code, Response, Status, Streaming};
 
-use self::channel::{Dialing, Trouble, connect};
+use self::channel::{Closed, Dialing, Trouble, connect};
 use self::credentials::{Identity, NOT_ENABLED, Token, needs_login};
+use self::retry::{Avoided, as_received, unserved};
 pub use self::warning::Log;
 use self::warning::{Peer, rpc_error, warning};
 
@@ -61,8 +64,6 @@ const ATTEMPTS_MAX: u32 = 100;
 /// An attempt logs in again at most this often.
 const LOGINS_MAX: u32 = 3;
 const BACKOFF: Duration = Duration::from_millis(25);
-/// An endpoint whose connection broke is dialed this much later than the other endpoints.
-const HEAD_START: Duration = Duration::from_millis(100);
 /// For calls that are retried until they are answered: the time limit of one attempt, and the pause between two
 /// attempts.
 const RETRY_LIMIT: Duration = Duration::from_secs(10);
@@ -104,14 +105,14 @@ pub struct Channel {
     /// The value for `max_decoding_message_size` of the gRPC clients.
     pub receive_bytes_max: usize,
     peer: Peer,
+    /// The index of the endpoint.
+    endpoint: usize,
 }
 
 #[derive(Debug, Default)]
 struct Connection {
-    ready: Option<(usize, Channel)>,
-    /// Indexes of endpoints whose connection broke. These endpoints are dialed [`HEAD_START`] later than the
-    /// others.
-    broken: BTreeSet<usize>,
+    ready: Option<Channel>,
+    avoided: Avoided,
 }
 
 /// The source of the status of a call that has found no connection because of TLS.
@@ -261,8 +262,9 @@ impl Client {
         }
     }
 
-    /// Makes a call. With [`Retry::Yes`], a call that fails with `Unavailable` is repeated until the deadline, but
-    /// at most `ATTEMPTS_MAX` attempts are made. The error is the text to print.
+    /// Makes a call. It is repeated at another endpoint if it was not sent or a learner has refused it, and with
+    /// [`Retry::Yes`] after every `Unavailable`: until the deadline, but at most `ATTEMPTS_MAX` times. The error is the
+    /// text to print.
     pub async fn call<Q: Method + Message + Clone, A, F>(
         &self,
         deadline: Instant,
@@ -280,7 +282,7 @@ impl Client {
                 Err(status) => status,
             };
             attempt += 1;
-            let again = retry == Retry::Yes && status.code() == Code::Unavailable && attempt < ATTEMPTS_MAX;
+            let again = retry.repeats(&status) && attempt < ATTEMPTS_MAX && Instant::now() < deadline;
             if !again {
                 return Err(final_text(&status, deadline));
             }
@@ -334,7 +336,7 @@ impl Client {
                 Err(status) => status,
             };
             let object = std::ptr::from_ref(self).addr();
-            (self.settings.report)(&warning(self.log, object, &self.target, &peer, Q::PATH, number, &status));
+            (self.settings.report)(&warning(self.log, object, &self.target, &peer, Q::PATH, number, as_received(&status)));
             // More than one login is necessary only if users change at the same time.
             if logins == LOGINS_MAX {
                 return Err(status);
@@ -403,42 +405,55 @@ impl Client {
             let text = format!("trying to send message larger than max ({size} vs. {limit})");
             return Err(Status::resource_exhausted(text));
         }
+        let endpoint = channel.endpoint;
         match timeout_at(deadline, send(channel, request)).await {
             Err(_) => Err(expired()),
             Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(self.handle_failure(status)),
+            Ok(Err(status)) => Err(self.handle_failure_at(Some(endpoint), status)),
         }
     }
 
-    /// Converts the status of a failed call to the status that Go's client would return. If the connection has
-    /// failed, this is `Unavailable`, and the client switches to another endpoint. Errors that the server has
-    /// returned do not change.
+    /// Converts the status of a failed call to the status that Go's client would return. It is `Unavailable` if the
+    /// connection has failed, and also if one of several endpoints is a learner. After `Unavailable`, the client
+    /// switches to another endpoint.
     pub fn handle_failure(&self, status: Status) -> Status {
+        self.handle_failure_at(None, status)
+    }
+
+    fn handle_failure_at(&self, endpoint: Option<usize>, status: Status) -> Status {
         if let Some(text) = too_large(status.message()) {
             return Status::resource_exhausted(text);
         }
         if status.message().starts_with(NO_TRAILERS) {
             return Status::internal("server closed the stream without sending trailers");
         }
-        let Some(mut cause) = std::error::Error::source(&status) else { return status };
+        let Some(mut cause) = std::error::Error::source(&status) else {
+            let is_learner = status.message() == EtcdError::NotSupportedForLearner.message();
+            if self.endpoints.len() == 1 || !(is_learner || Retry::Yes.repeats(&status)) {
+                return status;
+            }
+            self.leave(endpoint, is_learner);
+            return if is_learner { unserved(status) } else { status };
+        };
         while let Some(deeper) = cause.source() {
             cause = deeper;
         }
         let text = format!("connection error: desc = \"transport: {cause}\"");
-        self.switch_endpoint();
-        Status::unavailable(text)
+        self.leave(endpoint, false);
+        // The channel has tried to reconnect: the connection had ended before this call.
+        if cause.is::<Closed>() { unserved(Status::unavailable(text)) } else { Status::unavailable(text) }
     }
 
     /// Makes the next call use another endpoint, if there is one.
     pub fn switch_endpoint(&self) {
+        self.leave(None, false);
+    }
+
+    /// Leaves this endpoint, unless another call has done so. `None` is the current one.
+    fn leave(&self, endpoint: Option<usize>, is_learner: bool) {
         let mut connection = self.connection.lock();
-        if let Some((index, _)) = connection.ready.take() {
-            connection.broken.insert(index);
-            // If every endpoint has failed, forget all failures but the last one: only the endpoint that has just
-            // failed is dialed later than the others. A single endpoint is never delayed.
-            if connection.broken.len() == self.endpoints.len() {
-                connection.broken.retain(|broken| *broken == index && self.endpoints.len() > 1);
-            }
+        if let Some(left) = connection.ready.take_if(|ready| endpoint.is_none_or(|index| index == ready.endpoint)) {
+            connection.avoided.add(left.endpoint, is_learner, self.endpoints.len());
         }
     }
 
@@ -462,28 +477,28 @@ impl Client {
     /// Returns the current connection. If there is none, dials all endpoints at the same time, repeatedly, and
     /// connects to the first endpoint that answers.
     async fn channel(&self, trouble: &Arc<Mutex<Trouble>>) -> Result<Channel, Status> {
-        let broken = {
+        let avoided = {
             let connection = self.connection.lock();
-            if let Some((_, channel)) = &connection.ready {
+            if let Some(channel) = &connection.ready {
                 return Ok(channel.clone());
             }
-            connection.broken.clone()
+            connection.avoided.clone()
         };
         let mut race = JoinSet::new();
         for (index, endpoint) in self.endpoints.iter().enumerate() {
             let (settings, endpoint, trouble) = (self.settings.clone(), endpoint.clone(), trouble.clone());
-            let head_start = if broken.contains(&index) { HEAD_START } else { Duration::ZERO };
+            let head_start = avoided.delay(index);
             race.spawn(async move {
                 sleep(head_start).await;
                 let (channel, peer) = connect(&settings.dialing, &endpoint, &trouble).await;
                 let service = InterceptedService::new(channel, settings.identity.token());
-                (index, Channel { service, peer, receive_bytes_max: settings.receive_bytes_max })
+                Channel { service, peer, endpoint: index, receive_bytes_max: settings.receive_bytes_max }
             });
         }
         match race.join_next().await {
-            Some(Ok((index, channel))) => {
+            Some(Ok(channel)) => {
                 let mut connection = self.connection.lock();
-                connection.ready = Some((index, channel.clone()));
+                connection.ready = Some(channel.clone());
                 Ok(channel)
             }
             _ => Err(Status::unavailable("there is no connection available")),

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use rustix::stdio::stdin;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
-use super::{Failure, code};
+use super::{Failure, code, say_error};
 use crate::client::credentials::Identity;
 use crate::os::text::Lines;
 use crate::pflag::Flags;
@@ -52,11 +52,11 @@ impl Identity {
 }
 
 /// Prompts for the password of a login. If standard input has no line at all, as in a service, there is no password,
-/// and the result is empty.
+/// and the result is empty. So it is after a blank line, with a warning.
 pub fn ask(prompt: &str) -> Result<String, String> {
     match prompt_for_line(prompt)? {
         None => Ok(String::new()),
-        line => not_empty(line),
+        line => Ok(not_empty(line).inspect_err(|why| say_error(&format!("Warning: {why}"))).unwrap_or_default()),
     }
 }
 

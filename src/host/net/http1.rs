@@ -3,7 +3,10 @@
 //! Callers dial, and set the time limits, because these differ between peers, proxies and commands.
 
 use std::error::Error;
+use std::future::poll_fn;
 use std::io;
+use std::sync::Arc;
+use std::task::{Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use http::{Request, Response};
@@ -12,6 +15,7 @@ use hyper::body::{Body, Incoming};
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
 
@@ -25,6 +29,9 @@ pub struct Connection<B = Full<Bytes>> {
     sender: SendRequest<B>,
     /// The task that reads and writes the socket. It returns an error only if no request or body has received it.
     driver: JoinHandle<hyper::Result<()>>,
+    /// Held while a request is queued, and while the driver runs or ends. hyper never answers a request that one thread
+    /// queues just as the driver ends on another.
+    queue: Arc<Mutex<()>>,
 }
 
 impl<B> Connection<B>
@@ -34,7 +41,16 @@ where
 {
     pub async fn new(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> hyper::Result<Connection<B>> {
         let (sender, driver) = handshake(TokioIo::new(stream)).await?;
-        Ok(Connection { sender, driver: tokio::spawn(driver) })
+        let queue = Arc::new(Mutex::new(()));
+        let (shared, mut driver) = (queue.clone(), Some(Box::pin(driver)));
+        let driver = tokio::spawn(poll_fn(move |context| {
+            let _queue = shared.lock();
+            let result = ready!(driver.as_mut().expect("a finished task is not polled").as_mut().poll(context));
+            // This closes the queue, and fails what is in it.
+            driver = None;
+            Poll::Ready(result)
+        }));
+        Ok(Connection { sender, driver, queue })
     }
 
     /// Waits until the last request has ended, and returns whether another one can be sent. Returns false if the
@@ -45,13 +61,21 @@ where
 
     /// Sends a request, and waits for the status and the headers of its response. No `Host` header is added.
     pub async fn send(&mut self, request: Request<B>) -> hyper::Result<Response<Incoming>> {
-        self.sender.send_request(request).await
+        let response = {
+let _queue = self.queue.lock();
+self.sender.send_request(request)
+};
+response.await
     }
 
     /// Like [`Connection::send`]. The error contains the request if none of it was written, so that the server cannot
     /// have processed it.
     pub async fn try_send(&mut self, request: Request<B>) -> Result<Response<Incoming>, TrySendError<Request<B>>> {
-        self.sender.try_send_request(request).await
+        let response = {
+let _queue = self.queue.lock();
+self.sender.try_send_request(request)
+};
+response.await
     }
 }
 
@@ -77,11 +101,8 @@ pub async fn read_body(mut body: Incoming, limit: usize) -> hyper::Result<Bytes>
 /// if the server closes the connection without a response, or does not speak HTTP/1.
 pub(super) async fn fetch(stream: Stream, request: Request<Full<Bytes>>, limit: usize) -> Result<(u16, Bytes), String> {
     let describe = |error: hyper::Error| io_text(&error).unwrap_or_else(|| error.to_string());
-    let (mut sender, driver) = handshake(TokioIo::new(stream)).await.map_err(describe)?;
-    // Queued before the driver runs: a request that is queued just as the driver ends may never get an answer.
-    let response = sender.send_request(request);
-    let mut connection = Connection { sender, driver: tokio::spawn(driver) };
-    let error = match response.await {
+    let mut connection = Connection::new(stream).await.map_err(describe)?;
+    let error = match connection.send(request).await {
         Ok(response) => {
             let status = response.status().as_u16();
             return Ok((status, read_body(response.into_body(), limit).await.map_err(describe)?));

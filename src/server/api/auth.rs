@@ -39,7 +39,10 @@ macro_rules! change {
         let caller = $self.node.admit(&$request).await?;
         let $field = Some($request.get_ref().clone());
         let change = $self.change(&caller, InternalRaftRequest { $field, ..Default::default() });
-        let changed = audit::change(caller.who($request.account()), $request.get_ref(), change).await;
+        audit::check()?;
+        // The right is decided when the entry is applied. This member may not know the newest roles yet.
+        let has_right = $self.node.require_root(&caller).is_ok();
+        let changed = audit::call(caller.who($request.account()), has_right, $request.get_ref(), change).await;
         if changed.is_err()
             && let Err(error) = $self.node.require_root(&caller)
         {
@@ -97,8 +100,7 @@ impl auth_server::Auth for Auth {
     }
 
     async fn user_add(&self, mut request: Request<pb::AuthUserAddRequest>) -> Answer<pb::AuthUserAddResponse> {
-        // Hashing takes long, so strangers may not ask for it.
-        self.node.admit_root(&request).await?;
+        self.admit_to_hash(&request).await?;
         let add = request.get_mut();
         if !add.options.is_some_and(|options| options.no_password) {
             add.hashed_password = hash(std::mem::take(&mut add.password), self.node.users.bcrypt_cost).await?;
@@ -132,7 +134,7 @@ impl auth_server::Auth for Auth {
         &self,
         mut request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Answer<pb::AuthUserChangePasswordResponse> {
-        self.node.admit_root(&request).await?;
+        self.admit_to_hash(&request).await?;
         let change = request.get_mut();
         if !change.password.is_empty() {
             change.hashed_password = hash(std::mem::take(&mut change.password), self.node.users.bcrypt_cost).await?;
@@ -217,6 +219,12 @@ impl Auth {
             Applied::Empty => Ok(self.header()),
             other => Err(unexpected(other)),
         }
+    }
+
+    /// Hashing a password takes long, so only `root` may ask for it.
+    async fn admit_to_hash<T: Method + Message>(&self, request: &Request<T>) -> Result<(), EtcdError> {
+        let caller = self.node.admit(request).await?;
+        self.node.require_root(&caller).map_err(|error| deny(&caller, request, error))
     }
 
     /// The users and roles after a linearizable read, if `rule` allows it.

@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 use super::gzip;
 use crate::auth::caller::Caller;
 use crate::connection::limits::{Account, exhausted};
+use crate::telemetry::audit;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::calls::MethodMetrics;
 use crate::telemetry::slow::{self, Sizes};
@@ -37,6 +38,11 @@ pub(super) async fn counted<F: Future<Output = Response>>(
     mut request: Request,
     answer: impl FnOnce(Request) -> F,
 ) -> Response {
+    if audit::is_on() {
+        // tonic does not pass the path on to a service.
+        let uri = request.uri().clone();
+        request.extensions_mut().insert(uri);
+    }
     let Some(of) = METRICS.calls.method(request.uri().path()) else {
         return match unknown_method(request.uri().path()) {
             Some(refusal) => refusal.into_http(),

@@ -17,7 +17,7 @@ use tower::Service;
 
 use super::chunked_range::{LongAnswer, encoded};
 use super::{counted, finish, gzip, keep_alive, kv, lease};
-use crate::auth::caller::Client;
+use crate::auth::caller::ClientAt;
 use crate::connection::direct::{Call, DirectServices, KEEP_ALIVE, ShortCall};
 use crate::connection::limits::{self, Account};
 use crate::telemetry::metrics::METRICS;
@@ -96,7 +96,7 @@ impl ShortCall for Known {
                         Ok(begun) => begun,
                         Err(refusal) => return refusal,
                     };
-                    let source = Client(&self.head.headers, Some(&account));
+                    let source = ClientAt(&self.head.headers, Some(&account), self.of.path);
                     let answered = match Message::decode(message) {
                         Ok(request) => self.$service.$method(&source, request).await,
                         Err(why) => Err(Status::internal(why.to_string())),

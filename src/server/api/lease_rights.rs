@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use futures_util::future::try_join_all;
 use lockstep_core::member::auth::{Auth, Identity};
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::jobs::defrag::TURN_LEASE;
 use lockstep_proto::etcdserverpb::LeaseKeepAliveRequest;
 use lockstep_proto::method::Method;
 use prost::Message;
@@ -58,7 +59,11 @@ impl Rights {
     async fn check(&self, node: &Node, leases: &[(i64, u64)]) -> Result<(), EtcdError> {
         let (caller, account) = (&self.caller, self.account.as_ref());
         let checks = leases.iter().map(|&(id, _)| async move {
-            permit_lease(node, caller, account, &LeaseKeepAliveRequest { id }, id, Auth::may_write).await
+            let request = LeaseKeepAliveRequest { id };
+            if id == TURN_LEASE {
+                return node.require_root(caller).map_err(|error| deny_message(caller, account, &request, error));
+            }
+            permit_lease(node, caller, account, &request, id, Auth::may_write).await
         });
         try_join_all(checks).await.map(drop)
     }

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::downgrade::downgrade;
 use super::kv::unexpected;
 use super::snapshot::{SnapshotStream, Snapshots};
-use super::{status, store_status};
+use super::{damage, status, store_status};
 use crate::auth::denied::deny;
 use crate::cluster::reconfigure::Reconfigure;
 use crate::node::space::reported_quota;
@@ -69,6 +69,9 @@ impl maintenance_server::Maintenance for Maintenance {
         let raised = self.node.raised_alarms();
         // The text that Go prints for an `AlarmMember`.
         errors.extend(raised.iter().map(|a| format!("memberID:{} alarm:{}", a.member_id, a.alarm().as_str_name())));
+        if view.known_damage() > 0 {
+            errors.push("lockstep: a part of this member's store is damaged".to_owned());
+        }
         Ok(with_version(pb::StatusResponse {
             header: self.node.header(view.rev()),
             version: ETCD_VERSION.to_owned(),
@@ -154,7 +157,8 @@ impl Maintenance {
     ) -> Result<T, Status> {
         let node = self.node.clone();
         let reading = run_blocking(move || read_newest(|| node.local_view(), |view| read(view)));
-        reading.await.map_err(|e| Status::internal(format!("the read did not complete: {e}")))?.map_err(store_status)
+        let read = reading.await.map_err(|e| Status::internal(format!("the read did not complete: {e}")))?;
+        read.map_err(|error| damage::for_root(store_status(error)))
     }
 }
 

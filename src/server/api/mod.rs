@@ -7,6 +7,7 @@ pub(crate) mod budget;
 mod chunked_range;
 mod cluster;
 mod counted;
+mod damage;
 mod direct;
 mod downgrade;
 mod election;
@@ -161,6 +162,6 @@ fn store_status(error: StoreError) -> Status {
         StoreError::FutureRev => status(EtcdError::FutureRev),
         // A compaction has overtaken the view, so the read has to be repeated. Clients retry after this error.
         StoreError::Overtaken => status(EtcdError::TimeoutWaitAppliedIndex),
-        StoreError::Storage(_) => Status::data_loss(error.to_string()),
+        StoreError::Storage(_) => damage::concealed(damage::UNREADABLE, error.to_string()),
     }
 }

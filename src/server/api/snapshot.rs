@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tracing::{info, warn};
 
-use super::{store_status, too_many_requests};
+use super::{damage, store_status, too_many_requests};
 use crate::node::Node;
 use crate::node::snapshots::export;
 use crate::telemetry::metrics::METRICS;
@@ -116,7 +116,7 @@ fn write(node: &Node, _permit: OwnedSemaphorePermit, out: mpsc::Sender<Blob>) {
         Err(error) => {
             warn!(%error, "failed to send database snapshot to client");
             let status = match error {
-                Error::Store(error) => store_status(error),
+                Error::Store(error) => damage::for_root(store_status(error)),
                 error => Status::internal(error.to_string()),
             };
             let _ = out.blocking_send(Err(status));

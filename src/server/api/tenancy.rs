@@ -34,10 +34,11 @@ impl tenancy_server::Tenancy for Tenancy {
             node.view(&caller, Consistency::Linearizable).await?;
             // Even a refused entry would close the way back to an earlier release.
             let (name, _) = node.tenants().after(change).map_err(Status::failed_precondition)?;
-            let old = node.membership().lacking(Generation::Tenants).join(", ");
+            let old = Vec::from_iter(node.membership().running_without(Generation::Tenants).map(|m| m.shown()));
+            let old = old.join(", ");
             if !old.is_empty() {
                 return Err(Status::failed_precondition(format!(
-                    "these members run a release without tenants, or have not started yet: {old}; upgrade them first"
+                    "these members run a release without tenants: {old}; upgrade them first"
                 )));
             }
             let entry = InternalRaftRequest { tenant_change: Some(change.clone().into()), ..Default::default() };

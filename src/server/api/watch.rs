@@ -24,6 +24,7 @@ use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
 use tonic::server::{Grpc, NamedService, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::damage;
 use super::status;
 use super::stream_codec::{StreamCodec, buffers};
 use super::watch_load::{self, TenantWatches};
@@ -159,7 +160,11 @@ impl<S> WatchStream<S> {
         flow.inspect(|flow| self.watching.set_caller(self.id, flow.id)).is_some()
     }
 
-    fn frame(&mut self, response: watch::Response) -> Frame {
+    fn frame(&mut self, mut response: watch::Response) -> Frame {
+        if let What::Lost(reason) = &mut response.what {
+            let status = damage::concealed(damage::UNREADABLE, std::mem::take(reason));
+            damage::revealed(&self.node, &self.rights.caller, status).message().clone_into(reason);
+        }
         self.taken += response.charge;
         self.rights.follow(&response);
         self.of_tenants.follow(&response);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http::HeaderMap;
+use http::{HeaderMap, Uri};
 use lockstep_core::member::auth::Identity;
 use lockstep_proto::etcdserverpb::RequestHeader;
 
@@ -60,6 +60,11 @@ pub trait Source {
     fn caller(&self) -> Option<&Caller> {
         None
     }
+
+    /// The path of the request, for the audit log. Empty if it is not known.
+    fn path(&self) -> &str {
+        ""
+    }
 }
 
 impl<T> Source for tonic::Request<T> {
@@ -74,6 +79,10 @@ impl<T> Source for tonic::Request<T> {
     fn caller(&self) -> Option<&Caller> {
         self.extensions().get()
     }
+
+    fn path(&self) -> &str {
+        self.extensions().get().map_or("", Uri::path)
+    }
 }
 
 /// A request that has only these two.
@@ -86,5 +95,22 @@ impl Source for Client<'_> {
 
     fn account(&self) -> Option<&Account> {
         self.1
+    }
+}
+
+/// A [`Client`] with the path of its request.
+pub(crate) struct ClientAt<'a>(pub &'a HeaderMap, pub Option<&'a Account>, pub &'a str);
+
+impl Source for ClientAt<'_> {
+    fn headers(&self) -> &HeaderMap {
+        self.0
+    }
+
+    fn account(&self) -> Option<&Account> {
+        self.1
+    }
+
+    fn path(&self) -> &str {
+        self.2
     }
 }

@@ -7,6 +7,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::error::EtcdError;
 use lockstep_proto::method::Method;
 use parking_lot::Mutex;
@@ -15,15 +16,17 @@ use tonic::Request;
 
 use super::caller::Caller;
 use crate::connection::limits::Account;
-use crate::telemetry::audit;
+use crate::telemetry::{Sender, audit};
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::request_text::of_request;
 
 /// How many denials of the same kind are logged for one user in a minute.
 const LINES: u64 = 10;
 const MINUTE: Duration = Duration::from_secs(60);
-/// The maximum number of pairs of a user and a kind that are logged in a minute.
+/// The maximum number of pairs of a user and a kind that are logged in a minute. Strangers have as many again.
 const MAX_LOGGED: usize = 100;
+/// What the client has chosen is cut at this length.
+const TEXT_BYTES: usize = 512;
 
 /// By user or address and by kind: when the minute began, and the number of denials since then.
 type Logged = BTreeMap<(String, &'static str), (Instant, u64)>;
@@ -49,8 +52,8 @@ pub(crate) fn deny_message<T: Method + Message>(
     error
 }
 
-/// Reports that a request was denied. `method` is its path, in the v2 API after the method of HTTP. It is empty if the
-/// client's token is not valid. `request` describes the content.
+/// Reports that a request was denied. `method` is its path, in the v2 API after the method of HTTP.
+/// `request` describes the content.
 pub(crate) fn report(
     caller: &Caller,
     account: Option<&Account>,
@@ -60,9 +63,32 @@ pub(crate) fn report(
 ) {
     let request = LazyCell::new(request);
     if error != EtcdError::AuthOldRevision {
-        audit::note(caller.who(account), method, || request.clone(), error.message());
+        audit::denial(caller.who(account), method, || request.clone(), error.message());
     }
     report_audited(caller, account, method, error, || request.clone());
+}
+
+/// Like [`report`], for a write. The audit log gets its keys.
+pub(crate) fn report_write(
+    caller: &Caller,
+    account: Option<&Account>,
+    method: &str,
+    error: EtcdError,
+    command: Command<'_>,
+    request: impl FnOnce() -> String,
+) {
+    if error != EtcdError::AuthOldRevision {
+        audit::denied_write(caller.who(account), method, command, error.message());
+    }
+    report_audited(caller, account, method, error, request);
+}
+
+/// Reports a request whose token is not valid, and returns the error.
+pub(crate) fn deny_token(account: Option<&Account>, method: &str) -> EtcdError {
+    let error = EtcdError::InvalidAuthToken;
+    audit::denial(Caller::Client.who(account), method, String::new, error.message());
+    report_audited(&Caller::Client, account, "", error, String::new);
+    error
 }
 
 /// Like [`report`], for a request that has its own line in the audit log.
@@ -80,10 +106,9 @@ pub(crate) fn report_audited(
     let kind = kind_of(method);
     METRICS.denied.with_label_values(&[kind]).inc();
     let (user, remote) = (caller.identity().user, account.map_or("", Account::remote));
-    // A client without a user is recognised by its address.
-    let address = account.map_or("", Account::address);
-    if may_write(if user.is_empty() { address } else { user }, kind) {
+    if may_write(caller.who(account).sender(error.message()), kind) {
         let (request, error) = (request(), error.message());
+        let [user, method, request] = [user, method, &request].map(|text| &text[..text.floor_char_boundary(TEXT_BYTES)]);
         tracing::warn!("user-name" = user, "remote-addr" = remote, method, request, error, "denied a request");
     }
 }
@@ -105,10 +130,10 @@ fn kind_of(method: &str) -> &'static str {
 }
 
 /// Whether one more denial may be logged. The first line after a minute with too many says how many were left out.
-fn may_write(who: &str, kind: &'static str) -> bool {
-    static LOGGED: Mutex<Logged> = Mutex::new(BTreeMap::new());
+fn may_write(Sender { is_user, name: who }: Sender<'_>, kind: &'static str) -> bool {
+    static LOGGED: [Mutex<Logged>; 2] = [const { Mutex::new(BTreeMap::new()) }; 2];
     let (now, key) = (Instant::now(), (who.to_owned(), kind));
-    let mut logged = LOGGED.lock();
+    let mut logged = LOGGED[usize::from(is_user)].lock();
     if logged.len() >= MAX_LOGGED && !logged.contains_key(&key) {
         logged.retain(|_, (since, _)| now.saturating_duration_since(*since) < MINUTE);
         if logged.len() >= MAX_LOGGED {

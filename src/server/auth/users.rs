@@ -17,6 +17,7 @@ static TOKEN: HeaderName = HeaderName::from_static("token");
 
 /// The header by which etcd recognises the calls of a gateway. The name in a certificate does not count in them.
 pub(crate) static FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
+use crate::telemetry::log_limits;
 
 /// The users of this member's cluster, and their tokens.
 pub struct Users {
@@ -42,6 +43,7 @@ pub enum Proof {
 
 impl Users {
     pub fn new(auth: Arc<Auth>, tokens: Tokens, bcrypt_cost: u32) -> Users {
+        log_limits::enable_if(auth.is_enabled());
         let revision = AtomicU64::new(revision_of(&auth));
         let (auth, tokens) = (RwLock::new(auth), Arc::new(tokens));
         Users { auth, revision, changes: AtomicU64::new(0), tokens, logins: Arc::default(), bcrypt_cost }
@@ -52,6 +54,7 @@ impl Users {
     }
 
     pub fn set_auth(&self, auth: Arc<Auth>) {
+        log_limits::enable_if(auth.is_enabled());
         self.revision.store(revision_of(&auth), Ordering::Relaxed);
         *self.auth.write() = auth;
         self.changes.fetch_add(1, Ordering::Relaxed);

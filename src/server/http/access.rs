@@ -14,10 +14,11 @@ use lockstep_core::member::error::EtcdError;
 
 use super::gateway::websocket::is_handshake;
 use super::{after, plain};
-use crate::auth::caller::Client;
+use crate::auth::caller::ClientAt;
 use crate::auth::denied;
 use crate::connection::limits::Account;
 use crate::node::Node;
+use crate::telemetry::audit;
 
 /// The allowed origins (`--cors`) and hosts (`--host-whitelist`). An empty set, or a set with `*`, allows
 /// everything.
@@ -192,15 +193,25 @@ pub(crate) fn moved(status: StatusCode, method: &Method, to: &str, query: Option
 }
 
 /// Middleware for pages that only a user with the role `root` may open. The header `Authorization` has the token.
+/// Each request has a line in the audit log.
 pub(crate) async fn root_only(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
-    let caller = node.identify(&Client(request.headers(), request.extensions().get())).await;
-    let permitted = caller.and_then(|caller| {
-        let (account, path) = (request.extensions().get(), request.uri().path());
-        let report = |error: &EtcdError| denied::report(&caller, account, path, *error, String::new);
-        node.require_root(&caller).inspect_err(report)
+    let (account, uri) = (request.extensions().get::<Account>().cloned(), request.uri().clone());
+    let identifying = node.identify(&ClientAt(request.headers(), account.as_ref(), uri.path()));
+    let permitted = identifying.await.and_then(|caller| {
+        let report = |error: &EtcdError| denied::report(&caller, account.as_ref(), uri.path(), *error, String::new);
+        node.require_root(&caller).inspect_err(report).map(|()| caller)
     });
-    match permitted {
-        Ok(()) => next.run(request).await,
-        Err(error) => (StatusCode::FORBIDDEN, format!("{error}\n")).into_response(),
+    let caller = match permitted {
+        Ok(caller) => caller,
+        Err(error) => return (StatusCode::FORBIDDEN, format!("{error}\n")).into_response(),
+    };
+    if !request.method().is_safe() && let Err(error) = audit::check() {
+        return after(request, plain(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))).await;
     }
+    let (method, query) = (format!("{} {}", request.method(), uri.path()), uri.query().unwrap_or_default());
+    let mut entry = audit::Entry::of_text(caller.who(account.as_ref()), &method, || query.to_owned());
+    let response = next.run(request).await;
+    let status = response.status().to_string();
+    entry.end(None, if response.status().is_success() { audit::OK } else { &status });
+    response
 }

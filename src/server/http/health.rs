@@ -3,8 +3,9 @@
 //! `/livez` and `/readyz` each have a list of checks. The list determines the sub-paths of the page, the names that
 //! `?exclude=` accepts, and the lines that `?verbose` prints.
 //!
-//! The check `keeps_up` is not one of etcd's. It has a line only if it fails or is asked for by its sub-path, so the
-//! pages of a healthy member equal etcd's. It is no part of `/livez`, because a restart does not cure lag.
+//! The checks `keeps_up` and `store_intact` are not etcd's. They have a line only if they fail or are asked for by
+//! their sub-paths, so the pages of a healthy member equal etcd's. They are no part of `/livez`, or of the serializable
+//! `/health` that older liveness probes use: a restart cures neither, and a damaged member may not start again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,12 +29,13 @@ enum Check {
     LinearizableRead,
     NonLearner,
     KeepsUp,
+    StoreIntact,
 }
 
-use Check::{DataCorruption, KeepsUp, LinearizableRead, NonLearner, SerializableRead};
+use Check::{DataCorruption, KeepsUp, LinearizableRead, NonLearner, SerializableRead, StoreIntact};
 
 const LIVEZ: &[Check] = &[SerializableRead];
-const READYZ: &[Check] = &[DataCorruption, SerializableRead, LinearizableRead, NonLearner, KeepsUp];
+const READYZ: &[Check] = &[DataCorruption, SerializableRead, LinearizableRead, NonLearner, KeepsUp, StoreIntact];
 /// While a linearizable read waits, the member's lag is checked at this interval.
 const LAG_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -116,12 +118,12 @@ async fn checks_page(
     let wanted: Vec<Check> = checks.iter().copied().filter(|check| !check.is_in(&excluded)).collect();
     for (check, outcome) in probed.run_all(&wanted).await {
         let page = path.trim_start_matches('/').split('/').next().unwrap_or_default();
-        // These metrics equal etcd's. Lag has `lockstep_lagging`.
-        if check != KeepsUp {
+        // These metrics equal etcd's. The other checks have metrics of their own.
+        if check.is_etcds() {
             METRICS.health_checked(page, check.name(), outcome.is_ok());
         }
         match outcome {
-            Ok(()) if check == KeepsUp && checks.len() > 1 => {}
+            Ok(()) if !check.is_etcds() && checks.len() > 1 => {}
             Ok(()) => report.push_str(&format!("[+]{} ok\n", check.name())),
             Err(e) => {
                 failed = true;
@@ -150,7 +152,12 @@ impl Check {
             LinearizableRead => "linearizable_read",
             NonLearner => "non_learner",
             KeepsUp => "keeps_up",
+            StoreIntact => "store_intact",
         }
+    }
+
+    fn is_etcds(self) -> bool {
+        !matches!(self, KeepsUp | StoreIntact)
     }
 
     fn is_in(self, names: &[String]) -> bool {
@@ -159,7 +166,7 @@ impl Check {
 }
 
 impl Probed {
-    /// Makes the checks of `/health`, in this order: alarms, a full disk, lag, a leader, a read.
+    /// Makes the checks of `/health`, in this order: alarms, a full disk, damage, lag, a leader, a read.
     async fn health(&self, excluded: &[String], serializable: bool) -> Result<(), String> {
         for (_, alarm) in self.member.alarms() {
             if excluded.iter().any(|name| name == alarm.as_str_name()) {
@@ -174,6 +181,9 @@ impl Probed {
         // etcd does not check for a full disk, because it exits when its disk is full.
         if let Some(place) = self.member.full_disk() {
             return Err(format!("NO SPACE LEFT ON DISK: {place}"));
+        }
+        if !serializable && !StoreIntact.is_in(excluded) {
+            self.run(StoreIntact).await.map_err(|why| format!("DATA DAMAGED: {why}"))?;
         }
         let read = async {
             if !serializable && !self.member.has_leader() {
@@ -226,7 +236,8 @@ impl Probed {
                 Err("alarm activated: CORRUPT".to_string())
             }
             NonLearner if self.member.is_learner() => Err("not supported for learner".to_string()),
-            DataCorruption | NonLearner => Ok(()),
+            StoreIntact if self.member.is_damaged() => Err("a part of this member's store is damaged".to_string()),
+            DataCorruption | NonLearner | StoreIntact => Ok(()),
             KeepsUp => self.member.lag().map_or(Ok(()), |lag| Err(lag.to_string())),
             SerializableRead => self.limited(self.member.serializable_read()).await,
             LinearizableRead => self.limited(self.member.linearizable_read()).await,

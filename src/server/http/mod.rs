@@ -52,6 +52,10 @@ pub trait Health: Send + Sync + 'static {
     fn lag(&self) -> Option<Lag> {
         None
     }
+    /// Whether this member knows that a part of its store is unreadable.
+    fn is_damaged(&self) -> bool {
+        false
+    }
     /// Reads one key from this member's store, without consensus. The error is the text that a client would receive
     /// for the same read.
     fn serializable_read(&self) -> Answer<'_>;

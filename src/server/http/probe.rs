@@ -30,6 +30,10 @@ impl Health for Node {
         Node::lag(self)
     }
 
+    fn is_damaged(&self) -> bool {
+        self.local_view().known_damage() > 0
+    }
+
     fn is_learner(&self) -> bool {
         Node::is_learner(self)
     }
@@ -61,12 +65,12 @@ fn probe(node: &Node, consistency: Consistency) -> Pin<Box<dyn Future<Output = R
 }
 
 /// Reads the key `health`, as etcd's health check does. The key need not exist, because any result shows that the
-/// store answers.
+/// store answers. Its value is not read: a damaged one must not fail a liveness probe.
 async fn read_health_key(node: &Node, consistency: Consistency) -> Result<(), String> {
     let view = node.view(&Caller::Member, consistency).await.map_err(|e| e.to_string())?;
     METRICS.ranged();
     let began = Instant::now();
-    let read = view.range(b"health", b"", RangeOptions { limit: 1, ..Default::default() });
+    let read = view.range(b"health", b"", RangeOptions { count_only: true, ..Default::default() });
     METRICS.requests.ranged(read.is_ok(), began);
     read.map(drop).map_err(|e| e.to_string())
 }

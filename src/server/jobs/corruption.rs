@@ -311,6 +311,8 @@ pub(crate) async fn answer(node: &Arc<Node>, revision: i64) -> Result<PeerHash, 
             Err(match error {
                 StoreError::Compacted => EtcdError::Compacted.message().replace("etcdserver: ", ""),
                 StoreError::FutureRev => EtcdError::FutureRev.message().replace("etcdserver: ", ""),
+                // The text names keys, and a peer port may be open to strangers.
+                StoreError::Storage(_) => "the store cannot be read: see the log of that member".to_owned(),
                 other => other.to_string(),
             })
         }

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockstep_core::member::jobs::defrag::{AutoDefrag, INTERVAL_MS};
-use tracing::info;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::jobs::defrag::{AutoDefrag, INTERVAL_MS, TURN_LEASE};
+use tracing::{info, warn};
 
 use crate::auth::caller::Caller;
 use crate::node::Node;
@@ -27,8 +28,12 @@ pub(crate) async fn run(node: Arc<Node>, store: PathBuf) {
         let Some(turn) = defrag.check(node.now(), file_bytes, data_bytes).filter(|_| node.lag().is_none()) else {
             continue;
         };
-        if node.propose(&Caller::Member, turn).await.is_err() {
-            continue;
+        if let Err(error) = node.propose(&Caller::Member, turn).await {
+            let held = node.leases.granted_ttl_s(TURN_LEASE).filter(|_| error == EtcdError::LeaseExists);
+            if !held.is_some_and(|ttl_s| defrag.refused(node.now(), ttl_s, node.membership().members().count())) {
+                continue;
+            }
+            warn!(lease = format!("{TURN_LEASE:016x}"), "not waiting for a turn: a client seems to hold its lease");
         }
         info!("file-bytes" = file_bytes, "data-bytes" = data_bytes, "defragmenting automatically");
         // An error is in the log.

@@ -1,4 +1,4 @@
-//! Verifies the store's rows in the background, at the pace of [`Scrub`].
+//! Verifies the store's rows in the background, at the pace of [`Scrub`], and reviews the known damage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +10,42 @@ use crate::node::Node;
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::metrics::METRICS;
 
+const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Runs until the member stops.
 pub(crate) async fn run(node: Arc<Node>) {
+    tokio::join!(verify(&node), review(&node));
+}
+
+/// Logs the damage that reads have found, which their clients may not be told, and notices its end.
+async fn review(node: &Node) {
+    let mut reported = 0;
+    while !node.is_stopping() {
+        tokio::time::sleep(REVIEW_INTERVAL).await;
+        let view = node.local_view();
+        if view.known_damage() == 0 && reported == 0 {
+            continue;
+        }
+        let reviewed = run_blocking(move || (view.review_damage(), view.known_damage(), view.lost()));
+        let Ok((error, count, lost)) = reviewed.await else { return };
+        METRICS.store_damaged_rows.set(count as i64);
+        match error {
+            Some(error) if count > reported => error!(%error, "damaged-rows" = count, lost, "the store is damaged"),
+            None if count == 0 => info!("the store has no known damage any more"),
+            _ => {}
+        }
+        reported = count;
+    }
+}
+
+async fn verify(node: &Node) {
     let (mut scrub, mut pause_ms) = (Scrub::default(), FIRST_PAUSE_MS);
     while !node.is_stopping() {
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         let view = node.local_view();
         let Ok((step, next)) = run_blocking(move || (scrub.step(&view), scrub)).await else { return };
         (scrub, pause_ms) = (next, step.pause_ms);
-        if step.ends_pass || step.error.is_some() {
-            METRICS.store_damaged_rows.set(step.damaged as i64);
-        }
+        METRICS.store_damaged_rows.set(node.local_view().known_damage() as i64);
         if let Some(error) = step.error {
             error!(%error, "found damage while verifying the store");
         }

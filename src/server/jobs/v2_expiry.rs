@@ -18,7 +18,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         expiry.changed(*next.borrow_and_update());
         let leads = *leader.borrow_and_update() == node.member_id;
         if let Some(request) = expiry.check(node.now(), now_ns(), leads)
-            && node.membership().all_apply(Generation::V2Keys)
+            && node.membership().running_without(Generation::V2Keys).next().is_none()
         {
             node.propose_in_term(node.status().term, vec![request]);
         }

@@ -6,16 +6,19 @@ use std::time::{Duration, Instant};
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::Member;
-use lockstep_core::member::membership::generation::publication;
+use lockstep_core::member::membership::generation::{Generation, publication};
 use lockstep_core::member::membership::version::Version;
 use lockstep_proto::etcdserverpb as pb;
 use tracing::{info, warn};
 
 use crate::auth::caller::Caller;
 use crate::node::Node;
+use crate::node::releases::generation_to_announce;
 use crate::peer::{self, Peers};
 
 pub(super) const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time after which an etcd that has not told its release is asked again.
+const ASK_AGAIN: Duration = Duration::from_secs(5);
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
 /// If a proposal to publish has not been applied after this time, it is repeated. The earlier proposal may still be
 /// applied later.
@@ -27,13 +30,16 @@ const PUBLISH_PATIENCE: Duration = Duration::from_secs(1);
 /// proposal is repeated after a short time; a duplicate is harmless.
 pub(crate) async fn publish(node: &Node, name: &str, client_urls: &[String]) {
     let asks = node.membership().lacks_announcements(node.member_id);
-    publish_as(node, name, client_urls, asks).await;
+    let generation = generation_to_announce(node).await.unwrap_or_else(|| announced(node));
+    publish_as(node, name, client_urls, generation, asks).await;
 }
 
 /// Repeats what [`publish`] does whenever another member asks all members to announce their generation again. A
 /// member asks when it starts and its store lacks the generations of other members. This happens, for example, after
 /// an earlier release has run on that store, because such a release does not save generations. `asked_before` is how
 /// often other members had asked before this member last published.
+///
+/// Also publishes again when the etcds of the cluster call for another generation.
 pub(crate) async fn publish_when_asked(node: Arc<Node>, name: String, client_urls: Vec<String>, mut asked_before: u64) {
     let mut membership = node.watch_membership();
     let mut stopping = node.watch_stopping();
@@ -41,20 +47,32 @@ pub(crate) async fn publish_when_asked(node: Arc<Node>, name: String, client_url
         let asked = membership.borrow_and_update().asked(node.member_id);
         // When a snapshot replaces the store, the count restarts at 0. Any other change of the count means that a
         // member has asked again.
-        if asked > 0 && asked != asked_before {
-            publish_as(&node, &name, &client_urls, false).await;
+        let is_asked = asked > 0 && asked != asked_before;
+        let (wanted, announced) = (generation_to_announce(&node).await, announced(&node));
+        let generation = wanted.unwrap_or(announced);
+        if is_asked || generation != announced {
+            publish_as(&node, &name, &client_urls, generation, false).await;
         }
         asked_before = asked;
         tokio::select! {
+            _ = tokio::time::sleep(ASK_AGAIN), if wanted.is_none() => {}
             changed = membership.changed() => if changed.is_err() { return },
             _ = stopping.wait_for(|stopping| *stopping) => return,
         }
     }
 }
 
-async fn publish_as(node: &Node, name: &str, client_urls: &[String], asks: bool) {
+/// The generation that leaves the meaning of etcd's entries as it is.
+fn announced(node: &Node) -> Generation {
+    let (membership, id) = (node.membership(), node.member_id);
+    let holds_back = membership.has_announced(id) && !membership.knows(id, Generation::EtcdRules);
+    if holds_back { Generation::Tenants } else { Generation::NEWEST }
+}
+
+async fn publish_as(node: &Node, name: &str, client_urls: &[String], generation: Generation, asks: bool) {
     let attributes = pb::Attributes { name: name.to_owned(), client_urls: client_urls.to_vec() };
-    let request = publication(node.member_id, attributes, asks);
+    let mut request = publication(node.member_id, attributes, asks);
+    request.announcement = Some(pb::Announcement { generation: generation as u64, asks });
     let mut since = Instant::now();
     while !node.is_stopping() {
         let attempt = tokio::time::timeout(PUBLISH_PATIENCE, node.propose(&Caller::Member, request.clone())).await;

@@ -5,6 +5,7 @@ use http::HeaderMap;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb as pb;
+use lockstep_proto::locksteppb::TenantListRequest;
 use lockstep_proto::method::Method;
 use prost::Message;
 use tonic::{Request, Status};
@@ -14,6 +15,14 @@ use super::users::Identifying;
 use crate::auth::caller::{Caller, Source};
 use crate::auth::denied::{deny, deny_message};
 use crate::telemetry::audit;
+
+/// The calls of `root` that change nothing and return no keys or values. No other one can skip the audit log.
+pub(crate) trait Unaudited: Method + Message {}
+
+impl Unaudited for pb::HashRequest {}
+impl Unaudited for pb::HashKvRequest {}
+impl Unaudited for pb::SnapshotRequest {}
+impl Unaudited for TenantListRequest {}
 
 impl Node {
     pub(crate) fn header(&self, revision: i64) -> Option<pb::ResponseHeader> {
@@ -68,10 +77,8 @@ impl Node {
     }
 
     /// [`Node::admit`] for requests that need the role `root`.
-    pub(crate) async fn admit_root<T: Method + Message>(&self, request: &Request<T>) -> Result<Caller, EtcdError> {
-        let caller = self.admit(request).await?;
-        self.require_root(&caller).map_err(|error| deny(&caller, request, error))?;
-        Ok(caller)
+    pub(crate) async fn admit_root(&self, request: &Request<impl Unaudited>) -> Result<Caller, EtcdError> {
+        self.only_root(self.admit(request).await?, request)
     }
 
     /// Runs a change that needs the role `root`, and has a line in the audit log.
@@ -80,8 +87,30 @@ impl Node {
         request: &Request<R>,
         work: impl FnOnce(Caller) -> F,
     ) -> Result<T, Status> {
-        let caller = self.admit_root(request).await?;
-        audit::change(caller.who(request.account()), request.get_ref(), work(caller.clone())).await
+        let caller = self.only_root(self.admit(request).await?, request)?;
+        audit::check()?;
+        audit::call(caller.who(request.account()), true, request.get_ref(), work(caller.clone())).await
+    }
+
+    /// Like [`Node::administrate`], for work on this member's store that changes no data. A learner does it too, and
+    /// so does a member whose audit log fails.
+    pub(crate) async fn maintain<R: Method + Message, T>(
+        &self,
+        request: &Request<R>,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let caller = self.only_root(self.admit_at_learner(request).await?, request)?;
+        audit::call(caller.who(request.account()), true, request.get_ref(), work).await
+    }
+
+    /// Gives the line of a revocation the keys of its lease. Must be called before the proposal.
+    pub(crate) async fn audit_lease_keys(&self, entry: &mut audit::Entry<'_>) {
+        entry.add_lease_keys(|lease| Box::pin(async move { self.lease_keys(lease).await.unwrap_or_default() })).await;
+    }
+
+    fn only_root<R: Method + Message>(&self, caller: Caller, request: &Request<R>) -> Result<Caller, EtcdError> {
+        self.require_root(&caller).map_err(|error| deny(&caller, request, error))?;
+        Ok(caller)
     }
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease::serve::{self, Renewals, Unable};
 use lockstep_core::member::lease::{Change, Counts, Effect, Keeper, Settings, min_ttl_s};
+use lockstep_core::member::membership::ids;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use parking_lot::Mutex;
@@ -76,6 +77,10 @@ impl Leases {
         (keeper.len(), keeper.counts())
     }
 
+    pub(crate) fn granted_ttl_s(&self, id: i64) -> Option<i64> {
+        self.keeper.lock().granted_ttl_s(id)
+    }
+
     /// The ids of all leases. On the leader they are ordered by expiry time, on other members by id.
     pub(crate) fn list(&self) -> Vec<i64> {
         let mut all = Vec::new();
@@ -94,6 +99,16 @@ impl Leases {
 }
 
 impl Node {
+    /// An id for a new lease. These ids can be predicted, so another client may have granted itself the next ones.
+    pub(crate) fn unused_lease_id(&self) -> i64 {
+        loop {
+            let id = ids::lease_id(self.next_id());
+            if id != 0 && !self.leases.keeper.lock().exists(id) {
+                return id;
+            }
+        }
+    }
+
     /// Renews these leases. Returns for each lease its TTL in seconds, or 0 if the lease does not exist. Fails if
     /// this member is not the leader, and after the request timeout.
     pub async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Unable> {

@@ -50,6 +50,7 @@ use lockstep_core::member::jobs::hashes::CompactionHashes;
 use lockstep_core::member::lease::Change as LeaseChange;
 use lockstep_core::member::membership::{Member, Membership};
 use lockstep_core::member::moments::{Moment, Moments};
+use lockstep_core::member::portable;
 use lockstep_core::member::raft::{Input, Lag, Proposal, ReadRequest, Standing, Status};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
@@ -244,9 +245,12 @@ impl Node {
         let span = spans::proposal(&request);
         let id = self.next_id();
         request.header = Some(caller.request_header(id));
-        let data = Bytes::from(request.encode_to_vec());
+        let mut data = Bytes::from(request.encode_to_vec());
         if data.len() > self.max_request_bytes {
             return Err(EtcdError::RequestTooLarge);
+        }
+        if portable::prepare(&mut request, self)? {
+            data = request.encode_to_vec().into();
         }
         self.check_writable()?;
         driver::admission::check(&self.status(), self.standing())?;

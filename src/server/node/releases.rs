@@ -11,7 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::interop::release::Release;
+use lockstep_core::member::apply::alarm;
+use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::auth::Auth;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::portable::Proposer;
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::membership::{Member, Membership};
 use parking_lot::Mutex;
@@ -37,6 +41,35 @@ enum Program {
 #[derive(Debug, Default)]
 pub(crate) struct Programs(Mutex<BTreeMap<u64, Program>>);
 
+impl Proposer for Node {
+    fn alarm_refusal(&self, command: Command<'_>) -> Option<EtcdError> {
+        alarm::refusal(&self.alarms.read(), command)
+    }
+
+    fn members(&self) -> Arc<Membership> {
+        self.membership()
+    }
+
+    fn has_users(&self) -> bool {
+        self.auth().is_enabled()
+    }
+}
+
+/// The generation that this member can announce beside the etcds of its cluster. `None` if that depends on an etcd
+/// that does not answer.
+pub(crate) async fn generation_to_announce(node: &Node) -> Option<Generation> {
+    let membership = node.membership();
+    let mut asking = Vec::new();
+    for etcd in membership.running_without(Generation::NestedTxns).filter(|member| member.id != node.member_id) {
+        asking.push(async move { node.peers().version(&etcd.peer_urls, ASK_TIMEOUT).await.ok() });
+    }
+    let answers = futures_util::future::join_all(asking).await;
+    if answers.iter().flatten().any(|versions| !Release::of(&versions.server).counts_nested_puts()) {
+        return Some(Generation::Tenants);
+    }
+    answers.iter().all(Option::is_some).then_some(Generation::NEWEST)
+}
+
 /// Checks that every member can apply changes of users, and decides about permissions as this one does. The error
 /// names the others.
 pub(crate) async fn check_knows_users(node: &Node) -> Result<(), String> {
@@ -46,8 +79,8 @@ pub(crate) async fn check_knows_users(node: &Node) -> Result<(), String> {
             Some(Program::Etcd(release)) if Release::of(&release).check_txn_rights().is_ok() => {}
             Some(Program::Etcd(release)) => old.push(format!("{} (etcd {release})", member.shown())),
             Some(Program::EarlyLockstep) => early.push(member.shown()),
-            // Any release could be started as this member.
-            None if member.client_urls.is_empty() => early.push(member.shown()),
+            // A member that has never run is in the position of one that is added after the change.
+            None if member.client_urls.is_empty() => {}
             None => silent.push(member.shown()),
         }
     }

@@ -139,12 +139,8 @@ impl Node {
         if let Some(caller) = self.owner(token, revision) {
             return known(caller);
         }
-        let account = source.account().cloned();
-        let refuse = move || {
-            let error = EtcdError::InvalidAuthToken;
-            denied::report(&Caller::Client, account.as_ref(), "", error, String::new);
-            Err(error)
-        };
+        let (account, path) = (source.account().cloned(), source.path().to_owned());
+        let refuse = move || Err(denied::deny_token(account.as_ref(), &path));
         if self.users.tokens.index(token).is_none_or(|index| index < self.local_view().applied_index()) {
             return Either::Left(ready(refuse()));
         }

@@ -153,11 +153,10 @@ pub(crate) fn cluster_error(error: impl ToString) -> Error {
 impl Node {
     /// Carries out a write through the log.
     pub async fn v2_propose(&self, mut request: V2Request) -> Result<Answer, Error> {
-        let old = self.membership().lacking(Generation::V2Keys);
+        let old = Vec::from_iter(self.membership().running_without(Generation::V2Keys).map(|member| member.shown()));
         if !old.is_empty() {
             return Err(cluster_error(format!(
-                "lockstep: these members run a release that does not know the v2 API, or have not started yet: {}; \
-                 upgrade them first",
+                "lockstep: these members run a release that does not know the v2 API: {}; upgrade them first",
                 old.join(", ")
             )));
         }

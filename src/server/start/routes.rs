@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::connection::direct::Direct;
 use crate::connection::kind::unknown_service;
 use crate::status::{self, Status};
-use crate::telemetry::log;
+use crate::telemetry::{log, log_limits};
 use crate::telemetry::metrics::METRICS;
 use crate::v2::v2v3::V3Keys;
 use crate::{http, v2};
@@ -20,6 +20,7 @@ use crate::{http, v2};
 /// The gRPC services, and the other pages for clients.
 pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Option<Direct>), Router) {
     let node = &member.node;
+    log_limits::enable_if(config.client_tls.client_cert_auth);
     let Services { router: services, direct, kv } =
         api::services(node.clone(), member.reconfigure.clone(), config.max_txn_ops as usize);
     let mut guarded = http::log_level::router().merge(http::backups::router(member.backups.clone()));

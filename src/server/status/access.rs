@@ -12,7 +12,7 @@ use lockstep_core::member::error::EtcdError;
 use tokio::time::timeout;
 
 use super::Status;
-use crate::auth::caller::{Caller, Client};
+use crate::auth::caller::{Caller, ClientAt};
 use crate::auth::denied;
 use crate::auth::known_passwords::credentials;
 use crate::auth::login_limits::address_of;
@@ -57,9 +57,9 @@ impl Status {
                 })?
             }
             None => {
-                let source = Client(&head.headers, head.extensions.get());
+                let source = ClientAt(&head.headers, account, head.uri.path());
                 let identified = timeout(TOKEN_LIMIT, self.node.identify(&source));
-                identified.await.unwrap_or(Err(EtcdError::InvalidAuthToken))?
+                identified.await.unwrap_or_else(|_| Err(denied::deny_token(account, head.uri.path())))?
             }
         };
         let report = |error: &EtcdError| denied::report(&caller, account, head.uri.path(), *error, String::new);

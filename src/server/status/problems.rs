@@ -52,6 +52,10 @@ pub(super) fn problems(report: &Report, backup_interval: Option<Duration>) -> Ve
         };
         add(Severity::Critical, format!("Alarm {} of {}: {advice}.", alarm.alarm, alarm.member_name));
     }
+    if report.damaged_rows > 0 {
+        let advice = "The log names the keys. Do not restart this member: replace it while it runs.";
+        add(Severity::Critical, format!("The store is damaged, and requests that need the lost data fail. {advice}"));
+    }
     if let Some(place) = &report.full_disk {
         add(Severity::Critical, format!("The disk is full: {place} cannot be written, and the member refuses writes."));
     }

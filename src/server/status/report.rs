@@ -36,6 +36,7 @@ pub(super) struct Report {
     pub db_in_use_bytes: u64,
     pub quota_bytes: Option<u64>,
     pub full_disk: Option<String>,
+    pub damaged_rows: usize,
     #[serde(serialize_with = "name_of_lag")]
     pub lag_reason: Option<Lag>,
     pub alarms: Vec<AlarmReport>,
@@ -136,6 +137,7 @@ impl Report {
             db_in_use_bytes: view.size_in_use_bytes(),
             quota_bytes: node.quota_bytes(),
             full_disk: node.disk_space.lacking().map(|(_, place)| place),
+            damaged_rows: node.local_view().known_damage(),
             lag_reason: node.lag(),
             alarms: alarms.collect(),
             backups: status.backups.as_ref().map(|backups| BackupReport::of(now_s, backups.is_failing())),

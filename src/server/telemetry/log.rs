@@ -27,6 +27,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::{Registry, reload};
 
 use super::log_file::{Rotation, Trouble};
+use super::log_limits;
 use super::log_output::{Output, Sink};
 
 /// The target of events that are printed with zap's level `fatal`. Such an event is the last line before the
@@ -302,7 +303,15 @@ impl<S: Subscriber> Layer<S> for Zap {
         event.record(&mut line);
         let severity = severity(meta);
         let logger = if meta.target() == RAFT { Some(RAFT) } else { None };
-        let text: Arc<str> = self.format.line(severity, logger, &caller(meta), &line).into();
+        let caller = caller(meta);
+        let mut text = self.format.line(severity, logger, &caller, &line);
+        let Some(omitted) = log_limits::admit(meta, &caller, text.len()) else { return };
+        if omitted > 0 {
+            let comma = if line.fields.is_empty() { "" } else { "," };
+            let _ = write!(line.fields, "{comma}\"omitted-before\":{omitted}");
+            text = self.format.line(severity, logger, &caller, &line);
+        }
+        let text: Arc<str> = text.into();
         for output in self.outputs {
             output.push(severity, &text);
         }

@@ -1,5 +1,6 @@
 //! Puts the requests of the v2 API into the audit log, and into the statistics of callers.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -15,13 +16,17 @@ use crate::http::{after, plain};
 use crate::telemetry::audit;
 use crate::telemetry::load::{self, Load};
 
-/// An extension of a request, which gets the user once the password has been checked.
-#[derive(Clone, Default)]
-pub(super) struct Identified(pub Arc<OnceLock<Caller>>);
+/// An extension of a request, in which the check of its rights leaves the result.
+#[derive(Default)]
+pub(super) struct Checked {
+    /// The user whose password is right.
+    pub user: OnceLock<Caller>,
+    pub has_right: AtomicBool,
+}
 
 /// Reports when it is dropped, so also if the client leaves.
 struct Record {
-    user: Identified,
+    checked: Arc<Checked>,
     account: Option<Account>,
     began: Instant,
     /// The method and the path of a change.
@@ -43,8 +48,8 @@ pub(super) async fn record(mut request: Request, next: Next) -> Response {
         return after(request, plain(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))).await;
     }
     let account = request.extensions().get().cloned();
-    let mut record = Record { user: Identified::default(), account, began: Instant::now(), audited, status: None };
-    request.extensions_mut().insert(record.user.clone());
+    let mut record = Record { checked: Arc::default(), account, began: Instant::now(), audited, status: None };
+    request.extensions_mut().insert(record.checked.clone());
     let response = next.run(request).await;
     record.status.replace(response.status());
     response
@@ -52,19 +57,22 @@ pub(super) async fn record(mut request: Request, next: Next) -> Response {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let who = self.user.0.get().unwrap_or(&Caller::Client).who(self.account.as_ref());
+        let who = self.checked.user.get().unwrap_or(&Caller::Client).who(self.account.as_ref());
         load::count(
             who,
             None,
             Load { requests: 1, time_us: self.began.elapsed().as_micros() as u64, ..Load::default() },
         );
         let Some(method) = &self.audited else { return };
-        match self.status {
+        let result = match self.status {
             // It has a line as a denied request.
-            Some(StatusCode::UNAUTHORIZED) => {}
-            Some(status) if status.is_success() => audit::note(who, method, String::new, audit::OK),
-            Some(status) => audit::note(who, method, String::new, &status.to_string()),
-            None => audit::note(who, method, String::new, audit::UNKNOWN),
-        }
+            Some(StatusCode::UNAUTHORIZED) => return,
+            Some(status) if status.is_success() => return audit::note(who, method, String::new, audit::OK),
+            Some(status) => &status.to_string(),
+            None => audit::UNKNOWN,
+        };
+        // Anybody can send a request that fails before its rights are checked.
+        let log = if self.checked.has_right.load(Ordering::Relaxed) { audit::note } else { audit::denial };
+        log(who, method, String::new, result);
     }
 }

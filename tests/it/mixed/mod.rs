@@ -4,6 +4,7 @@
 
 mod check;
 mod corruption;
+mod entries;
 mod ladder;
 mod leases;
 mod random;

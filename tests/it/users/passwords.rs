@@ -7,7 +7,7 @@ use super::*;
 use crate::gateway::ask;
 use crate::util::start::command;
 
-/// The bytes of a line, and the password in it. `None`: it is refused.
+/// The bytes of a line, and the password in it. `None`: it is blank.
 const LINES: &[(&[u8], Option<&str>)] = &[
     (b"red green blue\n", Some("red green blue")),
     (b"red\tgreen\r\n", Some("red\tgreen")),
@@ -35,7 +35,7 @@ fn ctl(url: &str, api: &str, line: &str, input: &[u8]) -> Output {
 }
 
 #[test]
-fn a_password_is_the_whole_line_and_an_empty_one_is_refused() {
+fn a_password_is_the_whole_line_and_a_prompt_refuses_an_empty_one() {
     let cluster = Cluster::start_with(Kind::Lockstepd, 1, &[&FLAGS[..], &["--enable-v2"]].concat()).expect("a member");
     let (url, (root, _)) = (cluster.members[0].client_url(), with_alice(&cluster));
     for line in ["user add root:root", "auth enable"] {
@@ -67,6 +67,12 @@ fn a_password_is_the_whole_line_and_an_empty_one_is_refused() {
             let first: &[u8] = if input.ends_with(b"end") { b"no end\n" } else { input };
             let ended = ctl(&url, api, &format!("{line} {name}"), &[&first.repeat(reads - 1), *input].concat());
             let stderr = String::from_utf8_lossy(&ended.stderr);
+            if password.is_none() && line.contains("--interactive=false") {
+                assert!(ended.status.success() && stderr.is_empty(), "{case}: {stderr}");
+                assert!(root.user_get(AuthUserGetRequest { name: name.clone() }).is_ok(), "{case}");
+                assert!(!logs_in(api, &name, "old") && !logs_in(api, &name, "second"), "{case}");
+                continue;
+            }
             let Some(password) = password else {
                 assert!(!ended.status.success() && stderr.contains("empty password"), "{case}: {stderr}");
                 continue;

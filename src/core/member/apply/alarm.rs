@@ -4,6 +4,9 @@
 //! Alarms are replicated, so every member refuses the same requests. The quota is a flag, which may differ between
 //! members. So the quota never decides what an entry does. It only decides how this member answers the request, and
 //! whether this member proposes to raise its `NOSPACE` alarm.
+//!
+//! Releases disagree about nested puts, and about alarms of unknown kinds. This one proposes no entry for which that
+//! matters, see [`portable`]. The entries of others are applied by their [`Rules`].
 
 use std::collections::BTreeSet;
 
@@ -15,6 +18,8 @@ use prost::Message;
 
 use super::command::Command;
 use crate::member::error::EtcdError;
+use crate::member::membership::generation::Rules;
+use crate::member::portable;
 use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{Bucket, Store};
 
@@ -52,14 +57,16 @@ impl Alarms {
         self.raised.iter().filter(wanted).map(|&(alarm, member_id)| AlarmMember { member_id, alarm }).collect()
     }
 
-    pub(super) fn apply(&mut self, store: &mut Store, request: &AlarmRequest) -> AlarmResponse {
+    pub(super) fn apply(&mut self, store: &mut Store, request: &AlarmRequest, rules: Rules) -> AlarmResponse {
         let alarm = AlarmMember { member_id: request.member_id, alarm: request.alarm };
-        // An alarm of an unknown kind cannot be raised.
-        let is_known = AlarmType::try_from(request.alarm).is_ok_and(|kind| kind != AlarmType::None);
+        let can_be_raised = match AlarmType::try_from(request.alarm) {
+            Ok(kind) => kind != AlarmType::None,
+            Err(_) => rules == Rules::Etcd,
+        };
         let place = (alarm.alarm, alarm.member_id);
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => self.list(request.alarm),
-            Ok(AlarmAction::Activate) if is_known => {
+            Ok(AlarmAction::Activate) if can_be_raised => {
                 if self.raised.insert(place) {
                     store.bucket_put(Bucket::Alarm, &alarm.encode_to_vec(), b"");
                 }
@@ -75,11 +82,30 @@ impl Alarms {
         AlarmResponse { header: None, alarms }
     }
 
-    /// Returns the error if a raised alarm refuses the request. `CORRUPT` takes precedence over `NOSPACE`.
-    pub(super) fn refusal(&self, command: Command<'_>) -> Option<EtcdError> {
+    /// Returns the error if a raised alarm refuses the request of an entry.
+    pub(super) fn refusal(&self, command: Command<'_>, rules: impl FnOnce() -> Rules) -> Option<EtcdError> {
         if self.raised.is_empty() {
             return None;
         }
+        let error = refusal_by(|kind| self.is_raised(kind), command)?;
+        if error != EtcdError::NoSpace {
+            return Some(error);
+        }
+        if matches!(command, Command::Txn(txn) if portable::hides_puts(txn)) && rules() == Rules::Former {
+            return None;
+        }
+        sometimes!("request refused for want of space");
+        (!mutation!(AlarmIgnored)).then_some(error)
+    }
+}
+
+/// The error that these alarms give for a new request. It takes precedence over a lack of permissions.
+#[doc(hidden)]
+pub fn refusal(raised: &[AlarmMember], command: Command<'_>) -> Option<EtcdError> {
+    refusal_by(|kind| raised.iter().any(|alarm| alarm.alarm == kind as i32), command)
+}
+
+fn refusal_by(is_raised: impl Fn(AlarmType) -> bool, command: Command<'_>) -> Option<EtcdError> {
         // In etcd, alarms concern neither users nor the v2 API. Without a login, nobody could disarm an alarm.
         let is_exempt = matches!(
             command,
@@ -93,13 +119,13 @@ impl Alarms {
                 | Command::V2(_)
                 | Command::ChangeTenant(_)
         );
-        if self.is_raised(AlarmType::Corrupt) && !is_exempt {
-            return Some(EtcdError::Corrupt);
-        }
-        let is_refused = self.is_raised(AlarmType::Nospace) && !is_exempt && cost_bytes(command) > 0;
-        sometimes!(is_refused, "request refused for want of space");
-        (is_refused && !mutation!(AlarmIgnored)).then_some(EtcdError::NoSpace)
+    if is_exempt {
+        return None;
     }
+    if is_raised(AlarmType::Corrupt) {
+        return Some(EtcdError::Corrupt);
+    }
+    (is_raised(AlarmType::Nospace) && cost_bytes(command) > 0).then_some(EtcdError::NoSpace)
 }
 
 /// Whether a store of `size_bytes` stays below the quota after the request. Always true if the request cannot grow
@@ -130,11 +156,12 @@ fn put_bytes(put: &PutRequest) -> u64 {
     KEY_OVERHEAD_BYTES + (put.key.len() + put.value.len()) as u64
 }
 
-/// The cost of the more expensive branch. As in etcd, the puts of nested txns are not counted.
+/// The cost of the more expensive branch, with its nested txns.
 fn txn_bytes(txn: &TxnRequest) -> u64 {
     let bytes = |ops: &[RequestOp]| -> u64 {
         let puts = ops.iter().filter_map(|op| match &op.request {
             Some(request_op::Request::RequestPut(put)) => Some(put_bytes(put)),
+            Some(request_op::Request::RequestTxn(inner)) => Some(txn_bytes(inner)),
             _ => None,
         });
         puts.sum()

@@ -54,17 +54,19 @@ pub fn put<W: Write + ?Sized>(
     lease_exists: &dyn Fn(i64) -> bool,
 ) -> Result<PutResponse, KvError> {
     check_lease(req, lease_exists)?;
-    let previous = match previous(w, req) {
-        Err(read::Error::Storage(_)) if !needs_previous(req) => {
-            execute_put(w, req, None);
-            return Err(EtcdError::AnswerLost.into());
-        }
-        previous => previous?,
-    };
-    if needs_previous(req) && previous.is_none() {
+    let kept = previous(w, req)?;
+    if needs_previous(req) && kept.is_none() {
         return Err(EtcdError::KeyNotFound.into());
     }
-    Ok(execute_put(w, req, previous))
+    let prev_kv = match req.prev_kv {
+        true if req.ignore_value => Ok(kept.clone()),
+        true => w.range(&req.key, b"", RangeOptions::default()).map(|mut found| found.kvs.pop()).map_err(for_answer),
+        false => Ok(None),
+    };
+    let lease = kept.as_ref().filter(|_| req.ignore_lease).map_or(req.lease, |kv| kv.lease);
+    let value = kept.filter(|_| req.ignore_value).map_or_else(|| req.value.clone(), |kv| kv.value);
+    let revision = w.put(req.key.clone(), value, lease);
+    Ok(PutResponse { header: Some(header(revision)), prev_kv: prev_kv? })
 }
 
 /// Deletes the keys in a range. The header of the response contains the store's revision after the deletion. It
@@ -99,27 +101,13 @@ pub fn needs_previous(req: &PutRequest) -> bool {
     req.ignore_value || req.ignore_lease
 }
 
-/// Returns the current `KeyValue` of the key, if the put needs it or its answer contains it.
+/// Reads what the put keeps of its key, and no more: a member that fails here has to stop.
 pub(super) fn previous<R: Read + ?Sized>(reader: &R, req: &PutRequest) -> Result<Option<KeyValue>, read::Error> {
-    if !needs_previous(req) && !req.prev_kv {
+    if !needs_previous(req) {
         return Ok(None);
     }
-    Ok(reader.range(&req.key, b"", RangeOptions::default())?.kvs.pop())
-}
-
-/// Executes a put after all checks.
-pub(super) fn execute_put<W: Write + ?Sized>(w: &mut W, req: &PutRequest, previous: Option<KeyValue>) -> PutResponse {
-    let (mut value, mut lease) = (req.value.clone(), req.lease);
-    if let Some(kv) = &previous {
-        if req.ignore_value {
-            value = kv.value.clone();
-        }
-        if req.ignore_lease {
-            lease = kv.lease;
-        }
-    }
-    let revision = w.put(req.key.clone(), value, lease);
-    PutResponse { header: Some(header(revision)), prev_kv: previous.filter(|_| req.prev_kv) }
+    let read = if req.ignore_value { R::range } else { R::heads };
+    Ok(read(reader, &req.key, b"", RangeOptions::default())?.kvs.pop())
 }
 
 pub(super) fn header(revision: i64) -> ResponseHeader {

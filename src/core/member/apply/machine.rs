@@ -10,6 +10,7 @@ use super::alarm::{self, Alarms};
 use super::command::Command;
 use super::deferred::Executor;
 use super::entry::{self, Decoded, Unsupported};
+use super::fence::Fence;
 use super::sweeping::Sweeping;
 use super::{Change, Effect, Input, Operations, Portions, Reply, Response, Timing, kv, lease, range, txn, v2};
 use crate::interop::wal::nested;
@@ -18,7 +19,8 @@ use crate::member::auth::{Auth, Identity};
 use crate::member::error::EtcdError;
 use crate::member::lease::{Change as LeaseChange, Table};
 use crate::member::membership::Membership;
-use crate::member::membership::generation::Generation;
+use crate::member::membership::generation::{Generation, Rules};
+use crate::member::portable;
 use crate::member::raft::SnapshotMeta;
 use crate::member::tenants::Tenants;
 use crate::member::v2::State as V2State;
@@ -31,6 +33,7 @@ pub struct Applier {
     leases: Table,
     membership: Arc<Membership>,
     alarms: Alarms,
+    fence: Fence,
     auth: Arc<Auth>,
     v2: Box<V2State>,
     tenants: Arc<Tenants>,
@@ -87,6 +90,7 @@ impl Applier {
         let v2 = v2::load(&store.view())?;
         Ok(Applier {
             tenants: Arc::new(Tenants::load(&mut store)?),
+            fence: Fence::load(&store)?,
             sweep_keys: None,
             sweeping: Sweeping::default(),
             store,
@@ -127,7 +131,7 @@ impl Applier {
             Effect::V2(v2::news(&mut self.v2)),
             Effect::Compacting,
         ];
-        effects.extend(self.membership.obsolete_log().map(Effect::ObsoleteLog));
+        effects.extend(self.fence.obsolete_log(&self.membership, self.applied).map(Effect::ObsoleteLog));
         effects
     }
 
@@ -356,6 +360,10 @@ impl Applier {
                     }
                 }
                 Decoded::Nested => {
+                    if !self.membership.has_etcd() {
+                        // The first release of Lockstep skips such a txn.
+                        self.set_fence(step);
+                    }
                     step.nests_deep = true;
                     let data = entry.data.as_deref().unwrap_or_default();
                     let applied = nested::with(data, |request| self.apply_request(request, step));
@@ -391,6 +399,10 @@ impl Applier {
             self.store.bucket_put(Bucket::Meta, CONF_STATE_KEY, json.to_string().as_bytes());
             step.conf_changes.push(Effect::ConfChange(change));
         }
+        if matches!(changed, Err(EtcdError::MemberNotEnoughStarted | EtcdError::MemberBadUrls)) {
+            // etcd panics at these changes.
+            self.set_fence(step);
+        }
         let is_accepted = changed.is_ok();
         // The membership changes that bootstrap a cluster have no request id, and no client waits for their result.
         if id != 0 {
@@ -398,6 +410,11 @@ impl Applier {
             step.after.push(Effect::Reply(Reply { id, result }));
         }
         is_accepted
+    }
+
+    /// Keeps the entry that is being applied from later members.
+    fn set_fence(&mut self, step: &mut Step) {
+        step.membership |= self.fence.set(&mut self.store, self.applied + 1) || self.membership.has_etcd();
     }
 
     /// Counts a change of the membership in the index of the v2 API, if the entry was imported from an etcd's log.
@@ -408,12 +425,19 @@ impl Applier {
         }
     }
 
-    fn apply_request(&mut self, request: InternalRaftRequest, step: &mut Step) -> Result<(), StoreError> {
+    fn apply_request(&mut self, mut request: InternalRaftRequest, step: &mut Step) -> Result<(), StoreError> {
         let id = request.header.as_ref().map_or(0, |h| h.id).max(request.id);
+        if portable::has_lax_hash(&request) && self.membership.rules(id) == Rules::Etcd {
+            portable::invalidate_hash(&mut request);
+        }
         let Some(command) = Command::of(&request) else { unreachable!("entry::read accepts no other request") };
         let by = request.header.as_ref().map(|h| Identity { user: &h.username, revision: h.auth_revision });
         let fits = alarm::fits_quota(self.quota_bytes, self.store.size_bytes(), command);
-        let refusal = self.alarms.refusal(command).or_else(|| self.permit(by.unwrap_or_default(), command).err());
+        if Fence::is_needed(command, &self.membership) {
+            self.set_fence(step);
+        }
+        let refusal = self.alarms.refusal(command, || self.membership.rules(id));
+        let refusal = refusal.or_else(|| self.permit(by.unwrap_or_default(), command).err());
         let sweeps = self.store.sweeps();
         let result = match refusal {
             Some(error) => Err(error.into()),
@@ -500,6 +524,7 @@ impl Applier {
                 self.execute(step, |w, executor, _| executor.delete(w, delete).map(Response::DeleteRange))
             }
             Command::Txn(request) => {
+                let request = portable::content(request);
                 let (mut count, nests_deep) = (self.operations, step.nests_deep);
                 let answer = self.execute(step, |w, executor, leases| {
                     let answer = txn::txn_counted(w, executor, request, &|id| leases.exists(id), &mut count)?;
@@ -525,7 +550,7 @@ impl Applier {
                 Ok(Response::Empty)
             }
             Command::Alarm(request) => {
-                let response = self.alarms.apply(&mut self.store, request);
+                let response = self.alarms.apply(&mut self.store, request, self.membership.rules(id));
                 step.alarms = true;
                 if self.alarms.is_raised(AlarmType::Nospace) {
                     step.after.extend(self.out_of_space.drain(..).map(Effect::Reply));
@@ -696,7 +721,7 @@ impl Applier {
         if step.membership {
             // Likewise for the cluster version and the state of a downgrade.
             effects.push(Effect::Membership(self.membership.clone()));
-            effects.extend(self.membership.obsolete_log().map(Effect::ObsoleteLog));
+            effects.extend(self.fence.obsolete_log(&self.membership, self.applied).map(Effect::ObsoleteLog));
         }
         effects.extend(step.logins.into_iter().map(|(user, prefix, index)| Effect::LoggedIn { user, prefix, index }));
         if step.visible {

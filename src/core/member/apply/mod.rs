@@ -16,6 +16,7 @@ pub mod alarm;
 pub mod command;
 mod deferred;
 mod entry;
+mod fence;
 mod interface;
 pub mod kv;
 mod lease;

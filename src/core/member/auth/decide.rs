@@ -10,6 +10,7 @@ use lockstep_proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutR
 use super::rights::Access;
 use super::{Auth, ROOT, has_root};
 use crate::member::error::EtcdError;
+use crate::member::jobs::defrag::TURN_LEASE;
 
 type Decision = Result<(), EtcdError>;
 /// Returns the keys that are attached to a lease. There are none if the lease does not exist.
@@ -39,7 +40,8 @@ impl Auth {
         if !self.is_enabled || request.authenticate.is_some() || request.v2.is_some() || mutation!(CallsUnchecked) {
             return Ok(());
         }
-        if request.compaction.is_some() || request.alarm.is_some() {
+        let lease = request.lease_grant.map(|grant| grant.id).or(request.lease_revoke.map(|revoke| revoke.id));
+        if request.compaction.is_some() || request.alarm.is_some() || lease == Some(TURN_LEASE) {
             return self.may_administrate(by);
         }
         if by.user.is_empty() { Err(EtcdError::UserEmpty) } else { Ok(()) }

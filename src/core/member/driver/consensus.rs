@@ -5,19 +5,21 @@ use std::sync::Arc;
 use super::{Confirmed, Job, Notice, Output, Received, Snapshots, ToApply, ToConsensus, ToLog, Turn};
 use crate::member::apply;
 use crate::member::raft::{Consensus, Effect, Input};
+use crate::mvcc::DamageSignal;
 use crate::ports::clock::Instant;
 
 pub struct ConsensusStage {
     consensus: Consensus,
     snapshots: Arc<Snapshots>,
+    damage: DamageSignal,
     /// The index of the snapshot that consensus has accepted, and its turn. The turn ends when consensus knows that the
     /// snapshot is installed, because consensus cannot take the next one before that.
     installing: Option<(u64, Turn)>,
 }
 
 impl ConsensusStage {
-    pub(super) fn new(consensus: Consensus, snapshots: Arc<Snapshots>) -> ConsensusStage {
-        ConsensusStage { consensus, snapshots, installing: None }
+    pub(super) fn new(consensus: Consensus, snapshots: Arc<Snapshots>, damage: DamageSignal) -> ConsensusStage {
+        ConsensusStage { consensus, snapshots, damage, installing: None }
     }
 
     pub fn consensus(&self) -> &Consensus {
@@ -33,6 +35,9 @@ impl ConsensusStage {
                 ToConsensus::StoreCommits => store_commits = true,
                 ToConsensus::Input(input) => {
                     store_commits &= !matches!(input, Input::StoreDurable(_));
+                    if matches!(input, Input::Tick) {
+                        self.consensus.set_damaged(self.damage.is_raised());
+                    }
                     inputs.push(input);
                 }
                 ToConsensus::Inputs(more) if inputs.is_empty() => inputs = more,

@@ -51,7 +51,7 @@ impl Stages {
         let mut first = Vec::new();
         let apply = ApplyStage::start(applier, snapshots.clone(), &mut first);
         Stages {
-            consensus: ConsensusStage::new(consensus, snapshots.clone()),
+            consensus: ConsensusStage::new(consensus, snapshots.clone(), backend.damage_signal()),
             log: LogStage::new(wal),
             backend: BackendStage::new(backend, snapshots),
             apply,

@@ -2,6 +2,9 @@
 //!
 //! Members take turns by a lease with a fixed id: only one grant of it succeeds. That needs no new kind of entry,
 //! changes no revision, and a member that dies in its turn loses the lease.
+//!
+//! Only `root` may grant, renew or revoke that lease. A client can still hold it: without users, through an etcd, or
+//! since an earlier release. So a member waits only for what can be a turn, and only as long as all turns can take.
 
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest};
 
@@ -10,7 +13,7 @@ use crate::ports::clock::Instant;
 /// The time between two checks.
 pub const INTERVAL_MS: u64 = 5_000;
 /// The bytes of `defrag`, which `lease list` shows as `0000646566726167`.
-const TURN_LEASE: i64 = 0x6465_6672_6167;
+pub const TURN_LEASE: i64 = 0x6465_6672_6167;
 /// A defragmented file takes up to 1.6 times its data, so a file of twice its data gains at least a fifth.
 const FILE_PER_DATA: u64 = 2;
 const LEAST_GAIN_BYTES: u64 = 32 << 20;
@@ -19,11 +22,15 @@ const PAUSE_MS: u64 = 3_600_000;
 /// A turn lasts for this time, plus the time for the data at a slow disk's rate.
 const TURN_S: u64 = 120;
 const SLOW_BYTES_PER_S: u64 = 2 << 20;
+/// The same data takes up to so many times more at another member, which may not compress it.
+const DATA_SPREAD: u64 = 16;
 
 #[derive(Debug, Default)]
 pub struct AutoDefrag {
     paused_until: Instant,
     turn_ends: Instant,
+    turn_s: u64,
+    waits_since: Option<Instant>,
 }
 
 impl AutoDefrag {
@@ -31,12 +38,24 @@ impl AutoDefrag {
     /// calls [`AutoDefrag::finished`]. `file_bytes` is the space that the store's file takes on its disk.
     pub fn check(&mut self, now: Instant, file_bytes: u64, data_bytes: u64) -> Option<InternalRaftRequest> {
         if now < self.paused_until || file_bytes < FILE_PER_DATA * data_bytes + LEAST_GAIN_BYTES {
+            self.waits_since = None;
             return None;
         }
         let ttl_s = TURN_S + data_bytes / SLOW_BYTES_PER_S;
+        self.turn_s = ttl_s;
         self.turn_ends = Instant(now.0 + ttl_s * 1_000);
         let grant = LeaseGrantRequest { id: TURN_LEASE, ttl: ttl_s as i64 };
         Some(InternalRaftRequest { lease_grant: Some(grant), ..Default::default() })
+    }
+
+    /// The turn was refused, because its lease exists with this TTL. Returns whether to defragment without a turn.
+    pub fn refused(&mut self, now: Instant, granted_ttl_s: i64, members: usize) -> bool {
+        // The lease is not this member's to revoke: it may have a client's keys.
+        self.turn_ends = Instant::default();
+        let longest_s = TURN_S + (self.turn_s.saturating_sub(TURN_S) + 1) * DATA_SPREAD;
+        let waited_ms = now.saturating_since(*self.waits_since.get_or_insert(now));
+        let (ttl_s, others) = (granted_ttl_s as u64, members.saturating_sub(1) as u64);
+        !(TURN_S..=longest_s).contains(&ttl_s) || waited_ms >= others * ttl_s * 1_000
     }
 
     /// Returns the request that ends the turn, unless the lease may be that of another member by now.

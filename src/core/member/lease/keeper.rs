@@ -348,6 +348,10 @@ impl Keeper {
         self.leases.contains_key(&id)
     }
 
+    pub fn granted_ttl_s(&self, id: i64) -> Option<i64> {
+        self.leases.get(&id).map(|lease| lease.ttl_s)
+    }
+
     pub fn len(&self) -> usize {
         self.leases.len()
     }

@@ -15,6 +15,7 @@
 
 use lockstep_proto::etcdserverpb::{Announcement, Attributes, ClusterMemberAttrSetRequest, InternalRaftRequest};
 
+use super::version::Version;
 use super::{Member, Membership};
 use crate::mvcc::Store;
 
@@ -37,11 +38,24 @@ pub enum Generation {
     PackedRows = 5,
     /// Changes of tenants. A release that does not know this variant stops before such an entry.
     Tenants = 6,
+    /// No entry, but the meaning of what an etcd proposes: `NOSPACE` refuses nested puts, alarms of unknown kinds are
+    /// stored, and password hashes are decoded strictly. A member does not announce this variant beside an etcd that
+    /// applies such puts.
+    EtcdRules = 7,
+}
+
+/// How an entry is applied that releases disagree about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rules {
+    /// As before [`Generation::EtcdRules`].
+    Former,
+    /// As by the newest etcd.
+    Etcd,
 }
 
 impl Generation {
     /// The newest generation that this build knows.
-    pub const NEWEST: Generation = Generation::Tenants;
+    pub const NEWEST: Generation = Generation::EtcdRules;
 }
 
 /// The request with which a member publishes its attributes at each start, and announces [`Generation::NEWEST`]. With
@@ -78,6 +92,33 @@ impl Membership {
     pub fn is_from_etcd(&self, request_id: u64) -> bool {
         let begins = |member: &Member| member.id as u16 == (request_id >> 48) as u16;
         self.members.values().any(|m| begins(m) && !m.client_urls.is_empty() && !self.has_announced(m.id))
+    }
+
+    /// The rules for the request with this id. They follow from the log alone, so an entry that an earlier release has
+    /// applied keeps its meaning when it is replayed.
+    pub(crate) fn rules(&self, request_id: u64) -> Rules {
+        let all_agree = self.generations.values().all(|known| *known >= Generation::EtcdRules as u64);
+        // An import replays the logs of etcds that are too old to be members.
+        let is_old = |version| version > Version::LOWEST && version < Version::OLDEST_PEER;
+        let follows_etcd = all_agree && self.is_from_etcd(request_id) && !self.cluster_version().is_some_and(is_old);
+        if follows_etcd { Rules::Etcd } else { Rules::Former }
+    }
+
+    /// The members that have run, and have not announced this generation. Only they stand in the way of an entry that
+    /// later members are not sent.
+    #[doc(hidden)]
+    pub fn running_without(&self, generation: Generation) -> impl Iterator<Item = &Member> {
+        self.without(generation).filter(|member| self.has_run(member.id))
+    }
+
+    /// Whether this member has published its attributes. An initial member has its name before that.
+    pub(crate) fn has_run(&self, id: u64) -> bool {
+        self.has_announced(id) || self.member(id).is_some_and(|member| !member.client_urls.is_empty())
+    }
+
+    /// Whether a member has run without an announcement, as an etcd does.
+    pub(crate) fn has_etcd(&self) -> bool {
+        self.running_without(Generation::NestedTxns).next().is_some()
     }
 
     /// Whether a member may be an etcd. That is not known of a member that has not started yet.

@@ -9,6 +9,8 @@ use raft::eraftpb::Message;
 const SLOW: u64 = 1;
 const BUSY: u64 = 2;
 const INSTALLING: u64 = 4;
+const DAMAGED: u64 = 64;
+const FAILED: u64 = 128;
 const FLAG_BITS: u32 = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,6 +21,10 @@ pub(super) struct Report {
     pub(super) is_busy: bool,
     /// The follower installs a snapshot. It takes entries meanwhile, but only until its backlog is full.
     pub(super) is_installing: bool,
+    /// The follower knows that a part of its store is unreadable.
+    pub(super) is_damaged: bool,
+    /// The follower has lately failed as a leader, or to become one.
+    pub(super) has_failed: bool,
     /// How many ticks the follower's store or apply machine takes for its work, now or lately.
     pub(super) work_ticks: u64,
     /// The follower's `--leader-priority` if it is ready to lead, and 0 otherwise.
@@ -32,6 +38,8 @@ impl Report {
             is_slow: has(SLOW),
             is_busy: has(BUSY),
             is_installing: has(INSTALLING),
+            is_damaged: has(DAMAGED),
+            has_failed: has(FAILED),
             work_ticks: response.reject_hint >> FLAG_BITS,
             claim: response.log_term,
         }
@@ -39,7 +47,7 @@ impl Report {
 
     pub(super) fn write(self, response: &mut raftpb::Message) {
         let bit = |flag, is_set| if is_set { flag } else { 0 };
-        let flags = bit(SLOW, self.is_slow) | bit(BUSY, self.is_busy) | bit(INSTALLING, self.is_installing);
+        let flags = bit(SLOW, self.is_slow) | bit(BUSY, self.is_busy) | bit(INSTALLING, self.is_installing) | bit(DAMAGED, self.is_damaged) | bit(FAILED, self.has_failed);
         response.reject_hint = Some(flags | (self.work_ticks << FLAG_BITS));
         response.log_term = Some(self.claim);
     }

@@ -6,43 +6,17 @@
 
 use std::collections::BTreeSet;
 
+use lockstep_proto::mvccpb::KeyValue;
+
 use super::deliver::{Changed, Round};
-use super::machine::{State, Watchers};
+use super::machine::Watchers;
 use crate::mvcc::read::{Error, Read, Revision};
-use crate::mvcc::{KeptHistory, View};
-use crate::ports::clock::Instant;
+use crate::mvcc::{Rows, View};
 
 /// The next sub revision, and the changes before it.
 pub(super) type Long = (i64, Vec<Changed>);
 /// The changes of whole revisions, and the last of these revisions. `None` if the first one needs further steps.
 type Step = Result<Option<(Vec<Changed>, i64)>, Error>;
-
-/// The watchers that are behind only because of a large deletion. A compaction often follows one, and must not cancel
-/// them. So it waits until they are synced or their streams are full, but at most for [`SHIELD_MS`].
-#[derive(Debug, Default)]
-pub(super) struct Shielded {
-    pub watchers: BTreeSet<usize>,
-    history: Option<KeptHistory>,
-    since: Option<Instant>,
-}
-
-const SHIELD_MS: u64 = 60_000;
-
-impl Shielded {
-    pub(super) fn add(&mut self, history: Option<KeptHistory>, watchers: Vec<usize>) {
-        self.history = self.history.take().or(history);
-        if self.history.is_some() {
-            self.watchers.extend(watchers);
-        }
-    }
-
-    /// Must be called after each input.
-    pub(super) fn expire(&mut self, now: Instant) {
-        if self.watchers.is_empty() || now.saturating_since(*self.since.get_or_insert(now)) >= SHIELD_MS {
-            *self = Shielded::default();
-        }
-    }
-}
 
 impl Watchers {
     /// Does one step of catching up. It reads only revisions that the view contains, and that this machine has
@@ -70,7 +44,7 @@ impl Watchers {
             Some(long) => self.read_long(view, from, long),
             None => self.read(view, from, upto),
         };
-        let (changes, last) = match read {
+        let (changes, last) = match read.or_else(|error| self.read_index(view, from, upto).or(Err(error))) {
             Ok(Some(read)) => read,
             Ok(None) => return self.cursors.end_turn(from),
             Err(error) => {
@@ -101,12 +75,7 @@ impl Watchers {
 
     fn advance(&mut self, watcher: usize, next: i64) {
         if next <= self.revision {
-            let is_shielded = self.shielded.watchers.contains(&watcher);
-            self.fall_behind(watcher, next);
-            if is_shielded && self.watchers[watcher].state == State::Behind {
-                self.shielded.watchers.insert(watcher);
-            }
-            return;
+            return self.fall_behind(watcher, next);
         }
         self.unlist(watcher);
         let w = &mut self.watchers[watcher];
@@ -125,18 +94,34 @@ impl Watchers {
             sometimes!("one revision was longer than a step of catching up");
             return self.read_long(view, from, Long::default());
         }
-        let whole = chunk.rows.iter().take_while(|row| row.revision.main <= last);
-        Ok(Some((whole.map(|row| row.decode().map(Changed::from)).collect::<Result<_, _>>()?, last)))
+        Ok(Some((changes_of(&chunk, last).collect::<Result<_, _>>()?, last)))
+    }
+
+    /// Like [`Watchers::read`], past a damaged page. The key index knows which keys have changed there.
+    fn read_index(&self, view: &View, from: i64, upto: i64) -> Step {
+        let last = upto.min(from.saturating_add_unsigned(self.options.catch_up_rows as u64));
+        let (mut changes, mut bytes, mut reached) = (Vec::new(), 0, from);
+        for (revision, key, value_bytes) in view.indexed_changes(from, last, |key| self.groups.is_behind(key))? {
+            if revision.main > reached && bytes >= self.options.catch_up_bytes {
+                return Ok(Some((changes, reached)));
+            }
+            (bytes, reached) = (bytes + key.len() + value_bytes.unwrap_or(0), revision.main);
+            let version = i64::from(value_bytes.is_some());
+            let mut changed = Changed::from(KeyValue { key, mod_revision: reached, version, ..KeyValue::default() });
+            changed.unread = value_bytes.and(Some(revision));
+            changes.push(changed);
+        }
+        Ok(Some((changes, last)))
     }
 
     /// Reads on in a long revision. It has all values, because other watchers may fall behind before its end.
     fn read_long(&mut self, view: &View, main: i64, (sub, mut changes): Long) -> Step {
-        let chunk =
-            view.rows_within(Revision { main, sub }, self.options.catch_up_rows, self.options.catch_up_bytes)?;
+        let (rows, bytes) = (self.options.catch_up_rows, self.options.catch_up_bytes);
+        let chunk = view.rows_for(Revision { main, sub }, rows, bytes, |_| true)?;
         let watchers = self.cursors.within(main, main).map(|watcher| &self.watchers[watcher]);
         let want_previous: BTreeSet<usize> = watchers.filter(|w| w.wants.prev_kv).map(|w| w.group).collect();
-        for row in chunk.rows.iter().take_while(|row| row.revision.main == main) {
-            let (mut changed, mut is_wanted) = (Changed::from(row.decode()?), false);
+        for changed in changes_of(&chunk, main) {
+            let (mut changed, mut is_wanted) = (changed?, false);
             self.groups.of_key(&changed.kv.key, |group| is_wanted |= want_previous.contains(&group));
             if is_wanted {
                 // The round reads it again after an error, and cancels only the watchers that need it.
@@ -150,4 +135,13 @@ impl Watchers {
         self.long.insert(main, (last.revision.sub + 1, changes));
         Ok(None)
     }
+}
+
+/// The changes up to the revision `last`.
+fn changes_of(chunk: &Rows, last: i64) -> impl Iterator<Item = Result<Changed, Error>> {
+    chunk.rows.iter().take_while(move |row| row.revision.main <= last).enumerate().map(|(at, row)| {
+        let mut changed = Changed::from(row.decode()?);
+        changed.unread = chunk.unreadable.contains(&at).then_some(row.revision);
+        Ok(changed)
+    })
 }

@@ -12,8 +12,8 @@ use prost::Message;
 
 use super::groups::Groups;
 use super::response::Events;
-use crate::mvcc::View;
-use crate::mvcc::read::{Error, RangeOptions, Read};
+use crate::mvcc::read::{Error, RangeOptions, Read, Revision};
+use crate::mvcc::{View, decode_row};
 
 /// The options of a watcher that change its responses. They may differ between the watchers of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +61,8 @@ pub(super) struct Changed {
     pub kv: KeyValue,
     /// `None` until the previous version of the key has been read; `Some(None)` if there is no previous version.
     prev: Option<Option<KeyValue>>,
+    /// The row of a put whose `kv` is incomplete. Only a watcher that receives the event reads it, and so can fail.
+    pub unread: Option<Revision>,
 }
 
 impl<'a> Round<'a> {
@@ -112,6 +114,9 @@ impl<'a> Round<'a> {
             if is_delete && wants.no_delete || !is_delete && wants.no_put {
                 continue;
             }
+            if let Some(revision) = changed.unread {
+                *changed = self.view.with_row(revision, |row| decode_row(revision, row))??.into();
+            }
             let prev_kv = if wants.prev_kv { changed.prev(self.view)? } else { None };
             let r#type = if is_delete { EventType::Delete } else { EventType::Put };
             chunks.add(Event { r#type: r#type.into(), kv: Some(changed.kv.clone()), prev_kv });
@@ -129,7 +134,7 @@ impl<'a> Round<'a> {
 
 impl From<KeyValue> for Changed {
     fn from(kv: KeyValue) -> Changed {
-        Changed { kv, prev: None }
+        Changed { kv, prev: None, unread: None }
     }
 }
 

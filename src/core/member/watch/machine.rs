@@ -11,12 +11,13 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use slab::Slab;
 
-use super::catch_up::{Long, Shielded};
+use super::catch_up::Long;
 use super::cursors::Cursors;
 use super::deliver::{Changed, Chunk, Round, Wants};
 use super::groups::{Groups, Keys};
 use super::intervals::Range;
 use super::response::{Response, What};
+use super::shield::{Bursts, Shielded};
 use crate::member::apply::Change;
 use crate::member::error::EtcdError;
 use crate::mvcc::View;
@@ -89,7 +90,7 @@ pub struct Options {
     /// A response that is larger than this is split, if the watcher has asked for fragments.
     pub fragment_bytes: usize,
     /// Limit of the data that waits to be sent on one stream. Once this limit is reached, the stream's watchers
-    /// fall behind.
+    /// fall behind. A few responses of 1 MiB or more do not count, if their watchers have kept up until then.
     pub stream_bytes: usize,
     /// Limit of the data that waits on all streams together. Once this limit is reached, a stream gets more data
     /// only when all its earlier data has been sent.
@@ -176,6 +177,7 @@ pub(super) struct Stream {
     /// id until the client cancels it too, as in etcd.
     watchers: BTreeMap<i64, usize>,
     queued: usize,
+    bursts: Bursts,
     /// The number of the last chunk that was sent on this stream. If the same chunk is sent to another watcher
     /// next, its events are not charged again.
     counted: u64,
@@ -323,6 +325,7 @@ impl Watchers {
             next_id: 0,
             watchers: BTreeMap::new(),
             queued: 0,
+            bursts: Bursts::default(),
             counted: 0,
             stalled: BTreeSet::new(),
             behind: 0,
@@ -454,8 +457,8 @@ impl Watchers {
                 let revision = deletion.revision;
                 let (before, rest) = changes.split_at(changes.partition_point(|change| change.revision < revision));
                 self.deliver(view, before);
-                let watchers = self.fall_behind_all(revision, revision, &deletion.keys);
-                self.shielded.add(view.keep_history(&deletion), watchers);
+                self.shielded.keep(view.keep_history(&deletion));
+                self.fall_behind_all(revision, revision, &deletion.keys);
                 changes = rest;
             }
             self.deliver(view, changes);
@@ -511,17 +514,14 @@ impl Watchers {
     }
 
     /// Makes the synced watchers of these keys fall behind, because changes from the revision `from` up to `newest`
-    /// have not arrived. Watchers that start after `newest` stay synced. Returns those that can catch up at once.
-    fn fall_behind_all(&mut self, from: i64, newest: i64, keys: &Range) -> Vec<usize> {
-        let mut watchers = self.groups.synced_within(keys);
-        watchers.retain(|&watcher| {
+    /// have not arrived. Watchers that start after `newest` stay synced.
+    fn fall_behind_all(&mut self, from: i64, newest: i64, keys: &Range) {
+        for watcher in self.groups.synced_within(keys) {
             let next = self.watchers[watcher].next.max(from);
             if next <= newest {
                 self.fall_behind(watcher, next);
             }
-            self.watchers[watcher].state == State::Behind
-        });
-        watchers
+        }
     }
 
     /// Sends a watcher its chunks of a round. If the stream fills up, returns the revision from which the watcher
@@ -537,7 +537,7 @@ impl Watchers {
         let (stream, id) = (w.stream, w.id);
         let from = if mutation!(WatchGoesBack) { 0 } else { w.next };
         let chunks = round.chunks(w.group, w.wants, from)?;
-        let mut is_within = false;
+        let (mut is_within, mut queued) = (false, self.queued);
         for (i, chunk) in chunks.iter().enumerate() {
             if !is_within && !self.has_capacity(stream) {
                 return Ok(Some(chunk.first));
@@ -547,8 +547,24 @@ impl Watchers {
             let revision = upto.filter(|_| is_last).unwrap_or(chunk.last);
             self.send_events(stream, id, revision, chunk);
             self.watchers[watcher].is_idle = false;
+            if !is_within {
+                let bytes = self.queued - std::mem::replace(&mut queued, self.queued);
+                if self.streams[stream].bursts.accepts(bytes) && self.may_burst(watcher) {
+                    self.streams[stream].bursts.add(bytes);
+                }
+            }
         }
         Ok(None)
+    }
+
+    /// Whether the watcher has kept up, and the other streams leave memory to spare.
+    fn may_burst(&self, watcher: usize) -> bool {
+        let of_others = self.queued - self.streams[self.watchers[watcher].stream].queued;
+        self.has_kept_up(watcher) && of_others < self.options.total_bytes / 4
+    }
+
+    fn has_kept_up(&self, watcher: usize) -> bool {
+        matches!(self.watchers[watcher].state, State::Synced(_)) || self.shielded.watchers.contains(&watcher)
     }
 
     fn taken(&mut self, id: StreamId, charge: usize) {
@@ -556,19 +572,22 @@ impl Watchers {
         let stream = &mut self.streams[index];
         assert!(charge <= stream.queued, "stream {id} returns no more than was sent on it");
         stream.queued -= charge;
+        stream.bursts.taken(charge);
         self.queued -= charge;
-        if stream.stalled.is_empty() || stream.queued > self.options.stream_bytes / 2 || !self.has_capacity(index) {
+        if stream.stalled.is_empty() || stream.load() > self.options.stream_bytes / 2 || !self.has_capacity(index) {
             return;
         }
         for watcher in std::mem::take(&mut self.streams[index].stalled) {
             let w = &mut self.watchers[watcher];
             w.state = State::Behind;
             self.cursors.insert(w.caller, (w.next, watcher));
+            self.shielded.resumed(watcher);
         }
         self.ask_for_catch_up();
     }
 
     fn tick(&mut self, now: Instant) {
+        self.shielded.tick(now, |watcher| self.watchers[watcher].state == State::Stalled);
         while let Some(&(due, stream)) = self.ticks.first().filter(|(due, _)| *due <= now) {
             self.ticks.remove(&(due, stream));
             let next = self.streams[stream].tick_after(now);
@@ -604,8 +623,8 @@ impl Watchers {
     }
 
     pub(super) fn has_capacity(&self, stream: usize) -> bool {
-        let queued = self.streams[stream].queued;
-        queued == 0 || queued < self.options.stream_bytes && self.queued < self.options.total_bytes
+        let stream = &self.streams[stream];
+        stream.queued == 0 || stream.load() < self.options.stream_bytes && self.queued < self.options.total_bytes
     }
 
     pub(super) fn ask_for_catch_up(&mut self) {
@@ -623,8 +642,11 @@ impl Watchers {
 
     /// Moves a watcher to those that are behind. The watcher will catch up from the revision `next` on.
     pub(super) fn fall_behind(&mut self, watcher: usize, next: i64) {
+        let (stream, has_kept_up) = (self.watchers[watcher].stream, self.has_kept_up(watcher));
         self.unlist(watcher);
-        let stream = self.watchers[watcher].stream;
+        if has_kept_up {
+            self.shielded.add(watcher);
+        }
         let has_capacity = self.has_capacity(stream);
         let w = &mut self.watchers[watcher];
         w.next = next;
@@ -650,13 +672,11 @@ impl Watchers {
                 }
                 return;
             }
-            State::Behind => {
-                self.cursors.remove(caller, (next, watcher));
-                self.shielded.watchers.remove(&watcher);
-            }
+            State::Behind => self.cursors.remove(caller, (next, watcher)),
             State::Stalled => drop(self.streams[stream].stalled.remove(&watcher)),
             State::Compacted => return,
         }
+        self.shielded.watchers.remove(&watcher);
         self.streams[stream].behind -= 1;
         self.behind -= 1;
     }
@@ -708,6 +728,11 @@ impl Watchers {
 }
 
 impl Stream {
+    /// The bytes that count against [`Options::stream_bytes`].
+    fn load(&self) -> usize {
+        self.queued - self.bursts.bytes
+    }
+
     /// Returns the id for a new watcher: the id that the client has chosen, or the next free id if `chosen` is 0.
     fn take_id(&mut self, chosen: i64) -> Result<i64, EtcdError> {
         if chosen != 0 {

@@ -31,6 +31,7 @@ mod groups;
 mod intervals;
 mod machine;
 mod response;
+mod shield;
 
 pub use machine::{Effect, Input, Options, StreamId, Totals, Watchers};
 pub use response::{Events, Response, What};

@@ -34,7 +34,7 @@ pub enum What {
     Canceled,
     /// The watcher was canceled, because it needs changes from before this revision, and these are compacted.
     Compacted(i64),
-    /// The watcher was canceled, because its next events cannot be read from the store.
+    /// The watcher was canceled, because its next events cannot be read from the store. The text is for operators.
     Lost(String),
     /// A progress notification: everything up to the header's revision has been sent.
     Progress,

@@ -305,6 +305,21 @@ impl Index {
         })
     }
 
+    /// Calls `f` with every mark from revision `first` to `last`, and with its key.
+    pub(super) fn for_each_change(&self, first: i64, last: i64, mut f: impl FnMut(&[u8], Mark)) -> Result<(), Pruned> {
+        self.sweep_up_to(last);
+        self.walk(KeyRange::From(b""), following(first), |_, block, from, to| {
+            for entry in &block.entries[from..to] {
+                let mut next = following(last);
+                while let Some(mark) = entry.index.mark_before(next).filter(|mark| mark.main >= first) {
+                    f(&entry.key, mark);
+                    next = mark.revision();
+                }
+            }
+            to - from
+        })
+    }
+
     /// The number of keys in the index. It includes deleted keys that are not compacted yet.
     pub(super) fn len(&self) -> usize {
         self.inner.read().keys

@@ -107,6 +107,7 @@ fn state(status: &Value) -> String {
     match alarms.find(|alarm| alarm["member_id"] == status["member_id"]) {
         _ if status["leader_id"].is_null() => "no leader".to_owned(),
         Some(alarm) => text(&alarm["alarm"]),
+        None if status["damaged_rows"].as_u64() > Some(0) => "damaged".to_owned(),
         None if !status["full_disk"].is_null() => "disk full".to_owned(),
         None if !status["lag_reason"].is_null() => format!("lags: {}", text(&status["lag_reason"])),
         None => "ok".to_owned(),

@@ -13,14 +13,30 @@ use lockstep_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest, TxnResponse};
 
 use super::Subject;
 use crate::telemetry::Who;
+use crate::telemetry::request_text::of_request;
 
-/// A longer key, name or text is cut.
-const TEXT_BYTES: usize = 8 << 10;
+/// How much of a request its line has.
+#[derive(Clone, Copy)]
+pub(super) struct Detail {
+    /// A key, name or text is cut at this length, which includes its escapes.
+    text_bytes: usize,
+    /// Beyond this length of the line, keys are only counted.
+    line_bytes: usize,
+}
 
-pub(super) struct Line<'a>(&'a mut String);
+pub(super) const FULL: Detail = Detail { text_bytes: 8 << 10, line_bytes: usize::MAX };
+pub(super) const BRIEF: Detail = Detail { text_bytes: 512, line_bytes: 2 << 10 };
+
+pub(super) struct Line<'a> {
+    out: &'a mut String,
+    text_bytes: usize,
+    /// The length of `out` from which keys are omitted.
+    end: usize,
+    omitted_keys: usize,
+}
 
 impl Line<'_> {
-    pub(super) fn begin(out: &mut String) -> Line<'_> {
+    pub(super) fn begin(out: &mut String, detail: Detail) -> Line<'_> {
         thread_local! {
             /// How the lines of one millisecond begin.
             static START: RefCell<(u64, String)> = RefCell::default();
@@ -32,11 +48,12 @@ impl Line<'_> {
             }
             out.push_str(start);
         });
-        Line(out)
+        Line { text_bytes: detail.text_bytes, end: out.len().saturating_add(detail.line_bytes), omitted_keys: 0, out }
     }
 
-    pub(super) fn lost(mut self, lines: u64) {
-        self.raw(r#","lost_lines":"#).number(lines as i64).raw("}\n");
+    /// A line that counts missing lines.
+    pub(super) fn count(mut self, field: &'static str, lines: u64) {
+        self.raw(",\"").raw(field).raw("\":").number(lines as i64).raw("}\n");
     }
 
     pub(super) fn request(
@@ -54,9 +71,17 @@ impl Line<'_> {
             .find_map(|package| method.strip_prefix(package))
             .unwrap_or(method);
         self.raw(r#","user":"#).text(who.user).raw(r#","address":"#).text(who.remote).raw(r#","method":"#).text(method);
-        self.raw(if matches!(subject, Subject::Text(_)) { r#","request":"# } else { r#","keys":["# });
+        self.raw(if matches!(subject, Subject::Text(_) | Subject::Revoke { .. }) { r#","request":"# } else { r#","keys":["# });
         match (subject, answer) {
             (Subject::Text(text), _) => self.text(text),
+            (Subject::Revoke { request, keys, omitted }, Some(_)) => {
+                self.text(&of_request(request)).raw(r#","keys":["#).omitted_keys = *omitted;
+                for key in keys {
+                    self.delete(&DeleteRangeRequest { key: key.clone(), ..Default::default() }, None);
+                }
+                self.raw("]")
+            }
+            (Subject::Revoke { request, .. }, None) => self.text(&of_request(request)),
             (Subject::Put(key, lease), _) => self.put(key, *lease).raw("]"),
             (Subject::Delete(delete), Some(Applied::DeleteRange(done))) => {
                 self.delete(delete, Some(done.deleted)).raw("]")
@@ -65,6 +90,9 @@ impl Line<'_> {
             (Subject::Txn(txn), Some(Applied::Txn(done))) => self.txn(txn, Some(done)).raw("]"),
             (Subject::Txn(txn), _) => self.txn(txn, None).raw("]"),
         };
+        if let omitted @ 1.. = self.omitted_keys {
+            self.raw(r#","omitted_keys":"#).number(omitted as i64);
+        }
         let header = match answer {
             Some(Applied::Put(done)) => done.header,
             Some(Applied::DeleteRange(done)) => done.header,
@@ -101,6 +129,7 @@ impl Line<'_> {
 
     /// The lease is a string, because many readers of JSON round large numbers.
     fn put(&mut self, key: &[u8], lease: i64) -> &mut Self {
+        if self.omits_key() { return self; }
         self.op("put", key);
         if lease != 0 {
             self.raw(r#","lease":""#).number(lease).raw("\"");
@@ -109,6 +138,7 @@ impl Line<'_> {
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest, deleted: Option<i64>) -> &mut Self {
+        if self.omits_key() { return self; }
         self.op("delete", &delete.key);
         if !delete.range_end.is_empty() {
             self.key("end", &delete.range_end);
@@ -119,29 +149,41 @@ impl Line<'_> {
         self.raw("}")
     }
 
+    fn omits_key(&mut self) -> bool {
+        let is_full = self.out.len() >= self.end;
+        self.omitted_keys += usize::from(is_full);
+        is_full
+    }
+
     fn op(&mut self, name: &'static str, key: &[u8]) -> &mut Self {
-        self.raw(if self.0.ends_with('[') { r#"{"op":""# } else { r#",{"op":""# }).raw(name).raw("\"").key("key", key)
+        self.raw(if self.out.ends_with('[') { r#"{"op":""# } else { r#",{"op":""# }).raw(name).raw("\"").key("key", key)
     }
 
     fn key(&mut self, field: &'static str, key: &[u8]) -> &mut Self {
         self.raw(",\"").raw(field);
+        let shown = &key[..key.len().min(self.text_bytes)];
         match str::from_utf8(key) {
             Ok(text) => self.raw("\":").text(text),
-            Err(_) => self.raw("_base64\":").text(&base64::encode(&key[..key.len().min(TEXT_BYTES)])),
+            Err(_) => self.raw("_base64\":").text(&base64::encode(shown)),
         }
     }
 
     /// Escapes more than JSON requires: also what a terminal obeys, and what changes the direction of a line.
     fn text(&mut self, text: &str) -> &mut Self {
-        let shown = &text[..text.floor_char_boundary(TEXT_BYTES)];
-        self.0.push('"');
+        let mut shown = &text[..text.floor_char_boundary(self.text_bytes)];
+        self.out.push('"');
         if shown.bytes().fold(true, |is_plain, byte| is_plain & matches!(byte, b' ' | b'!' | b'#'..=b'[' | b']'..=b'~'))
         {
-            self.0.push_str(shown);
+            self.out.push_str(shown);
         } else {
-            for c in shown.chars() {
+            let end = self.out.len() + self.text_bytes;
+            for (at, c) in shown.char_indices() {
+                if self.out.len() >= end {
+                    shown = &shown[..at];
+                    break;
+                }
                 match c {
-                    '"' | '\\' => self.0.extend(['\\', c]),
+                    '"' | '\\' => self.out.extend(['\\', c]),
                     '\0'..' '
                     | '\x7f'..'\u{a0}'
                     | '\u{61c}'
@@ -149,9 +191,9 @@ impl Line<'_> {
                     | '\u{200f}'
                     | '\u{2028}'..='\u{202e}'
                     | '\u{2066}'..='\u{2069}' => {
-                        _ = write!(self.0, "\\u{:04x}", c as u32);
+                        _ = write!(self.out, "\\u{:04x}", c as u32);
                     }
-                    _ => self.0.push(c),
+                    _ => self.out.push(c),
                 }
             }
         }
@@ -159,13 +201,13 @@ impl Line<'_> {
     }
 
     fn number(&mut self, number: i64) -> &mut Self {
-        self.0.push_str(itoa::Buffer::new().format(number));
+        self.out.push_str(itoa::Buffer::new().format(number));
         self
     }
 
     #[inline]
     fn raw(&mut self, json: &'static str) -> &mut Self {
-        self.0.push_str(json);
+        self.out.push_str(json);
         self
     }
 }

@@ -1,5 +1,8 @@
 //! `--audit-log`: a line of JSON for each change that a client asks this member for, and for each denied request.
 //!
+//! A route gets its line from the guard that it has to pass anyway: `Asked` for writes, `Node::administrate` and
+//! `Node::maintain` for calls of `root`, `root_only` for pages, `record` for the v2 API, and `denied` for denials.
+//!
 //! ```text
 //! line     the fields, and how text gets into them
 //! output   the lines that wait, and the thread that writes them
@@ -15,14 +18,13 @@ use lockstep_core::member::apply::Response as Applied;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::mvcc::read::prefix_end;
-use lockstep_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
+use lockstep_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, TxnRequest};
 use lockstep_proto::method::Method;
 use prost::Message;
 use tonic::Status;
 
-use self::line::Line;
 use self::output::Output;
-use super::Who;
+use super::{Sender, Who};
 use super::log_file::Rotation;
 use super::request_text::of_request;
 
@@ -43,6 +45,8 @@ pub(crate) struct Entry<'a> {
     method: &'a str,
     /// `None` once the line is written.
     subject: Option<Subject>,
+    /// If not, every result but success counts as a denial.
+    has_right: bool,
 }
 
 /// What a request asks for. No value of it is ever printed.
@@ -51,11 +55,14 @@ enum Subject {
     Put(Bytes, i64),
     Delete(Box<DeleteRangeRequest>),
     Txn(TxnRequest),
+    Revoke { request: LeaseRevokeRequest, keys: Vec<Bytes>, omitted: usize },
     Text(String),
 }
 
 pub(crate) const OK: &str = "ok";
 pub(crate) const UNKNOWN: &str = "unknown: the client has left before the answer";
+/// The line of a revocation has at most so many of the lease's keys.
+const LEASE_KEYS: usize = 1_000;
 
 static LOG: OnceLock<(Setup, Output)> = OnceLock::new();
 
@@ -89,19 +96,34 @@ pub(crate) fn check() -> Result<(), EtcdError> {
 
 /// Logs a request that has ended.
 pub(crate) fn note(who: Who<'_>, method: &str, request: impl FnOnce() -> String, result: &str) {
-    if is_on() {
-        Entry { who, method, subject: Some(Subject::Text(request())) }.end(None, result);
+    Entry::of_text(who, method, request).end(None, result);
+}
+
+/// Logs a denied request, as far as its sender's allowance goes.
+pub(crate) fn denial(who: Who<'_>, method: &str, request: impl FnOnce() -> String, result: &str) {
+    deny(who, method, || Subject::Text(request()), result);
+}
+
+/// Like [`denial`], with the keys of a write.
+pub(crate) fn denied_write(who: Who<'_>, method: &str, command: Command<'_>, result: &str) {
+    deny(who, method, || Subject::of(command), result);
+}
+
+fn deny(who: Who<'_>, method: &str, subject: impl FnOnce() -> Subject, result: &str) {
+    if let Some((_, output)) = LOG.get() {
+        output.push_denial(who.sender(result), |line| line.request(who, method, &subject(), None, result));
     }
 }
 
-/// Runs a change of users, members or the like, and logs it.
-pub(crate) async fn change<R: Method + Message, T>(
+/// Runs a call of `root`, and logs it. `has_right` is false if the call will probably be denied.
+pub(crate) async fn call<R: Method + Message, T>(
     who: Who<'_>,
+    has_right: bool,
     request: &R,
     work: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    check()?;
-    let mut entry = Entry { who, method: R::PATH, subject: is_on().then(|| Subject::Text(of_request(request))) };
+    let mut entry = Entry::of_text(who, R::PATH, || of_request(request));
+    entry.has_right = has_right;
     let result = work.await;
     entry.end(None, result.as_ref().map_or_else(Status::message, |_| OK));
     result
@@ -128,28 +150,50 @@ impl<'a> Entry<'a> {
         if !is_on() {
             return Ok(None);
         }
-        let subject = match command {
-            Command::Put(put) => Subject::Put(put.key.clone(), put.lease),
-            Command::DeleteRange(delete) => Subject::Delete(delete.clone().into()),
-            Command::Txn(txn) => Subject::Txn(txn.clone()),
-            Command::Compact(request) => Subject::Text(of_request(request)),
-            Command::LeaseGrant(request) => Subject::Text(of_request(request)),
-            Command::LeaseRevoke(request) => Subject::Text(of_request(request)),
-            _ => Subject::Text(String::new()),
-        };
-        let mut is_covered = matches!(subject, Subject::Text(_));
+        let subject = Subject::of(command);
+        let mut is_covered = matches!(subject, Subject::Text(_) | Subject::Revoke { .. });
         command.touches(&mut |touch| {
             is_covered |= touch.writes() && covers(touch.keys().0, touch.keys().1);
         });
         if !is_covered {
             return Ok(None);
         }
-        check().map(|()| Some(Box::new(Entry { who, method, subject: Some(subject) })))
+        check().map(|()| Some(Box::new(Entry { who, method, subject: Some(subject), has_right: true })))
+    }
+
+    pub(crate) fn of_text(who: Who<'a>, method: &'a str, request: impl FnOnce() -> String) -> Entry<'a> {
+        Entry { who, method, subject: is_on().then(|| Subject::Text(request())), has_right: true }
+    }
+
+    /// If the request revokes a lease, adds the keys that `keys_of` finds for it.
+    pub(crate) async fn add_lease_keys<F: Future<Output = Vec<Bytes>>>(&mut self, keys_of: impl FnOnce(i64) -> F) {
+        if let Some(Subject::Revoke { request, keys, omitted }) = &mut self.subject {
+            let mut covered = keys_of(request.id).await.into_iter().filter(|key| covers(key, b""));
+            *keys = covered.by_ref().take(LEASE_KEYS).collect();
+            *omitted = covered.count();
+        }
     }
 
     pub(crate) fn end(&mut self, answer: Option<&Applied>, result: &str) {
-        if let Some(((_, output), subject)) = LOG.get().zip(self.subject.take()) {
-            output.push(|text| Line::begin(text).request(self.who, self.method, &subject, answer, result));
+        let Some(((_, output), subject)) = LOG.get().zip(self.subject.take()) else { return };
+        let denials = [EtcdError::PermissionDenied, EtcdError::UserEmpty, EtcdError::UserNotFound, EtcdError::AuthOldRevision];
+        if result != OK && (!self.has_right || denials.iter().any(|denial| denial.message() == result)) {
+            return deny(self.who, self.method, || subject, result);
+        }
+        output.push(|line| line.request(self.who, self.method, &subject, answer, result));
+    }
+}
+
+impl Subject {
+    fn of(command: Command<'_>) -> Subject {
+        match command {
+            Command::Put(put) => Subject::Put(put.key.clone(), put.lease),
+            Command::DeleteRange(delete) => Subject::Delete(delete.clone().into()),
+            Command::Txn(txn) => Subject::Txn(txn.clone()),
+            Command::Compact(request) => Subject::Text(of_request(request)),
+            Command::LeaseGrant(request) => Subject::Text(of_request(request)),
+            Command::LeaseRevoke(request) => Subject::Revoke { request: *request, keys: Vec::new(), omitted: 0 },
+            _ => Subject::Text(String::new()),
         }
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Lines that cannot be written stay in memory, and are tried again. Only those that find no room there are lost. The
 //! log then says how many.
+//!
+//! Ordinary lines, long lines and denials wait in one buffer, in order, but each kind has a capacity of its own. Denials
+//! also have an [`Allowance`], which protects the history in the files.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -12,8 +15,9 @@ use lockstep_host::os::errno_text;
 use parking_lot::{Condvar, Mutex};
 use tracing::{error, info};
 
-use super::Setup;
-use super::line::Line;
+use super::{Sender, Setup};
+use super::line::{BRIEF, FULL, Line};
+use crate::telemetry::allowance::Allowance;
 use crate::telemetry::log_file::LogFile;
 use crate::telemetry::metrics::METRICS;
 
@@ -26,6 +30,15 @@ const WAITING_BYTES: usize = 4 << 20;
 const RESERVE_BYTES: usize = 28 << 20;
 /// The file is rotated only between two writes of about this size.
 const WRITE_BYTES: usize = 128 << 10;
+const LONG_LINE_BYTES: usize = 4 << 10;
+/// The most that the denials of strangers may take at once, and likewise those of users. With a smaller history than
+/// the default, it is less.
+const DENIAL_BURST_BYTES: u64 = 2 << 20;
+const DEFAULT_HISTORY_BYTES: u64 = 1_000 << 20;
+/// An endless flood of denials takes this long to write as much as the rotated files hold.
+const FLOOD_DAYS: u64 = 100;
+/// The least time between two lines that count omitted denials.
+const OMITTED_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(super) struct Output(Arc<Shared>);
@@ -34,12 +47,19 @@ struct Shared {
     state: Mutex<State>,
     changed: Condvar,
     most_bytes: usize,
+    /// Of strangers and of users.
+    allowances: [Mutex<Allowance>; 2],
 }
 
 #[derive(Default)]
 struct State {
     waiting: String,
+    /// The parts of `waiting` that are not ordinary lines.
+    long_bytes: usize,
+    denial_bytes: usize,
     lost: u64,
+    /// The denials without a line, and when they are to be reported.
+    omitted: Option<(u64, Instant)>,
     /// When the current write began; `None` while the thread has no lines.
     writing_since: Option<Instant>,
     has_failed: bool,
@@ -57,22 +77,60 @@ impl Output {
             file.write_lines(&mut "").map_err(failed)?;
         }
         let most_bytes = WAITING_BYTES + if setup.refuses { RESERVE_BYTES } else { 0 };
-        let output = Output(Arc::new(Shared { state: Mutex::default(), changed: Condvar::new(), most_bytes }));
+        let history_bytes = match setup.rotation.max_bytes.saturating_mul(setup.rotation.max_backups) {
+            0 => DEFAULT_HISTORY_BYTES,
+            bytes => bytes,
+        };
+        let burst_bytes = DENIAL_BURST_BYTES.min(history_bytes / 4) as u32;
+        let bytes_per_day = (history_bytes / FLOOD_DAYS).try_into().unwrap_or(u32::MAX);
+        let allowances = [(); 2].map(|()| Mutex::new(Allowance::new(burst_bytes, bytes_per_day)));
+        let output = Output(Arc::new(Shared { state: Mutex::default(), changed: Condvar::new(), most_bytes, allowances }));
         let writer = output.clone();
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || writer.run(file, &path)).map_err(failed)?;
         Ok(output)
     }
 
-    pub(super) fn push(&self, line: impl FnOnce(&mut String)) {
+    pub(super) fn push(&self, line: impl Fn(Line<'_>)) {
         let mut state = self.0.state.lock();
-        if state.waiting.len() >= self.0.most_bytes {
-            state.lost += 1;
-            return METRICS.audit_lines_lost.inc();
+        if state.ordinary_bytes() >= self.0.most_bytes {
+            return state.lose();
         }
-        if state.waiting.is_empty() {
+        let start = state.waiting.len();
+        if start == 0 {
             self.0.changed.notify_all();
         }
-        line(&mut state.waiting);
+        line(Line::begin(&mut state.waiting, FULL));
+        let bytes = state.waiting.len() - start;
+        if bytes <= LONG_LINE_BYTES {
+            return;
+        }
+        if state.long_bytes < self.0.most_bytes {
+            state.long_bytes += bytes;
+            return;
+        }
+        state.waiting.truncate(start);
+        // A file that works takes the brief line soon. Otherwise the capacity is kept for ordinary lines.
+        if state.has_failed { state.lose() } else { line(Line::begin(&mut state.waiting, BRIEF)) }
+    }
+
+    pub(super) fn push_denial(&self, sender: Sender<'_>, line: impl FnOnce(Line<'_>)) {
+        let (allowance, mut text) = (&self.0.allowances[usize::from(sender.is_user)], String::new());
+        if allowance.lock().allows(sender.name) {
+            // Describing a large request takes time, so no lock is held.
+            line(Line::begin(&mut text, BRIEF));
+            allowance.lock().charge(sender.name, text.len());
+        }
+        let mut state = self.0.state.lock();
+        let is_omitted = text.is_empty() || state.denial_bytes >= WAITING_BYTES;
+        if state.waiting.is_empty() && !(is_omitted && state.omitted.is_some()) {
+            self.0.changed.notify_all();
+        }
+        if is_omitted {
+            state.omitted.get_or_insert_with(|| (0, Instant::now() + OMITTED_INTERVAL)).0 += 1;
+        } else {
+            state.denial_bytes += text.len();
+            state.waiting.push_str(&text);
+        }
     }
 
     pub(super) fn is_failing(&self) -> bool {
@@ -81,10 +139,12 @@ impl Output {
             state.has_failed = true;
             error!("the audit log hangs; check its disk, or the reader of its pipe");
         }
-        state.has_failed || state.waiting.len() >= WAITING_BYTES
+        state.has_failed || state.ordinary_bytes() >= WAITING_BYTES || state.long_bytes >= RESERVE_BYTES / 2
     }
 
     pub(super) fn flush(&self) {
+        self.0.state.lock().report_omitted();
+        self.0.changed.notify_all();
         let is_busy = |state: &mut State| state.writing_since.is_some() || !state.waiting.is_empty();
         if self.0.changed.wait_while_for(&mut self.0.state.lock(), is_busy, 3 * RETRY).timed_out() {
             error!("the last lines of the audit log could not be written, and are lost");
@@ -121,12 +181,37 @@ impl Output {
         let mut state = self.0.state.lock();
         (state.writing_since, state.has_failed) = (None, false);
         self.0.changed.notify_all();
-        self.0.changed.wait_while(&mut state, |state| state.waiting.is_empty());
+        loop {
+            match state.omitted {
+                Some((_, due)) if due <= Instant::now() => state.report_omitted(),
+                _ if !state.waiting.is_empty() => break,
+                Some((_, due)) => _ = self.0.changed.wait_until(&mut state, due),
+                None => self.0.changed.wait(&mut state),
+            }
+        }
         self.0.changed.wait_for(&mut state, GATHER);
         std::mem::swap(lines, &mut state.waiting);
+        (state.long_bytes, state.denial_bytes) = (0, 0);
         state.writing_since = Some(Instant::now());
         if state.lost > 0 {
-            Line::begin(lines).lost(std::mem::take(&mut state.lost));
+            Line::begin(lines, FULL).count("lost_lines", std::mem::take(&mut state.lost));
+        }
+    }
+}
+
+impl State {
+    fn ordinary_bytes(&self) -> usize {
+        self.waiting.len() - self.long_bytes - self.denial_bytes
+    }
+
+    fn lose(&mut self) {
+        self.lost += 1;
+        METRICS.audit_lines_lost.inc();
+    }
+
+    fn report_omitted(&mut self) {
+        if let Some((denials, _)) = self.omitted.take() {
+            Line::begin(&mut self.waiting, FULL).count("omitted_denials", denials);
         }
     }
 }

@@ -142,7 +142,9 @@ impl Calls {
             return count(client);
         }
         let mut clients = self.clients.write();
-        let is_plain = version.len() <= MAX_CLIENT_VERSION_BYTES && clients.len() < MAX_CLIENT_VERSIONS;
+        // Invented versions cannot take the places of those that etcd's clients send.
+        let is_etcd = matches!(version.strip_suffix(".0").unwrap_or(version).as_bytes(), [b'3', b'.', b'0'..=b'9']);
+        let is_plain = is_etcd || version.len() <= MAX_CLIENT_VERSION_BYTES && clients.len() < MAX_CLIENT_VERSIONS;
         let version = if is_plain { version } else { "unknown" };
         if let Some(client) = clients.iter().find(|client| *client.version == *version) {
             return count(client);

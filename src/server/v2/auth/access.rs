@@ -1,6 +1,7 @@
 //! Who sends a request, and what this user may do. The rules are those of etcd 3.4.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::http::request::Parts;
 use axum::http::{Method, header};
@@ -17,7 +18,7 @@ use crate::auth::login_limits::address_of;
 use crate::auth::logins::Attempt;
 use crate::connection::limits::Account;
 use crate::v2::Api;
-use crate::v2::record::Identified;
+use crate::v2::record::Checked;
 
 /// The directory of the tree that has the users, as in etcd.
 pub(crate) const DIRECTORY: &str = "/2";
@@ -98,10 +99,10 @@ impl Client<'_> {
     /// Whether the user may read and change users and members.
     pub(crate) async fn is_root(&self, users: &Users) -> bool {
         if !users.is_enabled() {
-            return true;
+            return self.allow();
         }
         let user = match self.identify(users).await {
-            Identity::User(user) if user.has_role(ROOT) => return true,
+            Identity::User(user) if user.has_role(ROOT) => return self.allow(),
             Identity::User(user) => user.name,
             Identity::Guest => String::new(),
             Identity::Refused => return false,
@@ -113,16 +114,16 @@ impl Client<'_> {
     /// Whether the user may read or write `key`, which is the path after `/v2/keys`.
     pub(crate) async fn may_access(&self, users: &Users, key: &[u8], is_recursive: bool) -> bool {
         if !users.is_enabled() {
-            return true;
+            return self.allow();
         }
         let is_write = ![Method::GET, Method::HEAD].contains(&self.head.method);
         let allows =
             |role: &str, is_recursive| users.role(role).is_some_and(|role| role.allows(key, is_write, is_recursive));
         let user = match self.identify(users).await {
-            Identity::User(user) if user.roles.iter().flatten().any(|role| allows(role, is_recursive)) => return true,
+            Identity::User(user) if user.roles.iter().flatten().any(|role| allows(role, is_recursive)) => return self.allow(),
             Identity::User(user) => user.name,
             // As in etcd, a guest who may access a directory may also do so recursively.
-            Identity::Guest if allows(GUEST, false) => return true,
+            Identity::Guest if allows(GUEST, false) => return self.allow(),
             Identity::Guest => String::new(),
             Identity::Refused => return false,
         };
@@ -143,8 +144,8 @@ impl Client<'_> {
         };
         match result {
             Ok(user) => {
-                if let Some(Identified(caller)) = self.head.extensions.get() {
-                    let _ = caller.set(Caller::User(user.name.as_str().into(), 0));
+                if let Some(checked) = self.checked() {
+                    let _ = checked.user.set(Caller::User(user.name.as_str().into(), 0));
                 }
                 Identity::User(user)
             }
@@ -159,6 +160,15 @@ impl Client<'_> {
         let address = address_of(self.account().map_or("", Account::remote));
         let attempt = Attempt { address, user: &user.name, hash: user.password.as_bytes(), password, is_basic: true };
         self.api.node.users.logins.check(attempt).await
+    }
+
+    fn allow(&self) -> bool {
+        self.checked().inspect(|checked| checked.has_right.store(true, Ordering::Relaxed));
+        true
+    }
+
+    fn checked(&self) -> Option<&Arc<Checked>> {
+        self.head.extensions.get()
     }
 
     fn deny(&self, user: &str, error: EtcdError, key: &str) {

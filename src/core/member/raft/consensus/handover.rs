@@ -17,7 +17,7 @@ use super::{Consensus, Effect};
 /// A member that has yielded does not campaign for this many election time-outs, unless it sees another leader first.
 /// It has the longest log, so it would often win.
 const ABSTAIN_ELECTIONS: u64 = 4;
-/// A member whose store or apply machine has stalled campaigns this many election time-outs after the others.
+/// A member that is damaged, or whose store or apply machine has stalled, campaigns this many election time-outs late.
 const LATE_ELECTIONS: u64 = 2;
 /// The store and the apply machine of a successor must be this many times quicker than the work that has stalled.
 const QUICKER: u64 = 3;
@@ -35,6 +35,7 @@ pub enum Reason {
     ApplyStalled,
     NothingCommitted,
     Priority,
+    Damaged,
 }
 
 /// A transfer of the leadership that a leader has begun of its own accord.
@@ -79,6 +80,7 @@ impl fmt::Display for Reason {
             Reason::ApplyStalled => "committed entries are not being applied",
             Reason::NothingCommitted => "the followers answer heartbeats, but do not receive entries",
             Reason::Priority => "another member has a higher --leader-priority",
+            Reason::Damaged => "the store is damaged",
         })
     }
 }
@@ -116,6 +118,8 @@ impl Consensus {
             is_slow: self.paces.log.is_slow(self.limits),
             is_busy: self.paces.log.waited >= self.limits.slow || self.waits_for_disk(),
             is_installing: self.is_installing(),
+            is_damaged: self.damaged.is_some(),
+            has_failed: now < penalty_until,
             work_ticks: self.paces.work_ticks(self.limits),
             claim: if is_ready { priority } else { 0 },
         }
@@ -134,7 +138,7 @@ impl Consensus {
             && (handover.now < handover.abstains_until
                 // Its requests for votes would only wait behind the write.
                 || self.paces.log.waited >= limits.stall
-                || self.paces.longest_wait() >= limits.stall && is_late
+                || (self.paces.longest_wait() >= limits.stall || self.damaged.is_some()) && is_late
                 // A vote takes an fsync at the voter, too.
                 || raft.state == StateRole::Candidate
                     && (self.paces.log.waited >= limits.slow || self.paces.log.may_last_elsewhere(limits)))
@@ -149,7 +153,7 @@ impl Consensus {
         }
         let (paces, limits) = (self.paces, self.limits);
         let is_slow = paces.log.is_slow(limits) || paces.work_ticks(limits) >= limits.stall;
-        if is_slow || self.standing.lag.is_some() || self.chase.ticks() > limits.slow {
+        if is_slow || self.damaged.is_some() || self.standing.lag.is_some() || self.chase.ticks() > limits.slow {
             handover.steady_since = handover.now;
         }
         if raft.state != StateRole::Leader {
@@ -163,7 +167,7 @@ impl Consensus {
         }
         handover.penalty_until = 0;
         self.follow_quorum();
-        if let Some(yielded) = self.stall().or_else(|| self.preference()) {
+        if let Some(yielded) = self.stall().or_else(|| self.sound_successor()).or_else(|| self.preference()) {
             self.handover.news = Some(yielded);
             self.yield_to(yielded, effects);
         }
@@ -227,6 +231,7 @@ impl Consensus {
     fn yield_to(&mut self, Yielded { to, reason }: Yielded, effects: &mut Vec<Effect>) {
         let (handover, limits) = (&mut self.handover, self.limits);
         match reason {
+            Reason::Damaged => {}
             Reason::Priority => {
                 sometimes!("leadership transferred to a preferred member");
                 // Proposals wait during a transfer, so one that fails is not repeated soon.
@@ -263,12 +268,12 @@ impl Consensus {
         let prs = self.node.raft.prs();
         let fit = || self.reporting_voters().filter(|(id, report)| is_fit(*id, *report));
         let best =
-            fit().max_by_key(|(id, report)| (prs.get(*id).map(|progress| progress.matched), report.claim, *id))?;
+            fit().max_by_key(|(id, report)| (prs.get(*id).map(|progress| progress.matched), !report.is_damaged, report.claim, *id))?;
         prs.has_quorum(&fit().map(|(id, _)| id).collect()).then_some(best.0)
     }
 
     /// The other voters that answer heartbeats, and what they say.
-    fn reporting_voters(&self) -> impl Iterator<Item = (u64, Report)> {
+    pub(super) fn reporting_voters(&self) -> impl Iterator<Item = (u64, Report)> {
         let within = self.limits.slow.max(2 * self.config.heartbeat_ticks as u64);
         self.followers.reports(within).filter(|(id, _)| self.node.raft.prs().conf().voters().contains(*id))
     }

@@ -9,6 +9,7 @@
 //! are never called, because they would mark every persist in flight as durable.
 
 mod backlog;
+mod damaged;
 mod early;
 mod forwarded;
 mod handover;
@@ -24,6 +25,7 @@ use lockstep_proto::raftpb;
 use raft::eraftpb::{self, MessageType};
 use raft::{INVALID_ID, RawNode, ReadOnlyOption, ReadState, StateRole};
 
+use self::damaged::Damaged;
 use self::early::Early;
 use self::handover::Handover;
 pub use self::handover::{Reason, Yielded};
@@ -103,6 +105,7 @@ pub struct Consensus {
     chase: Chase,
     standing: Standing,
     handover: Handover,
+    damaged: Option<Damaged>,
     stopped: bool,
 }
 
@@ -201,6 +204,7 @@ impl Consensus {
             chase: Chase::default(),
             standing: Standing::default(),
             handover: Handover::default(),
+            damaged: None,
             stopped: false,
             config,
         };
