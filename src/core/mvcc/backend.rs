@@ -20,8 +20,8 @@ use redb::{
 use super::blocks::{Blocks, Poison, directory};
 use super::damage;
 use super::defrag::{self, Copy, Old};
-use super::layout::StoreFile;
 use super::findings::{DamageSignal, Place};
+use super::layout::StoreFile;
 use super::lost::Lost;
 use super::overlay::{Bucket, Overlay, Seq};
 use super::read::{Error, Revision};
@@ -673,7 +673,7 @@ fn open_file(
             is_damage_news: false,
             failed: false,
             readers: Arc::default(),
-        signal: DamageSignal::default(),
+            signal: DamageSignal::default(),
             old: Arc::default(),
             copy: None,
             copy_error: None,

@@ -31,8 +31,8 @@ use super::backend::{
     table, write_bucket,
 };
 use super::blocks::{Blocks, Poison, directory};
-use super::layout::StoreFile;
 use super::findings::Place;
+use super::layout::StoreFile;
 use super::lost::{Lost, span};
 use super::overlay::Bucket;
 use super::read::{Error, Revision};
