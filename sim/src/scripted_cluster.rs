@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write;
 use std::sync::Arc;
 
+use lockstep_core::member::boot::STORE_PATH;
 use lockstep_core::member::membership::{ChangeContext, Member};
 use lockstep_core::member::raft::{Input, Role, Yielded};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{RangeOptions, Read};
 use lockstep_core::ports::clock::Instant;
-use lockstep_core::member::boot::STORE_PATH;
 use lockstep_core::ports::dice::SeededDice;
 use lockstep_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestOp, TxnRequest, compare,

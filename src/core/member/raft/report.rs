@@ -47,7 +47,11 @@ impl Report {
 
     pub(super) fn write(self, response: &mut raftpb::Message) {
         let bit = |flag, is_set| if is_set { flag } else { 0 };
-        let flags = bit(SLOW, self.is_slow) | bit(BUSY, self.is_busy) | bit(INSTALLING, self.is_installing) | bit(DAMAGED, self.is_damaged) | bit(FAILED, self.has_failed);
+        let flags = bit(SLOW, self.is_slow)
+            | bit(BUSY, self.is_busy)
+            | bit(INSTALLING, self.is_installing)
+            | bit(DAMAGED, self.is_damaged)
+            | bit(FAILED, self.has_failed);
         response.reject_hint = Some(flags | (self.work_ticks << FLAG_BITS));
         response.log_term = Some(self.claim);
     }

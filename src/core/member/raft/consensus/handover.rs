@@ -267,8 +267,9 @@ impl Consensus {
     fn successor(&self, is_fit: impl Fn(u64, Report) -> bool) -> Option<u64> {
         let prs = self.node.raft.prs();
         let fit = || self.reporting_voters().filter(|(id, report)| is_fit(*id, *report));
-        let best =
-            fit().max_by_key(|(id, report)| (prs.get(*id).map(|progress| progress.matched), !report.is_damaged, report.claim, *id))?;
+        let best = fit().max_by_key(|(id, report)| {
+            (prs.get(*id).map(|progress| progress.matched), !report.is_damaged, report.claim, *id)
+        })?;
         prs.has_quorum(&fit().map(|(id, _)| id).collect()).then_some(best.0)
     }
 
