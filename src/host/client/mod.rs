@@ -336,7 +336,15 @@ impl Client {
                 Err(status) => status,
             };
             let object = std::ptr::from_ref(self).addr();
-            (self.settings.report)(&warning(self.log, object, &self.target, &peer, Q::PATH, number, as_received(&status)));
+            (self.settings.report)(&warning(
+                self.log,
+                object,
+                &self.target,
+                &peer,
+                Q::PATH,
+                number,
+                as_received(&status),
+            ));
             // More than one login is necessary only if users change at the same time.
             if logins == LOGINS_MAX {
                 return Err(status);
@@ -432,25 +440,25 @@ impl Client {
             if self.endpoints.len() == 1 || !(is_learner || Retry::Yes.repeats(&status)) {
                 return status;
             }
-            self.leave(endpoint, is_learner);
+            self.leave_endpoint(endpoint, is_learner);
             return if is_learner { unserved(status) } else { status };
         };
         while let Some(deeper) = cause.source() {
             cause = deeper;
         }
         let text = format!("connection error: desc = \"transport: {cause}\"");
-        self.leave(endpoint, false);
+        self.leave_endpoint(endpoint, false);
         // The channel has tried to reconnect: the connection had ended before this call.
         if cause.is::<Closed>() { unserved(Status::unavailable(text)) } else { Status::unavailable(text) }
     }
 
     /// Makes the next call use another endpoint, if there is one.
     pub fn switch_endpoint(&self) {
-        self.leave(None, false);
+        self.leave_endpoint(None, false);
     }
 
     /// Leaves this endpoint, unless another call has done so. `None` is the current one.
-    fn leave(&self, endpoint: Option<usize>, is_learner: bool) {
+    fn leave_endpoint(&self, endpoint: Option<usize>, is_learner: bool) {
         let mut connection = self.connection.lock();
         if let Some(left) = connection.ready.take_if(|ready| endpoint.is_none_or(|index| index == ready.endpoint)) {
             connection.avoided.add(left.endpoint, is_learner, self.endpoints.len());

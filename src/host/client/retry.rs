@@ -54,9 +54,12 @@ impl Retry {
     /// Whether a call is repeated after this error, if its deadline has not passed.
     pub(super) fn repeats(self, status: &Status) -> bool {
         // A proxy with Go's client can pass these on.
-        let is_unsent = ["there is no address available", "there is no connection available"].contains(&status.message());
+        let is_unsent =
+            ["there is no address available", "there is no connection available"].contains(&status.message());
         match status.code() {
-            Code::Unavailable => self == Retry::Yes || is_unsent || status.source().is_some_and(|why| why.is::<Unserved>()),
+            Code::Unavailable => {
+                self == Retry::Yes || is_unsent || status.source().is_some_and(|why| why.is::<Unserved>())
+            }
             // The deadline of a server or a proxy. Go's client repeats writes too, which may apply them twice.
             Code::DeadlineExceeded | Code::Cancelled => self == Retry::Yes,
             _ => false,

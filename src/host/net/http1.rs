@@ -62,20 +62,20 @@ where
     /// Sends a request, and waits for the status and the headers of its response. No `Host` header is added.
     pub async fn send(&mut self, request: Request<B>) -> hyper::Result<Response<Incoming>> {
         let response = {
-let _queue = self.queue.lock();
-self.sender.send_request(request)
-};
-response.await
+            let _queue = self.queue.lock();
+            self.sender.send_request(request)
+        };
+        response.await
     }
 
     /// Like [`Connection::send`]. The error contains the request if none of it was written, so that the server cannot
     /// have processed it.
     pub async fn try_send(&mut self, request: Request<B>) -> Result<Response<Incoming>, TrySendError<Request<B>>> {
         let response = {
-let _queue = self.queue.lock();
-self.sender.try_send_request(request)
-};
-response.await
+            let _queue = self.queue.lock();
+            self.sender.try_send_request(request)
+        };
+        response.await
     }
 }
 
