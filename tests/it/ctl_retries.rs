@@ -41,7 +41,11 @@ fn a_call_goes_to_the_next_endpoint_unless_it_could_happen_twice() {
     let cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--bcrypt-cost=4"]).expect("a member");
     let (runtime, ctl) = (Runtime::new().expect("a runtime"), Ctl::within(cluster.dir()));
     let two = |refusal: &Status, distance_ms| {
-        runtime.block_on(endpoints(refusal.clone(), cluster.members[0].client_url(), Duration::from_millis(distance_ms)))
+        runtime.block_on(endpoints(
+            refusal.clone(),
+            cluster.members[0].client_url(),
+            Duration::from_millis(distance_ms),
+        ))
     };
     let lease = Ctl::of(&cluster).json("lease grant 600")["ID"].as_i64().expect("a lease");
     let renew = format!("lease keep-alive --once {lease:x}");

@@ -16,9 +16,9 @@ use tonic::Request;
 
 use super::caller::Caller;
 use crate::connection::limits::Account;
-use crate::telemetry::{Sender, audit};
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::request_text::of_request;
+use crate::telemetry::{Sender, audit};
 
 /// How many denials of the same kind are logged for one user in a minute.
 const LINES: u64 = 10;
@@ -108,7 +108,8 @@ pub(crate) fn report_audited(
     let (user, remote) = (caller.identity().user, account.map_or("", Account::remote));
     if may_write(caller.who(account).sender(error.message()), kind) {
         let (request, error) = (request(), error.message());
-        let [user, method, request] = [user, method, &request].map(|text| &text[..text.floor_char_boundary(TEXT_BYTES)]);
+        let [user, method, request] =
+            [user, method, &request].map(|text| &text[..text.floor_char_boundary(TEXT_BYTES)]);
         tracing::warn!("user-name" = user, "remote-addr" = remote, method, request, error, "denied a request");
     }
 }

@@ -205,7 +205,9 @@ pub(crate) async fn root_only(State(node): State<Arc<Node>>, request: Request, n
         Ok(caller) => caller,
         Err(error) => return (StatusCode::FORBIDDEN, format!("{error}\n")).into_response(),
     };
-    if !request.method().is_safe() && let Err(error) = audit::check() {
+    if !request.method().is_safe()
+        && let Err(error) = audit::check()
+    {
         return after(request, plain(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))).await;
     }
     let (method, query) = (format!("{} {}", request.method(), uri.path()), uri.query().unwrap_or_default());

@@ -12,8 +12,8 @@ use crate::config::Config;
 use crate::connection::direct::Direct;
 use crate::connection::kind::unknown_service;
 use crate::status::{self, Status};
-use crate::telemetry::{log, log_limits};
 use crate::telemetry::metrics::METRICS;
+use crate::telemetry::{log, log_limits};
 use crate::v2::v2v3::V3Keys;
 use crate::{http, v2};
 

@@ -43,7 +43,9 @@ impl Audited {
         let start = read().len();
         send();
         root.put(PutRequest { key: "the end".into(), ..Default::default() }).expect("a put");
-        wait_until("the line of the put", || Some(read()).is_some_and(|all| all[start..].contains("the end") && all.ends_with('\n')));
+        wait_until("the line of the put", || {
+            Some(read()).is_some_and(|all| all[start..].contains("the end") && all.ends_with('\n'))
+        });
         let parse = |line: &str| serde_json::from_str(line).expect("JSON");
         read()[start..].lines().filter(|line| !line.contains("the end")).map(parse).collect()
     }
@@ -66,7 +68,9 @@ fn every_method_logs_its_changes_and_its_denials() {
     for path in paths {
         let name = path.rsplit('/').next().expect("a name");
         // A stream of `Observe` that is denied ends without a message.
-        let call = |client: &Client| log.lines_of(&root, || client.call_raw(path, message(name), usize::from(name != "Observe")));
+        let call = |client: &Client| {
+            log.lines_of(&root, || client.call_raw(path, message(name), usize::from(name != "Observe")))
+        };
         let (of_nobody, of_expired, of_root) = (call(&nobody), call(&expired), call(&root));
         let is_read = READS.split(' ').any(|read| read == name);
         let holds = [

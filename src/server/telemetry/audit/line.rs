@@ -71,7 +71,11 @@ impl Line<'_> {
             .find_map(|package| method.strip_prefix(package))
             .unwrap_or(method);
         self.raw(r#","user":"#).text(who.user).raw(r#","address":"#).text(who.remote).raw(r#","method":"#).text(method);
-        self.raw(if matches!(subject, Subject::Text(_) | Subject::Revoke { .. }) { r#","request":"# } else { r#","keys":["# });
+        self.raw(if matches!(subject, Subject::Text(_) | Subject::Revoke { .. }) {
+            r#","request":"#
+        } else {
+            r#","keys":["#
+        });
         match (subject, answer) {
             (Subject::Text(text), _) => self.text(text),
             (Subject::Revoke { request, keys, omitted }, Some(_)) => {
@@ -129,7 +133,9 @@ impl Line<'_> {
 
     /// The lease is a string, because many readers of JSON round large numbers.
     fn put(&mut self, key: &[u8], lease: i64) -> &mut Self {
-        if self.omits_key() { return self; }
+        if self.omits_key() {
+            return self;
+        }
         self.op("put", key);
         if lease != 0 {
             self.raw(r#","lease":""#).number(lease).raw("\"");
@@ -138,7 +144,9 @@ impl Line<'_> {
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest, deleted: Option<i64>) -> &mut Self {
-        if self.omits_key() { return self; }
+        if self.omits_key() {
+            return self;
+        }
         self.op("delete", &delete.key);
         if !delete.range_end.is_empty() {
             self.key("end", &delete.range_end);

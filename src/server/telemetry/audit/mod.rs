@@ -24,9 +24,9 @@ use prost::Message;
 use tonic::Status;
 
 use self::output::Output;
-use super::{Sender, Who};
 use super::log_file::Rotation;
 use super::request_text::of_request;
+use super::{Sender, Who};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Setup {
@@ -55,7 +55,11 @@ enum Subject {
     Put(Bytes, i64),
     Delete(Box<DeleteRangeRequest>),
     Txn(TxnRequest),
-    Revoke { request: LeaseRevokeRequest, keys: Vec<Bytes>, omitted: usize },
+    Revoke {
+        request: LeaseRevokeRequest,
+        keys: Vec<Bytes>,
+        omitted: usize,
+    },
     Text(String),
 }
 
@@ -176,7 +180,8 @@ impl<'a> Entry<'a> {
 
     pub(crate) fn end(&mut self, answer: Option<&Applied>, result: &str) {
         let Some(((_, output), subject)) = LOG.get().zip(self.subject.take()) else { return };
-        let denials = [EtcdError::PermissionDenied, EtcdError::UserEmpty, EtcdError::UserNotFound, EtcdError::AuthOldRevision];
+        let denials =
+            [EtcdError::PermissionDenied, EtcdError::UserEmpty, EtcdError::UserNotFound, EtcdError::AuthOldRevision];
         if result != OK && (!self.has_right || denials.iter().any(|denial| denial.message() == result)) {
             return deny(self.who, self.method, || subject, result);
         }

@@ -15,8 +15,8 @@ use lockstep_host::os::errno_text;
 use parking_lot::{Condvar, Mutex};
 use tracing::{error, info};
 
-use super::{Sender, Setup};
 use super::line::{BRIEF, FULL, Line};
+use super::{Sender, Setup};
 use crate::telemetry::allowance::Allowance;
 use crate::telemetry::log_file::LogFile;
 use crate::telemetry::metrics::METRICS;
@@ -84,7 +84,8 @@ impl Output {
         let burst_bytes = DENIAL_BURST_BYTES.min(history_bytes / 4) as u32;
         let bytes_per_day = (history_bytes / FLOOD_DAYS).try_into().unwrap_or(u32::MAX);
         let allowances = [(); 2].map(|()| Mutex::new(Allowance::new(burst_bytes, bytes_per_day)));
-        let output = Output(Arc::new(Shared { state: Mutex::default(), changed: Condvar::new(), most_bytes, allowances }));
+        let output =
+            Output(Arc::new(Shared { state: Mutex::default(), changed: Condvar::new(), most_bytes, allowances }));
         let writer = output.clone();
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || writer.run(file, &path)).map_err(failed)?;
         Ok(output)

@@ -120,7 +120,9 @@ impl Client<'_> {
         let allows =
             |role: &str, is_recursive| users.role(role).is_some_and(|role| role.allows(key, is_write, is_recursive));
         let user = match self.identify(users).await {
-            Identity::User(user) if user.roles.iter().flatten().any(|role| allows(role, is_recursive)) => return self.allow(),
+            Identity::User(user) if user.roles.iter().flatten().any(|role| allows(role, is_recursive)) => {
+                return self.allow();
+            }
             Identity::User(user) => user.name,
             // As in etcd, a guest who may access a directory may also do so recursively.
             Identity::Guest if allows(GUEST, false) => return self.allow(),
