@@ -92,7 +92,9 @@ seal ID, backend ID, commit ID close a batch of the store; commit it to redb; bo
 compact-step ID                one step of the current compaction
 stabilize [ID ...]             deliver, append, fsync and apply until nothing is left to do (the store does not commit)
 run TICKS [STALL ...]          ticks of all clocks, with all work and commits; prints only what concerns the leadership
-                               and clients. A STALL is log:ID, store:ID, apply:ID, or appends:ID (its entries are lost)
+                               and clients. A STALL is log:ID, store:ID, apply:ID, appends:ID (its entries are lost),
+                               slow:ID (its entries stay in transit, and so does what is behind them on their stream),
+                               or etcd:ID (it reports nothing to its leader)
 priority ID N                  the leader priority of a member that is down
 flip ID TEXT                   flip a bit after each TEXT in the store's file; the member then verifies its store
 put ID K V, delete ID K, cas ID K OLD NEW, compact ID REV; the value x*9 is nine x

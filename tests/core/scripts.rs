@@ -133,6 +133,7 @@ scripts! {
     snapshot_again
     snapshot_overtaken
     single_voter
+    slow_link
     stalled_all
     stalled_appends
     stalled_backlog

@@ -45,3 +45,20 @@ fn a_leader_stays_if_all_disks_are_slow() {
         assert!(timeline.roles.iter().all(|change| change.term <= 2), "{fault}");
     }
 }
+
+#[test]
+fn timers_do_not_pile_up_behind_a_late_step_of_apply() {
+    for step in 1..=3 {
+        crate::simulation::played(&format!("members 3\nuntil 12s\nknob store_commit_ms 10\napply 3 #{step} late 4s"));
+    }
+}
+
+#[test]
+fn a_wiped_member_without_pre_vote_stays_out_after_two_starts() {
+    let trace = crate::simulation::played(
+        "members 3\nuntil 36s\nknob spares 1\nknob pre_vote 0
+         3s client 1 at 2 put k 1.1\n5s kill 1 for 10s\n9s client 1 at 2 put k 1.2
+         9.5s kill 2 for 12s\n9.6s wipe 3 for 100ms\n14s kill 3 for 100ms\n20s client 1 at 1 get k",
+    );
+    assert!(trace.contains("has already been bootstrapped"), "{trace}");
+}

@@ -1,6 +1,8 @@
 //! rafthttp between members over loopback: every message arrives, failures are reported, and a peer that sends
 //! invalid data does not affect other peers.
 
+mod slow;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -29,6 +31,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 struct Recorder {
     messages: Mutex<Vec<Message>>,
     unreachable: AtomicUsize,
+    parts: AtomicUsize,
     /// For each sent snapshot, whether the transport has reported success.
     snapshots: Mutex<Vec<bool>>,
     /// The chunks of the snapshot to send. `None` is a read error, which aborts the transfer.
@@ -42,6 +45,9 @@ struct Recorder {
 impl Handler for Recorder {
     fn message(&self, message: Message) {
         self.messages.lock().push(message);
+    }
+    fn part_arrived(&self, _: u64) {
+        self.parts.fetch_add(1, Ordering::SeqCst);
     }
     fn unreachable(&self, _: u64) {
         self.unreachable.fetch_add(1, Ordering::SeqCst);

@@ -1,5 +1,7 @@
 //! The steps of a member's stages. The caller of these functions stands for the threads and their timers.
 
+use std::mem::discriminant;
+
 use lockstep_core::member::apply;
 use lockstep_core::member::driver::{Job, NeverFull, Output, ToApply, ToBackend, ToConsensus};
 use lockstep_core::mvcc::read::Revision;
@@ -16,6 +18,11 @@ impl SimMember {
         self.now = now;
         self.run(|process, out| process.consensus.step(now, process.to_consensus.take(usize::MAX), out));
         self.take_events()
+    }
+
+    /// A further part of a large message of this peer has arrived.
+    pub(crate) fn part_arrived(&mut self, from: u64) {
+        self.run(|process, _| process.consensus.part_arrived(from));
     }
 
     /// The log writes the first `count` messages in its queue, without an fsync. If none is needed, the round ends.
@@ -56,7 +63,7 @@ impl SimMember {
 
     /// The timer for commits of the store has expired.
     pub fn commit_due(&mut self) {
-        self.run(|process, _| process.to_apply.push(ToApply::CommitDue));
+        self.run(|process, _| process.timer_expired(ToApply::CommitDue));
     }
 
     /// The jobs end, and so does the pause after a step of a compaction.
@@ -64,7 +71,7 @@ impl SimMember {
         self.run_jobs();
         self.run(|process, _| {
             if process.apply.compacts() {
-                process.to_apply.push(ToApply::CompactionDue);
+                process.timer_expired(ToApply::CompactionDue);
             }
         });
     }
@@ -153,5 +160,14 @@ impl SimMember {
         let mut out = Vec::new();
         step(process, &mut out);
         self.deliver(out);
+    }
+}
+
+impl Process {
+    /// The server's apply thread looks at its timers between two steps. So however long a step takes, each timer adds
+    /// one message, behind those that have arrived meanwhile.
+    fn timer_expired(&mut self, timer: ToApply) {
+        self.to_apply.messages.retain(|message| discriminant(message) != discriminant(&timer));
+        self.to_apply.push(timer);
     }
 }

@@ -13,8 +13,10 @@ impl ScriptedCluster {
         let mut stalls = Vec::new();
         for word in stalled {
             match word.split_once(':') {
-                Some((what @ ("log" | "store" | "apply" | "appends"), id)) => stalls.push((what, self.id(id)?)),
-                _ => return Err(format!("{word:?} is not one of log:ID, store:ID, apply:ID and appends:ID")),
+                Some((what @ ("log" | "store" | "apply" | "appends" | "slow" | "etcd"), id)) => {
+                    stalls.push((what, self.id(id)?))
+                }
+                _ => return Err(format!("{word:?} is not log:ID, store:ID, apply:ID, appends:ID, slow:ID or etcd:ID")),
             }
         }
         let ids: Vec<u64> = self.members.keys().copied().collect();
@@ -47,10 +49,23 @@ impl ScriptedCluster {
     fn work_around(&mut self, id: u64, stalls: &[(&str, u64)]) -> bool {
         let links = self.links.iter_mut().filter(|(link, _)| link.1 == id && !self.held.contains(link));
         let arriving: Vec<_> = links.flat_map(|(_, messages)| std::mem::take(messages)).collect();
-        let mut moved = !arriving.is_empty();
-        for message in arriving {
-            let has_entries = message.r#type() == MessageType::MsgApp && !message.entries.is_empty();
-            if !(has_entries && stalls.contains(&("appends", message.from()))) {
+        let mut moved = false;
+        let mut busy_streams = Vec::new();
+        for mut message in arriving {
+            let (from, kind) = (message.from(), message.r#type());
+            let stream = (from, kind == MessageType::MsgApp);
+            let is_large = matches!(kind, MessageType::MsgApp | MessageType::MsgProp) && !message.entries.is_empty();
+            if is_large && stalls.contains(&("slow", from)) || busy_streams.contains(&stream) {
+                busy_streams.push(stream);
+                self.links.entry((from, id)).or_default().push_back(message);
+                self.members.get_mut(&id).expect("checked").member.part_arrived(from);
+                continue;
+            }
+            if kind == MessageType::MsgHeartbeatResp && stalls.contains(&("etcd", from)) {
+                (message.reject_hint, message.log_term) = (None, None);
+            }
+            moved = true;
+            if !(is_large && kind == MessageType::MsgApp && stalls.contains(&("appends", from))) {
                 self.arrive(message);
             }
         }

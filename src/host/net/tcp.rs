@@ -25,6 +25,15 @@ pub(super) fn limit_unsent(stream: &TcpStream) {
     }
 }
 
+/// The number of written bytes that the other side has not acknowledged yet; `None` if the kernel does not tell.
+pub(super) fn unacknowledged(stream: &TcpStream) -> Option<usize> {
+    use std::os::fd::AsRawFd;
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the socket is open, and the call only writes `bytes`.
+    let result = unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    usize::try_from(bytes).ok().filter(|_| result == 0)
+}
+
 /// Turns on `TCP_NODELAY` and keep-alive. That fails only if the connection is closed already, which the first read
 /// reports.
 pub(super) fn prepare(stream: &TcpStream) {

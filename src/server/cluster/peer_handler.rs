@@ -111,6 +111,10 @@ impl peer::Handler for PeerHandler {
         self.mailbox.step(admitted.map(|message| Input::Message(Box::new(message))).collect());
     }
 
+    fn part_arrived(&self, peer: u64) {
+        self.mailbox.part_arrived(peer);
+    }
+
     fn unreachable(&self, peer: u64) {
         self.mailbox.consensus(Input::Unreachable(peer));
     }

@@ -18,7 +18,7 @@ use serde::Deserialize;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::conn::{PeerUrl, connect, request};
+use super::conn::{PeerUrl, WRITE_TIMEOUT, connect, request};
 use super::identity::{X_ETCD_CLUSTER_ID, parse_hex, text};
 
 /// The size limit of the responses that `read_body` reads.
@@ -215,7 +215,7 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) async fn open(dialer: &Dialer, url: &PeerUrl) -> Result<Link, RequestError> {
-        Ok(Link { host: url.host(), connection: Connection::new(connect(dialer, url).await?).await? })
+        Ok(Link { host: url.host(), connection: Connection::new(connect(dialer, url, WRITE_TIMEOUT).await?).await? })
     }
 
     /// Waits until the last request has ended, and returns whether another one can be sent. Returns false if the

@@ -78,10 +78,11 @@ impl fmt::Display for PeerUrl {
     }
 }
 
-/// Dials a peer. The time limit includes the TLS handshake.
-pub(super) async fn connect(dialer: &Dialer, url: &PeerUrl) -> io::Result<Limited> {
+/// Dials a peer. The time limit includes the TLS handshake. The connection fails if the peer accepts no data for
+/// `write_limit`.
+pub(super) async fn connect(dialer: &Dialer, url: &PeerUrl, write_limit: Duration) -> io::Result<Limited> {
     match timeout(DIAL_TIMEOUT, dialer.dial(&url.address, Protocol::Http1)).await {
-        Ok(dialed) => dialed.map(|socket| Limited::new(socket, None, Some(WRITE_TIMEOUT))).map_err(io::Error::other),
+        Ok(dialed) => dialed.map(|socket| Limited::new(socket, None, Some(write_limit))).map_err(io::Error::other),
         Err(_) => Err(io::Error::other(format!("dial {url}: i/o timeout"))),
     }
 }

@@ -171,7 +171,8 @@ async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) ->
 
 /// POST /raft: the body is one raft message.
 async fn pipeline(shared: &Arc<Shared>, request: Request<Incoming>, remote: &str) -> Response<Answer> {
-    take_message(shared, request, remote, async |shared, body| receive(shared, body).await).await
+    let sender = text(request.headers(), &X_SERVER_FROM).and_then(parse_hex);
+    take_message(shared, request, remote, async |shared, body| receive(shared, sender, body).await).await
 }
 
 /// Handles a POST whose body begins with a raft message. Checks the method and the headers, then passes the body to
@@ -208,8 +209,14 @@ async fn take_message(
     with_cluster_id(shared, answer)
 }
 
-async fn receive(shared: &Shared, body: Incoming) -> Result<(), Failure> {
-    let bytes = collect(body, shared.max_message_bytes)
+async fn receive(shared: &Shared, sender: Option<u64>, body: Incoming) -> Result<(), Failure> {
+    let (sender, mut since) = (sender.filter(|id| shared.peer(*id).is_some()), None);
+    let on_part = || {
+        if let Some(from) = sender {
+            shared.part_arrived(from, &mut since);
+        }
+    };
+    let bytes = collect_with(body, shared.max_message_bytes, on_part)
         .await
         .map_err(|cause| (StatusCode::BAD_REQUEST, "error reading raft message", cause.to_string()))?;
     let length = bytes.len() as u64;
@@ -355,7 +362,11 @@ static BODIES: Semaphore = Semaphore::const_new(ALL_BODIES_BYTES);
 
 /// Reads a body to its end. Fails if the body has more than `limit` bytes, or if no data arrives for
 /// `READ_TIMEOUT`.
-pub(super) async fn collect(mut body: Incoming, limit: usize) -> Result<Bytes, BodyError> {
+pub(super) async fn collect(body: Incoming, limit: usize) -> Result<Bytes, BodyError> {
+    collect_with(body, limit, || ()).await
+}
+
+async fn collect_with(mut body: Incoming, limit: usize, mut on_part: impl FnMut()) -> Result<Bytes, BodyError> {
     if body.size_hint().lower() > limit as u64 {
         let said = body.size_hint().lower();
         return Err(BodyError::TooLarge(format!("{said} bytes are over the limit of {limit}")));
@@ -380,6 +391,7 @@ pub(super) async fn collect(mut body: Incoming, limit: usize) -> Result<Bytes, B
             None => permit = Some(more),
         }
         bytes.extend_from_slice(&data);
+        on_part();
     }
 }
 

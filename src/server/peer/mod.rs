@@ -77,9 +77,11 @@ use self::remote::{Remote, Sent};
 pub use self::snapshot::{Chunks, Taking, V2StoreFuture, Wanted};
 pub use self::snapshot_metrics::TransferReport;
 
-/// The default of [`Timeouts::read`]. This is also the time limit for raft messages by POST and for other small
-/// requests to a peer.
+/// The default of [`Timeouts::read`]. This is also the time limit for small requests to a peer.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The parts of a message are reported once it has been arriving for this long. So a connection that breaks again and
+/// again after its first packets does not look like progress.
+const SLOW_MESSAGE: Duration = Duration::from_millis(20);
 /// The maximum number of remotes, that is, members that are not peers yet. See [`Transport::add_remote`].
 const MAX_REMOTES: usize = 64;
 
@@ -137,6 +139,8 @@ pub trait Handler: Send + Sync + 'static {
             self.message(message);
         }
     }
+    /// A message of this peer takes long to arrive, and a further part of it has arrived.
+    fn part_arrived(&self, _peer: u64) {}
     /// Reports to raft that a message to this peer was dropped or lost (`report_unreachable`).
     fn unreachable(&self, peer: u64);
     /// A stream from or to this peer has ended. Other streams may still be open.
@@ -422,6 +426,13 @@ impl Shared {
 
     fn is_paused(&self) -> bool {
         self.paused.load(Ordering::Relaxed)
+    }
+
+    /// Reports a part of a message. `since` is the time of its first part, which sets it.
+    fn part_arrived(&self, from: u64, since: &mut Option<Instant>) {
+        if since.get_or_insert_with(Instant::now).elapsed() >= SLOW_MESSAGE && !self.is_paused() {
+            self.handler.part_arrived(from);
+        }
     }
 
     /// Checks whether this message may be passed to raft.

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -22,6 +23,9 @@ use super::{READ_TIMEOUT, Shared};
 /// The maximum number of messages that wait for a free connection, as in etcd.
 pub(super) const QUEUE_MESSAGES: usize = 64;
 const CONNECTIONS: usize = 4;
+/// The time limit of a POST grows with its size, at this rate. A member that joins receives the whole log by POST. A
+/// peer that accepts no data at all is noticed earlier, by the connection.
+const SLOWEST_BYTES_PER_S: u64 = 16 << 10;
 
 pub(super) fn start(shared: &Arc<Shared>, peer: &Arc<Remote>, queued: mpsc::Receiver<Message>) -> Vec<AbortHandle> {
     let queued = Arc::new(Mutex::new(queued));
@@ -40,7 +44,8 @@ async fn run(shared: Arc<Shared>, peer: Arc<Remote>, queued: Arc<Mutex<mpsc::Rec
         let body = Bytes::from(message.encode_to_vec());
         let length = body.len() as u64;
         let is_own = message.from() == shared.identity.member_id;
-        match within(READ_TIMEOUT, "the answer to a POST", post(&shared, &peer, &mut link, body, is_own)).await {
+        let limit = READ_TIMEOUT + Duration::from_secs(length / SLOWEST_BYTES_PER_S);
+        match within(limit, "the answer to a POST", post(&shared, &peer, &mut link, body, is_own)).await {
             Ok(()) => {
                 peer.counters.sent_bytes.fetch_add(length, Ordering::Relaxed);
                 peer.status.activate();

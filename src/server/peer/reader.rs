@@ -118,6 +118,7 @@ async fn read(shared: &Shared, peer: &Remote, kind: StreamKind, mut body: Incomi
         StreamKind::Message => Decoder::Message(MessageDecoder::new(limit)),
     };
     let mut buffer = BytesMut::new();
+    let mut arriving_since = None;
     loop {
         let data = match timeout(shared.timeouts.read, body.frame()).await {
             Err(_) => return Lost::Silent(shared.timeouts.read),
@@ -128,8 +129,11 @@ async fn read(shared: &Shared, peer: &Remote, kind: StreamKind, mut body: Incomi
         peer.counters.received_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
         buffer.extend_from_slice(&data);
         let mut batch = Vec::new();
+        let mut is_part = true;
         let end = loop {
-            match decoder.decode(&mut buffer) {
+            let decoded = decoder.decode(&mut buffer);
+            is_part &= matches!(decoded, Ok(None));
+            match decoded {
                 Ok(None) => break None,
                 Ok(Some(message)) if is_link_heartbeat(&message) => {}
                 Ok(Some(message)) => match shared.check(&message) {
@@ -139,6 +143,11 @@ async fn read(shared: &Shared, peer: &Remote, kind: StreamKind, mut body: Incomi
                 Err(error) => break Some(Lost::Decode(error)),
             }
         };
+        if is_part {
+            shared.part_arrived(peer.id(), &mut arriving_since);
+        } else {
+            arriving_since = None;
+        }
         if !batch.is_empty() && !shared.is_paused() {
             shared.handler.messages(batch);
         }

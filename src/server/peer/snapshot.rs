@@ -133,7 +133,7 @@ async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u6
     // and no connection is opened.
     let first = chunks.recv().await.transpose().map_err(RequestError::Dial)?;
     let sent = async {
-        let mut connection = Connection::new(connect(&shared.dialer, &url).await?).await?;
+        let mut connection = Connection::new(connect(&shared.dialer, &url, STALL_LIMIT).await?).await?;
 
         let message = message.encode_to_vec();
         let mut head = BytesMut::with_capacity(8 + message.len());
@@ -154,7 +154,8 @@ async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u6
                     let bytes = *moved.borrow();
                     return judge(early?, bytes).await;
                 }
-                more = timeout(STALL_LIMIT, moved.changed()) => match more {
+                // A chunk can take long on a slow link. The connection itself notices if no bytes move.
+                more = timeout(ANSWER_LIMIT, moved.changed()) => match more {
                     Ok(Ok(())) => {}
                     // `ChunksBody` has been dropped, which means that the whole snapshot is sent.
                     Ok(Err(_)) => break,

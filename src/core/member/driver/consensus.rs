@@ -26,6 +26,11 @@ impl ConsensusStage {
         &self.consensus
     }
 
+    /// A further part of a large message of this peer has arrived. One call before each tick is enough.
+    pub fn part_arrived(&mut self, from: u64) {
+        self.consensus.part_arrived(from);
+    }
+
     /// Does one step for all these messages.
     pub fn step(&mut self, now: Instant, messages: impl IntoIterator<Item = ToConsensus>, out: &mut Vec<Output>) {
         let mut inputs = Vec::new();

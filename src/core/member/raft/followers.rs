@@ -91,6 +91,11 @@ impl Followers {
         self.known.entry(id).or_insert(Follower::new(ticks)).last_response = ticks;
     }
 
+    /// Whether a follower has responded within the last `ticks`.
+    pub(super) fn has_responded(&self, id: u64, ticks: u64) -> bool {
+        self.known.get(&id).is_some_and(|follower| self.ticks - follower.last_response <= ticks)
+    }
+
     /// Records the report in a response that [`Followers::responded`] has seen.
     pub(super) fn reported(&mut self, id: u64, report: Report) {
         if let Some(follower) = self.known.get_mut(&id) {

@@ -208,6 +208,11 @@ impl Log {
         self.sizes.step_back(end, bytes)
     }
 
+    /// About the size of the entries after `index`.
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        self.sizes.bytes_after(index)
+    }
+
     pub(super) fn last(&self) -> u64 {
         self.last_index
     }

@@ -5,7 +5,8 @@
 //! miss a write that was acknowledged before the read arrived.
 //!
 //! raft-rs silently drops a round when there is no leader, or when the leader has not yet committed an entry of its
-//! term. So a round that takes too long is issued again with a new stamp, and answers to its old stamp are ignored.
+//! term. So a round that takes too long is issued again with a new stamp. It may only be slow, so the first answer
+//! to either stamp counts: both were issued after its reads had arrived.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +29,10 @@ pub(super) struct Reads {
     waiting: Vec<ReadRequest>,
     /// The rounds in flight, by the sequence number of their stamp.
     rounds: BTreeMap<u64, Round>,
+    /// The reads of the rounds that are overdue. The answer to their own round or to any later one completes them.
+    late: BTreeMap<u64, Vec<ReadRequest>>,
+    /// A round has become overdue since the last one was started.
+    must_repeat: bool,
 }
 
 #[derive(Debug)]
@@ -51,37 +56,49 @@ impl Reads {
     /// Starts a round for all waiting reads. `sequence` provides the sequence number of the round's stamp, which is
     /// also the result. Returns `None` if no read waits, or if too many rounds are in flight.
     pub(super) fn start_round(&mut self, sequence: impl FnOnce() -> u64) -> Option<u64> {
-        if self.waiting.is_empty() || self.rounds.len() >= ROUNDS {
+        if (self.waiting.is_empty() && !self.must_repeat) || self.rounds.len() >= ROUNDS {
             sometimes!(!self.waiting.is_empty(), "read waited because of too many rounds under way");
             return None;
         }
         let sequence = sequence();
+        self.must_repeat = false;
         let reads = std::mem::take(&mut self.waiting);
         self.rounds.insert(sequence, Round { reads, age_ticks: 0 });
         Some(sequence)
     }
 
-    /// Ends a round and returns its reads. Returns no reads if the round was abandoned, or has already ended.
+    /// Ends a round and the overdue ones before it, and returns their reads. Returns no reads if the round was
+    /// abandoned, or has already ended.
     pub(super) fn finish(&mut self, sequence: u64) -> Vec<ReadRequest> {
-        self.rounds.remove(&sequence).map(|round| round.reads).unwrap_or_default()
+        let own = self.rounds.remove(&sequence).map(|round| round.reads).or_else(|| self.late.remove(&sequence));
+        let Some(mut reads) = own else { return Vec::new() };
+        while let Some(earlier) = self.late.first_entry().filter(|late| *late.key() < sequence) {
+            reads.extend(earlier.remove());
+        }
+        reads
     }
 
-    /// Handles one tick. Rounds older than `patience_ticks` are abandoned, and their reads wait for a new round.
-    /// Waiting reads that have expired are dropped.
+    /// Handles one tick. Rounds older than `patience_ticks` are overdue, and a new round repeats them. Reads that have
+    /// expired are dropped.
     pub(super) fn tick(&mut self, now: Instant, patience_ticks: u64) {
         for round in self.rounds.values_mut().filter(|_| !mutation!(ReadNeverRetried)) {
             round.age_ticks += 1;
         }
-        let late: Vec<u64> =
-            self.rounds.iter().filter(|(_, r)| r.age_ticks > patience_ticks).map(|(s, _)| *s).collect();
-        sometimes!(!late.is_empty(), "read index retried after a time-out");
-        for sequence in late {
-            let reads = self.finish(sequence);
-            self.waiting.extend(reads);
+        while let Some(oldest) = self.rounds.first_entry().filter(|round| round.get().age_ticks > patience_ticks) {
+            sometimes!("read index retried after a time-out");
+            let (sequence, round) = oldest.remove_entry();
+            self.late.insert(sequence, round.reads);
+            self.must_repeat = true;
         }
-        let waiting = self.waiting.len();
-        self.waiting.retain(|read| read.expires > now);
-        sometimes!(self.waiting.len() < waiting, "read expired before it had its index");
+        for reads in self.late.values_mut().chain([&mut self.waiting]) {
+            let count = reads.len();
+            reads.retain(|read| read.expires > now);
+            sometimes!(reads.len() < count, "read expired before it had its index");
+        }
+        while let Some(oldest) = self.late.first_entry().filter(|late| late.get().is_empty()) {
+            oldest.remove();
+        }
+        self.must_repeat &= !self.late.is_empty();
     }
 
     /// Must be called after each change of leader. Abandons all rounds, because the previous leader may never answer
@@ -91,6 +108,7 @@ impl Reads {
             return;
         }
         sometimes!(!self.rounds.is_empty(), "read index retried after leader change");
+        self.waiting.extend(std::mem::take(&mut self.late).into_values().flatten());
         for (_, round) in std::mem::take(&mut self.rounds) {
             self.waiting.extend(round.reads);
         }

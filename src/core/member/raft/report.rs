@@ -11,6 +11,9 @@ const BUSY: u64 = 2;
 const INSTALLING: u64 = 4;
 const DAMAGED: u64 = 64;
 const FAILED: u64 = 128;
+/// A follower that observes its link sets one of these two.
+const RECEIVING: u64 = 16;
+const NOT_RECEIVING: u64 = 32;
 const FLAG_BITS: u32 = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,6 +28,8 @@ pub(super) struct Report {
     pub(super) is_damaged: bool,
     /// The follower has lately failed as a leader, or to become one.
     pub(super) has_failed: bool,
+    /// Whether a large message of the leader is arriving; `None` if the follower does not tell.
+    pub(super) is_receiving: Option<bool>,
     /// How many ticks the follower's store or apply machine takes for its work, now or lately.
     pub(super) work_ticks: u64,
     /// The follower's `--leader-priority` if it is ready to lead, and 0 otherwise.
@@ -38,6 +43,7 @@ impl Report {
             is_slow: has(SLOW),
             is_busy: has(BUSY),
             is_installing: has(INSTALLING),
+            is_receiving: has(RECEIVING | NOT_RECEIVING).then_some(has(RECEIVING)),
             is_damaged: has(DAMAGED),
             has_failed: has(FAILED),
             work_ticks: response.reject_hint >> FLAG_BITS,
@@ -52,7 +58,8 @@ impl Report {
             | bit(INSTALLING, self.is_installing)
             | bit(DAMAGED, self.is_damaged)
             | bit(FAILED, self.has_failed);
-        response.reject_hint = Some(flags | (self.work_ticks << FLAG_BITS));
+        let link = self.is_receiving.map_or(0, |is_receiving| if is_receiving { RECEIVING } else { NOT_RECEIVING });
+        response.reject_hint = Some(flags | link | (self.work_ticks << FLAG_BITS));
         response.log_term = Some(self.claim);
     }
 }

@@ -59,6 +59,12 @@ impl Sizes {
         before.checked_sub(1).map_or(0, |chunk| self.chunks[chunk].0)
     }
 
+    /// The size of the chunks that end after `index`.
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        let upto = self.chunks.partition_point(|chunk| chunk.0 <= index);
+        self.total() - upto.checked_sub(1).map_or(0, |last| self.chunks[last].1)
+    }
+
     fn total(&self) -> u64 {
         self.chunks.back().map_or(0, |chunk| chunk.1)
     }

@@ -43,6 +43,8 @@ impl steps::Machine for Machine {
             if late > 2 * self.tick && leads_others() {
                 METRICS.heartbeat_send_failures.inc();
             }
+            let arriving = std::mem::take(&mut *node.mailbox.arriving.lock());
+            arriving.into_iter().for_each(|from| self.stage.part_arrived(from));
             inputs.push(ToConsensus::Input(Input::Tick));
         }
         // The node learns its standing and the progress of all members at every tick and after every membership change.

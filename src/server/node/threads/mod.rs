@@ -13,6 +13,7 @@ mod hashing;
 mod log;
 mod wires;
 
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
@@ -27,6 +28,7 @@ use lockstep_core::ports::network::Network;
 use lockstep_core::wal::Spare;
 use lockstep_host::os::queue::{Receiver, Sender, queue};
 use lockstep_host::os::steps::Steps;
+use parking_lot::Mutex;
 
 use self::apply::ApplyThread;
 use self::backend::BackendThread;
@@ -78,6 +80,8 @@ pub struct Mailbox {
     consensus: Sender<ToConsensus>,
     steps: Arc<Steps<Machine>>,
     apply: Sender<ToApply>,
+    /// The peers from which a part of a message has arrived since the last tick.
+    arriving: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 /// The receiving end of a [`Mailbox`]'s channel to the apply thread. [`MemberThreads::start`] gives it to that thread.
@@ -86,13 +90,18 @@ pub struct Inbox(Receiver<ToApply>);
 pub fn mailbox() -> (Mailbox, Inbox) {
     let (to_consensus, consensus) = queue();
     let (to_apply, apply) = queue();
-    (Mailbox { consensus: to_consensus, steps: Arc::new(Steps::new(consensus)), apply: to_apply }, Inbox(apply))
+    let steps = Arc::new(Steps::new(consensus));
+    (Mailbox { consensus: to_consensus, steps, apply: to_apply, arriving: Arc::default() }, Inbox(apply))
 }
 
 impl Mailbox {
     /// Sends an input to the consensus thread. After the member has stopped, the input is dropped.
     pub fn consensus(&self, input: Input) {
         self.consensus.send(ToConsensus::Input(input));
+    }
+
+    pub(crate) fn part_arrived(&self, from: u64) {
+        self.arriving.lock().insert(from);
     }
 
     pub fn snapshot(&self, received: Received) {

@@ -88,7 +88,8 @@ enum Peer {
 }
 
 /// Whether the state in which a member boots shows that it has taken part in its cluster with this data directory. A
-/// new cluster starts at term 1 without a vote.
+/// new cluster starts at term 1 without a vote. No member leaves that state alone: its first campaign begins with a
+/// pre-vote, whatever `--pre-vote` says.
 pub fn took_part(booted: &Status) -> bool {
     booted.term > 1 || booted.vote != 0
 }

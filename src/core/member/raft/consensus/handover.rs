@@ -55,7 +55,7 @@ pub(super) struct Handover {
     /// For the caller's log.
     news: Option<Yielded>,
     /// The index up to which a quorum has this leader's log, for how long it has not grown although the log is longer,
-    /// and for how much of this time no disk of the followers explains that.
+    /// and for how much of this time neither the disks of the followers nor slow links explain that.
     quorum_index: u64,
     without_quorum: u64,
     unexplained: u64,
@@ -118,6 +118,7 @@ impl Consensus {
             is_slow: self.paces.log.is_slow(self.limits),
             is_busy: self.paces.log.waited >= self.limits.slow || self.waits_for_disk(),
             is_installing: self.is_installing(),
+            is_receiving: Some(self.is_receiving()),
             is_damaged: self.damaged.is_some(),
             has_failed: now < penalty_until,
             work_ticks: self.paces.work_ticks(self.limits),
@@ -182,13 +183,16 @@ impl Consensus {
         let index = indexes[(indexes.len() - 1) / 2];
         // A follower that is being sent a snapshot cannot acknowledge anything, however long that takes.
         let waits = |id| raft.prs().get(id).is_some_and(|progress| progress.state == ProgressState::Snapshot);
-        let is_unexplained = self.successor(|id, report| !report.is_busy && !waits(id)).is_some();
+        let receives = |id, report| self.is_in_transit(id, report, self.handover.without_quorum);
+        let is_unexplained =
+            self.successor(|id, report| !report.is_busy && !waits(id) && !receives(id, report)).is_some();
+        let progresses = !is_unexplained && self.reporting_voters().any(|(id, report)| receives(id, report));
         let handover = &mut self.handover;
         if index == last || index != handover.quorum_index {
             (handover.quorum_index, handover.without_quorum, handover.unexplained) = (index, 0, 0);
         } else {
             handover.without_quorum += 1;
-            handover.unexplained += u64::from(is_unexplained);
+            handover.unexplained = if progresses { 0 } else { handover.unexplained + u64::from(is_unexplained) };
         }
     }
 
@@ -211,7 +215,7 @@ impl Consensus {
         if handover.now >= handover.futile_until {
             handover.futile_terms = 0;
         }
-        // If every leader yields before a large entry has crossed a slow link, it is never committed.
+        // Behind a proxy that passes on only whole messages, a follower cannot see that a large entry is in transit.
         let patience = limit << handover.futile_terms.saturating_sub(1).min(2);
         if handover.unexplained < patience || mutation!(IdleLeaderStays) {
             return None;

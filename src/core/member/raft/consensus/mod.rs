@@ -18,6 +18,7 @@ mod pair;
 mod release;
 mod standing;
 mod status;
+mod transit;
 
 use std::collections::VecDeque;
 
@@ -33,6 +34,7 @@ pub use self::interface::{Config, Effect, Input, Persist, Proposal, Recovered, S
 use self::standing::Chase;
 pub use self::standing::{Lag, Standing};
 pub use self::status::{Role, Status};
+use self::transit::Transit;
 use super::changes::Changes;
 use super::followers::Followers;
 use super::inbound;
@@ -105,6 +107,7 @@ pub struct Consensus {
     chase: Chase,
     standing: Standing,
     handover: Handover,
+    transit: Transit,
     damaged: Option<Damaged>,
     stopped: bool,
 }
@@ -204,6 +207,7 @@ impl Consensus {
             chase: Chase::default(),
             standing: Standing::default(),
             handover: Handover::default(),
+            transit: Transit::default(),
             damaged: None,
             stopped: false,
             config,
@@ -363,6 +367,7 @@ impl Consensus {
     fn tick(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         self.followers.tick(now, &self.node.raft, self.catch_up_floor(self.applied));
         self.drop_idle_snapshot(effects);
+        self.transit.tick();
         self.judge_standing();
         self.answer_heartbeat(effects);
         self.consider_handover(effects);
@@ -387,6 +392,9 @@ impl Consensus {
                 raft.become_follower(term, INVALID_ID);
             }
         } else if !is_sole_voter || raft.state == StateRole::Leader {
+            // Term 1 is that of a new data directory. A member that raised it alone would look, at its next start, as
+            // if it had taken part in the cluster, and pass the guard against wiped members.
+            self.node.raft.pre_vote = (self.config.pre_vote || raft.term <= 1) && !mutation!(NoPreVote);
             self.node.tick();
         } else if is_persisted {
             // The only voter campaigns at once, because there is no other leader to wait for.
@@ -508,9 +516,7 @@ impl Consensus {
             }
         }
         let queued = self.node.raft.msgs.len();
-        // An error means that raft-rs ignores the message, for example because the sender was removed from the
-        // cluster.
-        let _ = self.node.step(inbound);
+        self.step_message(inbound);
         self.bind_proposals_to_term(queued);
         if mutation!(CommitOfOldTerm) {
             wrong::commit_whatever_a_majority_has(&mut self.node.raft);
