@@ -24,9 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::request_op::Request as Op;
-use lockstep_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, InternalRaftRequest, PutRequest, RequestOp, TxnRequest,
-};
+use lockstep_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, PutRequest, RequestOp, TxnRequest};
 
 use super::apply::command::Command;
 use super::apply::kv;

@@ -15,9 +15,9 @@ use lockstep_core::member::apply::alarm;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::auth::Auth;
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::portable::Proposer;
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::membership::{Member, Membership};
+use lockstep_core::member::portable::Proposer;
 use parking_lot::Mutex;
 use tracing::warn;
 

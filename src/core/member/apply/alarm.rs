@@ -106,19 +106,19 @@ pub fn refusal(raised: &[AlarmMember], command: Command<'_>) -> Option<EtcdError
 }
 
 fn refusal_by(is_raised: impl Fn(AlarmType) -> bool, command: Command<'_>) -> Option<EtcdError> {
-        // In etcd, alarms concern neither users nor the v2 API. Without a login, nobody could disarm an alarm.
-        let is_exempt = matches!(
-            command,
-            Command::LeaseCheckpoint(_)
-                | Command::Alarm(_)
-                | Command::SetAttributes(..)
-                | Command::SetVersion(_)
-                | Command::SetDowngrade(_)
-                | Command::ChangeAuth(_)
-                | Command::LogIn(_)
-                | Command::V2(_)
-                | Command::ChangeTenant(_)
-        );
+    // In etcd, alarms concern neither users nor the v2 API. Without a login, nobody could disarm an alarm.
+    let is_exempt = matches!(
+        command,
+        Command::LeaseCheckpoint(_)
+            | Command::Alarm(_)
+            | Command::SetAttributes(..)
+            | Command::SetVersion(_)
+            | Command::SetDowngrade(_)
+            | Command::ChangeAuth(_)
+            | Command::LogIn(_)
+            | Command::V2(_)
+            | Command::ChangeTenant(_)
+    );
     if is_exempt {
         return None;
     }
