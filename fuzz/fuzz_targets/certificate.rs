@@ -13,8 +13,8 @@ use lockstep::net::tls::dry_run::{self, Role, check_syntax};
 use lockstep::net::tls::{Certificate, Details, Settings};
 use lockstep_fuzz::choices::Choices;
 use rcgen::{
-    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, NameConstraints, SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, NameConstraints, SanType, date_time_ymd,
 };
 
 const HOST: &str = "member.example";

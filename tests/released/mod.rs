@@ -134,23 +134,24 @@ fn a_released_member_that_was_killed_gives_the_same_answers() {
 fn a_released_member_with_users_and_v2_keys_gives_the_same_answers() {
     // The first release had neither.
     for release in &RELEASES[1..] {
-    let Some(data) = unpack(release, &["users", "users.answers"]) else { return };
-    let expected = std::fs::read_to_string(data.path().join("users.answers")).expect("its answers");
-    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--enable-v2", "--peer-auto-tls"]).expect("lockstepd");
-    cluster.members[0].switch_to(Kind::Lockstepd, &data.path().join("users"));
-    let url = cluster.members[0].client_url();
-    let ctl = |user: &str, words: &[&str]| lockstepctl(&[&["--endpoints", &url, "--user", user], words].concat());
-    for _ in 0..2 {
-        cluster.members[0].restart();
-        let mut root = cluster.client(0);
-        root.log_in("root", "released").expect("root's password");
-        let mut found = answers(&root);
-        found.push(sha256(&ctl("root:released", &["role", "get", "app"])));
-        found.push(ctl("app:app", &["get", "k7", "--print-value-only"]).trim_end().to_owned());
-        found.push(sha256(&http_get(&url, "/v2/keys/?recursive=true&sorted=true").expect("the v2 API").1));
-        assert_eq!(found, lines(&expected), "{release}");
-        cluster.members[0].terminate();
-    }}
+        let Some(data) = unpack(release, &["users", "users.answers"]) else { return };
+        let expected = std::fs::read_to_string(data.path().join("users.answers")).expect("its answers");
+        let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--enable-v2", "--peer-auto-tls"]).expect("lockstepd");
+        cluster.members[0].switch_to(Kind::Lockstepd, &data.path().join("users"));
+        let url = cluster.members[0].client_url();
+        let ctl = |user: &str, words: &[&str]| lockstepctl(&[&["--endpoints", &url, "--user", user], words].concat());
+        for _ in 0..2 {
+            cluster.members[0].restart();
+            let mut root = cluster.client(0);
+            root.log_in("root", "released").expect("root's password");
+            let mut found = answers(&root);
+            found.push(sha256(&ctl("root:released", &["role", "get", "app"])));
+            found.push(ctl("app:app", &["get", "k7", "--print-value-only"]).trim_end().to_owned());
+            found.push(sha256(&http_get(&url, "/v2/keys/?recursive=true&sorted=true").expect("the v2 API").1));
+            assert_eq!(found, lines(&expected), "{release}");
+            cluster.members[0].terminate();
+        }
+    }
 }
 
 #[test]

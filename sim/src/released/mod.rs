@@ -4,7 +4,9 @@ mod methods;
 pub mod watching;
 
 pub mod asks {
-    pub use crate::ops::{KEYS, LeaseOp as LeaseAsk, LockOp as LockAsk, OpAnswer as Told, WatchOp as WatchAsk, WatchSpec, prefix_end};
+    pub use crate::ops::{
+        KEYS, LeaseOp as LeaseAsk, LockOp as LockAsk, OpAnswer as Told, WatchOp as WatchAsk, WatchSpec, prefix_end,
+    };
 
     pub mod lease {
         pub use crate::ops::LeaseOp as LeaseAsk;

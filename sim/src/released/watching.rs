@@ -12,9 +12,15 @@ use crate::watch_driver::{self, StreamResponse};
 
 #[derive(Debug)]
 pub enum Told {
-    Response { stream: StreamId, response: Response },
+    Response {
+        stream: StreamId,
+        response: Response,
+    },
     /// Keeps a `match` compiling. The watch machine ends no stream, so this does not occur.
-    End { stream: StreamId, reason: String },
+    End {
+        stream: StreamId,
+        reason: String,
+    },
 }
 
 pub struct Watching(watch_driver::Watching);
