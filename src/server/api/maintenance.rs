@@ -93,9 +93,7 @@ impl maintenance_server::Maintenance for Maintenance {
     }
 
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Answer<pb::DefragmentResponse> {
-        let caller = self.node.admit_at_learner(&request).await?;
-        self.node.require_root(&caller).map_err(|error| deny(&caller, &request, error))?;
-        self.node.defragment().await.map_err(Status::unknown)?;
+        self.node.maintain(&request, async { self.node.defragment().await.map_err(Status::unknown) }).await?;
         Ok(Response::new(pb::DefragmentResponse::default()))
     }
 
@@ -126,8 +124,7 @@ impl maintenance_server::Maintenance for Maintenance {
     type SnapshotStream = SnapshotStream;
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Answer<Self::SnapshotStream> {
-        self.node.admit_root(&request).await?;
-        Ok(Response::new(self.snapshots.send(&self.node)?))
+        self.node.maintain(&request, async { self.snapshots.send(&self.node) }).await.map(Response::new)
     }
 
     async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Answer<pb::MoveLeaderResponse> {

@@ -21,7 +21,6 @@ pub(crate) trait Unaudited: Method + Message {}
 
 impl Unaudited for pb::HashRequest {}
 impl Unaudited for pb::HashKvRequest {}
-impl Unaudited for pb::SnapshotRequest {}
 impl Unaudited for TenantListRequest {}
 
 impl Node {

@@ -25,7 +25,7 @@ const INVALID: &str = "etcdserver: invalid auth token";
 fn message(name: &str) -> &'static [u8] {
     match name {
         "Range" | "RangeStream" | "Put" | "DeleteRange" | "Lock" | "Unlock" => b"\x0a\x01k",
-        "Campaign" | "Leader" | "Observe" => b"\x0a\x01e",
+        "UserGet" | "Campaign" | "Leader" | "Observe" => b"\x0a\x01e",
         "Watch" => b"\x0a\x03\x0a\x01k",
         "Txn" => b"\x12\x05\x12\x03\x0a\x01k",
         "Proclaim" | "Resign" => b"\x0a\x06\x0a\x01e\x12\x01e",

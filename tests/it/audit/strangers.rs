@@ -82,7 +82,7 @@ fn a_user_cannot_take_the_leases_of_others() {
     // Her own grants use up the ids before those that she takes. All clients of a thread share its ids.
     let [before, last] = [0, 0].map(|id| grant(&alice, id).expect("a lease").id);
     (21..41).for_each(|ahead| drop(grant(&alice, last + ahead * (last - before)).expect("a lease")));
-    (0..10).for_each(|_| drop(grant(&alice, 0).expect("a lease with an unused id")));
+    (0..30).for_each(|_| drop(grant(&alice, 0).expect("a lease with an unused id")));
 }
 
 #[test]
