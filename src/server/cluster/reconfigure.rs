@@ -160,6 +160,10 @@ impl Reconfigure {
         let local = self.node.member_id;
         self.check(|checks| checks.transfer(to))?;
         let (from, hex_to) = (format!("{local:x}"), format!("{to:x}"));
+        if self.node.damaged_followers.read().contains(&to) && self.node.local_view().known_damage() == 0 {
+            tracing::warn!("transferee-member-id" = %hex_to, "refused a leadership transfer to a damaged member");
+            return Err(EtcdError::BadLeaderTransferee);
+        }
         info!("local-member-id" = %from, "transferee-member-id" = %hex_to, "leadership transfer starting");
         let started = Instant::now();
         let mut leader = self.node.watch_leader();

@@ -121,6 +121,8 @@ pub struct Node {
     /// On the leader, a pair for each member: the member's id, and the index up to which its log is known to match
     /// the leader's. Empty on other members.
     progress: RwLock<Vec<(u64, u64)>>,
+    /// The followers that report damage, while this member leads.
+    pub(crate) damaged_followers: RwLock<Vec<u64>>,
     /// The leader's id, or 0 while there is no leader.
     leader: watch::Sender<u64>,
     standing: RwLock<Standing>,
@@ -205,6 +207,7 @@ impl Node {
             status: RwLock::new(parts.status),
             is_learner: AtomicBool::new(is_learner(&parts.membership, parts.member_id)),
             progress: RwLock::default(),
+            damaged_followers: RwLock::default(),
             alarms: RwLock::new(Arc::default()),
             quota: parts.quota,
             disk_space: Arc::default(),

@@ -273,11 +273,13 @@ impl Running {
     }
 }
 
-/// The voter, other than this member, that has been connected the longest.
+/// The voter, other than this member, that has been connected the longest. Damaged ones come last.
 fn transferee(node: &Node, transport: &peer::Transport) -> Option<u64> {
     let membership = node.membership();
     let voters = membership.members().filter(|m| m.id != node.member_id && !m.is_learner);
-    voters.filter_map(|m| Some((transport.active_since(m.id)?, m.id))).min().map(|(_, id)| id)
+    let damaged = node.damaged_followers.read().clone();
+    let ranked = voters.filter_map(|m| Some((damaged.contains(&m.id), transport.active_since(m.id)?, m.id)));
+    ranked.min().map(|(.., id)| id)
 }
 
 fn watch_setup(config: &Config, booted: &Booted) -> watching::Setup {

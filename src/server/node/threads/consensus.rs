@@ -56,6 +56,7 @@ impl steps::Machine for Machine {
         node.set_status(consensus.status());
         if shows_progress {
             node.set_progress(consensus.progress());
+            *node.damaged_followers.write() = consensus.damaged_followers();
             node.set_standing(consensus.standing());
         }
     }
