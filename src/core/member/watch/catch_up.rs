@@ -18,6 +18,9 @@ pub(super) type Long = (i64, Vec<Changed>);
 /// The changes of whole revisions, and the last of these revisions. `None` if the first one needs further steps.
 type Step = Result<Option<(Vec<Changed>, i64)>, Error>;
 
+/// A step reads this many times as many bytes of previous values as of rows.
+const PREVIOUS_PER_ROW: usize = 4;
+
 impl Watchers {
     /// Does one step of catching up. It reads only revisions that the view contains, and that this machine has
     /// already received as published.
@@ -90,11 +93,35 @@ impl Watchers {
         let (rows, bytes) = (self.options.catch_up_rows, self.options.catch_up_bytes);
         let chunk = view.rows_for(Revision { main: from, sub: 0 }, rows, bytes, |key| self.groups.is_behind(key))?;
         let last = chunk.rows.last().filter(|_| chunk.more).map_or(upto, |row| upto.min(row.revision.main - 1));
+        let mut changes: Vec<Changed> = changes_of(&chunk, last).collect::<Result<_, _>>()?;
+        let count = self.read_previous(view, from, &mut changes);
+        let last = changes.get(count).map_or(last, |next| next.kv.mod_revision - 1);
         if last < from {
             sometimes!("one revision was longer than a step of catching up");
             return self.read_long(view, from, Long::default());
         }
-        Ok(Some((changes_of(&chunk, last).collect::<Result<_, _>>()?, last)))
+        changes.retain(|changed| changed.kv.mod_revision <= last);
+        Ok(Some((changes, last)))
+    }
+
+    /// Reads the previous values that watchers want, up to the limit of a step. Returns for how many changes.
+    fn read_previous(&self, view: &View, from: i64, changes: &mut [Changed]) -> usize {
+        let last = changes.last().map_or(from, |changed| changed.kv.mod_revision);
+        let watchers = self.cursors.within(from, last).map(|watcher| &self.watchers[watcher]);
+        let want_previous: BTreeSet<usize> = watchers.filter(|w| w.wants.prev_kv).map(|w| w.group).collect();
+        let mut bytes = 0;
+        for (at, changed) in changes.iter_mut().enumerate().filter(|_| !want_previous.is_empty()) {
+            if bytes / PREVIOUS_PER_ROW > self.options.catch_up_bytes {
+                return at;
+            }
+            let mut is_wanted = false;
+            self.groups.of_key(&changed.kv.key, |group| is_wanted |= want_previous.contains(&group));
+            // The round reads it again after an error, and cancels only the watchers that need it.
+            if is_wanted && let Ok(Some(previous)) = changed.prev(view) {
+                bytes += previous.value.len();
+            }
+        }
+        changes.len()
     }
 
     /// Like [`Watchers::read`], past a damaged page. The key index knows which keys have changed there.
@@ -118,18 +145,11 @@ impl Watchers {
     fn read_long(&mut self, view: &View, main: i64, (sub, mut changes): Long) -> Step {
         let (rows, bytes) = (self.options.catch_up_rows, self.options.catch_up_bytes);
         let chunk = view.rows_for(Revision { main, sub }, rows, bytes, |_| true)?;
-        let watchers = self.cursors.within(main, main).map(|watcher| &self.watchers[watcher]);
-        let want_previous: BTreeSet<usize> = watchers.filter(|w| w.wants.prev_kv).map(|w| w.group).collect();
-        for changed in changes_of(&chunk, main) {
-            let (mut changed, mut is_wanted) = (changed?, false);
-            self.groups.of_key(&changed.kv.key, |group| is_wanted |= want_previous.contains(&group));
-            if is_wanted {
-                // The round reads it again after an error, and cancels only the watchers that need it.
-                let _ = changed.prev(view);
-            }
-            changes.push(changed);
-        }
-        let Some(last) = chunk.rows.last().filter(|row| chunk.more && row.revision.main == main) else {
+        let mut more: Vec<Changed> = changes_of(&chunk, main).collect::<Result<_, _>>()?;
+        let count = self.read_previous(view, main, &mut more);
+        let goes_on = count < more.len() || chunk.more && count == chunk.rows.len();
+        changes.extend(more.into_iter().take(count));
+        let Some(last) = chunk.rows[..count].last().filter(|_| goes_on) else {
             return Ok(Some((changes, main)));
         };
         self.long.insert(main, (last.revision.sub + 1, changes));

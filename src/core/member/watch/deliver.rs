@@ -65,6 +65,12 @@ pub(super) struct Changed {
     pub unread: Option<Revision>,
 }
 
+impl Wants {
+    fn includes(self, kv: &KeyValue) -> bool {
+        if kv.version == 0 { !self.no_delete } else { !self.no_put }
+    }
+}
+
 impl<'a> Round<'a> {
     /// `changes` are in the order of their revisions; a deletion has version 0.
     pub(super) fn new(
@@ -99,6 +105,12 @@ impl<'a> Round<'a> {
         self.chunks_made
     }
 
+    /// The revision with which [`Round::chunks`] would begin. This reads and composes nothing.
+    pub(super) fn first(&self, group: usize, wants: Wants, from: i64) -> Option<i64> {
+        let mut changed = self.touched.get(&group)?.iter().map(|i| &self.changes[*i].kv);
+        changed.find(|kv| kv.mod_revision >= from && wants.includes(kv)).map(|kv| kv.mod_revision)
+    }
+
     /// Returns the responses for a watcher of this group that has received everything before the revision `from`.
     pub(super) fn chunks(&mut self, group: usize, wants: Wants, from: i64) -> Result<Arc<[Chunk]>, Error> {
         let Some(touched) = self.touched.get(&group) else { return Ok(Arc::default()) };
@@ -111,7 +123,7 @@ impl<'a> Round<'a> {
         for i in &touched[start..] {
             let changed = &mut self.changes[*i];
             let is_delete = changed.kv.version == 0;
-            if is_delete && wants.no_delete || !is_delete && wants.no_put {
+            if !wants.includes(&changed.kv) {
                 continue;
             }
             if let Some(revision) = changed.unread {

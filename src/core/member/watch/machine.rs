@@ -536,6 +536,9 @@ impl Watchers {
         let w = &self.watchers[watcher];
         let (stream, id) = (w.stream, w.id);
         let from = if mutation!(WatchGoesBack) { 0 } else { w.next };
+        if !self.has_capacity(stream) {
+            return Ok(round.first(w.group, w.wants, from));
+        }
         let chunks = round.chunks(w.group, w.wants, from)?;
         let (mut is_within, mut queued) = (false, self.queued);
         for (i, chunk) in chunks.iter().enumerate() {
