@@ -16,6 +16,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -156,9 +157,11 @@ def document(libraries: dict[str, Json]) -> dict[str, Json]:
             continue
         used = [it for it in dependencies[package] if any(kind["kind"] is None for kind in it["dep_kinds"])]
         externs = {it["name"]: libraries[it["pkg"]]["filenames"][0] for it in used}
-        crates[name] = rustdoc(libraries[package], versions[package], externs)
+        crates[name] = (libraries[package], versions[package], externs)
         wanted += [it["pkg"] for it in used]
-    return crates
+    with ThreadPoolExecutor(os.cpu_count()) as pool:
+        runs = {name: pool.submit(rustdoc, *arguments) for name, arguments in crates.items()}
+    return {name: run.result() for name, run in runs.items()}
 
 
 def rustdoc(library: Json, version: str, externs: dict[str, str]) -> Json:
