@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_core::base64;
 use lockstep_core::interop::bbolt::Db;
 use lockstep_core::interop::etcd::{self, CLUSTER_VERSION, CONF_STATE, Etcd, STORAGE_VERSION};
 use lockstep_core::interop::raft_snapshot::{self, RaftSnapshot};
@@ -31,6 +32,7 @@ use lockstep_core::member::apply::v2;
 use lockstep_core::member::lease::min_ttl_s;
 use lockstep_core::mvcc::Bucket;
 use lockstep_core::ports::disk::Disk;
+use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::{Entry, EntryType, HardState};
 
 use super::directory::MEMBER;
@@ -291,7 +293,7 @@ impl EtcdDir {
         if is_stored && is_about_keys(&entry) {
             return Ok(Entry { data: Some(Bytes::new()), ..entry });
         }
-        let meaning = EtcdEntry::of(&entry)?;
+        let mut meaning = EtcdEntry::of(&entry)?;
         let is_described = entry.index() <= self.described;
         let is_kept = match &meaning {
             EtcdEntry::V2(_) => self.takes_v2_keys && !is_described,
@@ -302,12 +304,30 @@ impl EtcdDir {
             let r#type = Some(EntryType::EntryNormal as i32);
             return Ok(Entry { r#type, data: Some(Bytes::new()), ..entry });
         }
+        if let EtcdEntry::Request(request) = &mut meaning {
+            hash_password(request)?;
+        }
         let mut data = meaning.data();
         if self.takes_v2_keys {
             add_v2_steps(&mut data, meaning.v2_steps());
         }
         Ok(Entry { data: Some(data.into()), ..entry })
     }
+}
+
+/// Up to etcd 3.4, an entry has the password itself, and each member hashes it. Apply takes only hashes.
+fn hash_password(request: &mut InternalRaftRequest) -> Result<(), String> {
+    const DEFAULT_COST: u32 = 10;
+    let (password, hashed) = match (&mut request.auth_user_add, &mut request.auth_user_change_password) {
+        (Some(add), _) => (&mut add.password, &mut add.hashed_password),
+        (_, Some(change)) => (&mut change.password, &mut change.hashed_password),
+        _ => return Ok(()),
+    };
+    if hashed.is_empty() && !password.is_empty() {
+        let hash = bcrypt::hash_with_result(std::mem::take(password), DEFAULT_COST).map_err(|e| e.to_string())?;
+        *hashed = base64::encode(hash.format_for_version(bcrypt::Version::TwoA).as_bytes());
+    }
+    Ok(())
 }
 
 /// Selects what the new store takes over from etcd's database. The storage version is left out. The position in the

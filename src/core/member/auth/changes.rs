@@ -261,8 +261,7 @@ impl Auth {
 }
 
 /// The hash in a request, which the proposing member has computed. etcd before 3.5 wrote the password itself, and let
-/// each member hash it. Such an entry is refused, because no release that can be in one cluster with this one writes
-/// it.
+/// each member hash it. An import replaces such a password by its hash.
 fn password(hashed: &str) -> Result<Vec<u8>, EtcdError> {
     base64::decode(hashed.as_bytes()).ok_or(EtcdError::PasswordNotWanted)
 }
