@@ -164,8 +164,14 @@ fn entries_of_lockstep_alone_are_kept_from_later_members() {
     let cases = [
         ("a put", NEW, normal, with_id(put("k")), false),
         ("a restart", NEW, normal, with_id(publish(1, NEW)), false),
-        ("a refused change of tenants", NEW, normal, request!(tenant_change: Box::default()), true),
-        ("the v2 API", NEW, normal, request!(v2: key), true),
+        (
+            "a refused change of tenants",
+            NEW,
+            normal,
+            with_id(InternalRaftRequest { tenant_change: Some(Box::default()), ..Default::default() }),
+            true,
+        ),
+        ("the v2 API", NEW, normal, with_id(InternalRaftRequest { v2: Some(key), ..Default::default() }), true),
         ("a deep txn", NEW, normal, nested(50), true),
         ("the removal of the last voter", NEW, EntryType::EntryConfChange, removal, true),
         ("the log of an earlier release", RELEASED, normal, with_id(publish(1, NEW)), true),

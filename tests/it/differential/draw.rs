@@ -139,7 +139,8 @@ impl Draw {
             (_, "memberID") => 1,
             (_, "limit" | "version") => self.pick(&[0, 0, 1, 2, 3, -1, i64::MAX]),
             (_, "TTL") => self.pick(&[LEASE_TTL_S, 9_000_000_000, 9_000_000_001]),
-            (_, "lease") if !self.one_in(4) => 0,
+            // For a leader without a lease, etcd grants one that nobody uses.
+            (_, "lease") if message != "LeaderKey" && !self.one_in(4) => 0,
             (_, "lease" | "ID") => self.pick(&LEASES),
             (_, name) if name.ends_with("revision") || name == "rev" => match message {
                 "RangeRequest" if !self.one_in(4) => 0,

@@ -50,11 +50,13 @@ type Answer = Result<Value, (Code, String)>;
 
 #[test]
 fn lockstepd_answers_as_etcd() {
+    use EtcdError::*;
     let start = |kind| Cluster::start_with(kind, 1, &FLAGS);
     let (Some(etcd), Some(ours)) = (start(Kind::Etcd(Etcd::V37)), start(Kind::Lockstepd)) else { return };
     let mut pair = [&etcd, &ours].map(|cluster| Callers::of(cluster, 0));
     pair.iter().for_each(Callers::add_users);
     let (mut draw, methods, mut errors) = (Draw::new(soak::seed(1)), methods(), BTreeSet::new());
+    let mut differences = Vec::new();
     for round in rounds(soak::fixed_or(4, 40), true) {
         pair.iter_mut().for_each(|callers| callers.begin(round));
         for _ in 0..100 {
@@ -70,14 +72,21 @@ fn lockstepd_answers_as_etcd() {
                 }
             }
             let [theirs, ours] = answers;
-            assert_eq!(theirs, ours, "{round:?}, caller {caller}: {} {}", method.path, json(method.input, &request));
+            // Lockstep proposes nothing for a stranger, so it does not get as far as the alarms.
+            let is = |answer: &Answer, error: EtcdError| answer.as_ref().is_err_and(|e| e.1 == error.message());
+            let is_kept_out = caller == 2 && is(&ours, UserEmpty) && (is(&theirs, NoSpace) || is(&theirs, Corrupt));
+            if theirs != ours && !is_kept_out {
+                let asked = format!("{round:?}, caller {caller}: {} {}", method.path, json(method.input, &request));
+                differences.push(format!("{asked}\n  etcd: {theirs:?}\n  ours: {ours:?}"));
+            }
             errors.extend(ours.err().map(|(_, text)| (name(method), text)));
         }
     }
+    differences.truncate(20);
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
     let mut all = Fields::new();
     methods.iter().for_each(|method| add_fields(method.input, &mut all));
     assert_eq!(&all - &draw.drawn, Fields::new(), "fields that were never set");
-    use EtcdError::*;
     for error in [NoSpace, Corrupt, PermissionDenied, UserEmpty, LeaseNotFound, Compacted, FutureRev, KeyNotFound] {
         assert!(errors.contains(&("Txn", error.message().to_owned())), "no txn was refused with {error:?}");
     }

@@ -3,8 +3,8 @@
 use lockstep::proto::etcdserverpb::*;
 use lockstep_core::member::ops::op;
 
-use super::start::{agree, clients, mixed};
-use super::{nested, put};
+use super::start::{agree, clients, mixed, replace};
+use super::{nested, put, with_users};
 use crate::membership::retry;
 use crate::util::ctl::Ctl;
 use crate::util::oracle::{self, Etcd};
@@ -60,4 +60,18 @@ fn an_etcd_joins_after_entries_that_it_cannot_apply() {
         let last = RangeRequest { key: "last".into(), serializable: true, ..Default::default() };
         assert_eq!(retry(command, || cluster.client(i).range(last.clone())).count, 1, "{command}");
     }
+}
+
+#[test]
+fn a_password_that_is_only_in_the_log_of_an_etcd_3_4_is_imported() {
+    let Some(mut cluster) = Cluster::start(Kind::Etcd(Etcd::V34), 1) else { return };
+    put(&cluster, 0, "before");
+    cluster.members[0].terminate();
+    let path = cluster.members[0].data_dir.join("member/snap/db");
+    let database = std::fs::read(&path).expect("a database");
+    cluster.members[0].restart();
+    with_users(&cluster, 0);
+    // As after a crash before etcd has committed its database.
+    replace(&mut cluster, 0, |_| std::fs::write(&path, &database).expect("the earlier database"));
+    cluster.client(0).log_in("root", "secret").expect("a login");
 }
