@@ -131,7 +131,7 @@ impl Place {
     /// Creates the key, or reads it if it exists. For a lock, the txn also reads the oldest key.
     pub fn enter(&self, goal: &Goal) -> TxnRequest {
         let (value, owner) = match goal {
-            Goal::Lock => (Bytes::new(), Some(op(Op::RequestRange(oldest(&self.prefix))))),
+            Goal::Lock => (Bytes::new(), Some(op(Op::RequestRange(self.owner())))),
             Goal::Lead(value) => (value.clone(), None),
         };
         let put = PutRequest { key: self.key.clone(), value, lease: self.lease, ..Default::default() };
@@ -145,12 +145,17 @@ impl Place {
     /// Reads the newest of the keys that were created before `revision`.
     pub fn predecessor(&self, revision: i64) -> RangeRequest {
         let sort_order = SortOrder::Descend.into();
-        RangeRequest { max_create_revision: revision - 1, sort_order, ..oldest(&self.prefix) }
+        RangeRequest { max_create_revision: revision - 1, sort_order, ..self.owner() }
     }
 
     /// Reads the key itself.
     pub fn own(&self) -> RangeRequest {
         RangeRequest { key: self.key.clone(), ..Default::default() }
+    }
+
+    /// A contender needs no values of the others, so a damaged one does not fail it.
+    fn owner(&self) -> RangeRequest {
+        RangeRequest { keys_only: true, ..oldest(&self.prefix) }
     }
 }
 

@@ -18,6 +18,9 @@ use super::row::{encode, sharing};
 use super::store::Store;
 use super::view::View;
 
+/// A range of this size is left to a sweep even if it has few keys, so that watchers read its values in steps.
+const SWEEP_BYTES: u64 = 16 << 20;
+
 #[derive(Debug)]
 pub struct WriteTxn<'a> {
     store: &'a mut Store,
@@ -117,7 +120,8 @@ impl Write for WriteTxn<'_> {
         if self.store.sweep_keys().is_some_and(|least| !end.is_empty() || least == 1) {
             let found = self.store.index.revisions(KeyRange::new(key, end), self.rev(), 0);
             let (_, count) = found.expect("the writer is never behind a compaction");
-            if self.is_large(count) {
+            let bytes = || self.store.index.estimate(KeyRange::new(key, end), u64::MAX).bytes;
+            if self.is_large(count) || count > 1 && bytes() >= SWEEP_BYTES {
                 self.store.doom(Doomed::Range(Span::new(key, end)), self.next());
                 self.count += count as i64;
                 return count as i64;

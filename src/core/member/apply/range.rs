@@ -31,10 +31,22 @@ pub fn range<R: Read + ?Sized>(reader: &R, req: &RangeRequest) -> Result<RangeRe
     let from_index = is_from_index(req);
     let options =
         RangeOptions { limit: store_limit(req), rev: req.revision, count_only: req.count_only, keys_only: from_index };
-    let mut found = reader.range(&req.key, &req.range_end, options)?;
+    // The filters or the limit may leave a damaged row out. So after an error, each value is read when it is needed.
+    let (mut found, lacks_values) = match reader.range(&req.key, &req.range_end, options) {
+        Err(Error::Storage(_)) if !from_index => {
+            (reader.range(&req.key, &req.range_end, RangeOptions { keys_only: true, ..options })?, true)
+        }
+        found => (found?, false),
+    };
+    let complete = |kv: &mut KeyValue| {
+        reader.range(&kv.key, b"", options).map(|mut one| *kv = one.kvs.pop().expect("the reader has just found it"))
+    };
 
     if has_revision_filter(req) {
         found.kvs.retain(|kv| passes(req, kv));
+    }
+    if lacks_values && is_sorted_by_value(req) {
+        found.kvs.iter_mut().try_for_each(complete)?;
     }
     sort(req, &mut found.kvs);
 
@@ -42,6 +54,9 @@ pub fn range<R: Read + ?Sized>(reader: &R, req: &RangeRequest) -> Result<RangeRe
     let more = limit.is_some_and(|limit| found.kvs.len() > limit);
     if let Some(limit) = limit {
         found.kvs.truncate(limit);
+    }
+    if lacks_values && !is_sorted_by_value(req) {
+        found.kvs.iter_mut().try_for_each(complete)?;
     }
     if req.keys_only {
         for kv in &mut found.kvs {
