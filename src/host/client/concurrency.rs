@@ -2,7 +2,6 @@
 //! the name of the lock or election; the oldest key wins. Each waiting contender watches the next older key.
 
 use bytes::Bytes;
-use lockstep_core::member::queue::{NOT_LEADER, SESSION_EXPIRED, has_place};
 use lockstep_core::mvcc::read::prefix_end;
 use lockstep_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -17,6 +16,8 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::watch::{Watched, Watches};
 use super::{Client, never};
+
+const NOT_LEADER: &str = "election: not leader";
 
 /// A contender for a lock or an election.
 #[derive(Debug)]
@@ -50,7 +51,7 @@ impl Contender {
             return Ok(revision_of(&response.header));
         }
         self.wait_for_older().await?;
-        Ok(revision_of(&self.read_own(SESSION_EXPIRED).await?.header))
+        Ok(revision_of(&self.read_own("mutex: session is expired").await?.header))
     }
 
     /// Waits until this contender is the leader. Its key then has the value `value`.
@@ -66,7 +67,7 @@ impl Contender {
     /// Reads this contender's key. Fails with `lost` if the key was deleted, even if it was created again since then.
     pub async fn read_own(&self, lost: &str) -> Result<RangeResponse, String> {
         let own = self.client.range_until(never(), at(&self.key)).await?;
-        if has_place(&own, self.revision) { Ok(own) } else { Err(lost.into()) }
+        if own.kvs.first().is_some_and(|kv| kv.create_revision == self.revision) { Ok(own) } else { Err(lost.into()) }
     }
 
     /// Releases the lock. A key that another call has created since is kept.
