@@ -135,6 +135,9 @@ impl Asked {
         let mut encoded = node.encode(&self.caller, request);
         async move {
             let mut entry = entry?;
+            if let Some(entry) = &mut entry {
+                node.audit_lease_keys(entry).await;
+            }
             let mut answer = async {
                 let _reserved = reserved?;
                 within_quota.await?;

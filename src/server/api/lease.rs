@@ -6,7 +6,6 @@ use std::sync::Arc;
 use lockstep_core::member::apply::Response as Applied;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::auth::Auth;
-use lockstep_core::member::membership::ids;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, lease_server};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -45,8 +44,8 @@ impl Lease {
         let mut asked =
             Asked::new(&self.node, caller, "/etcdserverpb.Lease/LeaseGrant", source, Command::LeaseGrant(&grant));
         asked.paced().await?;
-        while grant.id == 0 {
-            grant.id = ids::lease_id(self.node.next_id());
+        if grant.id == 0 {
+            grant.id = self.node.unused_lease_id();
         }
         // Each member computes the minimum TTL from its own flags. It is enforced here, and not when the entry is
         // applied, so that all members use the same TTL.
