@@ -36,7 +36,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb::auth_client::AuthClient;
 use lockstep_proto::etcdserverpb::cluster_client::ClusterClient;
 use lockstep_proto::etcdserverpb::kv_client::KvClient;
@@ -436,7 +435,7 @@ impl Client {
             return Status::internal("server closed the stream without sending trailers");
         }
         let Some(mut cause) = std::error::Error::source(&status) else {
-            let is_learner = status.message() == EtcdError::NotSupportedForLearner.message();
+            let is_learner = status.message() == "etcdserver: rpc not supported for learner";
             if self.endpoints.len() == 1 || !(is_learner || Retry::Yes.repeats(&status)) {
                 return status;
             }

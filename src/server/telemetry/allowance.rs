@@ -1,4 +1,4 @@
-//! Limits the bytes that clients without rights can put into a log, whose buffer and history they share with all others.
+//! Limits the bytes that clients without rights can put into a log, whose buffer and history they share with others.
 //!
 //! Each source has a token bucket, and all sources together have one of four times that size and rate. So one source
 //! cannot silence the others, and many cannot exceed the total. A line is charged after it is written: no time is

@@ -3,7 +3,7 @@
 //! Lines that cannot be written stay in memory, and are tried again. Only those that find no room there are lost. The
 //! log then says how many.
 //!
-//! Ordinary lines, long lines and denials wait in one buffer, in order, but each kind has a capacity of its own. Denials
+//! Ordinary lines, long lines and denials wait in one buffer, in order, but each kind has its own capacity. Denials
 //! also have an [`Allowance`], which protects the history in the files.
 
 use std::fs;
