@@ -7,6 +7,7 @@
 //! | a txn that keeps a value or lease that it has deleted | every etcd panics | refused |
 //! | raising an alarm of an unknown kind | stored, ignored, or a panic | raises `NONE` |
 //! | a password hash in another form of base64 than Go's | only Lockstep decodes it | made invalid |
+//! | a permission of an unknown type | earlier releases of Lockstep let its users read | refused beside them |
 //! | a write under an alarm | etcd 3.5 obeys only the last change of the alarms | refused |
 //!
 //! A check before the proposal cannot settle the first two: an alarm or a compaction may enter the log ahead of the
@@ -22,6 +23,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_proto::authpb::permission;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::request_op::Request as Op;
 use lockstep_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, PutRequest, RequestOp, TxnRequest};
@@ -31,6 +33,7 @@ use super::apply::kv;
 use super::auth::ROOT;
 use super::error::EtcdError;
 use super::membership::Membership;
+use super::membership::generation::Rules;
 use super::membership::version::Version;
 use super::ops::op;
 
@@ -61,6 +64,12 @@ pub fn prepare(request: &mut InternalRaftRequest, at: &impl Proposer) -> Result<
         // No release raises the kind `NONE`, and the response is empty.
         *alarm = AlarmRequest { action: AlarmAction::Activate.into(), ..Default::default() };
         return Ok(true);
+    }
+    if let Some(given) = request.auth_role_grant_permission.as_ref().and_then(|grant| grant.perm.as_ref())
+        && permission::Type::try_from(given.perm_type).is_err()
+        && at.members().common_rules() == Rules::Former
+    {
+        return Err(EtcdError::InvalidAuthMgmt);
     }
     if has_lax_hash(request) {
         invalidate_hash(request);

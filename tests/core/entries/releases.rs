@@ -2,9 +2,11 @@
 
 use lockstep_core::member::apply::alarm;
 use lockstep_core::member::apply::command::Command;
+use lockstep_core::member::auth::Identity;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::ops::op;
 use lockstep_core::member::portable::{self, Proposer};
+use lockstep_proto::authpb::Permission;
 use request_op::Request as Op;
 
 use super::*;
@@ -107,6 +109,33 @@ fn a_written_entry_keeps_the_meaning_that_it_had_for_its_cluster() {
         let unpadded = Some(AuthUserChangePasswordRequest { name, hashed_password, ..Default::default() });
         let changed = machine.answer(InternalRaftRequest { auth_user_change_password: unpadded, ..Default::default() });
         assert_eq!(changed.is_err(), follows_etcd, "{what}");
+    }
+}
+
+#[test]
+fn a_permission_of_an_unknown_type_allows_nothing_after_the_upgrade() {
+    let (mut machine, empty) = (Machine::of("3.7.0", &[NEW, RELEASED]), InternalRaftRequest::default);
+    for name in ["root", "u"] {
+        let auth_user_add = Some(AuthUserAddRequest { name: name.into(), ..Default::default() });
+        let auth_role_add = Some(AuthRoleAddRequest { name: name.into() });
+        let auth_user_grant_role = Some(AuthUserGrantRoleRequest { user: name.into(), role: name.into() });
+        machine.request(InternalRaftRequest { auth_user_add, ..empty() });
+        machine.request(InternalRaftRequest { auth_role_add, ..empty() });
+        machine.request(InternalRaftRequest { auth_user_grant_role, ..empty() });
+    }
+    let perm = Some(Permission { perm_type: 9, key: "k".into(), ..Default::default() });
+    let auth_role_grant_permission = Some(AuthRoleGrantPermissionRequest { name: "u".into(), perm });
+    let mut grant = InternalRaftRequest { auth_role_grant_permission, ..empty() };
+    assert_eq!(portable::prepare(&mut grant, &At(&machine, &[])), Err(EtcdError::InvalidAuthMgmt));
+    machine.request(grant);
+    machine.request(InternalRaftRequest { auth_enable: Some(AuthEnableRequest {}), ..empty() });
+    for (release, expected) in [(RELEASED, Ok(())), (NEW, Err(EtcdError::PermissionDenied))] {
+        machine.request(publish(2, release));
+        for _ in 0..2 {
+            let by = Identity { user: "u", revision: Identity::LASTING };
+            assert_eq!(machine.applier.auth().may_read(by, b"k", b""), expected);
+            machine = machine.restart();
+        }
     }
 }
 

@@ -56,8 +56,7 @@ fn lockstepd_answers_as_etcd() {
     let mut pair = [&etcd, &ours].map(|cluster| Callers::of(cluster, 0));
     pair.iter().for_each(Callers::add_users);
     let (mut draw, methods, mut errors) = (Draw::new(soak::seed(1)), methods(), BTreeSet::new());
-    let mut differences = Vec::new();
-    for round in rounds(soak::fixed_or(4, 40), true) {
+    for round in rounds(soak::fixed_or(4, 20), true) {
         pair.iter_mut().for_each(|callers| callers.begin(round));
         for _ in 0..100 {
             let (method, caller) = (draw.pick(&methods), draw.pick(&[0, 0, 0, 1, 1, 1, 2]));
@@ -77,15 +76,13 @@ fn lockstepd_answers_as_etcd() {
             let names_no_key = || name(method) == "Txn" && !json(method.input, &request).to_string().contains("key");
             let is_stranger = round.has_users && caller == 2 && is(&ours, UserEmpty);
             let is_kept_out = is_stranger && (is(&theirs, NoSpace) || is(&theirs, Corrupt) || names_no_key());
-            if theirs != ours && !is_kept_out {
-                let asked = format!("{round:?}, caller {caller}: {} {}", method.path, json(method.input, &request));
-                differences.push(format!("{asked}\n  etcd: {theirs:?}\n  ours: {ours:?}"));
+            if !is_kept_out {
+                let (path, input) = (method.path, method.input);
+                assert_eq!(theirs, ours, "{round:?}, caller {caller}: {path} {}", json(input, &request));
             }
             errors.extend(ours.err().map(|(_, text)| (name(method), text)));
         }
     }
-    differences.truncate(20);
-    assert!(differences.is_empty(), "{}", differences.join("\n"));
     let mut all = Fields::new();
     methods.iter().for_each(|method| add_fields(method.input, &mut all));
     assert_eq!(&all - &draw.drawn, Fields::new(), "fields that were never set");

@@ -86,7 +86,8 @@ impl Applier {
         let leases = Table::load(records, attachments).map_err(StoreError::Storage)?;
         let applied = store.consistent_index();
         let alarms = Alarms::load(&store)?;
-        let auth = Arc::new(Auth::load(&store)?);
+        let mut auth = Arc::new(Auth::load(&store)?);
+        auth.follow(membership.common_rules());
         let v2 = v2::load(&store.view())?;
         Ok(Applier {
             tenants: Arc::new(Tenants::load(&mut store)?),
@@ -378,6 +379,7 @@ impl Applier {
                 }
             }
         }
+        step.auth |= step.membership && self.auth.follow(self.membership.common_rules());
         self.store.set_consistent_index(index, entry.term());
         self.applied = index;
         self.applied_term = entry.term();

@@ -31,6 +31,7 @@ pub use self::changes::Change;
 pub use self::decide::Identity;
 use self::rights::Rights;
 pub use self::watches::{Denied, WatchedKeys};
+use crate::member::membership::generation::Rules;
 use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{Bucket, Store};
 
@@ -49,6 +50,8 @@ pub struct Auth {
     roles: BTreeMap<String, Arc<authpb::Role>>,
     /// For each user, the oldest revision whose logins are still valid.
     logins_since: BTreeMap<String, u64>,
+    /// They decide what a permission of an unknown type allows.
+    rules: Rules,
 }
 
 /// A user with everything that its roles allow.
@@ -122,8 +125,22 @@ impl Auth {
         self.roles.get(name).map(|role| &**role)
     }
 
+    /// Derives all rights by these rules. Returns whether they are new.
+    pub(crate) fn follow(self: &mut Arc<Auth>, rules: Rules) -> bool {
+        if self.rules == rules {
+            return false;
+        }
+        let auth = Arc::make_mut(self);
+        auth.rules = rules;
+        for (name, user) in std::mem::take(&mut auth.users) {
+            let rights = auth.rights(&user.record);
+            auth.users.insert(name, Arc::new(User { record: user.record.clone(), rights }));
+        }
+        true
+    }
+
     fn rights(&self, user: &authpb::User) -> Rights {
-        Rights::of(user.roles.iter().filter_map(|role| self.role(role)))
+        Rights::of(user.roles.iter().filter_map(|role| self.role(role)), self.rules)
     }
 }
 

@@ -7,6 +7,7 @@ use lockstep_proto::authpb::{Role, permission};
 
 use super::backward::Tree;
 use crate::member::intervals::Intervals;
+use crate::member::membership::generation::Rules;
 
 /// The keys that a user may read, and those that it may write.
 #[derive(Default)]
@@ -31,7 +32,7 @@ pub(super) enum Access {
 }
 
 impl Rights {
-    pub(super) fn of<'a>(roles: impl Iterator<Item = &'a Role>) -> Rights {
+    pub(super) fn of<'a>(roles: impl Iterator<Item = &'a Role>, rules: Rules) -> Rights {
         let mut rights = Rights::default();
         for given in roles.flat_map(|role| &role.key_permission) {
             let key = Bytes::copy_from_slice(&given.key);
@@ -40,7 +41,11 @@ impl Rights {
                 [0] => None,
                 end => Some(Bytes::copy_from_slice(end)),
             };
-            let kind = given.perm_type();
+            let kind = match (permission::Type::try_from(given.perm_type), rules) {
+                (Ok(kind), _) => kind,
+                (Err(_), Rules::Former) => permission::Type::Read,
+                (Err(_), Rules::Etcd) => continue,
+            };
             if kind != permission::Type::Write {
                 rights.read.add(&key, &end);
             }

@@ -40,16 +40,17 @@ pub enum Generation {
     Tenants = 6,
     /// No entry, but the meaning of what an etcd proposes: `NOSPACE` refuses nested puts, alarms of unknown kinds are
     /// stored, and password hashes are decoded strictly. A member does not announce this variant beside an etcd that
-    /// applies such puts.
+    /// applies such puts. Also, a permission of an unknown type no longer allows reading.
     EtcdRules = 7,
 }
 
 /// How an entry is applied that releases disagree about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Rules {
     /// As before [`Generation::EtcdRules`].
     Former,
     /// As by the newest etcd.
+    #[default]
     Etcd,
 }
 
@@ -97,11 +98,16 @@ impl Membership {
     /// The rules for the request with this id. They follow from the log alone, so an entry that an earlier release has
     /// applied keeps its meaning when it is replayed.
     pub(crate) fn rules(&self, request_id: u64) -> Rules {
-        let all_agree = self.generations.values().all(|known| *known >= Generation::EtcdRules as u64);
         // An import replays the logs of etcds that are too old to be members.
         let is_old = |version| version > Version::LOWEST && version < Version::OLDEST_PEER;
-        let follows_etcd = all_agree && self.is_from_etcd(request_id) && !self.cluster_version().is_some_and(is_old);
-        if follows_etcd { Rules::Etcd } else { Rules::Former }
+        let follows_etcd = self.is_from_etcd(request_id) && !self.cluster_version().is_some_and(is_old);
+        if follows_etcd { self.common_rules() } else { Rules::Former }
+    }
+
+    /// The newest rules that all Lockstep members have announced.
+    pub(crate) fn common_rules(&self) -> Rules {
+        let all_agree = self.generations.values().all(|known| *known >= Generation::EtcdRules as u64);
+        if all_agree { Rules::Etcd } else { Rules::Former }
     }
 
     /// The members that have run, and have not announced this generation. Only they stand in the way of an entry that
