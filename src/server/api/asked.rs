@@ -17,6 +17,7 @@ use lockstep_proto::schema;
 use prost::Message;
 use tonic::{Response, Status};
 
+use super::damage;
 use crate::auth::caller::{Caller, Source};
 use crate::auth::denied;
 use crate::connection::limits::{Account, exhausted};
@@ -168,7 +169,10 @@ impl Asked {
                 report(&self.caller, self.account.as_ref(), self.method, error, shown);
                 refusal
             }
-            Some(error @ EtcdError::AnswerLost) => Status::data_loss(format!("{error}: {}", node.local_view().lost())),
+            Some(error @ EtcdError::AnswerLost) => {
+                let details = format!("{error}: {}", node.local_view().lost());
+                damage::revealed(node, &self.caller, damage::concealed(error.message(), details))
+            }
             _ => refusal,
         }
     }

@@ -124,7 +124,7 @@ impl Kv {
         asked.count_bytes(request.key.len() + answer.as_ref().map_or(0, |answer| answer.get_ref().encoded_len()));
         METRICS.requests.served(Op::Range, answer.is_ok(), asked.began);
         asked.ranged(&request, &answer);
-        answer
+        answer.map_err(|why| super::damage::revealed(&self.node, &asked.caller, why))
     }
 
     pub async fn answer_put(&self, source: &(impl Source + Sync), put: pb::PutRequest) -> Answer<pb::PutResponse> {

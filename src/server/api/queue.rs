@@ -117,6 +117,23 @@ impl Session {
     ) -> Result<impl Stream<Item = Result<WatchResponse, Status>> + use<>, Status> {
         let create =
             WatchCreateRequest { key: key.into(), range_end: range_end.into(), start_revision, ..Default::default() };
+        self.open(create)
+    }
+
+    /// A watch for puts would be canceled again and again if the key's value is damaged.
+    fn watch_deletion(
+        &self,
+        key: Bytes,
+        start_revision: i64,
+    ) -> Result<impl Stream<Item = Result<WatchResponse, Status>> + use<>, Status> {
+        let filters = vec![pb::watch_create_request::FilterType::Noput.into()];
+        self.open(WatchCreateRequest { key: key.into(), start_revision, filters, ..Default::default() })
+    }
+
+    fn open(
+        &self,
+        create: WatchCreateRequest,
+    ) -> Result<impl Stream<Item = Result<WatchResponse, Status>> + use<>, Status> {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = futures_util::stream::iter([Ok(request)]);
         let (node, caller) = (self.queues.node.clone(), self.caller.clone());
@@ -141,7 +158,7 @@ impl Session {
         let responses = match request {
             queue::Request::Txn(txn) => once(async move { session.txn(txn).await.map(Input::Txn) }),
             queue::Request::Range(range) => once(async move { session.get(range).await.map(Input::Range) }),
-            queue::Request::Watch { key, start_revision } => match self.watch(key, Bytes::new(), start_revision) {
+            queue::Request::Watch { key, start_revision } => match self.watch_deletion(key, start_revision) {
                 Ok(watched) => watched.map(|response| response.map(Input::Watched)).boxed(),
                 Err(why) => stream::iter([Err(why)]).boxed(),
             },

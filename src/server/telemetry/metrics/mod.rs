@@ -194,7 +194,7 @@ metrics! {
     pub store_file_bytes: gauge("lockstep_store_file_bytes", "The size of the store's file on the disk in bytes.");
     pub store_damaged_rows: gauge(
         "lockstep_store_damaged_rows",
-        "The number of rows or pages of the store that its last verification could not read.",
+        "The number of rows or pages of the store that are known to be unreadable.",
     );
     /// By port, file and name of the certificate.
     pub certificate_expiry_s: gauges(
