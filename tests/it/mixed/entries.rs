@@ -37,7 +37,9 @@ fn an_etcd_joins_after_entries_that_it_cannot_apply() {
     ];
     for (writer, api, command, is_added) in cases {
         let Some(writer) = writer else { continue };
-        let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--enable-v2"]).expect("lockstepd is built");
+        // The log cannot be released before the store is durable.
+        let flags = ["--enable-v2", "--backend-batch-interval=10s"];
+        let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
         cluster.members[0].run_as(&writer);
         cluster.members[0].restart();
         let ctl = Ctl::of(&cluster).with("ETCDCTL_API", api);

@@ -60,6 +60,8 @@ pub(super) struct Log {
     fetching: RefCell<Fetching>,
     /// The snapshot for followers that need released entries.
     pub prepared: Prepared,
+    /// See [`Input::ObsoleteLog`](super::Input::ObsoleteLog).
+    pub obsolete: u64,
 }
 
 /// So many bytes of entries that all followers have stay in memory. If another member begins to lead, or a connection
@@ -102,6 +104,7 @@ impl Log {
             sizes: Sizes::new(CHUNK_BYTES),
             fetching: RefCell::default(),
             prepared: Prepared::default(),
+            obsolete: 0,
         };
         for entry in entries {
             log.sizes.push(entry.index, cost(&entry));
@@ -264,7 +267,8 @@ impl Storage for Log {
     ) -> Result<Vec<Entry>> {
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
         assert!(high <= self.last_index + 1, "entries [{low}, {high}) beyond {}", self.last_index);
-        if low <= self.truncated.0 {
+        // Obsolete entries stay until the store is durable. Only a read for a follower can be asynchronous.
+        if low <= self.truncated.0 || (low <= self.obsolete && context.can_async()) {
             return Err(Error::Store(StorageError::Compacted));
         }
         if low >= high {

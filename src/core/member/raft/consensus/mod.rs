@@ -85,8 +85,6 @@ pub struct Consensus {
     applied: u64,
     early: Early,
     store_durable: u64,
-    /// See [`Input::ObsoleteLog`].
-    obsolete: u64,
     /// The index of a snapshot that was accepted and is not installed yet.
     installing: Option<u64>,
     /// [`Effect::TakeSnapshot`] was emitted, and [`Input::Snapshot`] has not arrived yet.
@@ -192,7 +190,6 @@ impl Consensus {
             applied: recovered.applied,
             early: Early::at(recovered.applied),
             store_durable: recovered.applied,
-            obsolete: 0,
             installing: None,
             snapshot_requested: false,
             followers: Followers::default(),
@@ -318,7 +315,7 @@ impl Consensus {
                 self.release(effects);
             }
             Input::ObsoleteLog(index) => {
-                self.obsolete = index;
+                self.node.mut_store().obsolete = index;
                 // The store of an earlier snapshot has the former cluster version.
                 if self.node.mut_store().prepared.index().is_some_and(|kept| kept <= index) {
                     self.drop_snapshot(effects);
@@ -352,7 +349,8 @@ impl Consensus {
             Input::Disconnected(peer) => self.leader_is_lost |= peer == self.node.raft.leader_id,
             Input::Snapshot(meta) => {
                 self.snapshot_requested = false;
-                if meta.index <= self.obsolete || !self.node.mut_store().prepare(tr::snapshot_meta_in(&meta)) {
+                let log = self.node.mut_store();
+                if meta.index <= log.obsolete || !log.prepare(tr::snapshot_meta_in(&meta)) {
                     // While the snapshot was taken, the log released some of the entries that follow it. So a
                     // follower could not continue from this snapshot.
                     effects.push(Effect::DropSnapshot);

@@ -39,7 +39,7 @@ impl Consensus {
 
     /// Releases the entries that must not be sent to followers, whether or not a follower needs them.
     fn release_obsolete(&mut self, stored: u64, effects: &mut Vec<Effect>) {
-        let index = self.obsolete.min(stored.saturating_sub(1));
+        let index = self.node.store().obsolete.min(stored.saturating_sub(1));
         if index <= self.node.store().released() || index > self.node.store().last() {
             return;
         }
