@@ -167,7 +167,7 @@ pub const REQUIRED: &[&str] = &[
 pub const OTHERS: &[&str] = &[
     // The checkers read the rows of each view, which completes its sweeps. `tests/core/deferring.rs` reaches these.
     "read met a key that was not swept yet",
-    "put waited for the sweep of its key",
+    "put overtook the sweep of its key",
     "guard found that the member ran before",
     // Snapshots.
     "boot put a received snapshot in place",

@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_core::member::apply::{Applier, Effect, Input, Reply, Response, range};
+use lockstep_core::member::apply::outline::Outline;
+use lockstep_core::member::apply::{Applier, Deferred, Effect, Input, Reply, Response, range};
 use lockstep_core::member::check;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::fair::work;
+use lockstep_core::member::tenants::history;
 use lockstep_core::member::watch::{self, Watchers, What};
 use lockstep_core::mvcc::read::Read;
-use lockstep_core::mvcc::{Backend, Options, Size, Store};
+use lockstep_core::mvcc::{Backend, Options, Size, Store, View};
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
@@ -32,7 +35,7 @@ pub struct Member {
     backend: Backend,
     disk: Arc<MemDisk>,
     due: Vec<Input>,
-    replies: BTreeMap<u64, Result<Response, EtcdError>>,
+    pub replies: BTreeMap<u64, Result<Response, EtcdError>>,
     watchers: Watchers,
     is_behind: bool,
     events: BTreeMap<i64, Vec<Event>>,
@@ -119,11 +122,13 @@ impl Member {
         std::mem::take(&mut self.due).into_iter().for_each(|input| self.step(input));
     }
 
-    fn settle(&mut self) {
+    pub fn settle(&mut self) {
         for _ in 0..100_000 {
             for reply in self.replies.values_mut() {
                 if let Ok(Response::Deferred(later)) = reply {
-                    *reply = later.read();
+                    let whole = later.read();
+                    check_outline(later, &self.applier.view(), whole.as_ref().expect("the rows"));
+                    *reply = whole;
                 }
             }
             if self.due.is_empty() && !self.is_behind {
@@ -155,6 +160,26 @@ impl Member {
         let size = rows.iter().map(|kv| Size { keys: 1, bytes: (kv.key.len() + kv.value.len()) as u64 }).sum();
         assert_eq!(self.applier.tenants().named("one").expect("the tenant").used(), size);
     }
+
+    pub fn history_bytes(&self, tenant: &str) -> u64 {
+        history::bytes_of(self.applier.tenants().named(tenant).expect("the tenant"))
+    }
+}
+
+/// An answer that is sent in chunks has the same bytes, and no more rows than were measured.
+fn check_outline(later: &Deferred, view: &View, whole: &Response) {
+    let expected = match whole {
+        Response::Put(put) => put.encode_to_vec(),
+        Response::DeleteRange(delete) => delete.encode_to_vec(),
+        Response::Txn(txn) => txn.encode_to_vec(),
+        other => panic!("{other:?}"),
+    };
+    let mut outline = Outline::of_deferred(later, |header| header).expect("an outline");
+    assert_eq!(outline.encoded_bytes(), expected.len() as u64);
+    let chunks = std::iter::repeat_with(|| outline.chunk(view).expect("a chunk")).take_while(|chunk| !chunk.is_empty());
+    assert_eq!(Vec::from_iter(chunks.flatten()), expected);
+    let measured = work::memory_bytes(work::of_deferred(later).expect("a size")) as usize;
+    assert!(expected.len() <= measured + 4 * later.without_rows().encoded_len());
 }
 
 pub fn adding(tenant: Tenant) -> InternalRaftRequest {
@@ -295,7 +320,9 @@ fn deferred_reads_and_sweeps_change_no_result() {
         assert!(both[0].events == both[1].events, "seed {seed}");
         assert_eq!(both[0].applier.view().size_bytes(), both[1].applier.view().size_bytes(), "seed {seed}");
         both.iter().for_each(Member::check_meter);
+        let counted = both.each_ref().map(|member| member.history_bytes("one"));
         let both = both.map(Member::restart);
+        assert_eq!(counted, both.each_ref().map(|member| member.history_bytes("one")), "seed {seed}");
         both.iter().for_each(Member::check_meter);
         assert_eq!(both[0].hash(), both[1].hash(), "seed {seed}");
     }
@@ -312,7 +339,8 @@ fn a_later_write_is_answered_during_a_sweep() {
     let delete = DeleteRangeRequest { key: "a".into(), range_end: "b".into(), prev_kv: false };
     let deletion = member.apply(InternalRaftRequest { delete_range: Some(delete), ..Default::default() });
     member.work();
-    let later = member.apply(put("b".to_owned()));
+    let later = member.apply(put("a99".to_owned()));
+    assert!(member.applier.view().live_key_count() > 90, "the put of a doomed key has hurried the sweep");
     assert!(member.replies.contains_key(&later) && !member.replies.contains_key(&deletion));
     let all = RangeRequest { key: "a".into(), range_end: "c".into(), ..Default::default() };
     assert_eq!(member.read(&all).expect("a range").count, 1);

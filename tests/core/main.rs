@@ -37,4 +37,5 @@ mod v2_tree;
 mod waiting;
 mod wal;
 mod watch;
+mod work;
 mod zoo;

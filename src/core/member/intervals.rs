@@ -8,6 +8,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use crate::mvcc::Span;
+
 /// Disjoint half-open ranges of keys. The map's key is the begin of a range, and its value is the end. If the end
 /// is `None`, the range contains all keys from the begin on.
 #[derive(Default)]
@@ -41,6 +43,29 @@ impl Intervals {
         self.0.insert(begin, end);
     }
 
+    pub(super) fn remove_key(&mut self, key: &Bytes) {
+        if !self.contains(key) {
+            return;
+        }
+        let (_, end) = self.0.range_mut::<Bytes, _>(..=key).next_back().expect("a range contains the key");
+        let end = end.replace(key.clone());
+        self.add([key.as_ref(), b"\0"].concat().into(), end);
+    }
+
+    /// Adds these keys. Returns those that were not in the set yet, in order.
+    pub(super) fn fill(&mut self, span: Span) -> Vec<Span> {
+        let mut from = self.reach(&span.begin).map_or(Some(span.begin.clone()), |end| end.map(Bytes::copy_from_slice));
+        let mut gaps = Vec::new();
+        while let Some(begin) = from.filter(|begin| span.ends_after(begin)) {
+            let next = self.0.range::<Bytes, _>((Bound::Excluded(&begin), Bound::Unbounded)).next();
+            let next = next.filter(|(next, _)| span.ends_after(next));
+            gaps.push(Span { begin, end: next.map(|(next, _)| next).or(span.end.as_ref()).cloned() });
+            from = next.and_then(|(_, end)| end.clone());
+        }
+        self.add(span.begin, span.end);
+        gaps
+    }
+
     pub(super) fn merge(&mut self, other: Intervals) {
         for (begin, end) in other.0 {
             self.add(begin, end);
@@ -62,7 +87,7 @@ impl Intervals {
     }
 
     /// The end of the range that contains `key`; `None` if no range does.
-    fn reach(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+    pub(super) fn reach(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let (_, end) = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
         let end = end.as_deref();
         end.is_none_or(|end| key < end).then_some(end)

@@ -35,6 +35,10 @@ impl Mark {
         (!self.is_tombstone()).then_some(self.value_bytes as usize)
     }
 
+    pub(super) fn value_bytes(self) -> Option<u64> {
+        (!self.is_tombstone()).then_some(self.value_bytes.into())
+    }
+
     pub(super) fn revision(self) -> Revision {
         Revision { main: self.main, sub: i64::from(self.sub) }
     }
@@ -93,6 +97,14 @@ impl KeyIndex {
         true
     }
 
+    /// Moves the tombstone at `provisional`, which a put has followed, to a later change of the same transaction.
+    /// Returns `false` if there is none.
+    pub(super) fn renumber(&mut self, provisional: Revision, revision: Revision) -> bool {
+        let Some(older) = &mut self.older else { return false };
+        let found = older.0.binary_search_by_key(&provisional, |mark| mark.revision());
+        found.map(|at| older.0[at] = Mark::new(revision, None)).is_ok()
+    }
+
     /// Adds the mark of the key's next stored row while the store is opened. `created` and `version` are from that
     /// row.
     pub(super) fn restore(&mut self, mark: Mark, created: i64, version: i64) {
@@ -114,7 +126,11 @@ impl KeyIndex {
 
     /// The length of the newest value; `None` if the key is deleted.
     pub(super) fn value_bytes(&self) -> Option<u64> {
-        self.is_live().then_some(self.last.value_bytes.into())
+        self.last.value_bytes()
+    }
+
+    pub(super) fn marks(&self) -> impl Iterator<Item = Mark> {
+        self.older.iter().flat_map(|older| &older.0).copied().chain([self.last])
     }
 
     /// The revision of the value that the key has just before the change `next`; `None` if it does not exist then.

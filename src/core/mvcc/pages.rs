@@ -42,7 +42,7 @@ impl Pages {
         if end.is_empty() || want == 0 {
             return index.revisions(range, at, want);
         }
-        let (revisions, last) = index.first(range, at, want)?;
+        let (revisions, last) = index.first(range, at, want, |_, revision| revision)?;
         let found = revisions.len();
         let Some(last) = last else { return Ok((revisions, found)) };
         let count = match self.take(|rest| rest.at == at && *rest.end == *end && (key..=&*last).contains(&&*rest.key)) {

@@ -63,6 +63,17 @@ pub struct RangeOptions {
     pub keys_only: bool,
 }
 
+/// What [`Read::scan`] must know about each key. Other fields, and the key itself, may be missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detail {
+    /// Its version and revisions.
+    Index,
+    /// Also its lease.
+    Head,
+    /// Also its value.
+    Row,
+}
+
 /// The result of a range read.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RangeResult {
@@ -85,6 +96,12 @@ pub trait Read {
     /// The revision up to which the history is compacted. If there was no compaction, this is 0 or less.
     fn compact_rev(&self) -> i64;
     fn range(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error>;
+
+    /// Calls `f` for the keys of a range at the newest revision, in order, until `f` returns `false`.
+    fn scan(&self, key: &[u8], end: &[u8], detail: Detail, f: &mut dyn FnMut(&KeyValue) -> bool) -> Result<(), Error> {
+        let options = RangeOptions { keys_only: detail == Detail::Index, ..Default::default() };
+        self.range(key, end, options).map(|found| _ = found.kvs.iter().all(f))
+    }
     /// Like [`Read::range`], but values may be missing. So a damaged value does not fail this read.
     fn heads(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error> {
         self.range(key, end, options)

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::backend::{Backend, Batch, Committed, Live, OpenError, Pages, guard_damage};
 use super::compact::Compaction;
 use super::defrag::Reopened;
-use super::index::{Doomed, Index, Meter};
+use super::index::{Doomed, Index, Meters};
 use super::overlay::{Bucket, BucketEntry, LargeDeletion, Overlay, Seq};
 use super::read::{Error, Revision};
 use super::reader::Reader;
@@ -152,7 +152,8 @@ impl Store {
         let base = Arc::new(Base { reader: Arc::new(reader), overlays: vec![Arc::default()] });
         let compact_rev = finished.max(scheduled);
         let applied_index = consistent_index;
-        let stamp = Stamp { rev, compact_rev, seq: 0, applied_index, consistent_index, term, live };
+        let stamp =
+            Stamp { rev, compact_rev, seq: 0, applied_index, consistent_index, term, live, uncommitted_bytes: 0 };
         Store {
             view: Arc::new(View::new(base.clone(), index.clone(), stamp)),
             pending: Pending { overlay: base.overlays[0].clone(), ..Pending::default() },
@@ -204,7 +205,7 @@ impl Store {
     }
 
     /// Adds the size of the keys with this prefix to `meter`, and keeps that up to date. Prefixes must not overlap.
-    pub(crate) fn start_meter(&mut self, prefix: &[u8], meter: Arc<Meter>) {
+    pub(crate) fn start_meter(&mut self, prefix: &[u8], meter: Arc<Meters>) {
         self.index.start_meter(prefix, meter);
     }
 
@@ -434,5 +435,6 @@ impl Store {
             live.bytes += added.bytes;
         }
         self.stamp.live = live;
+        self.stamp.uncommitted_bytes = live.bytes - self.live.bytes;
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::index::{Doomed, KeyRange, Span};
-use super::read::{Error, RangeOptions, RangeResult, Read, Revision, Write};
+use super::read::{Detail, Error, RangeOptions, RangeResult, Read, Revision, Write};
 use super::row::{encode, sharing};
 use super::store::Store;
 use super::view::View;
@@ -86,6 +86,10 @@ impl Read for WriteTxn<'_> {
 
     fn compact_rev(&self) -> i64 {
         self.store.compact_revision()
+    }
+
+    fn scan(&self, key: &[u8], end: &[u8], detail: Detail, f: &mut dyn FnMut(&KeyValue) -> bool) -> Result<(), Error> {
+        self.store.base().scan(&self.store.index, self.rev(), (key, end), detail, f)
     }
 
     fn range(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error> {

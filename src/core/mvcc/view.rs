@@ -11,10 +11,10 @@ use bytes::Bytes;
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::backend::{Live, META_CONSISTENT_INDEX, META_TERM};
-use super::index::{Described, Index, KeyRange, Pruned, Size};
+use super::index::{Described, Extent, Index, KeyRange, Pruned, Reach, Size, following};
 use super::lost::explain;
 use super::overlay::{Bucket, BucketChange, BucketEntry, LargeDeletion, Overlay, Seq};
-use super::read::{Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
+use super::read::{Detail, Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
 use super::reader::Reader;
 use super::row::{Row, Rows, decode_row, without_value};
 use super::values::Stored;
@@ -40,6 +40,7 @@ pub(super) struct Stamp {
     pub consistent_index: u64,
     pub term: u64,
     pub live: Live,
+    pub uncommitted_bytes: u64,
 }
 
 /// An immutable view of the store. Creating and sharing a view is cheap, but each view pins pages of redb, so drop
@@ -133,6 +134,20 @@ impl View {
     /// ends after 100,000 keys, deleted ones included.
     pub fn estimate(&self, key: &[u8], end: &[u8], most_keys: usize) -> Size {
         self.index.estimate(KeyRange::new(key, end), most_keys as u64)
+    }
+
+    /// What [`View::locate`] will find. A future revision counts as the newest.
+    pub(crate) fn extent(&self, key: &[u8], end: &[u8], rev: i64, reach: Reach) -> Extent {
+        let next = match self.bookmark {
+            Some((next, _)) if rev <= 0 => next,
+            _ => following(if rev <= 0 { self.stamp.rev } else { rev }),
+        };
+        self.index.extent(KeyRange::new(key, end), next, reach)
+    }
+
+    /// The size of the rows that wait in memory for a commit.
+    pub(crate) fn uncommitted_bytes(&self) -> u64 {
+        self.stamp.uncommitted_bytes
     }
 
     /// Calls `f` with the keys below a prefix and their sizes, in order and in the newest state of the store. If two
@@ -344,6 +359,10 @@ impl Read for View {
         self.stamp.compact_rev
     }
 
+    fn scan(&self, key: &[u8], end: &[u8], detail: Detail, f: &mut dyn FnMut(&KeyValue) -> bool) -> Result<(), Error> {
+        self.base.scan(&self.index, self.stamp.rev, (key, end), detail, f)
+    }
+
     fn range(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error> {
         self.base.range(&self.index, &self.stamp, KeyRange::new(key, end), options)
     }
@@ -440,7 +459,7 @@ impl Base {
         }
     }
 
-    fn with_stored<T>(&self, revision: Revision, f: impl FnOnce(Stored<'_>) -> T) -> Result<T, Error> {
+    pub(super) fn with_stored<T>(&self, revision: Revision, f: impl FnOnce(Stored<'_>) -> T) -> Result<T, Error> {
         match self.pending_row(revision) {
             Some(value) => Ok(f(Stored::Row(&value))),
             None => self.reader.with_stored(revision, f)?.ok_or_else(|| missing(revision)),

@@ -14,16 +14,16 @@ use lockstep_proto::etcdserverpb::{
 use super::kv::{self, KvError};
 use super::{Response, range};
 use crate::member::error::EtcdError;
-use crate::member::fair::cost;
-use crate::mvcc::View;
+use crate::member::fair::work::{Excess, Scale};
+use crate::member::intervals::Intervals;
 use crate::mvcc::read::{Error, Write};
+use crate::mvcc::{Size, Span, View};
 
 /// An answer that lacks its rows. Compactions wait until it is dropped.
 #[derive(Clone, Debug)]
 pub struct Deferred {
     answer: Response,
     reads: Vec<Later>,
-    deleted: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -39,18 +39,44 @@ pub(super) struct Executor<W: ?Sized> {
     /// Without this, rows are read at once.
     bookmark: Option<fn(&W) -> Arc<View>>,
     operations: usize,
-    deleted: u64,
+    /// The ranges that the request has deleted, without the keys that it has put since.
+    deleted: Intervals,
     reads: Vec<Later>,
 }
 
 impl Deferred {
+    /// `answer` is that of a txn which has only these ranges.
+    pub(super) fn of_ranges(answer: TxnResponse, view: &Arc<View>, ranges: Vec<RangeRequest>) -> Deferred {
+        let reads = (1..).zip(ranges).map(|(operation, range)| Later { operation, view: view.clone(), range });
+        Deferred { answer: Response::Txn(answer), reads: reads.collect() }
+    }
+
     pub fn without_rows(&self) -> &Response {
         &self.answer
     }
 
-    /// See [`cost`]. An estimate does not see the keys that were deleted since.
+    /// See [`cost`](crate::member::fair::cost).
     pub fn cost(&self) -> u64 {
-        self.reads.first().map_or(0, |first| cost::of_ranges(&first.view, self.ranges())) + self.deleted * cost::DELETED
+        self.weigh(Scale::quick()).cost()
+    }
+
+    /// The rows that are read for the answer.
+    pub(crate) fn size(&self) -> Result<Size, Excess> {
+        self.reads.first().map_or(Ok(Size::default()), |first| self.weigh(Scale::thorough(&first.view)).size())
+    }
+
+    fn weigh(&self, mut scale: Scale) -> Scale {
+        self.reads.iter().for_each(|later| _ = scale.add_range(&later.view, &later.range, true));
+        scale
+    }
+
+    /// Each call of the result returns the read of the next range, put or deletion of the answer.
+    pub(super) fn reads<'a>(&'a self) -> impl FnMut() -> Option<(&'a View, &'a RangeRequest)> {
+        let (mut reads, mut operation) = (self.reads.iter().peekable(), 0);
+        move || {
+            operation += 1;
+            reads.next_if(|later| later.operation == operation).map(|later| (&*later.view, &later.range))
+        }
     }
 
     fn ranges(&self) -> impl Iterator<Item = &RangeRequest> {
@@ -59,12 +85,8 @@ impl Deferred {
 
     /// Returns the complete answer. The request has been applied even after an error.
     pub fn read(&self) -> Result<Response, EtcdError> {
-        let (mut answer, mut reads, mut operation) = (self.answer.clone(), self.reads.iter().peekable(), 0);
-        let mut next = || {
-            operation += 1;
-            let later = reads.next_if(|later| later.operation == operation);
-            later.map_or(Ok(None), |later| range::short(&later.view, &later.range, usize::MAX))
-        };
+        let (mut answer, mut reads) = (self.answer.clone(), self.reads());
+        let mut next = || reads().map_or(Ok(None), |(view, range)| range::short(view, range, usize::MAX));
         let filled = match &mut answer {
             Response::Put(put) => next().map(|found| fill_put(put, found)),
             Response::DeleteRange(delete) => next().map(|found| delete.prev_kvs = found.unwrap_or_default().kvs),
@@ -104,7 +126,7 @@ fn fill_txn(
 
 impl<W: Write + ?Sized> Executor<W> {
     pub(super) fn new(bookmark: Option<fn(&W) -> Arc<View>>) -> Executor<W> {
-        Executor { bookmark, operations: 0, deleted: 0, reads: Vec::new() }
+        Executor { bookmark, operations: 0, deleted: Intervals::default(), reads: Vec::new() }
     }
 
     pub(super) fn range(&mut self, w: &W, req: &RangeRequest) -> Result<RangeResponse, KvError> {
@@ -120,25 +142,32 @@ impl<W: Write + ?Sized> Executor<W> {
         req: &PutRequest,
         lease_exists: &dyn Fn(i64) -> bool,
     ) -> Result<PutResponse, KvError> {
-        match self.defers(w, (req.prev_kv && !kv::needs_previous(req)).then(|| plain(&req.key, &Bytes::new()))) {
+        self.deleted.remove_key(&req.key);
+        match self.defers(w, (req.prev_kv && !req.ignore_value).then(|| plain(&req.key, &Bytes::new()))) {
             true => kv::put(w, &PutRequest { prev_kv: false, ..req.clone() }, lease_exists),
             false => kv::put(w, req, lease_exists),
         }
     }
 
     pub(super) fn delete(&mut self, w: &mut W, req: &DeleteRangeRequest) -> Result<DeleteRangeResponse, KvError> {
-        let answer = match self.defers(w, req.prev_kv.then(|| plain(&req.key, &req.range_end))) {
-            true => kv::delete_range(w, &DeleteRangeRequest { prev_kv: false, ..req.clone() }),
-            false => kv::delete_range(w, req),
+        if !self.defers(w, req.prev_kv.then(|| plain(&req.key, &req.range_end))) && req.prev_kv {
+            return kv::delete_range(w, req);
+        }
+        let deleted = if req.range_end.is_empty() {
+            w.delete_range(&req.key, b"")
+        } else {
+            // Thousands of deletions in a txn must not each pass the same deleted keys.
+            let rest = self.deleted.fill(Span::new(&req.key, &req.range_end));
+            rest.iter().map(|span| w.delete_range(&span.begin, span.range_end())).sum()
         };
-        answer.inspect(|answer| self.deleted += answer.deleted as u64)
+        Ok(DeleteRangeResponse { header: Some(kv::header(w.rev())), deleted, prev_kvs: Vec::new() })
     }
 
     pub(super) fn answer(self, answer: Response) -> Response {
         if self.reads.is_empty() {
             answer
         } else {
-            Response::Deferred(Box::new(Deferred { answer, reads: self.reads, deleted: self.deleted }))
+            Response::Deferred(Box::new(Deferred { answer, reads: self.reads }))
         }
     }
 

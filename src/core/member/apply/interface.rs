@@ -37,6 +37,8 @@ pub enum Input {
     Snapshot,
     /// List the keys that are attached to `lease`. The answer is an [`Effect::Reply`] with this `id`.
     LeaseKeys { id: u64, lease: i64 },
+    /// Like [`Input::LeaseKeys`], but asks only for the few keys that decide whether a user may read, or write, all.
+    DecidingKeys { id: u64, lease: i64, user: String, writes: bool },
     /// Free the unused disk space in the store's file. The answer is an [`Effect::Reply`] with this `id`, and is
     /// sent when the file has been defragmented.
     Defragment { id: u64 },

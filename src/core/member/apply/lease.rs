@@ -50,6 +50,11 @@ pub(super) fn keys(store: &Store, table: &Table, id: i64) -> Option<Vec<Bytes>> 
     Some(keys)
 }
 
+/// The first of the [`keys`] of a lease from the key `from` on.
+pub(super) fn first_key(store: &Store, table: &Table, id: i64, from: &[u8]) -> Option<Bytes> {
+    table.keys_from(id, from).find(|key| store.sweeps() == 0 || store.has(key)).cloned()
+}
+
 /// Completes a revocation: removes the lease itself, after [`delete_keys`] has deleted its keys.
 pub(super) fn revoke(store: &mut Store, table: &mut Table, request: &LeaseRevokeRequest) -> LeaseRevokeResponse {
     let revoked = table.revoke(request.id);

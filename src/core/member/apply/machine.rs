@@ -1,8 +1,11 @@
 //! [`Applier`], the state machine that applies committed entries. The other files in this folder implement the
 //! individual requests.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use lockstep_proto::etcdserverpb::{self as pb, AlarmType, InternalRaftRequest};
 use lockstep_proto::raftpb;
 
@@ -11,6 +14,7 @@ use super::command::Command;
 use super::deferred::Executor;
 use super::entry::{self, Decoded, Unsupported};
 use super::fence::Fence;
+use super::rewrites::Rewrites;
 use super::sweeping::Sweeping;
 use super::{Change, Effect, Input, Operations, Portions, Reply, Response, Timing, kv, lease, range, txn, v2};
 use crate::interop::wal::nested;
@@ -40,6 +44,7 @@ pub struct Applier {
     /// See [`Applier::set_deferring`].
     sweep_keys: Option<usize>,
     sweeping: Sweeping,
+    rewrites: Rewrites,
     /// This member's own quota; see [`alarm`].
     quota_bytes: Option<u64>,
     /// This member's own limit on the number of learners; see [`Membership::set_max_learners`].
@@ -94,6 +99,7 @@ impl Applier {
             fence: Fence::load(&store)?,
             sweep_keys: None,
             sweeping: Sweeping::default(),
+            rewrites: Rewrites::default(),
             store,
             leases,
             membership,
@@ -256,15 +262,20 @@ impl Applier {
             Input::Entries(entries) => {
                 timing.begin();
                 for entry in entries {
+                    if self.sweep_keys.is_some() && self.rewrites.is_full() {
+                        self.rewrites.waiting.push(entry);
+                        continue;
+                    }
                     let effects = step.after.len();
                     self.apply(&entry, step)?;
+                    self.rewrites.applied(&entry);
                     let reply = match step.after.last() {
                         Some(Effect::Reply(reply)) if step.after.len() > effects => Some(reply),
                         _ => None,
                     };
                     timing.applied(&entry, reply);
                 }
-                if self.store.pending_ops() >= self.portions.batch_operations {
+                if self.store.pending_ops() >= self.portions.batch_operations || self.rewrites.wants_commit() {
                     sometimes!("batch committed because of its size");
                     self.commit(step);
                 }
@@ -279,11 +290,15 @@ impl Applier {
             }
             Input::Committed(done) => {
                 self.store.committed(done);
+                let waiting = self.rewrites.committed();
                 step.after.push(Effect::StoreDurable(self.store.durable_index()));
                 step.visible = true;
                 if self.defragment_due {
                     sometimes!("defragmentation waited for a commit");
                     self.defragment(step);
+                }
+                if !waiting.is_empty() || self.rewrites.wants_commit() {
+                    self.take(Input::Entries(waiting), step, timing)?;
                 }
             }
             Input::CompactStep => {
@@ -317,6 +332,10 @@ impl Applier {
             Input::LeaseKeys { id, lease } => {
                 let keys = lease::keys(&self.store, &self.leases, lease).ok_or(EtcdError::LeaseNotFound);
                 step.after.push(Effect::Reply(Reply { id, result: keys.map(Response::LeaseKeys) }));
+            }
+            Input::DecidingKeys { id, lease, user, writes } => {
+                let keys = self.deciding_keys(lease, &user, writes);
+                step.after.push(Effect::Reply(Reply { id, result: Ok(Response::LeaseKeys(keys)) }));
             }
             Input::Defragment { id } => {
                 sometimes!(!self.defragmenting.is_empty(), "defragmentation asked for while one was under way");
@@ -480,7 +499,12 @@ impl Applier {
         if !self.auth.is_enabled() {
             return Ok(());
         }
-        let keys_of = |lease| lease::keys(&self.store, &self.leases, lease).unwrap_or_default();
+        // A lease is checked once, however many puts name it.
+        let checked = RefCell::new(BTreeSet::new());
+        let keys_of = |lease| match checked.borrow_mut().insert(lease) {
+            true => self.deciding_keys(lease, by.user, true),
+            false => Vec::new(),
+        };
         match command {
             Command::Put(put) => self.auth.may_put(by, &keys_of, put),
             Command::Range(read) => self.auth.may_read(by, &read.key, &read.range_end),
@@ -500,6 +524,10 @@ impl Applier {
             // The v2 API has users of its own.
             Command::V2(_) => Ok(()),
         }
+    }
+
+    fn deciding_keys(&self, lease: i64, user: &str, writes: bool) -> Vec<Bytes> {
+        self.auth.deciding_keys(user, writes, |from| lease::first_key(&self.store, &self.leases, lease, from))
     }
 
     /// Runs a command and returns its result. Returns `None` for a physical compaction, which is answered only after
@@ -638,6 +666,7 @@ impl Applier {
             events.extend(events.last().cloned());
         }
         self.leases.follow(&events);
+        self.rewrites.written_bytes += events.iter().map(|kv| kv.value.len()).sum::<usize>();
         if self.store.revision() == revision {
             step.changes.push(Change { revision, events });
         }
@@ -688,6 +717,7 @@ impl Applier {
         if !self.store.is_committing()
             && let Some(batch) = self.store.seal()
         {
+            self.rewrites.sealed();
             self.held = Some(Held { batch, defragments: false });
             self.commit_held(step);
             sometimes!(self.held.is_some(), "commit of the store waited for the log");

@@ -14,6 +14,7 @@
 
 pub mod alarm;
 pub mod command;
+mod compares;
 mod deferred;
 mod entry;
 mod fence;
@@ -22,7 +23,9 @@ pub mod kv;
 mod lease;
 mod machine;
 mod operations;
+pub mod outline;
 pub mod range;
+mod rewrites;
 mod sweeping;
 pub mod touched;
 pub mod txn;

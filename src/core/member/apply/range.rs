@@ -24,7 +24,10 @@ use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 
 use crate::mvcc::read::{Error, RangeOptions, Read, Revision};
-use crate::mvcc::{View, damaged_row, decode_row, header};
+use crate::mvcc::{View, decode_row, without_value};
+
+/// A sort by value holds at most so many bytes of the values, and 16 for each row.
+pub const SORTED_VALUES_BYTES: usize = 128 << 20;
 
 /// Answers a range request. In the response header, only the revision is set: the newest revision of the reader.
 pub fn range<R: Read + ?Sized>(reader: &R, req: &RangeRequest) -> Result<RangeResponse, Error> {
@@ -97,7 +100,7 @@ pub fn select(view: &View, req: &RangeRequest) -> Result<Selection, Error> {
                 revisions.reverse();
             }
         }
-        target => revisions = filtered_and_sorted(view, req, target == Ok(SortTarget::Value), &revisions)?,
+        _ => revisions = filtered_and_sorted(view, req, &revisions)?,
     }
     let limit = limit(req);
     let more = limit.is_some_and(|limit| revisions.len() > limit);
@@ -165,42 +168,57 @@ fn as_answered<'a>(req: &RangeRequest, revision: Revision, row: &'a [u8]) -> Res
     Ok(kv.encode_to_vec().into())
 }
 
-/// Filters and sorts the rows at the revisions in `located`. Values are held in memory only if the rows are sorted
-/// by value; otherwise only the metadata of the rows is held in memory.
-fn filtered_and_sorted(
-    view: &View,
-    req: &RangeRequest,
-    by_value: bool,
-    located: &[Revision],
-) -> Result<Vec<Revision>, Error> {
-    let mut kvs = Vec::with_capacity(located.len());
-    let mut nth = 0u64;
-    each_row(view, located, by_value, |revision, row| {
-        let mut kv = if by_value { decode_row(revision, row) } else { without_value(row, revision) }?;
-        if passes(req, &kv) {
-            // Replace the key by the row's position in `located`. `located` is in key order, so the positions sort
-            // as the keys do. After sorting, each position leads back to the row's revision.
-            kv.key = Bytes::copy_from_slice(&nth.to_be_bytes());
-            kvs.push(kv);
-        }
-        nth += 1;
+/// Filters and sorts the rows at the revisions in `located`, which is in key order.
+fn filtered_and_sorted(view: &View, req: &RangeRequest, located: &[Revision]) -> Result<Vec<Revision>, Error> {
+    let (target, is_descending) = order(req).unwrap_or((SortTarget::Key, false));
+    let mut ranked = Vec::with_capacity(located.len());
+    view.with_heads(located, |revision, head, _| {
+        let kv = without_value(head, revision)?;
+        let rank = match target {
+            SortTarget::Key => ranked.len() as i64,
+            SortTarget::Version => kv.version,
+            SortTarget::Create => kv.create_revision,
+            SortTarget::Mod => kv.mod_revision,
+            SortTarget::Value => 0,
+        };
+        ranked.extend(passes(req, &kv).then_some((rank, revision)));
         Ok(true)
     })?;
-    sort(req, &mut kvs);
-    let place = |kv: &KeyValue| u64::from_be_bytes(kv.key[..].try_into().expect("written above"));
-    Ok(kvs.iter().map(|kv| located[place(kv) as usize]).collect())
+    sort_ranked(&mut ranked, is_descending);
+    let mut rows = Vec::from_iter(ranked.into_iter().map(|(_, revision)| revision));
+    if target == SortTarget::Value {
+        sort_by_value(view, &mut rows, is_descending, SORTED_VALUES_BYTES)?;
+    }
+    Ok(rows)
 }
 
-fn without_value(row: &[u8], revision: Revision) -> Result<KeyValue, Error> {
-    let found = header(row).ok_or_else(|| damaged_row(revision, "it is not a KeyValue"))?;
-    Ok(KeyValue {
-        key: Bytes::copy_from_slice(found.key),
-        create_revision: found.create_revision,
-        mod_revision: found.mod_revision,
-        version: found.version,
-        lease: found.lease,
-        value: Bytes::new(),
-    })
+/// Sorts by as many of the first bytes of each value as fit into `memory_bytes`, and then each tie by the next ones.
+pub fn sort_by_value(
+    view: &View,
+    rows: &mut [Revision],
+    is_descending: bool,
+    memory_bytes: usize,
+) -> Result<(), Error> {
+    let mut ties = Vec::from_iter((rows.len() > 1).then_some((rows, 0)));
+    while let Some((mut rows, skipped)) = ties.pop() {
+        let (window, mut ranked) = ((memory_bytes / rows.len()).max(16), Vec::with_capacity(rows.len()));
+        view.with_rows(rows, |revision, row| {
+            let value = decode_row(revision, row)?.value;
+            ranked.push((Box::<[u8]>::from(&value[skipped..value.len().min(skipped + window)]), revision));
+            Ok(true)
+        })?;
+        sort_ranked(&mut ranked, is_descending);
+        for equal in ranked.chunk_by(|a, b| a.0 == b.0) {
+            let places = rows.split_off_mut(..equal.len()).expect("each row has a rank");
+            places.iter_mut().zip(equal).for_each(|(place, (_, revision))| *place = *revision);
+            ties.extend((equal.len() > 1 && equal[0].0.len() == window).then_some((places, skipped + window)));
+        }
+    }
+    Ok(())
+}
+
+fn sort_ranked<T: Ord>(ranked: &mut [(T, Revision)], is_descending: bool) {
+    ranked.sort_by(|a, b| if is_descending { b.0.cmp(&a.0) } else { a.0.cmp(&b.0) });
 }
 
 fn is_from_index(req: &RangeRequest) -> bool {
@@ -262,22 +280,19 @@ fn passes(req: &RangeRequest, kv: &KeyValue) -> bool {
         && at_least(req.min_create_revision, kv.create_revision)
 }
 
-/// Sorts the keys as the request asks. If the sort target or the order is unknown, leaves the keys as they are.
+/// By what the answer is sorted, and whether in descending order. `None` if the sort target or the order is unknown.
 /// `check::range` refuses such a request before it is proposed, but an entry of another implementation may contain
 /// one.
-fn sort(req: &RangeRequest, kvs: &mut [KeyValue]) {
-    let Ok(target) = SortTarget::try_from(req.sort_target) else { return };
-    let order = match SortOrder::try_from(req.sort_order) {
-        Ok(SortOrder::None) if target != SortTarget::Key => SortOrder::Ascend,
-        Ok(order) => order,
-        Err(_) => return,
-    };
-    let compare = |a: &KeyValue, b: &KeyValue| by(target, a, b);
-    match order {
-        SortOrder::None => {}
-        SortOrder::Ascend => kvs.sort_by(compare),
-        SortOrder::Descend => kvs.sort_by(|a, b| compare(b, a)),
+fn order(req: &RangeRequest) -> Option<(SortTarget, bool)> {
+    match (SortTarget::try_from(req.sort_target).ok()?, SortOrder::try_from(req.sort_order).ok()?) {
+        (SortTarget::Key, SortOrder::None) => None,
+        (target, order) => Some((target, order == SortOrder::Descend)),
     }
+}
+
+fn sort(req: &RangeRequest, kvs: &mut [KeyValue]) {
+    let Some((target, is_descending)) = order(req) else { return };
+    kvs.sort_by(|a, b| if is_descending { by(target, b, a) } else { by(target, a, b) });
 }
 
 fn by(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {

@@ -5,6 +5,8 @@ use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 
 use super::command::Command;
+use super::compares;
+use crate::mvcc::read::Detail;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Touch<'a> {
@@ -17,6 +19,16 @@ pub enum Touch<'a> {
 impl<'a> Touch<'a> {
     pub fn writes(self) -> bool {
         matches!(self, Touch::Put(_) | Touch::Delete(_))
+    }
+
+    /// What the new state depends on, of each of its keys.
+    pub(crate) fn depends_on(self) -> Detail {
+        match self {
+            Touch::Compare(compare) => compares::detail(compare.target()),
+            Touch::Put(PutRequest { ignore_value: true, .. }) => Detail::Row,
+            Touch::Put(PutRequest { ignore_lease: true, .. }) => Detail::Head,
+            Touch::Put(_) | Touch::Range(_) | Touch::Delete(_) => Detail::Index,
+        }
     }
 
     /// The key, and etcd's `range_end`.

@@ -20,21 +20,24 @@
 //! decoder limits. A txn that is nested too deeply for prost is applied on a separate, larger stack
 //! ([`crate::interop::wal::nested`]).
 
-use lockstep_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use std::sync::Arc;
+
+use lockstep_proto::etcdserverpb::compare::CompareTarget;
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::response_op::Response;
 use lockstep_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
-    TxnResponse,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
+    TxnRequest, TxnResponse,
 };
-use lockstep_proto::mvccpb::KeyValue;
 
-use super::deferred::Executor;
+use super::compares::Compares;
+use super::deferred::{Deferred, Executor};
 use super::kv::{self, KvError};
 use super::{Operations, range};
 use crate::member::error::EtcdError;
 use crate::member::intervals::Intervals;
-use crate::mvcc::read::{self, RangeOptions, Read, Write};
+use crate::mvcc::View;
+use crate::mvcc::read::{self, Read, Write};
 
 /// Applies a txn, or refuses the txn and changes nothing. There is one exception: if the error is
 /// [`EtcdError::AnswerLost`], the txn is applied.
@@ -80,6 +83,24 @@ pub fn txn_readonly_counted<R: Read + ?Sized>(
     reader: &R,
     req: &TxnRequest,
 ) -> Result<(TxnResponse, Operations), KvError> {
+    readonly(reader, req, |r| range::range(reader, r))
+}
+
+/// Like [`txn_readonly_counted`], but leaves the rows to be read later.
+pub fn txn_deferred(view: &Arc<View>, req: &TxnRequest) -> Result<(Deferred, Operations), KvError> {
+    let mut ranges = Vec::new();
+    let (response, count) = readonly(&**view, req, |r| {
+        ranges.push(r.clone());
+        Ok(RangeResponse::default())
+    })?;
+    Ok((Deferred::of_ranges(response, view, ranges), count))
+}
+
+fn readonly<R: Read + ?Sized>(
+    reader: &R,
+    req: &TxnRequest,
+    mut read: impl FnMut(&RangeRequest) -> Result<RangeResponse, read::Error>,
+) -> Result<(TxnResponse, Operations), KvError> {
     let mut check = Check::new(reader, &|_| true);
     let path = check.txn(req)?;
     let mut count = Operations::default();
@@ -89,7 +110,7 @@ pub fn txn_readonly_counted<R: Read + ?Sized>(
         let Some(Request::RequestRange(r)) = &op.request else {
             unreachable!("a read-only txn contains only ranges");
         };
-        responses.push(ResponseOp { response: Some(Response::ResponseRange(range::range(reader, r)?)) });
+        responses.push(ResponseOp { response: Some(Response::ResponseRange(read(r)?)) });
     }
     Ok((TxnResponse { header: Some(kv::header(reader.rev())), succeeded: path[0], responses }, count))
 }
@@ -157,58 +178,6 @@ fn branch(req: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     if succeeded { &req.success } else { &req.failure }
 }
 
-/// Whether a compare holds for every key in its range. If there is no key in the range, a compare of values fails;
-/// in other compares, the version, revision or lease of the missing key counts as zero.
-fn holds<R: Read + ?Sized>(reader: &R, c: &Compare) -> Result<bool, read::Error> {
-    let target = CompareTarget::try_from(c.target).ok();
-    let from_index = matches!(target, Some(CompareTarget::Version | CompareTarget::Create | CompareTarget::Mod));
-    let options = RangeOptions { keys_only: from_index, ..Default::default() };
-    let kvs = match reader.range(&c.key, &c.range_end, options) {
-        Ok(found) => found.kvs,
-        Err(error @ read::Error::Storage(_)) => return Err(error),
-        Err(_) => return Ok(false),
-    };
-    if kvs.is_empty() {
-        return Ok(target != Some(CompareTarget::Value) && matches(c, target, &KeyValue::default()));
-    }
-    Ok(kvs.iter().all(|kv| matches(c, target, kv)))
-}
-
-/// Whether a compare holds for one key. If the operand is not of the kind that the target needs, it counts as zero
-/// or empty. An unknown target compares as equal, and a compare with an unknown `result` always holds. All of this
-/// is as in etcd.
-fn matches(c: &Compare, target: Option<CompareTarget>, kv: &KeyValue) -> bool {
-    use TargetUnion as Operand;
-    let operand = c.target_union.as_ref();
-    let number = |of: fn(&Operand) -> Option<i64>| operand.and_then(of).unwrap_or(0);
-    let order = match target {
-        Some(CompareTarget::Version) => {
-            kv.version.cmp(&number(|o| if let Operand::Version(v) = o { Some(*v) } else { None }))
-        }
-        Some(CompareTarget::Create) => {
-            kv.create_revision.cmp(&number(|o| if let Operand::CreateRevision(v) = o { Some(*v) } else { None }))
-        }
-        Some(CompareTarget::Mod) => {
-            kv.mod_revision.cmp(&number(|o| if let Operand::ModRevision(v) = o { Some(*v) } else { None }))
-        }
-        Some(CompareTarget::Lease) => {
-            kv.lease.cmp(&number(|o| if let Operand::Lease(v) = o { Some(*v) } else { None }))
-        }
-        Some(CompareTarget::Value) => {
-            let value = if let Some(Operand::Value(v)) = operand { v.as_ref() } else { b"" };
-            kv.value.as_ref().cmp(value)
-        }
-        None => std::cmp::Ordering::Equal,
-    };
-    match CompareResult::try_from(c.result) {
-        Ok(CompareResult::Equal) => order.is_eq(),
-        Ok(CompareResult::NotEqual) => order.is_ne(),
-        Ok(CompareResult::Greater) => order.is_gt(),
-        Ok(CompareResult::Less) => order.is_lt(),
-        Err(_) => true,
-    }
-}
-
 /// The first two passes: evaluates the compares, and checks the operations in the branches that the txn takes.
 struct Check<'a, R: ?Sized> {
     reader: &'a R,
@@ -233,17 +202,22 @@ impl<'a, R: Read + ?Sized> Check<'a, R> {
     /// order.
     fn txn(&mut self, req: &TxnRequest) -> Result<Vec<bool>, KvError> {
         let mut path = Vec::new();
-        self.decide(req, &mut path)?;
+        self.decide(req, &mut Compares::of(req), &mut path)?;
         self.branch(req, &mut path.iter())?;
         Ok(path)
     }
 
     /// Evaluates the compares of the txn and of its nested txns.
-    fn decide(&mut self, req: &TxnRequest, path: &mut Vec<bool>) -> Result<(), read::Error> {
+    fn decide(
+        &mut self,
+        req: &TxnRequest,
+        compares: &mut Compares<'_>,
+        path: &mut Vec<bool>,
+    ) -> Result<(), read::Error> {
         let mut succeeded = true;
         for c in &req.compare {
             self.reads += 1;
-            if !holds(self.reader, c)? {
+            if !compares.holds(self.reader, c)? {
                 succeeded = false;
                 break;
             }
@@ -251,7 +225,7 @@ impl<'a, R: Read + ?Sized> Check<'a, R> {
         path.push(succeeded);
         for op in branch(req, succeeded) {
             if let Some(Request::RequestTxn(r)) = &op.request {
-                self.decide(r, path)?;
+                self.decide(r, compares, path)?;
             }
         }
         Ok(())

@@ -9,6 +9,7 @@ use lockstep_proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutR
 
 use super::rights::Access;
 use super::{Auth, ROOT, has_root};
+use crate::member::apply::command::Command;
 use crate::member::error::EtcdError;
 use crate::member::jobs::defrag::TURN_LEASE;
 
@@ -45,6 +46,19 @@ impl Auth {
             return self.may_administrate(by);
         }
         if by.user.is_empty() { Err(EtcdError::UserEmpty) } else { Ok(()) }
+    }
+
+    /// Whether the user has the rights to the keys that a request names. Nothing is read for this decision, so the
+    /// keys of leases are left out.
+    pub fn may_touch(&self, by: Identity<'_>, command: Command<'_>) -> Decision {
+        match command {
+            Command::Range(range) => self.may_read(by, &range.key, &range.range_end),
+            Command::Put(put) => self.may_put(by, &|_| Vec::new(), put),
+            Command::DeleteRange(delete) => self.may_delete(by, delete),
+            Command::Txn(txn) => self.may_run(by, &|_| Vec::new(), txn),
+            Command::LeaseGrant(_) | Command::LeaseRevoke(_) if !by.user.is_empty() => Ok(()),
+            _ => self.may_administrate(by),
+        }
     }
 
     /// Whether the user may read these keys.
@@ -124,6 +138,18 @@ impl Auth {
             return Ok(());
         }
         keys_of(lease).iter().try_for_each(|key| self.may_write(by, key, b""))
+    }
+
+    /// The keys of a set that decide whether a user may read or write all of it: the first in each permitted range,
+    /// and the first that is not permitted. `first_from` returns the first key of the set from a key on.
+    pub(crate) fn deciding_keys(
+        &self,
+        user: &str,
+        writes: bool,
+        first_from: impl Fn(&[u8]) -> Option<Bytes>,
+    ) -> Vec<Bytes> {
+        let (user, access) = (self.users.get(user), if writes { Access::Write } else { Access::Read });
+        std::iter::successors(first_from(b""), |key| first_from(user?.rights.end_of(access, key)?)).collect()
     }
 
     fn may_access(&self, by: Identity<'_>, access: Access, key: &[u8], range_end: &[u8]) -> Decision {

@@ -59,15 +59,24 @@ impl Rights {
     /// Whether the user may access every key from `key` up to `range_end`, which has the meaning that it has in
     /// requests.
     pub(super) fn allow(&self, access: Access, key: &[u8], range_end: &[u8]) -> bool {
-        let keys = match access {
-            Access::Read => &self.read,
-            Access::Write => &self.write,
-        };
+        let keys = self.keys(access);
         match range_end {
             [] => keys.all.contains(key),
             [0] => keys.all.covers(key, None),
             end if end < key => keys.all.contains(key) && keys.tree().finds(key, end),
             end => keys.all.covers(key, Some(end)),
+        }
+    }
+
+    /// The first key after `key` that the user may not access, if it may access `key`.
+    pub(super) fn end_of(&self, access: Access, key: &[u8]) -> Option<&[u8]> {
+        self.keys(access).all.reach(key)?
+    }
+
+    fn keys(&self, access: Access) -> &Keys {
+        match access {
+            Access::Read => &self.read,
+            Access::Write => &self.write,
         }
     }
 }

@@ -3,28 +3,37 @@
 use lockstep_proto::etcdserverpb::RangeRequest;
 
 use super::SWEEP_KEYS;
+use super::work::Scale;
 use crate::member::apply::command::Command;
-use crate::member::apply::range;
 use crate::member::apply::touched::Touch;
-use crate::mvcc::{Size, View};
+use crate::mvcc::View;
+use crate::mvcc::read::Detail;
 
 pub const REQUEST: u64 = 1 << 10;
-/// A row whose size is no longer known.
-pub(crate) const DELETED: u64 = 16 << 10;
-const ROW: u64 = 256;
-/// Estimates take time, too. So further ranges of a request above this cost are not looked at.
-const HUGE: u64 = 16 << 20;
+pub(super) const ROW: u64 = 256;
+/// Estimates take time, too. A request that cannot be estimated quickly costs at least this much.
+pub const HUGE: u64 = 16 << 20;
+/// The number of a write's operations that are looked up in the index.
+const ESTIMATES: u32 = 512;
 
-/// What a write costs beside its length: the rows that it compares, puts and deletes. Only ranges need a view.
+/// What a write costs beside its length: the rows that it compares, puts and deletes. Most writes need no view.
 pub fn of_write<V: AsRef<View>>(command: Command<'_>, view: impl Fn() -> V) -> u64 {
-    let mut sum = REQUEST;
+    let (mut sum, mut estimates) = (REQUEST, 0);
     command.touches(&mut |touch| {
-        sum += match (touch, touch.keys()) {
-            (Touch::Range(_), _) | (_, (_, [])) => ROW,
-            _ if sum > HUGE => ROW,
+        let ((key, end), needs_values) = (touch.keys(), touch.depends_on() == Detail::Row);
+        if matches!(touch, Touch::Range(_)) || end.is_empty() && !needs_values || sum > HUGE {
+            sum += ROW;
+            return;
+        }
+        estimates += 1;
+        sum += match touch {
+            _ if estimates > ESTIMATES => HUGE,
             // The sweep of further keys holds up nobody, so it must not keep the gate closed.
-            (Touch::Delete(_), (key, end)) => ROW / 2 * view().as_ref().estimate(key, end, SWEEP_KEYS).keys,
-            (_, (key, end)) => ROW * view().as_ref().estimate(key, end, usize::MAX).keys,
+            Touch::Delete(_) => ROW / 2 * view().as_ref().estimate(key, end, SWEEP_KEYS).keys,
+            _ => {
+                let size = view().as_ref().estimate(key, end, usize::MAX);
+                ROW * size.keys.max(1) + if needs_values { size.bytes } else { 0 }
+            }
         }
     });
     sum
@@ -32,30 +41,17 @@ pub fn of_write<V: AsRef<View>>(command: Command<'_>, view: impl Fn() -> V) -> u
 
 /// What it costs to read the rows that a request compares and returns.
 pub fn of_reads(view: &View, command: Command<'_>) -> u64 {
-    let mut sum = REQUEST;
-    command.touches(&mut |touch| {
-        sum += match (touch, touch.keys()) {
-            _ if sum > HUGE => ROW,
-            (Touch::Range(range), _) => of_range(view, range),
-            (_, (key, end)) => of_rows(view.estimate(key, end, usize::MAX)),
-        }
+    let mut scale = Scale::quick();
+    command.touches(&mut |touch| match (touch, touch.keys()) {
+        (Touch::Range(range), _) => _ = scale.add_range(view, range, true),
+        (_, (key, end)) => _ = scale.add_keys(view, key, end),
     });
-    sum
+    scale.cost()
 }
 
+/// Leaves out the keys after a limit, because a list in pages counts them only once.
 pub fn of_ranges<'a>(view: &View, ranges: impl IntoIterator<Item = &'a RangeRequest>) -> u64 {
-    ranges.into_iter().fold(REQUEST, |sum, range| sum + if sum > HUGE { ROW } else { of_range(view, range) })
-}
-
-fn of_range(view: &View, request: &RangeRequest) -> u64 {
-    let size = view.estimate(&request.key, &request.range_end, range::rows_wanted(request));
-    match request {
-        RangeRequest { count_only: true, .. } => size.keys,
-        RangeRequest { keys_only: true, .. } if !range::is_sorted_by_value(request) => ROW * size.keys,
-        _ => of_rows(size),
-    }
-}
-
-fn of_rows(size: Size) -> u64 {
-    ROW * size.keys + size.bytes
+    let mut scale = Scale::quick();
+    ranges.into_iter().for_each(|range| _ = scale.add_range(view, range, range.count_only));
+    scale.cost()
 }

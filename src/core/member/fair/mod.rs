@@ -5,12 +5,14 @@
 //! gate        a queue before something of which there is only so much: threads, memory
 //! proposals   the gates before consensus, whose size follows the latency of writes
 //! cost        what a request costs, in bytes and rows
+//! work        the rows that a request reads and writes, and the limits on them
 //! ```
 
 pub mod cost;
 mod gate;
 mod proposals;
 mod queue;
+pub mod work;
 
 pub use gate::Gate;
 pub use proposals::{Passed, Proposals};

@@ -82,6 +82,11 @@ impl Quota {
         effects
     }
 
+    /// A tenant needs a compaction to go on, so the next one does not wait until the store has grown.
+    pub fn hurry(&mut self) {
+        self.early_bytes = Some(0);
+    }
+
     /// The request of this effect has failed.
     pub fn failed(&mut self, effect: Effect) {
         if let Effect::Compact { .. } = effect {

@@ -8,6 +8,7 @@
 //! and the store together. The table records each change as a [`Change`], which the keeper receives.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use lockstep_proto::leasepb;
@@ -141,6 +142,16 @@ impl Table {
     /// The keys attached to a lease, in key order; `None` if the lease does not exist.
     pub fn keys(&self, id: i64) -> Option<Vec<Bytes>> {
         Some(self.leases.get(&id)?.keys.iter().cloned().collect())
+    }
+
+    /// The keys attached to a lease from the key `from` on, in order.
+    pub(crate) fn keys_from(&self, id: i64, from: &[u8]) -> impl Iterator<Item = &Bytes> {
+        let (one, many) = match self.leases.get(&id).map(|lease| &lease.keys) {
+            Some(Keys::One(one)) if **one >= *from => (Some(one), None),
+            Some(Keys::Many(many)) => (None, Some(many.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)))),
+            _ => (None, None),
+        };
+        one.into_iter().chain(many.into_iter().flatten())
     }
 
     /// Empties a lease that is about to be revoked. Its keys count as attached until their deletions are reported.

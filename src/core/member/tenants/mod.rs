@@ -6,9 +6,11 @@
 //! ```text
 //! settings   which changes are valid
 //! quota      keys and bytes
+//! history    former values and deletions
 //! rates      requests per second, and watches
 //! ```
 
+pub mod history;
 mod quota;
 mod rates;
 mod settings;
@@ -25,7 +27,7 @@ pub use self::rates::{Access, Pace, Watch};
 use crate::member::fair::Flow;
 use crate::mvcc::prefixes::Prefixes;
 use crate::mvcc::read::Error as StoreError;
-use crate::mvcc::{Bucket, Meter, Size, Store};
+use crate::mvcc::{Bucket, Meter, Meters, Size, Store};
 
 /// The name of a tenant follows.
 const KEY: &str = "lockstepTenant/";
@@ -45,7 +47,7 @@ pub struct Tenant {
     quota: Size,
     /// By [`Access`].
     rates: [u64; 2],
-    used: Arc<Meter>,
+    used: Arc<Meters>,
     local: Arc<Local>,
     pub settings: pb::Tenant,
 }
@@ -55,6 +57,8 @@ pub struct Tenant {
 struct Local {
     /// What the writes under way may add.
     reserved: Meter,
+    /// The size of the rows that they write.
+    writing_bytes: AtomicU64,
     /// By [`Access`]: until when the requests so far have used up the rate.
     busy_ns: [AtomicU64; 2],
     watches: AtomicU64,
@@ -123,12 +127,12 @@ impl Tenants {
     }
 
     fn start(&mut self, store: &mut Store, settings: pb::Tenant, local: Arc<Local>) {
-        let used = Arc::<Meter>::default();
+        let used = Arc::<Meters>::default();
         settings.prefixes.iter().for_each(|prefix| store.start_meter(prefix, used.clone()));
         self.insert(settings, used, local);
     }
 
-    fn insert(&mut self, settings: pb::Tenant, used: Arc<Meter>, local: Arc<Local>) {
+    fn insert(&mut self, settings: pb::Tenant, used: Arc<Meters>, local: Arc<Local>) {
         let flow = Flow { weight: settings.weight.max(1), ..Flow::named(b't', &settings.name) };
         let quota = Size { keys: settings.max_keys, bytes: settings.max_bytes };
         let rates = [settings.read_rate, settings.write_rate];
@@ -142,7 +146,7 @@ impl Tenants {
 impl Tenant {
     /// The keys below its prefixes, without their history.
     pub fn used(&self) -> Size {
-        self.used.get()
+        self.used.live.get()
     }
 
     pub fn status(&self) -> TenantStatus {

@@ -15,6 +15,8 @@ pub(super) struct Block {
     pub live: Size,
     /// The main revision at which a key of this block was last created or deleted, or a later one.
     pub live_changed: i64,
+    /// The main revision at which a value last changed its length, if that is after `live_changed`.
+    pub resized: i64,
 }
 
 #[derive(Debug)]
@@ -26,7 +28,17 @@ pub(super) struct Entry {
 impl Entry {
     /// The size at the newest revision.
     pub(super) fn size(&self) -> Size {
-        self.index.value_bytes().map_or(Size::default(), |bytes| Size { keys: 1, bytes: self.key.len() as u64 + bytes })
+        self.size_with(self.index.value_bytes())
+    }
+
+    pub(super) fn size_with(&self, value_bytes: Option<u64>) -> Size {
+        value_bytes.map_or(Size::default(), |bytes| Size { keys: 1, bytes: self.key.len() as u64 + bytes })
+    }
+
+    /// The rows that a compaction will remove: former values, and deletions.
+    pub(super) fn history(&self) -> Size {
+        let rows = self.index.marks().map(|mark| self.size_with(mark.value_bytes().or(Some(0))));
+        rows.sum::<Size>() - self.size()
     }
 }
 
@@ -93,7 +105,8 @@ impl Block {
             self.entries.shrink_to(BLOCK_MAX * 3 / 4);
         }
         self.measure();
-        let mut right = Block { entries, live, live_changed: self.live_changed, ..Block::default() };
+        let mut right =
+            Block { entries, live, live_changed: self.live_changed, resized: self.resized, ..Block::default() };
         right.measure();
         right
     }

@@ -13,6 +13,7 @@
 //! read at that revision or a later one can count the existing keys of the whole block in one step.
 
 mod block;
+mod extent;
 mod sizes;
 mod sweep;
 
@@ -20,10 +21,12 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use parking_lot::{RwLock, RwLockWriteGuard};
+use parking_lot::RwLock;
 
 use self::block::{Block, Entry};
 pub(super) use self::block::{head, shared_len};
+pub(crate) use self::extent::{Extent, Reach};
+pub(crate) use self::sizes::Meters;
 use self::sizes::Totals;
 pub use self::sizes::{Meter, Size};
 pub(super) use self::sweep::Doomed;
@@ -161,11 +164,7 @@ impl Index {
     /// Adds a put. Returns the key's creation revision and version after the put.
     pub(super) fn put(&self, key: &[u8], revision: Revision, value_bytes: usize) -> (i64, i64) {
         let mut inner = self.inner.write();
-        while inner.awaits_sweep(key) {
-            sometimes!("put waited for the sweep of its key");
-            inner.sweep(CHUNK);
-            RwLockWriteGuard::bump(&mut inner);
-        }
+        inner.overtake_sweep(key);
         inner.put(key, Mark::new(revision, Some(value_bytes)))
     }
 
@@ -207,24 +206,28 @@ impl Index {
     }
 
     /// Like [`Index::revisions`], but does not count. Returns the last of the `want` keys, if there are so many.
-    pub(super) fn first(
+    pub(super) fn first<T>(
         &self,
         range: KeyRange<'_>,
         at: i64,
         want: usize,
-    ) -> Result<(Vec<Revision>, Option<Bytes>), Pruned> {
-        let (mut revisions, mut last) = (Vec::new(), None);
+        show: impl Fn(&KeyIndex, Revision) -> T,
+    ) -> Result<(Vec<T>, Option<Bytes>), Pruned> {
+        let (mut found, mut last) = (Vec::new(), None);
         self.walk_while(range, following(at), |sight, block, from, to| {
+            if sight.is_empty(block) {
+                return Some(1);
+            }
             for entry in &block.entries[from..to] {
-                revisions.extend(sight.live(entry));
-                if revisions.len() == want {
+                found.extend(sight.live(entry).map(|revision| show(&entry.index, revision)));
+                if found.len() == want {
                     last = Some(Bytes::copy_from_slice(&entry.key));
                     return None;
                 }
             }
             Some(to - from)
         })?;
-        Ok((revisions, last))
+        Ok((found, last))
     }
 
     /// Like [`Index::revisions`], but returns each revision with its key and metadata.
@@ -256,7 +259,8 @@ impl Index {
         let mut selected = Vec::new();
         let mut count = 0;
         self.walk(range, next, |sight, block, from, to| {
-            if selected.len() >= want && to - from == block.entries.len() && sight.is_newest(block) {
+            let is_counted = selected.len() >= want && to - from == block.entries.len() && sight.is_newest(block);
+            if is_counted || sight.is_empty(block) {
                 count += block.live.keys as usize;
                 return 1;
             }
@@ -277,6 +281,9 @@ impl Index {
     pub(super) fn keys(&self, range: KeyRange<'_>, at: i64) -> Result<Vec<Bytes>, Pruned> {
         let mut keys = Vec::new();
         self.walk(range, following(at), |sight, block, from, to| {
+            if sight.is_empty(block) {
+                return 1;
+            }
             let live = block.entries[from..to].iter().filter(|e| sight.live(e).is_some());
             keys.extend(live.map(|e| Bytes::copy_from_slice(&e.key)));
             to - from
@@ -468,10 +475,16 @@ impl Blocks {
         if !block.entries.iter().all(|e| e.index.is_single_put()) {
             let mut stopped = false;
             block.entries.retain_mut(|entry| {
-                if stopped || &*entry.key < from {
+                if stopped || &*entry.key < from || entry.index.is_single_put() {
                     return true;
                 }
-                match entry.index.compact(at, budget - dropped.len(), dropped) {
+                let metered = self.totals.meters.of_key(&entry.key).map(|meters| (meters, entry.history()));
+                let compacted = entry.index.compact(at, budget - dropped.len(), dropped);
+                if let Some((meters, before)) = metered {
+                    let after = if compacted == Compacted::Gone { Size::default() } else { entry.history() };
+                    meters.history.replace(before, after);
+                }
+                match compacted {
                     Compacted::Finished => true,
                     Compacted::Gone => false,
                     Compacted::Unfinished => {
@@ -511,6 +524,7 @@ impl Blocks {
         previous.measure();
         previous.live += small.live;
         previous.live_changed = previous.live_changed.max(small.live_changed);
+        previous.resized = previous.resized.max(small.resized);
     }
 }
 
@@ -520,6 +534,6 @@ fn block_mut<'a>(blocks: &'a mut BTreeMap<Box<[u8]>, Block>, key: &[u8]) -> &'a 
 }
 
 /// The first change that a read at revision `at` does not see.
-fn following(at: i64) -> Revision {
+pub(super) fn following(at: i64) -> Revision {
     Revision { main: at.saturating_add(1), sub: 0 }
 }

@@ -1,6 +1,7 @@
 //! How many keys and bytes there are below a prefix. The index knows the length of each value, so no row is read.
 //!
-//! Sizes are those of the newest state, without history. The keys of a large deletion count until they are swept.
+//! Sizes are those of the newest state. The history is counted apart. The keys of a large deletion count
+//! until they are swept.
 
 use std::iter::Sum;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -25,11 +26,19 @@ pub struct Meter {
     bytes: AtomicU64,
 }
 
+/// The rows below some prefixes.
+#[derive(Debug, Default)]
+pub(crate) struct Meters {
+    pub live: Meter,
+    /// Former values and deletions, until they are compacted.
+    pub history: Meter,
+}
+
 /// The sizes that each change keeps up to date.
 #[derive(Debug)]
 pub(super) struct Totals {
     pub all: Size,
-    meters: Prefixes<Arc<Meter>>,
+    pub meters: Prefixes<Arc<Meters>>,
 }
 
 /// An estimate counts no further.
@@ -54,7 +63,13 @@ impl Totals {
 
     /// The entry at position `at` had the size `before`, until revision `main`.
     pub(super) fn changed(&mut self, block: &mut Block, at: usize, before: Size, main: i64) {
-        let after = block.entries[at].size();
+        let entry = &block.entries[at];
+        let after = entry.size();
+        if let Some(meters) = self.meters.of_key(&entry.key) {
+            let tombstone = entry.size_with((after.keys == 0).then_some(0));
+            meters.history.replace(Size::default(), before + tombstone);
+            meters.live.replace(before, after);
+        }
         if after == before {
             return;
         }
@@ -63,26 +78,30 @@ impl Totals {
         }
         block.live = block.live + after - before;
         self.all = self.all + after - before;
-        if let Some(meter) = self.meters.of_key(&block.entries[at].key) {
-            meter.replace(before, after);
-        }
+        block.resized = block.resized.max(main);
     }
 
     /// Deletes the key at position `at`. Returns `false` if it does not exist before `revision`.
     pub(super) fn delete(&mut self, block: &mut Block, at: usize, revision: Revision) -> bool {
         let before = block.entries[at].size();
         let is_deleted = block.entries[at].index.tombstone(revision);
-        self.changed(block, at, before, revision.main);
+        if is_deleted {
+            self.changed(block, at, before, revision.main);
+        }
         is_deleted
     }
 }
 
 impl Index {
     /// Adds the size of a prefix to `meter`, and keeps that up to date. Only the writer may call this.
-    pub(in crate::mvcc) fn start_meter(&self, prefix: &[u8], meter: Arc<Meter>) {
+    pub(in crate::mvcc) fn start_meter(&self, prefix: &[u8], meter: Arc<Meters>) {
         // Readers could sweep between the two steps.
         self.sweep_up_to(i64::MAX);
-        self.for_each_size(prefix, |_, _| true, |_, size| _ = meter.replace(Size::default(), size));
+        let _ = self.walk(KeyRange::new(prefix, &prefix_end(prefix)), NEWEST, |_, block, from, to| {
+            meter.live.replace(Size::default(), size_of(block, from, to));
+            meter.history.replace(Size::default(), block.entries[from..to].iter().map(Entry::history).sum());
+            to - from
+        });
         self.inner.write().totals.meters.insert(prefix, meter);
     }
 

@@ -4,7 +4,8 @@
 //! then gives each key the tombstone and the row that it would have got at once, in small steps between later entries.
 //!
 //! Sweeps run in the order of their revisions. Whatever needs their result does the remaining steps itself, on its own
-//! thread: a hash, a snapshot, a read of the history, and a put of a key that is still doomed.
+//! thread: a hash, a snapshot, and a read of the history. A put of a key that is still doomed does not wait. The key
+//! gets a provisional tombstone at the sweep's first revision, which the sweep renumbers when it arrives there.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use lockstep_proto::mvccpb::KeyValue;
 use parking_lot::RwLockWriteGuard;
 
-use super::{Block, Blocks, CHUNK, Entry, Index, NEWEST};
+use super::{Block, Blocks, CHUNK, Entry, Index, NEWEST, block_mut};
 use crate::mvcc::overlay::Overlay;
 use crate::mvcc::read::Revision;
 use crate::mvcc::row::{Row, encode};
@@ -65,6 +66,16 @@ impl Span {
         Span { begin: Bytes::copy_from_slice(key), end: (end != b"\0").then(|| after.into()) }
     }
 
+    /// etcd's `range_end` for these keys.
+    pub(crate) fn range_end(&self) -> &[u8] {
+        match self.end.as_deref() {
+            None => b"\0",
+            // Only the empty key comes before this end.
+            Some(b"\0") => b"",
+            Some(end) => end,
+        }
+    }
+
     pub(crate) fn ends_after(&self, key: &[u8]) -> bool {
         self.end.as_ref().is_none_or(|end| *key < **end)
     }
@@ -102,11 +113,20 @@ impl Sight<'_> {
     /// The revision of the key's value; `None` if the key does not exist.
     pub(super) fn live(self, entry: &Entry) -> Option<Revision> {
         let put = entry.index.live_before(self.next)?;
-        let dooms =
-            |sweep: &Sweep| put < sweep.first && sweep.first < self.next && sweep.doomed.meets(&entry.key, &entry.key);
-        let is_doomed = !self.running.is_empty() && self.running.iter().any(dooms);
+        let is_doomed = !self.running.is_empty() && self.doom(&entry.key, put).is_some();
         sometimes!(is_doomed, "read met a key that was not swept yet");
         (!is_doomed).then_some(put)
+    }
+
+    /// The first revision of the sweep that deletes the value of `put`.
+    fn doom(self, key: &[u8], put: Revision) -> Option<Revision> {
+        let dooms = |sweep: &&Sweep| put < sweep.first && sweep.first < self.next && sweep.doomed.meets(key, key);
+        self.running.iter().find(dooms).map(|sweep| sweep.first)
+    }
+
+    /// Whether the reader can skip this block, because all of its keys are deleted.
+    pub(super) fn is_empty(self, block: &Block) -> bool {
+        block.live.keys == 0 && block.live_changed < self.next.main
     }
 
     /// Whether the reader sees exactly the keys that [`Block::live`] counts. The block must not be empty.
@@ -150,9 +170,20 @@ impl Index {
 }
 
 impl Blocks {
-    pub(super) fn awaits_sweep(&self, key: &[u8]) -> bool {
-        let is_doomed = |entry: &Entry| entry.index.is_live() && self.sweeps.sight(NEWEST).live(entry).is_none();
-        !self.sweeps.running.is_empty() && self.entry(key).is_some_and(is_doomed)
+    /// Gives a key that is doomed its provisional tombstone, so that it can be put again.
+    pub(super) fn overtake_sweep(&mut self, key: &[u8]) {
+        if !self.sweeps.running.is_empty()
+            && let Some(put) = self.entry(key).and_then(|entry| entry.index.live_before(NEWEST))
+            && let Some(first) = self.sweeps.sight(NEWEST).doom(key, put)
+        {
+            sometimes!("put overtook the sweep of its key");
+            self.tombstone(key, first);
+        }
+    }
+
+    fn renumber(&mut self, key: &[u8], provisional: Revision, revision: Revision) -> bool {
+        let block = block_mut(&mut self.blocks, key);
+        block.find(key).is_ok_and(|at| block.entries[at].index.renumber(provisional, revision))
     }
 
     /// Visits the next `keys` keys of the oldest sweep.
@@ -161,7 +192,7 @@ impl Blocks {
         let mut rows = Vec::new();
         for key in self.next_doomed(&mut sweep.doomed, keys) {
             let revision = Revision { sub: sweep.first.sub + sweep.done, ..sweep.first };
-            if self.tombstone(&key, revision) {
+            if self.renumber(&key, sweep.first, revision) || self.tombstone(&key, revision) {
                 rows.push(Row { revision, value: encode(&KeyValue { key, ..KeyValue::default() }) });
                 sweep.done += 1;
             }

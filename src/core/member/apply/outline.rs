@@ -1,0 +1,197 @@
+//! An encoded answer whose rows stay in the store until they are sent. It takes 16 bytes for each row, whatever the
+//! size of the values.
+
+use std::collections::VecDeque;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use lockstep_proto::etcdserverpb::response_op::Response as Op;
+use lockstep_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse};
+use lockstep_proto::etcdserverpb::{ResponseHeader, TxnResponse};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+
+use super::{Deferred, Response, kv, range};
+use crate::mvcc::View;
+use crate::mvcc::read::{Error, Revision};
+
+/// A chunk ends with the row that reaches this size.
+pub const CHUNK_BYTES: usize = 256 << 10;
+
+/// The numbers of fields in etcd's messages.
+const RANGE_KVS: u32 = 2;
+const PUT_PREV_KV: u32 = 2;
+const DELETE_PREV_KVS: u32 = 3;
+const TXN_RESPONSES: u32 = 3;
+const OP_RANGE: u32 = 1;
+const OP_PUT: u32 = 2;
+const OP_DELETE: u32 = 3;
+const OP_TXN: u32 = 4;
+
+#[derive(Default)]
+pub struct Outline {
+    parts: VecDeque<Part>,
+    encoded_bytes: u64,
+}
+
+enum Part {
+    Encoded(Vec<u8>),
+    Rows(Box<Rows>),
+}
+
+/// The `KeyValue`s in one field of a message.
+pub struct Rows {
+    field: u32,
+    request: RangeRequest,
+    revisions: Vec<Revision>,
+    /// The number of rows that were read.
+    pub at: usize,
+}
+
+/// See [`Deferred::reads`].
+type Reads<'a, 'b> = &'b mut dyn FnMut() -> Option<(&'a View, &'a RangeRequest)>;
+
+impl Outline {
+    /// The rest of the answer to a range. `tail` has the fields after the rows.
+    pub fn of_range(view: &View, rows: Rows, tail: &RangeResponse) -> Result<Outline, Error> {
+        let mut outline = Outline::default();
+        outline.rows(view, rows)?;
+        outline.fields(tail);
+        Ok(outline)
+    }
+
+    /// `complete` returns the answer's header for the one that it has.
+    pub fn of_deferred(
+        deferred: &Deferred,
+        complete: impl Fn(Option<ResponseHeader>) -> Option<ResponseHeader>,
+    ) -> Result<Outline, Error> {
+        let (mut outline, reads) = (Outline::default(), &mut deferred.reads());
+        match deferred.without_rows() {
+            Response::Put(put) => {
+                outline.write(&PutResponse { header: complete(put.header), ..put.clone() }, PUT_PREV_KV, reads)?;
+            }
+            Response::DeleteRange(delete) => {
+                let delete = DeleteRangeResponse { header: complete(delete.header), ..delete.clone() };
+                outline.write(&delete, DELETE_PREV_KVS, reads)?;
+            }
+            Response::Txn(txn) => outline.txn(complete(txn.header), txn, reads)?,
+            other => unreachable!("no rows are deferred for {other:?}"),
+        }
+        Ok(outline)
+    }
+
+    /// The length of all chunks together.
+    pub fn encoded_bytes(&self) -> u64 {
+        self.encoded_bytes
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        let bytes = |part: &Part| match part {
+            Part::Encoded(bytes) => bytes.len(),
+            Part::Rows(rows) => size_of::<Rows>() + size_of_val(&*rows.revisions),
+        };
+        self.parts.iter().map(|part| size_of::<Part>() + bytes(part)).sum()
+    }
+
+    /// The next bytes of the message; empty after the last ones. `view` may be newer than the answer.
+    pub fn chunk(&mut self, view: &View) -> Result<Bytes, Error> {
+        let mut chunk = BytesMut::new();
+        while chunk.len() < CHUNK_BYTES
+            && let Some(part) = self.parts.front_mut()
+        {
+            match part {
+                Part::Encoded(bytes) => chunk.put_slice(bytes),
+                Part::Rows(rows) => rows.read(view, &mut chunk)?,
+            }
+            self.parts.pop_front_if(|part| !matches!(part, Part::Rows(rows) if !rows.is_read()));
+        }
+        Ok(chunk.freeze())
+    }
+
+    fn txn(&mut self, header: Option<ResponseHeader>, txn: &TxnResponse, reads: Reads<'_, '_>) -> Result<(), Error> {
+        self.fields(&TxnResponse { header, succeeded: txn.succeeded, responses: Vec::new() });
+        txn.responses.iter().try_for_each(|op| {
+            self.nest(TXN_RESPONSES, |outline| match &op.response {
+                Some(Op::ResponseRange(_)) => outline.nest(OP_RANGE, |inner| inner.range(reads)),
+                Some(Op::ResponsePut(put)) => outline.nest(OP_PUT, |inner| inner.write(put, PUT_PREV_KV, reads)),
+                Some(Op::ResponseDeleteRange(delete)) => {
+                    outline.nest(OP_DELETE, |inner| inner.write(delete, DELETE_PREV_KVS, reads))
+                }
+                Some(Op::ResponseTxn(txn)) => outline.nest(OP_TXN, |inner| inner.txn(txn.header, txn, reads)),
+                None => Ok(()),
+            })
+        })
+    }
+
+    fn range(&mut self, reads: Reads<'_, '_>) -> Result<(), Error> {
+        let Some((view, request)) = reads() else { return Ok(()) };
+        let range::Selection { revisions, more, count, rev } = range::select(view, request)?;
+        self.fields(&RangeResponse { header: Some(kv::header(rev)), ..Default::default() });
+        self.rows(view, Rows::of_range(request.clone(), revisions))?;
+        self.fields(&RangeResponse { more, count, ..Default::default() });
+        Ok(())
+    }
+
+    /// Adds the answer to a put or deletion, whose last `field` has the previous values.
+    fn write(&mut self, answer: &impl Message, field: u32, reads: Reads<'_, '_>) -> Result<(), Error> {
+        self.fields(answer);
+        let Some((view, request)) = reads() else { return Ok(()) };
+        self.rows(view, Rows { field, ..Rows::of_range(request.clone(), range::select(view, request)?.revisions) })
+    }
+
+    /// Puts all that `content` adds into a field.
+    fn nest(&mut self, field: u32, content: impl FnOnce(&mut Outline) -> Result<(), Error>) -> Result<(), Error> {
+        let (at, before, mut prefix) = (self.parts.len(), self.encoded_bytes, Vec::new());
+        self.parts.push_back(Part::Encoded(Vec::new()));
+        content(self)?;
+        begin_field(field, self.encoded_bytes - before, &mut prefix);
+        self.encoded_bytes += prefix.len() as u64;
+        self.parts[at] = Part::Encoded(prefix);
+        Ok(())
+    }
+
+    fn fields(&mut self, message: &impl Message) {
+        let bytes = message.encode_to_vec();
+        self.encoded_bytes += bytes.len() as u64;
+        self.parts.push_back(Part::Encoded(bytes));
+    }
+
+    /// Reads the rows for their length. So damage is found before the answer begins.
+    fn rows(&mut self, view: &View, rows: Rows) -> Result<(), Error> {
+        range::each_selected(view, &rows.request, &rows.revisions[rows.at..], |_, row| {
+            self.encoded_bytes += (key_len(rows.field) + encoded_len_varint(row.len() as u64) + row.len()) as u64;
+            Ok(true)
+        })?;
+        self.parts.push_back(Part::Rows(Box::new(rows)));
+        Ok(())
+    }
+}
+
+impl Rows {
+    pub fn of_range(request: RangeRequest, mut revisions: Vec<Revision>) -> Rows {
+        revisions.shrink_to_fit();
+        Rows { field: RANGE_KVS, request, revisions, at: 0 }
+    }
+
+    pub fn is_read(&self) -> bool {
+        self.at == self.revisions.len()
+    }
+
+    /// Appends the next rows, until the chunk is full.
+    pub fn read(&mut self, view: &View, chunk: &mut BytesMut) -> Result<(), Error> {
+        let rest = &self.revisions[self.at..];
+        range::each_selected(view, &self.request, rest, |_, row| {
+            if chunk.capacity() == 0 {
+                chunk.reserve(rest.len().saturating_mul(row.len() + 8).min(CHUNK_BYTES) + row.len() + 8);
+            }
+            begin_field(self.field, row.len() as u64, chunk);
+            chunk.put_slice(row);
+            self.at += 1;
+            Ok(chunk.len() < CHUNK_BYTES)
+        })
+    }
+}
+
+fn begin_field(field: u32, length: u64, out: &mut impl BufMut) {
+    encode_key(field, WireType::LengthDelimited, out);
+    encode_varint(length, out);
+}

@@ -1,0 +1,200 @@
+//! The rows that a request reads and writes, and the limits on them.
+//!
+//! The length of a request says little about its work. So the work is measured in the key index, at the revision that
+//! is read. The limits are checked before a proposal, and never change what an entry does.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use lockstep_proto::etcdserverpb::{RangeRequest, RequestOp};
+
+use super::cost::{HUGE, REQUEST, ROW};
+use crate::member::apply::command::Command;
+use crate::member::apply::touched::Touch;
+use crate::member::apply::{Deferred, range};
+use crate::member::error::EtcdError;
+use crate::member::intervals::Intervals;
+use crate::mvcc::read::Detail;
+use crate::mvcc::{Reach, Size, Span, View};
+
+/// The stored rows that one entry may depend on. All later entries wait while these are read.
+pub const APPLIED: Size = Size { keys: 100_000, bytes: 64 << 20 };
+/// The ranges of a txn may pass so many keys, and each key of the store twice.
+pub const RANGED_KEYS: u64 = 8_000_000;
+/// The size of the kept values that a member has under way, and of uncommitted rows at which further ones wait.
+pub const REWRITTEN_BYTES: u64 = 32 << 20;
+/// So many steps in the index take less than a millisecond.
+const QUICK_STEPS: u64 = 100_000;
+/// The cost of a step in the index.
+const STEP: u64 = 8;
+/// The memory of a row in a decoded answer, beside its key and value.
+const ROW_MEMORY_BYTES: u64 = 96;
+
+/// A request is above a limit. The names are those in the manual.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: it exceeds the limit \"{name}\" of {most}; split it, or narrow its ranges", EtcdError::TooManyOps)]
+pub struct Excess {
+    pub name: &'static str,
+    most: u64,
+}
+
+/// Adds up reads, and gives up when that takes too long.
+pub(crate) struct Scale {
+    size: Size,
+    rows_cost: u64,
+    steps: u64,
+    most_steps: u64,
+}
+
+/// For each key that a request puts, the size of its puts up to and including that key.
+struct Puts<'a>(BTreeMap<&'a [u8], Size>);
+
+/// Checks the rows that a write compares or keeps. Each counts once, however many operations name it.
+pub fn check_applied(view: &View, command: Command<'_>, max_request_bytes: usize) -> Result<(), Excess> {
+    let (mut scale, mut sum, mut seen) = (Scale::thorough(view), Size::default(), <[Intervals; 2]>::default());
+    command.touches(&mut |touch| {
+        let ((key, end), needs_values) = (touch.keys(), touch.depends_on() == Detail::Row);
+        if touch.depends_on() == Detail::Index {
+            return;
+        }
+        for span in seen[usize::from(needs_values)].fill(Span::new(key, end)) {
+            let size = scale.add_keys(view, &span.begin, span.range_end());
+            sum += if needs_values { size } else { Size { bytes: 0, ..size } };
+        }
+    });
+    within("compared or kept rows", sum.keys, APPLIED.keys)?;
+    within("compared or kept bytes", sum.bytes, APPLIED.bytes.max((max_request_bytes as u64).saturating_mul(2)))
+}
+
+/// The size of the stored values that puts with `ignore_value` write again. `size_of` returns the size of a key.
+pub fn rewritten_bytes(command: Command<'_>, size_of: &dyn Fn(&[u8]) -> Size) -> u64 {
+    let mut of_op = |op| match op {
+        Command::Put(put) if put.ignore_value => size_of(&put.key),
+        _ => Size::default(),
+    };
+    of_larger_branch(command, &mut of_op).bytes
+}
+
+/// Whether the store keeps up, so that large values may be written again. Consensus cannot hold their entries back,
+/// because these are short.
+pub fn may_rewrite(view: &View) -> bool {
+    view.uncommitted_bytes() <= REWRITTEN_BYTES
+}
+
+/// An upper bound for the rows that are read for the answer, if the request is carried out on `view`.
+pub fn of_answer(view: &View, command: Command<'_>) -> Result<Size, Excess> {
+    let (mut scale, puts) = (Scale::thorough(view), Puts::of(command));
+    let size = of_larger_branch(command, &mut |op| match op {
+        Command::Range(read) => {
+            let stored = scale.add_range(view, read, true);
+            let own = puts.within(&read.key, &read.range_end);
+            scale.steps += own.keys;
+            if read.count_only { stored } else { stored + own }
+        }
+        Command::Put(put) if put.prev_kv => scale.add_keys(view, &put.key, b""),
+        Command::DeleteRange(delete) if delete.prev_kv => scale.add_keys(view, &delete.key, &delete.range_end),
+        _ => Size::default(),
+    });
+    scale.size().map(|_| size)
+}
+
+/// The rows that are read for an answer, now that the state is known.
+pub fn of_deferred(answer: &Deferred) -> Result<Size, Excess> {
+    answer.size()
+}
+
+/// The memory of these rows in a decoded answer.
+pub fn memory_bytes(rows: Size) -> u64 {
+    rows.bytes + rows.keys * ROW_MEMORY_BYTES
+}
+
+fn of_larger_branch<'a>(command: Command<'a>, of_op: &mut impl FnMut(Command<'a>) -> Size) -> Size {
+    let Command::Txn(txn) = command else { return of_op(command) };
+    let mut of_branch = |ops: &'a [RequestOp]| -> Size {
+        ops.iter().flat_map(|op| &op.request).map(|op| of_larger_branch(Command::of_op(op), of_op)).sum()
+    };
+    let (success, failure) = (of_branch(&txn.success), of_branch(&txn.failure));
+    Size { keys: success.keys.max(failure.keys), bytes: success.bytes.max(failure.bytes) }
+}
+
+fn within(name: &'static str, amount: u64, most: u64) -> Result<(), Excess> {
+    if amount <= most { Ok(()) } else { Err(Excess { name, most }) }
+}
+
+impl Scale {
+    /// For a thread that serves other clients, too.
+    pub(crate) fn quick() -> Scale {
+        Scale { size: Size::default(), rows_cost: 0, steps: 0, most_steps: QUICK_STEPS }
+    }
+
+    pub(crate) fn thorough(view: &View) -> Scale {
+        Scale { most_steps: RANGED_KEYS + 2 * view.key_count() as u64, ..Scale::quick() }
+    }
+
+    /// `counts` says whether the read passes the keys after its limit.
+    pub(crate) fn add_range(&mut self, view: &View, request: &RangeRequest, counts: bool) -> Size {
+        let most_keys = if request.count_only { 0 } else { range::rows_wanted(request) as u64 };
+        let size = self.add(view, (&request.key, &request.range_end), request.revision, most_keys, counts);
+        if request.keys_only && !range::is_sorted_by_value(request) {
+            // Long keys cost something, but the index does not know their size apart from that of the values.
+            self.rows_cost -= size.bytes - size.bytes / 16;
+        }
+        size
+    }
+
+    pub(super) fn add_keys(&mut self, view: &View, key: &[u8], end: &[u8]) -> Size {
+        self.add(view, (key, end), 0, u64::MAX, false)
+    }
+
+    pub(crate) fn cost(&self) -> u64 {
+        REQUEST + self.rows_cost + STEP * self.steps + if self.steps > self.most_steps { HUGE } else { 0 }
+    }
+
+    pub(crate) fn size(&self) -> Result<Size, Excess> {
+        within("keys in ranges", self.steps.max(self.size.keys), self.most_steps).map(|()| self.size)
+    }
+
+    fn add(&mut self, view: &View, (key, end): (&[u8], &[u8]), rev: i64, most_keys: u64, counts: bool) -> Size {
+        let Some(most_steps) = self.most_steps.checked_sub(self.steps) else { return Size::default() };
+        let extent = view.extent(key, end, rev, Reach { most_keys, counts, most_steps });
+        self.size += extent.size;
+        self.steps += extent.steps;
+        self.rows_cost += ROW * extent.size.keys + extent.size.bytes;
+        extent.size
+    }
+}
+
+impl<'a> Puts<'a> {
+    /// Leaves out a put that is alone in its branch, as in the txns of Kubernetes: no read sees it.
+    fn of(command: Command<'a>) -> Puts<'a> {
+        let mut puts = BTreeMap::<&[u8], Size>::new();
+        let mut add = |touch| {
+            if let Touch::<'a>::Put(put) = touch {
+                *puts.entry(&put.key).or_default() += Size { keys: 1, bytes: (put.key.len() + put.value.len()) as u64 };
+            }
+        };
+        if let Command::Txn(txn) = command {
+            for branch in [&txn.success, &txn.failure] {
+                let ops = branch.iter().flat_map(|op| &op.request).map(Command::of_op);
+                ops.filter(|op| branch.len() > 1 || matches!(op, Command::Txn(_))).for_each(|op| op.touches(&mut add));
+            }
+        }
+        let mut sum = Size::default();
+        for size in puts.values_mut() {
+            sum += *size;
+            *size = sum;
+        }
+        Puts(puts)
+    }
+
+    fn within(&self, key: &Bytes, end: &[u8]) -> Size {
+        let up_to = |end| self.0.range::<[u8], _>((Bound::Unbounded, end)).next_back().map(|(_, sum)| *sum);
+        let end = match end {
+            [] => Bound::Included(&**key),
+            [0] => Bound::Unbounded,
+            end => Bound::Excluded(end),
+        };
+        up_to(end).unwrap_or_default() - up_to(Bound::Excluded(key)).unwrap_or_default()
+    }
+}
