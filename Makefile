@@ -30,7 +30,7 @@ SIM_PASSED = target/sim/passed
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-streams bench-ops bench-move bench-archive lab gallery all-programs sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive lab gallery all-programs sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -114,6 +114,10 @@ bench-kubernetes: programs ## compare under the requests of Kubernetes, about 25
 bench-neighbours: programs ## compare a light client beside heavy ones, about 15 minutes (ARGS="--only light-1": three)
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench neighbours $(ARGS)
+
+bench-worst: programs ## search for the requests that hold up other clients most, about five minutes (ARGS="--keys 20000")
+	$(CARGO) build --release -p lockstep-bench
+	$(BUILT)/release/lockstep-bench worst $(ARGS)
 
 bench-streams: programs ## compare watches, leases, long ranges, restarts, about ten minutes (ARGS="--only grant --rounds 1")
 	$(CARGO) build --release -p lockstep-bench

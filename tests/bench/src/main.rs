@@ -23,6 +23,7 @@ mod tls;
 mod usage;
 mod users;
 mod wire;
+mod worst;
 
 use std::process::ExitCode;
 
@@ -34,6 +35,7 @@ usage: lockstep-bench load    [--endpoints HOST:PORT,...] [--leader] [options]
        lockstep-bench compare [--a ETCD] [--b LOCKSTEPD] [options]
        lockstep-bench kubernetes [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench neighbours [--a ETCD] [--b LOCKSTEPD] [--only LIST]
+       lockstep-bench worst   [--b LOCKSTEPD] [--keys N] [--tries N]
        lockstep-bench streams [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench ops     [--a ETCD] [--b LOCKSTEPD] [--quick] [--only LIST]
        lockstep-bench move    [--a ETCD] [--b LOCKSTEPD] [--megabytes N]
@@ -84,6 +86,11 @@ neighbours: a light client beside heavy ones; A and B in turn, a fresh cluster e
                        tenants-1,tenants-3 (100 tenants, of which one floods), and costs, which only runs if it is
                        named: the CPU of B with 1,000 tenants, and with an audit log
 
+worst: searches for the requests of an ordinary user that hold up other clients for longest; prints the worst ten, and
+exits with 1 if others waited for more than 250 ms
+  --b --keys --dir     as above
+  --tries N --seed N   variations of the worst requests, after the extremes of each operation (40, 1)
+
 streams: watches, keep-alives, grants, long ranges, restarts; A and B in turn, a fresh member each time; prints Markdown
   --a --b --a-name --b-name --rounds --seconds --dir   as above (5 rounds of 3 s)
   --only LIST          of watch-1x10000,watch-100x1000,watch-latency,keep-alive,grant,range,restart
@@ -118,6 +125,7 @@ fn main() -> ExitCode {
         "compare" => compare::main(args),
         "kubernetes" => kubernetes::main(args),
         "neighbours" => kubernetes::neighbours::main(args),
+        "worst" => worst::main(args),
         "streams" => streams::main(args),
         "ops" => ops::main(args),
         "move" => moving::main(args),
