@@ -24,6 +24,7 @@ const RULES: &[Rule] = &[
     ("dependencies go one way", direction),
     ("folders depend on those below them", orders),
     ("only node/ adds methods to Node", node_methods),
+    ("services read only with a right", cleared_views),
     ("a crate is named in one place", owners),
     ("the deterministic modules are closed", closed_modules),
     ("manifests keep the core closed", closed_crates),
@@ -191,6 +192,7 @@ fn every_rule_can_fail() {
         ("folders", "sim/src/network.rs", "use crate::fault::Kind;\nuse crate::links::Links;", 1),
         ("folders", "sim/src/fault/a.rs", "use crate::world::World;", 0),
         ("only node/", "src/server/api/a.rs", "impl Node {}\nimpl Health for Node {}", 1),
+        ("services read", "src/server/api/a.rs", "a.local_view();\na.newest(Clearance::MEMBER);\na.newest(b);", 2),
         ("only node/", "src/server/node/a.rs", "impl Node {}", 0),
         ("dependencies", "src/core/member/a.rs", "use crate::{mvcc, server::{node, disk as d}};", 2),
         ("dependencies", "src/core/mvcc/blocks/a.rs", "use super::super::super::wal::Wal;", 1),
@@ -342,6 +344,12 @@ fn node_methods(tree: &Tree) -> Vec<String> {
     let may = |path: &str| allowed.iter().any(|start| path.starts_with(start));
     let others = tree.rust().filter(|f| f.path.starts_with("src/server/") && !may(&f.path));
     others.flat_map(|file| file.code_with(&["impl Node "])).collect()
+}
+
+/// The ways to a view that check no rights: that of the member itself, and those of earlier releases.
+fn cleared_views(tree: &Tree) -> Vec<String> {
+    let services = tree.rust().filter(|f| ["src/server/api/", "src/server/v2/"].iter().any(|s| f.path.starts_with(s)));
+    services.flat_map(|file| file.code_with(&["Clearance::MEMBER", "local_view(", "node.view("])).collect()
 }
 
 fn owners(tree: &Tree) -> Vec<String> {

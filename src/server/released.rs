@@ -2,12 +2,15 @@
 
 use lockstep_core::interop::backup::Backup;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::View;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
+use std::sync::Arc;
 use tonic::Code;
 
+use crate::auth::caller::Caller;
 use crate::discovery;
 use crate::jobs::backups::{self, Backups};
-use crate::node::Node;
+use crate::node::{Clearance, Consistency, Node};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::calls::MethodMetrics;
 
@@ -39,6 +42,16 @@ impl Metrics {
 
 #[doc(hidden)]
 impl Node {
+    #[doc(hidden)]
+    pub async fn view(&self, _: &Caller, consistency: Consistency) -> Result<Arc<View>, EtcdError> {
+        Ok(self.sealed_view(consistency).await?.open(Clearance::MEMBER))
+    }
+
+    #[doc(hidden)]
+    pub fn local_view(&self) -> Arc<View> {
+        self.newest(Clearance::MEMBER)
+    }
+
     pub async fn check_room(&self, request: &InternalRaftRequest) -> Result<(), EtcdError> {
         self.check_quota(request).await
     }

@@ -20,6 +20,7 @@ mod durability;
 mod export;
 mod flags;
 mod gateway;
+mod guards;
 mod health;
 mod hostile_clients;
 mod http;

@@ -1,18 +1,19 @@
 //! A request on keys or leases while it is being answered: who asks, when it is its turn, and what the logs and the
 //! statistics say about it.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use lockstep_core::member::apply::Response as Applied;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::touched::Touch;
+use lockstep_core::member::apply::{Response as Applied, alarm};
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::fair::{Flow, cost};
+use lockstep_core::member::fair::{Flow, SMALL_BYTES, cost, work};
 use lockstep_core::member::tenants::{Access, Pace, Tenant};
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest};
+use lockstep_proto::method::Method;
 use lockstep_proto::schema;
 use prost::Message;
 use tonic::{Response, Status};
@@ -21,7 +22,7 @@ use super::damage;
 use crate::auth::caller::{Caller, Source};
 use crate::auth::denied;
 use crate::connection::limits::{Account, exhausted};
-use crate::node::{Encoded, Node};
+use crate::node::{Clearance, Encoded, Node};
 use crate::pool::blocking::Share;
 use crate::telemetry::load::{self, Load};
 use crate::telemetry::metrics::METRICS;
@@ -39,7 +40,8 @@ pub(super) struct Asked {
     pub reading: OnceLock<Instant>,
     account: Option<Account>,
     pub flow: Flow,
-    pace: Pace,
+    /// Set if the request must wait for the rate of its tenant.
+    pace: Option<Box<Pacing>>,
     first_key: Option<Bytes>,
     /// Of the request and its answer.
     bytes: AtomicU64,
@@ -47,49 +49,121 @@ pub(super) struct Asked {
     took_us: AtomicU64,
 }
 
+/// The rates of a tenant for which a request must still wait.
+struct Pacing {
+    tenant: Arc<Tenant>,
+    paces: Vec<(Access, Pace)>,
+    /// Whether the request asks again instead of failing.
+    is_patient: bool,
+}
+
 impl Asked {
-    /// Counts the request against the rate of its tenant. The caller must wait for [`Asked::paced`].
+    /// Counts the request against the rate of its tenant. The caller must wait for [`Asked::paced`]. A request
+    /// without a `command` reads leases.
     pub(super) fn new(
         node: &Node,
         caller: Caller,
         method: &'static str,
         source: &impl Source,
-        command: Command<'_>,
+        command: Option<Command<'_>>,
     ) -> Asked {
         let (mut first_key, mut writes, mut puts, mut lists) = (None, false, false, false);
-        command.touches(&mut |touch| {
+        let mut note = |touch: Touch<'_>| {
             first_key.get_or_insert_with(|| touch.keys().0.clone());
             writes |= touch.writes();
             puts |= matches!(touch, Touch::Put(_));
             lists |= !touch.writes() && !touch.keys().1.is_empty();
-        });
+        };
+        command.inspect(|command| command.touches(&mut note));
         let accesses: &[Access] = match (writes || first_key.is_none(), lists) {
-            // A lock that has entered its queue must be able to wait in it, and to leave it.
-            _ if !puts && source.caller().is_some() => &[],
+            _ if command.is_none() => &[Access::Read],
             (true, true) => &[Access::Read, Access::Write],
             (true, false) => &[Access::Write],
             (false, _) => &[Access::Read],
         };
         let began = Instant::now();
-        let limit = |tenant: &Tenant| accesses.iter().map(|access| tenant.pace(*access, node.clock.at(began))).max();
-        let (flow, pace) = node.flow(&caller, source.account(), Some(command), limit);
-        let (pace, account) = (pace.flatten().unwrap_or_default(), source.account().cloned());
+        // A lock that has entered its queue must be able to wait in it, and to leave it.
+        let is_patient = !puts && source.caller().is_some();
+        let limit = |tenant: &Arc<Tenant>| {
+            let pace = if is_patient { Tenant::pace_patiently } else { Tenant::pace };
+            let paces = accesses.iter().map(|access| (*access, pace(tenant, *access, node.clock.at(began))));
+            let paces = Vec::from_iter(paces.filter(|(_, pace)| *pace != Pace::default()));
+            (!paces.is_empty()).then(|| Box::new(Pacing { tenant: tenant.clone(), paces, is_patient }))
+        };
+        let (flow, pace) = node.flow(&caller, source.account(), command, limit);
+        let (pace, account) = (pace.flatten(), source.account().cloned());
         let (reading, bytes, took_us) = Default::default();
         Asked { caller, method, began, reading, account, flow, pace, first_key, bytes, took_us }
     }
 
     /// The wait is not counted as the request's time: it is no load, and does not make the request slow.
-    pub(super) async fn paced(&mut self) -> Result<(), Status> {
-        if self.pace.wait_ms > 0 {
-            self.began += Duration::from_millis(self.pace.wait_ms);
-            Box::pin(tokio::time::sleep_until(self.began.into())).await;
+    pub(super) async fn paced(&mut self, node: &Node) -> Result<(), Status> {
+        match self.pace.take() {
+            None => Ok(()),
+            Some(pacing) => Box::pin(self.wait_for_rates(node, *pacing)).await,
         }
-        if !self.pace.is_refused {
-            return Ok(());
+    }
+
+    async fn wait_for_rates(&mut self, node: &Node, mut pacing: Pacing) -> Result<(), Status> {
+        while let Some(wait_ms) = pacing.paces.iter().map(|(_, pace)| pace.wait_ms).max() {
+            self.began += Duration::from_millis(wait_ms);
+            tokio::time::sleep_until(self.began.into()).await;
+            pacing.paces.retain(|(_, pace)| pace.is_refused);
+            if !pacing.is_patient && !pacing.paces.is_empty() {
+                self.end();
+                METRICS.tenant_refusals.with_label_values(&["rate"]).inc();
+                return Err(exhausted());
+            }
+            for (access, pace) in &mut pacing.paces {
+                *pace = pacing.tenant.pace_patiently(*access, node.now());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the rights for a read. `request` is what the log says about a denial.
+    pub(super) fn clear_read(
+        &self,
+        node: &Node,
+        command: Command<'_>,
+        request: &(impl Method + Message),
+    ) -> Result<Clearance, EtcdError> {
+        let cleared = node.clear(&self.caller, |auth, by| auth.may_touch(by, command));
+        cleared.map_err(|error| denied::deny_message(&self.caller, self.account.as_ref(), request, error))
+    }
+
+    /// Checks the rights for a write. Each member does so again when it applies the entry.
+    pub(super) async fn clear_write(&self, node: &Node, command: Command<'_>) -> Result<Clearance, EtcdError> {
+        match self.try_clear(node, command) {
+            Ok(clearance) => Ok(clearance),
+            Err(error) => Box::pin(self.reconsider(node, command, error)).await,
+        }
+    }
+
+    fn try_clear(&self, node: &Node, command: Command<'_>) -> Result<Clearance, EtcdError> {
+        node.require_user(&self.caller)?;
+        node.clear(&self.caller, |auth, by| auth.may_touch(by, command))
+    }
+
+    /// Answers a write as its entry would be answered: with the newest rights, and with alarms before rights.
+    async fn reconsider(
+        &self,
+        node: &Node,
+        command: Command<'_>,
+        mut error: EtcdError,
+    ) -> Result<Clearance, EtcdError> {
+        let mut alarm = None;
+        if error != EtcdError::UserEmpty && self.first_key.is_some() {
+            node.confirm().await.inspect_err(|error| self.end_early(error.message()))?;
+            error = match self.try_clear(node, command) {
+                Ok(clearance) => return Ok(clearance),
+                Err(error) => error,
+            };
+            alarm = alarm::refusal(&node.raised_alarms(), command);
         }
         self.end();
-        METRICS.tenant_refusals.with_label_values(&["rate"]).inc();
-        Err(exhausted())
+        denied::report_write(&self.caller, self.account.as_ref(), self.method, error, command, || shown(command));
+        Err(alarm.unwrap_or(error))
     }
 
     pub(super) fn share(&self, cost: u64) -> Share {
@@ -120,18 +194,25 @@ impl Asked {
         }
     }
 
-    /// Proposes the request in its turn, if the quotas have room for it.
+    /// Proposes the request in its turn, if the quotas have room for it. An answer whose rows would take more than
+    /// `memory_bytes` stays deferred.
     pub(super) fn propose(
         &self,
-        node: &Node,
+        node: &Arc<Node>,
+        clearance: Clearance,
         request: InternalRaftRequest,
+        memory_bytes: u64,
     ) -> impl Future<Output = Result<Applied, Status>> + Send {
         let command = Command::of(&request).expect("services propose what is applied");
         let entry = audit::Entry::begin(self.who(), self.method, command);
-        // A stranger must not be able to raise an alarm, or to fill the log with requests that will be refused.
-        let permitted = node.permit(&self.caller, |auth, by| auth.may_propose(by, &request));
-        let reserved = permitted.map_err(Status::from).and_then(|()| node.reserve(&self.caller, command));
-        let share = self.share(cost::of_write(command, || node.local_view()));
+        let permitted = match self.first_key {
+            Some(_) => Ok(()),
+            None => node.permit(&self.caller, |auth, by| auth.may_propose(by, &request)),
+        };
+        let holds = permitted.map_err(Status::from).and_then(|()| node.reserve(clearance, command));
+        let share = self.share(cost::of_write(command, || node.newest(clearance)));
+        let size_of = |key: &[u8]| node.newest(clearance).estimate(key, b"", 1);
+        let rewritten_bytes = if share.cost > SMALL_BYTES { work::rewritten_bytes(command, &size_of) } else { 0 };
         let within_quota = node.check_quota(&request);
         let mut encoded = node.encode(&self.caller, request);
         async move {
@@ -140,27 +221,38 @@ impl Asked {
                 node.audit_lease_keys(entry).await;
             }
             let mut answer = async {
-                let _reserved = reserved?;
+                let mut holds = holds?;
                 within_quota.await?;
-                Ok::<_, Status>(node.propose_in_turn(encoded.as_mut().map_err(|error| *error)?, share).await?)
+                let encoded = encoded.as_mut().map_err(|error| *error)?;
+                if rewritten_bytes > SMALL_BYTES {
+                    holds.rewriting = Some(Box::pin(node.rewrite(clearance, self.flow, rewritten_bytes)).await?.into());
+                }
+                Ok::<_, Status>(node.propose_in_turn(encoded, share, holds).await?)
             }
             .await;
             if let Some(entry) = &mut entry {
                 entry.end(answer.as_ref().ok(), answer.as_ref().map_or_else(Status::message, |_| audit::OK));
             }
             if let Ok(Applied::Deferred(deferred)) = answer {
-                answer = Box::pin(node.read_deferred(self.flow, deferred)).await.map_err(Status::from);
+                answer = Box::pin(node.read_deferred(self.flow, deferred, memory_bytes)).await.map_err(Status::from);
             }
             if let Ok(encoded) = &encoded {
                 self.count_bytes(encoded.data.len() + answer.as_ref().map_or(0, Applied::encoded_len));
                 self.proposed(node, &encoded.data, &answer);
             }
-            answer.map_err(|refusal| self.refused(node, encoded.ok(), entry.is_some(), refusal))
+            answer.map_err(|refusal| self.refused(node, clearance, encoded.ok(), entry.is_some(), refusal))
         }
     }
 
     /// Reports a write that was denied, and says what is unreadable if its answer is lost.
-    fn refused(&self, node: &Node, encoded: Option<Encoded>, is_audited: bool, refusal: Status) -> Status {
+    fn refused(
+        &self,
+        node: &Node,
+        clearance: Clearance,
+        encoded: Option<Encoded>,
+        is_audited: bool,
+        refusal: Status,
+    ) -> Status {
         let shown =
             || encoded.map(|entry| text(&schema::ETCDSERVERPB_INTERNALRAFTREQUEST, &entry.data)).unwrap_or_default();
         match EtcdError::from_message(refusal.message()) {
@@ -170,17 +262,11 @@ impl Asked {
                 refusal
             }
             Some(error @ EtcdError::AnswerLost) => {
-                let details = format!("{error}: {}", node.local_view().lost());
+                let details = format!("{error}: {}", node.newest(clearance).lost());
                 damage::revealed(node, &self.caller, damage::concealed(error.message(), details))
             }
             _ => refusal,
         }
-    }
-
-    /// Reports that the request was denied, and returns the error. `request` describes its content.
-    pub(super) fn deny(&self, error: EtcdError, request: impl FnOnce() -> String) -> EtcdError {
-        denied::report(&self.caller, self.account.as_ref(), self.method, error, request);
-        error
     }
 
     /// Reports a range that took long.
@@ -200,13 +286,13 @@ impl Asked {
     }
 
     /// Reports a txn without writes that took long.
-    pub(super) fn read_txn(&self, request: &pb::TxnRequest, answer: &Result<pb::TxnResponse, Status>) {
-        self.read("read-only txn ", answer.as_ref(), |outcome, sizes| {
+    pub(super) fn read_txn(&self, request: &pb::TxnRequest, answer_bytes: Result<usize, &Status>) {
+        self.read("read-only txn ", answer_bytes, |outcome, sizes| {
             outcome.request = text(&schema::ETCDSERVERPB_TXNREQUEST, &request.encode_to_vec());
             sizes.request = (0, request.encoded_len() as i64);
-            if let Ok(response) = answer {
-                outcome.response = format!("size:{}", response.encoded_len());
-                sizes.response = (0, response.encoded_len() as i64);
+            if let Ok(bytes) = answer_bytes {
+                outcome.response = format!("size:{bytes}");
+                sizes.response = (0, bytes as i64);
             }
         });
     }
@@ -277,6 +363,19 @@ impl Asked {
     fn who(&self) -> Who<'_> {
         self.caller.who(self.account.as_ref())
     }
+}
+
+/// A write as the log shows its entry.
+fn shown(command: Command<'_>) -> String {
+    let mut entry = InternalRaftRequest::default();
+    match command {
+        Command::Put(put) => entry.put = Some(put.clone()),
+        Command::DeleteRange(delete) => entry.delete_range = Some(delete.clone()),
+        Command::Txn(txn) => entry.txn = Some(txn.clone()),
+        Command::Compact(compaction) => entry.compaction = Some(*compaction),
+        _ => {}
+    }
+    text(&schema::ETCDSERVERPB_INTERNALRAFTREQUEST, &entry.encode_to_vec())
 }
 
 impl Drop for Asked {

@@ -7,8 +7,6 @@ use std::sync::Arc;
 use lockstep_core::member::apply::Response as Applied;
 use lockstep_core::member::auth::{Auth as Rules, Change, Identity, ROOT};
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::Read;
 use lockstep_proto::authpb;
 use lockstep_proto::etcdserverpb::{self as pb, InternalAuthenticateRequest, InternalRaftRequest, auth_server};
 use lockstep_proto::method::Method;
@@ -22,8 +20,8 @@ use crate::auth::denied::{deny, deny_audited, deny_message};
 use crate::auth::login_limits::address_of;
 use crate::auth::logins::{Attempt, hash};
 use crate::connection::limits::Account;
+use crate::node::Node;
 use crate::node::releases::check_knows_users;
-use crate::node::{Consistency, Node};
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::audit;
 
@@ -63,7 +61,7 @@ impl auth_server::Auth for Auth {
             let admitted = self.node.users.logins.admit(login.address, &login.name);
             admitted.map_err(|error| login.refuse(error))?;
         }
-        self.node.view(&Caller::Client, Consistency::Linearizable).await?;
+        self.node.confirm().await?;
         loop {
             let revision = self.check_password(&login).await?;
             let (name, simple_token) = (login.name.clone(), self.node.users.tokens.new_prefix());
@@ -84,8 +82,8 @@ impl auth_server::Auth for Auth {
 
     async fn auth_status(&self, request: Request<pb::AuthStatusRequest>) -> Answer<pb::AuthStatusResponse> {
         // As in etcd, a client needs no token, but an invalid one is refused.
-        let caller = self.node.admit_at_learner(&request).await?;
-        self.node.view(&caller, Consistency::Linearizable).await?;
+        self.node.admit_at_learner(&request).await?;
+        self.node.confirm().await?;
         let auth = self.node.auth();
         let (enabled, auth_revision) = (auth.is_enabled(), auth.revision());
         Ok(Response::new(pb::AuthStatusResponse { header: self.header(), enabled, auth_revision }))
@@ -234,7 +232,7 @@ impl Auth {
         rule: impl FnOnce(&Rules, Identity<'_>) -> Result<(), EtcdError>,
     ) -> Result<Arc<Rules>, EtcdError> {
         let caller = self.node.admit(request).await?;
-        self.node.view(&caller, Consistency::Linearizable).await?;
+        self.node.confirm().await?;
         self.node.permit(&caller, rule).map_err(|error| deny(&caller, request, error))?;
         Ok(self.node.auth())
     }
@@ -267,8 +265,7 @@ impl Auth {
     }
 
     fn header(&self) -> Option<pb::ResponseHeader> {
-        let view: Arc<View> = self.node.local_view();
-        self.node.header(view.rev())
+        self.node.header(self.node.revision())
     }
 }
 

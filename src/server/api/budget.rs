@@ -4,8 +4,8 @@
 //!
 //! * `buffered`: chunks of long ranges that are read before the client can take them. No request waits for this
 //!   pool: if a chunk does not fit, it is dropped and read again later.
-//! * `whole`: answers that must be in memory as a whole. These are the answers of txns, and of deletions that
-//!   return the deleted pairs.
+//! * `whole`: the answers of txns, and of deletions that return the deleted pairs. One that is larger than its permit
+//!   is not held as a whole, but sent in chunks.
 //! * `single_key`: answers that concern only one key. They need a permit only on a connection with many open
 //!   requests.
 //! * `selections`: memory for selecting the rows of a range. It holds the revision of each row, and what is needed
@@ -18,13 +18,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::range;
-use lockstep_core::member::fair::Flow;
-use lockstep_core::mvcc::View;
+use lockstep_core::member::fair::{Flow, work};
 use lockstep_core::mvcc::read::Error;
-use lockstep_proto::etcdserverpb::compare::CompareTarget;
+use lockstep_core::mvcc::{Size, View};
 use lockstep_proto::etcdserverpb::request_op::Request;
-use lockstep_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
+use lockstep_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use tonic::Status;
 
 use crate::connection::limits::{Account, Expected, exhausted};
@@ -39,11 +39,9 @@ const UNEXPECTED_BYTES: u64 = 1 << 10;
 /// Memory for a selected row of which only the revision is remembered.
 const REVISION_BYTES: u64 = 16;
 /// Memory for a selected row whose metadata is needed for sorting or filtering.
-const SORTED_ROW_BYTES: u64 = 192;
+const SORTED_ROW_BYTES: u64 = 96;
 /// An answer that is held whole takes twice its size, because it is in memory as a message and in its encoded form.
 const WHOLE_FACTOR: u64 = 2;
-/// Memory of an operation within a txn, in addition to its keys and values.
-const OP_BYTES: u64 = 64;
 
 /// The four memory pools.
 pub struct Budget {
@@ -76,10 +74,11 @@ impl Budget {
         self.acquire(flow, &self.whole, bytes.saturating_mul(WHOLE_FACTOR)).await
     }
 
-    /// Acquires memory for an answer with one key. Such answers have their own pool, so they do not wait for long
-    /// answers.
-    pub async fn single_key(&self, flow: Flow, bytes: u64) -> Result<Permit, Status> {
-        self.acquire(flow, &self.single_key, bytes.saturating_mul(WHOLE_FACTOR)).await
+    /// Acquires memory for an answer with these rows. Answers with one key have their own pool, so they do not wait
+    /// for long answers.
+    pub(super) async fn answer(&self, flow: Flow, rows: Size, account: Option<&Account>) -> Result<Permit, Status> {
+        let (pool, bytes) = (if rows.keys > 1 { &self.whole } else { &self.single_key }, work::memory_bytes(rows));
+        Ok(self.acquire(flow, pool, bytes.saturating_mul(WHOLE_FACTOR)).await?.or_expected(bytes, account).await)
     }
 
     /// Acquires memory for selecting the rows of a range; see [`selecting_bytes`].
@@ -99,7 +98,7 @@ impl Budget {
 impl Permit {
     /// An answer of `bytes` that needs no memory of a pool counts as unread from now on. Otherwise thousands of
     /// requests of a client could begin before the first of their answers is charged.
-    pub(super) async fn or_expected(mut self, bytes: u64, account: Option<&Account>) -> Permit {
+    async fn or_expected(mut self, bytes: u64, account: Option<&Account>) -> Permit {
         if let Some(account) = account.filter(|_| self.is_empty() && bytes > UNEXPECTED_BYTES) {
             self.1 = Some(account.expect(bytes as usize).await);
         }
@@ -123,6 +122,11 @@ impl Permit {
         self.0.as_ref().map_or(0, |held| held.units)
     }
 
+    /// The size of the rows that an answer may hold as a whole. One row of `row_bytes` needs no permit.
+    pub(super) fn whole_bytes(&self, row_bytes: usize) -> u64 {
+        (self.bytes() / WHOLE_FACTOR + FREE_BYTES).saturating_add(row_bytes as u64)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
@@ -142,17 +146,18 @@ pub(crate) fn selecting_bytes(view: &View, req: &RangeRequest) -> Result<u64, Er
     if range::is_in_store_order(req) {
         return Ok(rows * REVISION_BYTES);
     }
-    let values = if range::is_sorted_by_value(req) { rows_bytes(view, req)? } else { 0 };
+    let values =
+        if range::is_sorted_by_value(req) { rows_bytes(view, req).min(range::SORTED_VALUES_BYTES as u64) } else { 0 };
     Ok(rows * SORTED_ROW_BYTES + values)
 }
 
-/// Whether a txn may need so much memory that computing [`txn_bytes`] is worthwhile. Most txns read only one key,
+/// Whether a txn may need so much memory that [`work::of_answer`] is worthwhile. Most txns read only one key,
 /// and need little memory.
 pub(crate) fn txn_may_be_long(req: &TxnRequest) -> bool {
     fn reads(ops: &[RequestOp]) -> usize {
         ops.iter().fold(0, |sum, op| {
             sum.saturating_add(match &op.request {
-                Some(Request::RequestRange(r)) if r.count_only => 0,
+                Some(Request::RequestRange(r)) if r.count_only && r.range_end.is_empty() => 0,
                 Some(Request::RequestRange(r)) if r.range_end.is_empty() => 1,
                 Some(Request::RequestPut(r)) => usize::from(r.prev_kv),
                 Some(Request::RequestDeleteRange(r)) if !r.prev_kv => 0,
@@ -162,54 +167,10 @@ pub(crate) fn txn_may_be_long(req: &TxnRequest) -> bool {
             })
         })
     }
-    req.compare.iter().any(|c| !c.range_end.is_empty()) || reads(&req.success) > 1 || reads(&req.failure) > 1
+    reads(&req.success) > 1 || reads(&req.failure) > 1
 }
 
-/// An upper bound for the size of the keys and values that a txn holds in memory, whichever branch it takes. It is
-/// computed from the rows in `view`.
-pub(crate) fn txn_bytes(view: &View, req: &TxnRequest) -> Result<u64, Error> {
-    let mut compared = 0;
-    for c in req.compare.iter().filter(|c| !c.range_end.is_empty()) {
-        let from_index = [CompareTarget::Version, CompareTarget::Create, CompareTarget::Mod].map(|t| t as i32);
-        let keys_only = from_index.contains(&c.target);
-        let read = RangeRequest { key: c.key.clone(), range_end: c.range_end.clone(), keys_only, ..Default::default() };
-        compared = compared.max(rows_bytes(view, &read)?);
-    }
-    let branch = |ops: &[RequestOp]| {
-        let mut sum = 0u64;
-        for op in ops {
-            let bytes = match &op.request {
-                Some(Request::RequestRange(r)) if r.count_only => 0,
-                Some(Request::RequestRange(r)) => rows_bytes(view, r)?,
-                Some(Request::RequestPut(r)) if r.prev_kv => {
-                    rows_bytes(view, &RangeRequest { key: r.key.clone(), ..Default::default() })?
-                }
-                Some(Request::RequestDeleteRange(r)) => delete_bytes(view, r)?,
-                Some(Request::RequestTxn(r)) => txn_bytes(view, r)?,
-                Some(Request::RequestPut(_)) | None => 0,
-            };
-            sum = sum.saturating_add(bytes + OP_BYTES);
-        }
-        Ok::<u64, Error>(sum)
-    };
-    Ok(branch(&req.success)?.max(branch(&req.failure)?).max(compared))
-}
-
-/// The size of the pairs that a deletion returns.
-pub(crate) fn delete_bytes(view: &View, req: &DeleteRangeRequest) -> Result<u64, Error> {
-    if !req.prev_kv {
-        return Ok(0);
-    }
-    rows_bytes(view, &RangeRequest { key: req.key.clone(), range_end: req.range_end.clone(), ..Default::default() })
-}
-
-/// The encoded size of the rows that a range reads.
-pub(crate) fn rows_bytes(view: &View, req: &RangeRequest) -> Result<u64, Error> {
-    let (revisions, _) = view.locate(&req.key, &req.range_end, req.revision, range::rows_wanted(req))?;
-    let mut sum = 0;
-    view.with_heads(&revisions, |_, _, row_bytes| {
-        sum += row_bytes as u64;
-        Ok(true)
-    })?;
-    Ok(sum)
+/// The size of the rows that a range reads.
+pub(crate) fn rows_bytes(view: &View, req: &RangeRequest) -> u64 {
+    work::of_answer(view, Command::Range(req)).map_or(POOL_BYTES, work::memory_bytes)
 }

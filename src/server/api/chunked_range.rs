@@ -1,4 +1,4 @@
-//! Answers to `Range` that are too long to be held in memory: they are read from the view in chunks, as fast as the
+//! Answers that are too long to be held in memory: they are read from the view in chunks, as fast as the
 //! client takes them.
 //!
 //! A unary gRPC answer is a single message that begins with its length. So every row must be read before the first
@@ -18,72 +18,36 @@ use axum::response::Response;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::Frame;
+use lockstep_core::member::apply::Deferred;
+use lockstep_core::member::apply::outline::{CHUNK_BYTES, Outline, Rows};
 use lockstep_core::member::apply::range::{self, Selection};
-use lockstep_core::member::fair::Flow;
+use lockstep_core::member::fair::{Flow, work};
 use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::{Error, Revision};
+use lockstep_core::mvcc::read::Error;
 use lockstep_proto::etcdserverpb as pb;
 use parking_lot::Mutex;
 use prost::Message;
-use prost::encoding::{encode_varint, encoded_len_varint};
 use tonic::Status;
 
-use super::budget::{Budget, Permit};
+use super::budget::{FREE_BYTES, Permit};
 use super::held_view::HeldView;
+use super::reader::{Reader, excess_status};
 use super::store_status;
-use crate::node::Node;
+use crate::connection::limits::exhausted;
 use crate::pool::blocking::{BlockingJob, Share, run_in_turn};
 
-/// A chunk ends with the row that reaches this size. A client that does not read its answer occupies the memory of
-/// one chunk, in addition to its permits.
-const CHUNK_BYTES: usize = 256 << 10;
 /// Once the buffered chunks of one answer have this total size, its other chunks are not buffered.
 const KEPT_BYTES: usize = 64 << 20;
 /// The maximum length of a message in grpc-go.
 const MESSAGE_LIMIT_BYTES: u64 = i32::MAX as u64;
-/// The protobuf tag of `kvs`, which is field 2 of `RangeResponse`.
-const KVS_TAG: u8 = 0x12;
 
-/// The rows of an answer that are still to be read: those in `revisions` from the position `at` on.
+/// What is still to be read of an answer.
 struct Rest {
     view: HeldView,
     flow: Flow,
-    request: Arc<pb::RangeRequest>,
-    revisions: Vec<Revision>,
-    at: usize,
-    /// The permit for the memory of `revisions`.
+    outline: Outline,
+    /// For the memory of `outline`.
     _permit: Permit,
-}
-
-impl Rest {
-    /// Reads the next rows, and encodes them as the answer's `kvs`. The result is empty when no rows are left.
-    fn chunk(&mut self) -> Result<Bytes, Error> {
-        let view = self.view.get();
-        let mut chunk = BytesMut::new();
-        let rows = &self.revisions[self.at..];
-        range::each_selected(&view, &self.request, rows, |_, row| {
-            if chunk.capacity() == 0 {
-                chunk.reserve(rows.len().saturating_mul(row.len() + 8).min(CHUNK_BYTES) + row.len() + 8);
-            }
-            chunk.put_u8(KVS_TAG);
-            encode_varint(row.len() as u64, &mut chunk);
-            chunk.put_slice(row);
-            self.at += 1;
-            Ok(chunk.len() < CHUNK_BYTES)
-        })?;
-        Ok(chunk.freeze())
-    }
-
-    /// The encoded length of the remaining rows.
-    fn len(&mut self) -> Result<u64, Error> {
-        let view = self.view.get();
-        let mut sum = 0;
-        range::each_selected(&view, &self.request, &self.revisions[self.at..], |_, row| {
-            sum += 1 + (encoded_len_varint(row.len() as u64) + row.len()) as u64;
-            Ok(true)
-        })?;
-        Ok(sum)
-    }
 }
 
 /// The body of an answer. It replaces the body that tonic would make from a complete message.
@@ -91,7 +55,6 @@ pub(super) struct LongAnswer {
     /// Chunks that are ready to be sent.
     ready: VecDeque<Bytes>,
     later: Later,
-    tail: Bytes,
 }
 
 /// What the body sends after the chunks in `ready`.
@@ -106,38 +69,32 @@ impl LongAnswer {
     /// Selects the rows of the answer, and reads as many of them as the budget allows. `permit` provides the memory
     /// for the selection. The inner error refuses an answer that is too long for a gRPC message. Blocks the thread.
     pub(super) fn prepare(
-        node: Arc<Node>,
-        budget: &Budget,
-        flow: Flow,
+        reader: &Reader,
         mut permit: Permit,
         view: Arc<View>,
-        request: Arc<pb::RangeRequest>,
+        request: pb::RangeRequest,
     ) -> Result<Result<LongAnswer, Status>, Error> {
         let Selection { revisions, more, count, rev } = range::select(&view, &request)?;
         permit.shrink_to_rows(revisions.len());
-        let head = pb::RangeResponse { header: node.header(rev), ..Default::default() }.encode_to_vec();
-        let tail: Bytes = pb::RangeResponse { more, count, ..Default::default() }.encode_to_vec().into();
-        let view = HeldView::new(node, view);
-        let mut rest = Rest { view, flow, request, revisions, at: 0, _permit: permit };
+        let head = pb::RangeResponse { header: reader.node.header(rev), ..Default::default() }.encode_to_vec();
+        let tail = pb::RangeResponse { more, count, ..Default::default() };
+        let mut rows = Rows::of_range(request, revisions);
         let (mut ready, mut kept) = (VecDeque::new(), 0);
-        let mut len = (head.len() + tail.len()) as u64;
-        while kept < KEPT_BYTES {
-            let at = rest.at;
-            let chunk = rest.chunk()?;
-            if chunk.is_empty() {
-                break;
-            }
+        while kept < KEPT_BYTES && !rows.is_read() {
+            let (at, mut chunk) = (rows.at, BytesMut::new());
+            rows.read(&view, &mut chunk)?;
             // The permit is acquired after the read, because the chunk's size is not known earlier. Without a
             // permit the chunk is dropped, and read again later.
-            let Some(permit) = budget.buffered(chunk.len()) else {
-                rest.at = at;
+            let Some(permit) = reader.budget.buffered(chunk.len()) else {
+                rows.at = at;
                 break;
             };
             kept += chunk.len();
-            ready.push_back(charged(chunk, permit));
+            ready.push_back(charged(chunk.freeze(), permit));
         }
-        len += kept as u64 + rest.len()?;
-        let is_whole = rest.at == rest.revisions.len();
+        let is_whole = rows.is_read();
+        let mut outline = Outline::of_range(&view, rows, &tail)?;
+        let len = (head.len() + kept) as u64 + outline.encoded_bytes();
         if let Err(refusal) = check_length(len) {
             return Ok(Err(refusal));
         }
@@ -147,12 +104,31 @@ impl LongAnswer {
         if is_whole {
             // The tail may be empty. Then it is not sent, because clients that use h2 close a connection on which
             // they have received too many empty frames.
-            if !tail.is_empty() {
-                ready.push_back(tail);
-            }
-            return Ok(Ok(LongAnswer { ready, later: Later::Trailers(Status::ok("")), tail: Bytes::new() }));
+            ready.extend(Some(outline.chunk(&view)?).filter(|tail| !tail.is_empty()));
+            return Ok(Ok(LongAnswer { ready, later: Later::Trailers(Status::ok("")) }));
         }
-        Ok(Ok(LongAnswer { ready, later: Later::Rows(Box::new(rest)), tail }))
+        let rest = Rest { view: reader.hold(view), flow: reader.flow, outline, _permit: permit };
+        Ok(Ok(LongAnswer { ready, later: Later::Rows(Box::new(rest)) }))
+    }
+
+    /// The answer to a txn or deletion whose rows do not fit into `permit`. Blocks the thread.
+    pub(super) fn deferred(reader: &Reader, mut permit: Permit, answer: &Deferred) -> Result<LongAnswer, Status> {
+        // This view has all rows of the answer, and unlike the answer's own views it delays no compaction.
+        let view = reader.hold(reader.newest());
+        check_length(work::of_deferred(answer).map_err(excess_status)?.bytes)?;
+        let complete = |mut header| {
+            reader.node.fill(&mut header);
+            header
+        };
+        let outline = Outline::of_deferred(answer, complete).map_err(store_status)?;
+        check_length(outline.encoded_bytes())?;
+        match outline.memory_bytes() as u64 {
+            bytes if bytes <= permit.bytes() + FREE_BYTES => permit.shrink_to(bytes),
+            bytes => permit = reader.budget.buffered(bytes as usize).ok_or_else(exhausted)?,
+        }
+        let ready = [framed(outline.encoded_bytes(), 0).freeze()].into();
+        let rest = Rest { view, flow: reader.flow, outline, _permit: permit };
+        Ok(LongAnswer { ready, later: Later::Rows(Box::new(rest)) })
     }
 
     /// Encodes an answer that exists as a complete message. `permit` provides the memory for that message. Blocks
@@ -169,7 +145,7 @@ impl LongAnswer {
         // message.
         let ready = (0..bytes.len()).step_by(CHUNK_BYTES).map(|at| bytes.slice(at..bytes.len().min(at + CHUNK_BYTES)));
         let ready = ready.collect();
-        Ok(LongAnswer { ready, later: Later::Trailers(Status::ok("")), tail: Bytes::new() })
+        Ok(LongAnswer { ready, later: Later::Trailers(Status::ok("")) })
     }
 
     /// The length of the message. Nothing may have been sent yet.
@@ -179,7 +155,7 @@ impl LongAnswer {
 
     /// An answer that is encoded already, with its prefix of gRPC.
     pub(super) fn ready(message: Bytes) -> LongAnswer {
-        LongAnswer { ready: [message].into(), later: Later::Trailers(Status::ok("")), tail: Bytes::new() }
+        LongAnswer { ready: [message].into(), later: Later::Trailers(Status::ok("")) }
     }
 
     /// The answer that a response carries.
@@ -204,7 +180,7 @@ impl LongAnswer {
                 Later::Rows(mut rest) => {
                     let share = Share { flow: rest.flow, cost: CHUNK_BYTES as u64 };
                     self.later = Later::Reading(run_in_turn(share, move || {
-                        let chunk = rest.chunk();
+                        let chunk = rest.outline.chunk(&rest.view.get());
                         (rest, chunk)
                     }));
                 }
@@ -214,11 +190,7 @@ impl LongAnswer {
                         return Poll::Pending;
                     };
                     match read {
-                        Ok((_, Ok(chunk))) if chunk.is_empty() => {
-                            self.later = Later::Trailers(Status::ok(""));
-                            // The tail is not empty here, because an answer of several chunks has a `count`.
-                            return Poll::Ready(Some(Frame::data(std::mem::take(&mut self.tail))));
-                        }
+                        Ok((_, Ok(chunk))) if chunk.is_empty() => self.later = Later::Trailers(Status::ok("")),
                         Ok((rest, Ok(chunk))) => {
                             self.later = Later::Rows(rest);
                             return Poll::Ready(Some(Frame::data(chunk)));

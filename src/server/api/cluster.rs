@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::status;
 use crate::cluster::reconfigure::Reconfigure;
-use crate::node::{Consistency, Node};
+use crate::node::Node;
 
 const LEADER_NEEDS_TOKEN: &str = "lockstep: the leader is an etcd, and cannot identify the user of a certificate \
                                   through another member; send the promotion to the leader, or log in with a password";
@@ -62,9 +62,9 @@ impl cluster_server::Cluster for Cluster {
     }
 
     async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Answer<pb::MemberListResponse> {
-        let caller = self.node.admit_user(&request, request.get_ref()).await?;
+        self.node.admit_user(&request, request.get_ref()).await?;
         if request.into_inner().linearizable {
-            self.node.view(&caller, Consistency::Linearizable).await.map_err(status)?;
+            self.node.confirm().await.map_err(status)?;
         }
         let members = self.node.membership().members().map(|m| m.to_pb()).collect();
         Ok(Response::new(pb::MemberListResponse { header: self.node.header(0), members }))

@@ -96,6 +96,7 @@ async fn observe(
     answers: &mpsc::Sender<Result<LeaderResponse, Status>>,
 ) -> Result<(), Status> {
     let stopped = || status(EtcdError::Stopped);
+    let _counted = session.count_watch(&prefix)?;
     loop {
         let response = session.get(oldest(&prefix)).await?;
         let (header, leader) = match response.kvs.into_iter().next() {

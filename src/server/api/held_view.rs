@@ -12,13 +12,14 @@ use lockstep_core::mvcc::View;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use crate::node::Node;
+use crate::node::{Clearance, Node};
 
 /// How long a view is held before it is released.
 const LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) struct HeldView {
     node: Arc<Node>,
+    clearance: Clearance,
     held: Arc<Mutex<Option<Arc<View>>>>,
     /// Releases the view after [`LIMIT`].
     timer: JoinHandle<()>,
@@ -27,10 +28,10 @@ pub(super) struct HeldView {
 impl HeldView {
     /// This function and [`HeldView::get`] must be called within the server's tokio runtime, because both start a
     /// timer.
-    pub(super) fn new(node: Arc<Node>, view: Arc<View>) -> HeldView {
+    pub(super) fn new(node: Arc<Node>, clearance: Clearance, view: Arc<View>) -> HeldView {
         let held = Arc::new(Mutex::new(Some(view)));
         let timer = release_later(held.clone());
-        HeldView { node, held, timer }
+        HeldView { node, clearance, held, timer }
     }
 
     /// Returns the view from which the next chunk is to be read.
@@ -39,7 +40,7 @@ impl HeldView {
         if let Some(view) = &*held {
             return view.clone();
         }
-        let view = self.node.local_view();
+        let view = self.node.newest(self.clearance);
         *held = Some(view.clone());
         self.timer = release_later(self.held.clone());
         view

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use lockstep_core::member::apply::Response as Applied;
 use lockstep_core::member::apply::command::Command;
-use lockstep_core::member::auth::Auth;
+use lockstep_core::member::tenants::Access;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, lease_server};
+use lockstep_proto::method::Method;
+use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::asked::Asked;
@@ -14,7 +16,7 @@ use super::kv::unexpected;
 use super::lease_forwarder::Forwarder;
 use super::lease_rights::permit_lease;
 use super::{keep_alive, status};
-use crate::auth::caller::Source;
+use crate::auth::caller::{Caller, Source};
 use crate::auth::denied::deny_message;
 use crate::node::Node;
 use crate::peer::LeaseClient;
@@ -28,6 +30,15 @@ pub(super) struct Lease {
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Lease {
+    /// Admits a request that reads leases, at the rate of its tenant.
+    async fn admit_reader<T: Method + Message>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        let caller = self.node.admit_user(request, request.get_ref()).await?;
+        let mut asked = Asked::new(&self.node, caller.clone(), T::PATH, request, None);
+        asked.paced(&self.node).await?;
+        asked.end();
+        Ok(caller)
+    }
+
     pub(super) fn forwarder(&self) -> Forwarder {
         Forwarder { node: self.node.clone(), leader: self.leader.clone() }
     }
@@ -42,8 +53,9 @@ impl Lease {
     ) -> Answer<pb::LeaseGrantResponse> {
         let caller = self.node.admit_user(source, &grant).await?;
         let mut asked =
-            Asked::new(&self.node, caller, "/etcdserverpb.Lease/LeaseGrant", source, Command::LeaseGrant(&grant));
-        asked.paced().await?;
+            Asked::new(&self.node, caller, "/etcdserverpb.Lease/LeaseGrant", source, Some(Command::LeaseGrant(&grant)));
+        asked.paced(&self.node).await?;
+        let clearance = asked.clear_write(&self.node, Command::LeaseGrant(&grant)).await?;
         if grant.id == 0 {
             grant.id = self.node.unused_lease_id();
         }
@@ -51,7 +63,7 @@ impl Lease {
         // applied, so that all members use the same TTL.
         grant.ttl = grant.ttl.max(self.node.leases.min_ttl_s);
         let request = InternalRaftRequest { lease_grant: Some(grant), ..Default::default() };
-        match asked.propose(&self.node, request).await? {
+        match asked.propose(&self.node, clearance, request, 0).await? {
             Applied::LeaseGrant(mut response) => {
                 self.node.fill(&mut response.header);
                 Ok(Response::new(response))
@@ -66,11 +78,17 @@ impl Lease {
         revoke: pb::LeaseRevokeRequest,
     ) -> Answer<pb::LeaseRevokeResponse> {
         let caller = self.node.admit_user(source, &revoke).await?;
-        let mut asked =
-            Asked::new(&self.node, caller, "/etcdserverpb.Lease/LeaseRevoke", source, Command::LeaseRevoke(&revoke));
-        asked.paced().await?;
+        let mut asked = Asked::new(
+            &self.node,
+            caller,
+            "/etcdserverpb.Lease/LeaseRevoke",
+            source,
+            Some(Command::LeaseRevoke(&revoke)),
+        );
+        asked.paced(&self.node).await?;
+        let clearance = asked.clear_write(&self.node, Command::LeaseRevoke(&revoke)).await?;
         let request = InternalRaftRequest { lease_revoke: Some(revoke), ..Default::default() };
-        match asked.propose(&self.node, request).await? {
+        match asked.propose(&self.node, clearance, request, 0).await? {
             Applied::LeaseRevoke(mut response) => {
                 self.node.fill(&mut response.header);
                 Ok(Response::new(response))
@@ -103,12 +121,15 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Answer<pb::LeaseTimeToLiveResponse> {
-        let caller = self.node.admit_user(&request, request.get_ref()).await?;
+        let caller = self.admit_reader(&request).await?;
         let (account, request) = (request.account(), *request.get_ref());
+        if request.keys {
+            permit_lease(&self.node, &caller, account, &request, request.id, Access::Read).await?;
+        }
         let found = self.forwarder().time_to_live(request).await.map_err(status)?;
         let mut response =
             found.unwrap_or(pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() });
-        // The keys are checked after the lease was read, because it may have got more since the request arrived.
+        // The keys are checked again, because the lease may have got more since.
         let permitted = self.node.permit(&caller, |auth, by| auth.may_list(by, &response.keys));
         permitted.map_err(|error| deny_message(&caller, account, &request, error))?;
         // The leader's header describes the leader, not this member.
@@ -118,13 +139,13 @@ impl lease_server::Lease for Lease {
     }
 
     async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Answer<pb::LeaseLeasesResponse> {
-        let caller = self.node.admit_user(&request, request.get_ref()).await?;
+        let caller = self.admit_reader(&request).await?;
         let node = self.node.clone();
         // The list is made on the blocking pool, because there may be a million leases.
         let ids = run_blocking(move || node.leases.list()).await;
         let ids = ids.map_err(|e| Status::internal(format!("listing the leases did not complete: {e}")))?;
         for id in &ids {
-            permit_lease(&self.node, &caller, request.account(), request.get_ref(), *id, Auth::may_read).await?;
+            permit_lease(&self.node, &caller, request.account(), request.get_ref(), *id, Access::Read).await?;
         }
         let mut response = pb::LeaseLeasesResponse::default();
         self.node.fill(&mut response.header);

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
-use lockstep_core::member::auth::{Auth, Identity};
+use lockstep_core::member::auth::Auth;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::defrag::TURN_LEASE;
+use lockstep_core::member::tenants::Access;
 use lockstep_proto::etcdserverpb::LeaseKeepAliveRequest;
 use lockstep_proto::method::Method;
 use prost::Message;
@@ -63,16 +64,13 @@ impl Rights {
             if id == TURN_LEASE {
                 return node.require_root(caller).map_err(|error| deny_message(caller, account, &request, error));
             }
-            permit_lease(node, caller, account, &request, id, Auth::may_write).await
+            permit_lease(node, caller, account, &request, id, Access::Write).await
         });
         try_join_all(checks).await.map(drop)
     }
 }
 
-/// A rule of [`Auth`] for one key.
-pub(super) type Rule = fn(&Auth, Identity<'_>, &[u8], &[u8]) -> Result<(), EtcdError>;
-
-/// Applies a rule to each key of a lease. A lease without keys is open to every user. `request` is what the caller
+/// Checks the right to each key of a lease. A lease without keys is open to every user. `request` is what the caller
 /// wants, for the log.
 pub(super) async fn permit_lease<T: Method + Message>(
     node: &Node,
@@ -80,16 +78,14 @@ pub(super) async fn permit_lease<T: Method + Message>(
     account: Option<&Account>,
     request: &T,
     lease: i64,
-    rule: Rule,
+    access: Access,
 ) -> Result<(), EtcdError> {
     let deny = |error| deny_message(caller, account, request, error);
     node.require_user(caller).map_err(deny)?;
     if node.require_root(caller).is_ok() {
         return Ok(());
     }
-    let keys = match node.lease_keys(lease).await {
-        Err(EtcdError::LeaseNotFound) => Vec::new(),
-        keys => keys?,
-    };
+    let keys = node.deciding_keys(lease, caller.identity().user, access == Access::Write).await?;
+    let rule = if access == Access::Write { Auth::may_write } else { Auth::may_read };
     node.permit(caller, |auth, by| keys.iter().try_for_each(|key| rule(auth, by, key, b""))).map_err(deny)
 }

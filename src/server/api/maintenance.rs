@@ -20,7 +20,7 @@ use super::{damage, status, store_status};
 use crate::auth::denied::deny;
 use crate::cluster::reconfigure::Reconfigure;
 use crate::node::space::reported_quota;
-use crate::node::{Consistency, Node};
+use crate::node::{Clearance, Node};
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::metrics::METRICS;
 
@@ -37,7 +37,7 @@ impl maintenance_server::Maintenance for Maintenance {
     /// As in etcd, listing the alarms waits for a quorum, and `endpoint health` relies on that. In etcd the request
     /// goes through the log; here it waits for a linearizable view.
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Answer<pb::AlarmResponse> {
-        let caller = self.node.admit_user(&request, request.get_ref()).await?;
+        self.node.admit_user(&request, request.get_ref()).await?;
         if request.get_ref().action != AlarmAction::Get as i32 {
             let alarm = InternalRaftRequest { alarm: Some(*request.get_ref()), ..Default::default() };
             let change = async |caller| Ok(self.node.propose(&caller, alarm).await?);
@@ -50,17 +50,17 @@ impl maintenance_server::Maintenance for Maintenance {
             };
         }
         let request = request.into_inner();
-        let view = self.node.view(&caller, Consistency::Linearizable).await.map_err(status)?;
+        self.node.confirm().await.map_err(status)?;
         let raised = self.node.raised_alarms();
         let wanted = |kind| request.alarm == pb::AlarmType::None as i32 || request.alarm == kind;
         let alarms = raised.iter().filter(|a| wanted(a.alarm)).cloned().collect();
-        Ok(Response::new(pb::AlarmResponse { header: self.node.header(view.rev()), alarms }))
+        Ok(Response::new(pb::AlarmResponse { header: self.node.header(self.node.revision()), alarms }))
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {
         let caller = self.node.admit_at_learner(&request).await?;
-        self.node.require_user(&caller).map_err(|error| deny(&caller, &request, error))?;
-        let view = self.node.local_view();
+        let cleared = self.node.clear(&caller, |_, _| self.node.require_user(&caller));
+        let view = self.node.newest(cleared.map_err(|error| deny(&caller, &request, error))?);
         let status = self.node.status();
         let is_learner = self.node.is_learner();
         let membership = self.node.membership();
@@ -93,25 +93,25 @@ impl maintenance_server::Maintenance for Maintenance {
     }
 
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Answer<pb::DefragmentResponse> {
-        self.node.maintain(&request, async { self.node.defragment().await.map_err(Status::unknown) }).await?;
+        self.node.maintain(&request, async |_| self.node.defragment().await.map_err(Status::unknown)).await?;
         Ok(Response::new(pb::DefragmentResponse::default()))
     }
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Answer<pb::HashResponse> {
-        self.node.admit_root(&request).await?;
+        let clearance = self.node.admit_root(&request).await?;
         let started = Instant::now();
-        let (revision, hash) = self.read_blocking(|view| Ok((view.rev(), view.hash()?))).await?;
+        let (revision, hash) = self.read_blocking(clearance, |view| Ok((view.rev(), view.hash()?))).await?;
         METRICS.hash_seconds.observe(started.elapsed().as_secs_f64());
         Ok(Response::new(pb::HashResponse { header: self.node.header(revision), hash }))
     }
 
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Answer<pb::HashKvResponse> {
-        self.node.admit_root(&request).await?;
+        let clearance = self.node.admit_root(&request).await?;
         let at = request.into_inner().revision;
         let started = Instant::now();
         let hashes = self.node.compaction_hashes.clone();
         let hash = move |view: &View| hashes.at(at).map_or_else(|| view.hash_kv(at), Ok);
-        let (revision, hash) = self.read_blocking(move |view| Ok((view.rev(), hash(view)?))).await?;
+        let (revision, hash) = self.read_blocking(clearance, move |view| Ok((view.rev(), hash(view)?))).await?;
         METRICS.hash_kv_seconds.observe(started.elapsed().as_secs_f64());
         Ok(Response::new(pb::HashKvResponse {
             header: self.node.header(revision),
@@ -124,7 +124,10 @@ impl maintenance_server::Maintenance for Maintenance {
     type SnapshotStream = SnapshotStream;
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Answer<Self::SnapshotStream> {
-        self.node.maintain(&request, async { self.snapshots.send(&self.node) }).await.map(Response::new)
+        self.node
+            .maintain(&request, async |clearance| self.snapshots.send(&self.node, clearance))
+            .await
+            .map(Response::new)
     }
 
     async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Answer<pb::MoveLeaderResponse> {
@@ -137,7 +140,7 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Answer<pb::DowngradeResponse> {
         let change = async |caller| Ok(downgrade(&self.node, &caller, request.get_ref()).await?);
         let version = self.node.administrate(&request, change).await?.short();
-        let header = self.node.header(self.node.local_view().rev());
+        let header = self.node.header(self.node.revision());
         Ok(Response::new(pb::DowngradeResponse { header, version }))
     }
 }
@@ -150,10 +153,11 @@ impl Maintenance {
     /// Reads from the newest view on the blocking pool, because computing a hash takes long.
     async fn read_blocking<T: Send + 'static>(
         &self,
+        clearance: Clearance,
         read: impl Fn(&View) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, Status> {
         let node = self.node.clone();
-        let reading = run_blocking(move || read_newest(|| node.local_view(), |view| read(view)));
+        let reading = run_blocking(move || read_newest(|| node.newest(clearance), |view| read(view)));
         let read = reading.await.map_err(|e| Status::internal(format!("the read did not complete: {e}")))?;
         read.map_err(|error| damage::for_root(store_status(error)))
     }

@@ -23,6 +23,7 @@ mod lock;
 mod maintenance;
 mod queue;
 mod range_stream;
+mod reader;
 mod snapshot;
 mod stream_codec;
 mod tenancy;

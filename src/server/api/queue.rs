@@ -19,6 +19,7 @@ use tonic::{Code, Request, Status};
 use super::kv::Kv;
 use super::lease::Lease;
 use super::watch::WatchStream;
+use super::watch_load::TenantWatches;
 use crate::auth::caller::Caller;
 use crate::auth::users::Proof;
 use crate::connection::limits::Account;
@@ -139,6 +140,14 @@ impl Session {
         let (node, caller) = (self.queues.node.clone(), self.caller.clone());
         let frames = WatchStream::open(node, caller, Proof::Nothing, false, requests)?;
         Ok(frames.map(|frame| Ok(frame?.into_message())))
+    }
+
+    /// Counts an observer of this prefix as a watch of its tenant, until the result is dropped.
+    pub(super) fn count_watch(&self, prefix: &Bytes) -> Result<TenantWatches, Status> {
+        let (mut watches, create) =
+            (TenantWatches::default(), WatchCreateRequest { key: prefix.to_vec(), ..Default::default() });
+        let admitted = watches.begin(&self.queues.node, &self.caller, self.account.as_ref(), &create);
+        admitted.map(|_| watches).ok_or_else(super::too_many_requests)
     }
 
     /// Enters a queue, and waits until the caller holds the lock or leads.

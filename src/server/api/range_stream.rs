@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use lockstep_core::member::apply::range::{self, Selection};
+use lockstep_core::mvcc::decode_row;
 use lockstep_core::mvcc::read::Error;
-use lockstep_core::mvcc::{View, decode_row};
 use lockstep_proto::etcdserverpb as pb;
 use prost::Message;
 use tonic::Status;
@@ -23,6 +23,8 @@ use crate::node::Node;
 use crate::pool::blocking::{BlockingJob, Share, run_in_turn};
 
 const FIRST_CHUNK_KEYS: usize = 10;
+/// A chunk ends at so many times `--max-request-bytes`, because large values may follow many small ones.
+const LONGEST_CHUNK: usize = 16;
 
 /// The stream of answers. One chunk at a time is read, on the blocking pool.
 pub struct RangeStream {
@@ -49,12 +51,11 @@ impl RangeStream {
     pub(super) fn new(
         node: Arc<Node>,
         asked: Asked,
-        view: Arc<View>,
+        view: HeldView,
         request: pb::RangeRequest,
         selection: Selection,
         permit: Permit,
     ) -> RangeStream {
-        let view = HeldView::new(node.clone(), view);
         let chunks = Chunks { node, asked, view, request, selection, at: 0, keys: FIRST_CHUNK_KEYS, _permit: permit };
         RangeStream { next: Some(start(Box::new(chunks))) }
     }
@@ -70,9 +71,11 @@ impl Chunks {
         let rows = &self.selection.revisions[self.at..];
         let rows = &rows[..rows.len().min(self.keys)];
         let mut chunk = pb::RangeResponse { kvs: Vec::with_capacity(rows.len()), ..Default::default() };
+        let mut bytes = 0;
         range::each_selected(&view, &self.request, rows, |revision, row| {
             chunk.kvs.push(decode_row(revision, row)?);
-            Ok(true)
+            bytes += row.len();
+            Ok(bytes / LONGEST_CHUNK < self.node.max_request_bytes)
         })?;
         self.at += chunk.kvs.len();
         let size = chunk.encoded_len();

@@ -23,8 +23,8 @@ use tonic::Status;
 use tracing::{info, warn};
 
 use super::{damage, store_status, too_many_requests};
-use crate::node::Node;
 use crate::node::snapshots::export;
+use crate::node::{Clearance, Node};
 use crate::telemetry::metrics::METRICS;
 
 /// The size of a blob, as in etcd.
@@ -54,7 +54,7 @@ impl Default for Snapshots {
 
 impl Snapshots {
     /// Starts to send a snapshot of the newest view.
-    pub(super) fn send(&self, node: &Arc<Node>) -> Result<SnapshotStream, Status> {
+    pub(super) fn send(&self, node: &Arc<Node>, _: Clearance) -> Result<SnapshotStream, Status> {
         let permit = self.permits.clone().try_acquire_owned().map_err(|_| too_many_requests())?;
         let (written, blobs) = mpsc::channel(BLOBS);
         let (sent, stream) = mpsc::channel(BLOBS);

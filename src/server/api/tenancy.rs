@@ -15,7 +15,6 @@ use tonic::{Request, Response, Status};
 
 use super::asked::Asked;
 use super::kv::unexpected;
-use crate::auth::denied::deny;
 use crate::node::{Consistency, Node};
 use crate::pool::blocking::run_in_turn;
 
@@ -31,7 +30,7 @@ impl tenancy_server::Tenancy for Tenancy {
     async fn change(&self, request: Request<pb::TenantChange>) -> Answer<pb::TenantList> {
         let (node, change) = (&self.0, request.get_ref());
         let work = async |caller| {
-            node.view(&caller, Consistency::Linearizable).await?;
+            node.confirm().await?;
             // Even a refused entry would close the way back to an earlier release.
             let (name, _) = node.tenants().after(change).map_err(Status::failed_precondition)?;
             let old = Vec::from_iter(node.membership().running_without(Generation::Tenants).map(|m| m.shown()));
@@ -53,7 +52,8 @@ impl tenancy_server::Tenancy for Tenancy {
     }
 
     async fn list(&self, request: Request<pb::TenantListRequest>) -> Answer<pb::TenantList> {
-        self.0.view(&self.0.admit_root(&request).await?, Consistency::Linearizable).await?;
+        self.0.admit_root(&request).await?;
+        self.0.confirm().await?;
         let tenants = match (self.0.tenants(), request.get_ref().name.as_str()) {
             (tenants, "") => tenants.all().map(|tenant| tenant.status()).collect(),
             (tenants, name) => vec![tenants.named(name).map_err(Status::not_found)?.status()],
@@ -67,11 +67,10 @@ impl tenancy_server::Tenancy for Tenancy {
         folders::check(&prefix, limit as usize).map_err(Status::invalid_argument)?;
         let key = if prefix.is_empty() { vec![0] } else { prefix.clone() }.into();
         let range = RangeRequest { key, range_end: prefix_end(&prefix), keys_only: true, ..Default::default() };
-        let mut asked = Asked::new(node, caller, pb::SizesRequest::PATH, &request, Command::Range(&range));
-        asked.paced().await?;
-        let view = asked.waited(node.view(&asked.caller, Consistency::Linearizable).await.map_err(Status::from))?;
-        let permitted = node.permit(&asked.caller, |auth, by| auth.may_read(by, &range.key, &range.range_end));
-        permitted.map_err(|error| deny(&asked.caller, &request, error))?;
+        let mut asked = Asked::new(node, caller, pb::SizesRequest::PATH, &request, Some(Command::Range(&range)));
+        asked.paced(node).await?;
+        let view = asked.waited(node.sealed_view(Consistency::Linearizable).await.map_err(Status::from))?;
+        let view = view.open(asked.clear_read(node, Command::Range(&range), request.get_ref())?);
         let largest = Largest::new(if by_keys { By::Keys } else { By::Bytes }, limit as usize);
         let share = asked.share(cost::of_ranges(&view, [&range]));
         let found = run_in_turn(share, move || folders::tree(&view, &prefix, depth as usize, largest)).await;

@@ -1,6 +1,7 @@
 //! What a watch stream counts for: the watches of tenants, and the statistics of callers.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::fair::Flow;
@@ -23,8 +24,8 @@ pub(super) struct TenantWatches {
 }
 
 impl TenantWatches {
-    /// Must be called with each request to create a watch. `None` if its tenant has too many. The watches of locks and
-    /// elections have no account, and are not limited.
+    /// Must be called with each request to create a watch. `None` if its tenant has too many. The watches of waiting
+    /// contenders have no account, and are not limited.
     pub(super) fn begin(
         &mut self,
         node: &Node,
@@ -34,7 +35,7 @@ impl TenantWatches {
     ) -> Option<Flow> {
         load::count(caller.who(account), Some(&create.key), Load { requests: 1, ..Load::default() });
         let range = RangeRequest { key: create.key.clone().into(), ..Default::default() };
-        let limit = |tenant: &Tenant| account.map(|_| tenant.watch());
+        let limit = |tenant: &Arc<Tenant>| account.map(|_| tenant.watch());
         let (flow, watch) = node.flow(&node.renewed(caller), account, Some(Command::Range(&range)), limit);
         let is_refused = matches!(watch, Some(Some(None)));
         if is_refused {

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use crate::auth::caller::ClientAt;
 use crate::auth::denied;
-use crate::node::Node;
+use crate::node::{Clearance, Node};
 use crate::peer::{self, PromoteAnswer};
 use crate::telemetry::metrics::METRICS;
 
@@ -160,7 +160,7 @@ impl Reconfigure {
         let local = self.node.member_id;
         self.check(|checks| checks.transfer(to))?;
         let (from, hex_to) = (format!("{local:x}"), format!("{to:x}"));
-        if self.node.damaged_followers.read().contains(&to) && self.node.local_view().known_damage() == 0 {
+        if self.node.damaged_followers.read().contains(&to) && self.node.newest(Clearance::MEMBER).known_damage() == 0 {
             tracing::warn!("transferee-member-id" = %hex_to, "refused a leadership transfer to a damaged member");
             return Err(EtcdError::BadLeaderTransferee);
         }

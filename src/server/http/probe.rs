@@ -8,8 +8,7 @@ use lockstep_core::member::raft::Lag;
 use lockstep_core::mvcc::read::{RangeOptions, Read};
 
 use super::{AlarmType, Answer, Health};
-use crate::auth::caller::Caller;
-use crate::node::{Consistency, Node};
+use crate::node::{Clearance, Consistency, Node};
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::requests::Op;
 
@@ -31,7 +30,7 @@ impl Health for Node {
     }
 
     fn is_damaged(&self) -> bool {
-        self.local_view().known_damage() > 0
+        self.newest(Clearance::MEMBER).known_damage() > 0
     }
 
     fn is_learner(&self) -> bool {
@@ -67,7 +66,7 @@ fn probe(node: &Node, consistency: Consistency) -> Pin<Box<dyn Future<Output = R
 /// Reads the key `health`, as etcd's health check does. The key need not exist, because any result shows that the
 /// store answers. Its value is not read: a damaged one must not fail a liveness probe.
 async fn read_health_key(node: &Node, consistency: Consistency) -> Result<(), String> {
-    let view = node.view(&Caller::Member, consistency).await.map_err(|e| e.to_string())?;
+    let view = node.sealed_view(consistency).await.map_err(|e| e.to_string())?.open(Clearance::MEMBER);
     METRICS.ranged();
     let began = Instant::now();
     let read = view.range(b"health", b"", RangeOptions { count_only: true, ..Default::default() });

@@ -19,7 +19,7 @@ use serde_json::json;
 use tracing::warn;
 
 use super::access::root_only;
-use crate::node::Node;
+use crate::node::{Clearance, Node};
 use crate::pool::blocking::run_blocking;
 
 pub(crate) fn router(node: Arc<Node>, log: wal::Reader) -> Router {
@@ -28,7 +28,7 @@ pub(crate) fn router(node: Arc<Node>, log: wal::Reader) -> Router {
 }
 
 async fn describe(State((node, log)): State<(Arc<Node>, wal::Reader)>) -> Response {
-    let (view, membership) = (node.local_view(), node.membership());
+    let (view, membership) = (node.newest(Clearance::MEMBER), node.membership());
     let last = run_blocking(move || {
         let index = log.last_index();
         log.term(index).ok().map(|term| (term, index))

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::{error, info, warn};
 
-use crate::node::Node;
+use crate::node::{Clearance, Node};
 use crate::telemetry::metrics::METRICS;
 
 const OBJECT_BYTES: u64 = 8 << 20;
@@ -132,7 +132,7 @@ impl Archiving {
         let pause = Duration::from_millis((self.setup.interval_ms / 10).clamp(5, 100));
         let (mut flush, mut kept, mut keep_at) = (None, (0, self.setup.log_bytes), Instant::now());
         loop {
-            let (status, view, unix_ms) = (node.status(), node.local_view(), time::unix_ms());
+            let (status, view, unix_ms) = (node.status(), node.newest(Clearance::MEMBER), time::unix_ms());
             let leads = (status.leader == node.member_id).then_some(status.term);
             let moments = node.moments.lock();
             let jobs = archiver.poll(&Facts { now: node.now(), unix_ms, leads, view: &view, moments: &moments });

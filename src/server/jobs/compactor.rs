@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use lockstep_core::member::jobs::compaction_request;
 use lockstep_core::member::jobs::compactor::{Compactor, REVISION_INTERVAL_MS};
-use lockstep_core::mvcc::read::Read;
 use tracing::{info, warn};
 
 use crate::auth::caller::Caller;
@@ -35,7 +34,7 @@ async fn compact(node: &Node, retention: Retention) {
     let (mut compactor, mode, period, kept) = match retention {
         Retention::Periodic(period) => {
             let period_ms = u64::try_from(period.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-            (Compactor::periodic(node.now(), period_ms, node.local_view().rev()), "periodic", Some(period), None)
+            (Compactor::periodic(node.now(), period_ms, node.revision()), "periodic", Some(period), None)
         }
         Retention::Revisions(kept) => (Compactor::revisions(kept, REVISION_INTERVAL_MS), "revision", None, Some(kept)),
     };
@@ -44,7 +43,7 @@ async fn compact(node: &Node, retention: Retention) {
     loop {
         tokio::time::sleep(interval).await;
         let leads = node.status().leader == node.member_id;
-        let Some(revision) = compactor.check(node.now(), node.local_view().rev(), leads) else { continue };
+        let Some(revision) = compactor.check(node.now(), node.revision(), leads) else { continue };
         info!(
             revision,
             "compact-period" = period(),

@@ -18,7 +18,7 @@ use lockstep_core::mvcc::{HashKv, View, read_newest};
 use tracing::{info, warn};
 
 use crate::auth::caller::Caller;
-use crate::node::{Consistency, Node};
+use crate::node::{Clearance, Node};
 use crate::peer::{HashError, PeerHash, Peers};
 use crate::pool::blocking::run_blocking;
 
@@ -36,7 +36,7 @@ pub(crate) async fn hash_kv(node: &Arc<Node>, revision: i64) -> Result<(HashKv, 
     let node = node.clone();
     run_blocking(move || {
         let hash = |view: &Arc<View>| Ok((node.compaction_hashes.hash_kv(view, revision)?, view.rev()));
-        read_newest(|| node.local_view(), hash)
+        read_newest(|| node.newest(Clearance::MEMBER), hash)
     })
     .await
     .unwrap_or_else(|e| Err(StoreError::Storage(e.to_string())))
@@ -136,13 +136,14 @@ async fn check(node: &Arc<Node>) -> Result<(), String> {
         let input = match step {
             Step::Hash => {
                 let node = node.clone();
-                let ours = run_blocking(move || read_newest(|| node.local_view(), |view| own_hash(view))).await;
+                let ours =
+                    run_blocking(move || read_newest(|| node.newest(Clearance::MEMBER), |view| own_hash(view))).await;
                 let (kv, true) = ours.map_err(|e| e.to_string())?.map_err(|e| e.to_string())? else { return Ok(()) };
                 Input::Hashed(Hashed { kv, revision: kv.hash_revision })
             }
             Step::AskPeers { revision } => Input::Peers(hashes(&ask_own_peers(node, revision).await)),
             Step::CatchUp => {
-                node.view(&Caller::Member, Consistency::Linearizable).await.map_err(|e| e.to_string())?;
+                node.confirm().await.map_err(|e| e.to_string())?;
                 Input::CaughtUp
             }
             Step::Done(findings) => break findings,

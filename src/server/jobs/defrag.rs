@@ -10,7 +10,7 @@ use lockstep_core::member::jobs::defrag::{AutoDefrag, INTERVAL_MS, TURN_LEASE};
 use tracing::{info, warn};
 
 use crate::auth::caller::Caller;
-use crate::node::Node;
+use crate::node::{Clearance, Node};
 use crate::pool::blocking::run_blocking;
 
 /// Runs until the member stops. `store` is the path of the store's file.
@@ -24,7 +24,7 @@ pub(crate) async fn run(node: Arc<Node>, store: PathBuf) {
         else {
             continue;
         };
-        let data_bytes = node.local_view().packed_size_bytes();
+        let data_bytes = node.newest(Clearance::MEMBER).packed_size_bytes();
         let Some(turn) = defrag.check(node.now(), file_bytes, data_bytes).filter(|_| node.lag().is_none()) else {
             continue;
         };

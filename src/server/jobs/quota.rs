@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::member::jobs::quota::{Effect, INTERVAL_MS, Quota, Usage, WARN_PERCENT};
+use lockstep_core::member::tenants::history::{self, Space};
 use tracing::{info, warn};
 
 use crate::auth::caller::Caller;
-use crate::node::Node;
+use crate::node::{Clearance, Node};
 
 /// Warns when the quota is nearly used up. With `heals` (`--quota-auto-heal`), the leader also compacts the store,
 /// and disarms a NOSPACE alarm.
@@ -21,7 +22,10 @@ pub(crate) async fn look_after(node: Arc<Node>, heals: bool) {
             _ = stopping.changed() => return,
         }
         let alarms = node.raised_alarms();
-        let usage = Usage::of(&node.local_view());
+        let usage = Usage::of(&node.newest(Clearance::MEMBER));
+        if history::is_pressing(&node.tenants(), Space { quota_bytes, size_bytes: usage.size_bytes }) {
+            quota.hurry();
+        }
         for effect in quota.check(usage, node.status().leader == node.member_id, &alarms) {
             let result = match effect.request() {
                 Some(request) => node.propose(&Caller::Member, request).await.map(drop),

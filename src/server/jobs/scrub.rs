@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockstep_core::member::jobs::scrub::{FIRST_PAUSE_MS, Scrub};
 use tracing::{error, info};
 
-use crate::node::Node;
+use crate::node::{Clearance, Node};
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::metrics::METRICS;
 
@@ -22,7 +22,7 @@ async fn review(node: &Node) {
     let mut reported = 0;
     while !node.is_stopping() {
         tokio::time::sleep(REVIEW_INTERVAL).await;
-        let view = node.local_view();
+        let view = node.newest(Clearance::MEMBER);
         if view.known_damage() == 0 && reported == 0 {
             continue;
         }
@@ -42,10 +42,10 @@ async fn verify(node: &Node) {
     let (mut scrub, mut pause_ms) = (Scrub::default(), FIRST_PAUSE_MS);
     while !node.is_stopping() {
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-        let view = node.local_view();
+        let view = node.newest(Clearance::MEMBER);
         let Ok((step, next)) = run_blocking(move || (scrub.step(&view), scrub)).await else { return };
         (scrub, pause_ms) = (next, step.pause_ms);
-        METRICS.store_damaged_rows.set(node.local_view().known_damage() as i64);
+        METRICS.store_damaged_rows.set(node.newest(Clearance::MEMBER).known_damage() as i64);
         if let Some(error) = step.error {
             error!(%error, "found damage while verifying the store");
         }

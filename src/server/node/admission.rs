@@ -3,15 +3,14 @@
 use futures_util::future::{Either, ready};
 use http::HeaderMap;
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb as pb;
 use lockstep_proto::locksteppb::TenantListRequest;
 use lockstep_proto::method::Method;
 use prost::Message;
 use tonic::{Request, Status};
 
-use super::Node;
 use super::users::Identifying;
+use super::{Clearance, Node};
 use crate::auth::caller::{Caller, Source};
 use crate::auth::denied::{deny, deny_message};
 use crate::telemetry::audit;
@@ -36,7 +35,7 @@ impl Node {
     pub(crate) fn fill(&self, header: &mut Option<pb::ResponseHeader>) {
         let mut revision = header.as_ref().map_or(0, |h| h.revision);
         if revision == 0 {
-            revision = self.local_view().rev();
+            revision = self.revision();
         }
         *header = self.header(revision);
     }
@@ -76,8 +75,8 @@ impl Node {
     }
 
     /// [`Node::admit`] for requests that need the role `root`.
-    pub(crate) async fn admit_root(&self, request: &Request<impl Unaudited>) -> Result<Caller, EtcdError> {
-        self.only_root(self.admit(request).await?, request)
+    pub(crate) async fn admit_root(&self, request: &Request<impl Unaudited>) -> Result<Clearance, EtcdError> {
+        self.only_root(&self.admit(request).await?, request)
     }
 
     /// Runs a change that needs the role `root`, and has a line in the audit log.
@@ -86,19 +85,21 @@ impl Node {
         request: &Request<R>,
         work: impl FnOnce(Caller) -> F,
     ) -> Result<T, Status> {
-        let caller = self.only_root(self.admit(request).await?, request)?;
+        let caller = self.admit(request).await?;
+        self.only_root(&caller, request)?;
         audit::check()?;
         audit::call(caller.who(request.account()), true, request.get_ref(), work(caller.clone())).await
     }
 
     /// Like [`Node::administrate`], for work on this member's store that changes no data. A learner does it too, and
     /// so does a member whose audit log fails.
-    pub(crate) async fn maintain<R: Method + Message, T>(
+    pub(crate) async fn maintain<R: Method + Message, T, F: Future<Output = Result<T, Status>>>(
         &self,
         request: &Request<R>,
-        work: impl Future<Output = Result<T, Status>>,
+        work: impl FnOnce(Clearance) -> F,
     ) -> Result<T, Status> {
-        let caller = self.only_root(self.admit_at_learner(request).await?, request)?;
+        let caller = self.admit_at_learner(request).await?;
+        let work = work(self.only_root(&caller, request)?);
         audit::call(caller.who(request.account()), true, request.get_ref(), work).await
     }
 
@@ -107,9 +108,8 @@ impl Node {
         entry.add_lease_keys(|lease| Box::pin(async move { self.lease_keys(lease).await.unwrap_or_default() })).await;
     }
 
-    fn only_root<R: Method + Message>(&self, caller: Caller, request: &Request<R>) -> Result<Caller, EtcdError> {
-        self.require_root(&caller).map_err(|error| deny(&caller, request, error))?;
-        Ok(caller)
+    fn only_root<R: Method + Message>(&self, caller: &Caller, request: &Request<R>) -> Result<Clearance, EtcdError> {
+        self.clear(caller, |auth, by| auth.may_administrate(by)).map_err(|error| deny(caller, request, error))
     }
 }
 

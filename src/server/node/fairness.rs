@@ -7,18 +7,21 @@ use std::time::Duration;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::{Deferred, Response};
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket};
-use lockstep_core::member::tenants::{Reserved, Tenant, Tenants};
+use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, work};
+use lockstep_core::member::tenants::history::{self, Space};
+use lockstep_core::member::tenants::{Tenant, Tenants};
+use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::Instant;
 use lockstep_host::os::cached_reads;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::Node;
+use super::{Clearance, Holds, Node};
 use crate::auth::caller::Caller;
 use crate::connection::limits::Account;
 use crate::pool::blocking::{Share, run_in_turn};
+use crate::pool::turns::{Held, Turns};
 use crate::telemetry::load;
 use crate::telemetry::metrics::METRICS;
 
@@ -28,19 +31,13 @@ const INLINE_COST: u64 = 64 << 10;
 
 type Gates = Proposals<oneshot::Sender<Passed>>;
 
-#[derive(Default)]
 pub(super) struct Fairness {
+    /// For the bytes of [`Node::rewrite`].
+    rewriting: Turns,
     gates: Mutex<Gates>,
     tenants: RwLock<Arc<Tenants>>,
     /// So that a cluster without tenants takes no lock for them.
     has_tenants: AtomicBool,
-}
-
-/// Counts a write as under way until it is dropped.
-pub(crate) struct Turn<'a> {
-    node: &'a Node,
-    passed: Passed,
-    is_applied: bool,
 }
 
 struct Queued<'a> {
@@ -48,6 +45,13 @@ struct Queued<'a> {
     cost: u64,
     ticket: Ticket,
     admitted: oneshot::Receiver<Passed>,
+}
+
+impl Default for Fairness {
+    fn default() -> Fairness {
+        let (gates, tenants, has_tenants) = Default::default();
+        Fairness { rewriting: Turns::new(work::REWRITTEN_BYTES), gates, tenants, has_tenants }
+    }
 }
 
 impl Node {
@@ -67,7 +71,7 @@ impl Node {
         caller: &Caller,
         account: Option<&Account>,
         command: Option<Command<'_>>,
-        limit: impl FnOnce(&Tenant) -> T,
+        limit: impl FnOnce(&Arc<Tenant>) -> T,
     ) -> (Flow, Option<T>) {
         if self.fairness.has_tenants.load(Ordering::Relaxed) {
             let tenants = self.fairness.tenants.read();
@@ -90,47 +94,79 @@ impl Node {
     }
 
     /// Makes sure that the tenants have room for a write.
-    pub(crate) fn reserve(&self, caller: &Caller, command: Command<'_>) -> Result<Reserved, Status> {
+    pub(crate) fn reserve(&self, clearance: Clearance, command: Command<'_>) -> Result<Holds, Status> {
         if !self.fairness.has_tenants.load(Ordering::Relaxed) {
-            return Ok(Reserved::default());
+            return Ok(Holds::default());
         }
-        let may_write = |key: &[u8]| self.permit(caller, |auth, by| auth.may_write(by, key, b""));
-        let size_of = |key: &[u8]| self.local_view().estimate(key, b"", 1);
-        self.fairness.tenants.read().reserve(command, &may_write, &size_of)?.map_err(|exceeded| {
+        let refuse = |why: String| {
             METRICS.tenant_refusals.with_label_values(&["quota"]).inc();
-            Status::resource_exhausted(exceeded.to_string())
-        })
+            Status::resource_exhausted(why)
+        };
+        let size_of = |key: &[u8]| self.newest(clearance).estimate(key, b"", 1);
+        let tenants = self.fairness.tenants.read();
+        let reserved = tenants.reserve(command, &|_| Ok(()), &size_of)?.map_err(|why| refuse(why.to_string()))?;
+        let quota_bytes = self.quota_bytes().unwrap_or(u64::MAX);
+        let space = Space { quota_bytes, size_bytes: self.published.peek(View::size_bytes) };
+        let writing = history::reserve(&tenants, command, space, &size_of).map_err(|why| refuse(why.to_string()))?;
+        Ok(Holds { tenants: Some((reserved, writing)), rewriting: None })
     }
 
-    /// Waits until a write may be proposed. `now` is when it has arrived.
-    pub(crate) async fn turn(&self, now: Instant, flow: Flow, cost: u64) -> Result<Turn<'_>, EtcdError> {
+    /// Waits until a write may be proposed. `now` is when it has arrived. [`Node::end_turn`] must follow.
+    pub(super) async fn turn(&self, now: Instant, flow: Flow, cost: u64) -> Result<Passed, EtcdError> {
         let mut admitted = None;
         let waiter = || {
             let (sender, receiver) = oneshot::channel();
             admitted = Some(receiver);
             sender
         };
-        let passed = match self.with_gates(now, |gates| gates.enter(now, flow, cost, waiter)) {
-            Ok(passed) => passed,
+        match self.with_gates(now, |gates| gates.enter(now, flow, cost, waiter)) {
+            Ok(passed) => Ok(passed),
             Err(ticket) => {
                 METRICS.writes_queued.inc();
                 let queued = Queued { node: self, cost, ticket, admitted: admitted.expect("it waits") };
-                Box::pin(queued.wait()).await?
-            }
-        };
-        let turn = Turn { node: self, passed, is_applied: false };
-        self.check_running().map(|()| turn)
-    }
-
-    /// Reads the rows of an answer.
-    pub(crate) async fn read_deferred(&self, flow: Flow, deferred: Box<Deferred>) -> Result<Response, EtcdError> {
-        let cost = deferred.cost();
-        match (cost <= INLINE_COST).then(|| cached_reads::only(|| deferred.read())).flatten() {
-            Some(answer) => answer,
-            None => {
-                run_in_turn(Share { flow, cost }, move || deferred.read()).await.unwrap_or(Err(EtcdError::AnswerLost))
+                Box::pin(queued.wait()).await
             }
         }
+    }
+
+    pub(super) fn end_turn(&self, passed: Passed, is_applied: bool) {
+        let now = self.now();
+        self.with_gates(now, |gates| gates.leave(now, passed, is_applied));
+    }
+
+    /// Waits until the store can take `bytes` of values that are written again, and checks them against the quota.
+    pub(crate) async fn rewrite(&self, clearance: Clearance, flow: Flow, bytes: u64) -> Result<Held, EtcdError> {
+        let waiting = async {
+            let held = self.fairness.rewriting.take(flow, bytes, bytes).await;
+            while !work::may_rewrite(&self.newest(clearance)) {
+                tokio::time::sleep(TICK / 10).await;
+            }
+            held
+        };
+        let held = tokio::time::timeout(self.request_timeout / 2, waiting).await;
+        let held = held.map_err(|_| EtcdError::TooManyRequests)?;
+        match self.quota_bytes().is_none_or(|quota| self.newest(clearance).size_bytes() + bytes < quota) {
+            true => Ok(held),
+            false => Err(self.refuse_for_space().await),
+        }
+    }
+
+    /// Reads the rows of an answer. If they would take more than `memory_bytes`, the answer stays deferred.
+    pub(crate) async fn read_deferred(
+        &self,
+        flow: Flow,
+        deferred: Box<Deferred>,
+        memory_bytes: u64,
+    ) -> Result<Response, EtcdError> {
+        let cost = deferred.cost();
+        if let Some(answer) = (cost <= INLINE_COST).then(|| cached_reads::only(|| deferred.read())).flatten() {
+            return answer;
+        }
+        let read = move || match work::of_deferred(&deferred) {
+            Ok(rows) if work::memory_bytes(rows) <= memory_bytes => deferred.read(),
+            _ => Ok(Response::Deferred(deferred)),
+        };
+        run_in_turn(Share { flow, cost }, read).await.unwrap_or(Err(EtcdError::AnswerLost))
     }
 
     /// Keeps the time for the gates and for the statistics of callers, until the runtime ends.
@@ -139,7 +175,11 @@ impl Node {
         loop {
             tokio::select! {
                 _ = periods.tick() => load::begin_period(),
-                () = tokio::time::sleep(TICK) => self.with_gates(self.now(), |gates| gates.tick(self.now())),
+                () = tokio::time::sleep(TICK) => {
+                    self.with_gates(self.now(), |gates| gates.tick(self.now()));
+                    // The shared registry has no task that removes the proposals for which nobody waits.
+                    self.registries[0].expire();
+                }
             }
         }
     }
@@ -175,19 +215,5 @@ impl Drop for Queued<'_> {
             gates.withdraw(self.cost, self.ticket);
             self.admitted.try_recv().into_iter().for_each(|passed| gates.leave(now, passed, false));
         });
-    }
-}
-
-impl Turn<'_> {
-    pub(crate) fn end(mut self, is_applied: bool) {
-        self.is_applied = is_applied;
-        drop(self);
-    }
-}
-
-impl Drop for Turn<'_> {
-    fn drop(&mut self) {
-        let now = self.node.now();
-        self.node.with_gates(now, |gates| gates.leave(now, self.passed, self.is_applied));
     }
 }

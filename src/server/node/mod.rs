@@ -15,7 +15,9 @@
 //! attachments   notices when the keys of a lease may have changed
 //! snapshots     snapshots to and from other members
 //! admission     the checks before a request, and the header of its answer
+//! clearance     the check of rights that each view needs
 //! fairness      whose turn it is, and the limits of tenants
+//! under_way     what a write holds until it is applied
 //! users         identifies callers, and applies the rules for users
 //! space         the quota, alarms and defragmentation
 //! releases      what the other members run
@@ -25,6 +27,7 @@
 pub(crate) mod admission;
 mod attachments;
 mod batch;
+mod clearance;
 mod fairness;
 pub(crate) mod leases;
 mod published;
@@ -33,6 +36,7 @@ pub(crate) mod releases;
 pub(crate) mod snapshots;
 pub(crate) mod space;
 pub mod threads;
+mod under_way;
 pub(crate) mod users;
 pub(crate) mod v2;
 pub(crate) mod watching;
@@ -65,18 +69,19 @@ use prost::Message;
 use tokio::sync::watch;
 
 use self::attachments::Attachments;
+pub(crate) use self::clearance::{Clearance, Sealed};
 use self::fairness::Fairness;
 use self::leases::Leases;
 use self::published::Published;
 use self::registry::{Answers, Granted, Registry, Sorted};
 use self::releases::Programs;
 use self::threads::{Mailbox, RealClock};
+pub(crate) use self::under_way::Holds;
 use self::v2::V2;
 use self::watching::Watching;
 use crate::auth::caller::Caller;
 use crate::auth::users::Users;
 use crate::peer::Peers;
-use crate::pool::blocking::Share;
 use crate::telemetry::log::RAFT;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::requests::Op;
@@ -113,6 +118,7 @@ pub struct Node {
     pub(crate) moments: Mutex<Moments>,
     pub users: Users,
     attachments: Attachments,
+    listing_keys: tokio::sync::Mutex<()>,
     fairness: Fairness,
     pub(crate) programs: Programs,
     pub(crate) v2: V2,
@@ -215,6 +221,7 @@ impl Node {
             moments: Mutex::default(),
             users: parts.users,
             attachments: Attachments::default(),
+            listing_keys: tokio::sync::Mutex::default(),
             fairness: Fairness::default(),
             programs: Programs::default(),
             v2: V2::default(),
@@ -264,18 +271,9 @@ impl Node {
     /// Like [`Node::propose`], for a request that [`Node::encode`] has encoded.
     pub async fn propose_encoded(&self, encoded: &mut Encoded) -> Result<Response, EtcdError> {
         match self.propose_until(encoded, self.expires()).await? {
-            Response::Deferred(deferred) => Box::pin(self.read_deferred(Flow::MEMBER, deferred)).await,
+            Response::Deferred(deferred) => Box::pin(self.read_deferred(Flow::MEMBER, deferred, u64::MAX)).await,
             answer => Ok(answer),
         }
-    }
-
-    /// Proposes a client's request when it is its turn. The answer may lack its rows.
-    pub(crate) async fn propose_in_turn(&self, encoded: &mut Encoded, share: Share) -> Result<Response, EtcdError> {
-        let now = self.clock.at(encoded.began);
-        let turn = self.turn(now, share.flow, share.cost + encoded.data.len() as u64).await?;
-        let answer = self.propose_until(encoded, Instant(now.0 + self.request_timeout.as_millis() as u64)).await;
-        turn.end(!matches!(answer, Err(EtcdError::Timeout | EtcdError::Stopped)));
-        answer
     }
 
     async fn propose_until(&self, encoded: &mut Encoded, expires: Instant) -> Result<Response, EtcdError> {
@@ -283,7 +281,7 @@ impl Node {
             Err(EtcdError::AuthOldRevision) => {}
             answer => return answer,
         }
-        Box::pin(self.propose_anew(&encoded.data, expires)).await
+        Box::pin(self.propose_anew(encoded, expires)).await
     }
 
     pub(crate) async fn propose_once(&self, encoded: &mut Encoded, expires: Instant) -> Result<Response, EtcdError> {
@@ -323,7 +321,7 @@ impl Node {
         tokio::pin!(compacting);
         match tokio::time::timeout(self.request_timeout, &mut compacting).await {
             Ok(answer) => answer,
-            Err(_) if self.local_view().compact_rev() >= revision => compacting.await,
+            Err(_) if self.compact_revision() >= revision => compacting.await,
             Err(_) => Err(EtcdError::Timeout),
         }
     }
@@ -343,14 +341,6 @@ impl Node {
             Response::Members(members) => Ok(members),
             other => unreachable!("a change of the membership was applied and says {other:?}"),
         }
-    }
-
-    /// Returns a view to read from, which is as recent as `consistency` requires.
-    pub async fn view(&self, _: &Caller, consistency: Consistency) -> Result<Arc<View>, EtcdError> {
-        if consistency == Consistency::Serializable {
-            return Ok(self.local_view());
-        }
-        Ok(self.confirm().await?.view)
     }
 
     /// Waits for a read-index round that begins after this call, and then for a view that has applied all entries
@@ -391,9 +381,21 @@ impl Node {
 
     /// The keys that are attached to a lease, as of the last entry that this member has applied.
     pub(crate) async fn lease_keys(&self, lease: i64) -> Result<Vec<Bytes>, EtcdError> {
+        // The apply thread copies the keys. With one question at a time, entries do not wait for many copies.
+        let turn = tokio::time::timeout(self.request_timeout, self.listing_keys.lock()).await;
+        let _turn = turn.map_err(|_| EtcdError::Timeout)?;
+        self.ask_for_keys(|id| apply::Input::LeaseKeys { id, lease }).await
+    }
+
+    /// The few keys of a lease that decide whether a user may read, or write, all of them.
+    pub(crate) async fn deciding_keys(&self, lease: i64, user: &str, writes: bool) -> Result<Vec<Bytes>, EtcdError> {
+        self.ask_for_keys(|id| apply::Input::DecidingKeys { id, lease, user: user.to_owned(), writes }).await
+    }
+
+    async fn ask_for_keys(&self, question: impl FnOnce(u64) -> apply::Input) -> Result<Vec<Bytes>, EtcdError> {
         self.check_running()?;
         let id = self.next_id();
-        match self.registry().ask(id, apply::Input::LeaseKeys { id, lease }, self.expires()).await? {
+        match self.registry().ask(id, question(id), self.expires()).await? {
             Response::LeaseKeys(keys) => Ok(keys),
             other => unreachable!("the apply machine was asked for keys and says {other:?}"),
         }
@@ -415,11 +417,6 @@ impl Node {
 
     pub(crate) fn now(&self) -> Instant {
         self.clock.now()
-    }
-
-    /// The newest view of this member, which may be behind the rest of the cluster.
-    pub fn local_view(&self) -> Arc<View> {
-        self.published.view()
     }
 
     pub fn status(&self) -> Status {

@@ -72,7 +72,7 @@ pub(crate) enum Answers {
 #[derive(Clone)]
 pub(crate) struct Granted {
     /// A view that is new enough for the read.
-    pub view: Arc<View>,
+    pub(super) view: Arc<View>,
     /// The term that this member leads, or `None` if it is not the leader. The leadership was confirmed by a
     /// read-index round that began after the read had arrived.
     pub led: Option<u64>,
@@ -152,9 +152,17 @@ impl Registry {
 
     /// Submits a proposal, and waits until it is applied or the time `until` has passed.
     pub(crate) async fn propose(&self, id: u64, proposal: Proposal, until: Instant) -> Result<Response> {
-        let wait = Wait::new(&self.requests, id, until);
+        let mut wait = Wait::new(&self.requests, id, until);
+        wait.leaves_entry = until != Instant(u64::MAX);
         self.submit(Input::Propose(proposal));
         self.wait(wait).await
+    }
+
+    /// Goes on waiting for a proposal whose first waiter was dropped. `None` if the proposal has ended.
+    pub(crate) fn resume(&self, id: u64) -> Option<impl Future<Output = Result<Response>> + use<>> {
+        let (sender, receiver) = oneshot::channel();
+        self.requests.lock().get_mut(&id)?.sender = sender;
+        Some(async { receiver.await.unwrap_or(Err(EtcdError::Stopped)) })
     }
 
     /// Submits a membership change, and waits until it is applied or has expired.
@@ -189,7 +197,7 @@ impl Registry {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.requests.lock().is_empty() && self.reads.lock().is_empty()
+        self.requests.lock().values().all(|entry| entry.sender.is_closed()) && self.reads.lock().is_empty()
     }
 
     /// Ends all waiting requests with [`EtcdError::Stopped`].
@@ -207,7 +215,7 @@ impl Registry {
         tokio::time::timeout(limit, wait.answer()).await.unwrap_or(Err(EtcdError::Timeout))
     }
 
-    fn expire(&self) {
+    pub(super) fn expire(&self) {
         let now = self.clock.now();
         expire(&mut self.requests.lock(), now);
         expire(&mut self.reads.lock(), now);
@@ -257,27 +265,28 @@ struct Wait<'a, T> {
     id: u64,
     expires: Instant,
     receiver: oneshot::Receiver<Result<T>>,
-    answered: bool,
+    /// Whether a drop leaves the registry alone: the entry is gone, or stays for [`Registry::resume`] until it expires.
+    leaves_entry: bool,
 }
 
 impl<'a, T> Wait<'a, T> {
     fn new(waiting: &'a Waiting<T>, id: u64, expires: Instant) -> Wait<'a, T> {
         let (sender, receiver) = oneshot::channel();
         waiting.lock().insert(id, Entry { sender, expires });
-        Wait { waiting, id, expires, receiver, answered: false }
+        Wait { waiting, id, expires, receiver, leaves_entry: false }
     }
 
     /// Waits for the answer. Returns `Stopped` if the member stops before it has answered.
     async fn answer(mut self) -> Result<T> {
         let answer = (&mut self.receiver).await;
-        self.answered = true;
+        self.leaves_entry = true;
         answer.unwrap_or(Err(EtcdError::Stopped))
     }
 }
 
 impl<T> Drop for Wait<'_, T> {
     fn drop(&mut self) {
-        if !self.answered {
+        if !self.leaves_entry {
             self.waiting.lock().remove(&self.id);
         }
     }

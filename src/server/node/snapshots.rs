@@ -22,7 +22,7 @@ use lockstep_proto::raftpb::Message;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-use super::Node;
+use super::{Clearance, Node};
 use crate::peer::Chunks;
 use crate::telemetry::metrics::METRICS;
 
@@ -198,11 +198,11 @@ impl Write for ToChunks {
 /// Prepares an export of the store for a client or a backup. If a compaction has meanwhile removed something that
 /// the view needs, the export is prepared again from a newer view.
 pub(crate) fn export(node: &Node) -> Result<Export, Error> {
-    let mut view = node.local_view();
+    let mut view = node.newest(Clearance::MEMBER);
     loop {
         match Export::new(view.clone(), For::Restore) {
             Err(Error::Store(StoreError::Overtaken)) => {
-                let fresh = node.local_view();
+                let fresh = node.newest(Clearance::MEMBER);
                 if Arc::ptr_eq(&fresh, &view) || fresh.rev() <= view.rev() {
                     return Err(StoreError::Overtaken.into());
                 }

@@ -16,7 +16,7 @@ use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
 use tracing::{info, warn};
 
-use super::Node;
+use super::{Clearance, Node};
 use crate::auth::caller::Caller;
 
 /// The quota if `--quota-backend-bytes` is 0.
@@ -96,16 +96,21 @@ impl Node {
         &self,
         request: &InternalRaftRequest,
     ) -> impl Future<Output = Result<(), EtcdError>> + Send + use<'_> {
-        let fits = |command| alarm::fits_quota(self.quota_bytes(), self.local_view().size_bytes(), command);
+        let fits =
+            |command| alarm::fits_quota(self.quota_bytes(), self.published.peek(|view| view.size_bytes()), command);
         let fits = Command::of(request).is_none_or(fits);
         async move {
             if fits {
                 return Ok(());
             }
-            // As in etcd, the request is refused whether or not the alarm could be raised.
-            let _ = Box::pin(self.propose(&Caller::Member, self.no_space())).await;
-            Err(EtcdError::NoSpace)
+            Err(Box::pin(self.refuse_for_space()).await)
         }
+    }
+
+    /// As in etcd, a request is refused whether or not the alarm could be raised.
+    pub(super) async fn refuse_for_space(&self) -> EtcdError {
+        let _ = self.propose(&Caller::Member, self.no_space()).await;
+        EtcdError::NoSpace
     }
 
     /// Raises the alarm NOSPACE for this member. The apply thread calls this method when the request that it has
@@ -147,7 +152,7 @@ impl Node {
     pub(crate) async fn defragment_at_start(&self, store: PathBuf, threshold_bytes: u64) {
         // The file can be longer than the space that it takes on the disk.
         let used_bytes = std::fs::metadata(store).map_or(0, |metadata| metadata.blocks() * 512);
-        let needed_bytes = self.local_view().packed_size_bytes();
+        let needed_bytes = self.newest(Clearance::MEMBER).packed_size_bytes();
         if used_bytes.saturating_sub(needed_bytes / 100 * DEFRAGMENTED_PERCENT) >= threshold_bytes {
             // An error is in the log.
             let _ = self.defragment().await;

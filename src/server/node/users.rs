@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, Ready, ready};
 use lockstep_core::member::apply::Response as Applied;
 use lockstep_core::member::auth::{Auth, Identity};
@@ -11,7 +10,7 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use prost::Message;
 
-use super::Node;
+use super::{Clearance, Encoded, Node};
 use crate::auth::caller::{Caller, Source};
 use crate::auth::denied;
 use crate::auth::users::{Proof, certified, name_in_certificate, token};
@@ -95,15 +94,15 @@ impl Node {
 
     /// Proposes an entry again that was refused, without any effect, because users had changed since its user was
     /// identified. Returns that refusal unless the user is still logged in.
-    pub(crate) async fn propose_anew(&self, entry: &Bytes, expires: Instant) -> Result<Applied, EtcdError> {
-        let request = InternalRaftRequest::decode(entry.clone()).map_err(|_| EtcdError::AuthOldRevision)?;
+    pub(crate) async fn propose_anew(&self, encoded: &mut Encoded, expires: Instant) -> Result<Applied, EtcdError> {
+        let request = InternalRaftRequest::decode(encoded.data.clone()).map_err(|_| EtcdError::AuthOldRevision)?;
         let header = request.header.clone().unwrap_or_default();
         let by = Identity { user: &header.username, revision: header.auth_revision };
         while self.now() < expires
             && let Some(caller) = self.continued(by)
         {
-            let mut encoded = self.encode(&caller, request.clone())?;
-            match self.propose_once(&mut encoded, expires).await {
+            *encoded = self.encode(&caller, request.clone())?;
+            match self.propose_once(encoded, expires).await {
                 Err(EtcdError::AuthOldRevision) => {}
                 answer => return answer,
             }
@@ -141,7 +140,7 @@ impl Node {
         }
         let (account, path) = (source.account().cloned(), source.path().to_owned());
         let refuse = move || Err(denied::deny_token(account.as_ref(), &path));
-        if self.users.tokens.index(token).is_none_or(|index| index < self.local_view().applied_index()) {
+        if self.users.tokens.index(token).is_none_or(|index| index < self.newest(Clearance::MEMBER).applied_index()) {
             return Either::Left(ready(refuse()));
         }
         // Another member has issued this token. This member learns about it from the log.

@@ -14,15 +14,17 @@ use futures_util::Stream;
 use lockstep_core::member::apply::v2::{News, Question};
 use lockstep_core::member::apply::{Input, Response};
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::fair::{Flow, cost};
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::v2::{Answer, Code, Counts, Error, Event, Watch};
 use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest, V2Request};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use super::Node;
+use super::{Holds, Node};
 use crate::auth::caller::Caller;
 use crate::connection::limits::Account;
+use crate::pool::blocking::Share;
 
 /// The number of events that may wait for a client, as in etcd.
 const QUEUE: usize = 100;
@@ -152,7 +154,18 @@ pub(crate) fn cluster_error(error: impl ToString) -> Error {
 
 impl Node {
     /// Carries out a write through the log.
-    pub async fn v2_propose(&self, mut request: V2Request) -> Result<Answer, Error> {
+    pub async fn v2_propose(&self, request: V2Request) -> Result<Answer, Error> {
+        // The v2 API knows no users of the v3 API.
+        answer(self.propose(&Caller::Client, self.v2_entry(request).await?).await)
+    }
+
+    /// Like [`Node::v2_propose`], when it is the client's turn.
+    pub(crate) async fn v2_propose_in_turn(self: &Arc<Node>, request: V2Request, flow: Flow) -> Result<Answer, Error> {
+        let mut encoded = self.encode(&Caller::Client, self.v2_entry(request).await?).map_err(cluster_error)?;
+        answer(self.propose_in_turn(&mut encoded, Share { flow, cost: cost::REQUEST }, Holds::default()).await)
+    }
+
+    async fn v2_entry(&self, mut request: V2Request) -> Result<InternalRaftRequest, Error> {
         let old = Vec::from_iter(self.membership().running_without(Generation::V2Keys).map(|member| member.shown()));
         if !old.is_empty() {
             return Err(cluster_error(format!(
@@ -163,8 +176,7 @@ impl Node {
         request.time = now_ns();
         let request = InternalRaftRequest { v2: Some(Box::new(request)), ..Default::default() };
         self.v2_check_space(&request).await.map_err(cluster_error)?;
-        // The v2 API knows no users of the v3 API.
-        answer(self.propose(&Caller::Client, request).await)
+        Ok(request)
     }
 
     /// Asks this member's tree.

@@ -20,7 +20,6 @@ use lockstep_core::member::apply::Change;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::watch::{Effect, Input, Options, Response, StreamId, Totals, Watchers, What};
 use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_proto::etcdserverpb::WatchRequest;
 use parking_lot::Mutex;
@@ -28,6 +27,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use tokio::sync::{Notify, mpsc};
 
+use super::Clearance;
 use super::registry::{MAX_REGISTRIES, Registry};
 use super::threads::RealClock;
 use crate::node::Node;
@@ -208,7 +208,7 @@ impl Watching {
 
     pub fn request(&self, node: &Node, stream: StreamId, request: WatchRequest) {
         let mut state = self.state.lock();
-        let newest = node.local_view().rev();
+        let newest = node.revision();
         state.step(self, self.clock.now(), Input::Request { stream, request, newest });
     }
 
@@ -221,7 +221,7 @@ impl Watching {
     /// like a response.
     pub fn refuse(&self, node: &Node, stream: StreamId, error: EtcdError) {
         let mut state = self.state.lock();
-        let newest = node.local_view().rev();
+        let newest = node.revision();
         state.step(self, self.clock.now(), Input::Refuse { stream, error, newest });
     }
 
@@ -308,7 +308,7 @@ impl Watching {
     fn catch_up(&self, node: &Node) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.is_catch_up_due) {
-            state.step(self, self.clock.now(), Input::CatchUp(node.local_view()));
+            state.step(self, self.clock.now(), Input::CatchUp(node.newest(Clearance::MEMBER)));
         }
     }
 
@@ -316,7 +316,7 @@ impl Watching {
         let mut state = self.state.lock();
         let now = self.clock.now();
         if self.has_missed.swap(false, Ordering::Relaxed) {
-            state.step(self, now, Input::Published { view: node.local_view(), changes: Arc::default() });
+            state.step(self, now, Input::Published { view: node.newest(Clearance::MEMBER), changes: Arc::default() });
         }
         state.step(self, now, Input::Tick);
         state.leaderless_since = (node.status().leader == 0).then(|| state.leaderless_since.unwrap_or(now));

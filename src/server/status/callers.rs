@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::chart::ms;
 use super::html::Html;
 use super::problems::span;
-use crate::node::Node;
+use crate::node::{Clearance, Node};
 use crate::telemetry::load::{self, Load};
 
 /// So many tenants are reported, and so many prefixes by bytes and by keys.
@@ -74,7 +74,7 @@ struct TenantReport {
 impl Largest {
     pub(super) async fn refresh(self: Arc<Largest>, node: &Node) {
         let search = async {
-            let (only_one, view) = (self.search.clone().lock_owned().await, node.local_view());
+            let (only_one, view) = (self.search.clone().lock_owned().await, node.newest(Clearance::MEMBER));
             if self.found.lock().1.is_none_or(|until| until <= Instant::now()) {
                 let search = move || {
                     let (began, _only_one) = (Instant::now(), only_one);

@@ -13,6 +13,7 @@ use super::callers::CallersReport;
 use super::latencies::{self, Point, Quantiles};
 use super::problems::{Problem, Severity, problems};
 use crate::jobs::archive::Archiving;
+use crate::node::Clearance;
 use crate::telemetry::metrics::METRICS;
 use crate::telemetry::slow_requests::{self, SlowRequest};
 
@@ -110,7 +111,7 @@ impl Report {
     pub(super) async fn of(status: &Status) -> Report {
         let node = &status.node;
         status.largest.clone().refresh(node).await;
-        let (raft, view, membership) = (node.status(), node.local_view(), node.membership());
+        let (raft, view, membership) = (node.status(), node.newest(Clearance::MEMBER), node.membership());
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let name = |id: u64| membership.member(id).map_or_else(|| hex(id), |member| member.shown());
         let alarms = node.raised_alarms();
@@ -137,7 +138,7 @@ impl Report {
             db_in_use_bytes: view.size_in_use_bytes(),
             quota_bytes: node.quota_bytes(),
             full_disk: node.disk_space.lacking().map(|(_, place)| place),
-            damaged_rows: node.local_view().known_damage(),
+            damaged_rows: node.newest(Clearance::MEMBER).known_damage(),
             lag_reason: node.lag(),
             alarms: alarms.collect(),
             backups: status.backups.as_ref().map(|backups| BackupReport::of(now_s, backups.is_failing())),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use lockstep_core::member::apply::v2::Question;
-use lockstep_core::member::fair::cost;
+use lockstep_core::member::fair::Flow;
 use lockstep_core::member::v2::{Answer, Error, Event, Found};
 use lockstep_proto::etcdserverpb::V2Request;
 
@@ -12,7 +12,7 @@ use super::Api;
 use super::v2v3::EventStream;
 use crate::api::Permit;
 use crate::connection::limits::Account;
-use crate::node::v2::{Wanted, cluster_error};
+use crate::node::v2::Wanted;
 
 /// The start of a watch.
 pub(super) struct Watching {
@@ -52,22 +52,17 @@ impl Api {
         request: V2Request,
         account: Option<Account>,
     ) -> Result<Arc<Event>, Error> {
-        let Some(account) = account.filter(|_| self.v3_keys.is_none()) else { return self.write(request).await };
-        let cost = cost::REQUEST + (request.path.len() + request.val.len()) as u64;
-        let turn = self.node.turn(self.node.now(), account.flow(), cost).await.map_err(cluster_error)?;
-        let event = self.write(request).await;
-        turn.end(event.is_ok());
-        event
-    }
-
-    pub(super) async fn write(&self, request: V2Request) -> Result<Arc<Event>, Error> {
         if let Some(keys) = &self.v3_keys {
             return keys.write(request).await;
         }
-        match self.node.v2_propose(request).await? {
+        match self.node.v2_propose_in_turn(request, account.as_ref().map_or(Flow::MEMBER, Account::flow)).await? {
             Answer::Changed(event) => Ok(event),
             other => unreachable!("the tree was asked for a change and says {other:?}"),
         }
+    }
+
+    pub(super) async fn write(&self, request: V2Request) -> Result<Arc<Event>, Error> {
+        self.write_in_turn(request, None).await
     }
 
     pub(super) async fn watch(&self, wanted: Wanted, account: Option<Account>) -> Result<Watching, Error> {

@@ -7,8 +7,8 @@ use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, IntCounterVec, IntGaugeVec, Opts};
 
-use crate::node::Node;
 use crate::node::space::reported_quota;
+use crate::node::{Clearance, Node};
 use crate::peer::{PeerReport, TransferReport};
 use crate::telemetry::audit;
 use crate::telemetry::metrics::process::{Families, counter, gauge};
@@ -16,7 +16,7 @@ use crate::telemetry::metrics::process::{Families, counter, gauge};
 /// Metrics of the member's current state.
 pub(super) fn member(node: &Node) -> Families {
     let status = node.status();
-    let view = node.local_view();
+    let view = node.newest(Clearance::MEMBER);
     let membership = node.membership();
     let is_learner = membership.member(node.member_id).is_some_and(|m| m.is_learner);
     let flag = |on: bool| if on { 1.0 } else { 0.0 };

@@ -24,18 +24,18 @@ impl V3Keys {
     pub async fn read(&self, path: &[u8], is_recursive: bool, is_newest: bool) -> Result<(Found, Permit), Error> {
         let (key, range_end) = self.layout.all();
         let area = RangeRequest { key, range_end, serializable: !is_newest, ..RangeRequest::default() };
-        let view = self.kv.permitted_view(&area).await.map_err(refused)?;
+        let (reader, view) = self.kv.permitted_view(&area).await.map_err(refused)?;
         let mut permit = Permit::default();
         let (layout, node_path) = (self.layout.clone(), path.to_vec());
         let read = move |view: &Arc<View>| alone(&layout, view, &node_path);
-        let (mut node, mut index) = self.kv.read_few(view.clone(), read).await.map_err(refused)?;
+        let (mut node, mut index) = reader.few(view.clone(), read).await.map_err(refused)?;
         if node.as_ref().is_some_and(Node::is_dir) {
             let levels = if is_recursive { usize::MAX } else { 1 };
             let (layout, directory) = (self.layout.clone(), path.to_vec());
             let weigh = move |view: &Arc<View>| weigh(&layout, view, &directory, levels);
             let (layout, directory) = (self.layout.clone(), path.to_vec());
             let read = move |view: &Arc<View>| with_nodes(&layout, view, &directory, levels);
-            ((node, index), permit) = self.kv.read_whole(view, weigh, read).await.map_err(refused)?;
+            ((node, index), permit) = reader.whole(view, weigh, read).await.map_err(refused)?;
         }
         match node {
             Some(node) => Ok((Found { key: path.to_vec().into(), node: Arc::new(node), index }, permit)),
@@ -90,16 +90,16 @@ fn with_nodes(layout: &Layout, view: &View, path: &[u8], levels: usize) -> Resul
 }
 
 /// The size of the keys that [`with_nodes`] reads.
-fn weigh(layout: &Layout, view: &View, path: &[u8], levels: usize) -> Result<u64, StoreError> {
+fn weigh(layout: &Layout, view: &View, path: &[u8], levels: usize) -> u64 {
     let mut bytes = 0;
     for level in 1..=levels {
         let (key, range_end) = layout.below(path, level);
-        match budget::rows_bytes(view, &RangeRequest { key, range_end, ..RangeRequest::default() })? {
+        match budget::rows_bytes(view, &RangeRequest { key, range_end, ..RangeRequest::default() }) {
             0 => break,
             of_level => bytes += of_level,
         }
     }
-    Ok(bytes)
+    bytes
 }
 
 fn node(kv: &KeyValue, content: Content) -> Node {

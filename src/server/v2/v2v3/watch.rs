@@ -7,7 +7,6 @@ use futures_util::stream::{self, BoxStream};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::ops::revision_of;
 use lockstep_core::member::v2::{Action, Code, Error, Event, path};
-use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use lockstep_proto::mvccpb::event::EventType;
@@ -29,13 +28,12 @@ impl V3Keys {
     pub async fn watch(&self, wanted: Wanted, account: Option<Account>) -> Result<(u64, EventStream), Error> {
         // 0 asks for the next change. Otherwise, a revision is by one higher than its index.
         let start_revision = if wanted.since == 0 { 0 } else { (wanted.since as i64).saturating_add(1) };
-        let view = self.node.local_view();
-        if start_revision != 0 && start_revision < view.compact_rev() {
-            let (first, since) = (index(view.compact_rev()), wanted.since);
+        let compacted = self.node.compact_revision();
+        if start_revision != 0 && start_revision < compacted {
+            let (first, since) = (index(compacted), wanted.since);
             let cause = format!("the requested history has been cleared [{first}/{since}]");
-            return Err(Error::new(Code::EventIndexCleared, cause, index(view.rev())));
+            return Err(Error::new(Code::EventIndexCleared, cause, index(self.node.revision())));
         }
-        drop(view);
         let (key, range_end) = self.layout.all();
         let create = WatchCreateRequest {
             key: key.into(),
