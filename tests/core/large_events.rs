@@ -138,3 +138,31 @@ fn a_client_that_does_not_read_is_left_behind() {
         assert_eq!(member.canceled, 2);
     }
 }
+
+#[test]
+fn a_revision_that_multiplies_is_sent_in_steps() {
+    // Many watchers of different ranges; and many previous values.
+    for (watchers, keys, value_bytes) in [(400, 400, 0), (1, 70, 1 << 20)] {
+        let mut member = Member::after_deletions(0, 1_000, false);
+        (0..keys).for_each(|nth| member.put(format!("k{nth}"), value_bytes));
+        for stream in 2..2 + watchers as u64 {
+            let range_end = format!("l{stream}").into();
+            let create = WatchCreateRequest { key: "k".into(), range_end, prev_kv: true, ..Default::default() };
+            let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+            member.watch(Input::Open { stream });
+            member.watch(Input::Request { stream, request, newest: 0 });
+        }
+        let put =
+            |nth| request_op::Request::RequestPut(PutRequest { key: format!("k{nth}").into(), ..Default::default() });
+        let success = (0..keys).map(|nth| RequestOp { request: Some(put(nth)) }).collect();
+        member.events = 0;
+        member.apply(InternalRaftRequest {
+            txn: Some(TxnRequest { success, ..Default::default() }),
+            ..Default::default()
+        });
+        member.watch(Input::CatchUp(member.applier.view()));
+        assert!(member.events < watchers * keys);
+        member.work();
+        assert_eq!((member.events, member.canceled, member.watchers.totals().behind), (watchers * keys, 0, 0));
+    }
+}

@@ -61,9 +61,15 @@ impl Watchers {
         self.cursors.end_turn(last + 1);
         let mut round =
             Round::new(view, changes.into_iter(), &self.groups, self.options.fragment_bytes, self.chunks_made);
-        let served: Vec<usize> = self.cursors.within(from, last).collect();
+        let mut served: Vec<usize> = self.cursors.within(from, last).collect();
         sometimes!(served.len() > 1, "several watchers caught up together");
+        if round.crowd().is_some() {
+            served.sort_by_key(|watcher| self.watchers[*watcher].caller != self.cursors.turn);
+        }
         for watcher in served {
+            if !round.admits(self.watchers[watcher].group, &self.groups) {
+                continue;
+            }
             match self.send_round(&mut round, watcher, Some(last)) {
                 Ok(Some(next)) => {
                     sometimes!("stream filled up while catching up");

@@ -16,7 +16,7 @@ pub(super) struct Cursors {
     /// For each caller, its watchers, and the revision that its last step has reached.
     callers: BTreeMap<u64, (BTreeSet<Cursor>, i64)>,
     /// The caller of the last step.
-    turn: u64,
+    pub turn: u64,
 }
 
 impl Cursors {

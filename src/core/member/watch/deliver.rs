@@ -11,6 +11,7 @@ use lockstep_proto::mvccpb::{Event, KeyValue, event::EventType};
 use prost::Message;
 
 use super::groups::Groups;
+use super::intervals::Range;
 use super::response::Events;
 use crate::mvcc::read::{Error, RangeOptions, Read, Revision};
 use crate::mvcc::{View, decode_row};
@@ -44,12 +45,20 @@ const RESPONSE_BYTES: usize = 512 << 10;
 const RESPONSE_REVISIONS: usize = 1_000;
 /// The maximum size of a response without its events: a header of four numbers, the watch id and flags.
 const REST_BYTES: usize = 64;
+/// A round has at most so many pairs of a change and a group, beyond the first few groups of each change. With more, it
+/// is crowded, and serves only some of its groups.
+const MOST_PAIRS: usize = 100_000;
+const FREE_GROUPS: usize = 4;
 
 pub(super) struct Round<'a> {
     view: &'a View,
     changes: Vec<Changed>,
     /// For each group, the positions in `changes` of the changes to its keys.
     touched: BTreeMap<usize, Vec<usize>>,
+    /// If set, `touched` has only the groups that [`Round::admits`] has added.
+    is_crowded: bool,
+    /// So many more bytes of previous values may be read.
+    pub previous_bytes: usize,
     made: BTreeMap<(usize, Wants, usize), Arc<[Chunk]>>,
     fragment_bytes: usize,
     /// The number of chunks made so far, in all rounds.
@@ -81,18 +90,55 @@ impl<'a> Round<'a> {
         chunks_made: u64,
     ) -> Round<'a> {
         let mut touched: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        let mut kept = Vec::new();
+        let (mut kept, mut pairs) = (Vec::new(), 0);
         for changed in changes {
-            let mut is_watched = false;
-            groups.of_key(&changed.kv.key, |group| {
-                touched.entry(group).or_default().push(kept.len());
-                is_watched = true;
-            });
-            if is_watched {
+            let mut count = 0_usize;
+            if pairs <= MOST_PAIRS {
+                groups.of_key(&changed.kv.key, |group| {
+                    touched.entry(group).or_default().push(kept.len());
+                    count += 1;
+                });
+            }
+            pairs += count.saturating_sub(FREE_GROUPS);
+            if count > 0 || pairs > MOST_PAIRS {
                 kept.push(changed);
             }
         }
-        Round { view, changes: kept, touched, made: BTreeMap::new(), fragment_bytes, chunks_made }
+        let (is_crowded, made) = (pairs > MOST_PAIRS, BTreeMap::new());
+        if is_crowded {
+            touched.clear();
+        }
+        Round {
+            view,
+            changes: kept,
+            touched,
+            is_crowded,
+            previous_bytes: usize::MAX,
+            made,
+            fragment_bytes,
+            chunks_made,
+        }
+    }
+
+    /// If the round is crowded: its first and last revision, and a range with all of its keys.
+    pub(super) fn crowd(&self) -> Option<(i64, i64, Range)> {
+        let (first, last) = (self.changes.first().filter(|_| self.is_crowded)?, self.changes.last()?);
+        let keys = || self.changes.iter().map(|changed| &changed.kv.key);
+        let range = Range { begin: keys().min()?.clone(), ..Range::new(keys().max()?, b"") };
+        Some((first.kv.mod_revision, last.kv.mod_revision, range))
+    }
+
+    /// Whether this round serves a group. The first one is always served.
+    pub(super) fn admits(&mut self, group: usize, groups: &Groups) -> bool {
+        if !self.is_crowded || self.touched.contains_key(&group) {
+            return true;
+        }
+        if self.touched.len() * self.changes.len() > MOST_PAIRS {
+            return false;
+        }
+        let watched = (0..self.changes.len()).filter(|at| groups.watches(group, &self.changes[*at].kv.key));
+        self.touched.insert(group, watched.collect());
+        true
     }
 
     /// The groups whose keys have changed.
@@ -112,11 +158,12 @@ impl<'a> Round<'a> {
     }
 
     /// Returns the responses for a watcher of this group that has received everything before the revision `from`.
-    pub(super) fn chunks(&mut self, group: usize, wants: Wants, from: i64) -> Result<Arc<[Chunk]>, Error> {
-        let Some(touched) = self.touched.get(&group) else { return Ok(Arc::default()) };
+    /// `None` if they need more than `previous_bytes`.
+    pub(super) fn chunks(&mut self, group: usize, wants: Wants, from: i64) -> Result<Option<Arc<[Chunk]>>, Error> {
+        let Some(touched) = self.touched.get(&group) else { return Ok(Some(Arc::default())) };
         let start = touched.partition_point(|i| self.changes[*i].kv.mod_revision < from);
         if let Some(made) = self.made.get(&(group, wants, start)) {
-            return Ok(made.clone());
+            return Ok(Some(made.clone()));
         }
         let mut chunks =
             ChunkBuilder { fragment_bytes: wants.fragment.then_some(self.fragment_bytes), ..ChunkBuilder::default() };
@@ -129,7 +176,14 @@ impl<'a> Round<'a> {
             if let Some(revision) = changed.unread {
                 *changed = self.view.with_row(revision, |row| decode_row(revision, row))??.into();
             }
+            let must_read = wants.prev_kv && changed.prev.is_none();
+            if must_read && self.previous_bytes == 0 {
+                return Ok(None);
+            }
             let prev_kv = if wants.prev_kv { changed.prev(self.view)? } else { None };
+            if let Some(read) = prev_kv.as_ref().filter(|_| must_read) {
+                self.previous_bytes = self.previous_bytes.saturating_sub(read.value.len());
+            }
             let r#type = if is_delete { EventType::Delete } else { EventType::Put };
             chunks.add(Event { r#type: r#type.into(), kv: Some(changed.kv.clone()), prev_kv });
         }
@@ -140,7 +194,7 @@ impl<'a> Round<'a> {
         }
         let made: Arc<[Chunk]> = chunks.done.into();
         self.made.insert((group, wants, start), made.clone());
-        Ok(made)
+        Ok(Some(made))
     }
 }
 

@@ -73,6 +73,13 @@ impl Groups {
         is_behind
     }
 
+    pub(super) fn watches(&self, group: usize, key: &[u8]) -> bool {
+        match &self.groups[group].keys {
+            Keys::One(one) => one == key,
+            Keys::Range(range) => *range.begin <= *key && range.ends_after(key),
+        }
+    }
+
     pub(super) fn synced(&self, group: usize) -> &[usize] {
         &self.groups[group].synced
     }

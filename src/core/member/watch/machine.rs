@@ -127,6 +127,8 @@ pub struct Totals {
 /// The [`Response::charge`] of a response without events, in bytes. The charge of other responses also includes
 /// their events, unless the previous response on the same stream has the same events.
 const RESPONSE_CHARGE: usize = 64;
+/// Synced watchers that need more previous values at once fall behind, and read them in steps.
+const PREVIOUS_BYTES: usize = 64 << 20;
 /// A stream gets early progress notifications for this long after its last progress request.
 const EAGER_MS: u64 = 60_000;
 /// The watch id in a response that is for all watchers of a stream together, or for a watcher that was not created.
@@ -199,7 +201,7 @@ pub(super) struct Watcher {
     /// The watcher needs no changes before this revision. The field is not updated while the watcher is synced.
     pub next: i64,
     pub wants: Wants,
-    caller: u64,
+    pub caller: u64,
     /// This watcher receives no progress notification with a lower revision than this one. A client that resumed
     /// from a lower revision would receive changes from before the start of its watcher.
     progress_from: i64,
@@ -489,6 +491,10 @@ impl Watchers {
         }
         let events = changes.iter().flat_map(|change| change.events.iter().cloned().map(Changed::from));
         let mut round = Round::new(view, events, &self.groups, self.options.fragment_bytes, self.chunks_made);
+        if let Some((first, last, keys)) = round.crowd() {
+            return self.fall_behind_all(first, last, &keys);
+        }
+        round.previous_bytes = PREVIOUS_BYTES;
         let (mut slow, mut lost) = (Vec::new(), Vec::new());
         for group in round.groups() {
             for place in 0..self.groups.synced(group).len() {
@@ -536,10 +542,8 @@ impl Watchers {
         let w = &self.watchers[watcher];
         let (stream, id) = (w.stream, w.id);
         let from = if mutation!(WatchGoesBack) { 0 } else { w.next };
-        if !self.has_capacity(stream) {
-            return Ok(round.first(w.group, w.wants, from));
-        }
-        let chunks = round.chunks(w.group, w.wants, from)?;
+        let chunks = if self.has_capacity(stream) { round.chunks(w.group, w.wants, from)? } else { None };
+        let Some(chunks) = chunks else { return Ok(round.first(w.group, w.wants, from)) };
         let (mut is_within, mut queued) = (false, self.queued);
         for (i, chunk) in chunks.iter().enumerate() {
             if !is_within && !self.has_capacity(stream) {
