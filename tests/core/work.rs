@@ -219,6 +219,18 @@ fn only_requests_above_a_limit_are_refused_with_its_name() {
 }
 
 #[test]
+fn small_deletions_leave_a_sweep_for_a_large_one() {
+    let mut member = filled(20_000, 1);
+    member.apply(entry((0..5_000).map(|nth| put(format!("a{nth}"), ""))));
+    let small = (0..5_000).map(|nth| {
+        let (key, range_end) = (format!("a{nth}").into(), format!("a{nth}\0").into());
+        Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })
+    });
+    member.apply(entry(small.chain([delete_all()])));
+    assert!(member.applier.view().live_key_count() >= 20_000, "the large deletion was done at once");
+}
+
+#[test]
 fn kept_values_count_and_wait_for_the_store() {
     let mut member = filled(1, MIB);
     let (view, request) = (member.applier.view(), txn([keep(0)]));

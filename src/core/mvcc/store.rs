@@ -79,7 +79,7 @@ pub struct Store {
 }
 
 /// Further deletions are done at once, because a read asks every sweep about each key, and no batch is sealed.
-const MOST_SWEEPS: usize = 128;
+pub(super) const MOST_SWEEPS: usize = 256;
 /// A step of a sweep takes this part of the time of the largest deletion that is done at once.
 const SWEEP_PART: usize = 8;
 

@@ -15,7 +15,7 @@ use lockstep_proto::mvccpb::KeyValue;
 use super::index::{Doomed, KeyRange, Span};
 use super::read::{Detail, Error, RangeOptions, RangeResult, Read, Revision, Write};
 use super::row::{encode, sharing};
-use super::store::Store;
+use super::store::{MOST_SWEEPS, Store};
 use super::view::View;
 
 /// A range of this size is left to a sweep even if it has few keys, so that watchers read its values in steps.
@@ -55,7 +55,9 @@ impl<'a> WriteTxn<'a> {
 
     /// Whether the deletion of so many more keys is left to a sweep.
     pub(crate) fn is_large(&self, keys: usize) -> bool {
-        keys > 0 && self.store.sweep_keys().is_some_and(|least| self.changes.len() + keys >= least)
+        // Small deletions must not use up the sweeps that a large one needs.
+        let earlier = if self.store.sweeps() < MOST_SWEEPS / 2 { self.changes.len() } else { 0 };
+        keys > 0 && self.store.sweep_keys().is_some_and(|least| earlier + keys >= least)
     }
 
     /// Leaves the deletion of these keys to a sweep. No other change may follow, because they are not counted.
