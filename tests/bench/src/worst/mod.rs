@@ -23,6 +23,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 const GOAL: Duration = Duration::from_millis(250);
+/// The errors that a request may get.
+const REFUSALS: [&str; 3] = ["exceeds the limit", "larger than max", "key not found"];
 const SHOWN: usize = 10;
 /// The work that follows an answer counts for this long.
 const AFTERMATH: Duration = Duration::from_millis(200);
@@ -73,7 +75,10 @@ pub fn main(mut args: Args) -> Result<bool, String> {
     }
     usage::progress("");
     report(&tried, keys);
-    Ok(tried[0].held_up <= GOAL)
+    let is_expected = |answer: &str| answer == "ok" || REFUSALS.iter().any(|refusal| answer.contains(refusal));
+    let failed = tried.iter().filter(|tried| !is_expected(&tried.answer.replace("%20", " ")));
+    let failed = failed.inspect(|tried| println!("FAILED: {}: {}", tried.shape, tried.answer)).count();
+    Ok(tried[0].held_up <= GOAL && failed == 0)
 }
 
 fn report(tried: &[Tried], keys: usize) {
