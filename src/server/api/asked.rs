@@ -218,7 +218,7 @@ impl Asked {
         async move {
             let mut entry = entry?;
             if let Some(entry) = &mut entry {
-                node.audit_lease_keys(entry).await;
+                node.audit_lease_keys(&self.caller, entry).await;
             }
             let mut answer = async {
                 let mut holds = holds?;

@@ -46,6 +46,8 @@ struct Rest {
     view: HeldView,
     flow: Flow,
     outline: Outline,
+    /// What the client is told if a row cannot be read.
+    failure: fn(Error) -> Status,
     /// For the memory of `outline`.
     _permit: Permit,
 }
@@ -107,28 +109,36 @@ impl LongAnswer {
             ready.extend(Some(outline.chunk(&view)?).filter(|tail| !tail.is_empty()));
             return Ok(Ok(LongAnswer { ready, later: Later::Trailers(Status::ok("")) }));
         }
-        let rest = Rest { view: reader.hold(view), flow: reader.flow, outline, _permit: permit };
+        let rest = Rest { view: reader.hold(view), flow: reader.flow, outline, failure: store_status, _permit: permit };
         Ok(Ok(LongAnswer { ready, later: Later::Rows(Box::new(rest)) }))
     }
 
-    /// The answer to a txn or deletion whose rows do not fit into `permit`. Blocks the thread.
-    pub(super) fn deferred(reader: &Reader, mut permit: Permit, answer: &Deferred) -> Result<LongAnswer, Status> {
-        // This view has all rows of the answer, and unlike the answer's own views it delays no compaction.
-        let view = reader.hold(reader.newest());
-        check_length(work::of_deferred(answer).map_err(excess_status)?.bytes)?;
-        let complete = |mut header| {
+    /// Like [`LongAnswer::prepare`], for a txn or deletion whose rows do not fit into `permit`. `view` must have these
+    /// rows. Takes the permit on success.
+    pub(super) fn deferred(
+        reader: &Reader,
+        view: HeldView,
+        permit: &mut Permit,
+        answer: &Deferred,
+        failure: fn(Error) -> Status,
+    ) -> Result<Result<LongAnswer, Status>, Error> {
+        if let Err(refusal) = work::of_deferred(answer).map_err(excess_status).and_then(|rows| check_length(rows.bytes))
+        {
+            return Ok(Err(refusal));
+        }
+        let outline = Outline::of_deferred(answer, |mut header| {
             reader.node.fill(&mut header);
             header
-        };
-        let outline = Outline::of_deferred(answer, complete).map_err(store_status)?;
-        check_length(outline.encoded_bytes())?;
-        match outline.memory_bytes() as u64 {
-            bytes if bytes <= permit.bytes() + FREE_BYTES => permit.shrink_to(bytes),
-            bytes => permit = reader.budget.buffered(bytes as usize).ok_or_else(exhausted)?,
-        }
-        let ready = [framed(outline.encoded_bytes(), 0).freeze()].into();
-        let rest = Rest { view, flow: reader.flow, outline, _permit: permit };
-        Ok(LongAnswer { ready, later: Later::Rows(Box::new(rest)) })
+        })?;
+        Ok(check_length(outline.encoded_bytes()).and_then(|()| {
+            match outline.memory_bytes() as u64 {
+                bytes if bytes <= permit.bytes() + FREE_BYTES => permit.shrink_to(bytes),
+                bytes => *permit = reader.budget.buffered(bytes as usize).ok_or_else(exhausted)?,
+            }
+            let ready = [framed(outline.encoded_bytes(), 0).freeze()].into();
+            let rest = Rest { view, flow: reader.flow, outline, failure, _permit: std::mem::take(permit) };
+            Ok(LongAnswer { ready, later: Later::Rows(Box::new(rest)) })
+        }))
     }
 
     /// Encodes an answer that exists as a complete message. `permit` provides the memory for that message. Blocks
@@ -195,7 +205,7 @@ impl LongAnswer {
                             self.later = Later::Rows(rest);
                             return Poll::Ready(Some(Frame::data(chunk)));
                         }
-                        Ok((_, Err(error))) => self.later = Later::Trailers(store_status(error)),
+                        Ok((rest, Err(error))) => self.later = Later::Trailers((rest.failure)(error)),
                         Err(lost) => {
                             self.later = Later::Trailers(Status::internal(format!("the read did not complete: {lost}")))
                         }

@@ -15,22 +15,24 @@ use tokio::task::JoinHandle;
 use crate::node::{Clearance, Node};
 
 /// How long a view is held before it is released.
-const LIMIT: Duration = Duration::from_secs(30);
+pub(super) const FOR_READS: Duration = Duration::from_secs(30);
+/// A client cannot ask again for the answer to a write.
+pub(super) const FOR_WRITES: Duration = Duration::from_secs(600);
 
 pub(super) struct HeldView {
     node: Arc<Node>,
     clearance: Clearance,
     held: Arc<Mutex<Option<Arc<View>>>>,
-    /// Releases the view after [`LIMIT`].
+    /// Releases the view.
     timer: JoinHandle<()>,
 }
 
 impl HeldView {
     /// This function and [`HeldView::get`] must be called within the server's tokio runtime, because both start a
     /// timer.
-    pub(super) fn new(node: Arc<Node>, clearance: Clearance, view: Arc<View>) -> HeldView {
+    pub(super) fn new(node: Arc<Node>, clearance: Clearance, view: Arc<View>, limit: Duration) -> HeldView {
         let held = Arc::new(Mutex::new(Some(view)));
-        let timer = release_later(held.clone());
+        let timer = release_later(held.clone(), limit);
         HeldView { node, clearance, held, timer }
     }
 
@@ -42,7 +44,7 @@ impl HeldView {
         }
         let view = self.node.newest(self.clearance);
         *held = Some(view.clone());
-        self.timer = release_later(self.held.clone());
+        self.timer = release_later(self.held.clone(), FOR_READS);
         view
     }
 }
@@ -53,9 +55,9 @@ impl Drop for HeldView {
     }
 }
 
-fn release_later(held: Arc<Mutex<Option<Arc<View>>>>) -> JoinHandle<()> {
+fn release_later(held: Arc<Mutex<Option<Arc<View>>>>, limit: Duration) -> JoinHandle<()> {
     tokio::spawn(async move {
-        tokio::time::sleep(LIMIT).await;
+        tokio::time::sleep(limit).await;
         let view = held.lock().take();
         drop(view);
     })

@@ -21,7 +21,7 @@ use super::budget::{self, Budget, Permit};
 use super::chunked_range::LongAnswer;
 use super::damage::revealed;
 use super::range_stream::RangeStream;
-use super::reader::{Reader, excess_status, kv_status, read_from};
+use super::reader::{Reader, TxnAnswer, excess_status, read_from};
 use super::{status, store_status};
 use crate::auth::caller::{Caller, Source};
 use crate::connection::limits::Account;
@@ -137,7 +137,7 @@ impl Kv {
                 self.node.fill(&mut response.header);
                 answer_whole(&asked, response, permit, source).await
             }
-            other => Box::pin(self.answer_long(&asked, clearance, other, permit)).await.map_err(answer_lost),
+            other => Box::pin(self.answer_long(&asked, clearance, other, permit)).await,
         }
     }
 
@@ -166,7 +166,7 @@ impl Kv {
                 self.node.fill(&mut response.header);
                 answer_whole(&asked, response, permit, source).await
             }
-            other => Box::pin(self.answer_long(&asked, clearance, other, permit)).await.map_err(answer_lost),
+            other => Box::pin(self.answer_long(&asked, clearance, other, permit)).await,
         }
     }
 
@@ -188,7 +188,7 @@ impl Kv {
                 self.node.fill(&mut response.header);
                 answer_whole(&asked, response, permit, source).await
             }
-            other => Box::pin(self.answer_long(&asked, clearance, other, permit)).await.map_err(answer_lost),
+            other => Box::pin(self.answer_long(&asked, clearance, other, permit)).await,
         }
     }
 
@@ -383,15 +383,15 @@ impl Kv {
         let began = Instant::now();
         let read = self.read_txn(asked, source, request.clone()).await;
         METRICS.requests.served(requests::Op::ReadonlyTxn, read.is_ok(), began);
-        let answer_bytes = read.as_ref().map(|(answer, ..)| answer.encoded_len());
+        let answer_bytes = read.as_ref().map(TxnAnswer::bytes);
         asked.count_bytes(request.encoded_len() + answer_bytes.unwrap_or(0));
         asked.read_txn(&request, answer_bytes);
         match read? {
-            (Applied::Txn(mut response), _, permit) => {
+            TxnAnswer::Whole(mut response, permit) => {
                 self.node.fill(&mut response.header);
                 answer_whole(asked, response, permit, source).await
             }
-            (other, clearance, permit) => self.answer_long(asked, clearance, other, permit).await,
+            TxnAnswer::Long(answer) => Ok(answer.into_response()),
         }
     }
 
@@ -400,7 +400,7 @@ impl Kv {
         asked: &Asked,
         source: &(impl Source + Sync),
         request: Arc<pb::TxnRequest>,
-    ) -> Result<(Applied, Clearance, Permit), Status> {
+    ) -> Result<TxnAnswer, Status> {
         let (span, command) = (spans::readonly_txn(&request), Command::Txn(&request));
         let clear = || asked.clear_read(&self.node, command, &*request);
         // No view is held during the wait for memory. The one after it is at least as new.
@@ -410,22 +410,8 @@ impl Kv {
         let (view, memory_bytes) = (view.open(clearance), self.whole_bytes(source, &permit));
         let _reading = span.as_ref().map(|span| span.begin("read"));
         asked.reading.get_or_init(Instant::now);
-        let cost = cost::of_reads(&view, command);
-        let read = move |view: &Arc<View>| {
-            let fits = |rows| work::memory_bytes(rows) <= memory_bytes;
-            match !budget::txn_may_be_long(&request) || work::of_answer(view, Command::Txn(&request)).is_ok_and(fits) {
-                true => txn::txn_readonly_counted(&**view, &request).map(|(all, count)| (Applied::Txn(all), count)),
-                false => {
-                    txn::txn_deferred(view, &request).map(|(later, count)| (Applied::Deferred(later.into()), count))
-                }
-            }
-        };
-        // The job holds the permit, because it goes on when its client leaves.
-        let job = move |reader: &Reader| (read_from(&reader.node, clearance, view, read), permit);
-        let (read, permit) = self.reader(asked, clearance).run(cost, job).await?;
-        let (answer, operations) = read.map_err(|why| revealed(&self.node, &asked.caller, kv_status(why)))?;
-        METRICS.operations(operations);
-        Ok((answer, clearance, permit))
+        let answer = self.reader(asked, clearance).txn(view, request, permit, memory_bytes).await;
+        answer.map_err(|why| revealed(&self.node, &asked.caller, why))
     }
 
     /// Sends an answer that was too large for its permit in chunks.
@@ -476,11 +462,6 @@ fn to_examine(command: Command<'_>) -> Option<Arc<pb::TxnRequest>> {
         Command::Txn(txn) if budget::txn_may_be_long(txn) || txn::depends_on_rows(txn) => txn.clone(),
         _ => return None,
     }))
-}
-
-/// The error for a write that was applied, although its answer cannot be sent.
-fn answer_lost(cause: Status) -> Status {
-    Status::data_loss(format!("{}: {}", EtcdError::AnswerLost, cause.message()))
 }
 
 /// Whether the answer may be an encoded body, which is sent in chunks, instead of a message. gRPC clients and the JSON

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::{Deferred, kv, txn};
+use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::work::{self, Excess};
 use lockstep_core::member::fair::{Flow, cost};
 use lockstep_core::mvcc::read::{Error as StoreError, Overtaken};
@@ -12,15 +13,17 @@ use lockstep_core::mvcc::{View, read_newest};
 use lockstep_host::os::cached_reads;
 use lockstep_proto::etcdserverpb as pb;
 use parking_lot::Mutex;
+use prost::Message;
 use tonic::Status;
 
 use super::budget::{self, Budget, Permit};
 use super::chunked_range::{LongAnswer, check_length};
-use super::held_view::HeldView;
+use super::held_view::{FOR_READS, FOR_WRITES, HeldView};
 use super::{status, store_status};
 use crate::connection::limits::Account;
 use crate::node::{Clearance, Node};
 use crate::pool::blocking::{Share, run_in_turn};
+use crate::telemetry::metrics::METRICS;
 
 #[derive(Clone)]
 pub struct Reader {
@@ -28,6 +31,21 @@ pub struct Reader {
     pub(super) budget: Arc<Budget>,
     pub(super) flow: Flow,
     pub(super) clearance: Clearance,
+}
+
+/// The answer to a read-only txn.
+pub(super) enum TxnAnswer {
+    Whole(pb::TxnResponse, Permit),
+    Long(LongAnswer),
+}
+
+impl TxnAnswer {
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            TxnAnswer::Whole(response, _) => response.encoded_len(),
+            TxnAnswer::Long(answer) => answer.bytes(),
+        }
+    }
 }
 
 impl Reader {
@@ -56,12 +74,12 @@ impl Reader {
         Ok((self.read(bytes, view, read).await?.map_err(store_status)?, permit))
     }
 
-    pub(super) fn newest(&self) -> Arc<View> {
+    fn newest(&self) -> Arc<View> {
         self.node.newest(self.clearance)
     }
 
     pub(super) fn hold(&self, view: Arc<View>) -> HeldView {
-        HeldView::new(self.node.clone(), self.clearance, view)
+        HeldView::new(self.node.clone(), self.clearance, view, FOR_READS)
     }
 
     /// Checks a txn against the limits on work, and acquires the memory for its answer. The store may change until
@@ -117,9 +135,39 @@ impl Reader {
         self.read(cost, view, prepare).await?.map_err(store_status)?
     }
 
-    /// Like [`Reader::long_range`], for the answer to another request.
-    pub(super) async fn long_answer(&self, answer: Box<Deferred>, permit: Permit) -> Result<LongAnswer, Status> {
-        self.run(answer.cost(), move |reader| LongAnswer::deferred(reader, permit, &answer)).await?
+    /// Like [`Reader::long_range`], for the answer to a write.
+    pub(super) async fn long_answer(&self, answer: Box<Deferred>, mut permit: Permit) -> Result<LongAnswer, Status> {
+        // This view has all rows of the answer, and unlike the answer's own views it delays no compaction.
+        let view = HeldView::new(self.node.clone(), self.clearance, self.newest(), FOR_WRITES);
+        let lost = |error| answer_lost(store_status(error));
+        let made =
+            self.run(answer.cost(), move |reader| LongAnswer::deferred(reader, view, &mut permit, &answer, lost));
+        made.await?.map_err(lost)?.map_err(answer_lost)
+    }
+
+    /// Answers a read-only txn, in chunks if its rows take more than `memory_bytes`.
+    pub(super) async fn txn(
+        &self,
+        view: Arc<View>,
+        request: Arc<pb::TxnRequest>,
+        permit: Permit,
+        memory_bytes: u64,
+    ) -> Result<TxnAnswer, Status> {
+        // The job holds the permit, because it goes on when its client leaves.
+        let (reader, cost, permit) = (self.clone(), cost::of_reads(&view, Command::Txn(&request)), Mutex::new(permit));
+        let read = move |view: &Arc<View>| {
+            let (fits, permit) = (|rows| work::memory_bytes(rows) <= memory_bytes, &mut *permit.lock());
+            if !budget::txn_may_be_long(&request) || work::of_answer(view, Command::Txn(&request)).is_ok_and(fits) {
+                let (response, operations) = txn::txn_readonly_counted(&**view, &request)?;
+                return Ok((Ok(TxnAnswer::Whole(response, std::mem::take(permit))), operations));
+            }
+            let (deferred, operations) = txn::txn_deferred(view, &request)?;
+            let answer = LongAnswer::deferred(&reader, reader.hold(view.clone()), permit, &deferred, store_status)?;
+            Ok((answer.map(TxnAnswer::Long), operations))
+        };
+        let (answer, operations) = self.read(cost, view, read).await?.map_err(kv_status)?;
+        METRICS.operations(operations);
+        answer
     }
 
     /// Runs [`read_from`] on the blocking pool.
@@ -132,7 +180,7 @@ impl Reader {
         self.run(cost, move |reader| read_from(&reader.node, reader.clearance, view, read)).await
     }
 
-    pub(super) async fn run<T: Send + 'static>(
+    async fn run<T: Send + 'static>(
         &self,
         cost: u64,
         work: impl FnOnce(&Reader) -> T + Send + 'static,
@@ -158,10 +206,15 @@ pub(super) fn excess_status(excess: Excess) -> Status {
     Status::invalid_argument(excess.to_string())
 }
 
-pub(super) fn kv_status(error: kv::KvError) -> Status {
+fn kv_status(error: kv::KvError) -> Status {
     match error {
         kv::KvError::Refused(error) => status(error),
         kv::KvError::Overtaken => store_status(StoreError::Overtaken),
         kv::KvError::Storage(error) => store_status(StoreError::Storage(error)),
     }
+}
+
+/// The error for a write that was applied, although its answer cannot be sent.
+fn answer_lost(cause: Status) -> Status {
+    Status::data_loss(format!("{}: {}", EtcdError::AnswerLost, cause.message()))
 }

@@ -104,8 +104,17 @@ impl Node {
     }
 
     /// Gives the line of a revocation the keys of its lease. Must be called before the proposal.
-    pub(crate) async fn audit_lease_keys(&self, entry: &mut audit::Entry<'_>) {
-        entry.add_lease_keys(|lease| Box::pin(async move { self.lease_keys(lease).await.unwrap_or_default() })).await;
+    pub(crate) async fn audit_lease_keys(&self, caller: &Caller, entry: &mut audit::Entry<'_>) {
+        let keys = |lease| Box::pin(async move { self.revoked_keys(caller, lease).await.unwrap_or_default() });
+        entry.add_lease_keys(keys).await;
+    }
+
+    async fn revoked_keys(&self, caller: &Caller, lease: i64) -> Result<Vec<bytes::Bytes>, EtcdError> {
+        if self.require_root(caller).is_err() {
+            let keys = self.deciding_keys(lease, caller.identity().user, true).await?;
+            self.permit(caller, |auth, by| auth.may_change_lease(by, &|_| keys.clone(), lease))?;
+        }
+        self.lease_keys(lease).await
     }
 
     fn only_root<R: Method + Message>(&self, caller: &Caller, request: &Request<R>) -> Result<Clearance, EtcdError> {

@@ -147,7 +147,8 @@ impl Node {
         let held = held.map_err(|_| EtcdError::TooManyRequests)?;
         match self.quota_bytes().is_none_or(|quota| self.newest(clearance).size_bytes() + bytes < quota) {
             true => Ok(held),
-            false => Err(self.refuse_for_space().await),
+            // The txn might take its other branch, so this is no reason for an alarm.
+            false => Err(EtcdError::NoSpace),
         }
     }
 

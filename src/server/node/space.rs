@@ -103,14 +103,10 @@ impl Node {
             if fits {
                 return Ok(());
             }
-            Err(Box::pin(self.refuse_for_space()).await)
+            // As in etcd, the request is refused whether or not the alarm could be raised.
+            let _ = Box::pin(self.propose(&Caller::Member, self.no_space())).await;
+            Err(EtcdError::NoSpace)
         }
-    }
-
-    /// As in etcd, a request is refused whether or not the alarm could be raised.
-    pub(super) async fn refuse_for_space(&self) -> EtcdError {
-        let _ = self.propose(&Caller::Member, self.no_space()).await;
-        EtcdError::NoSpace
     }
 
     /// Raises the alarm NOSPACE for this member. The apply thread calls this method when the request that it has
