@@ -66,6 +66,9 @@ async fn check(client: &Client, endpoint: String) -> Health {
             }),
         };
     }
+    if error.is_empty() && client.is_damaged(deadline).await {
+        error = "a part of this member's store is damaged".to_owned();
+    }
     Health { endpoint, healthy: error.is_empty(), took, error }
 }
 

@@ -188,6 +188,16 @@ impl Client {
         Ok(answer.await?.alarms)
     }
 
+    /// Whether the member reports a damaged store. A member that refuses to tell counts as sound.
+    #[doc(hidden)]
+    pub async fn is_damaged(&self, deadline: Instant) -> bool {
+        let request = lockstep_proto::etcdserverpb::StatusRequest {};
+        let answer = self.call(deadline, Retry::Yes, request, |channel, request| async move {
+            maintenance(channel).status(request).await
+        });
+        answer.await.is_ok_and(|status| status.errors.iter().any(|text| text.ends_with("store is damaged")))
+    }
+
     /// The `…_until` calls give up at `deadline`. They are asynchronous, for commands that wait for several things
     /// at once; other commands use the blocking calls of [`blocking`]. The errors are the texts to print.
     pub async fn range_until(&self, deadline: Instant, request: RangeRequest) -> Result<RangeResponse, String> {

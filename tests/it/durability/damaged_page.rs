@@ -155,6 +155,8 @@ fn a_damaged_page_fails_only_requests_that_need_it() {
         assert!(member.ended(Duration::ZERO).is_none(), "it ended:\n{}", member.log_end());
         assert_eq!(http_get(&member.endpoint, "/health").expect("an answer").0, 503);
         assert_eq!(http_get(&member.endpoint, "/health?exclude=store_intact").expect("an answer").0, 200);
+        let ctl = crate::util::ctl::Ctl::within(&std::env::temp_dir()).with("ETCDCTL_ENDPOINTS", &member.endpoint);
+        ctl.fails("endpoint health", "store is damaged");
     });
 }
 
