@@ -50,7 +50,9 @@ pub(crate) async fn publish_when_asked(node: Arc<Node>, name: String, client_url
         let is_asked = asked > 0 && asked != asked_before;
         let (wanted, announced) = (generation_to_announce(&node).await, announced(&node));
         let generation = wanted.unwrap_or(announced);
-        if is_asked || generation != announced {
+        // The snapshot of an etcd has no announcements.
+        let is_forgotten = node.membership().without(Generation::NestedTxns).any(|member| member.id == node.member_id);
+        if is_asked || generation != announced || is_forgotten && wanted.is_some() {
             publish_as(&node, &name, &client_urls, generation, false).await;
         }
         asked_before = asked;

@@ -14,6 +14,7 @@ use lockstep_core::interop::release::Release;
 use lockstep_core::member::apply::alarm;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::auth::Auth;
+use lockstep_core::member::boot::Booted;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::membership::{Member, Membership};
@@ -59,9 +60,28 @@ impl Proposer for Node {
 /// that does not answer.
 pub(crate) async fn generation_to_announce(node: &Node) -> Option<Generation> {
     let membership = node.membership();
+    let etcds = membership.running_without(Generation::NestedTxns).filter(|member| member.id != node.member_id);
+    generation_beside(node.peers(), etcds.map(|etcd| &etcd.peer_urls).collect()).await
+}
+
+/// A member that joins or was imported catches up before it can announce itself. So it first asks the etcds what their
+/// entries mean. `remotes` are the members of the cluster that it joins.
+pub(crate) async fn follow_etcds(peers: Peers<'_>, booted: &mut Booted, remotes: &[peer::RemoteMember]) {
+    let membership = booted.applier.membership().clone();
+    if membership.members().any(|member| membership.has_announced(member.id)) {
+        return;
+    }
+    let known = membership.running_without(Generation::NestedTxns).filter(|member| member.id != booted.member_id);
+    let started = known.map(|member| &member.peer_urls).chain(remotes.iter().map(|remote| &remote.peer_urls)).collect();
+    if generation_beside(peers, started).await == Some(Generation::Tenants) {
+        booted.applier.follow_older_etcds();
+    }
+}
+
+async fn generation_beside(peers: Peers<'_>, etcds: Vec<&Vec<String>>) -> Option<Generation> {
     let mut asking = Vec::new();
-    for etcd in membership.running_without(Generation::NestedTxns).filter(|member| member.id != node.member_id) {
-        asking.push(async move { node.peers().version(&etcd.peer_urls, ASK_TIMEOUT).await.ok() });
+    for urls in etcds {
+        asking.push(async move { peers.version(urls, ASK_TIMEOUT).await.ok() });
     }
     let answers = futures_util::future::join_all(asking).await;
     if answers.iter().flatten().any(|versions| !Release::of(&versions.server).counts_nested_puts()) {

@@ -116,7 +116,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
 
     let mut disks = disks::open(&config, &owner)?;
     let snapshots = Arc::new(Snapshots(Arc::new(driver::Snapshots::new(disks.data.clone(), mvcc::Options::default()))));
-    let (booted, remotes) = tokio::select! {
+    let (mut booted, remotes) = tokio::select! {
         booted = boot_member(&config, &dialer, &mut disks) => booted?,
         has_failed = owner.ended() => return Ok(Stopped::Embedded { has_failed }),
     };
@@ -126,6 +126,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
         let (auth, membership) = (booted.applier.auth(), booted.applier.membership());
         releases::check_permissions(peers, booted.member_id, auth, membership).await?;
     }
+    releases::follow_etcds(peers, &mut booted, &remotes).await;
     if config.initial_corrupt_check {
         check_initially(&config, peers, &booted).await?;
     }

@@ -25,6 +25,26 @@ fn a_nested_put_of_an_etcd_does_under_the_alarm_what_that_release_does() {
 }
 
 #[test]
+fn a_member_that_joins_reads_the_log_as_its_etcd_did() {
+    for release in [Etcd::V35, Etcd::V37] {
+        let Some(mut cluster) = Cluster::start(Kind::Etcd(release), 1) else { continue };
+        let etcd = cluster.client(0);
+        let alarm = |action| etcd.alarm(AlarmRequest { action, member_id: 1, alarm: AlarmType::Nospace.into() });
+        alarm(alarm_request::AlarmAction::Activate.into()).expect("an alarm");
+        let txn = TxnRequest { success: vec![op(request_op::Request::RequestTxn(nested(0)))], ..Default::default() };
+        assert_eq!(etcd.txn(txn).is_ok(), matches!(release, Etcd::V35));
+        alarm(alarm_request::AlarmAction::Deactivate.into()).expect("no alarm");
+        let i = cluster.newcomer(&[0], &[]);
+        let add = MemberAddRequest { peer_ur_ls: vec![cluster.members[i].peer_url()], is_learner: false };
+        retry("add", || etcd.member_add(add.clone()));
+        cluster.members[i].run_as(&start::lockstepd());
+        cluster.members[i].restart();
+        put(&cluster, 0, "last");
+        agree(&clients(&cluster), &format!("{release:?}"));
+    }
+}
+
+#[test]
 fn an_etcd_joins_after_entries_that_it_cannot_apply() {
     let Some(etcd) = Etcd::V37.program("etcd") else { return };
     // The program that writes the entry, the API, the command, and whether the etcd has been added by then.

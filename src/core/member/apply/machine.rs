@@ -153,6 +153,7 @@ impl Applier {
         let mut next = Applier { quota_bytes, min_lease_ttl_s, portions, ..Applier::new(store)? };
         next.v2.succeed(*std::mem::take(&mut self.v2));
         let logged_out = Arc::make_mut(&mut next.auth).succeed(&self.auth);
+        Arc::make_mut(&mut next.membership).succeed(&self.membership);
         Arc::make_mut(&mut next.tenants).succeed(&self.tenants);
         next.set_deferring(self.sweep_keys);
         let swept = std::mem::replace(self, next).sweeping.replies;
@@ -198,6 +199,12 @@ impl Applier {
     /// Lockstep member raises the TTL before it proposes the grant, so that members with different flags agree.
     pub fn set_min_lease_ttl(&mut self, seconds: i64) {
         self.min_lease_ttl_s = seconds;
+    }
+
+    /// Until a member announces itself, applies entries as the etcds do that let nested puts pass `NOSPACE`.
+    #[doc(hidden)]
+    pub fn follow_older_etcds(&mut self) {
+        Arc::make_mut(&mut self.membership).assumed_rules = Rules::Former;
     }
 
     pub fn applied(&self) -> u64 {

@@ -95,13 +95,22 @@ impl Membership {
         self.members.values().any(|m| begins(m) && !m.client_urls.is_empty() && !self.has_announced(m.id))
     }
 
-    /// The rules for the request with this id. They follow from the log alone, so an entry that an earlier release has
-    /// applied keeps its meaning when it is replayed.
+    /// The rules for the request with this id. From the first announcement on they follow from the log, so an entry
+    /// that an earlier release has applied keeps its meaning when it is replayed.
     pub(crate) fn rules(&self, request_id: u64) -> Rules {
         // An import replays the logs of etcds that are too old to be members.
         let is_old = |version| version > Version::LOWEST && version < Version::OLDEST_PEER;
         let follows_etcd = self.is_from_etcd(request_id) && !self.cluster_version().is_some_and(is_old);
-        if follows_etcd { self.common_rules() } else { Rules::Former }
+        if follows_etcd { self.rules_of_etcds() } else { Rules::Former }
+    }
+
+    fn rules_of_etcds(&self) -> Rules {
+        if self.generations.is_empty() { self.assumed_rules } else { self.common_rules() }
+    }
+
+    /// Keeps the rules from before a snapshot, until a member announces itself again.
+    pub(crate) fn succeed(&mut self, former: &Membership) {
+        self.assumed_rules = former.rules_of_etcds();
     }
 
     /// The newest rules that all Lockstep members have announced.

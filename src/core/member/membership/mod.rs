@@ -96,6 +96,8 @@ pub struct Membership {
     /// The newest generation of log entries that a member can apply, for each member that has announced one; see
     /// [`generation`].
     generations: BTreeMap<u64, u64>,
+    /// The rules for an etcd's entries while no announcement is known: an etcd's store has none.
+    pub(crate) assumed_rules: generation::Rules,
     /// For each member: how often it has asked the others to announce their generations again. The count starts
     /// when the process starts, or installs a snapshot.
     asked: BTreeMap<u64, u64>,
