@@ -31,10 +31,6 @@ impl Mark {
         self.value_bytes == TOMBSTONE
     }
 
-    pub(super) fn value_len(self) -> Option<usize> {
-        (!self.is_tombstone()).then_some(self.value_bytes as usize)
-    }
-
     pub(super) fn value_bytes(self) -> Option<u64> {
         (!self.is_tombstone()).then_some(self.value_bytes.into())
     }

@@ -232,7 +232,11 @@ impl View {
         let mut changes = Vec::new();
         let walked = self.index.for_each_change(from, upto, |key, mark| {
             if is_needed(key) {
-                changes.push((mark.revision(), Bytes::copy_from_slice(key), mark.value_len()));
+                changes.push((
+                    mark.revision(),
+                    Bytes::copy_from_slice(key),
+                    mark.value_bytes().map(|bytes| bytes as usize),
+                ));
             }
         });
         walked.map_err(|Pruned| Error::Compacted)?;
