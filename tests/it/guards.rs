@@ -161,3 +161,26 @@ fn an_answer_above_the_budget_is_sent_in_chunks() {
     let grown = cluster.members[0].peak_resident_bytes() - before;
     assert!(grown < 128 * MIB, "{} MiB", grown / MIB);
 }
+
+#[test]
+fn a_long_revision_arrives_as_one_response() {
+    let cluster = start(1, &[]);
+    let client = cluster.client(0);
+    (0..45).for_each(|nth| _ = client.put(put(&format!("k{nth}"), 100_000)).expect("a put"));
+    let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
+    let deleted = client.delete_range(delete).expect("a deletion");
+    let start_revision = deleted.header.expect("a header").revision;
+    let create = WatchCreateRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        start_revision,
+        prev_kv: true,
+        ..Default::default()
+    };
+    let mut watch = client.watch(create);
+    assert!(watch.next().expect("a response").created);
+    let events = watch.next().expect("a response").events;
+    assert!(events.into_iter().flat_map(|event| event.prev_kv).eq(deleted.prev_kvs));
+    client.put(put("k", 1)).expect("a put");
+    assert_eq!(watch.next().expect("a response").events.len(), 1);
+}

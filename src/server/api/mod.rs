@@ -28,6 +28,7 @@ mod snapshot;
 mod stream_codec;
 mod tenancy;
 pub mod watch;
+mod watch_body;
 mod watch_load;
 mod watch_rights;
 

@@ -12,21 +12,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::BufMut;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::watch::{self, StreamId, What};
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
-use prost::Message;
-use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
-use tonic::server::{Grpc, NamedService, StreamingService};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::server::NamedService;
+use tonic::{Request, Status, Streaming};
 
 use super::damage;
 use super::status;
-use super::stream_codec::{StreamCodec, buffers};
+use super::stream_codec::{RequestDecoder, buffers};
+use super::watch_body::WatchBody;
 use super::watch_load::{self, TenantWatches};
 use super::watch_rights::Rights;
 use crate::auth::caller::Caller;
@@ -39,8 +37,8 @@ use crate::node::watching::{Taken, Watching};
 /// A response before it is encoded.
 #[derive(Clone, Debug)]
 pub struct Frame {
-    header: ResponseHeader,
-    response: watch::Response,
+    pub(super) header: ResponseHeader,
+    pub(super) response: watch::Response,
 }
 
 impl Frame {
@@ -51,6 +49,8 @@ impl Frame {
 
 /// Even if there are always more responses to send, the next request is read after this many of them.
 const RESPONSES_IN_A_ROW: u32 = 64;
+/// The initial size of a stream's buffers.
+const BUFFER_BYTES: usize = 512;
 
 /// One client's watch stream: takes requests and yields responses. As in etcd, the stream stays open after the
 /// client has sent its last request. It ends only after an error, or when it is dropped.
@@ -257,7 +257,7 @@ impl<S> Drop for WatchStream<S> {
     }
 }
 
-/// The gRPC service. It is written by hand because generated services cannot use a [`StreamCodec`].
+/// The gRPC service. It is written by hand because generated services cannot use a [`WatchBody`].
 #[derive(Clone)]
 pub struct WatchServer {
     pub node: Arc<Node>,
@@ -285,22 +285,17 @@ where
         if request.uri().path() != "/etcdserverpb.Watch/Watch" {
             return Box::pin(ready(Ok(Status::unimplemented("").into_http())));
         }
-        let mut grpc = Grpc::new(StreamCodec::new(FrameEncoder)).max_decoding_message_size(self.max_request);
-        let method = Method(self.node.clone());
-        Box::pin(async move { Ok(grpc.streaming(method, request).await) })
-    }
-}
-
-struct Method(Arc<Node>);
-
-impl StreamingService<WatchRequest> for Method {
-    type Response = Frame;
-    type ResponseStream = WatchStream<Streaming<WatchRequest>>;
-    type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
-
-    fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
-        let node = self.0.clone();
-        Box::pin(async move { open(node, request).await.map(Response::new) })
+        let (node, decoder) = (self.node.clone(), RequestDecoder::new(buffers(BUFFER_BYTES)));
+        let request = request.map(|body| Streaming::new_request(decoder, body, None, Some(self.max_request)));
+        Box::pin(async move {
+            let body = match open(node, Request::from_http(request)).await {
+                Ok(frames) => WatchBody::new(frames, BUFFER_BYTES),
+                Err(refusal) => return Ok(refusal.into_http()),
+            };
+            let mut response = http::Response::new(tonic::body::Body::new(body));
+            response.headers_mut().insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
+            Ok(response)
+        })
     }
 }
 
@@ -317,35 +312,4 @@ async fn open(
     let wants_leader = wants_leader(request.metadata().as_ref());
     let account = request.extensions().get::<Account>().cloned();
     Ok(WatchStream::open(node, caller, proof, wants_leader, request.into_inner())?.charged_to(account))
-}
-
-#[derive(Clone, Copy)]
-struct FrameEncoder;
-
-/// The initial size of a stream's buffers.
-const BUFFER_BYTES: usize = 512;
-
-impl Encoder for FrameEncoder {
-    type Item = Frame;
-    type Error = Status;
-
-    fn encode(&mut self, frame: Frame, into: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        let failed = |error: prost::EncodeError| Status::internal(error.to_string());
-        let What::Events { events, .. } = &frame.response.what else {
-            return frame.into_message().encode(into).map_err(failed);
-        };
-        let rest = frame.response.without_events(frame.header);
-        into.reserve(rest.encoded_len() + events.encoded_len());
-        rest.encode(into).map_err(failed)?;
-        // If no other watcher shares these events, they are encoded directly into the response.
-        match Arc::strong_count(events) {
-            1 => events.message().encode(into).map_err(failed)?,
-            _ => into.put_slice(events.encoded()),
-        }
-        Ok(())
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        buffers(BUFFER_BYTES)
-    }
 }

@@ -1,0 +1,109 @@
+//! Encodes the responses of a watch stream.
+//!
+//! A revision is one message, however many events it has. tonic would encode that message at once, which holds up the
+//! other connections of the thread and doubles its memory. This body encodes it in chunks, as fast as the client reads.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::{Stream, StreamExt};
+use http::HeaderMap;
+use lockstep_core::member::apply::outline::CHUNK_BYTES;
+use lockstep_core::member::watch::{Events, What};
+use prost::Message;
+use tonic::Status;
+
+use super::stream_codec::FLUSH_BYTES;
+use super::watch::Frame;
+
+/// Longer events are encoded in chunks, for each of their watchers.
+const WHOLE_BYTES: usize = 4 << 20;
+/// The number of the field `events` in `WatchResponse`.
+const EVENTS: u32 = 11;
+
+pub(super) struct WatchBody<S> {
+    frames: S,
+    buffer: BytesMut,
+    /// The events of a long response, and how many of them are encoded.
+    long: Option<(Arc<Events>, usize)>,
+    state: State,
+}
+
+enum State {
+    Open,
+    Ending(Status),
+    Ended,
+}
+
+impl<S> WatchBody<S> {
+    pub(super) fn new(frames: S, buffer_bytes: usize) -> WatchBody<S> {
+        WatchBody { frames, buffer: BytesMut::with_capacity(buffer_bytes), long: None, state: State::Open }
+    }
+
+    fn begin(&mut self, frame: Frame) -> Result<(), Status> {
+        let rest = frame.response.without_events(frame.header);
+        let events = if let What::Events { events, .. } = frame.response.what { Some(events) } else { None };
+        let bytes = rest.encoded_len() + events.as_ref().map_or(0, |events| events.encoded_len());
+        let too_long = |_| Status::resource_exhausted("a revision has more than 4 GiB of events; ask for fragments");
+        let length = u32::try_from(bytes).map_err(too_long)?;
+        self.buffer.reserve(if bytes > WHOLE_BYTES { CHUNK_BYTES } else { 5 + bytes });
+        self.buffer.put_u8(0);
+        self.buffer.put_u32(length);
+        rest.encode_raw(&mut self.buffer);
+        match events {
+            Some(events) if bytes > WHOLE_BYTES => self.long = Some((events, 0)),
+            // If no other watcher shares these events, they are encoded directly into the response.
+            Some(events) if Arc::strong_count(&events) == 1 => events.message().encode_raw(&mut self.buffer),
+            Some(events) => self.buffer.put_slice(events.encoded()),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn continue_long(&mut self, events: Arc<Events>, mut done: usize) {
+        self.buffer.reserve(CHUNK_BYTES + FLUSH_BYTES);
+        while let Some(event) = events.list().get(done).filter(|_| self.buffer.len() < CHUNK_BYTES) {
+            prost::encoding::message::encode(EVENTS, event, &mut self.buffer);
+            done += 1;
+        }
+        self.long = (done < events.list().len()).then_some((events, done));
+    }
+}
+
+impl<S: Stream<Item = Result<Frame, Status>> + Unpin> http_body::Body for WatchBody<S> {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<http_body::Frame<Bytes>, Infallible>>> {
+        while self.buffer.len() < FLUSH_BYTES && matches!(self.state, State::Open) {
+            if let Some((events, done)) = self.long.take() {
+                self.continue_long(events, done);
+                continue;
+            }
+            let Poll::Ready(next) = self.frames.poll_next_unpin(cx) else { break };
+            if let Err(status) = next.unwrap_or_else(|| Err(Status::ok(""))).and_then(|frame| self.begin(frame)) {
+                self.state = State::Ending(status);
+            }
+        }
+        if !self.buffer.is_empty() {
+            return Poll::Ready(Some(Ok(http_body::Frame::data(self.buffer.split().freeze()))));
+        }
+        match &self.state {
+            State::Open => Poll::Pending,
+            State::Ending(status) => {
+                let mut trailers = HeaderMap::new();
+                // This cannot fail: the statuses here are plain text.
+                let _ = status.add_header(&mut trailers);
+                self.state = State::Ended;
+                Poll::Ready(Some(Ok(http_body::Frame::trailers(trailers))))
+            }
+            State::Ended => Poll::Ready(None),
+        }
+    }
+}
