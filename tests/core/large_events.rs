@@ -143,7 +143,7 @@ fn a_client_that_does_not_read_is_left_behind() {
 fn a_revision_that_multiplies_is_sent_in_steps() {
     // Many watchers of different ranges; and many previous values.
     for (watchers, keys, value_bytes) in [(400, 400, 0), (1, 70, 1 << 20)] {
-        let mut member = Member::after_deletions(0, 1_000, false);
+        let mut member = Member::after_deletions(1, 1_000, false);
         (0..keys).for_each(|nth| member.put(format!("k{nth}"), value_bytes));
         for stream in 2..2 + watchers as u64 {
             let range_end = format!("l{stream}").into();
