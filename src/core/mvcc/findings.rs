@@ -1,6 +1,6 @@
 //! What a member knows about the damage in its store's file. Health pages and the choice of the leader depend on it.
 //!
-//! Whoever fails to read calls [`Reader::suspect`]: requests, watchers, transfers, hashes, the verification,
+//! Each failed read calls [`Reader::suspect`]: requests, watchers, transfers, hashes, the verification,
 //! compaction and defragmentation. That reads the place again, so an error with another cause does not count. A finding
 //! ends when [`View::review_damage`] sees that its place is gone or readable, or with the file.
 

@@ -205,6 +205,7 @@ impl Asked {
     ) -> impl Future<Output = Result<Applied, Status>> + Send {
         let command = Command::of(&request).expect("services propose what is applied");
         let entry = audit::Entry::begin(self.who(), self.method, command);
+        // For a request on keys, the clearance covers all that `may_propose` checks.
         let permitted = match self.first_key {
             Some(_) => Ok(()),
             None => node.permit(&self.caller, |auth, by| auth.may_propose(by, &request)),

@@ -6,7 +6,7 @@ use crate::mvcc::{Store, header};
 
 #[derive(Default)]
 pub(super) struct Sweeping {
-    /// The answers to the deletions. They wait, because a client that put the keys again would hurry the sweep.
+    /// The answers to the deletions. They wait, so that one deletion after the other does not pile up sweeps.
     pub replies: Vec<Reply>,
     /// Whether a step has been requested, and has not run yet.
     pub is_due: bool,
