@@ -1,5 +1,5 @@
 // Generates chains of certificates from a seed, and prints what Go's crypto/x509 says about each, one line of JSON for
-// a chain: go run . SEED COUNT. The seed decides everything except the keys. tests/it/tls/chains.rs compares.
+// a chain: go run . SEED COUNT. The seed decides everything except the keys. tests/it/tls/handshakes/chains.rs compares.
 package main
 
 import (

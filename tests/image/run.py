@@ -25,7 +25,7 @@ import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 # The test with the command lines that kubeadm writes.
-KUBERNETES = ROOT / "tests/it/kubernetes.rs"
+KUBERNETES = ROOT / "tests/it/operations/kubernetes.rs"
 PKI = "/etc/kubernetes/pki/etcd"
 # The address in kubeadm's command line, and a name for it in /etc/hosts.
 ADDRESS, HOST = "192.0.2.1", "one.example"

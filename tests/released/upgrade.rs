@@ -9,7 +9,7 @@ use lockstep::member::boot::STORE_PATH;
 use lockstep::proto::etcdserverpb::*;
 use tonic::Status;
 
-use crate::membership::{Writer, assert_all_there, retry};
+use crate::cluster::membership::{Writer, assert_all_there, retry};
 use crate::util::load::wait_until;
 use crate::util::oracle;
 use crate::util::process::{Cluster, Kind};

@@ -1,7 +1,7 @@
 //! Files, and the exact conditions under which their contents survive a crash.
 //!
 //! Paths are relative to the disk's root, use `/` as separator, and never lead out of the root. This is the
-//! contract, which `tests/it/disk_contract.rs` checks on the real disk and on the simulator's in-memory disk:
+//! contract, which `tests/it/storage/disk_contract.rs` checks on the real disk and on the simulator's in-memory disk:
 //!
 //! * A write is visible to every later read at once, and survives a crash only after [`DiskFile::sync_data`] on
 //!   that file returned `Ok`. Until then a crash may keep the write, lose it, or keep only some of its sectors. A

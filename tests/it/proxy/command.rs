@@ -1,7 +1,7 @@
 //! Command lines that both programs refuse or answer at once, with the same output and exit code.
 
 use super::servers;
-use crate::discovery::network::in_private_network;
+use crate::cluster::discovery::network::in_private_network;
 use crate::util::process::Port;
 use crate::util::start::{command, run_to_end};
 

@@ -10,7 +10,7 @@ use lockstep::proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequ
 use tonic::transport::Endpoint;
 
 use super::{Proxy, three_members};
-use crate::membership::retry;
+use crate::cluster::membership::retry;
 use crate::util::client::Client;
 use crate::util::metrics::Page;
 use crate::util::process::{Cluster, Member};

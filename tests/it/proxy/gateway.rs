@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use super::{Proxy, ctl, ctl_ok, three_members};
-use crate::discovery::network::in_private_network;
+use crate::cluster::discovery::network::in_private_network;
 use crate::util::process::{Cluster, Kind, Port};
 
 #[test]

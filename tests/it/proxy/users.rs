@@ -4,7 +4,7 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::Code;
 
 use super::Proxy;
-use crate::users::{SHORT_TOKENS, logged_in, outlast_tokens, with_alice};
+use crate::auth::users::{SHORT_TOKENS, logged_in, outlast_tokens, with_alice};
 use crate::util::client::{Client, Watch};
 use crate::util::process::{Cluster, Kind};
 
@@ -54,7 +54,7 @@ fn a_stream_whose_watches_need_a_new_token_ends_as_unavailable() {
     let alice = logged_in(&proxy.port.url(), "alice");
     let mut watch = created(&alice, "a");
     // The member must not learn the token again from its log.
-    crate::users::change_password(&logged_in(&proxy.port.url(), "root"), "alice", "new");
+    crate::auth::users::change_password(&logged_in(&proxy.port.url(), "root"), "alice", "new");
     cluster.members[0].restart();
     let end = watch.next().expect_err("the stream ends");
     assert_eq!((end.code(), end.message()), (Code::Unavailable, INVALID));

@@ -1,0 +1,7 @@
+//! `lockstepctl` as a replacement for etcdctl. Commands that etcdctl lacks are tested with their features.
+
+pub mod conformance;
+pub mod mirror;
+pub mod retries;
+pub mod tls;
+pub mod v2;

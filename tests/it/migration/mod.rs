@@ -1,0 +1,6 @@
+//! From etcd to Lockstep and back: files, data directories and mixed clusters.
+
+pub mod export;
+pub mod import;
+pub mod interop;
+pub mod mixed;

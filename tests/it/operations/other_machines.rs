@@ -1,0 +1,96 @@
+//! Machines that differ from this one: many cores, data on NFS, an old C library.
+
+use std::fs;
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use lockstep_proto::etcdserverpb::PutRequest;
+
+use crate::limits::hostile_clients::under_limit;
+use crate::util::client::Client;
+use crate::util::preload;
+use crate::util::process::{Cluster, Kind, Port, initial_member_flags};
+use crate::util::start::{command, run_to_end, start};
+
+/// Each thread that serves clients has descriptors of its own. With a thread for each core, they took those that are
+/// reserved for the log, and the member stopped at its next segment.
+#[test]
+fn many_cores_leave_file_descriptors_for_the_log() {
+    const FILES: usize = 640;
+    let dir = tempfile::tempdir().expect("a folder");
+    let (client, peer) = (Port::reserve(), Port::reserve());
+    let flags = initial_member_flags("m0", &dir.path().join("m0"), &client, &peer, &[format!("m0={}", peer.url())]);
+    let mut command = under_limit(FILES as u64, &flags, dir.path());
+    command.env("LD_PRELOAD", preload::library(dir.path(), preload::MANY_CORES));
+    let mut server = start(command);
+    let address = server.client_address();
+    let other = Client::connect(&client.url());
+    let put = PutRequest { key: "k".into(), ..Default::default() };
+    other.put(put.clone()).expect("a put");
+    let _flood: Vec<TcpStream> =
+        (0..FILES * 2 / 3).map(|_| TcpStream::connect(&address).expect("it listens")).collect();
+    server.line("connection limit reached: new connections wait; raise the limit of open files (LimitNOFILE)");
+    other.put(put).expect("a put during the flood");
+    // What is left is for peers, metrics and files.
+    let open = fs::read_dir(format!("/proc/{}/fd", server.child.id())).expect("it runs").count();
+    assert!(open < FILES * 3 / 4, "{open} descriptors are open");
+}
+
+#[test]
+fn offline_commands_lock_a_directory_on_nfs() {
+    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let nfs = preload::library(cluster.dir(), preload::NFS);
+    let (dir, data) = (cluster.dir().to_owned(), cluster.members[0].data_dir.display().to_string());
+    let ctl = |words: &str| {
+        let words: Vec<&str> = words.split(' ').map(|word| if word == "DATA" { &data } else { word }).collect();
+        run_to_end(command(Path::new(env!("CARGO_BIN_EXE_lockstepctl")), &dir, &words, &[("LD_PRELOAD", &nfs)]))
+    };
+    let commands =
+        ["verify --data-dir DATA", "hashkv --data-dir DATA", "log dump --data-dir DATA", "defrag --data-dir DATA"];
+    for words in commands {
+        let said = ctl(words).stderr;
+        assert!(said.contains("is in use by a running server"), "{words}: {said}");
+    }
+    cluster.members[0].terminate();
+    for words in commands.into_iter().chain(["snapshot restore DATA --skip-hash-check --data-dir restored"]) {
+        let ended = ctl(words);
+        assert_eq!(ended.code, Some(0), "{words}: {}", ended.stderr);
+    }
+}
+
+/// A glibc before 2.34 loads the libraries that resolve names at run time. `ldd` is a script here.
+#[test]
+fn an_image_has_the_libraries_that_resolve_names() {
+    const NEW: &str = "_nss_files_gethostbyname2_r _nss_dns_gethostbyname2_r";
+    const RESOLVERS: [&str; 3] = ["libnss_dns.so.2", "libnss_files.so.2", "libresolv.so.2"];
+    // The content of libc, the libraries beside it, and those that the image gets with it.
+    type Names = &'static [&'static str];
+    let cases: [(&str, Names, Option<Names>); 3] =
+        [(NEW, &RESOLVERS, Some(&[])), ("", &RESOLVERS, Some(&RESOLVERS)), ("", &[], None)];
+    for (libc, beside, expected) in cases {
+        let dir = tempfile::tempdir().expect("a folder");
+        let write = |name: &str, text: &str| {
+            fs::write(dir.path().join(name), text).expect("a file");
+            fs::set_permissions(dir.path().join(name), fs::Permissions::from_mode(0o755)).expect("a mode");
+        };
+        write("libc.so.6", libc);
+        beside.iter().for_each(|name| write(name, ""));
+        let at = dir.path().display();
+        let needs = |name: &str| format!("echo ' {name} => {at}/{name} (0x1)'");
+        let ldd = format!("{}\ncase $1 in *dns*) {}; esac", needs("libc.so.6"), needs("libresolv.so.2"));
+        write("ldd", &format!("#!/bin/sh\n{ldd}\n"));
+        let script = "import runpy, sys; build = runpy.run_path(sys.argv[1]); \
+                      print(*sorted({path.rpartition('/')[2] for path in build['libraries_of']('program')}))";
+        let mut python = Command::new("python3");
+        python.args(["-c", script, concat!(env!("CARGO_MANIFEST_DIR"), "/dist/image/build")]);
+        let done = python.env("PATH", format!("{at}:{}", std::env::var("PATH").expect("a path"))).output();
+        let Ok(done) = done else { return crate::util::oracle::missing("python3") };
+        let (found, error) = (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
+        match expected {
+            Some(more) => assert_eq!(found.trim(), [&["libc.so.6"], more].concat().join(" "), "{error}"),
+            None => assert!(error.contains("libnss_files.so.2 is missing"), "{error}"),
+        }
+    }
+}

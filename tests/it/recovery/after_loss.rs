@@ -1,0 +1,163 @@
+//! What operators do after a loss, and the mistakes that they can make on the way: no id is used again, no log is
+//! shared, and no message sends them to delete the last copy of the data.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use lockstep::proto::etcdserverpb::*;
+
+use crate::cluster::membership::retry;
+use crate::util::process::{Cluster, Kind, Member};
+use crate::util::start::{Ended, command, run_to_end};
+
+fn single(flags: &[&str]) -> Cluster {
+    Cluster::start_with(Kind::Lockstepd, 1, flags).expect("our program")
+}
+
+fn ctl(words: &[&str]) -> Ended {
+    run_to_end(command(Path::new(env!("CARGO_BIN_EXE_lockstepctl")), &std::env::temp_dir(), words, &[]))
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("UTF-8")
+}
+
+/// Restores a snapshot or a data directory for this member, which keeps its ids.
+fn restore(from: &Path, member: &mut Member) {
+    let (to, initial) = (member.data_dir.clone(), format!("--initial-cluster={}={}", member.name, member.peer_url()));
+    let is_needed = |arg: &&String| arg.starts_with("--initial-") && !arg.starts_with("--initial-cluster=");
+    let own: Vec<String> = member.args_mut().iter().filter(is_needed).cloned().collect();
+    let mut words = vec!["snapshot", "restore", text(from), "--data-dir", text(&to), "--name", &member.name, &initial];
+    words.extend(own.iter().map(String::as_str).filter(|arg| !arg.starts_with("--initial-cluster-state")));
+    let ended = ctl(&words);
+    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs").success());
+}
+
+fn put(cluster: &Cluster, i: usize, key: &str) {
+    let request = PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
+    retry(key, || cluster.client(i).put(request.clone()));
+}
+
+fn has(cluster: &Cluster, i: usize, key: &str) -> bool {
+    let request = RangeRequest { key: key.to_owned().into(), ..Default::default() };
+    retry(key, || cluster.client(i).range(request.clone())).count == 1
+}
+
+/// Each of these clusters has the member id of the first one, and most have a boot epoch that was used before.
+#[test]
+fn no_lease_id_of_an_earlier_cluster_is_generated_again() {
+    let mut cluster = single(&[]);
+    let (mut leases, mut members) = (BTreeSet::new(), BTreeSet::new());
+    let mut grant = |cluster: &Cluster, what: &str| {
+        // Each thread that serves clients counts for itself, and connections go to the threads in turn.
+        for client in (0..4).map(|_| cluster.client(0)) {
+            for _ in 0..8 {
+                let granted = client.lease_grant(LeaseGrantRequest { id: 0, ttl: 600 });
+                let granted = granted.unwrap_or_else(|error| panic!("{what}: {error}"));
+                assert!(granted.id > 0 && leases.insert(granted.id), "{what}: lease {:x}", granted.id);
+                members.insert(granted.header.expect("a header").member_id);
+            }
+        }
+    };
+    grant(&cluster, "new");
+    let (saved, copied) = (cluster.dir().join("saved.db"), cluster.dir().join("copied"));
+    assert_eq!(ctl(&["--endpoints", &cluster.endpoints(), "snapshot", "save", text(&saved)]).code, Some(0));
+    cluster.members[0].kill();
+    copy(&cluster.members[0].data_dir, &copied);
+
+    type Prepare<'a> = &'a dyn Fn(&mut Member);
+    let table: [(&str, Prepare<'_>); 4] = [
+        ("restored", &|member| restore(&saved, member)),
+        ("bootstrapped again", &|_| ()),
+        ("started from a copy", &|member| copy(&copied, &member.data_dir)),
+        ("forced", &|member| {
+            copy(&copied, &member.data_dir);
+            member.args_mut().push("--force-new-cluster".to_owned());
+        }),
+    ];
+    for (what, prepare) in table.iter().flat_map(|case| [case, case]) {
+        let member = &mut cluster.members[0];
+        member.kill();
+        fs::remove_dir_all(&member.data_dir).expect("it is there");
+        prepare(member);
+        member.restart();
+        grant(&cluster, what);
+    }
+    assert_eq!(members.len(), 1);
+}
+
+#[test]
+fn the_log_of_a_running_member_is_refused_to_other_processes() {
+    for is_separate in [true, false] {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let separate = folder.path().join("wal");
+        let flag = format!("--wal-dir={}", separate.display());
+        let mut first = if is_separate { single(&[&flag]) } else { single(&[]) };
+        let log = if is_separate { separate } else { first.members[0].data_dir.join("member/wal") };
+        let refusal = format!("the write-ahead log in {} is in use by another process", log.display());
+        put(&first, 0, "before");
+
+        let mut second = single(&[]);
+        let other = &mut second.members[0];
+        other.kill();
+        let (data_dir, exported) = (other.data_dir.clone(), folder.path().join("exported"));
+        for words in [&["verify"][..], &["defrag"], &["log", "dump"], &["export", "--to-etcd", text(&exported)]] {
+            let ended = ctl(&[words, &["--data-dir", text(&data_dir), "--wal-dir", text(&log)]].concat());
+            assert!(ended.code != Some(0) && ended.stderr.contains(&refusal), "{words:?}: {}", ended.stderr);
+        }
+        fs::remove_dir_all(&data_dir).expect("it is there");
+        other.args_mut().push(format!("--wal-dir={}", log.display()));
+        other.spawn();
+        assert_eq!(other.wait_end().code(), Some(1));
+        assert!(other.log().contains(&refusal), "{}", other.log());
+
+        put(&first, 0, "after");
+        first.members[0].restart();
+        assert!(has(&first, 0, "before") && has(&first, 0, "after"));
+    }
+}
+
+#[test]
+fn a_start_with_a_wrong_log_directory_does_not_create_it() {
+    let mut cluster = single(&[]);
+    let wrong = cluster.dir().join("wrong");
+    let member = &mut cluster.members[0];
+    member.terminate();
+    member.args_mut().push(format!("--wal-dir={}", wrong.display()));
+    member.spawn();
+    assert_eq!(member.wait_end().code(), Some(1));
+    assert!(member.log().contains("there is no write-ahead log in") && !wrong.exists(), "{}", member.log());
+}
+
+/// One of two members is removed, and then the other one is lost.
+#[test]
+fn a_removed_member_names_the_way_to_its_data() {
+    let mut cluster = Cluster::start_with(Kind::Lockstepd, 2, &["--strict-reconfig-check=false"]).expect("our program");
+    put(&cluster, 0, "k");
+    // A leader always applies its own removal.
+    let status = |i: usize| retry("status", || cluster.client(i).status(StatusRequest {}));
+    let id = status(0).leader;
+    let removed = usize::from(status(0).header.expect("a header").member_id != id);
+    let _ = cluster.client(removed).member_remove(MemberRemoveRequest { id });
+    cluster.members[removed].wait_end();
+    cluster.members[1 - removed].kill();
+
+    let kept = cluster.dir().join("kept");
+    let member = &mut cluster.members[removed];
+    member.args_mut().push("--force-new-cluster".to_owned());
+    member.spawn();
+    assert_eq!(member.wait_end().code(), Some(1));
+    let log = member.log();
+    assert!(log.contains("`lockstepctl snapshot restore DIR") && !log.contains("must be removed"), "{log}");
+    member.args_mut().pop();
+    fs::rename(&member.data_dir, &kept).expect("it is there");
+    restore(&kept, member);
+    member.restart();
+    assert!(has(&cluster, removed, "k"));
+}

@@ -1,0 +1,8 @@
+//! Snapshots, backups and the archive, and the commands that repair a cluster.
+
+pub mod after_loss;
+pub mod archive;
+pub mod backups;
+pub mod one_command;
+pub mod snapshot;
+pub mod undo;

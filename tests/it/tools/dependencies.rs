@@ -1,0 +1,92 @@
+//! Checks the licences and the sources of all dependencies against `deny.toml`. `make audit` also checks for known
+//! vulnerabilities, which needs a network.
+
+use std::process::Command;
+
+use serde_json::Value;
+use spdx::{Expression, ParseMode};
+use toml::Table;
+
+fn policy() -> Table {
+    let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/deny.toml")).expect("deny.toml exists");
+    text.parse().expect("deny.toml is TOML")
+}
+
+fn list(policy: &Table, section: &str, key: &str) -> Vec<String> {
+    let entries = policy[section][key].as_array().expect("an array");
+    entries.iter().map(|entry| entry.as_str().expect("a string").to_owned()).collect()
+}
+
+/// Returns all packages that are compiled for this machine's platform.
+fn packages() -> Vec<Value> {
+    let rustc = Command::new("rustc").arg("-vV").output().expect("rustc runs");
+    let rustc = String::from_utf8_lossy(&rustc.stdout).into_owned();
+    let host = rustc.lines().find_map(|line| line.strip_prefix("host: ")).expect("rustc names its host");
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["metadata", "--locked", "--offline", "--format-version", "1", "--filter-platform", host]);
+    let output = cargo.current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo runs");
+    assert!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
+    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
+    metadata["packages"].as_array().expect("packages").clone()
+}
+
+/// Whether a licence expression can be satisfied by allowed licences alone.
+fn is_allowed(expression: &str, allowed: &[String]) -> bool {
+    Expression::parse_mode(expression, ParseMode::LAX).is_ok_and(|expression| {
+        expression.evaluate(|licence| {
+            let id = licence.license.id().map(|id| id.name);
+            licence.addition.is_none() && id.is_some_and(|id| allowed.iter().any(|allowed| allowed == id))
+        })
+    })
+}
+
+#[test]
+fn every_dependency_has_an_allowed_licence() {
+    let allowed = list(&policy(), "licenses", "allow");
+    let packages = packages();
+    assert!(packages.len() > 100, "cargo metadata lists only {} packages", packages.len());
+    let refused =
+        packages.iter().filter(|package| !is_allowed(package["license"].as_str().unwrap_or_default(), &allowed));
+    let refused: Vec<String> = refused.map(|package| format!("{} ({})", package["name"], package["license"])).collect();
+    assert!(refused.is_empty(), "not allowed by deny.toml: {refused:#?}");
+}
+
+#[test]
+fn licences_are_judged_by_their_expression() {
+    let allowed = ["MIT".to_owned(), "Unicode-3.0".to_owned()];
+    for (expression, expected) in [
+        ("MIT", true),
+        ("GPL-3.0", false),
+        ("GPL-3.0 OR MIT", true),
+        ("GPL-3.0 AND MIT", false),
+        ("(GPL-3.0 OR MIT) AND Unicode-3.0", true),
+        ("Apache-2.0/MIT", true),
+        ("", false),
+        ("a licence of our own", false),
+    ] {
+        assert_eq!(is_allowed(expression, &allowed), expected, "{expression:?}");
+    }
+}
+
+#[test]
+fn every_dependency_comes_from_an_allowed_registry() {
+    let allowed = list(&policy(), "sources", "allow-registry");
+    let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.lock")).expect("Cargo.lock exists");
+    let lock: Table = lock.parse().expect("Cargo.lock is TOML");
+    let packages = lock["package"].as_array().expect("packages");
+    // The crates of this workspace have no `source` in Cargo.lock.
+    let sources = packages.iter().filter_map(|package| Some((&package["name"], package.get("source")?.as_str()?)));
+    let is_allowed =
+        |source: &str| source.strip_prefix("registry+").is_some_and(|url| allowed.iter().any(|allowed| allowed == url));
+    let refused: Vec<_> = sources.filter(|(_, source)| !is_allowed(source)).collect();
+    assert!(refused.is_empty(), "not allowed by deny.toml: {refused:#?}");
+}
+
+#[test]
+fn every_ignored_advisory_is_explained() {
+    let page = include_str!("../../../SECURITY.md");
+    for ignored in policy()["advisories"]["ignore"].as_array().expect("an array") {
+        let id = ignored["id"].as_str().expect("an ID");
+        assert!(page.contains(&format!("| {id}")), "SECURITY.md has no row for {id}");
+    }
+}
