@@ -46,18 +46,22 @@ const RULES: &[Rule] = &[
 const DIRECTION: &[(&str, &[&str])] = &[
     ("src/bin/lockstepd.rs", &["proxy", "server"]),
     ("src/bin/lockstepctl.rs", &["ctl"]),
-    ("src/proxy/", &["server", "client", "net", "os", "pflag", "golang", "member", "mvcc"]),
-    ("src/server/", &["archive", "client", "net", "os", "golang", "member", "interop", "mvcc", "wal", "ports"]),
-    ("src/ctl/offline/", &["net", "os", "golang", "member", "interop", "mvcc", "wal", "ports"]),
+    ("src/proxy/", &["server", "client", "net", "os", "text", "pflag", "golang", "member", "mvcc"]),
+    ("src/server/", &["archive", "client", "net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"]),
+    ("src/ctl/offline/", &["net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"]),
     (
         "src/ctl/",
-        &["archive", "command", "client", "net", "os", "pflag", "golang", "member", "interop", "mvcc", "wal", "ports"],
+        &[
+            "archive", "command", "client", "net", "os", "text", "pflag", "golang", "member", "interop", "mvcc", "wal",
+            "ports",
+        ],
     ),
-    ("src/host/archive/", &["os", "ports"]),
-    ("src/host/command/", &["client", "os", "pflag", "golang"]),
+    ("src/host/archive/", &["os", "text", "ports"]),
+    ("src/host/command/", &["client", "os", "text", "pflag", "golang"]),
     ("src/host/client/", &["net", "os", "golang", "mvcc"]),
     ("src/host/net/", &["os", "member"]),
-    ("src/host/os/", &["golang", "interop", "ports"]),
+    ("src/host/os/", &["interop", "ports"]),
+    ("src/host/text/", &["golang"]),
     ("src/host/golang/", &["member"]),
     ("src/core/member/", &["interop", "mvcc", "wal", "ports"]),
     ("src/core/interop/", &["mvcc", "ports"]),
@@ -68,7 +72,7 @@ const DIRECTION: &[(&str, &[&str])] = &[
 ];
 const MODULES: &[&str] = &[
     "proxy", "server", "ctl", "command", "client", "net", "os", "pflag", "golang", "member", "interop", "mvcc", "wal",
-    "ports", "archive",
+    "ports", "archive", "text",
 ];
 
 /// The modules of a crate from top to bottom. A module uses only modules that come later, or stand in the same string.

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lockstep_host::os::amount::{parse, show_bytes};
+use lockstep_host::text::amount::{parse, show_bytes};
 
 fuzz_target!(|text: &str| {
     if let Some(bytes) = parse(text, "B") {

@@ -6,7 +6,7 @@ use libfuzzer_sys::fuzz_target;
 use lockstep_core::member::archive::format::{self, Header, Segment, Snapshot};
 use lockstep_host::archive::keys::{Identity, Recipient};
 use lockstep_host::archive::{Place, credentials, envelope};
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 
 /// A key of `age-keygen` that protects nothing.
 const PRIVATE: &str = "AGE-SECRET-KEY-1C2538GM8UFSVHV5C4XNF4N2A8EN60L5RJH8R2LV7GLHS38S2R7QSRZNM7J";

@@ -7,7 +7,7 @@
 //! The tree has only names, flag tables, texts and function pointers. The functions are in `commands/`.
 
 use lockstep_host::golang::quote;
-use lockstep_host::os::text::distance;
+use lockstep_host::text::lines::distance;
 
 use crate::flags::{Flag, Kind};
 use crate::{Action, Failure, emit};

@@ -8,6 +8,7 @@
 //! client    a client of etcd's API
 //! net       addresses, connections and TLS
 //! os        the operating system: files, limits, error texts
+//! text      text as people write it: lines, sizes, times, YAML
 //! pflag     command lines as those of etcdctl and of etcd's proxies
 //! golang    Go's text formats, as etcd and etcdctl print them
 //! ```
@@ -20,3 +21,4 @@ pub mod net;
 pub mod os;
 pub mod pflag;
 mod released;
+pub mod text;

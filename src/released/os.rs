@@ -4,7 +4,7 @@
 pub use lockstep_host::os::errno_text;
 
 pub mod amount {
-    pub use lockstep_host::os::amount::{leading, parse, show_bytes};
+    pub use lockstep_host::text::amount::{leading, parse, show_bytes};
 }
 
 pub mod background {
@@ -52,13 +52,13 @@ pub mod steps {
 }
 
 pub mod text {
-    pub use lockstep_host::os::text::{Error, Line, Lines, distance, look_alike, read_all, strip_space, trim};
+    pub use lockstep_host::text::lines::{Error, Line, Lines, distance, look_alike, read_all, strip_space, trim};
 }
 
 pub mod time {
-    pub use lockstep_host::os::time::{parse, parse_at, show, unix_ms};
+    pub use lockstep_host::text::time::{parse, parse_at, show, unix_ms};
 }
 
 pub mod yaml {
-    pub use lockstep_host::os::yaml::{Document, Error, Node, Value, parse};
+    pub use lockstep_host::text::yaml::{Document, Error, Node, Value, parse};
 }

@@ -8,8 +8,8 @@ use std::io::BufReader;
 use lockstep_host::net::tls::{ServerSettings, Settings};
 use lockstep_host::net::url;
 use lockstep_host::os::errno_text;
-use lockstep_host::os::text::read_all;
-use lockstep_host::os::yaml::{self, Node, Value};
+use lockstep_host::text::lines::read_all;
+use lockstep_host::text::yaml::{self, Node, Value};
 
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::pki::member::Port;

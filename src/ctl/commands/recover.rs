@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use lockstep_core::member::archive::catalog::{self, Contents, Target};
 use lockstep_host::archive::Archive;
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 use serde::Deserialize;
 use tokio::time::timeout;
 

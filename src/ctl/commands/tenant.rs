@@ -1,7 +1,7 @@
 //! `tenant add | set | get | list | delete`: limits for prefixes and users.
 
 use lockstep_host::golang::{human_bytes, printable, quote};
-use lockstep_host::os::amount;
+use lockstep_host::text::amount;
 use lockstep_proto::locksteppb::tenant_change::Action as Change;
 use lockstep_proto::locksteppb::{Tenant, TenantChange, TenantListRequest, TenantStatus};
 use serde_json::{Value, json};

@@ -7,7 +7,7 @@
 
 use std::io::{BufRead, IsTerminal};
 
-use lockstep_host::os::text::{Lines, trim};
+use lockstep_host::text::lines::{Lines, trim};
 use lockstep_proto::etcdserverpb::TxnRequest;
 
 use super::txn_text::{parse_compare, parse_request};

@@ -4,7 +4,7 @@
 //! line were parsed before the failure. The error of this program shows the same parts.
 
 use lockstep_host::golang::{parse_int, quote, unquote};
-use lockstep_host::os::text::{look_alike, strip_space};
+use lockstep_host::text::lines::{look_alike, strip_space};
 use lockstep_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::{Compare, RequestOp};

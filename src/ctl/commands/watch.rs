@@ -3,7 +3,7 @@
 
 use lockstep_host::client::watch::{Watched, Watches};
 use lockstep_host::golang::quote;
-use lockstep_host::os::text::{Lines, trim};
+use lockstep_host::text::lines::{Lines, trim};
 use lockstep_proto::etcdserverpb::WatchCreateRequest;
 use lockstep_proto::mvccpb::event::EventType;
 use tokio::sync::mpsc::{self, UnboundedReceiver};

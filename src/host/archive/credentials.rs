@@ -16,7 +16,8 @@ use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
 
 use super::Options;
 use super::place::Service;
-use crate::os::{errno_text, text};
+use crate::os::errno_text;
+use crate::text::lines;
 
 const MOST_FILE_BYTES: u64 = 1 << 20;
 /// The callers have time limits of their own, which grow with the size of an object.
@@ -149,7 +150,7 @@ fn with_profile(mut builder: AmazonS3Builder, variables: &Variables) -> Result<A
             // A service may have no home, or no access to it.
             Err(error) if named.is_none() || error.kind() == ErrorKind::NotFound => continue,
             Err(error) => Err(errno_text(&error)),
-            Ok(file) => text::read_all(BufReader::new(file.take(MOST_FILE_BYTES))).map_err(|error| error.to_string()),
+            Ok(file) => lines::read_all(BufReader::new(file.take(MOST_FILE_BYTES))).map_err(|error| error.to_string()),
         };
         settings.extend(profile(&text.map_err(|why| format!("{}: {why}", path.display()))?, name));
     }

@@ -5,7 +5,8 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
-use crate::os::{errno_text, text};
+use crate::os::errno_text;
+use crate::text::lines;
 
 const PUBLIC: &str = "age1";
 const PRIVATE: &str = "age-secret-key-1";
@@ -41,7 +42,7 @@ impl Identity {
         let named = |why: String| format!("{}: {why}", path.display());
         let file = File::open(path).map_err(|error| named(errno_text(&error)))?;
         let text =
-            text::read_all(BufReader::new(file.take(MOST_FILE_BYTES))).map_err(|error| named(error.to_string()))?;
+            lines::read_all(BufReader::new(file.take(MOST_FILE_BYTES))).map_err(|error| named(error.to_string()))?;
         Identity::parse(&text).map_err(named)
     }
 

@@ -10,8 +10,8 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 
 use super::{Failure, code, say_error};
 use crate::client::credentials::Identity;
-use crate::os::text::Lines;
 use crate::pflag::Flags;
+use crate::text::lines::Lines;
 
 /// The names of the login flags: [`OWN`] for the cluster of the command, [`DESTINATION`] for the destination of
 /// `make-mirror`.

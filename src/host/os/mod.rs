@@ -11,15 +11,10 @@
 //! steps         a state machine whose steps any thread may do
 //! sync          the primitives of the queue
 //! open_files    the limit of open files, divided among connections
-//! text          texts in the encodings and with the line ends that editors choose
-//! time          times as people write them
-//! amount        sizes and counts as people write them
 //! host_name     the host name of an IP address
 //! replace       replaces files atomically
-//! yaml          YAML as a tree with line numbers
 //! ```
 
-pub mod amount;
 pub mod background;
 pub mod backup_dir;
 pub mod cached_reads;
@@ -32,9 +27,6 @@ pub mod queue;
 pub mod replace;
 pub mod steps;
 mod sync;
-pub mod text;
-pub mod time;
-pub mod yaml;
 
 use std::fmt::Display;
 

@@ -10,8 +10,8 @@ use std::io::Read;
 
 use lockstep_host::golang;
 use lockstep_host::os::errno_text;
-use lockstep_host::os::text::{distance, look_alike, read_all};
-use lockstep_host::os::yaml::{self, Node, Value};
+use lockstep_host::text::lines::{distance, look_alike, read_all};
+use lockstep_host::text::yaml::{self, Node, Value};
 
 use super::flags::{FlagDef, FlagSet, Kind, Note, Place};
 use super::{defs, value};

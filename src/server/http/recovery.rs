@@ -14,7 +14,7 @@ use lockstep_core::member::bump::MOST_AMOUNT;
 use lockstep_core::member::membership::Member;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::wal;
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 use serde_json::json;
 use tracing::warn;
 

@@ -61,7 +61,7 @@ use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_host::net::dialer::Dialer;
 use lockstep_host::os::disk_space::DiskSpace;
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
 use lockstep_proto::raftpb::ConfChange;
 use parking_lot::{Mutex, RwLock};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use lockstep_core::mvcc::folders::{self, Folder};
 use lockstep_host::golang::{human_bytes, printable};
-use lockstep_host::os::amount::{leading, show_bytes};
+use lockstep_host::text::amount::{leading, show_bytes};
 use parking_lot::Mutex;
 use serde::Serialize;
 

@@ -1,7 +1,7 @@
 //! `lockstepctl tenant` and `du`, and what the clients of tenants get.
 
 use lockstep::proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
-use lockstep_host::os::amount;
+use lockstep_host::text::amount;
 use proptest::prelude::*;
 use serde_json::json;
 use tonic::Code;

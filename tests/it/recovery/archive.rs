@@ -8,7 +8,7 @@ mod upkeep;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 
 use crate::util::ctl::Ctl;
 use crate::util::load::wait_until;

@@ -11,7 +11,7 @@ use lockstep_core::member::moments::Moment;
 use lockstep_host::archive::keys::Identity;
 use lockstep_host::archive::{Archive, Options, Place};
 use lockstep_host::golang::human_bytes;
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 use serde_json::{Value, json};
 
 use super::snapshot::{failed, path_of};

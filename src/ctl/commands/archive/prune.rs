@@ -6,7 +6,7 @@ use lockstep_core::member::archive::format::Snapshot;
 use lockstep_core::member::archive::retention;
 use lockstep_core::ports::bucket::Listed;
 use lockstep_host::golang::human_bytes;
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 
 use crate::commands::confirm::{DRY_RUN, YES, confirm};
 use crate::commands::snapshot::failed;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use lockstep_core::member::archive::catalog::Target;
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 
 use super::{TO_INDEX, TO_REVISION, TO_TIME};
 use crate::commands::snapshot::{self, bump, failed, path_of};

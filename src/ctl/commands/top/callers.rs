@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use lockstep_host::golang::human_bytes;
-use lockstep_host::os::amount::leading;
+use lockstep_host::text::amount::leading;
 use serde_json::Value;
 
 use super::ask::{Answer, statuses};

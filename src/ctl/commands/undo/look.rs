@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lockstep_host::golang::base64;
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 use lockstep_proto::etcdserverpb::watch_create_request::FilterType;
 use lockstep_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use lockstep_proto::mvccpb::event::EventType;

@@ -22,7 +22,7 @@ use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::archive::catalog::Target;
 use lockstep_core::mvcc::read::Read;
 use lockstep_host::golang::quote;
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 
 pub(crate) use self::look::{DIFF, HISTORY};
 use self::selection::Selection;

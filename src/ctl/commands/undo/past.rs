@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockstep_host::client::watch::Watches;
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 use lockstep_proto::etcdserverpb::WatchCreateRequest;
 use lockstep_proto::mvccpb::Event;
 use serde_json::Value;

@@ -21,7 +21,7 @@ use lockstep_core::member::archive::replay::{self, Base, Machine};
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::bucket::{self, Bucket};
 use lockstep_core::ports::disk::Disk;
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 use lockstep_proto::raftpb::Entry;
 
 use super::directory::{self, STORE};

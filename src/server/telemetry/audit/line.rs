@@ -6,7 +6,7 @@ use std::fmt::Write;
 use lockstep_core::base64;
 use lockstep_core::calendar::Civil;
 use lockstep_core::member::apply::Response as Applied;
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::response_op::Response;
 use lockstep_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest, TxnResponse};

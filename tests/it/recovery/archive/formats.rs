@@ -9,7 +9,7 @@ use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_host::archive::credentials::{Prepared, Variables, profile};
 use lockstep_host::archive::keys::{Identity, Recipient};
 use lockstep_host::archive::{Options, Place, Service, envelope};
-use lockstep_host::os::time;
+use lockstep_host::text::time;
 use lockstep_proto::raftpb::Entry;
 use proptest::collection::vec;
 use proptest::prelude::*;
