@@ -468,7 +468,7 @@ fn no_orphans(tree: &Tree) -> Vec<String> {
     let mut found = Vec::new();
     let manifests = || tree.files.iter().filter(|f| f.path.ends_with("Cargo.toml"));
     let roots = ["tests/it/main.rs", "tests/tidy.rs"].map(|root| tree.text(root));
-    let ours = ["src/", "sim/", "lab/src/", "tests/"];
+    let ours = ["src/", "sim/", "tests/"];
     for file in tree.rust().filter(|f| ours.iter().any(|folder| f.path.starts_with(folder))) {
         let path = file.path.trim_end_matches(".rs").trim_end_matches("/mod");
         let (folder, name) = path.rsplit_once('/').expect("it is in a folder");

@@ -7,7 +7,7 @@
 
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
-use lockstep_server::peer::codec::{Decoder, Encoder, MessageDecoder, MsgAppV2Decoder, decode_message};
+use lockstep_host::net::peer_codec::{Decoder, Encoder, MessageDecoder, MsgAppV2Decoder, decode_message};
 use prost::Message as _;
 
 const LIMIT: usize = 1 << 16;

@@ -297,7 +297,7 @@ pub mod peer {
     }
 
     pub mod codec {
-        pub use lockstep_server::peer::codec::{
+        pub use lockstep_host::net::peer_codec::{
             DecodeError, Decoder, Encoder, MessageDecoder, MsgAppV2Decoder, MsgAppV2Encoder, decode_message,
             encode_framed, is_link_heartbeat, link_heartbeat,
         };

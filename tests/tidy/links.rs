@@ -32,7 +32,7 @@ pub fn names_exist(tree: &Tree) -> Vec<String> {
             }
             if is_page || text.trim_start().starts_with("//") {
                 for word in text.split('`').skip(1).step_by(2) {
-                    let is_ours = ["src/", "sim/", "lab/", "tests/", "docs/", "proto/", "fuzz/", ".ci/"]
+                    let is_ours = ["src/", "sim/", "tests/", "docs/", "proto/", "fuzz/", ".ci/"]
                         .iter()
                         .any(|f| word.starts_with(f));
                     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);

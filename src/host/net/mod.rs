@@ -12,6 +12,7 @@
 //! tls                encrypted connections
 //! srv                hosts and ports of a service, from DNS
 //! initial_cluster    the members of a new cluster, from `--initial-cluster`
+//! peer_codec         the framings of raft's messages between members
 //! ```
 
 pub mod acceptor;
@@ -20,6 +21,7 @@ pub mod dialer;
 pub mod http1;
 pub mod initial_cluster;
 pub mod limited;
+pub mod peer_codec;
 #[doc(hidden)]
 pub mod port;
 pub mod srv;

@@ -23,12 +23,12 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use lockstep_host::net::acceptor::{Accepted, Acceptor, TLS_CLIENT, TLS_HANDSHAKE};
 use lockstep_host::net::limited::Limited;
+use lockstep_host::net::peer_codec::decode_message;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use super::codec::decode_message;
 use super::identity::{
     X_ETCD_CLUSTER_ID, X_PEER_URLS, X_RAFT_TO, X_SERVER_FROM, X_SERVER_VERSION, hex, parse_hex, release, text,
 };

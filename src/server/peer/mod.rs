@@ -7,11 +7,11 @@
 //! wire format is that of etcd 3.5, byte for byte: headers, framings, status codes and bodies.
 //!
 //! ```text
-//! codec        the two framings, pure functions                conn      the connections to peers
 //! outbox       the bounded queue of a stream                   reader    the streams that this member dials
 //! pipeline     POST /raft, four at a time                      probe     GET /raft/probing, every four seconds
 //! http         answers the requests of peers                   client    requests to a peer outside of raft
 //! identity     headers, versions, cluster id                   status    active or not, and since when
+//! conn         the connections to peers
 //! stream_body  writes an outbox into its connection
 //! hash         the hash of a member's history, for its peers
 //! promote      a member asks the leader to promote a learner
@@ -26,7 +26,6 @@
 //! its sender and the order of its entries have been checked.
 
 pub mod client;
-pub mod codec;
 mod conn;
 mod hash;
 mod http;

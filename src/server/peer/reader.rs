@@ -13,11 +13,11 @@ use bytes::BytesMut;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use lockstep_host::net::peer_codec::{DecodeError, Decoder, MessageDecoder, MsgAppV2Decoder, is_link_heartbeat};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::client::{Link, RequestError, chain, read_body, within};
-use super::codec::{DecodeError, Decoder, MessageDecoder, MsgAppV2Decoder, is_link_heartbeat};
 use super::identity::{X_RAFT_TO, hex_value};
 use super::outbox::StreamKind;
 use super::remote::Remote;

@@ -23,6 +23,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
 use lockstep_core::mvcc::read::Revision;
 use lockstep_host::net::http1::Connection;
+use lockstep_host::net::peer_codec::decode_message;
 use lockstep_proto::raftpb::Message;
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
@@ -31,7 +32,6 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::client::{RequestError, get, read_body, within};
-use super::codec::decode_message;
 use super::conn::{PeerUrl, connect, request};
 use super::identity::hex;
 use super::remote::Remote;

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use hyper::body::Frame;
+use lockstep_host::net::peer_codec::{Encoder, MsgAppV2Encoder, link_heartbeat};
 use lockstep_proto::raftpb::Message;
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 use tracing::{info, warn};
 
-use super::codec::{Encoder, MsgAppV2Encoder, link_heartbeat};
 use super::outbox::{Attached, StreamKind};
 use super::remote::Remote;
 use super::{READ_TIMEOUT, Shared};

@@ -15,10 +15,10 @@ use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
+use lockstep_host::net::peer_codec::{self, Decoder, Encoder, MessageDecoder, MsgAppV2Decoder};
 use lockstep_host::net::stream::Stream;
 use lockstep_host::net::tls::Protocol;
 use lockstep_proto::raftpb::Message;
-use lockstep_server::peer::codec::{self, Decoder, Encoder, MessageDecoder, MsgAppV2Decoder};
 use lockstep_sim::health::LinkState;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -88,7 +88,7 @@ async fn answer(lab: Rc<Lab>, to: u64, caller: &Caller, request: Request<Incomin
         return Ok(Response::from_parts(head, StreamBody::new(frames).boxed_unsync()));
     }
     let message = match path.as_str() {
-        "/raft" => codec::decode_message(body, MOST_BYTES).ok(),
+        "/raft" => peer_codec::decode_message(body, MOST_BYTES).ok(),
         "/raft/snapshot" => snapshot(body),
         _ => None,
     };
@@ -157,7 +157,7 @@ async fn pump(
         };
         buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
         while let Some(message) = decoder.decode(&mut buffer)? {
-            if codec::is_link_heartbeat(&message) {
+            if peer_codec::is_link_heartbeat(&message) {
                 if lab.wire.network.borrow().is_open(link.0, link.1) {
                     write(&message);
                 }
