@@ -18,8 +18,10 @@ use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::oracle::missing;
-use crate::util::process::{Cluster, Kind, Port, http_get};
+use crate::util::port::Port;
 
 /// The commits of the released builds that are tested.
 const RELEASES: &[&str] = &["a536095", "6714f38", "00751aa"];

@@ -9,17 +9,17 @@ use lockstep::member::boot::STORE_PATH;
 use lockstep::proto::etcdserverpb::*;
 use tonic::Status;
 
-use crate::cluster::membership::{Writer, assert_all_there, retry};
-use crate::util::load::wait_until;
+use crate::cluster::membership::{Writer, assert_all_there};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle;
-use crate::util::process::{Cluster, Kind};
+use crate::util::wait::eventually;
 
 /// Checks that all members have the same history up to the newest revision.
 fn check_agreement(cluster: &Cluster, what: &str) {
     let all = RangeRequest { key: "k".into(), ..Default::default() };
-    let newest = retry(what, || cluster.client(0).range(all.clone())).header.expect("a header").revision;
+    let newest = eventually(what, || cluster.client(0).range(all.clone())).header.expect("a header").revision;
     // A member that is behind refuses a revision that it does not have yet, so the request is retried.
-    let hash = |i| retry(what, || cluster.client(i).hash_kv(HashKvRequest { revision: newest })).hash;
+    let hash = |i| eventually(what, || cluster.client(i).hash_kv(HashKvRequest { revision: newest })).hash;
     let hashes: Vec<u32> = (0..cluster.members.len()).map(hash).collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{what}: revision {newest}: {hashes:?}");
 }
@@ -42,13 +42,13 @@ fn put_new(cluster: &Cluster, i: usize) -> Result<(), Status> {
 }
 
 fn count_new(cluster: &Cluster, i: usize) -> i64 {
-    retry("new", || cluster.client(i).range(RangeRequest { key: "new".into(), ..Default::default() })).count
+    eventually("new", || cluster.client(i).range(RangeRequest { key: "new".into(), ..Default::default() })).count
 }
 
 /// Puts a value that a store packs once all members are upgraded.
 fn put_large(cluster: &Cluster) {
     let large = PutRequest { key: "large".into(), value: vec![b'v'; 5_000].into(), ..Default::default() };
-    retry("a large value", || cluster.client(0).put(large.clone()));
+    eventually("a large value", || cluster.client(0).put(large.clone()));
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn a_cluster_is_upgraded_member_by_member_and_goes_back_under_load() {
             }
         }
         for member in &cluster.members {
-            wait_until("the store is migrated", || {
+            eventually("the store is migrated", || {
                 put_large(&cluster);
                 std::fs::read(member.data_dir.join(STORE_PATH)).expect("the store").starts_with(b"LSTPSTOR")
             });

@@ -3,3 +3,4 @@
 pub mod skip;
 pub mod small_disk;
 pub mod soak;
+pub mod wait;

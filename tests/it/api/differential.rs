@@ -17,10 +17,10 @@ use bytes::Bytes;
 use lockstep::member::error::EtcdError;
 use lockstep::proto::etcdserverpb::*;
 
+use crate::util::cluster::Kind;
 use crate::util::differences::reconcile;
 use crate::util::generator::{self, LEASE_POOL, LEASES, Position};
 use crate::util::oracle::Etcd;
-use crate::util::process::Kind;
 use crate::util::soak::{self, number};
 use crate::util::target::{InProcess, LEASE_TTL_S, Process, Release, Reply, Request, Response, Target};
 

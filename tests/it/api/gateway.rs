@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::util::load::LIMIT;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, http_get};
+use crate::util::wait::PATIENCE;
 
 /// The parts of a response that must be equal.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,7 +38,7 @@ const HEADERS: [&str; 8] = [
 
 pub fn connect(url: &str) -> TcpStream {
     let stream = TcpStream::connect(url.trim_start_matches("http://")).expect("the server accepts");
-    stream.set_read_timeout(Some(LIMIT)).expect("a socket takes a time-out");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a socket takes a time-out");
     stream
 }
 

@@ -12,8 +12,8 @@ use lockstep::proto::etcdserverpb::response_op::Response as OpResponse;
 use lockstep::proto::etcdserverpb::*;
 use prost::Message;
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 use crate::util::target::{InProcess, MAX_TXN_OPS, Request, Response, everything};
 
 const DEEPEST: usize = check::MAX_TXN_DEPTH;

@@ -11,8 +11,8 @@ use lockstep::proto::etcdserverpb::*;
 use lockstep::proto::mvccpb::KeyValue;
 
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 
 // The lease table.
 

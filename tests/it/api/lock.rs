@@ -23,9 +23,9 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
 use crate::util::parallel::side_by_side;
-use crate::util::process::{Cluster, Kind};
 
 /// Each case: the name of a script, and the script with one call per line.
 ///

@@ -7,8 +7,8 @@ use lockstep::proto::mvccpb::KeyValue;
 use tonic::Code;
 
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 
 const MEGABYTE: usize = 1 << 20;
 

@@ -17,7 +17,7 @@ use lockstep::proto::etcdserverpb::{
 use tonic::transport::{Channel, Endpoint};
 
 use crate::util::oracle::Etcd;
-use crate::util::process::Port;
+use crate::util::port::Port;
 use crate::util::small_disk::SmallDisk;
 
 struct Server {

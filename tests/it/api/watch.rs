@@ -21,11 +21,11 @@ use rand_core::{RngCore, SeedableRng};
 use tonic::{Code, Status};
 
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::differences::reconcile;
 use crate::util::generator::{self, Position};
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
-use crate::util::process::{Cluster, Kind};
 use crate::util::soak;
 use crate::util::target::{Process, Request, Target};
 use crate::util::watch::Watch;

@@ -27,8 +27,8 @@ use tokio_tungstenite::tungstenite::{Error, Message, WebSocket};
 
 use crate::api::gateway::{Pair, ask, connect, lines_of_stream, masked, without_blanks_after_commas};
 use crate::util::certificates::Authority;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 
 /// The example of RFC 6455: a client's key, and the header that proves that the server has read it.
 const KEY: &str = "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";

@@ -12,11 +12,11 @@ use lockstep::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use serde_json::{Value, json};
 
 use crate::auth::users::with_alice;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
-use crate::util::load::wait_until;
 use crate::util::metrics::Page;
-use crate::util::process::{Cluster, Kind};
-use crate::util::start;
+use crate::util::process;
+use crate::util::wait::eventually;
 
 const SECRET: &str = "hunter2";
 
@@ -128,14 +128,14 @@ fn a_full_disk_refuses_writes_or_counts_the_lost_lines() {
         let flag = format!("--audit-log-on-failure={mode}");
         let mut log = Audited::start(&[&flag], |path| symlink("/dev/full", path).expect("a link"));
         log.ctl.ok("put first v");
-        wait_until("the log fails", || log.metric("lockstep_audit_log_failing") == 1.0);
+        eventually("the log fails", || log.metric("lockstep_audit_log_failing") == 1.0);
         match mode {
             "refuse" => drop(log.ctl.fails("put refused v", "--audit-log")),
             _ => log.write_long_lines(8),
         }
         assert_eq!(log.ctl.ok("get first z"), "first\nv\n");
         fs::remove_file(&log.path).expect("the link");
-        wait_until("the log works", || log.metric("lockstep_audit_log_failing") == 0.0);
+        eventually("the log works", || log.metric("lockstep_audit_log_failing") == 0.0);
         log.ctl.ok("put last v");
         let (lost, lines) = (log.metric("lockstep_audit_lines_lost_total"), log.lines());
         assert_eq!((lost, lines.len()), if mode == "refuse" { (0.0, 2) } else { (2.0, 9) });
@@ -152,7 +152,7 @@ fn bad_flags_stop_the_start() {
         (&["--audit-log=a", "--audit-log-on-failure=stop"], "count or refuse"),
         (&["--audit-log=a", "--log-outputs=a"], "a file of its own"),
     ] {
-        let ended = start::run_to_end(start::command(&start::lockstepd(), dir.path(), flags, &[]));
+        let ended = process::run_to_end(process::command(&process::lockstepd(), dir.path(), flags, &[]));
         assert!(ended.code != Some(0) && ended.stderr.contains(says), "{flags:?}: {}", ended.stderr);
     }
 }

@@ -18,10 +18,10 @@ use tempfile::TempDir;
 
 use crate::api::gateway::ask;
 use crate::config::flags::complaint;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
+use crate::util::process::lockstepd;
 use crate::util::soak;
-use crate::util::start::lockstepd;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -24,8 +24,8 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::Status;
 
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 
 /// Hashing passwords is made quick, and so is the election.
 const FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];

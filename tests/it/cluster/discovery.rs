@@ -16,12 +16,13 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use self::network::{in_private_network, respond};
-use crate::cluster::membership::retry;
 use crate::config::flags::complaint;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port};
+use crate::util::port::Port;
+use crate::util::process::{Ended, Process, command, lockstepd, run_to_end, start};
 use crate::util::soak;
-use crate::util::start::{Ended, Running, command, lockstepd, run_to_end, start};
+use crate::util::wait::eventually;
 
 const LOCKSTEPCTL: &str = env!("CARGO_BIN_EXE_lockstepctl");
 const V37: Kind = Kind::Etcd(Etcd::V37);
@@ -48,14 +49,14 @@ fn start_all(cluster: &mut Cluster) {
 
 fn put(cluster: &Cluster, key: &str, value: &str) {
     let put = PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
-    retry(key, || cluster.client(0).put(put.clone()));
+    eventually(key, || cluster.client(0).put(put.clone()));
 }
 
 /// Checks that all members have the same keys, and so are in the same cluster.
 fn check_cluster(cluster: &Cluster) {
     put(cluster, "a", "1");
     for i in 0..cluster.members.len() {
-        let found = retry("a", || cluster.client(i).range(RangeRequest { key: "a".into(), ..Default::default() }));
+        let found = eventually("a", || cluster.client(i).range(RangeRequest { key: "a".into(), ..Default::default() }));
         assert_eq!(found.count, 1, "member {i}");
     }
 }
@@ -230,7 +231,7 @@ fn long_responses_come_by_tcp_and_insecure_endpoints_can_be_ignored() {
 }
 
 /// Starts two members with one self-signed certificate for these hosts, which the operating system trusts.
-fn start_with_certificate(dir: &Path, hosts: &[&str], ports: &[Port; 2]) -> [Running; 2] {
+fn start_with_certificate(dir: &Path, hosts: &[&str], ports: &[Port; 2]) -> [Process; 2] {
     let hosts: Vec<String> = hosts.iter().map(|host| host.to_string()).collect();
     let made = rcgen::generate_simple_self_signed(hosts).expect("a certificate");
     std::fs::write(dir.join("cert.pem"), made.cert.pem()).unwrap();

@@ -13,12 +13,13 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::{Code, Status};
 
 use crate::util::client::Client;
-use crate::util::load::wait_until;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
-use crate::util::process::{Cluster, Kind, http_get};
 use crate::util::soak;
+use crate::util::wait::eventually;
 
 /// A call that changes the cluster. A list in a call contains peer URLs. A single text names a member: `"own"` is
 /// the first member, `"it"` is the member that was added last, and any other text stands for an unknown id.
@@ -161,27 +162,15 @@ fn calls_are_answered_as_by_etcd() {
     }
 }
 
-/// Retries a request until it succeeds. After a member was removed, there may be no leader for a moment.
-pub fn retry<T>(what: &str, mut ask: impl FnMut() -> Result<T, Status>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    loop {
-        match ask() {
-            Ok(answer) => return answer,
-            Err(why) => assert!(Instant::now() < deadline, "{what}: {why}"),
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 fn member_id(cluster: &Cluster, i: usize) -> u64 {
-    let status = retry("status", || cluster.client(i).status(StatusRequest {}));
+    let status = eventually("status", || cluster.client(i).status(StatusRequest {}));
     status.header.expect("a header").member_id
 }
 
 fn leader(cluster: &Cluster, i: usize) -> u64 {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
-        match retry("status", || cluster.client(i).status(StatusRequest {})).leader {
+        match eventually("status", || cluster.client(i).status(StatusRequest {})).leader {
             0 => assert!(Instant::now() < deadline, "there is no leader"),
             leader => return leader,
         }
@@ -194,7 +183,9 @@ fn leader(cluster: &Cluster, i: usize) -> u64 {
 pub fn add(cluster: &mut Cluster, at: usize, of: &[usize], is_learner: bool) -> usize {
     let i = cluster.newcomer(of, GROWING);
     let peer_ur_ls = vec![cluster.members[i].peer_url()];
-    retry("add", || cluster.client(at).member_add(MemberAddRequest { peer_ur_ls: peer_ur_ls.clone(), is_learner }));
+    eventually("add", || {
+        cluster.client(at).member_add(MemberAddRequest { peer_ur_ls: peer_ur_ls.clone(), is_learner })
+    });
     cluster.members[i].spawn();
     if !is_learner {
         cluster.members[i].wait_ready();
@@ -246,7 +237,7 @@ impl Writer {
 
     /// Stops after at least `least` writes. Returns the keys, and the longest time without a write.
     pub fn finish(self, least: usize) -> (Vec<String>, Duration) {
-        wait_until(&format!("{least} writes"), || self.written.load(Ordering::Relaxed) >= least);
+        eventually(&format!("{least} writes"), || self.written.load(Ordering::Relaxed) >= least);
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("the writer")
     }
@@ -254,7 +245,7 @@ impl Writer {
 
 pub fn assert_all_there(cluster: &Cluster, i: usize, acknowledged: &[String]) {
     let everything = RangeRequest { key: "k".into(), range_end: "l".into(), keys_only: true, ..Default::default() };
-    let found = retry("range", || cluster.client(i).range(everything.clone()));
+    let found = eventually("range", || cluster.client(i).range(everything.clone()));
     let found: std::collections::BTreeSet<String> =
         found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect();
     let lost: Vec<&String> = acknowledged.iter().filter(|key| !found.contains(*key)).collect();
@@ -327,7 +318,7 @@ fn a_dead_member_is_replaced_under_its_old_urls() {
     let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
     let put = |cluster: &Cluster, key: &str| {
         let request = PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-        retry(key, || cluster.client(0).put(request.clone()));
+        eventually(key, || cluster.client(0).put(request.clone()));
     };
     put(&cluster, "ka");
     let id = member_id(&cluster, 2);
@@ -343,11 +334,11 @@ fn a_dead_member_is_replaced_under_its_old_urls() {
     assert!(cluster.members[2].log().contains("has already been bootstrapped"), "{}", cluster.members[2].log());
 
     let peer_ur_ls = vec![cluster.members[2].peer_url()];
-    let removed = retry("remove", || cluster.client(0).member_remove(MemberRemoveRequest { id }));
+    let removed = eventually("remove", || cluster.client(0).member_remove(MemberRemoveRequest { id }));
     assert_eq!(removed.members.len(), 2);
     let request = MemberAddRequest { peer_ur_ls, is_learner: false };
     // The request is refused until the other two members have been connected for five seconds.
-    let added = retry("add", || cluster.client(0).member_add(request.clone()));
+    let added = eventually("add", || cluster.client(0).member_add(request.clone()));
     assert_ne!(added.member.expect("a member").id, id);
     cluster.members[2].spawn();
     cluster.members[2].wait_ready();
@@ -364,7 +355,7 @@ fn a_learner_serves_little_and_is_promoted() {
     let i = add(&mut cluster, 0, &[0], true);
     let learner = cluster.client(i);
     let range = |serializable| RangeRequest { key: "a".into(), serializable, ..Default::default() };
-    let found = retry("range", || match learner.range(range(true)) {
+    let found = eventually("range", || match learner.range(range(true)) {
         Ok(found) if found.count == 0 => Err(Status::not_found("a")),
         other => other,
     });
@@ -396,7 +387,7 @@ fn a_learner_serves_little_and_is_promoted() {
     assert!(list.iter().any(|m| m.id == id && m.is_learner && m.peer_ur_ls.len() == 2), "{list:?}");
     cluster.client(0).member_update(MemberUpdateRequest { id, peer_ur_ls: vec![url] }).expect("an update");
 
-    let promoted = retry("promote", || cluster.client(0).member_promote(MemberPromoteRequest { id })).members;
+    let promoted = eventually("promote", || cluster.client(0).member_promote(MemberPromoteRequest { id })).members;
     assert!(promoted.iter().all(|m| !m.is_learner), "{promoted:?}");
     assert_eq!(Page::of(&cluster.members[0].client_url()).value("etcd_server_learner_promote_successes"), 1.0);
     cluster.members[i].wait_ready();
@@ -406,7 +397,8 @@ fn a_learner_serves_little_and_is_promoted() {
     let id = member_id(&cluster, j);
     let leads = leader(&cluster, 0);
     let follower = [0, i].into_iter().find(|i| member_id(&cluster, *i) != leads).expect("one of two follows");
-    let promoted = retry("promote", || cluster.client(follower).member_promote(MemberPromoteRequest { id })).members;
+    let promoted =
+        eventually("promote", || cluster.client(follower).member_promote(MemberPromoteRequest { id })).members;
     assert!(promoted.len() == 3 && promoted.iter().all(|m| !m.is_learner), "{promoted:?}");
     let again = cluster.client(follower).member_promote(MemberPromoteRequest { id }).expect_err("it is a voter");
     assert_eq!(again.message(), "etcdserver: can only promote a learner member");
@@ -431,7 +423,7 @@ fn learners_are_promoted_automatically_with_auto_promote() {
     cluster.members[i].spawn();
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
-        let members = retry("list", || cluster.client(0).member_list(MemberListRequest::default())).members;
+        let members = eventually("list", || cluster.client(0).member_list(MemberListRequest::default())).members;
         if members.iter().any(|m| m.id == id && !m.is_learner) {
             break;
         }
@@ -464,14 +456,14 @@ fn an_initial_member_accepts_members_that_joined_under_another_leader() {
     let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, GROWING).expect("lockstepd is built");
     add(&mut cluster, 0, &[0], false);
     let second = member_id(&cluster, 1);
-    retry("move", || cluster.client(0).move_leader(MoveLeaderRequest { target_id: second }));
+    eventually("move", || cluster.client(0).move_leader(MoveLeaderRequest { target_id: second }));
     assert_eq!(leader(&cluster, 0), second);
     // The third member joins while the second one leads, so it has not sent anything to the first one yet.
     add(&mut cluster, 1, &[0, 1], false);
     cluster.members[1].kill();
     let client = cluster.client(0);
     let request = PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
-    retry("put", || client.put(request.clone()));
+    eventually("put", || client.put(request.clone()));
     assert!(!cluster.members[0].log().contains("must not take part"), "{}", cluster.members[0].log());
 }
 
@@ -494,7 +486,7 @@ fn force_new_cluster_keeps_one_member_with_its_data() {
     let keys: Vec<String> = (0..50).map(|n| format!("k{n}")).collect();
     for key in &keys {
         let put = PutRequest { key: key.clone().into(), value: "v".into(), ..Default::default() };
-        retry(key, || cluster.client(0).put(put.clone()));
+        eventually(key, || cluster.client(0).put(put.clone()));
     }
     let id = member_id(&cluster, 1);
     // A member that is forced into a new cluster keeps only its own data. So this member must have all keys before
@@ -617,8 +609,8 @@ fn a_new_cluster_is_bootstrapped_beside_members_of_an_old_one() {
     for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V37)] {
         let Some(mut cluster) = Cluster::start(kind, 3) else { continue };
         let put = PutRequest { key: "old".into(), value: "v".into(), ..Default::default() };
-        retry("put", || cluster.client(0).put(put.clone()));
-        let wipe = |member: &mut crate::util::process::Member| {
+        eventually("put", || cluster.client(0).put(put.clone()));
+        let wipe = |member: &mut crate::util::cluster::Member| {
             member.kill();
             std::fs::remove_dir_all(&member.data_dir).expect("the directory goes");
         };
@@ -653,7 +645,7 @@ fn a_new_cluster_is_bootstrapped_beside_members_of_an_old_one() {
         }
         (0..2).for_each(|i| cluster.members[i].wait_ready());
         let old = RangeRequest { key: "old".into(), ..Default::default() };
-        assert_eq!(retry("range", || cluster.client(1).range(old.clone())).count, 0, "{kind:?}");
+        assert_eq!(eventually("range", || cluster.client(1).range(old.clone())).count, 0, "{kind:?}");
         assert!(cluster.members[2].pid().is_some());
     }
 }

@@ -7,10 +7,12 @@ use lockstep_proto::etcdserverpb::{
     PutRequest, StatusRequest,
 };
 
-use crate::util::load::wait_until;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port, http_get};
-use crate::util::start::{command, lockstepd, run_to_end, start, until_ok};
+use crate::util::port::Port;
+use crate::util::process::{command, lockstepd, run_to_end, start, until_ok};
+use crate::util::wait::eventually;
 
 /// Writes the same number of revisions, with other values, and compacts them.
 fn fill(cluster: &Cluster, value: &'static str) {
@@ -44,10 +46,10 @@ fn its_hash_and_its_version_do_not_count() {
     let count = |text: &str| cluster.members[..2].iter().map(|m| m.log().matches(text).count()).sum::<usize>();
     for end in ["finished peer corruption check", "finished compaction hash check"] {
         let before = count(end);
-        wait_until(end, || count(end) >= before + 3);
+        eventually(end, || count(end) >= before + 3);
     }
     let is_told = |line: &str| line.contains("failed to get the version") && line.contains("cluster ID mismatch");
-    wait_until("a question for the version", || cluster.members.iter().any(|m| m.log().lines().any(is_told)));
+    eventually("a question for the version", || cluster.members.iter().any(|m| m.log().lines().any(is_told)));
     assert_eq!(cluster.client(0).alarm(AlarmRequest::default()).expect("the alarms").alarms, []);
     cluster.members[1].args_mut().push("--initial-corrupt-check".to_owned());
     cluster.members[1].restart();
@@ -87,7 +89,7 @@ fn the_v2_proxy_and_the_check_of_an_import_notice_it() {
     let flags = ["--proxy=on", "--proxy-refresh-interval=1", &flags[0], &flags[1]];
     let _proxy = start(command(&lockstepd(), cluster.dir(), &flags, &[]));
     let members = || http_get(&port.url(), "/v2/members").map_or(0, |(_, text)| text.matches("peerURLs").count());
-    wait_until("the proxy answers", || members() == 3);
+    eventually("the proxy answers", || members() == 3);
 
     let data_dir = cluster.dir().join("other.etcd");
     let other = &mut cluster.members[0];
@@ -102,5 +104,5 @@ fn the_v2_proxy_and_the_check_of_an_import_notice_it() {
     // The proxy updates its list every second. Without the other member, it needs one of its own cluster.
     std::thread::sleep(std::time::Duration::from_millis(2500));
     cluster.members[0].kill();
-    wait_until("the proxy answers again", || members() == 3);
+    eventually("the proxy answers again", || members() == 3);
 }

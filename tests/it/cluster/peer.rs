@@ -21,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::time::{sleep, timeout};
 
-use crate::util::process::Port;
+use crate::util::port::Port;
 
 const CLUSTER: u64 = 0xc1c1;
 const PATIENCE: Duration = Duration::from_secs(20);

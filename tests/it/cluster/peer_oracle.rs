@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use crate::cluster::peer::{raw, request};
 use crate::util::oracle::Etcd;
-use crate::util::process::Port;
+use crate::util::port::Port;
 
 const TOKEN: &str = "etcd-cluster";
 const PATIENCE: Duration = Duration::from_secs(30);

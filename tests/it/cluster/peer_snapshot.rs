@@ -8,8 +8,8 @@ use lockstep::proto::etcdserverpb::{
     PutRequest, RangeRequest, StatusRequest, WatchCreateRequest,
 };
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::metrics::Page;
-use crate::util::process::{Cluster, Kind};
 use crate::util::release::{LOG_RELEASES, write_until_released};
 use crate::util::skip::soak_only;
 use crate::util::watch::Watch;

@@ -11,11 +11,12 @@ use lockstep::proto::etcdserverpb::{
 use serde_json::Value;
 
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::disks::Disks;
-use crate::util::load::wait_until;
+use crate::util::http::http_get;
 use crate::util::metrics::Page;
-use crate::util::process::{Cluster, Kind, http_get};
-use crate::util::start::until_ok;
+use crate::util::process::until_ok;
+use crate::util::wait::eventually;
 use crate::util::watch::Watch;
 
 const LOG: &str = "/member/wal";
@@ -100,7 +101,7 @@ impl Stalling {
     fn wait_for_lag(&self, at: usize, lag: Lag) {
         let (why, url) = (lag.to_string(), self.cluster.members[at].client_url());
         let sample = format!("lockstep_lagging{{reason=\"{}\"}}", lag.name());
-        wait_until(&sample, || Page::of(&url).value(&sample) == 1.0);
+        eventually(&sample, || Page::of(&url).value(&sample) == 1.0);
         for (path, code, text) in [
             ("/health", 503, format!("DOES NOT KEEP UP: {why}")),
             ("/readyz", 503, format!("[-]keeps_up failed: {why}")),
@@ -121,7 +122,7 @@ impl Stalling {
     fn repair(&self, at: usize) {
         self.disks[at].repair();
         let url = self.cluster.members[at].client_url();
-        wait_until("no lag", || Page::of(&url).sum("lockstep_lagging") == 0.0 && self.get(at, "/readyz").0 == 200);
+        eventually("no lag", || Page::of(&url).sum("lockstep_lagging") == 0.0 && self.get(at, "/readyz").0 == 200);
     }
 }
 
@@ -149,7 +150,7 @@ impl Renewals {
     /// Waits for a renewal that has begun after this call.
     fn wait_for_next(&self) {
         let before = self.count.load(Ordering::Relaxed);
-        wait_until("a renewal", || self.count.load(Ordering::Relaxed) > before + 1);
+        eventually("a renewal", || self.count.load(Ordering::Relaxed) > before + 1);
     }
 
     /// Waits until the lease would have expired without renewals.
@@ -172,9 +173,9 @@ fn check_hung_leader(part: &str, lag: Lag) {
     stalling.with_renewed_lease(other, |renewals| {
         stalling.disks[leader].hang(part);
         stalling.put_leased(other, "abandoned", Duration::from_secs(5));
-        wait_until("another member leads", || !stalling.leads(leader) && stalling.leader() != leader);
+        eventually("another member leads", || !stalling.leads(leader) && stalling.leader() != leader);
         stalling.put(other, "during", 0);
-        wait_until("an abandoned lease expires", || !stalling.has(other, "abandoned"));
+        eventually("an abandoned lease expires", || !stalling.has(other, "abandoned"));
         stalling.wait_for_lag(leader, lag);
         renewals.outlast_ttl();
         stalling.repair(leader);
@@ -290,13 +291,13 @@ fn a_follower_whose_disk_hangs_says_so_and_does_not_grow() {
 #[test]
 fn a_preferred_member_leads_while_it_is_healthy() {
     let stalling = Stalling::start(&[&[], &["--leader-priority=1"], &["--leader-priority=2"]]);
-    wait_until("the highest priority leads", || stalling.leads(2));
+    eventually("the highest priority leads", || stalling.leads(2));
     stalling.disks[2].hang(LOG);
     stalling.put(0, "during", 0);
-    wait_until("the next priority leads", || stalling.leads(1));
+    eventually("the next priority leads", || stalling.leads(1));
     stalling.wait_for_lag(2, Lag::Log);
     assert!(!stalling.leads(2));
     stalling.repair(2);
-    wait_until("the leadership returns", || stalling.leads(2));
+    eventually("the leadership returns", || stalling.leads(2));
     assert!(stalling.has(2, "during"));
 }

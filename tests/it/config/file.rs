@@ -12,8 +12,8 @@ use proptest::sample::select;
 use serde_json::Value;
 
 use crate::util::oracle::Etcd;
+use crate::util::process::{Process, command, lockstepd, run_to_end, start};
 use crate::util::soak;
-use crate::util::start::{Running, command, lockstepd, run_to_end, start};
 
 /// The first lines of each file. They select free ports, so that a real etcd can start with the file.
 const FREE: &str = "listen-client-urls: http://127.0.0.1:0\nlisten-peer-urls: http://127.0.0.1:0\n";
@@ -227,7 +227,7 @@ fn load_flags(flags: &[String]) -> Config {
 
 /// What a real etcd logs about its configuration. `None` if it exits before.
 fn configuration(etcd: &Path, dir: &Path, args: &[&str]) -> Option<Value> {
-    let mut running: Running = start(command(etcd, dir, args, &[]));
+    let mut running: Process = start(command(etcd, dir, args, &[]));
     let mut line = running.find_line("starting an etcd server")?;
     let fields = line.as_object_mut().unwrap();
     fields.retain(|name, _| !["ts", "caller"].contains(&name.as_str()));

@@ -12,7 +12,7 @@ use lockstep_server::telemetry::log::{LogFormat, LogLevel, LogOutput};
 use serde_json::Value;
 
 use crate::util::oracle::Etcd;
-use crate::util::start::{command, lockstepd, run_to_end, start};
+use crate::util::process::{command, lockstepd, run_to_end, start};
 
 /// Flags that select free ports, for command lines with which a server gets as far as binding its ports.
 const FREE: &str = "--listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0 \

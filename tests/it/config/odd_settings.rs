@@ -4,9 +4,10 @@ use std::path::Path;
 
 use lockstep_server::config::{self, Note};
 
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Port, http_get};
-use crate::util::start::{command, lockstepd, start, until_ok};
+use crate::util::port::Port;
+use crate::util::process::{command, lockstepd, start, until_ok};
 
 /// `URL` is the URL that the test asks for `/metrics`, and `DIR` the working directory.
 const MEMBER: &str = "--listen-client-urls=URL --advertise-client-urls=URL --listen-peer-urls=http://127.0.0.1:0 \

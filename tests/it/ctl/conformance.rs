@@ -30,11 +30,13 @@ use sessions::{SESSIONS, Session};
 use users::USERS;
 use waiting::WAITING;
 
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port, http_get};
+use crate::util::port::Port;
+use crate::util::process::wait;
 use crate::util::skip::soak_only;
 use crate::util::soak;
-use crate::util::start::wait;
 
 /// A client, and the server that it connects to.
 #[derive(Clone, Debug, PartialEq)]

@@ -9,8 +9,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use tonic::Status;
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
-use crate::util::process::{Cluster, Kind};
 
 /// Two endpoints. The first refuses every call. The second leads to the member, but only after such a refusal.
 async fn endpoints(refusal: Status, member: String, distance: Duration) -> [String; 2] {

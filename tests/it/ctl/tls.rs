@@ -11,10 +11,11 @@ use rcgen::date_time_ymd;
 
 use crate::ctl::conformance::{client, mask_log, our_etcdctl};
 use crate::util::certificates::{Authority, named_ca};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port};
+use crate::util::port::Port;
+use crate::util::process;
 use crate::util::soak;
-use crate::util::start;
 
 /// What lockstepctl prints, compared with etcdctl.
 #[derive(Clone, Copy, Debug)]
@@ -261,7 +262,7 @@ fn speak(program: &Path, line: &str, limit: Duration) -> Said {
     let limit_ms = limit.as_millis();
     command.arg(format!("--command-timeout={limit_ms}ms")).arg(format!("--dial-timeout={limit_ms}ms")).args(words);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let ended = start::run_to_end(command);
+    let ended = process::run_to_end(command);
     let (log, other): (Vec<&str>, Vec<&str>) =
         ended.stderr.split_inclusive('\n').partition(|line| line.starts_with('{'));
     // An expired certificate is reported with the time of the handshake, such as `2026-12-20T02:08:22Z`.

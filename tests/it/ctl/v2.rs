@@ -11,8 +11,9 @@ use sessions::{CLUSTER, SESSIONS};
 
 use crate::ctl::conformance::{Said, Server, Talk, client, our_etcdctl, speak};
 use crate::util::certificates::Authority;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port};
+use crate::util::port::Port;
 
 /// What every command of a session gets. `@E` is the address of the server.
 const PREFIX: &str = "ETCDCTL_API=2 ETCDCTL_ENDPOINTS=http://@E";

@@ -13,7 +13,7 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::{Code, Status};
 
 use crate::util::client::Client;
-use crate::util::process::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::soak;
 
 const MEGABYTE: usize = 1 << 20;

@@ -4,10 +4,10 @@ use lockstep::proto::etcdserverpb::*;
 use lockstep::proto::v3lockpb::LockRequest;
 use prost::Message;
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::http2::*;
-use crate::util::load::wait_until;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
+use crate::util::wait::eventually;
 
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -39,12 +39,12 @@ fn a_late_lock_leaves_the_queue() {
         // The owner, a patient waiter, and waiters whose deadlines are not in the order of their streams.
         for (stream, count) in [(1, 1), (3, 2)] {
             lock(stream, "99999999H");
-            wait_until("the lock has its key", || keys(cluster) == count);
+            eventually("the lock has its key", || keys(cluster) == count);
         }
         lock(5, "2S");
         lock(7, "1000m");
         assert!(client.wait(|state| has_ended(state, 5) && has_ended(state, 7)), "{:?}", cluster.kind);
-        wait_until("the late waiters are gone", || keys(cluster) == 2);
+        eventually("the late waiters are gone", || keys(cluster) == 2);
         assert!(!client.inspect(|state| has_ended(state, 3)), "{:?}", cluster.kind);
     });
 }

@@ -15,10 +15,10 @@ use lockstep::proto::v3lockpb::UnlockRequest;
 use prost::Message;
 
 use crate::auth::users::{allow, with_alice};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
-use crate::util::load::wait_until;
 use crate::util::metrics::Page;
-use crate::util::process::{Cluster, Kind};
+use crate::util::wait::eventually;
 
 const MIB: usize = 1 << 20;
 
@@ -130,7 +130,7 @@ fn a_write_keeps_its_space_when_its_client_gives_up() {
     let (url, client) = (cluster.members[0].client_url(), cluster.client(0));
     client.range(all()).expect("the member knows the tenant");
     cluster.members[0].wait_for_version();
-    let wait_for = |count| wait_until("proposals", || Page::of(&url).value("etcd_server_proposals_pending") == count);
+    let wait_for = |count| eventually("proposals", || Page::of(&url).value("etcd_server_proposals_pending") == count);
     wait_for(0.0);
     cluster.members[1].signal(libc::SIGSTOP);
     let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("a connection");
@@ -142,7 +142,7 @@ fn a_write_keeps_its_space_when_its_client_gives_up() {
     wait_for(0.0);
     assert!(client.put(put("k2", 0)).expect_err("no space").message().contains("tenant t"));
     cluster.members[1].signal(libc::SIGCONT);
-    wait_until("the space is free again", || {
+    eventually("the space is free again", || {
         let delete = DeleteRangeRequest { key: "k1".into(), ..Default::default() };
         client.delete_range(delete).is_ok() && client.put(put("k2", 0)).is_ok()
     });

@@ -21,10 +21,12 @@ use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind, initial_member_flags};
+use crate::util::http::http_get;
 use crate::util::http2::*;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port, http_get, initial_member_flags};
-use crate::util::start::{command, lockstepd, run_to_end, start};
+use crate::util::port::Port;
+use crate::util::process::{command, lockstepd, run_to_end, start};
 
 /// By how much the member's resident memory may grow. Some clients announce far more data than this, and send only a
 /// part of it. So the member must not reserve memory for announced data.

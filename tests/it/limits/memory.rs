@@ -25,9 +25,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::http2::*;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 use crate::util::skip::soak_only;
 
 const MEGABYTE: usize = 1 << 20;

@@ -1,18 +1,18 @@
 //! `lockstepctl tenant` and `du`, and what the clients of tenants get.
 
+use lockstep::os::amount;
 use lockstep::proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
-use lockstep_host::text::amount;
 use proptest::prelude::*;
 use serde_json::json;
 use tonic::Code;
 
 use crate::auth::users::with_alice;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
-use crate::util::load::wait_until;
 use crate::util::metrics::Page;
 use crate::util::oracle::{self, Etcd};
-use crate::util::process::{Cluster, Kind};
-use crate::util::{soak, start};
+use crate::util::wait::eventually;
+use crate::util::{process, soak};
 
 fn start(members: usize) -> (Cluster, Ctl) {
     let cluster = Cluster::start_with(Kind::Lockstepd, members, &["--bcrypt-cost=4"]).expect("lockstepd is built");
@@ -108,7 +108,7 @@ fn rates_and_watches_are_limited_by_user_and_only_root_decides() {
     assert!(!first.next().expect("an answer").canceled);
     assert!(watch().next().expect("an answer").cancel_reason.contains("too many requests"));
     drop(first);
-    wait_until("the watch is free again", || !watch().next().expect("an answer").canceled);
+    eventually("the watch is free again", || !watch().next().expect("an answer").canceled);
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn tenants_survive_a_restore_and_etcd_takes_their_data() {
     let Some(etcdutl) = Etcd::V37.program("etcdutl") else { return };
     ctl.ok("export --data-dir restored --to-etcd exported");
     let args: Vec<&str> = restore.split(' ').chain(["--data-dir=by-etcd"]).collect();
-    assert_eq!(start::run_to_end(start::command(&etcdutl, &dir, &args, &[])).code, Some(0));
+    assert_eq!(process::run_to_end(process::command(&etcdutl, &dir, &args, &[])).code, Some(0));
     for data_dir in ["exported", "by-etcd"] {
         member.switch_to(Kind::Etcd(Etcd::V37), &dir.join(data_dir));
         member.restart();
@@ -155,7 +155,7 @@ fn no_tenant_is_added_while_a_member_runs_an_earlier_release() {
     cluster.members.iter_mut().for_each(|member| member.wait_ready());
     let ctl = Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &cluster.members[0].client_url());
     assert!(ctl.fails("tenant add a --prefix a", "upgrade them first").contains("m1"));
-    cluster.members[1].run_as(&start::lockstepd());
+    cluster.members[1].run_as(&process::lockstepd());
     cluster.members[1].restart();
     ctl.ok("tenant add a --prefix a");
 }

@@ -12,21 +12,21 @@ use std::process::Command;
 
 use lockstep::proto::etcdserverpb::{CompactionRequest, MemberListRequest, PutRequest, StatusRequest, StatusResponse};
 
-use crate::cluster::membership::retry;
 use crate::migration::mixed::start::{clients, lead};
 use crate::recovery::snapshot::{State, fill};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 use crate::util::soak;
 use crate::util::volume::Volume;
+use crate::util::wait::eventually;
 
 fn status(cluster: &Cluster, i: usize) -> StatusResponse {
-    retry("status", || cluster.client(i).status(StatusRequest {}))
+    eventually("status", || cluster.client(i).status(StatusRequest {}))
 }
 
 fn put(cluster: &Cluster, i: usize, key: &str) {
     let put = PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-    retry(key, || cluster.client(i).put(put.clone()));
+    eventually(key, || cluster.client(i).put(put.clone()));
 }
 
 /// Stops a member, converts its data directory with `words`, and starts the other program with the result.
@@ -57,7 +57,7 @@ fn agreed(cluster: &Cluster, what: &str) -> State {
     let all = states();
     let members = |i| {
         let list = || cluster.client(i).member_list(MemberListRequest { linearizable: true });
-        let mut members = retry("members", list).members;
+        let mut members = eventually("members", list).members;
         members.sort_by_key(|member| member.id);
         members
     };

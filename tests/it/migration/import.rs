@@ -29,8 +29,8 @@ use lockstep::proto::etcdserverpb::{
 use crate::cluster::membership::settle;
 use crate::recovery::snapshot::{State, fill};
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 use crate::util::soak;
 
 /// An etcd is killed under load, and its data directory is imported. The cases differ in whether the write-ahead

@@ -7,8 +7,9 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::util::process::{Port, http_get};
-use crate::util::start::{self, Running, lockstepd, until_ok};
+use crate::util::http::http_get;
+use crate::util::port::Port;
+use crate::util::process::{self, Process, lockstepd, until_ok};
 use crate::util::yaml::{list, read, text};
 
 const IMAGE: &str = concat!("localhost/lockstep:", env!("CARGO_PKG_VERSION"));
@@ -29,7 +30,7 @@ struct Member {
     /// The name by which the other containers reach this one.
     host: String,
     ports: [Port; 3],
-    server: Option<Running>,
+    server: Option<Process>,
 }
 
 impl Deployment {
@@ -70,7 +71,7 @@ impl Deployment {
             urls.for_each(|url| assert!(url.starts_with("http://127.0.0.1:"), "{name} has another address: {value}"));
         }
         let variables: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        self.members[i].server = Some(start::start(start::command(&lockstepd(), &dir, &[], &variables)));
+        self.members[i].server = Some(process::start(process::command(&lockstepd(), &dir, &[], &variables)));
     }
 
     /// Runs a command of `lockstepctl` in container `i`.

@@ -8,8 +8,9 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::util::certificates::Authority;
-use crate::util::process::{Port, http_get};
-use crate::util::start::{self, Running, lockstepd, until_ok};
+use crate::util::http::http_get;
+use crate::util::port::Port;
+use crate::util::process::{self, Process, lockstepd, until_ok};
 
 /// The command in the manifest of etcd's pod, as `kubeadm init` of 1.36.4 and 1.37.3 writes it on a machine with the
 /// name `one` and the address 192.0.2.1.
@@ -97,7 +98,7 @@ impl Place {
 
 /// The server of one machine.
 struct Machine {
-    _server: Running,
+    _server: Process,
     _data_dir: TempDir,
     /// The ports of 127.0.0.1:2379 and 127.0.0.1:2381.
     local: [Port; 2],
@@ -114,9 +115,9 @@ impl Machine {
             .replace("/var/lib/etcd", data_dir.path().to_str().expect("temporary folders have plain names"));
         let command = place.adapt(&command);
         let (name, flags) = command.split_once('\n').expect("a name and flags");
-        let mut process = start::command(&lockstepd(), data_dir.path(), &flags.lines().collect::<Vec<_>>(), &[]);
+        let mut process = process::command(&lockstepd(), data_dir.path(), &flags.lines().collect::<Vec<_>>(), &[]);
         process.arg0(name);
-        let mut server = start::start(process);
+        let mut server = process::start(process);
         server.line("ready to serve client requests");
         Machine { _server: server, _data_dir: data_dir, local }
     }

@@ -10,9 +10,10 @@ use lockstep_proto::etcdserverpb::PutRequest;
 
 use crate::limits::hostile_clients::under_limit;
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind, initial_member_flags};
+use crate::util::port::Port;
 use crate::util::preload;
-use crate::util::process::{Cluster, Kind, Port, initial_member_flags};
-use crate::util::start::{command, run_to_end, start};
+use crate::util::process::{command, run_to_end, start};
 
 /// Each thread that serves clients has descriptors of its own. With a thread for each core, they took those that are
 /// reserved for the log, and the member stopped at its next segment.

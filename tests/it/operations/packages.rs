@@ -10,8 +10,8 @@ use lockstep_server::config::{self, Note, defs};
 use tempfile::TempDir;
 
 use crate::util::oracle::missing;
-use crate::util::process::Port;
-use crate::util::start::{command, lockstepd, start};
+use crate::util::port::Port;
+use crate::util::process::{command, lockstepd, start};
 
 const CONFIGURATION: &str = "/etc/lockstep/lockstepd.conf";
 

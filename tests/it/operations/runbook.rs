@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use crate::util::oracle::{Etcd, missing};
-use crate::util::process::Port;
+use crate::util::port::Port;
 use crate::util::soak;
 
 /// The machines that the pages mention, with their addresses.

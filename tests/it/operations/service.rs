@@ -35,14 +35,14 @@ use serde_json::Value;
 use tonic::transport::Endpoint;
 
 use crate::util::client::Client;
-use crate::util::load::wait_until;
+use crate::util::cluster::{Cluster, Kind, Member};
 use crate::util::metrics::Page;
 use crate::util::noise;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Member};
+use crate::util::process::{command, run_to_end, start};
 use crate::util::skip::skip;
 use crate::util::soak;
-use crate::util::start::{command, run_to_end, start};
+use crate::util::wait::eventually;
 
 const BOTH: [Kind; 2] = [Kind::Lockstepd, Kind::Etcd(Etcd::V37)];
 /// Flags that select free ports.
@@ -84,7 +84,7 @@ fn leave_space(client: &Client, member: &Member) {
     for n in 0..16 {
         put(client, &format!("big{n}"), &noise(1_000_000));
     }
-    wait_until("the store is committed", || store_bytes(member) > 16_000_000);
+    eventually("the store is committed", || store_bytes(member) > 16_000_000);
     let all =
         DeleteRangeRequest { key: b"big".to_vec().into(), range_end: b"bih".to_vec().into(), ..Default::default() };
     let revision = client.delete_range(all).expect("a deletion").header.expect("a header").revision;
@@ -124,17 +124,17 @@ fn a_start_defragments_if_that_frees_enough() {
 
         member.args_mut().push("--bootstrap-defrag-threshold-megabytes=1000".to_owned());
         member.spawn();
-        wait_until("too little to defragment", || !lines(member, "Skipping defragmentation").is_empty());
+        eventually("too little to defragment", || !lines(member, "Skipping defragmentation").is_empty());
         member.wait_ready();
         // A member that was stopped right after the compaction may have to repeat it.
         let client = Client::connect(&member.client_url());
         let in_use = || client.status(StatusRequest {}).expect("a status").db_size_in_use;
-        wait_until("the compaction is finished", || in_use() < 5_000_000);
+        eventually("the compaction is finished", || in_use() < 5_000_000);
         member.terminate();
 
         member.args_mut().push("--bootstrap-defrag-threshold-megabytes=5".to_owned());
         member.spawn();
-        wait_until(&format!("{kind:?} frees the space"), || store_bytes(member) < 5_000_000);
+        eventually(&format!("{kind:?} frees the space"), || store_bytes(member) < 5_000_000);
         member.wait_ready();
     }
 }
@@ -215,7 +215,7 @@ fn the_store_commits_in_batches() {
         for n in 0..200 {
             put(&client, "key", &[n]);
         }
-        wait_until(&format!("{kind:?} commits"), || commits() > before);
+        eventually(&format!("{kind:?} commits"), || commits() > before);
     }
 }
 
@@ -236,7 +236,7 @@ fn slow_requests_are_logged_as_by_etcd() {
         client.status(StatusRequest {}).expect("the status");
         let member = &cluster.members[0];
         let is_last = |line: &Value| line["response type"] == "/etcdserverpb.Maintenance/Status";
-        wait_until("the last request is logged", || lines(member, "request stats").iter().any(is_last));
+        eventually("the last request is logged", || lines(member, "request stats").iter().any(is_last));
         assert!(!member.log().contains("secret"), "values are not logged");
         let mut seen = BTreeSet::new();
         for line in lines(member, "request stats") {
@@ -313,7 +313,7 @@ fn the_first_election_comes_early() {
         assert!(advanced.iter().all(|line| line["forward-ticks"] == 8 && line["forward-duration"] == "800ms"));
         let skipped = "skipping initial election tick advance";
         // The member that starts last may serve before it has looked at its connections.
-        crate::util::load::wait_until(skipped, || !lines(&cluster.members[2], skipped).is_empty());
+        crate::util::wait::eventually(skipped, || !lines(&cluster.members[2], skipped).is_empty());
         assert_eq!(cluster.members.iter().flat_map(|member| lines(member, skipped)).count(), 1, "{kind:?}");
     }
 }
@@ -347,7 +347,7 @@ fn a_compaction_reveals_a_corrupt_member() {
         let revision = put(&client, "key", b"2");
         compact(&client, revision);
         let is_checked = |member: &Member| !lines(member, "successfully checked hash on whole cluster").is_empty();
-        wait_until(&format!("{kind:?} checks a compaction"), || cluster.members.iter().any(is_checked));
+        eventually(&format!("{kind:?} checks a compaction"), || cluster.members.iter().any(is_checked));
         if kind != Kind::Lockstepd {
             continue;
         }
@@ -365,7 +365,7 @@ fn a_compaction_reveals_a_corrupt_member() {
         compact(&client, revision);
         let list = AlarmRequest { action: AlarmAction::Get as i32, ..Default::default() };
         let alarms = || client.alarm(list).expect("the alarms").alarms;
-        wait_until("an alarm", || !alarms().is_empty());
+        eventually("an alarm", || !alarms().is_empty());
         let id = cluster.client(2).status(StatusRequest {}).unwrap().header.unwrap().member_id;
         let raised: Vec<(u64, AlarmType)> = alarms().iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect();
         assert_eq!(raised, [(id, AlarmType::Corrupt)]);

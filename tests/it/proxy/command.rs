@@ -2,8 +2,8 @@
 
 use super::servers;
 use crate::cluster::discovery::network::in_private_network;
-use crate::util::process::Port;
-use crate::util::start::{command, run_to_end};
+use crate::util::port::Port;
+use crate::util::process::{command, run_to_end};
 
 /// `PORT` is a free port of the local host.
 const GATEWAY: &[&str] = &[

@@ -10,10 +10,10 @@ use lockstep::proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequ
 use tonic::transport::Endpoint;
 
 use super::{Proxy, three_members};
-use crate::cluster::membership::retry;
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Member};
 use crate::util::metrics::Page;
-use crate::util::process::{Cluster, Member};
+use crate::util::wait::eventually;
 use crate::util::watch::Watch;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -151,7 +151,7 @@ fn a_crash_fails_only_puts_that_were_under_way() {
 #[test]
 fn a_put_after_the_crash_of_the_leader_waits_for_the_next_one() {
     let mut cluster = three_members();
-    let status = |at: usize| retry("status", || cluster.client(at).status(StatusRequest::default()));
+    let status = |at: usize| eventually("status", || cluster.client(at).status(StatusRequest::default()));
     let id = |at: usize| status(at).header.expect("a header").member_id;
     let leader = (0..3).find(|at| id(*at) == status(*at).leader).expect("one of them leads");
     let follower = (leader + 1) % 3;
@@ -177,7 +177,7 @@ fn a_lease_that_ends_during_a_crash_was_revoked() {
     let used = client.range(RangeRequest { key: "k".into(), ..Default::default() }).expect("an answer");
     let used = used.header.expect("a header").member_id;
     // Only a leader has the request in its log before others answer.
-    retry("a transfer", || {
+    eventually("a transfer", || {
         let status = client.status(StatusRequest::default())?;
         match status.leader == used {
             true => Ok(()),
@@ -209,7 +209,7 @@ fn a_lease_that_ends_during_a_crash_was_revoked() {
     others(libc::SIGCONT);
     for other in (0..3).filter(|other| *other != at) {
         let other = Client::connect(&cluster.members[other].client_url());
-        retry("a read", || other.range(RangeRequest { key: "k".into(), ..Default::default() }));
+        eventually("a read", || other.range(RangeRequest { key: "k".into(), ..Default::default() }));
     }
     proxy.process.signal(libc::SIGCONT);
     let response = revoking.join().expect("the thread has ended").expect("the lease is gone");
@@ -240,7 +240,7 @@ fn an_observer_of_an_election_continues_at_another_member() {
     for member in &mut cluster.members {
         member.terminate();
         member.restart();
-        retry("a put", || client.put(PutRequest { key: "k".into(), ..Default::default() }));
+        eventually("a put", || client.put(PutRequest { key: "k".into(), ..Default::default() }));
     }
     let proclaim = ProclaimRequest { leader, value: b"second".to_vec() };
     runtime.block_on(election.proclaim(proclaim)).expect("it still leads");
@@ -259,7 +259,7 @@ fn a_member_that_hangs_is_left() {
     };
     let used = read();
     let is_used = |member: &Member| {
-        let status = retry("status", || Client::connect(&member.client_url()).status(StatusRequest::default()));
+        let status = eventually("status", || Client::connect(&member.client_url()).status(StatusRequest::default()));
         status.header.expect("a header").member_id == used
     };
     let member = cluster.members.iter_mut().find(|member| is_used(member)).expect("one of them has answered");

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use super::{Proxy, ctl, ctl_ok, three_members};
 use crate::cluster::discovery::network::in_private_network;
-use crate::util::process::{Cluster, Kind, Port};
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::port::Port;
 
 #[test]
 fn clients_reach_the_members_that_are_left() {

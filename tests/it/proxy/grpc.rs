@@ -9,10 +9,12 @@ use lockstep::proto::etcdserverpb::*;
 use super::{Proxy, ctl, ctl_ok};
 use crate::util::certificates::Authority;
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port, http_get};
-use crate::util::start::{Running, command, lockstepd, start};
+use crate::util::port::Port;
+use crate::util::process::{Process, command, lockstepd, start};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -21,7 +23,7 @@ fn one_member() -> Cluster {
 }
 
 /// etcd's own proxy. `None`: it is not installed.
-fn etcds_proxy(cluster: &Cluster, flags: &[&str]) -> Option<(Port, Running)> {
+fn etcds_proxy(cluster: &Cluster, flags: &[&str]) -> Option<(Port, Process)> {
     let (etcd, port) = (Etcd::V37.program("etcd")?, Port::reserve());
     let own = [
         format!("--listen-addr={}", port.address()),
@@ -291,7 +293,7 @@ fn tls_works_on_both_sides() {
     let named = own(&client.cert_file, &client.key_file);
     let named = named.each_ref().map(|flag| &**flag);
     let args = [&["grpc-proxy", "start", "--listen-addr=127.0.0.1:0"], &named[..]].concat();
-    let refused = crate::util::start::run_to_end(command(&lockstepd(), Path::new("/"), &args, &[]));
+    let refused = crate::util::process::run_to_end(command(&lockstepd(), Path::new("/"), &args, &[]));
     let reason = format!("cert has non empty Common Name (client): {}\n", client.cert_file);
     assert!(refused.stderr.ends_with(&reason), "{}", refused.stderr);
 }

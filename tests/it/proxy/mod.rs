@@ -11,14 +11,15 @@ mod watchers;
 
 use std::path::{Path, PathBuf};
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port};
-use crate::util::start::{Ended, Running, command, lockstepd, run_for, run_to_end, start};
+use crate::util::port::Port;
+use crate::util::process::{Ended, Process, command, lockstepd, run_for, run_to_end, start};
 
 /// A running proxy, and the port on which it listens.
 pub struct Proxy {
     pub port: Port,
-    process: Running,
+    process: Process,
 }
 
 impl Proxy {

@@ -6,7 +6,7 @@ use tonic::Code;
 use super::Proxy;
 use crate::auth::users::{SHORT_TOKENS, logged_in, outlast_tokens, with_alice};
 use crate::util::client::{Client, Watch};
-use crate::util::process::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind};
 
 const INVALID: &str = "etcdserver: invalid auth token";
 

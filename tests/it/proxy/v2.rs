@@ -10,9 +10,11 @@ use lockstep::net::tls::{Client, ClientSettings};
 use serde_json::Value;
 
 use crate::util::certificates::Authority;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port, http_get};
-use crate::util::start::{Running, command, lockstepd, start};
+use crate::util::port::Port;
+use crate::util::process::{Process, command, lockstepd, start};
 use crate::v2::client::{Connection, Response, ask};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -30,7 +32,7 @@ fn initial(cluster: &Cluster) -> String {
 }
 
 /// Starts a server in `dir` with the client port `port`. Its flags make it a proxy, or its data directory does.
-fn server(program: &Path, dir: &Path, port: &Port, flags: &[&str]) -> Running {
+fn server(program: &Path, dir: &Path, port: &Port, flags: &[&str]) -> Process {
     let url = port.url();
     let own = [
         "--name=p".to_owned(),

@@ -10,8 +10,8 @@ use tonic::transport::Endpoint;
 
 use super::Proxy;
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::metrics::Page;
-use crate::util::process::{Cluster, Kind};
 use crate::util::soak;
 use crate::util::watch::Watch;
 

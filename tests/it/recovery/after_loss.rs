@@ -8,9 +8,9 @@ use std::process::Command;
 
 use lockstep::proto::etcdserverpb::*;
 
-use crate::cluster::membership::retry;
-use crate::util::process::{Cluster, Kind, Member};
-use crate::util::start::{Ended, command, run_to_end};
+use crate::util::cluster::{Cluster, Kind, Member};
+use crate::util::process::{Ended, command, run_to_end};
+use crate::util::wait::eventually;
 
 fn single(flags: &[&str]) -> Cluster {
     Cluster::start_with(Kind::Lockstepd, 1, flags).expect("our program")
@@ -41,12 +41,12 @@ fn copy(from: &Path, to: &Path) {
 
 fn put(cluster: &Cluster, i: usize, key: &str) {
     let request = PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-    retry(key, || cluster.client(i).put(request.clone()));
+    eventually(key, || cluster.client(i).put(request.clone()));
 }
 
 fn has(cluster: &Cluster, i: usize, key: &str) -> bool {
     let request = RangeRequest { key: key.to_owned().into(), ..Default::default() };
-    retry(key, || cluster.client(i).range(request.clone())).count == 1
+    eventually(key, || cluster.client(i).range(request.clone())).count == 1
 }
 
 /// Each of these clusters has the member id of the first one, and most have a boot epoch that was used before.
@@ -141,7 +141,7 @@ fn a_removed_member_names_the_way_to_its_data() {
     let mut cluster = Cluster::start_with(Kind::Lockstepd, 2, &["--strict-reconfig-check=false"]).expect("our program");
     put(&cluster, 0, "k");
     // A leader always applies its own removal.
-    let status = |i: usize| retry("status", || cluster.client(i).status(StatusRequest {}));
+    let status = |i: usize| eventually("status", || cluster.client(i).status(StatusRequest {}));
     let id = status(0).leader;
     let removed = usize::from(status(0).header.expect("a header").member_id != id);
     let _ = cluster.client(removed).member_remove(MemberRemoveRequest { id });

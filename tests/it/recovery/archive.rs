@@ -8,11 +8,11 @@ mod upkeep;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use lockstep_host::text::time;
+use lockstep::os::time;
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
-use crate::util::load::wait_until;
-use crate::util::process::{Cluster, Kind};
+use crate::util::wait::eventually;
 
 /// A cluster with an archive.
 struct Archived {
@@ -59,7 +59,7 @@ impl Archived {
     /// Waits until the cluster's revision can be restored, and returns it.
     fn wait(&self) -> i64 {
         let revision = self.ctl.revision();
-        wait_until("the archive has the revision", || {
+        eventually("the archive has the revision", || {
             self.ranges().iter().any(|ranges| ranges.last().is_some_and(|last| last.1 == revision))
         });
         revision

@@ -13,7 +13,8 @@ use serde_json::Value;
 
 use crate::auth::users::with_alice;
 use crate::util::client::Client;
-use crate::util::process::{Cluster, Kind, http_get};
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::skip::skip;
 use crate::util::volume::Volume;
 

@@ -5,11 +5,12 @@ use std::os::unix::fs::MetadataExt;
 
 use lockstep::proto::etcdserverpb::PutRequest;
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
-use crate::util::load::wait_until;
+use crate::util::http::http_get;
 use crate::util::noise;
-use crate::util::process::{Cluster, Kind, http_get};
-use crate::util::start::until_ok;
+use crate::util::process::until_ok;
+use crate::util::wait::eventually;
 
 fn at(cluster: &Cluster, at: usize) -> Ctl {
     Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &cluster.members[at].client_url())
@@ -17,7 +18,7 @@ fn at(cluster: &Cluster, at: usize) -> Ctl {
 
 fn wait_for_no_leader(cluster: &Cluster, at: usize) {
     let page = || http_get(&cluster.members[at].client_url(), "/lockstep/recovery");
-    wait_until("no leader", || page().is_some_and(|(_, page)| page.contains("\"has_leader\":false")));
+    eventually("no leader", || page().is_some_and(|(_, page)| page.contains("\"has_leader\":false")));
 }
 
 #[test]
@@ -29,7 +30,7 @@ fn a_dead_member_is_replaced_by_way_of_a_learner() {
     ctl.fails("member replace m7 --yes", "no member has the name or ID m7");
     cluster.members[2].kill();
     fs::remove_dir_all(&cluster.members[2].data_dir).expect("a data directory");
-    wait_until("a plan", || ctl.run("member replace m2 --dry-run").stdout.starts_with("Plan: remove m2"));
+    eventually("a plan", || ctl.run("member replace m2 --dry-run").stdout.starts_with("Plan: remove m2"));
     ctl.fails("member replace m2 --name m1 --yes", "m1 has the name or a peer URL of the new member");
     let said = ctl.ok("member replace m2 --yes --wait 0");
     assert!(said.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\"") && said.contains("has yet to start"), "{said}");
@@ -96,9 +97,9 @@ fn the_archive_is_used_if_it_has_more_than_the_survivors() {
     cluster.members.iter_mut().for_each(|member| member.wait_ready());
     cluster.members[0].terminate();
     let ctl = at(&cluster, 0);
-    wait_until("a write", || at(&cluster, 1).run("put a 1").code == Some(0));
+    eventually("a write", || at(&cluster, 1).run("put a 1").code == Some(0));
     let revision = at(&cluster, 1).revision();
-    wait_until("it is archived", || {
+    eventually("it is archived", || {
         ctl.run(&format!("archive status {url}")).stdout.contains(&format!(" to {revision},"))
     });
     cluster.members[1..].iter_mut().for_each(|member| member.kill());
@@ -143,13 +144,13 @@ fn members_return_their_space_one_at_a_time() {
     let used = |at: usize| {
         cluster.members[at].data_dir.join("member/snap/db").metadata().map_or(0, |file| file.blocks() * 512)
     };
-    wait_until("the files have grown", || used(0).min(used(1)) > 80 << 20);
+    eventually("the files have grown", || used(0).min(used(1)) > 80 << 20);
     put("kept".to_owned(), 10).expect("a put");
     ctl.ok("del --prefix large");
     let revision = ctl.revision();
     ctl.ok(&format!("compaction --physical {revision}"));
-    wait_until("both files have shrunk", || used(0).max(used(1)) < 33 << 20);
-    wait_until("no member has the turn", || ctl.ok("lease list").starts_with("found 0"));
+    eventually("both files have shrunk", || used(0).max(used(1)) < 33 << 20);
+    eventually("no member has the turn", || ctl.ok("lease list").starts_with("found 0"));
     assert_eq!(ctl.revision(), revision);
     let times = |at: usize| {
         let log = cluster.members[at].log();
@@ -175,7 +176,7 @@ fn the_oldest_history_is_compacted_before_the_alarm() {
             .put(PutRequest { key: "a".into(), value: vec![b'x'; 100_000].into(), ..Default::default() })
             .expect("no alarm");
     }
-    wait_until("a compaction", || ctl.run("get a --rev 2 --keys-only").code != Some(0));
+    eventually("a compaction", || ctl.run("get a --rev 2 --keys-only").code != Some(0));
     ctl.ok("get a --rev 60 --keys-only");
     assert!(!cluster.members[0].log().contains("alarm raised"));
 }

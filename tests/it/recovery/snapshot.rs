@@ -17,8 +17,9 @@ use lockstep::proto::mvccpb::KeyValue;
 use sha2::{Digest, Sha256};
 
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, http_get};
 use crate::util::soak;
 
 #[test]

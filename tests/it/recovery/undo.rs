@@ -6,10 +6,10 @@ use std::process::Stdio;
 use lockstep::proto::etcdserverpb::PutRequest;
 
 use crate::recovery::archive::now;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
-use crate::util::load::wait_until;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
+use crate::util::wait::eventually;
 
 fn run_all(ctl: &Ctl, lines: &[&str]) {
     lines.iter().for_each(|line| drop(ctl.ok(line)));
@@ -117,7 +117,7 @@ fn a_namespace_returns_from_an_archive_or_a_snapshot() {
     let ctl = Ctl::of(&cluster);
     let is_archived =
         || ctl.run(&format!("archive status {url}")).stdout.contains(&format!("revisions 1 to {},", ctl.revision()));
-    wait_until("the first snapshot", is_archived);
+    eventually("the first snapshot", is_archived);
     let ours = ["/registry/namespaces/shop", "/registry/example.com/widgets/shop/w", "/registry/pods/shop/p"];
     let others = ["/registry/namespaces/shop2", "/registry/pods/shop2/p", "/registry/pods/other/shop"];
     ours.iter().chain(&others).for_each(|key| drop(ctl.ok(&format!("put {key} 1"))));
@@ -126,7 +126,7 @@ fn a_namespace_returns_from_an_archive_or_a_snapshot() {
     for from in [format!("--from {url} --to-time {then}"), "--from old.db".to_owned()] {
         ctl.ok("del --prefix /");
         ctl.ok(&format!("compaction {}", ctl.revision()));
-        wait_until("the deletion is archived", is_archived);
+        eventually("the deletion is archived", is_archived);
         ctl.ok(&format!("undo --pattern /registry/namespaces/shop --pattern /registry/*/shop/* {from} --yes"));
         let found = ctl.ok("get --prefix / --keys-only");
         assert!(found.split_whitespace().count() == 3 && ours.iter().all(|key| found.contains(key)), "{found}");

@@ -20,8 +20,8 @@ use sha2::{Digest, Sha256};
 
 use crate::recovery::snapshot::{State, fill};
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 
 #[test]
 fn offline_commands_work_on_a_stopped_member_only() {

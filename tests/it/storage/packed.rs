@@ -9,17 +9,17 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::Code;
 
 use crate::auth::users::with_alice;
-use crate::cluster::membership::retry;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::disks::Disks;
-use crate::util::load::wait_until;
+use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::noise;
-use crate::util::process::{Cluster, Kind, http_get};
 use crate::util::release::{LOG_RELEASES, write_until_released};
+use crate::util::wait::eventually;
 
 fn put(cluster: &Cluster, key: &str, value: Vec<u8>) {
     let request = PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() };
-    retry("a put", || cluster.client(0).put(request.clone()));
+    eventually("a put", || cluster.client(0).put(request.clone()));
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn the_next_leader_resumes_a_broken_transfer() {
     let files = || dir.read_dir().expect("the folder").count();
     disks.slow_down(".snap.store", Duration::from_secs(1));
     cluster.members[2].spawn();
-    wait_until("the transfer has begun", || files() > 1);
+    eventually("the transfer has begun", || files() > 1);
     let is_sending =
         |i: usize| Page::of(&cluster.members[i].client_url()).sum("etcd_network_snapshot_send_inflights_total");
     let (sender, other) = if is_sending(0) > 0.0 { (0, 1) } else { (1, 0) };
@@ -45,10 +45,10 @@ fn the_next_leader_resumes_a_broken_transfer() {
     disks.repair();
 
     cluster.members[2].wait_ready();
-    let hash = |i| retry("a hash", || cluster.client(i).hash_kv(HashKvRequest::default())).hash;
-    wait_until("the hashes agree", || hash(2) == hash(other));
+    let hash = |i| eventually("a hash", || cluster.client(i).hash_kv(HashKvRequest::default())).hash;
+    eventually("the hashes agree", || hash(2) == hash(other));
     assert!(cluster.members[other].log().contains("resuming database snapshot"), "{}", cluster.members[other].log());
-    wait_until("only the store is left", || files() == 1);
+    eventually("only the store is left", || files() == 1);
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_member_starts_with_a_damaged_value_and_finds_it() {
     let find = || std::fs::read(&path).expect("the store").windows(64).position(|bytes| *bytes == value[..64]);
     put(&cluster, "damaged", value.clone());
     put(&cluster, "sound", vec![b'v'; 2_000]);
-    wait_until("the value is in the store", || find().is_some());
+    eventually("the value is in the store", || find().is_some());
     cluster.members[0].terminate();
     let file = std::fs::File::options().write(true).open(&path).expect("the store");
     file.write_all_at(&[!value[0]], find().expect("it stays") as u64).expect("a byte");
@@ -68,7 +68,7 @@ fn a_member_starts_with_a_damaged_value_and_finds_it() {
     assert_eq!(get("damaged").expect_err("it is not served").code(), Code::DataLoss);
     assert_eq!(get("sound").expect("its neighbour is").kvs[0].value, vec![b'v'; 2_000]);
     let member = &cluster.members[0];
-    wait_until("the store is verified", || member.log().contains("finished verifying the store"));
+    eventually("the store is verified", || member.log().contains("finished verifying the store"));
     assert!(member.log().contains(r#"\"damaged\""#), "{}", member.log());
     assert!(member.log().contains("the store has format 3"), "{}", member.log());
     assert_eq!(Page::of(&member.client_url()).value("lockstep_store_damaged_rows"), 1.0);
@@ -82,7 +82,7 @@ fn damage(cluster: &Cluster, i: usize, keys: &[&str]) {
     let values = Vec::from_iter(keys.iter().chain(&["last"]).map(|key| {
         let value = noise(2_000);
         put(cluster, key, value.clone());
-        wait_until("the value is in the store", || find(&value).is_some());
+        eventually("the value is in the store", || find(&value).is_some());
         value
     }));
     let file = std::fs::File::options().write(true).open(&path).expect("the store");
@@ -103,19 +103,19 @@ fn a_damaged_member_says_so_and_does_not_lead_until_the_row_is_compacted() {
     // The probes read this key.
     damage(&cluster, damaged, &["health"]);
     cluster.client(damaged).hash_kv(HashKvRequest::default()).expect_err("it meets the damage");
-    wait_until("another member leads", || leader().is_some_and(|i| i != damaged));
+    eventually("another member leads", || leader().is_some_and(|i| i != damaged));
 
     for path in ["/health", "/readyz", "/readyz/store_intact"] {
         assert!(matches!(page(path), (503, text) if text.contains("store is damaged")), "{path}");
     }
     for path in ["/livez", "/health?serializable=true", "/readyz?exclude=store_intact"] {
-        wait_until(path, || page(path).0 == 200);
+        eventually(path, || page(path).0 == 200);
     }
     assert!(page("/status").1.contains("The store is damaged"));
     assert_eq!(status(damaged).errors, ["lockstep: a part of this member's store is damaged"]);
     let move_back = || cluster.client(leader().unwrap_or(0)).move_leader(MoveLeaderRequest { target_id: id(damaged) });
-    wait_until("the log names the key", || cluster.members[damaged].log().contains(r#": \"health\""#));
-    wait_until("a transfer is refused", || {
+    eventually("the log names the key", || cluster.members[damaged].log().contains(r#": \"health\""#));
+    eventually("a transfer is refused", || {
         // A new leader learns of the damage with its first heartbeats.
         std::thread::sleep(Duration::from_millis(500));
         move_back().is_err_and(|why| why.message().contains("bad leader transferee"))
@@ -124,8 +124,8 @@ fn a_damaged_member_says_so_and_does_not_lead_until_the_row_is_compacted() {
     put(&cluster, "health", Vec::new());
     let revision = status(0).header.expect("a header").revision;
     cluster.client(0).compact(CompactionRequest { revision, physical: true }).expect("a compaction");
-    wait_until("it is sound", || page("/health").0 == 200 && status(damaged).errors.is_empty());
-    wait_until("it may lead", || move_back().is_ok());
+    eventually("it is sound", || page("/health").0 == 200 && status(damaged).errors.is_empty());
+    eventually("it may lead", || move_back().is_ok());
 }
 
 #[test]

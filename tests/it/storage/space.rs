@@ -17,8 +17,9 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::Status;
 
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, http_get};
 use crate::util::small_disk::SmallDisk;
 
 const PATH: &str = "member/snap/db";

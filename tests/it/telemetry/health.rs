@@ -13,8 +13,8 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request};
 
 use crate::api::gateway::{Pair, ask};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 
 const LOG: &str = "/config/local/log";
 

@@ -9,10 +9,11 @@ use lockstep_proto::etcdserverpb::request_op::Request as Op;
 use lockstep_proto::etcdserverpb::*;
 
 use crate::util::client::{Client, Watch};
-use crate::util::load::wait_until;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, http_get};
+use crate::util::wait::eventually;
 
 /// The beginnings of the samples that cannot be equal, and why.
 const UNEQUAL: &[(&str, &str)] = &[
@@ -138,7 +139,7 @@ fn gauges_and_counters_have_the_values_of_etcd() {
             Page::of(&session.url).value("etcd_debugging_lease_revoked_total") >= session.revocations
         };
         if sessions[0].revocations > 0.0 {
-            wait_until(what, || sessions.each_ref().map(is_over) == [true, true]);
+            eventually(what, || sessions.each_ref().map(is_over) == [true, true]);
             sessions.iter_mut().for_each(|session| session.revocations = 0.0);
         }
         // Some samples change after the response.

@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 use lockstep_proto::etcdserverpb as pb;
 
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port, http_get};
+use crate::util::port::Port;
 
 /// Metrics that etcd 3.7.5 exports and Lockstep does not. They measure a loop that does not exist in Lockstep. The
 /// metrics of the Go runtime are not in this list.

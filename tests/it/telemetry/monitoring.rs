@@ -7,8 +7,8 @@ use std::path::Path;
 use lockstep_proto::etcdserverpb as pb;
 use serde_json::Value;
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::metrics::Page;
-use crate::util::process::{Cluster, Kind};
 use crate::util::yaml::{self, list, text};
 
 /// Series that Prometheus makes itself, and the labels that it adds to each target's series.

@@ -14,9 +14,10 @@ use lockstep::proto::etcdserverpb::*;
 use serde_json::Value;
 
 use crate::auth::users::with_alice;
+use crate::util::cluster::{Cluster, Kind, Member};
 use crate::util::ctl::Ctl;
-use crate::util::load::wait_until;
-use crate::util::process::{Cluster, Kind, Member, http_get};
+use crate::util::http::http_get;
+use crate::util::wait::eventually;
 
 /// Every request is a slow one.
 const SLOW: [&str; 2] = ["--warning-apply-duration=1ns", "--warning-unary-request-duration=1ns"];
@@ -169,7 +170,7 @@ fn the_heaviest_callers_are_found_among_many() {
             .expect("a read");
     }
     let page = |path| open(&cluster.members[0], path, root.token().expect("a token")).2;
-    wait_until("the sizes are counted again", || {
+    eventually("the sizes are counted again", || {
         page("/status").rsplit("Largest prefixes").take(1).any(|rest| rest.contains("/&lt;i&gt;\\x1b[2J/</bdi>"))
     });
     let callers = &serde_json::from_str::<Value>(&page("/status.json")).expect("JSON")["callers"];

@@ -20,13 +20,14 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::collector::{Collector, Mood, Received, attributes};
-use crate::util::load::wait_until;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port};
+use crate::util::port::Port;
+use crate::util::process::{command, lockstepd, run_to_end};
 use crate::util::soak;
-use crate::util::start::{command, lockstepd, run_to_end};
+use crate::util::wait::eventually;
 
 /// The spans that only Lockstep has.
 const OURS: &[&str] = &["answer", "apply", "confirm", "fsync", "log", "propose", "quorum", "read"];
@@ -340,7 +341,7 @@ fn a_proposal_without_quorum_shows_where_it_waits() {
     assert!(caller.call_for(limit, PATH, put("stuck"), &[]).is_none(), "there is no quorum");
     // The client gives up. Later, the member notices that there is no leader any more.
     let mut answer = None;
-    wait_until("an answer without a leader", || {
+    eventually("an answer without a leader", || {
         answer = caller.call_for(limit, PATH, put("refused"), &[("hasleader", "true")]);
         answer.is_some()
     });
@@ -402,7 +403,7 @@ fn spans_wait_for_a_missing_collector() {
     let caller = Caller::of(&cluster, 0);
     // Keys need not be UTF-8, but the texts in spans must be.
     caller.put(PutRequest { key: b"early \xff"[..].into(), ..Default::default() }).expect("a put");
-    wait_until("the log has the error", || !errors(&cluster, CANNOT_SEND).is_empty());
+    eventually("the log has the error", || !errors(&cluster, CANNOT_SEND).is_empty());
     let collector = Collector::start(&port, Mood::Accepts);
     collector.wait_for("an early span", |received| !spans_of(received, "early \u{fffd}").is_empty());
     let refused = format!("\"dial tcp {}: connect: connection refused\"", port.address());
@@ -416,7 +417,7 @@ fn a_collector_that_has_hung_gets_its_spans_when_it_returns() {
     let cluster = start(Kind::Lockstepd, 1, &collector.address, &[rate]).expect("this build");
     Caller::of(&cluster, 0).put(put("early")).expect("a put");
     collector.wait_for("an early span", |received| !spans_of(received, "early").is_empty());
-    wait_until("the log has the return", || cluster.members[0].log().contains("the collector accepts traces again"));
+    eventually("the log has the return", || cluster.members[0].log().contains("the collector accepts traces again"));
     assert_eq!(errors(&cluster, CANNOT_SEND), ["\"no answer within 10 s\""]);
 }
 
@@ -432,7 +433,7 @@ fn a_busy_collector_gets_the_pause_that_it_asks_for() {
         let cluster = start(Kind::Lockstepd, 1, &collector.address, &[rate]).expect("this build");
         let caller = Caller::of(&cluster, 0);
         caller.put(put("first")).expect("a put");
-        wait_until("the first request", || !collector.requests().is_empty());
+        eventually("the first request", || !collector.requests().is_empty());
         caller.put(put("second")).expect("a put");
         collector.wait_for("the second put", |received| !spans_of(received, "second").is_empty());
         let requests = collector.requests();
@@ -455,7 +456,7 @@ fn a_bad_collector_delays_nothing() {
         let caller = Caller::of(&cluster, 0);
         (0..calls).for_each(|_| caller.read("k", &[]));
         let dropped = || Page::of(&cluster.members[0].client_url()).value("lockstep_trace_spans_dropped_total");
-        wait_until("spans are dropped", || dropped() >= 1.0);
+        eventually("spans are dropped", || dropped() >= 1.0);
         cluster.members[0].terminate();
         let errors = errors(&cluster, CANNOT_SEND);
         assert!(errors.len() <= 1 && errors.iter().all(|error| error.contains(reason)), "{mood:?}: {errors:?}");

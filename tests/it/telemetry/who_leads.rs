@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use lockstep::proto::etcdserverpb::StatusRequest;
 use serde_json::Value;
 
-use crate::util::process::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind};
 
 /// The messages about leaders that member `i` has logged so far.
 fn said(cluster: &Cluster, i: usize) -> Vec<String> {

@@ -13,9 +13,10 @@ use lockstep::proto::etcdserverpb::{Member as Listed, MemberListRequest, MemberU
 use parking_lot::Mutex;
 
 use crate::util::certificates::Authority;
-use crate::util::load::{Load, client, wait_until};
+use crate::util::cluster::{Cluster, Kind, Member};
+use crate::util::load::{Load, client};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Member};
+use crate::util::wait::eventually;
 
 /// One certificate for all members and clients.
 struct Certificate {
@@ -120,7 +121,7 @@ fn a_running_cluster_moves_from_http_to_https() {
         set(member, "listen-peer-urls", &peer_url);
         set(member, "initial-advertise-peer-urls", &peer_url);
         member.spawn();
-        wait_until("the member is healthy", || certificate.get(&load, url, "/health") == Ok(200));
+        eventually("the member is healthy", || certificate.get(&load, url, "/health") == Ok(200));
     }
     load.progress(20);
 

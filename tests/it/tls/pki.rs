@@ -15,11 +15,11 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::util::certificates::Authority;
-use crate::util::load::wait_until;
 use crate::util::oracle::{Etcd, missing};
-use crate::util::process::Port;
+use crate::util::port::Port;
+use crate::util::process::{Ended, Process, command, lockstepd, run_to_end, start};
 use crate::util::soak;
-use crate::util::start::{Ended, Running, command, lockstepd, run_to_end, start};
+use crate::util::wait::eventually;
 
 fn run(program: &Path, dir: &Path, words: &str) -> Ended {
     run_with(program, dir, words, &[])
@@ -84,11 +84,11 @@ fn a_member_and_both_clients_use_the_certificates() {
     let checked = done(dir, &format!("check -- lockstepd {flags}"));
     assert_eq!(checked.lines().filter(|line| line.starts_with("ok: ")).count(), 2, "{checked}");
     let words: Vec<&str> = flags.split_whitespace().collect();
-    let _member: Running = start(command(&lockstepd(), dir, &words, &[]));
+    let _member: Process = start(command(&lockstepd(), dir, &words, &[]));
 
     let client = format!("--endpoints={url} {}", usage(&made, "lockstepctl"));
     let check = || pki(dir, &format!("check {client}"));
-    wait_until("the member", || check().code == Some(0));
+    eventually("the member", || check().code == Some(0));
     let ctl = PathBuf::from(env!("CARGO_BIN_EXE_lockstepctl"));
     let etcdctl = Etcd::V37.program("etcdctl");
     assert_eq!(run(&ctl, dir, &format!("{client} put a 1")).stdout, "OK\n");
@@ -100,11 +100,11 @@ fn a_member_and_both_clients_use_the_certificates() {
     // The running member serves the new certificate.
     let renewed = done(dir, "renew --years 3 pki/server.pem");
     let until = renewed.split(" until ").nth(1).and_then(|rest| rest.split(' ').next()).expect("a date").to_owned();
-    wait_until("the renewed certificate", || check().stdout.contains(&until));
+    eventually("the renewed certificate", || check().stdout.contains(&until));
 
     // And it refuses the revoked one.
     assert!(done(dir, "revoke pki/client.pem").starts_with("pki/ca.crl: 1 revoked\n"));
-    wait_until("the list of revoked certificates", || {
+    eventually("the list of revoked certificates", || {
         check().stdout
             == format!("error: {url}: remote error: tls: revoked certificate: issue this client another certificate\n")
     });

@@ -12,9 +12,12 @@ use lockstep::net::tls::{Client, ClientSettings, Protocol, Reload, Settings};
 use rcgen::date_time_ymd;
 
 use crate::util::certificates::{Authority, named_ca};
-use crate::util::load::{Load, client, wait_until};
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
+use crate::util::load::{Load, client};
 use crate::util::metrics::Page;
-use crate::util::process::{Cluster, Kind, Port, http_get};
+use crate::util::port::Port;
+use crate::util::wait::eventually;
 
 /// What a member needs certificates for, as its metrics name it.
 const PORTS: [&str; 3] = ["client", "peer", "outgoing"];
@@ -161,7 +164,7 @@ impl Secured {
 
     fn wait_ready(&self, i: usize) {
         let is_ready = || http_get(&self.metrics[i].url(), "/health").is_some_and(|(status, _)| status == 200);
-        wait_until("the member is healthy", is_ready);
+        eventually("the member is healthy", is_ready);
     }
 
     fn client_url(&self, i: usize) -> String {
@@ -186,7 +189,7 @@ impl Secured {
                 let labels = format!("certificate=\"{name}\",file=\"{}\",port=\"{port}\"", file.display());
                 let sample = format!("lockstep_certificate_expiry_timestamp_seconds{{{labels}}}");
                 let found = || Some(self.page(i).value(&sample)).filter(|value| !value.is_nan());
-                wait_until(&format!("{sample} is {expiry_s:?}"), || found() == expiry_s);
+                eventually(&format!("{sample} is {expiry_s:?}"), || found() == expiry_s);
             }
         }
     }
@@ -286,7 +289,7 @@ fn certificates_are_replaced_under_load() {
     assert_eq!(failures(&secured), 0.0);
     let good = secured.folders[0].files["server.pem"].clone();
     secured.folders[0].install(&[("server.pem", b"oops".to_vec())]);
-    wait_until("the failure is counted", || failures(&secured) >= 1.0);
+    eventually("the failure is counted", || failures(&secured) >= 1.0);
     let log = secured.cluster.members[0].log();
     let line = log.lines().find(|line| line.contains("cannot reload certificates; the old ones stay in use"));
     let line = line.expect("the failure is logged");
@@ -300,7 +303,7 @@ fn certificates_are_replaced_under_load() {
     let reloads = |member: usize| secured.cluster.members[member].log().matches("reloaded certificates").count();
     let before = [0, 1, 2].map(reloads);
     secured.cluster.members.iter().for_each(|member| member.signal(libc::SIGHUP));
-    wait_until("all members have read their files", || (0..3).all(|i| reloads(i) >= before[i] + PORTS.len()));
+    eventually("all members have read their files", || (0..3).all(|i| reloads(i) >= before[i] + PORTS.len()));
     secured.signals = true;
     secured.rotate(&second, &third, &load, &settings, &tls);
 
@@ -312,7 +315,7 @@ fn certificates_are_replaced_under_load() {
     let before = starts(member.log());
     member.kill();
     member.spawn();
-    wait_until("the member has read its files", || starts(member.log()) > before);
+    eventually("the member has read its files", || starts(member.log()) > before);
     member.signal(libc::SIGHUP);
     secured.wait_ready(2);
     assert!(writes.longest_gap < Duration::from_secs(10), "{:?}", writes.longest_gap);

@@ -32,8 +32,8 @@ use tokio::net::TcpStream;
 
 use crate::util::certificates::{Authority, named, named_ca};
 use crate::util::oracle::Etcd;
-use crate::util::process::Port;
-use crate::util::start::{self, Running, lockstepd};
+use crate::util::port::Port;
+use crate::util::process::{self, Process, lockstepd};
 
 /// The names of the ports of a [`Server`].
 const PORTS: [&str; 5] = ["$client", "$http", "$metrics", "$peer", "$plain"];
@@ -120,7 +120,7 @@ impl Pki {
 
 /// A running server with free ports.
 struct Server {
-    running: Running,
+    running: Process,
     dir: TempDir,
     ports: Vec<Port>,
 }
@@ -135,7 +135,7 @@ impl Server {
             text = text.replace(name, &port.address());
         }
         let words: Vec<&str> = text.split_whitespace().collect();
-        let mut running = start::start(start::command(program, dir.path(), &words, &[]));
+        let mut running = process::start(process::command(program, dir.path(), &words, &[]));
         running.line("serving client traffic securely");
         Server { running, dir, ports }
     }

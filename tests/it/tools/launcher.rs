@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use lockstep::proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest, StatusRequest};
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port};
+use crate::util::port::Port;
 
 #[test]
 fn a_cluster_survives_kill_pause_and_restart_of_its_members() {

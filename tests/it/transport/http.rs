@@ -16,10 +16,11 @@ use lockstep_server::http::{self, AlarmType, Answer, Health};
 use lockstep_server::pool::workers::Workers;
 use tokio::sync::watch;
 
-use crate::util::load::wait_until;
+use crate::util::cluster::initial_member_flags;
 use crate::util::oracle::{Etcd, missing};
-use crate::util::process::{Port, initial_member_flags};
-use crate::util::start::{command, lockstepd, start};
+use crate::util::port::Port;
+use crate::util::process::{command, lockstepd, start};
+use crate::util::wait::eventually;
 
 /// A member whose state is set by the test.
 #[derive(Clone, Default)]
@@ -318,7 +319,7 @@ fn a_stop_is_bounded_and_answers_requests_in_flight() {
     let mut idle = TcpStream::connect(&served.address).unwrap();
     let mut busy = TcpStream::connect(&served.address).unwrap();
     write!(busy, "GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-    wait_until("the request is in flight", || member.is_asked.load(Ordering::Relaxed));
+    eventually("the request is in flight", || member.is_asked.load(Ordering::Relaxed));
     let begun = Instant::now();
     served.stop.send(true).unwrap();
     served.runtime.block_on(&mut served.done).unwrap();
@@ -382,7 +383,7 @@ fn a_socket_file() {
         assert_eq!(got.0, 200, "{got:?}");
         assert!(got.2.contains(r#""etcdserver":"3.7.5""#), "{got:?}");
         // A second server neither takes over the socket file nor removes it.
-        let second = crate::util::start::run_to_end(command(&lockstepd(), dir.path(), &words, &[]));
+        let second = crate::util::process::run_to_end(command(&lockstepd(), dir.path(), &words, &[]));
         assert!(second.stderr.contains("bind: address already in use"), "{}", second.stderr);
         assert!(UnixStream::connect(&path).is_ok());
         if left_behind {
@@ -398,7 +399,7 @@ fn a_socket_file() {
     drop(again);
     std::fs::remove_file(&path).unwrap();
     std::fs::write(&path, "precious").unwrap();
-    let refused = crate::util::start::run_to_end(command(&lockstepd(), dir.path(), &words, &[]));
+    let refused = crate::util::process::run_to_end(command(&lockstepd(), dir.path(), &words, &[]));
     assert!(refused.stderr.contains("a file that is no socket is in the way"), "{}", refused.stderr);
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "precious");
 }

@@ -19,10 +19,10 @@ use lockstep::proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, Wa
 use tokio_stream::StreamExt;
 use tonic::{Code, Request, Status};
 
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::http2::*;
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
-use crate::util::process::{Cluster, Kind};
 
 /// An HTTP/2 connection that answers no frame by itself.
 struct Bare(TcpStream);

@@ -20,6 +20,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use super::request::{get, put};
+
 pub struct Client {
     runtime: tokio::runtime::Runtime,
     channel: Channel,
@@ -120,6 +122,23 @@ impl Client {
         role_delete: AuthClient(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
         role_grant_permission: AuthClient(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse;
         role_revoke_permission: AuthClient(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse;
+    }
+
+    /// A put that must succeed. Returns its revision.
+    #[track_caller]
+    pub fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> i64 {
+        self.set_leased(key, value, 0)
+    }
+
+    #[track_caller]
+    pub fn set_leased(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: i64) -> i64 {
+        self.put(PutRequest { lease, ..put(key, value) }).expect("a put").header.expect("a header").revision
+    }
+
+    /// A linearizable read that must succeed.
+    #[track_caller]
+    pub fn value(&self, key: impl AsRef<[u8]>) -> Option<Bytes> {
+        self.range(get(key)).expect("a range").kvs.pop().map(|kv| kv.value)
     }
 
     /// Sends a keep-alive for each of these leases on one stream, and returns the responses.

@@ -18,7 +18,7 @@ use tonic::server::{Grpc, UnaryService};
 use tonic::{Code, Response, Status};
 use tonic_prost::ProstCodec;
 
-use super::process::Port;
+use super::port::Port;
 
 /// How a collector answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::process::Cluster;
-use super::start::{self, Ended};
+use super::cluster::Cluster;
+use super::process::{self, Ended};
 
 /// `lockstepctl` in a folder, with exactly these variables.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ impl Ctl {
         let args: Vec<String> = line.split_whitespace().map(|word| word.replace('␣', " ")).collect();
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let env: Vec<(&str, &str)> = self.env.iter().map(|(name, value)| (&**name, &**value)).collect();
-        start::command(Path::new(env!("CARGO_BIN_EXE_lockstepctl")), &self.dir, &args, &env)
+        process::command(Path::new(env!("CARGO_BIN_EXE_lockstepctl")), &self.dir, &args, &env)
     }
 
     pub fn run(&self, line: &str) -> Ended {

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::cluster::Member;
 use super::preload;
-use super::process::Member;
 
 /// The file in `DISK_FAULT` has a delay in milliseconds, and a part of the paths that it applies to. With a delay of 0,
 /// all calls wait until the file is gone, except reads of open files, which the page cache would answer. With

@@ -136,7 +136,7 @@ impl Frames {
         let (state, changed) = &*self.state;
         let mut state = state.lock();
         while !is_true(&state) {
-            if state.is_closed || changed.wait_for(&mut state, super::load::LIMIT).timed_out() {
+            if state.is_closed || changed.wait_for(&mut state, super::wait::PATIENCE).timed_out() {
                 return false;
             }
         }

@@ -17,10 +17,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt;
 
+use super::wait::{PATIENCE, eventually};
+
 /// The time between two writes of the same writer. The load must not keep the machine busy.
 const PAUSE: Duration = Duration::from_millis(25);
-/// How long a test waits for anything that normally takes less than a second.
-pub const LIMIT: Duration = Duration::from_secs(60);
 
 /// The running clients. Each key is written once.
 pub struct Load {
@@ -131,14 +131,14 @@ impl Load {
                 }
             }
         }));
-        has_begun.recv_timeout(LIMIT).expect("the watch begins");
+        has_begun.recv_timeout(PATIENCE).expect("the watch begins");
     }
 
     /// Waits until this many more writes have been acknowledged.
     pub fn progress(&self, count: usize) {
         let acknowledged = || self.writes.lock().acknowledged.len();
         let wanted = acknowledged() + count;
-        wait_until("writes are acknowledged", || acknowledged() >= wanted);
+        eventually("writes are acknowledged", || acknowledged() >= wanted);
     }
 
     /// Ends the writers, and then the watchers when they have received the last write.
@@ -150,7 +150,7 @@ impl Load {
         let writes = std::mem::replace(&mut *self.writes.lock(), Writes::new());
         self.last_revision.send_replace(Some(writes.last_revision));
         for watcher in self.watchers.drain(..) {
-            let ended = self.runtime.block_on(async { tokio::time::timeout(LIMIT, watcher).await });
+            let ended = self.runtime.block_on(async { tokio::time::timeout(PATIENCE, watcher).await });
             ended.expect("the watcher receives the last write").expect("it does not panic").expect("a lasting stream");
         }
         writes
@@ -180,15 +180,5 @@ impl Writes {
             }
             Err(why) => self.failures.push(format!("{key}: {why}")),
         }
-    }
-}
-
-/// Waits for a condition, and panics if it takes too long.
-#[track_caller]
-pub fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
-    let deadline = Instant::now() + LIMIT;
-    while !is_true() {
-        assert!(Instant::now() < deadline, "not within {LIMIT:?}: {what}");
-        std::thread::sleep(Duration::from_millis(20));
     }
 }

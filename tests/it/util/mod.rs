@@ -3,22 +3,25 @@
 
 pub mod certificates;
 pub mod client;
+pub mod cluster;
 pub mod collector;
 pub mod ctl;
 pub mod differences;
 pub mod disks;
 pub mod generator;
+pub mod http;
 pub mod http2;
 pub mod load;
 pub mod metrics;
 pub mod model;
 pub mod oracle;
 pub mod parallel;
+pub mod port;
 pub mod preload;
 pub mod process;
 pub mod release;
+pub mod request;
 pub mod s3;
-pub mod start;
 pub mod target;
 pub mod volume;
 pub mod watch;
@@ -26,7 +29,7 @@ pub mod yaml;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use lockstep_testing::{skip, small_disk, soak};
+pub use lockstep_testing::{skip, small_disk, soak, wait};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 

@@ -3,8 +3,8 @@
 use lockstep::proto::etcdserverpb::StatusRequest;
 use serde_json::Value;
 
-use super::load::wait_until;
-use super::process::{Cluster, Member};
+use super::cluster::{Cluster, Member};
+use super::wait::eventually;
 
 /// With this flag, a member logs each release.
 pub const LOG_RELEASES: &str = "--log-level=debug";
@@ -15,7 +15,7 @@ pub fn write_until_released(cluster: &Cluster, running: &[usize], mut write: imp
     write();
     let committed = |i: &usize| cluster.client(*i).status(StatusRequest {}).expect("a status").raft_index;
     let index = running.iter().map(committed).max().expect("a member runs");
-    wait_until("the log is released", || {
+    eventually("the log is released", || {
         (0..5).for_each(|_| write());
         running.iter().all(|i| released(&cluster.members[*i]) > index)
     });

@@ -6,9 +6,10 @@ use std::net::TcpStream;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use super::load::wait_until;
 use super::oracle;
-use super::process::{Port, log_to};
+use super::port::Port;
+use super::process::log_to;
+use super::wait::eventually;
 
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "Write", "List"],
     "credentials": [{"accessKey": "test-key", "secretKey": "test-secret"}]}]}"#;
@@ -50,7 +51,7 @@ impl S3 {
         }
         log_to(&mut command, &dir.path().join("log"));
         let s3 = S3 { child: command.spawn().expect("SeaweedFS starts"), ports, _dir: dir };
-        wait_until("SeaweedFS answers", || succeeds(&s3.ports[3].0, "GET /healthz"));
+        eventually("SeaweedFS answers", || succeeds(&s3.ports[3].0, "GET /healthz"));
         // The filer makes a bucket of each folder in `/buckets`.
         assert!(succeeds(&s3.ports[2].0, "POST /buckets/backups/"), "the bucket is made");
         Some(s3)

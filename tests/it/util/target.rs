@@ -11,9 +11,9 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::Status;
 
 use super::client::Client;
+use super::cluster::{Cluster, Kind};
 use super::model::{Hashed, Model};
 use super::oracle::Etcd;
-use super::process::{Cluster, Kind};
 
 /// etcd's default for `--max-txn-ops`.
 pub const MAX_TXN_OPS: usize = 128;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::client::{Connection, Response, ask};
 use super::differential::{FORM, JSON, Pair, Request, Source};
-use crate::util::process::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::soak;
 
 /// The user of a request as `name:password`, or another value of the header `Authorization`. Then the method, the path,

@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use super::client::{Connection, Response, ask};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle;
-use crate::util::process::{Cluster, Kind};
 use crate::util::release::{LOG_RELEASES, write_until_released};
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -21,8 +21,8 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use crate::cluster::membership::settle;
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 use crate::v2::client::{Response, ask};
 
 const PATIENCE: Duration = Duration::from_secs(60);

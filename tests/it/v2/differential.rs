@@ -16,8 +16,8 @@ use rand_core::{RngCore, SeedableRng};
 use serde_json::Value;
 
 use super::client::{Connection, Response, ask};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 use crate::util::soak;
 
 const STEPS: u64 = 40;

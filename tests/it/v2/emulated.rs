@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::client::{Connection, Response, ask};
 use super::differential::{FORM, JSON, Keys, Pair, Request};
 use crate::util::client::Client;
-use crate::util::process::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::soak;
 
 #[rustfmt::skip]

@@ -13,13 +13,13 @@ use serde_json::Value;
 use tonic::Code;
 
 use super::draw::{Draw, Fields, LEASES, PASSWORD, UNKNOWN, add_fields};
-use crate::cluster::membership::retry;
 use crate::migration::mixed::start::agree;
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::{self, Etcd};
-use crate::util::process::{Cluster, Kind};
 use crate::util::soak;
 use crate::util::target::LEASE_TTL_S;
+use crate::util::wait::eventually;
 
 const FLAGS: [&str; 1] = ["--bcrypt-cost=4"];
 
@@ -180,7 +180,7 @@ impl Callers {
         for (client, name) in self.0.iter_mut().zip(["root", "alice"]) {
             client.log_out();
             if round.has_users {
-                retry("a login", || client.log_in(name, PASSWORD));
+                eventually("a login", || client.log_in(name, PASSWORD));
             }
         }
     }

@@ -43,7 +43,7 @@ impl Audited {
         let start = read().len();
         send();
         root.put(PutRequest { key: "the end".into(), ..Default::default() }).expect("a put");
-        wait_until("the line of the put", || {
+        eventually("the line of the put", || {
             Some(read()).is_some_and(|all| all[start..].contains("the end") && all.ends_with('\n'))
         });
         let parse = |line: &str| serde_json::from_str(line).expect("JSON");

@@ -62,7 +62,7 @@ fn long_lines_leave_capacity_for_ordinary_ones() {
     log.write_long_lines(9);
     log.ctl.ok("put ordinary v");
     fs::remove_file(&log.path).expect("the link");
-    wait_until("the log works", || log.metric("lockstep_audit_log_failing") == 0.0);
+    eventually("the log works", || log.metric("lockstep_audit_log_failing") == 0.0);
     assert!(log.lines().iter().any(|line| line["keys"][0]["key"] == "ordinary"));
 }
 

@@ -62,7 +62,7 @@ fn the_v2_api_writes_while_the_v3_api_has_users() {
         let answer = send(method, path, body);
         assert_eq!(answer.status, status, "{method} {path}: {answer:?}");
     }
-    crate::util::load::wait_until("the key has expired", || send("GET", "keys/brief", "").status == 404);
+    crate::util::wait::eventually("the key has expired", || send("GET", "keys/brief", "").status == 404);
     let added = send("POST", "members", r#"{"peerURLs":["http://127.0.0.1:1"]}"#);
     assert!(added.status >= 400, "{added:?}");
 }

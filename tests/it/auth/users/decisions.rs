@@ -10,8 +10,8 @@ use lockstep::proto::etcdserverpb::*;
 use lockstep_sim::disk::MemDisk;
 use proptest::prelude::*;
 
+use crate::util::cluster::Kind;
 use crate::util::oracle::Etcd;
-use crate::util::process::Kind;
 use crate::util::soak;
 
 /// A key and a range end, each as a letter. 0 as an end: only the key; 9: all keys from the key on.

@@ -5,8 +5,9 @@ use lockstep::proto::etcdserverpb::*;
 use serde_json::Value;
 
 use super::{add_user, cluster, error, get, put, txn, with_alice};
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::metrics::Page;
-use crate::util::process::{Cluster, Kind, http_get};
 
 const DENIED: &str = "etcdserver: permission denied";
 const SECRET: &str = "a value that no log may have";

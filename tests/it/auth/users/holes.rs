@@ -8,8 +8,8 @@ use lockstep::proto::etcdserverpb::*;
 
 use super::{allow, cluster, error, get, put, txn, with_alice};
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 
 const DENIED: &str = "etcdserver: permission denied";
 const NOBODY: &str = "etcdserver: user name is empty";

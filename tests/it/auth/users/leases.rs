@@ -6,8 +6,8 @@ use lockstep::proto::etcdserverpb::*;
 
 use super::{add_user, allow, cluster, error, put, with_alice};
 use crate::util::client::Client;
-use crate::util::load::wait_until;
-use crate::util::process::Kind;
+use crate::util::cluster::Kind;
+use crate::util::wait::eventually;
 
 const DENIED: &str = "etcdserver: permission denied";
 
@@ -21,7 +21,7 @@ fn a_keep_alive_takes_the_right_to_the_present_keys() {
     }
     // A member that lags behind with a change of users refuses the put.
     let attach = |client: &Client, key: &str, lease| {
-        wait_until("a put", || client.put(PutRequest { lease, ..put(key) }).is_ok());
+        eventually("a put", || client.put(PutRequest { lease, ..put(key) }).is_ok());
     };
     attach(&alice, "a", 9);
     let mut stream = alice.keep_alive_stream();

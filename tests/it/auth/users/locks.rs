@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::{add_user, allow, cluster, get, with_alice};
 use crate::api::gateway::ask;
-use crate::util::load::wait_until;
-use crate::util::process::Kind;
+use crate::util::cluster::Kind;
+use crate::util::wait::eventually;
 
 #[test]
 fn a_client_that_waits_for_a_lock_survives_a_change_of_users() {
@@ -25,7 +25,7 @@ fn a_client_that_waits_for_a_lock_survives_a_change_of_users() {
     std::thread::scope(|scope| {
         let second = scope.spawn(lock);
         let queue = || root.range(get("l/", "l0")).expect("a range").kvs;
-        wait_until("both are in the queue", || queue().len() == 2);
+        eventually("both are in the queue", || queue().len() == 2);
         add_user(&root, "bob").expect("a user");
         let owner = queue().into_iter().min_by_key(|kv| kv.create_revision).expect("the first key");
         root.delete_range(DeleteRangeRequest { key: owner.key, ..Default::default() }).expect("a deletion");

@@ -14,9 +14,9 @@ use super::{FLAGS, add_user, change_password, error, put, with_alice};
 use crate::api::gateway::{ask, connect};
 use crate::proxy::Proxy;
 use crate::util::client::Client;
-use crate::util::load::wait_until;
-use crate::util::process::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::soak;
+use crate::util::wait::eventually;
 
 const WRONG: &str = "etcdserver: authentication failed, invalid user ID or password";
 const TOO_MANY: &str = "etcdserver: too many failed logins from this address, try again in 10 seconds";
@@ -176,7 +176,7 @@ fn guesses_that_are_under_way_count_before_the_remembered_password() {
     });
     let _waiting: Vec<_> = guesses.collect();
     // The member has read the guesses by the time at which it has refused the first one.
-    wait_until("a guess is refused", || cluster.members[0].log().contains("denied a request"));
+    eventually("a guess is refused", || cluster.members[0].log().contains("denied a request"));
     let (is_accepted, answer) = by_page(&url, "/status.json", "root");
     assert!(!is_accepted || began.elapsed() >= Duration::from_secs(10), "{answer}");
 }

@@ -8,8 +8,8 @@ use lockstep::proto::etcdserverpb::*;
 use super::{FLAGS, add_user, allow, cluster, get, grant, put};
 use crate::ctl::mirror::{Mirror, lockstepctl};
 use crate::util::client::Client;
-use crate::util::load::wait_until;
-use crate::util::process::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::wait::eventually;
 
 /// Enables authentication. `user` has the role `r`, with one permission.
 fn enable(cluster: &Cluster, user: &str, kind: Type, key: &str, end: &str) {
@@ -62,7 +62,7 @@ fn a_mirror_logs_in_again_and_needs_only_its_prefix() {
     let copy = |source: &Cluster, name: &str| {
         root(source).put(put(&format!("k/{name}"))).expect("a put");
         let key = format!("copy/{name}");
-        wait_until("the key is copied", || !root(&destination).range(get(&key, "")).expect("a range").kvs.is_empty());
+        eventually("the key is copied", || !root(&destination).range(get(&key, "")).expect("a range").kvs.is_empty());
     };
     copy(&source, "first");
     std::thread::sleep(std::time::Duration::from_millis(1_500));

@@ -5,7 +5,7 @@ use std::process::{Output, Stdio};
 
 use super::*;
 use crate::api::gateway::ask;
-use crate::util::start::command;
+use crate::util::process::command;
 
 /// The bytes of a line, and the password in it. `None`: it is blank.
 const LINES: &[(&[u8], Option<&str>)] = &[

@@ -9,9 +9,9 @@ use lockstep::net::tls::{self, ClientSettings, Settings};
 use serde_json::Value;
 
 use crate::util::certificates::Authority;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::{self, Etcd};
-use crate::util::process::{Cluster, Kind};
-use crate::util::start::{command, lockstepd, run_to_end, until_ok};
+use crate::util::process::{command, lockstepd, run_to_end, until_ok};
 
 const FLAGS: [&str; 3] = ["--unsafe-no-fsync", "--bcrypt-cost=4", "--strict-reconfig-check=false"];
 const LEADER: usize = 0;

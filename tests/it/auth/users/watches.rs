@@ -1,7 +1,7 @@
 //! Watches while users and roles change.
 
 use super::*;
-use crate::util::load::wait_until;
+use crate::util::wait::eventually;
 
 fn watch_of(key: &str) -> WatchCreateRequest {
     WatchCreateRequest { key: key.into(), ..Default::default() }
@@ -28,7 +28,7 @@ fn a_watch_ends_when_its_user_loses_the_right() {
     })
     .expect("a change");
     assert_eq!(error(watch.next()), "etcdserver: permission denied");
-    wait_until("the member knows the change", || error(alice.range(get("a", ""))) == "etcdserver: permission denied");
+    eventually("the member knows the change", || error(alice.range(get("a", ""))) == "etcdserver: permission denied");
 }
 
 /// Client libraries create all watches on one stream.
@@ -120,7 +120,7 @@ fn a_stream_takes_no_watches_after_its_signed_token_has_expired() {
     let (_, alice) = with_alice(&cluster);
     let mut watch = alice.watch(watch_of("a"));
     assert_eq!(watch.next().expect("a response").cancel_reason, "");
-    wait_until("the token has expired", || alice.range(get("a", "")).is_err());
+    eventually("the token has expired", || alice.range(get("a", "")).is_err());
     watch.create(watch_of("b"));
     assert_eq!(watch.next().expect("a response").cancel_reason, INVALID);
 }
@@ -148,7 +148,7 @@ fn a_password_that_changes_within_a_snapshot_ends_its_logins() {
     change_password(&root, "alice", "new");
     (0..600).for_each(|_| drop(root.put(put("a"))));
     behind.signal(libc::SIGCONT);
-    wait_until("the member has caught up", || clients[1].range(get("a", "")).is_ok());
+    eventually("the member has caught up", || clients[1].range(get("a", "")).is_ok());
     for (stream, reason) in streams.iter_mut().zip([INVALID, ""]) {
         stream.create(watch_of("b"));
         assert_eq!(stream.next().expect("a response").cancel_reason, reason);

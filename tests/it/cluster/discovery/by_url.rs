@@ -8,9 +8,11 @@ use lockstep_server::config::proxy::Mode;
 use super::{check_cluster, discover_with};
 use crate::config::flags::complaint;
 use crate::proxy::v2::until;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port, http_get};
-use crate::util::start::lockstepd;
+use crate::util::port::Port;
+use crate::util::process::lockstepd;
 use crate::v2::client::ask;
 
 /// Starts a discovery service. Returns it with the URL of the directory of its tokens.

@@ -10,8 +10,8 @@
 //! ```
 
 use super::*;
-use crate::util::load::wait_until;
 use crate::util::soak;
+use crate::util::wait::eventually;
 use crate::v2::client::{Connection, ask};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -183,7 +183,7 @@ fn unread_answers_of_txns_make_others_wait_and_fail() {
     let ask = || {
         let mut client = server.deaf();
         client.send(&read_in_txn(1, "l"));
-        wait_until("an answer", || client.inspect(|state| !state.heads.is_empty()));
+        eventually("an answer", || client.inspect(|state| !state.heads.is_empty()));
         client
     };
     // An answer of 10 MB counts twice until it is encoded.
@@ -209,7 +209,7 @@ fn four_snapshots_are_sent_at_a_time() {
     answered(&server, &client, 5);
     assert_eq!(client.inspect(|state| state.count_heads(TOO_MANY)), 1);
     drop(client);
-    wait_until("a snapshot", || server.cluster.client(0).snapshot().is_ok());
+    eventually("a snapshot", || server.cluster.client(0).snapshot().is_ok());
 }
 
 /// Opens watches of the v2 API whose clients do not read, and writes `events` values of `bytes`. Returns the clients,

@@ -12,11 +12,11 @@ use lockstep::proto::leasepb::Lease;
 use prost::Message;
 
 use super::{convert, put};
-use crate::cluster::membership::retry;
 use crate::recovery::snapshot::{restore, save};
-use crate::util::load::wait_until;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, Port};
+use crate::util::port::Port;
+use crate::util::wait::eventually;
 
 const ID: i64 = 7;
 const TTL_S: i64 = 5_000;
@@ -42,7 +42,7 @@ fn with_checkpoint() -> Cluster {
 
 fn has_checkpoint(cluster: &Cluster) -> bool {
     let request = LeaseTimeToLiveRequest { id: ID, keys: false };
-    let left_s = retry("the time to live", || cluster.client(0).lease_time_to_live(request)).ttl;
+    let left_s = eventually("the time to live", || cluster.client(0).lease_time_to_live(request)).ttl;
     assert!(left_s > 0, "the lease is gone");
     left_s < 2 * REMAINING_S
 }
@@ -56,7 +56,7 @@ fn exports_and_snapshots_have_no_checkpoints() {
     restored.members[0].restart();
     convert(&mut exported, 0, etcd, ["export", "--data-dir", "--to-etcd"]);
     for (what, cluster) in [("restored", restored), ("exported", exported)] {
-        assert_eq!(retry("a renewal", || cluster.client(0).keep_alive(&[ID]))[0].ttl, TTL_S, "{what}");
+        assert_eq!(eventually("a renewal", || cluster.client(0).keep_alive(&[ID]))[0].ttl, TTL_S, "{what}");
         assert!(!has_checkpoint(&cluster), "{what}");
     }
 }
@@ -70,7 +70,7 @@ fn checkpoints_are_reset_when_a_member_is_added_that_may_be_an_etcd() {
     let unused = Port::reserve();
     let add = MemberAddRequest { peer_ur_ls: vec![unused.url()], is_learner: true };
     let id = client.member_add(add).expect("a learner").member.expect("a member").id;
-    wait_until("the entry that resets the checkpoint", || index() >= before + 2);
+    eventually("the entry that resets the checkpoint", || index() >= before + 2);
     client.member_remove(MemberRemoveRequest { id }).expect("it is a member");
     cluster.members[0].terminate();
     cluster.members[0].restart();

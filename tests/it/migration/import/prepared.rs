@@ -18,8 +18,8 @@ use crate::auth::users::with_alice;
 use crate::cluster::membership::settle;
 use crate::recovery::snapshot::{State, fill};
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 use crate::util::soak;
 use crate::v2::client::ask;
 

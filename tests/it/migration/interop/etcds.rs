@@ -20,8 +20,8 @@ use std::io::Write;
 
 use super::{Buckets, read, write};
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle;
-use crate::util::process::{Cluster, Kind};
 
 const EVERY_KEY: Bytes = Bytes::from_static(b"\0");
 

@@ -10,10 +10,11 @@ use lockstep::proto::etcdserverpb::*;
 use serde_json::Value;
 
 use super::{import, put, with_users};
-use crate::cluster::membership::retry;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
-use crate::util::process::{Cluster, Kind, Port};
+use crate::util::port::Port;
+use crate::util::wait::eventually;
 
 /// A cluster, and what the check says about it.
 struct Case {
@@ -67,7 +68,7 @@ fn raise(cluster: &mut Cluster, alarm: AlarmType) {
 
 fn raise_for(cluster: &Cluster, member_id: u64, alarm: AlarmType) {
     let raised = AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: alarm.into() };
-    retry("an alarm", || cluster.client(1).alarm(raised));
+    eventually("an alarm", || cluster.client(1).alarm(raised));
 }
 
 /// Writes until the databases have this size.
@@ -87,14 +88,14 @@ fn add_learner(cluster: &mut Cluster) {
     let i = cluster.newcomer(&[0, 1, 2], &[]);
     let peer_ur_ls = vec![cluster.members[i].peer_url()];
     let add = MemberAddRequest { peer_ur_ls, is_learner: true };
-    retry("a learner", || cluster.client(0).member_add(add.clone()));
+    eventually("a learner", || cluster.client(0).member_add(add.clone()));
 }
 
 /// Changes a value in the database of member 1, behind the back of etcd.
 fn falsify(cluster: &mut Cluster) {
     let value = b"the same at every member".as_slice();
     let request = PutRequest { key: "k".into(), value: value.into(), ..Default::default() };
-    retry("a put", || cluster.client(1).put(request.clone()));
+    eventually("a put", || cluster.client(1).put(request.clone()));
     cluster.members[1].terminate();
     let path = cluster.members[1].data_dir.join("member/snap/db");
     let mut database = std::fs::read(&path).expect("the database");
@@ -221,7 +222,7 @@ fn the_check_looks_at_every_member() {
             arrange: |cluster| {
                 cluster.members[1].restart();
                 let compact = CompactionRequest { revision: 2, physical: true };
-                retry("a compaction", || cluster.client(1).compact(compact));
+                eventually("a compaction", || cluster.client(1).compact(compact));
                 cluster.members[2].restart();
             },
             says: &["same data at revision 2"],

@@ -8,13 +8,12 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::Status;
 
 use super::start::{agree, clients, lead, member_id, mixed, replace, restart};
-use crate::cluster::membership::retry;
 use crate::util::client::Client;
-use crate::util::load::wait_until;
+use crate::util::cluster::{Cluster, Member};
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
-use crate::util::process::{Cluster, Member};
 use crate::util::soak;
+use crate::util::wait::eventually;
 
 const VALUE: &[u8] = b"the value that all have";
 const OTHER: &[u8] = b"the value of one member";
@@ -81,7 +80,7 @@ fn alarms(client: &Client) -> Vec<AlarmMember> {
 }
 
 fn finds(clients: &[Client], victim: usize, what: &str) {
-    wait_until(&format!("{what}: an alarm"), || !alarms(&clients[0]).is_empty());
+    eventually(&format!("{what}: an alarm"), || !alarms(&clients[0]).is_empty());
     let id = member_id(&clients[victim]).expect("a status");
     let raised = alarms(&clients[0]);
     // The alarm has no member if one of the others had not hashed the compaction yet, so that there was no majority.
@@ -95,7 +94,7 @@ fn put_value(cluster: &Cluster) {
     cluster.client(0).put(put).expect("a put");
     for i in 0..cluster.members.len() {
         let get = RangeRequest { key: "key".into(), ..Default::default() };
-        wait_until("a member has the value", || {
+        eventually("a member has the value", || {
             cluster.client(i).range(get.clone()).is_ok_and(|found| found.count == 1)
         });
     }
@@ -119,7 +118,7 @@ fn checks_pass_with_either_kind_leading_and_a_lockstepd_finds_a_corrupt_etcd() {
             lead(&clients, leader);
             let before = check.passed(&cluster.members[leader]);
             work(&clients[1]).expect(&what);
-            wait_until(&format!("{what}: a check"), || check.passed(&cluster.members[leader]) > before);
+            eventually(&format!("{what}: a check"), || check.passed(&cluster.members[leader]) > before);
             assert_eq!(alarms(&clients[1]), [], "{what}");
         }
         cluster.members[0].terminate();
@@ -165,7 +164,7 @@ fn a_corrupt_member_does_not_start_beside_the_other_kind() {
         super::refuses(&mut cluster, 0, "found data inconsistency with peers");
         let (old, made) = (cluster.members[0].data_dir.clone(), cluster.dir().join("corrupt"));
         super::import(&old, &made);
-        cluster.members[0].switch_to(crate::util::process::Kind::Lockstepd, &made);
+        cluster.members[0].switch_to(crate::util::cluster::Kind::Lockstepd, &made);
         super::refuses(&mut cluster, 0, "found data inconsistency with peers");
     }
 }
@@ -178,7 +177,7 @@ fn users_log_in_and_are_changed_while_the_alarm_is_raised() {
     lead(&clients, 0);
     super::with_users(&cluster, 0);
     let log_in = |clients: &mut [Client]| {
-        clients.iter_mut().for_each(|client| retry("a login", || client.log_in("root", "secret")));
+        clients.iter_mut().for_each(|client| eventually("a login", || client.log_in("root", "secret")));
     };
     log_in(&mut clients);
     let (member_id, alarm) = (member_id(&clients[0]).expect("a status"), AlarmType::Corrupt as i32);

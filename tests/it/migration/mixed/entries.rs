@@ -5,11 +5,11 @@ use lockstep_core::member::ops::op;
 
 use super::start::{agree, clients, mixed, replace};
 use super::{nested, put, with_users};
-use crate::cluster::membership::retry;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
 use crate::util::oracle::{self, Etcd};
-use crate::util::process::{Cluster, Kind};
-use crate::util::start;
+use crate::util::process;
+use crate::util::wait::eventually;
 
 #[test]
 fn a_nested_put_of_an_etcd_does_under_the_alarm_what_that_release_does() {
@@ -36,8 +36,8 @@ fn a_member_that_joins_reads_the_log_as_its_etcd_did() {
         alarm(alarm_request::AlarmAction::Deactivate.into()).expect("no alarm");
         let i = cluster.newcomer(&[0], &[]);
         let add = MemberAddRequest { peer_ur_ls: vec![cluster.members[i].peer_url()], is_learner: false };
-        retry("add", || etcd.member_add(add.clone()));
-        cluster.members[i].run_as(&start::lockstepd());
+        eventually("add", || etcd.member_add(add.clone()));
+        cluster.members[i].run_as(&process::lockstepd());
         cluster.members[i].restart();
         put(&cluster, 0, "last");
         agree(&clients(&cluster), &format!("{release:?}"));
@@ -49,10 +49,10 @@ fn an_etcd_joins_after_entries_that_it_cannot_apply() {
     let Some(etcd) = Etcd::V37.program("etcd") else { return };
     // The program that writes the entry, the API, the command, and whether the etcd has been added by then.
     let cases = [
-        (Some(start::lockstepd()), "3", "tenant add a --prefix a", false),
-        (Some(start::lockstepd()), "3", "tenant add a --prefix a", true),
-        (Some(start::lockstepd()), "2", "set a v", true),
-        (Some(start::lockstepd()), "3", "role add a", true),
+        (Some(process::lockstepd()), "3", "tenant add a --prefix a", false),
+        (Some(process::lockstepd()), "3", "tenant add a --prefix a", true),
+        (Some(process::lockstepd()), "2", "set a v", true),
+        (Some(process::lockstepd()), "3", "role add a", true),
         (oracle::released("00751aa"), "3", "tenant add a --prefix a", false),
     ];
     for (writer, api, command, is_added) in cases {
@@ -66,13 +66,13 @@ fn an_etcd_joins_after_entries_that_it_cannot_apply() {
         if !is_added {
             ctl.ok(command);
             cluster.members[0].terminate();
-            cluster.members[0].run_as(&start::lockstepd());
+            cluster.members[0].run_as(&process::lockstepd());
             cluster.members[0].restart();
         }
         cluster.members[0].wait_for_version();
         let i = cluster.newcomer(&[0], &[]);
         let add = MemberAddRequest { peer_ur_ls: vec![cluster.members[i].peer_url()], is_learner: true };
-        retry("add", || cluster.client(0).member_add(add.clone()));
+        eventually("add", || cluster.client(0).member_add(add.clone()));
         if is_added {
             ctl.ok(command);
         }
@@ -80,7 +80,7 @@ fn an_etcd_joins_after_entries_that_it_cannot_apply() {
         cluster.members[i].run_as(&etcd);
         cluster.members[i].spawn();
         let last = RangeRequest { key: "last".into(), serializable: true, ..Default::default() };
-        assert_eq!(retry(command, || cluster.client(i).range(last.clone())).count, 1, "{command}");
+        assert_eq!(eventually(command, || cluster.client(i).range(last.clone())).count, 1, "{command}");
     }
 }
 

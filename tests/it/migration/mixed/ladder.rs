@@ -20,11 +20,12 @@ use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
 
 use crate::util::certificates::Authority;
-use crate::util::load::{Load, client, wait_until};
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::load::{Load, client};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 use crate::util::skip::soak_only;
 use crate::util::soak;
+use crate::util::wait::eventually;
 
 /// The TTL of the lease that is held during the whole move.
 const TTL_S: i64 = 15;
@@ -174,7 +175,7 @@ impl Move {
 
     fn leader(&self) -> usize {
         let mut found = None;
-        wait_until("a member leads", || {
+        eventually("a member leads", || {
             found = (0..3).find(|i| self.status(*i).is_some_and(|status| status.leader == own_id(&status)));
             found.is_some()
         });

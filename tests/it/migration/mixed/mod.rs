@@ -19,13 +19,13 @@ use std::time::{Duration, Instant};
 
 use lockstep::proto::etcdserverpb::*;
 
-use crate::cluster::membership::retry;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
+use crate::util::wait::eventually;
 
 fn put(cluster: &Cluster, i: usize, key: &str) {
     let put = PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-    retry(key, || cluster.client(i).put(put.clone()));
+    eventually(key, || cluster.client(i).put(put.clone()));
 }
 
 /// Adds a `lockstepd` to a cluster of etcds, without starting it.
@@ -34,7 +34,7 @@ fn newcomer(cluster: &mut Cluster, of: &[usize], is_learner: bool) -> usize {
     let data_dir = cluster.members[i].data_dir.clone();
     cluster.members[i].switch_to(Kind::Lockstepd, &data_dir);
     let peer_ur_ls = vec![cluster.members[i].peer_url()];
-    retry("add", || cluster.client(0).member_add(MemberAddRequest { peer_ur_ls: peer_ur_ls.clone(), is_learner }));
+    eventually("add", || cluster.client(0).member_add(MemberAddRequest { peer_ur_ls: peer_ur_ls.clone(), is_learner }));
     i
 }
 
@@ -130,7 +130,7 @@ fn an_etcd_below_3_5_that_starts_later_is_refused_unharmed() {
     cluster.members[2].switch_to(Kind::Lockstepd, &made);
     cluster.members[2].restart();
     let found = RangeRequest { key: "meanwhile".into(), ..Default::default() };
-    assert_eq!(retry("range", || cluster.client(2).range(found.clone())).count, 1);
+    assert_eq!(eventually("range", || cluster.client(2).range(found.clone())).count, 1);
 }
 
 fn etcdctl(cluster: &Cluster, i: usize, words: &[&str]) -> Result<String, String> {
@@ -143,8 +143,8 @@ fn etcdctl(cluster: &Cluster, i: usize, words: &[&str]) -> Result<String, String
 
 fn check_agreement(cluster: &Cluster, what: &str) {
     let all = RangeRequest { key: "k".into(), ..Default::default() };
-    let newest = retry(what, || cluster.client(0).range(all.clone())).header.expect("a header").revision;
-    let hash = |i| retry(what, || cluster.client(i).hash_kv(HashKvRequest { revision: newest })).hash;
+    let newest = eventually(what, || cluster.client(0).range(all.clone())).header.expect("a header").revision;
+    let hash = |i| eventually(what, || cluster.client(i).hash_kv(HashKvRequest { revision: newest })).hash;
     let hashes: Vec<u32> = (0..cluster.members.len()).map(hash).collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{what}: revision {newest}: {hashes:?}");
 }
@@ -174,7 +174,7 @@ fn a_member_agrees_with_etcd_3_7() {
     // response is ignored.
     let _ = cluster.client(0).txn(nested(60));
     let last = RangeRequest { key: "nested60".into(), ..Default::default() };
-    assert_eq!(retry("nested", || cluster.client(i).range(last.clone())).count, 1);
+    assert_eq!(eventually("nested", || cluster.client(i).range(last.clone())).count, 1);
     check_agreement(&cluster, "a txn 60 deep");
     // etcd writes special log entries for these commands. The members must still agree after them.
     for words in [&["downgrade", "enable", "3.6"][..], &["downgrade", "cancel"], &["auth", "status"], &["user", "list"]]
@@ -200,7 +200,7 @@ fn check_agreement_as_root(cluster: &Cluster) {
     let mut revisions = Vec::new();
     for i in 0..cluster.members.len() {
         let mut root = cluster.client(i);
-        retry("a login", || root.log_in("root", "secret"));
+        eventually("a login", || root.log_in("root", "secret"));
         root.put(PutRequest { key: "k".into(), ..Default::default() }).expect("a put");
         revisions.push(root.range(key.clone()).expect("a range").header.expect("a header").revision);
         let refused = cluster.client(i).range(key.clone()).expect_err("nobody has logged in");

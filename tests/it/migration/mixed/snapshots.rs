@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use lockstep::proto::etcdserverpb::*;
 
 use super::{check_agreement, put};
-use crate::cluster::membership::retry;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
-use crate::util::process::{Cluster, Kind, http_get};
 use crate::util::release::{LOG_RELEASES, write_until_released};
 use crate::util::soak;
+use crate::util::wait::eventually;
 use crate::v2::client::ask;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -40,14 +41,14 @@ fn join(cluster: &mut Cluster, kind: Kind, of: &[usize], flags: &[&str]) -> usiz
     cluster.members[i].switch_to(kind, &data_dir);
     let peer_ur_ls = vec![cluster.members[i].peer_url()];
     let add = MemberAddRequest { peer_ur_ls, is_learner: false };
-    retry("add", || cluster.client(of[0]).member_add(add.clone()));
+    eventually("add", || cluster.client(of[0]).member_add(add.clone()));
     cluster.members[i].spawn();
     cluster.members[i].wait_ready();
     i
 }
 
 fn status(cluster: &Cluster, i: usize) -> StatusResponse {
-    retry("status", || cluster.client(i).status(StatusRequest {}))
+    eventually("status", || cluster.client(i).status(StatusRequest {}))
 }
 
 /// Moves the leadership to a member, from whichever has it.
@@ -69,7 +70,7 @@ fn has_received(cluster: &Cluster, i: usize) -> bool {
 /// The members as a member lists them.
 fn members(cluster: &Cluster, i: usize) -> Vec<Member> {
     let list = || cluster.client(i).member_list(MemberListRequest { linearizable: false });
-    let mut members = retry("members", list).members;
+    let mut members = eventually("members", list).members;
     members.sort_by_key(|member| member.id);
     members
 }

@@ -11,9 +11,9 @@ use tonic::{Code, Status};
 
 use super::import;
 use crate::util::client::Client;
-use crate::util::load::wait_until;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
+use crate::util::wait::eventually;
 
 /// Starts three etcds, and replaces those in `ours` by a `lockstepd` each, one after the other. `before_import` gets
 /// the data directory of each stopped etcd. Returns `None` if the oracle is missing.
@@ -41,7 +41,7 @@ pub fn restart(cluster: &mut Cluster, i: usize) {
     cluster.members[i].spawn();
     let client = cluster.client(i);
     let answers = || client.status(StatusRequest {}).err().is_none_or(|error| error.code() != Code::Unavailable);
-    wait_until(&format!("member {i} answers"), answers);
+    eventually(&format!("member {i} answers"), answers);
 }
 
 pub fn clients(cluster: &Cluster) -> Vec<Client> {

@@ -9,11 +9,11 @@ use tonic::Status;
 use super::start::{agree, clients, mixed, replace};
 use super::{newcomer, refuses, with_users};
 use crate::auth::users::{add_user, allow, grant, with_alice};
-use crate::cluster::membership::retry;
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::{self, Etcd};
-use crate::util::process::{Cluster, Kind};
 use crate::util::soak;
+use crate::util::wait::eventually;
 
 const FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
 
@@ -105,9 +105,9 @@ fn users_are_changed_through_either_kind_and_every_member_decides_the_same() {
         // Users can be changed while an etcd is down.
         let (etcd, other) = ((0..3).find(|i| !ours.contains(i)).expect("an etcd"), ours[0]);
         cluster.members[etcd].kill();
-        retry("a user", || add_user(&clients[other], "erin"));
+        eventually("a user", || add_user(&clients[other], "erin"));
         cluster.members[etcd].restart();
-        retry("a login", || clients[etcd].log_in("erin", "erin"));
+        eventually("a login", || clients[etcd].log_in("erin", "erin"));
     }
 }
 
@@ -136,7 +136,7 @@ fn an_old_etcd_must_be_upgraded_before_there_are_users() {
         cluster.members[i].restart();
     }
     let mut root = cluster.client(2);
-    retry("a login", || root.log_in("root", "secret"));
+    eventually("a login", || root.log_in("root", "secret"));
     add_user(&root, "alice").expect("a user");
     replace(&mut cluster, 1, |_| ());
 }

@@ -13,12 +13,12 @@ use lockstep_sim::disk::MemDisk;
 
 use super::check::check;
 use super::{check_agreement, export, import, newcomer, put, refuses, with_users};
-use crate::cluster::membership::retry;
 use crate::util::client::Client;
-use crate::util::load::wait_until;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
 use crate::util::parallel::side_by_side;
-use crate::util::process::{Cluster, Kind, http_get};
+use crate::util::wait::eventually;
 
 /// `/version` at a member's client port.
 fn versions(cluster: &Cluster, i: usize) -> String {
@@ -117,10 +117,10 @@ fn answers(kind: Kind) -> Option<Vec<String>> {
 
     with_users(&cluster, 0);
     let mut root = cluster.client(0);
-    retry("a login", || root.log_in("root", "secret"));
+    eventually("a login", || root.log_in("root", "secret"));
     root.user_add(AuthUserAddRequest { name: "u".into(), password: "p".into(), ..Default::default() }).expect("a user");
     let mut user = cluster.client(0);
-    retry("a login", || user.log_in("u", "p"));
+    eventually("a login", || user.log_in("u", "p"));
     for (who, client) in [("nobody", &cluster.client(0)), ("a user", &user), ("root", &root)] {
         for (action, version) in [(Validate, "3.6"), (Validate, "x"), (Enable, "3.5"), (Cancel, "")] {
             answers.push(format!(
@@ -158,8 +158,9 @@ fn exchange(cluster: &mut Cluster, i: usize) {
 }
 
 fn make_leader(cluster: &Cluster, i: usize) {
-    let target_id = retry("status", || cluster.client(i).status(StatusRequest {})).header.expect("a header").member_id;
-    retry("a new leader", || {
+    let target_id =
+        eventually("status", || cluster.client(i).status(StatusRequest {})).header.expect("a header").member_id;
+    eventually("a new leader", || {
         let leader = cluster.client(i).status(StatusRequest {})?.leader;
         let mut running = (0..cluster.members.len()).filter(|member| cluster.members[*member].pid().is_some());
         let status = |member: &usize| cluster.client(*member).status(StatusRequest {});
@@ -183,7 +184,7 @@ fn the_version_stays_that_of_the_etcds_until_the_operator_ends_the_move() {
             assert!(versions(cluster, i).contains(r#""etcdcluster":"3.5.0""#), "{i}: {}", versions(cluster, i));
         }
     };
-    retry("a version", || match versions(&cluster, 0).contains(r#""etcdcluster":"3.5.0""#) {
+    eventually("a version", || match versions(&cluster, 0).contains(r#""etcdcluster":"3.5.0""#) {
         true => Ok(()),
         false => Err(tonic::Status::unavailable("the etcds have not decided yet")),
     });
@@ -213,7 +214,7 @@ fn the_version_stays_that_of_the_etcds_until_the_operator_ends_the_move() {
     cluster.members[2].restart();
 
     let cancel = || DowngradeRequest { action: DowngradeAction::Cancel as i32, version: String::new() };
-    assert_eq!(retry("the end", || cluster.client(0).downgrade(cancel())).version, "3.5");
+    assert_eq!(eventually("the end", || cluster.client(0).downgrade(cancel())).version, "3.5");
     (0..3).for_each(|i| wait_for_version(&cluster, i, "3.7.0"));
 
     // An etcd that now starts on the data from before would stop permanently at the entry with the new version.
@@ -240,7 +241,7 @@ fn members_return_to_etcd_3_6_during_a_downgrade() {
     let answer = ask(&cluster.client(0), DowngradeAction::Enable as i32, "3.6");
     assert!(answer.starts_with("3.7 at"), "{answer}");
     (0..3).for_each(|i| wait_for_version(&cluster, i, "3.6.0"));
-    wait_until("advice to go back", || check(&cluster, &[]).1.contains("export its directory, start etcd 3.6 on it"));
+    eventually("advice to go back", || check(&cluster, &[]).1.contains("export its directory, start etcd 3.6 on it"));
     cluster.members[2].terminate();
     let exported = cluster.dir().join("exported");
     export(&cluster.members[2].data_dir, &exported);
@@ -283,7 +284,7 @@ fn a_downgrade_that_is_cancelled_beside_a_stopped_member_keeps_the_version() {
     let answer = ask(&cluster.client(0), DowngradeAction::Cancel as i32, "");
     assert!(answer.starts_with("3.6 at"), "{answer}");
     cluster.members[2].restart();
-    wait_until("a kept version", || cluster.members.iter().any(|member| member.log().contains(KEEPS)));
+    eventually("a kept version", || cluster.members.iter().any(|member| member.log().contains(KEEPS)));
     wait_for_version(&cluster, 0, "3.6.0");
 }
 

@@ -13,12 +13,14 @@ use std::time::Duration;
 use lockstep::proto::etcdserverpb::{HashKvRequest, PutRequest};
 
 use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind, Member, initial_member_flags};
 use crate::util::disks::Disks;
-use crate::util::load::wait_until;
+use crate::util::http::http_get;
 use crate::util::metrics::Page;
+use crate::util::port::Port;
 use crate::util::preload;
-use crate::util::process::{Cluster, Kind, Member, Port, http_get, initial_member_flags};
-use crate::util::start::{command, lockstepd, run_to_end, wait};
+use crate::util::process::{command, lockstepd, run_to_end, wait};
+use crate::util::wait::eventually;
 
 const DROPPED: &str = "lockstep_log_lines_dropped_total";
 const FAILURES: &str = "lockstep_backup_failures_total";
@@ -67,7 +69,7 @@ impl Output {
             disks.repair();
         }
         let mut bytes = Vec::new();
-        wait_until(wanted, || {
+        eventually(wanted, || {
             self.read_more(&mut bytes);
             String::from_utf8_lossy(&bytes).contains(wanted)
         });
@@ -129,7 +131,7 @@ fn member_in(dir: &Path) -> (Command, [Port; 2]) {
 }
 
 fn wait_healthy(url: &str) {
-    wait_until("a healthy member", || http_get(url, "/health").is_some_and(|(status, _)| status == 200));
+    eventually("a healthy member", || http_get(url, "/health").is_some_and(|(status, _)| status == 200));
 }
 
 fn put(url: &str, key: &str) {
@@ -264,7 +266,7 @@ fn member_with_backups() -> (Cluster, Disks) {
 fn wait_for_backup(member: &Member) {
     let taken = || member.log().matches("took a backup").count();
     let before = taken();
-    wait_until("another backup", || taken() > before);
+    eventually("another backup", || taken() > before);
 }
 
 #[test]
@@ -287,7 +289,7 @@ fn requests_for_a_hung_backup_directory_take_no_threads_from_other_requests() {
         let answer = std::io::read_to_string(stream).unwrap();
         assert!(answer.starts_with("HTTP/1.0 503") && answer.contains("no answer for 10s"), "{answer}");
     }
-    wait_until("skipped backups are counted", || Page::of(&url).value(FAILURES) >= 2.0);
+    eventually("skipped backups are counted", || Page::of(&url).value(FAILURES) >= 2.0);
     assert!(http_get(&url, "/status").unwrap().1.contains("The last scheduled backup has failed"));
     assert_eq!(member.terminate().signal(), Some(libc::SIGTERM));
 }
@@ -303,9 +305,9 @@ fn a_backup_that_hangs_releases_its_view_and_the_next_one_succeeds() {
         put(&url, "key");
         Page::of(&url).value(VIEWS)
     };
-    wait_until("the backup holds a view", || views() > 1.0);
-    wait_until("the hang is counted", || Page::of(&url).value(FAILURES) >= 1.0);
-    wait_until("the view is released", || views() == 1.0);
+    eventually("the backup holds a view", || views() > 1.0);
+    eventually("the hang is counted", || Page::of(&url).value(FAILURES) >= 1.0);
+    eventually("the view is released", || views() == 1.0);
     disks.repair();
     wait_for_backup(member);
     assert!(member.log().contains("the backup directory answers again"), "{}", member.log());

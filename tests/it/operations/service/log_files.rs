@@ -12,10 +12,11 @@ use lockstep_server::telemetry::log_file::{LogFile, Rotation};
 use serde_json::Value;
 
 use super::refusal;
-use crate::util::load::wait_until;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind, http_get};
-use crate::util::start::{Running, command, lockstepd, run_to_end, start};
+use crate::util::process::{Process, command, lockstepd, run_to_end, start};
+use crate::util::wait::eventually;
 
 /// Whether etcd refuses the same, the outputs, the settings, and the error.
 #[rustfmt::skip]
@@ -77,7 +78,7 @@ fn files_are_rotated_as_by_etcd() {
         let Some(cluster) = Cluster::start_with(kind, 1, &flags) else { continue };
         let client = cluster.client(0);
         // Each request takes about 8 KiB in the log. etcd deletes and compresses old files only at some rotations.
-        wait_until(&format!("{kind:?} rotates its log"), || {
+        eventually(&format!("{kind:?} rotates its log"), || {
             for n in 0..50 {
                 let key = format!("{n:04}").repeat(1_000);
                 client.put(PutRequest { key: key.into_bytes().into(), ..Default::default() }).expect("a put");
@@ -112,7 +113,7 @@ fn every_line_is_in_one_of_the_files() {
     for line in expected.split_inclusive('\n') {
         file.write(line, |trouble| panic!("{trouble:?}"));
     }
-    wait_until("old files are deleted", || old.iter().all(|name| !dir.path().join(name).exists()));
+    eventually("old files are deleted", || old.iter().all(|name| !dir.path().join(name).exists()));
     assert!(foreign.iter().all(|name| dir.path().join(name).exists()));
     let files = fs::read_dir(dir.path()).unwrap().flatten().map(|entry| entry.path());
     let is_backup = |path: &PathBuf| !foreign.iter().any(|name| path.ends_with(name)) && !path.ends_with("m.log");
@@ -157,12 +158,12 @@ fn missing(text: &str) -> Option<usize> {
 
 /// The number of lines that a member, which has ended, has written to standard error instead of its log file. A slow
 /// machine causes some lines of its own.
-fn diverted(running: &mut Running) -> usize {
+fn diverted(running: &mut Process) -> usize {
     running.read_to_end();
     running.seen.iter().filter(|line| !line.contains("cannot write the log file")).count()
 }
 
-fn started(dir: &Path, output: &str) -> (Running, String) {
+fn started(dir: &Path, output: &str) -> (Process, String) {
     let output = format!("--log-outputs={output}");
     let flags = ["--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1"];
     let flags = [&flags[..], &["--listen-peer-urls=http://127.0.0.1:0", &output]].concat();
@@ -172,7 +173,7 @@ fn started(dir: &Path, output: &str) -> (Running, String) {
         let line = log.lines().find(|line| line.contains("serving client traffic"))?.to_owned();
         Some(serde_json::from_str::<Value>(&line).ok()?["address"].as_str()?.to_owned())
     };
-    wait_until("the member serves clients", || address(log()).is_some());
+    eventually("the member serves clients", || address(log()).is_some());
     (running, format!("http://{}", address(log()).unwrap()))
 }
 
@@ -185,7 +186,7 @@ fn a_log_survives_the_loss_of_its_folder() {
     let (mut running, url) = started(dir.path(), "logs/member.log");
     fs::remove_dir_all(&logs).unwrap();
     log(&url, "first");
-    wait_until("the file is there again", || fs::read_to_string(&file).is_ok_and(|text| text.contains("first")));
+    eventually("the file is there again", || fs::read_to_string(&file).is_ok_and(|text| text.contains("first")));
 
     fs::remove_dir_all(&logs).unwrap();
     fs::write(&logs, "in the way").unwrap();
@@ -198,7 +199,7 @@ fn a_log_survives_the_loss_of_its_folder() {
 
     fs::remove_file(&logs).unwrap();
     log(&url, "fourth");
-    wait_until("the file is there again", || fs::read_to_string(&file).is_ok_and(|text| text.contains("fourth")));
+    eventually("the file is there again", || fs::read_to_string(&file).is_ok_and(|text| text.contains("fourth")));
     let text = fs::read_to_string(&file).unwrap();
     assert!(running.terminate(Duration::from_secs(10)).is_some());
     assert_eq!(missing(&text), Some(diverted(&mut running)), "{text}");
@@ -218,7 +219,7 @@ fn a_log_survives_a_full_disk() {
     assert!(running.seen[0].contains("member.log: no space left on device"), "{:?}", running.seen);
     fs::remove_file(&file).unwrap();
     log(&url, "second");
-    wait_until("the file is written again", || fs::read_to_string(&file).is_ok_and(|text| text.contains("second")));
+    eventually("the file is written again", || fs::read_to_string(&file).is_ok_and(|text| text.contains("second")));
     let text = fs::read_to_string(&file).unwrap();
     assert!(running.terminate(Duration::from_secs(10)).is_some());
     assert_eq!(missing(&text), Some(diverted(&mut running)), "{text}");

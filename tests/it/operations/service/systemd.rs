@@ -15,10 +15,12 @@ use proptest::prelude::*;
 use serde_json::Value;
 
 use crate::util::client::Client;
+use crate::util::cluster::initial_member_flags;
+use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Port, http_get, initial_member_flags};
+use crate::util::port::Port;
+use crate::util::process::{Process, command, lockstepd, start, wait};
 use crate::util::soak;
-use crate::util::start::{Running, command, lockstepd, start, wait};
 
 /// The beginning of every HTTP/2 connection, with the client's settings.
 const HTTP2_CLIENT: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -82,7 +84,7 @@ impl Manager {
 }
 
 /// An initial member of a cluster with these ports. Its service manager listens on `socket`.
-fn member(program: &Path, dir: &Path, index: usize, ports: &[(Port, Port)], socket: &str) -> Running {
+fn member(program: &Path, dir: &Path, index: usize, ports: &[(Port, Port)], socket: &str) -> Process {
     let initial = ports.iter().enumerate().map(|(i, (_, peer))| format!("m{i}={}", peer.url()));
     let initial: Vec<String> = initial.collect();
     let (client, peer) = &ports[index];
@@ -95,7 +97,7 @@ fn ports(count: usize) -> Vec<(Port, Port)> {
     (0..count).map(|_| (Port::reserve(), Port::reserve())).collect()
 }
 
-fn signal(running: &Running, signal: i32) {
+fn signal(running: &Process, signal: i32) {
     // SAFETY: kill(2) accesses no memory of this process, and the child has not been waited for.
     assert_eq!(unsafe { libc::kill(running.child.id() as libc::pid_t, signal) }, 0);
 }

@@ -5,11 +5,12 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Command;
 
 use super::{Archived, now};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
 use crate::util::disks::Disks;
-use crate::util::load::wait_until;
+use crate::util::http::http_get;
 use crate::util::oracle::{Etcd, missing};
-use crate::util::process::{Cluster, Kind, http_get};
+use crate::util::wait::eventually;
 
 /// Everything that clients can see, without the ids of the cluster.
 fn state(archived: &Archived) -> Vec<String> {
@@ -87,7 +88,7 @@ fn a_restored_cluster_uses_no_revision_twice_and_begins_a_timeline() {
         ctl.ok(&archived.restore_of(at, &format!("--to-revision {revision}")));
         archived.cluster.members[at].spawn();
     }
-    wait_until("the members reject each other", || archived.cluster.members[0].log().contains("cluster ID mismatch"));
+    eventually("the members reject each other", || archived.cluster.members[0].log().contains("cluster ID mismatch"));
 }
 
 #[test]
@@ -183,7 +184,7 @@ fn a_restore_that_is_interrupted_or_cannot_write_leaves_nothing_behind() {
         let command = || archived.ctl.command(&format!("archive restore {} {flags}", archived.url));
         disks.hang("/snap/db");
         let mut restore = command().envs(disks.env()).spawn().expect("lockstepctl runs");
-        wait_until("the restore has begun", || !is_empty());
+        eventually("the restore has begun", || !is_empty());
         // SAFETY: the call touches no memory, and the process is a child that has not been waited for.
         unsafe { libc::kill(restore.id() as i32, libc::SIGTERM) };
         disks.repair();
@@ -228,7 +229,7 @@ fn members_hold_only_a_public_key_and_age_decrypts() {
     let value = shell("head -c 90000 /dev/urandom | base64 -w 0").expect("random text");
     ctl.ok(&format!("put secret-key {value}"));
     // Only an entry makes a snapshot due. A grant leaves the revision as it is.
-    wait_until("a snapshot with the key", || {
+    eventually("a snapshot with the key", || {
         ctl.ok("lease grant 600");
         ctl.ok(&format!("archive list {url}")).lines().any(|line| line.starts_with("1, 2, "))
     });

@@ -7,11 +7,11 @@ use lockstep::proto::etcdserverpb::PutRequest;
 use parking_lot::Mutex;
 
 use super::Archived;
-use crate::util::load::wait_until;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::metrics::Page;
-use crate::util::process::{Cluster, Kind};
+use crate::util::process::until_ok;
 use crate::util::s3::S3;
-use crate::util::start::until_ok;
+use crate::util::wait::eventually;
 
 /// Far above the goal, for a busy machine. `make bench-archive` measures the loss.
 const MOST_LOST: Duration = Duration::from_secs(15);
@@ -40,7 +40,7 @@ fn a_cluster_that_loses_all_disks_under_load_is_restored() {
     });
     let progress = || {
         let before = acknowledged.lock().len();
-        wait_until("more writes", || acknowledged.lock().len() > before + 100);
+        eventually("more writes", || acknowledged.lock().len() > before + 100);
     };
     s3.signal(libc::SIGSTOP);
     progress();
@@ -49,7 +49,7 @@ fn a_cluster_that_loses_all_disks_under_load_is_restored() {
     s3.signal(libc::SIGCONT);
     archived.cluster.members[leader].restart();
     let revision = ctl.revision();
-    wait_until("the next leader catches up", || {
+    eventually("the next leader catches up", || {
         archived.ranges().concat().last().is_some_and(|last| last.1 >= revision)
     });
     assert_eq!(archived.ranges().concat().len(), 1, "one timeline without a gap");

@@ -7,11 +7,12 @@ use std::time::Duration;
 use lockstep::proto::etcdserverpb::PutRequest;
 
 use super::Archived;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
-use crate::util::load::wait_until;
+use crate::util::http::http_get;
 use crate::util::metrics::Page;
-use crate::util::process::{Cluster, Kind, http_get};
-use crate::util::start;
+use crate::util::process;
+use crate::util::wait::eventually;
 
 #[test]
 fn an_idle_cluster_uploads_nothing_and_a_restart_loses_nothing() {
@@ -28,7 +29,7 @@ fn an_idle_cluster_uploads_nothing_and_a_restart_loses_nothing() {
     archived.wait();
     assert_eq!(archived.ranges(), [[(1, 5)]]);
     archived.cluster.members[0].wait_idle();
-    wait_until("no upload for longer than the interval of snapshots", || {
+    eventually("no upload for longer than the interval of snapshots", || {
         let before = archived.files("");
         std::thread::sleep(Duration::from_millis(1_200));
         archived.files("") == before
@@ -42,19 +43,19 @@ fn a_bucket_that_fails_delays_nothing_and_the_archive_catches_up_or_shows_a_gap(
         let (member, client) = (&archived.cluster.members[0], archived.cluster.client(0));
         // Objects are written in this folder first.
         let unfinished = archived.cluster.dir().join("archive/unfinished");
-        wait_until("a file is in its place", || {
+        eventually("a file is in its place", || {
             fs::remove_dir(&unfinished).and_then(|()| fs::write(&unfinished, "")).is_ok()
         });
         // More than a segment of the log. A busy machine's store may not take them all at once.
         let put = PutRequest { key: "a".into(), value: vec![b'x'; 1 << 20].into(), ..Default::default() };
-        (0..72).for_each(|_| drop(start::until_ok(|| client.put(put.clone()).map_err(|why| why.to_string()))));
+        (0..72).for_each(|_| drop(process::until_ok(|| client.put(put.clone()).map_err(|why| why.to_string()))));
         let page = || Page::of(&member.client_url());
-        wait_until("the lag shows", || page().value("lockstep_archive_lag_seconds") >= 2.0);
+        eventually("the lag shows", || page().value("lockstep_archive_lag_seconds") >= 2.0);
         assert_eq!(page().value("lockstep_archive_failing"), 1.0);
         assert!(
             http_get(&member.client_url(), "/status").expect("a page").1.contains("request to the archive has failed")
         );
-        wait_until("the member is healthy", || http_get(&member.client_url(), "/health").expect("a page").0 == 200);
+        eventually("the member is healthy", || http_get(&member.client_url(), "/health").expect("a page").0 == 200);
         assert_eq!(member.log().matches("the archive fails").count(), 1);
         archived.ctl.ok("put b 1");
         fs::remove_file(&unfinished).expect("a repair");
@@ -64,7 +65,7 @@ fn a_bucket_that_fails_delays_nothing_and_the_archive_catches_up_or_shows_a_gap(
             archived.ctl.ok(&format!("archive status {}", archived.url)).contains("gap: nothing between"),
             ranges == 2
         );
-        wait_until("no lag", || {
+        eventually("no lag", || {
             page().value("lockstep_archive_lag_seconds") + page().value("lockstep_archive_failing") == 0.0
         });
         assert_eq!(page().value("lockstep_archive_gaps_total"), ranges as f64 - 1.0);
@@ -78,20 +79,20 @@ fn an_archive_that_vanishes_is_reported_and_begun_again() {
     let page = || Page::of(&member.client_url());
     member.wait_idle();
     // A failure makes the leader look at the archive at once, instead of within a minute.
-    wait_until("a file is in its place", || fs::remove_dir_all(&folder).and_then(|()| fs::write(&folder, "")).is_ok());
+    eventually("a file is in its place", || fs::remove_dir_all(&folder).and_then(|()| fs::write(&folder, "")).is_ok());
     archived.ctl.ok("put a 1");
-    wait_until("the failure shows", || page().value("lockstep_archive_failing") == 1.0);
+    eventually("the failure shows", || page().value("lockstep_archive_failing") == 1.0);
     fs::remove_file(&folder).expect("a repair");
     archived.wait();
     assert!(page().value("lockstep_archive_gaps_total") >= 1.0 && archived.files("000001").is_empty());
-    wait_until("a warning", || member.log().contains("timeline in the archive was removed"));
+    eventually("a warning", || member.log().contains("timeline in the archive was removed"));
 }
 
 #[test]
 fn retention_keeps_the_last_chain_and_shows_what_it_would_remove() {
     let mut archived = Archived::start(1, &["--archive-snapshot-interval=1s"]);
     let (ctl, url) = (archived.ctl.clone(), archived.url.clone());
-    let write_until = |what, is_done: &dyn Fn() -> bool| wait_until(what, || ctl.ok("put a 1") == "OK\n" && is_done());
+    let write_until = |what, is_done: &dyn Fn() -> bool| eventually(what, || ctl.ok("put a 1") == "OK\n" && is_done());
     write_until("a second snapshot", &|| archived.files("000001/snapshots").len() >= 2);
     let revision = archived.wait();
     archived.cluster.members[0].terminate();
@@ -174,7 +175,7 @@ fn wrong_flags_are_refused_with_their_cause() {
         ("--force-new-cluster-bump-amount=5", "needs --force-new-cluster"),
     ] {
         let args: Vec<&str> = flags.split(' ').collect();
-        let ended = start::run_to_end(start::command(&start::lockstepd(), dir.path(), &args, &[]));
+        let ended = process::run_to_end(process::command(&process::lockstepd(), dir.path(), &args, &[]));
         let error = ended.stderr.lines().find(|line| line.contains(says));
         assert!(
             ended.code == Some(1) && error.is_some_and(|line| !line.contains("hunter2")),

@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use super::process::{Member, members};
 use super::{Kv, channel, put, runtime, server, wait_up};
-use crate::util::process::http_get;
+use crate::util::http::http_get;
 
 const STORE: &str = "member/snap/db";
 /// The number of keys. Their values need more space than the store's cache has.

@@ -10,10 +10,10 @@ use lockstep::proto::etcdserverpb::{DefragmentRequest, RangeRequest};
 
 use super::process::members;
 use super::{channel, put, runtime, server, strace_works, wait_up};
-use crate::util::load::wait_until;
+use crate::util::http::http_get;
 use crate::util::noise;
-use crate::util::process::http_get;
 use crate::util::volume::Volume;
+use crate::util::wait::eventually;
 
 const STORE: &str = "member/snap/db";
 
@@ -100,6 +100,6 @@ fn a_failed_write_back_of_the_store_counts_as_a_failed_sync() {
     member.start(&["strace", "-D", "-f", "-qqq", "-P", &store, "-e", "trace=sync_file_range", inject]);
     // The member may stop before it answers.
     let _ = runtime().block_on(async { put(&mut wait_up(&mut member).await, "k", noise(1_000_000)).await });
-    wait_until("the member stops", || member.log_end().contains("fatal"));
+    eventually("the member stops", || member.log_end().contains("fatal"));
     assert!(member.dir.join("member/snap/db.suspect").exists());
 }

@@ -12,8 +12,8 @@ use lockstep::os::disk_space::DiskSpace;
 use lockstep_core::member::driver;
 use lockstep_server::node::threads::WaitForSpace;
 
-use crate::util::load::wait_until;
 use crate::util::volume::Volume;
+use crate::util::wait::eventually;
 
 const VALUE_BYTES: usize = 60_000;
 
@@ -58,9 +58,9 @@ impl Full {
             self
         });
         match waits_for {
-            Some(file) => wait_until(file, || space.lacking().is_some_and(|(_, path)| path.ends_with(file))),
+            Some(file) => eventually(file, || space.lacking().is_some_and(|(_, path)| path.ends_with(file))),
             // It may wait for a moment: a child that another test is just starting keeps closed files open.
-            None => wait_until("the commit ends", || committing.is_finished()),
+            None => eventually("the commit ends", || committing.is_finished()),
         }
         volume.remove_ballast();
         committing

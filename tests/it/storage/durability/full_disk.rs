@@ -12,8 +12,8 @@ use tonic::Code;
 
 use super::process::{Member, members};
 use super::{Kv, assert_explained, channel, check_after_restart, put, runtime, wait_up, write_until_it_breaks};
+use crate::util::http::http_get;
 use crate::util::noise;
-use crate::util::process::http_get;
 use crate::util::skip::skip;
 use crate::util::volume::{Volume, run};
 

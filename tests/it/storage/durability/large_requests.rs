@@ -14,13 +14,13 @@ use tonic::Code;
 
 use super::process::members;
 use super::{Kv, channel, put, runtime, server, wait_up};
-use crate::util::load::LIMIT;
 use crate::util::soak;
+use crate::util::wait::PATIENCE;
 
 /// Sends raw bytes and returns the response.
 fn exchange(url: &str, request: &[u8]) -> String {
     let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("a server");
-    stream.set_read_timeout(Some(3 * LIMIT)).expect("a time-out");
+    stream.set_read_timeout(Some(3 * PATIENCE)).expect("a time-out");
     // A server that refuses the request may close the connection before it has read everything.
     let _ = stream.write_all(request);
     let mut answer = Vec::new();
@@ -49,7 +49,7 @@ fn a_request_larger_than_a_log_entry_is_refused_by_every_api() {
     member.start(&[]);
     runtime().block_on(async {
         wait_up(&mut member).await;
-        let mut kv = Kv::new(channel(&member.endpoint, LIMIT));
+        let mut kv = Kv::new(channel(&member.endpoint, PATIENCE));
         assert!(member.log().contains("over the size limit of a log entry are refused"), "{}", member.log_end());
 
         let put_of = |key, bytes| format!(r#"{{"key":"{key}","value":"{}"}}"#, zeros(bytes));
@@ -77,7 +77,7 @@ fn a_request_larger_than_a_log_entry_is_refused_by_every_api() {
         assert!(matches!(why.code(), Code::InvalidArgument | Code::ResourceExhausted), "{why}");
 
         // A peer whose limit is higher may forward a larger proposal. The member drops such a proposal.
-        let mut cluster = ClusterClient::new(channel(&member.endpoint, LIMIT));
+        let mut cluster = ClusterClient::new(channel(&member.endpoint, PATIENCE));
         let urls = vec!["http://127.0.0.1:1".to_owned()];
         let learner = MemberAddRequest { peer_ur_ls: urls, is_learner: true };
         let list = cluster.member_add(learner).await.expect("a learner").into_inner();

@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use crate::util::process::{Port, initial_member_flags, log_to, read_log, tail, wait_for_log};
+use crate::util::cluster::initial_member_flags;
+use crate::util::port::Port;
+use crate::util::process::wait;
+use crate::util::process::{log_to, read_log, tail, wait_for_log};
 use crate::util::skip::skip;
-use crate::util::start::wait;
 
 pub struct Member {
     pub program: PathBuf,

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::*;
 use crate::util::oracle::{Etcd, missing};
-use crate::util::start;
+use crate::util::process;
 
 /// Runs `openssl` in a folder, with arguments that contain no spaces. `None`: it is not installed, and the test is
 /// skipped.
@@ -159,7 +159,7 @@ async fn clients_can_connect_to_a_real_etcd_with_auto_tls() {
         "--advertise-client-urls=https://127.0.0.1:1",
         "--listen-peer-urls=http://127.0.0.1:0",
     ];
-    let mut running = start::start(start::command(&etcd, dir.path(), &arguments, &[]));
+    let mut running = process::start(process::command(&etcd, dir.path(), &arguments, &[]));
     let line = running.line("serving client traffic securely");
     let address = line["address"].as_str().expect("an address").to_owned();
 

@@ -135,7 +135,7 @@ fn cve_2026_73500_idle_clients_do_not_keep_others_out() {
     ));
     let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
     // The limit allows 310 clients.
-    let mut running = start::start(under_limit(600, &flags, dir.path()));
+    let mut running = process::start(under_limit(600, &flags, dir.path()));
     running.line("serving client traffic securely");
     let mut idle: Vec<TcpStream> = (0..400).map(|_| TcpStream::connect(client).unwrap()).collect();
     wait_for_end(idle.remove(0));

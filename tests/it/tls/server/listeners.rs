@@ -82,7 +82,7 @@ struct Site {
     /// Each with a token of `root`.
     listeners: Vec<(Listener, String)>,
     _members: [Server; 2],
-    _proxies: Vec<Running>,
+    _proxies: Vec<Process>,
     _ports: [Port; 5],
 }
 
@@ -221,7 +221,7 @@ impl Site {
         let run = |program: &Path, flags: String, ready: &str| {
             let flags = pki.text(&flags);
             let words: Vec<&str> = flags.split_whitespace().collect();
-            let mut running = start::start(start::command(program, whole.dir.path(), &words, &[]));
+            let mut running = process::start(process::command(program, whole.dir.path(), &words, &[]));
             running.line(ready);
             running
         };

@@ -113,7 +113,7 @@ fn files_that_nobody_needs_may_be_missing() {
     for_each_program(&[flags], |program, flags| {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let words: Vec<&str> = flags.split_whitespace().collect();
-        let mut running = start::start(start::command(program, dir.path(), &words, &[]));
+        let mut running = process::start(process::command(program, dir.path(), &words, &[]));
         running.line("scheme is http or unix while key and cert files are present; ignoring key and cert files");
         running.client_address();
     });

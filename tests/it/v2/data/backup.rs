@@ -6,7 +6,7 @@ use std::process::Command;
 use lockstep::proto::etcdserverpb::RangeRequest;
 
 use super::{Seen, fill, put, restore, said};
-use crate::util::process::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind};
 
 fn backup(endpoint: &str, from: &Path, to: &Path) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));

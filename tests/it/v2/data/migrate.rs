@@ -12,8 +12,8 @@ use lockstep::proto::mvccpb::KeyValue;
 
 use super::{copy_dir, fill, import, lockstepctl, put, run, said, until, without_ttl};
 use crate::recovery::snapshot::State;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::process::{Cluster, Kind};
 
 /// Keeps what it reads in a file of its own, and writes the key `/made`. It ends later, because etcdctl can lose the
 /// output of a program that ends at once.
