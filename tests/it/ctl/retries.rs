@@ -1,4 +1,4 @@
-//! Which calls `lockstepctl` repeats at another endpoint.
+//! Which calls `lockstepctl` repeats at another endpoint. `tests/paused/client.rs` has the times and counts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use tonic::Status;
 
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::Cluster;
 use crate::util::ctl::Ctl;
 
 /// Two endpoints. The first refuses every call. The second leads to the member, but only after such a refusal.
@@ -38,7 +38,7 @@ async fn endpoints(refusal: Status, member: String, distance: Duration) -> [Stri
 
 #[test]
 fn a_call_goes_to_the_next_endpoint_unless_it_could_happen_twice() {
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--bcrypt-cost=4"]).expect("a member");
+    let cluster = Cluster::lockstep(1, &[]);
     let (runtime, ctl) = (Runtime::new().expect("a runtime"), Ctl::within(cluster.dir()));
     let two = |refusal: &Status, distance_ms| {
         runtime.block_on(endpoints(

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, UNIX_EPOCH};
 
 use lockstep::calendar::http_date;
 use lockstep::member::raft::Lag;
@@ -16,11 +16,14 @@ use lockstep_server::http::{self, AlarmType, Answer, Health};
 use lockstep_server::pool::workers::Workers;
 use tokio::sync::watch;
 
-use crate::util::cluster::initial_member_flags;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::{Etcd, missing};
 use crate::util::port::Port;
 use crate::util::process::{command, lockstepd, start};
 use crate::util::wait::eventually;
+
+/// A limit that no test reaches.
+const HOUR: Duration = Duration::from_secs(3_600);
 
 /// A member whose state is set by the test.
 #[derive(Clone, Default)]
@@ -99,7 +102,7 @@ fn options() -> ServeOptions {
         keepalive_interval: Duration::from_secs(7_200),
         ping_min_time: Duration::from_secs(5),
         keepalive_timeout: Duration::from_secs(20),
-        drain: Duration::from_millis(300),
+        drain: HOUR,
     }
 }
 
@@ -255,7 +258,7 @@ fn pages() {
 fn lag_that_begins_during_a_read_ends_the_wait() {
     let lags_later = Some(Arc::default());
     let member = Fake { leader: true, quorum: Some("hang"), lag: Some(Lag::Log), lags_later, ..Fake::default() };
-    let served = serve_with(member, Duration::from_secs(60));
+    let served = serve_with(member, HOUR);
     for path in ["/health", "/readyz"] {
         let (status, _, body) = get(&served.address, "GET", path);
         assert!(status == 503 && body.contains(&Lag::Log.to_string()), "{path}: {body}");
@@ -265,16 +268,8 @@ fn lag_that_begins_during_a_read_ends_the_wait() {
 /// Compares responses with those of a real etcd 3.7.5.
 #[test]
 fn pages_are_the_same_as_in_etcd() {
-    let Some(etcd) = Etcd::V37.program("etcd") else { return };
-    let dir = tempfile::tempdir().unwrap();
-    let words = [
-        "--listen-client-urls=http://127.0.0.1:0",
-        "--advertise-client-urls=http://127.0.0.1:1",
-        "--listen-peer-urls=http://127.0.0.1:0",
-        "--unsafe-no-fsync",
-    ];
-    let mut real = start(command(&etcd, dir.path(), &words, &[]));
-    let theirs = real.client_address();
+    let Some(etcd) = Cluster::start_with(Kind::Etcd(Etcd::V37), 1, &["--unsafe-no-fsync"]) else { return };
+    let theirs = etcd.members[0].client_url().replace("http://", "");
     let ours = serve(Fake { leader: true, version: Some("3.7.0"), ..Fake::default() });
     for (method, path) in [
         ("GET", "/health"),
@@ -312,6 +307,7 @@ fn grpc_on_the_same_port() {
     assert_eq!(get(&served.address, "GET", "/livez").0, 200);
 }
 
+/// `tests/paused/shutdown.rs` has the times.
 #[test]
 fn a_stop_is_bounded_and_answers_requests_in_flight() {
     let member = Fake { local: Some("hang"), ..Fake::default() };
@@ -320,10 +316,9 @@ fn a_stop_is_bounded_and_answers_requests_in_flight() {
     let mut busy = TcpStream::connect(&served.address).unwrap();
     write!(busy, "GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     eventually("the request is in flight", || member.is_asked.load(Ordering::Relaxed));
-    let begun = Instant::now();
     served.stop.send(true).unwrap();
+    eventually("the server stops", || served.done.is_finished());
     served.runtime.block_on(&mut served.done).unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
     assert!(TcpStream::connect(&served.address).is_err(), "the port is closed");
     let mut answer = String::new();
     busy.read_to_string(&mut answer).unwrap();
@@ -351,19 +346,20 @@ fn dates_follow_a_clock_that_is_set_back() {
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
         ("DONT_FAKE_MONOTONIC", "1"),
     ];
-    let (client, peer, metrics) = (Port::reserve(), Port::reserve(), Port::reserve());
-    let mut flags = initial_member_flags("m", &dir.path().join("m"), &client, &peer, &[format!("m={}", peer.url())]);
-    flags.push(format!("--listen-metrics-urls={}", metrics.url()));
-    let words: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let mut server = start(command(&lockstepd(), dir.path(), &words, &env));
-    server.client_address();
-    let is_dated = |port: &Port, ahead_s: u64| {
-        let (_, head, _) = get(&port.address(), "GET", "/version");
-        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + ahead_s;
-        let dates = [now - 1, now].map(|at| format!("\r\ndate: {}", http_date(at as i64).to_ascii_lowercase()));
-        assert!(dates.iter().any(|date| head.contains(date)), "{ahead_s} s ahead: {head}");
+    let metrics = Port::reserve();
+    let flag = format!("--listen-metrics-urls={}", metrics.url());
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[&flag]).unwrap();
+    let member = &mut cluster.members[0];
+    env.iter().for_each(|(name, value)| member.set_env(name, value));
+    member.restart();
+    let is_dated = |url: &str, ahead_s: u64| {
+        let now = || UNIX_EPOCH.elapsed().unwrap().as_secs() + ahead_s;
+        let asked = now();
+        let (_, head, _) = get(url.trim_start_matches("http://"), "GET", "/version");
+        let header = |at| format!("\r\ndate: {}", http_date(at as i64).to_ascii_lowercase());
+        assert!((asked..=now()).any(|at| head.contains(&header(at))), "{ahead_s} s ahead: {head}");
     };
-    let ports = [&client, &peer, &metrics];
+    let ports = [member.client_url(), member.peer_url(), metrics.url()];
     // Each server thread may cache its own date, so several requests are sent to each port.
     (0..10).for_each(|_| ports.iter().for_each(|port| is_dated(port, 3_600)));
     std::fs::write(&offset, "+0").unwrap();
@@ -390,7 +386,7 @@ fn a_socket_file() {
             drop(running);
             assert!(path.exists(), "a killed server leaves its file, and the next start replaces it");
         } else {
-            assert_eq!(running.terminate(Duration::from_secs(2)).unwrap().signal(), Some(15));
+            assert_eq!(running.stop().signal(), Some(15));
             assert!(!path.exists(), "a stopped server removes its file");
         }
     }

@@ -1,8 +1,8 @@
 //! The HTTP/1 client answers each request, also one that is sent while its connection ends.
 
-use std::time::Duration;
-
 use lockstep_host::net::http1::Connection;
+
+use crate::util::wait::PATIENCE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_fails_if_its_connection_ends_on_another_thread() {
@@ -17,6 +17,6 @@ async fn a_request_fails_if_its_connection_ends_on_another_thread() {
                 _ => connection.try_send(http::Request::default()).await.is_err(),
             }
         };
-        assert_eq!(tokio::time::timeout(Duration::from_secs(30), fails).await, Ok(true), "round {round}");
+        assert_eq!(tokio::time::timeout(PATIENCE, fails).await, Ok(true), "round {round}");
     }
 }

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 
 use crate::util::http2::{self, *};
 use crate::util::soak;
+use crate::util::wait::PATIENCE;
 
 /// Builds a frame. A SETTINGS frame belongs to the connection, and any other frame to stream 1.
 fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
@@ -185,7 +186,7 @@ impl Service for Mirror {
     }
 
     fn answer(&self, (): &(), message: Bytes) -> Answering<Answer<Full<Bytes>>> {
-        let answer = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+        let answer = framed(0, &message);
         Box::pin(async { Answer::Message(answer.into()) })
     }
 
@@ -256,7 +257,7 @@ fn answers_after(prepare: impl FnOnce(&mut Connection<&mut Pipe<'_>, Mirror>), c
 
 /// What a test sends: a call, a call whose message comes in two parts, and a request with a body.
 fn session(message: &[u8]) -> Vec<u8> {
-    let message = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
+    let message = framed(0, message);
     let (first, second) = message.split_at(message.len() / 2);
     let call = head("POST", "/call", &[("content-type", "application/grpc")]);
     let page = head("POST", "/page", &[("content-length", &message.len().to_string())]);
@@ -322,7 +323,7 @@ fn frames_of_a_request_after_the_last_goaway_are_ignored() {
     let message = b"\0\0\0\0\x01m";
     for late in [
         on(DATA, END_STREAM, 3, message),
-        on(RST_STREAM, 0, 3, &CANCEL),
+        on(RST_STREAM, 0, 3, &CANCEL.to_be_bytes()),
         on(WINDOW_UPDATE, 0, 3, &[0, 0, 0, 1]),
         on(HEADERS, END_HEADERS | END_STREAM, 3, &[]),
     ] {
@@ -334,8 +335,6 @@ fn frames_of_a_request_after_the_last_goaway_are_ignored() {
         assert!(frames(&sent).all(|(head, _)| head[8] != 3), "{late:?}");
     }
 }
-
-const CANCEL: [u8; 4] = [0, 0, 0, 8];
 
 fn last_goaway(answers: &[u8]) -> Option<&[u8]> {
     frames(answers).filter(|(head, _)| head[3] == GOAWAY).last().map(|(_, payload)| payload)
@@ -351,7 +350,7 @@ fn resets_of_unprocessed_requests_are_limited() {
         http2::frame(HEADERS, END_HEADERS, stream, &head("POST", path, &[]))
     }
     fn cancel(stream: u32) -> Vec<u8> {
-        http2::frame(RST_STREAM, 0, stream, &CANCEL)
+        http2::frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes())
     }
     let cases: [(&str, u32, bool, Chunks); 6] = [
         ("as many as allowed", 10_000, false, |n| vec![[open(n, "/page"), cancel(n)].concat()]),
@@ -404,7 +403,7 @@ proptest! {
             chunks.push(chunk);
             rest = after;
         }
-        let message = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+        let message = framed(0, &message);
         let expected = [1, 3, 5].map(|stream| (stream, message.clone()));
         prop_assert_eq!(data(&answers(&chunks)), expected);
     }
@@ -479,7 +478,7 @@ fn a_server_accepts_every_authority() {
     ];
     for authority in authorities {
         let mut stream = TcpStream::connect(&address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
         let head = [
             vec![0x82, 0x86],
             literal(0x40, 6, 4, b"/here"),

@@ -1,10 +1,8 @@
 //! HTTP/2 pings on the client port, and gRPC streams that require a leader, compared with a real etcd 3.5.1.
 //!
 //! A client that pings too often gets the same GOAWAY as from etcd, and a client that respects the limit gets none.
-//! A client that does not answer the server's pings is disconnected.
+//! A client that does not answer the server's pings is disconnected. `tests/paused/pings.rs` has the times.
 
-use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
@@ -15,128 +13,61 @@ use lockstep::net::tls::Protocol;
 use lockstep::proto::etcdserverpb::lease_client::LeaseClient;
 use lockstep::proto::etcdserverpb::watch_client::WatchClient;
 use lockstep::proto::etcdserverpb::watch_request::RequestUnion;
-use lockstep::proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
+use lockstep::proto::etcdserverpb::*;
+use prost::Message;
+use tokio::time::timeout;
 use tokio_stream::StreamExt;
-use tonic::{Code, Request, Status};
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Status, Streaming};
 
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http2::*;
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
+use crate::util::wait::{PATIENCE, eventually_async};
 
-/// An HTTP/2 connection that answers no frame by itself.
-struct Bare(TcpStream);
-
-impl Bare {
-    fn connect(url: &str) -> Bare {
-        let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("the server accepts");
-        stream.set_nodelay(true).expect("a socket");
-        let hello = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
-        stream.write_all(&hello).expect("a preface");
-        let mut bare = Bare(stream);
-        while bare.next(Duration::from_secs(5)).expect("an open connection").expect("settings").0 != SETTINGS {}
-        bare.0.write_all(&frame(SETTINGS, ACK, 0, &[])).expect("an open connection");
-        bare
-    }
-
-    /// Opens a stream of the `Watch` method, without sending a request on it.
-    fn open_stream(&mut self) {
-        let mut block = vec![0x83, 0x86];
-        for (name, value) in [
-            (":path", "/etcdserverpb.Watch/Watch"),
-            (":authority", "localhost"),
-            ("content-type", "application/grpc"),
-            ("te", "trailers"),
-        ] {
-            block.extend([0, name.len() as u8]);
-            block.extend(name.as_bytes());
-            block.push(value.len() as u8);
-            block.extend(value.as_bytes());
-        }
-        self.0.write_all(&frame(HEADERS, END_HEADERS, 1, &block)).expect("an open connection");
-        // After opening the stream, the server sends some frames. Whenever it has sent frames, it forgets how often
-        // the client has pinged too soon. So read these frames now: if they came between the test's pings, they
-        // would delay the GOAWAY.
-        while self.next(Duration::from_millis(300)).expect("an open connection").is_some() {}
-    }
-
-    /// Reads the next frame: kind, flags, payload. Returns `None` if no frame arrives in time, and an error if the
-    /// connection has ended.
-    fn next(&mut self, limit: Duration) -> Result<Option<(u8, u8, Vec<u8>)>, ErrorKind> {
-        self.0.set_read_timeout(Some(limit)).expect("a socket");
-        let mut head = [0; 9];
-        match self.0.read_exact(&mut head) {
-            Ok(()) => {}
-            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return Ok(None),
-            Err(e) => return Err(e.kind()),
-        }
-        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
-        self.0.read_exact(&mut payload).map_err(|e| e.kind())?;
-        Ok(Some((head[3], head[4], payload)))
-    }
-
-    /// Sends a ping, and waits for the result.
-    fn ping(&mut self) -> Pinged {
-        if self.0.write_all(&frame(PING, 0, 0, b"lockstep")).is_err() {
-            return Pinged::Closed;
-        }
-        loop {
-            match self.next(Duration::from_secs(5)) {
-                Ok(Some((PING, ACK, _))) => return Pinged::Answered,
-                Ok(Some((GOAWAY, _, payload))) => return Pinged::GoAway(payload),
-                Ok(Some(_)) => {}
-                Ok(None) => return Pinged::Ignored,
-                Err(_) => return Pinged::Closed,
-            }
-        }
-    }
-}
-
-#[derive(Debug, PartialEq)]
-enum Pinged {
-    Answered,
-    GoAway(Vec<u8>),
-    Ignored,
-    Closed,
+fn create_watch() -> WatchRequest {
+    let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
 /// Pings until the server sends a GOAWAY, at most `count` times. Returns the number of answered pings, and the
 /// GOAWAY's payload.
 fn pings(url: &str, with_stream: bool, pause_ms: u64, count: usize) -> (usize, Option<Vec<u8>>) {
-    let mut bare = Bare::connect(url);
+    let mut client = Frames::connect(url, 65_535);
     if with_stream {
-        bare.open_stream();
+        client.send(&frame(HEADERS, END_HEADERS, 1, &grpc_head("/etcdserverpb.Watch/Watch", &[])));
+        client.send(&frame(DATA, 0, 1, &framed(0, &create_watch().encode_to_vec())));
+        // A server that sends data forgets the earlier pings, so the answer must not come between them.
+        assert!(client.wait(|state| state.data.contains_key(&1)), "the watch is created");
     }
     for answered in 0..count {
-        match bare.ping() {
-            Pinged::Answered => std::thread::sleep(Duration::from_millis(pause_ms)),
-            Pinged::GoAway(why) => {
-                // After the GOAWAY, the server closes the connection.
-                while let Ok(Some(_)) = bare.next(Duration::from_secs(3)) {}
-                assert!(bare.next(Duration::from_secs(3)).is_err(), "the connection stays open");
-                return (answered, Some(why));
-            }
-            other => panic!("after {answered} pings: {other:?}"),
+        client.send(&frame(PING, 0, 0, b"lockstep"));
+        assert!(client.wait(|state| state.pongs > answered || state.goaway.is_some()), "after {answered} pings");
+        if client.inspect(|state| state.goaway.is_some()) {
+            assert!(client.wait(|state| state.is_closed), "the connection stays open");
+            break;
         }
+        std::thread::sleep(Duration::from_millis(pause_ms));
     }
-    (count, None)
+    client.inspect(|state| (state.pongs, state.goaway.clone()))
 }
 
 #[test]
 fn too_many_pings_as_etcd() {
-    let flags = ["--grpc-keepalive-min-time=200ms"];
-    let servers = [Kind::Lockstepd, Kind::Etcd(Etcd::V35)].map(|kind| Cluster::start_with(kind, 1, &flags));
-    let [Some(ours), Some(theirs)] = servers else { return };
-    // Each case: whether a stream is open, pause between pings in ms, number of pings, and whether a GOAWAY is
-    // expected.
-    for (with_stream, pause_ms, count, is_too_much) in [
-        (false, 10, 10, true),
-        (false, 300, 10, true),
-        (true, 10, 10, true),
-        (true, 300, 8, false),
-        (true, 0, 3, false),
+    let start = |flag| Some([Cluster::lockstep(1, &[flag]), Cluster::start_with(Kind::Etcd(Etcd::V35), 1, &[flag])?]);
+    let Some(lenient) = start("--grpc-keepalive-min-time=200ms") else { return };
+    let Some(strict) = start("--grpc-keepalive-min-time=1h") else { return };
+    // Each case: the servers, whether a stream is open, pause between pings in ms, number of pings, and whether a
+    // GOAWAY is expected. A longer pause changes no result.
+    for (servers, with_stream, pause_ms, count, is_too_much) in [
+        (&lenient, false, 10, 10, true),
+        (&lenient, false, 300, 10, true),
+        (&strict, true, 10, 10, true),
+        (&lenient, true, 300, 8, false),
+        (&strict, true, 0, 3, false),
     ] {
-        let [a, b] = [&ours, &theirs].map(|c| pings(&c.members[0].client_url(), with_stream, pause_ms, count));
+        let [a, b] = servers.each_ref().map(|c| pings(&c.members[0].client_url(), with_stream, pause_ms, count));
         // In etcd, it is a race whether the last ping is answered before the GOAWAY, so the counts may differ by
         // one.
         assert!(a.0.abs_diff(b.0) <= 1 && a.1 == b.1, "{with_stream} {pause_ms}: ours {a:?}, etcd's {b:?}");
@@ -149,25 +80,19 @@ fn too_many_pings_as_etcd() {
 
 #[test]
 fn silent_clients_are_pinged_and_dropped_as_by_etcd() {
+    const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
     let flags = ["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=1s"];
     let servers = [Kind::Lockstepd, Kind::Etcd(Etcd::V35)].map(|kind| Cluster::start_with(kind, 1, &flags));
     let [Some(ours), Some(theirs)] = servers else { return };
     for cluster in [&ours, &theirs] {
-        let mut bare = Bare::connect(&cluster.members[0].client_url());
         let began = Instant::now();
-        let mut pinged = None;
-        let ended = loop {
-            match bare.next(Duration::from_secs(10)) {
-                Ok(Some((PING, 0, _))) => pinged = pinged.or(Some(began.elapsed())),
-                Ok(Some(_)) => {}
-                Ok(None) => panic!("{:?}: a silent client stays", cluster.kind),
-                Err(_) => break began.elapsed(),
-            }
-        };
-        let pinged = pinged.expect("a ping came first");
-        println!("{:?}: pinged after {pinged:?}, dropped after {ended:?}", cluster.kind);
-        assert!(pinged > Duration::from_millis(800) && pinged < Duration::from_secs(4), "{pinged:?}");
-        assert!(ended > Duration::from_millis(1_600) && ended < Duration::from_secs(8), "{ended:?}");
+        let client = Frames::connect(&cluster.members[0].client_url(), 65_535);
+        assert!(client.wait(|state| !state.pings.is_empty()), "{:?}: a ping comes first", cluster.kind);
+        let pinged = began.elapsed();
+        assert!(client.wait(|state| state.is_closed), "{:?}: a silent client stays", cluster.kind);
+        let ended = began.elapsed();
+        assert!(pinged >= Duration::from_secs(1) && ended >= Duration::from_secs(2), "{pinged:?}, {ended:?}");
+        assert!(ended < DEFAULT_TIMEOUT, "{:?}: the flag has no effect", cluster.kind);
     }
 }
 
@@ -206,52 +131,52 @@ async fn the_kernel_probes_accepted_and_dialed_connections_after_30_s() {
     }
 }
 
-fn wanting_leader<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("hasleader", "true".parse().expect("plain text"));
+/// A stream that stays open after its one message.
+fn streaming<T>(message: T, wants_leader: bool) -> Request<impl tokio_stream::Stream<Item = T>> {
+    let mut request = Request::new(tokio_stream::once(message).chain(tokio_stream::pending()));
+    if wants_leader {
+        request.metadata_mut().insert("hasleader", "true".parse().expect("plain text"));
+    }
     request
 }
 
-/// Opens a stream of lease keep-alives and a watch stream to one member, and kills the two other members. Returns
-/// the status with which each stream ends, or `None` for a stream that stays open.
-async fn ends(cluster: &mut Cluster, wants_leader: bool) -> [Option<Status>; 2] {
-    let url = cluster.members[0].client_url();
-    let channel = tonic::transport::Endpoint::from_shared(url).expect("a URL").connect().await.expect("a connection");
+/// Opens a stream of lease keep-alives and a watch stream, and reads the first answer of each.
+async fn open_streams(
+    channel: &Channel,
+    wants_leader: bool,
+) -> Result<(Streaming<LeaseKeepAliveResponse>, Streaming<WatchResponse>), Status> {
     let mut leases = LeaseClient::new(channel.clone());
-    let lease = leases.lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await.expect("a lease").into_inner();
-    let plain_or = |wanted| if wants_leader { wanted } else { Request::new(()) };
-    let metadata = plain_or(wanting_leader(())).into_parts().0;
-    let keep = tokio_stream::iter([LeaseKeepAliveRequest { id: lease.id }]).chain(tokio_stream::pending());
-    let keep = Request::from_parts(metadata.clone(), Default::default(), keep);
-    let mut kept = leases.lease_keep_alive(keep).await.expect("a stream").into_inner();
-    kept.message().await.expect("no error").expect("an answer");
-    let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
-    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let watch = tokio_stream::iter([create]).chain(tokio_stream::pending());
-    let watch = Request::from_parts(metadata, Default::default(), watch);
-    let mut watched = WatchClient::new(channel).watch(watch).await.expect("a stream").into_inner();
-    watched.message().await.expect("no error").expect("an answer");
-    cluster.members[1].kill();
-    cluster.members[2].kill();
-    // The leader steps down within an election timeout. The streams end after three more election timeouts without
-    // a leader.
-    let limit = Duration::from_secs(if wants_leader { 30 } else { 8 });
-    let kept = tokio::time::timeout(limit, kept.message()).await;
-    let watched = tokio::time::timeout(limit, watched.message()).await;
-    let status = |ended: Result<Status, _>| ended.ok();
-    [kept.map(|end| end.expect_err("an error")), watched.map(|end| end.expect_err("an error"))].map(status)
+    let id = leases.lease_grant(LeaseGrantRequest { ttl: 3_600, id: 0 }).await?.into_inner().id;
+    let mut kept = leases.lease_keep_alive(streaming(LeaseKeepAliveRequest { id }, wants_leader)).await?.into_inner();
+    kept.message().await?.expect("an answer");
+    let mut watched =
+        WatchClient::new(channel.clone()).watch(streaming(create_watch(), wants_leader)).await?.into_inner();
+    watched.message().await?.expect("an answer");
+    Ok((kept, watched))
 }
 
 #[test]
 fn streams_that_require_a_leader_end_without_one() {
-    let cases = [Kind::Lockstepd, Kind::Etcd(Etcd::V35)].into_iter().flat_map(|kind| [(kind, true), (kind, false)]);
-    at_once(cases, |(kind, wants_leader)| {
+    at_once([Kind::Lockstepd, Kind::Etcd(Etcd::V35)], |kind| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let Some(mut cluster) = Cluster::start(kind, 3) else { return };
-        let ended = runtime.block_on(ends(&mut cluster, wants_leader));
-        let ended = ended.map(|end| end.map(|status| (status.code(), status.message().to_owned())));
-        println!("{kind:?}, wants a leader: {wants_leader}: {ended:?}");
-        let expected = wants_leader.then(|| (Code::Unavailable, "etcdserver: no leader".to_owned()));
-        assert_eq!(ended, [expected.clone(), expected], "{kind:?}");
+        let Some(mut cluster) = Cluster::start_with(kind, 3, &["--election-timeout=1000"]) else { return };
+        runtime.block_on(async {
+            let channel = Endpoint::from_shared(cluster.members[0].client_url()).expect("a URL").connect_lazy();
+            let mut plain = eventually_async("a leader", async || open_streams(&channel, false).await).await;
+            let mut wanting = eventually_async("a leader", async || open_streams(&channel, true).await).await;
+            cluster.members[1].kill();
+            cluster.members[2].kill();
+            let ends = async { [wanting.0.message().await.err(), wanting.1.message().await.err()] };
+            for end in timeout(PATIENCE, ends).await.expect("the streams end") {
+                let end = end.expect("an error");
+                assert_eq!((end.code(), end.message()), (Code::Unavailable, "etcdserver: no leader"), "{kind:?}");
+            }
+            // Those streams have ended after three election timeouts without a leader. The others outlast four more.
+            tokio::select! {
+            end = plain.0.message() => panic!("{kind:?}: {end:?}"),
+            end = plain.1.message() => panic!("{kind:?}: {end:?}"),
+            () = tokio::time::sleep(Duration::from_secs(4)) => {}
+            }
+        });
     });
 }

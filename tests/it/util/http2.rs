@@ -1,7 +1,7 @@
 //! HTTP/2 frames (RFC 9113), for tests that build them by hand.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
+use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 
@@ -36,7 +36,9 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 pub const MAX_CONCURRENT_STREAMS: u16 = 3;
 pub const INITIAL_WINDOW_SIZE: u16 = 4;
 
+/// Error codes (RFC 9113, section 7).
 pub const REFUSED_STREAM: u32 = 7;
+pub const CANCEL: u32 = 8;
 
 /// Encodes the header block of a request, without compression.
 pub fn head(method: &str, path: &str, more: &[(&str, &str)]) -> Vec<u8> {
@@ -70,8 +72,12 @@ pub fn grpc_head(path: &str, more: &[(&str, &str)]) -> Vec<u8> {
 
 /// The frames of a gRPC call with one message.
 pub fn grpc_call(stream: u32, block: &[u8], message: &[u8]) -> Vec<u8> {
-    let message = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
-    [frame(HEADERS, END_HEADERS, stream, block), frame(DATA, END_STREAM, stream, &message)].concat()
+    [frame(HEADERS, END_HEADERS, stream, block), frame(DATA, END_STREAM, stream, &framed(0, message))].concat()
+}
+
+/// Returns a message as a gRPC frame. `flag` is 1 if the message is compressed.
+pub fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
+    [&[flag][..], &(message.len() as u32).to_be_bytes(), message].concat()
 }
 
 /// An HTTP/2 client that sends the frames that a test has built, and records the frames that it receives.
@@ -183,7 +189,8 @@ impl Drop for Frames {
     }
 }
 
-fn read(mut stream: TcpStream, (state, changed): &(Mutex<State>, Condvar)) {
+fn read(stream: TcpStream, (state, changed): &(Mutex<State>, Condvar)) {
+    let mut stream = BufReader::new(stream);
     let mut next = || {
         let mut head = [0; 9];
         stream.read_exact(&mut head).ok()?;
