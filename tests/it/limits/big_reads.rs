@@ -3,18 +3,20 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockstep::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep::proto::etcdserverpb::request_op::Request;
 use lockstep::proto::etcdserverpb::*;
 use tonic::{Code, Status};
 
+use super::bystander::check_served;
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::Cluster;
+use crate::util::request::put;
 use crate::util::soak;
+use crate::util::wait::PATIENCE;
 
 const MEGABYTE: usize = 1 << 20;
 /// The number of keys in the store. Each key has a value of 1 MiB.
@@ -58,8 +60,7 @@ const KINDS: &[(&str, Reader)] = &[
         client.txn(request).map(|answer| range_of(&answer.responses[0]).kvs.len())
     }),
     ("a txn that writes and reads", |client| {
-        let put = PutRequest { key: "other".into(), value: "x".into(), ..Default::default() };
-        let success = vec![op(Request::RequestPut(put)), op(Request::RequestRange(all()))];
+        let success = vec![op(Request::RequestPut(put("other", "x"))), op(Request::RequestRange(all()))];
         let answer = client.txn(TxnRequest { success, ..Default::default() });
         answer.map(|answer| range_of(&answer.responses[1]).kvs.len())
     }),
@@ -83,39 +84,31 @@ const KINDS: &[(&str, Reader)] = &[
 
 /// Runs `attack`, and sends small puts and gets during that time. Checks that each of these is fast, and that the
 /// server's memory grows by less than `MORE_BYTES`. `before` is the server's memory before the attack.
-fn costs_little(name: &str, cluster: &Cluster, before: usize, attack: impl FnOnce()) {
-    let client = cluster.client(0);
-    let done = AtomicBool::new(false);
-    let (grown, longest) = thread::scope(|scope| {
-        let watching = scope.spawn(|| {
-            let (mut most, mut longest) = (before, Duration::ZERO);
-            while !done.load(Ordering::Relaxed) {
-                let began = Instant::now();
-                let put = PutRequest { key: "small".into(), value: "x".into(), ..Default::default() };
-                client.put(put).expect("a put");
-                client.range(RangeRequest { key: "small".into(), ..Default::default() }).expect("a get");
-                longest = longest.max(began.elapsed());
-                most = most.max(cluster.members[0].resident_bytes());
-                thread::sleep(Duration::from_millis(5));
-            }
-            (most.saturating_sub(before), longest)
-        });
-        attack();
-        done.store(true, Ordering::Relaxed);
-        watching.join().expect("small requests are served")
+fn costs_little(name: &str, cluster: &Cluster, before: usize, attack: impl FnOnce() + Send) {
+    let (client, member) = (cluster.client(0), &cluster.members[0]);
+    let mut most = before;
+    thread::scope(|scope| {
+        let attacking = scope.spawn(attack);
+        while !attacking.is_finished() {
+            check_served(member, name, || (client.set("small", "x"), client.value("small")));
+            most = most.max(member.resident_bytes());
+            thread::sleep(Duration::from_millis(5));
+        }
     });
-    println!("{name}: {AT_A_TIME} at a time cost {} MiB, small requests took {longest:?}", grown / MEGABYTE);
+    // The server goes on producing answers for the connections that the attack has left open.
+    member.wait_idle();
+    check_served(member, name, || (client.set("small", "x"), client.value("small")));
+    let grown = most.max(member.resident_bytes()) - before;
+    println!("{name}: {AT_A_TIME} at a time cost {} MiB", grown / MEGABYTE);
     assert!(grown < MORE_BYTES, "{name}: {} MiB", grown / MEGABYTE);
-    assert!(longest < Duration::from_secs(5), "{name}: {longest:?}");
 }
 
 /// Starts a server and puts `KEYS` keys. Also returns the server's resident memory after that.
 fn filled() -> (Cluster, usize) {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let client = cluster.client(0);
     for nth in 0..KEYS {
-        let put = PutRequest { key: key(nth).into(), value: vec![nth as u8; MEGABYTE].into(), ..Default::default() };
-        client.put(put).expect("a put");
+        client.set(key(nth), vec![nth as u8; MEGABYTE]);
     }
     let before = cluster.members[0].resident_bytes();
     (cluster, before)
@@ -153,7 +146,7 @@ const GATEWAY: &[(&str, &str)] = &[
 
 fn post(url: &str, path: &str, body: &str) -> TcpStream {
     let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("the server accepts");
-    stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a socket takes a time-out");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a socket takes a time-out");
     let head = format!("POST /v3/kv/{path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {}", body.len());
     write!(stream, "{head}\r\n\r\n{body}").expect("the request is sent");
     stream
@@ -164,13 +157,12 @@ fn unread_gateway_responses_cost_little_memory() {
     let (cluster, before) = filled();
     let url = cluster.members[0].client_url();
     for (path, body) in soak::fixed_or(&GATEWAY[..1], GATEWAY) {
+        let mut unread = Vec::new();
         costs_little(path, &cluster, before, || {
-            let unread: Vec<TcpStream> = (0..AT_A_TIME).map(|_| post(&url, path, body)).collect();
-            // Waits for the request timeout, 7 s. By then, every request has got memory from the budget, or was
-            // refused.
-            thread::sleep(Duration::from_secs(7));
+            unread.extend((0..AT_A_TIME).map(|_| post(&url, path, body)));
+            // A status arrives when its request has got memory from the budget, or was refused.
             let (mut answered, mut refused) = (0, 0);
-            for mut stream in unread {
+            for stream in &mut unread {
                 let mut head = [0; 12];
                 stream.read_exact(&mut head).expect("a status");
                 match &head[9..] {
@@ -182,6 +174,7 @@ fn unread_gateway_responses_cost_little_memory() {
             println!("{path}: {answered} answered, {refused} refused");
             assert!(answered > 0, "{path}: none was answered");
         });
+        drop(unread);
         // The connections above are closed and have released their memory budget, so this response is sent
         // completely.
         let mut answer = Vec::new();
@@ -196,9 +189,8 @@ fn unread_gateway_responses_cost_little_memory() {
 fn an_answer_too_long_for_a_message_is_refused() {
     let (cluster, _) = filled();
     let client = cluster.client(0);
-    let put = PutRequest { key: "other".into(), value: "x".into(), ..Default::default() };
     let mut success = vec![op(Request::RequestRange(all())); 40];
-    success.push(op(Request::RequestPut(put)));
+    success.push(op(Request::RequestPut(put("other", "x"))));
     let refusal = client.txn(TxnRequest { success, ..Default::default() }).expect_err("2.5 GiB");
     assert_eq!(refusal.code(), Code::ResourceExhausted);
     assert!(refusal.message().starts_with("trying to send message larger than max ("), "{refusal}");

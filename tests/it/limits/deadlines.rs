@@ -1,4 +1,5 @@
 //! `grpc-timeout`: the server ends a late call, also if its client does not cancel it. Beside a real etcd 3.7.5.
+//! `tests/paused/deadlines.rs` has the times.
 
 use lockstep::proto::etcdserverpb::*;
 use lockstep::proto::v3lockpb::LockRequest;
@@ -14,7 +15,8 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 
 fn for_both(check: impl Fn(&Cluster, Frames)) {
     for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V37)] {
-        let Some(cluster) = Cluster::start(kind, 1) else { return };
+        // etcd leaves the key of a lock behind if the deadline passes while the key is written.
+        let Some(cluster) = Cluster::start_with(kind, 1, &["--unsafe-no-fsync"]) else { return };
         check(&cluster, Frames::connect(&cluster.members[0].client_url(), 65_535));
     }
 }
@@ -68,8 +70,6 @@ fn every_stage_of_a_call_has_the_deadline() {
         assert!(client.wait(|state| has_ended(state, 1) && has_ended(state, 3)), "{:?}", cluster.kind);
     });
 }
-
-const CANCEL: u32 = 8;
 
 #[test]
 fn a_call_with_a_bad_head_is_not_carried_out() {

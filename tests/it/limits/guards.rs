@@ -15,20 +15,16 @@ use lockstep::proto::v3lockpb::UnlockRequest;
 use prost::Message;
 
 use crate::auth::users::{allow, with_alice};
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::Cluster;
 use crate::util::ctl::Ctl;
 use crate::util::metrics::Page;
+use crate::util::request::put;
 use crate::util::wait::eventually;
 
 const MIB: usize = 1 << 20;
 
 fn start(members: usize, flags: &[&str]) -> Cluster {
-    let flags = [&["--bcrypt-cost=4", "--unsafe-no-fsync"], flags].concat();
-    Cluster::start_with(Kind::Lockstepd, members, &flags).expect("lockstepd is built")
-}
-
-fn put(key: &str, value_bytes: usize) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: vec![7; value_bytes].into(), ..Default::default() }
+    Cluster::lockstep(members, &[&["--unsafe-no-fsync"], flags].concat())
 }
 
 fn all() -> RangeRequest {
@@ -44,11 +40,11 @@ fn txn(ops: impl IntoIterator<Item = Op>) -> TxnRequest {
 fn a_denial_comes_before_all_that_depends_on_the_store() {
     let cluster = start(1, &["--quota-backend-bytes=69000000"]);
     let (root, alice) = with_alice(&cluster);
-    (0..65).for_each(|nth| _ = root.put(put(&format!("k{nth}"), MIB)).expect("a put"));
-    let (list, write) = (Op::RequestRange(all()), Op::RequestPut(put("a", 1)));
+    (0..65).for_each(|nth| _ = root.set(format!("k{nth}"), vec![7; MIB]));
+    let (list, write) = (Op::RequestRange(all()), Op::RequestPut(put("a", "v")));
     let compare =
         Compare { key: "k".into(), range_end: "l".into(), target: CompareTarget::Value.into(), ..Default::default() };
-    let keep = |nth| Op::RequestPut(PutRequest { ignore_value: true, ..put(&format!("k{nth}"), 0) });
+    let keep = |nth| Op::RequestPut(PutRequest { ignore_value: true, ..put(format!("k{nth}"), "") });
     let delete = Op::RequestDeleteRange(DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true });
     let cases = [
         (txn(vec![list.clone(); 40]), "larger than max"),
@@ -58,7 +54,7 @@ fn a_denial_comes_before_all_that_depends_on_the_store() {
         (TxnRequest { compare: vec![compare], ..txn([write]) }, "compared or kept bytes"),
         (txn((0..65).map(keep)), "compared or kept bytes"),
         (txn((0..1).map(keep)), "space exceeded"),
-        (txn([Op::RequestPut(put("k", MIB))]), "space exceeded"),
+        (txn([Op::RequestPut(put("k", vec![7; MIB]))]), "space exceeded"),
     ];
     for (client, denial) in [(&cluster.client(0), Some("user name is empty")), (&alice, Some("denied")), (&root, None)]
     {
@@ -80,7 +76,7 @@ fn a_lease_needs_the_right_to_each_key_between_the_permitted_ranges() {
     let cases = [("e", true, true), ("b", true, false), ("0", false, false), ("f", false, false), ("w", false, false)];
     for (id, (other, may_read, may_write)) in (1..).zip(cases) {
         root.lease_grant(LeaseGrantRequest { id, ttl: 1_000 }).expect("a lease");
-        let leased = |key| PutRequest { lease: id, ..put(key, 0) };
+        let leased = |key: &str| PutRequest { lease: id, ..put(key, "") };
         root.txn(txn(["a", "d", "d1", "g", "h", "z", other].map(|key| Op::RequestPut(leased(key))))).expect("puts");
         assert_eq!(alice.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true }).is_ok(), may_read, "{other}");
         let revoke = || alice.lease_revoke(LeaseRevokeRequest { id }).is_ok();
@@ -98,7 +94,7 @@ fn each_call_counts_for_a_rate() {
     let cluster = start(1, &[]);
     let (root, alice) = with_alice(&cluster);
     allow(&root, "r", permission::Type::Readwrite, "k", "l").expect("a permission");
-    root.put(put("k/leader", 1)).expect("a put");
+    root.set("k/leader", "v");
     Ctl::of(&cluster).ok(&format!("--user root:root tenant add t --user alice --read-rate {RATE} --write-rate {RATE}"));
     let leader = Some(LeaderKey { key: "k1".into(), ..Default::default() });
     for (path, message) in [
@@ -125,7 +121,8 @@ fn each_call_counts_for_a_rate() {
 
 #[test]
 fn a_write_keeps_its_space_when_its_client_gives_up() {
-    let cluster = start(2, &[]);
+    // The write has to be proposed before the leader is lost, and holds its space for the time limit of requests.
+    let cluster = start(2, &["--election-timeout=5000"]);
     Ctl::of(&cluster).ok("tenant add t --prefix k --max-keys 1");
     let (url, client) = (cluster.members[0].client_url(), cluster.client(0));
     client.range(all()).expect("the member knows the tenant");
@@ -140,11 +137,11 @@ fn a_write_keeps_its_space_when_its_client_gives_up() {
     wait_for(1.0);
     drop(stream);
     wait_for(0.0);
-    assert!(client.put(put("k2", 0)).expect_err("no space").message().contains("tenant t"));
+    assert!(client.put(put("k2", "")).expect_err("no space").message().contains("tenant t"));
     cluster.members[1].signal(libc::SIGCONT);
     eventually("the space is free again", || {
         let delete = DeleteRangeRequest { key: "k1".into(), ..Default::default() };
-        client.delete_range(delete).is_ok() && client.put(put("k2", 0)).is_ok()
+        client.delete_range(delete).is_ok() && client.put(put("k2", "")).is_ok()
     });
 }
 
@@ -153,7 +150,7 @@ fn an_answer_above_the_budget_is_sent_in_chunks() {
     let cluster = start(1, &[]);
     let (client, before) = (cluster.client(0), cluster.members[0].peak_resident_bytes());
     let reads = vec![Op::RequestRange(all()); 125];
-    let writing = txn([Op::RequestPut(put("k", 1_400_000))].into_iter().chain(reads.clone()));
+    let writing = txn([Op::RequestPut(put("k", vec![7; 1_400_000]))].into_iter().chain(reads.clone()));
     for request in [writing, txn(reads)] {
         let answer = client.txn(request).expect("an answer");
         assert!(answer.encoded_len() > 125 * 1_400_000 && answer.header.is_some_and(|header| header.member_id != 0));
@@ -166,7 +163,7 @@ fn an_answer_above_the_budget_is_sent_in_chunks() {
 fn a_long_revision_arrives_as_one_response() {
     let cluster = start(1, &[]);
     let client = cluster.client(0);
-    (0..45).for_each(|nth| _ = client.put(put(&format!("k{nth}"), 100_000)).expect("a put"));
+    (0..45).for_each(|nth| _ = client.set(format!("k{nth}"), vec![7; 100_000]));
     let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
     let deleted = client.delete_range(delete).expect("a deletion");
     let start_revision = deleted.header.expect("a header").revision;
@@ -181,6 +178,6 @@ fn a_long_revision_arrives_as_one_response() {
     assert!(watch.next().expect("a response").created);
     let events = watch.next().expect("a response").events;
     assert!(events.into_iter().flat_map(|event| event.prev_kv).eq(deleted.prev_kvs));
-    client.put(put("k", 1)).expect("a put");
+    client.set("k", "v");
     assert_eq!(watch.next().expect("a response").events.len(), 1);
 }

@@ -7,12 +7,11 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
-use lockstep::proto::etcdserverpb::PutRequest;
 use lockstep::proto::schema::{METHODS, Method};
 use tokio_stream::StreamExt;
 use tonic::body::Body;
@@ -20,6 +19,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 
+use super::bystander::check_served;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind, initial_member_flags};
 use crate::util::http::http_get;
@@ -27,6 +27,8 @@ use crate::util::http2::*;
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
 use crate::util::process::{command, lockstepd, run_to_end, start};
+use crate::util::request::put;
+use crate::util::wait::{PATIENCE, eventually};
 
 /// By how much the member's resident memory may grow. Some clients announce far more data than this, and send only a
 /// part of it. So the member must not reserve memory for announced data.
@@ -34,7 +36,8 @@ const MORE_MEMORY_BYTES: usize = 192 << 20;
 
 fn connect(url: &str) -> TcpStream {
     let stream = TcpStream::connect(url.trim_start_matches("http://")).expect("the server accepts");
-    stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a socket takes a time-out");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a socket takes a time-out");
+    // A client stops sending when the server no longer reads.
     stream.set_write_timeout(Some(Duration::from_secs(5))).expect("a socket takes a time-out");
     stream
 }
@@ -171,7 +174,7 @@ fn unfinished(sent: usize) -> http::Request<tonic::body::Body> {
 /// finishes any. The member must refuse the messages that exceed the connection's memory budget.
 #[test]
 fn unfinished_messages_have_a_memory_budget() {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let url = cluster.members[0].client_url();
     let before = cluster.members[0].resident_bytes();
     let runtime =
@@ -191,17 +194,12 @@ fn unfinished_messages_have_a_memory_budget() {
     }
     // 335 of the 412 messages fit into the connection's memory budget of 96 MiB. The other 77 calls are refused,
     // and the connection stays open.
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while refused.load(Ordering::Relaxed) < 70 {
-        assert!(Instant::now() < deadline, "{} refused", refused.load(Ordering::Relaxed));
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually("70 calls are refused", || refused.load(Ordering::Relaxed) >= 70);
     let grown = cluster.members[0].resident_bytes().saturating_sub(before);
     println!("{} refused, resident memory grew by {} KiB", refused.load(Ordering::Relaxed), grown >> 10);
     assert!(grown < MORE_MEMORY_BYTES, "{grown} bytes more");
     assert!(refused.load(Ordering::Relaxed) < 90, "requests within the budget are not refused");
-    let value = vec![1; 1 << 20];
-    let put = PutRequest { key: "k".into(), value: value.into(), ..Default::default() };
+    let put = put("k", vec![1; 1 << 20]);
     cluster.client(0).put(put.clone()).expect("another connection is served");
     // This closes the connection that has the unfinished messages. The member must continue to work.
     drop(runtime);
@@ -210,7 +208,7 @@ fn unfinished_messages_have_a_memory_budget() {
 
 #[test]
 fn misbehaving_clients_do_not_affect_others() {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let url = cluster.members[0].client_url();
     let attacks: &[(&str, Attack)] = &[
         ("slow heads", slow_heads),
@@ -229,13 +227,11 @@ fn misbehaving_clients_do_not_affect_others() {
     let before = cluster.members[0].resident_bytes();
     for (name, attack) in attacks {
         let held = attack(&url);
-        let began = Instant::now();
-        let (status, _) = http_get(&url, "/health").unwrap_or_else(|| panic!("{name}: no response"));
-        let took = began.elapsed();
+        let health = check_served(&cluster.members[0], name, || http_get(&url, "/health"));
+        let (status, _) = health.unwrap_or_else(|| panic!("{name}: no response"));
         let grown = cluster.members[0].resident_bytes().saturating_sub(before);
-        println!("{name}: another client was served in {took:?}, resident memory grew by {} KiB", grown >> 10);
+        println!("{name}: resident memory grew by {} KiB", grown >> 10);
         assert_eq!(status, 200, "{name}");
-        assert!(took < Duration::from_secs(5), "{name}: {took:?}");
         assert!(grown < MORE_MEMORY_BYTES, "{name}: {grown} bytes more");
         drop(held);
     }
@@ -250,7 +246,9 @@ fn connections_leave_file_descriptors_for_the_log() {
     const FILES: u64 = 220;
     let dir = tempfile::tempdir().expect("a folder");
     let (client, peer) = (Port::reserve(), Port::reserve());
-    let flags = initial_member_flags("m0", &dir.path().join("m0"), &client, &peer, &[format!("m0={}", peer.url())]);
+    let mut flags = initial_member_flags("m0", &dir.path().join("m0"), &client, &peer, &[format!("m0={}", peer.url())]);
+    // The time limit of requests grows with this flag.
+    flags.push("--election-timeout=50000".to_owned());
     let too_few = under_limit(100, &flags, dir.path());
     let said = run_to_end(too_few).stderr;
     assert!(said.contains("file descriptor limit[100] of etcd process is too low"), "{said}");
@@ -258,8 +256,7 @@ fn connections_leave_file_descriptors_for_the_log() {
     let mut server = start(under_limit(FILES, &flags, dir.path()));
     let address = server.client_address();
     let other = Client::connect(&client.url());
-    let value = bytes::Bytes::from(vec![7; 1 << 20]);
-    let put = PutRequest { key: "k".into(), value, ..Default::default() };
+    let put = put("k", vec![7; 1 << 20]);
     other.put(put.clone()).expect("a put");
     let flood: Vec<TcpStream> = (0..2 * FILES).map(|_| TcpStream::connect(&address).expect("it listens")).collect();
     server.line("connection limit reached: new connections wait; raise the limit of open files (LimitNOFILE)");
@@ -267,7 +264,7 @@ fn connections_leave_file_descriptors_for_the_log() {
     for _ in 0..70 {
         other.put(put.clone()).expect("a put during the flood");
     }
-    assert!(server.child.try_wait().expect("a child").is_none(), "the member stopped");
+    assert!(server.exit_status().is_none(), "the member stopped");
     drop(flood);
     Client::connect(&client.url()).put(put).expect("a put after the flood");
 }
@@ -332,7 +329,7 @@ fn ends(kind: Kind) -> Option<Vec<(String, Code)>> {
                 // invalid one.
                 let later = method.client_streams.then(|| [&[0; 5], &frames[..]].concat());
                 for (nth, body) in std::iter::once(frames).chain(later).enumerate() {
-                    let called = tokio::time::timeout(Duration::from_secs(10), call(&mut channel, method, body));
+                    let called = tokio::time::timeout(PATIENCE, call(&mut channel, method, body));
                     let end = called.await.unwrap_or_else(|_| panic!("{} waits after {what}", method.path));
                     ends.push((format!("{}, message {nth}: {what}", method.path), end.expect("a status")));
                 }

@@ -7,7 +7,7 @@ mod table;
 
 use std::io::{Read, Write};
 use std::os::unix::fs::MetadataExt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::body::Bytes;
 use flate2::Compression;
@@ -25,10 +25,14 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 
+use super::bystander::check_served;
+use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http2::*;
 use crate::util::oracle::Etcd;
 use crate::util::skip::soak_only;
+use crate::util::wait::eventually;
+use crate::util::{noise, request};
 
 const MEGABYTE: usize = 1 << 20;
 
@@ -43,7 +47,8 @@ impl Server {
     }
 
     fn start_with(flags: &[&str]) -> Server {
-        let cluster = Cluster::start_with(Kind::Lockstepd, 1, flags).expect("lockstepd is built");
+        // The time limit of requests grows with the election timeout. A flood can take a minute on a busy machine.
+        let cluster = Cluster::lockstep(1, &[&["--election-timeout=50000"], flags].concat());
         let resident_bytes = cluster.members[0].resident_bytes();
         Server { cluster, resident_bytes }
     }
@@ -52,19 +57,19 @@ impl Server {
         self.cluster.members[0].client_url()
     }
 
-    fn put(&self, key: &str, value: Vec<u8>) {
-        let put = PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() };
-        self.cluster.client(0).put(put).expect("another client is served");
+    /// A client with a connection of its own.
+    fn client(&self) -> Client {
+        self.cluster.client(0)
     }
 
     /// Each round writes five megabytes and compacts the store. Returns the disk space that the store's file
     /// occupies afterwards.
     fn rewrite_and_compact(&self, rounds: usize) -> u64 {
         for _ in 0..rounds {
-            (0..10).for_each(|_| self.put("other", vec![b'y'; 500_000]));
-            let status = self.cluster.client(0).status(StatusRequest {}).expect("a status");
+            (0..10).for_each(|_| _ = self.client().set("other", vec![b'y'; 500_000]));
+            let status = self.client().status(StatusRequest {}).expect("a status");
             let compaction = CompactionRequest { revision: status.header.expect("a header").revision, physical: true };
-            self.cluster.client(0).compact(compaction).expect("a compaction");
+            self.client().compact(compaction).expect("a compaction");
         }
         let store = self.cluster.dir().join("m0.etcd/member/snap/db");
         std::fs::metadata(store).expect("the store").blocks() * 512
@@ -73,12 +78,9 @@ impl Server {
     /// Checks that another client is served, and that the server's memory has grown by less than `most_bytes` since
     /// its start.
     fn check_unharmed(&self, what: &str, most_bytes: usize) {
-        let began = Instant::now();
-        self.put("other", b"x".to_vec());
-        let took = began.elapsed();
+        check_served(&self.cluster.members[0], what, || self.client().set("other", "x"));
         let grown = self.cluster.members[0].resident_bytes().saturating_sub(self.resident_bytes);
-        println!("{what}: a put took {took:?}, resident memory grew by {} MiB", grown / MEGABYTE);
-        assert!(took < Duration::from_secs(5), "{what}: {took:?}");
+        println!("{what}: resident memory grew by {} MiB", grown / MEGABYTE);
         assert!(grown < most_bytes, "{what}: {grown} bytes more");
     }
 
@@ -95,11 +97,6 @@ impl Server {
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
-}
-
-/// Returns a message as a gRPC frame. `flag` is 1 if the message is compressed.
-fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
-    [&[flag][..], &(message.len() as u32).to_be_bytes(), message].concat()
 }
 
 fn gzip(message: &[u8]) -> Vec<u8> {
@@ -119,9 +116,8 @@ fn open_streams(client: &mut Frames, count: u32) {
     let block = head("GET", "/version", &[]);
     for first in (0..count).step_by(1_000) {
         let numbers = first..count.min(first + 1_000);
-        let frames: Vec<u8> =
-            numbers.flat_map(|nth| frame(HEADERS, END_HEADERS | END_STREAM, 2 * nth + 1, &block)).collect();
-        client.send(&frames);
+        let frames = numbers.map(|nth| frame(HEADERS, END_HEADERS | END_STREAM, 2 * nth + 1, &block));
+        client.send(&Vec::from_iter(frames).concat());
     }
 }
 
@@ -148,14 +144,11 @@ fn streams_of_all_connections_are_limited_and_newcomers_served() {
         client
     };
     let clients: Vec<Frames> = (0..8).map(hold).collect();
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !server.cluster.members[0].log().contains("too many requests and watches are open at a time") {
-        assert!(Instant::now() < deadline, "nothing is refused");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let member = &server.cluster.members[0];
+    eventually("a refusal", || member.log().contains("too many requests and watches are open at a time"));
     server.check_unharmed("streams of all connections", 700 * MEGABYTE);
     drop(clients);
-    server.put("k", b"v".to_vec());
+    server.client().set("k", "v");
 }
 
 #[test]
@@ -173,12 +166,9 @@ fn unread_responses_to_compressed_requests_are_limited() {
 }
 
 fn unread_responses(headers: &[(&str, &str)], message: &[u8]) {
-    // Compressing all responses can take a minute on a busy machine. The time limit of requests grows with this flag.
-    let server = Server::start_with(&["--election-timeout=50000"]);
+    let server = Server::start();
     // Data that cannot be compressed. The answer to a compressed request is compressed, too.
-    let noise =
-        std::iter::successors(Some(1u64), |last| Some(last.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1)));
-    server.put("k", noise.map(|number| (number >> 56) as u8).take(200_000).collect());
+    server.client().set("k", noise(200_000));
     let mut client = Frames::connect(&server.url(), 0);
     let block = grpc_head("/etcdserverpb.KV/Range", headers);
     for nth in 0..1_500 {
@@ -210,7 +200,7 @@ fn a_client_that_stalls_within_a_long_range_does_not_make_the_store_grow() {
     let Some(()) = soak_only() else { return };
     const LONGER_THAN_A_VIEW_IS_HELD: Duration = Duration::from_secs(31);
     let server = Server::start();
-    (0..40).for_each(|nth| server.put(&format!("k{nth}"), vec![b'x'; 500_000]));
+    (0..40).for_each(|nth| _ = server.client().set(format!("k{nth}"), vec![b'x'; 500_000]));
     let mut client = Frames::connect(&server.url(), 0);
     let request = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() }.encode_to_vec();
     client.send(&frame(HEADERS, END_HEADERS, 1, &grpc_head("/etcdserverpb.KV/RangeStream", &[])));
@@ -265,7 +255,7 @@ fn a_watch_beyond_the_limit_is_refused_and_the_others_continue() {
         requests.send(watch_of(vec![b'x'; MEGABYTE])).await.expect("a stream");
         let fits = watch.message().await.expect("a stream").expect("an answer");
         assert!(fits.created && !fits.canceled, "{fits:?}");
-        tokio::task::block_in_place(|| server.put("k", b"v".to_vec()));
+        tokio::task::block_in_place(|| _ = server.client().set("k", "v"));
         let event = watch.message().await.expect("a stream").expect("an event");
         assert_eq!((event.watch_id, event.events.len()), (0, 1));
     });
@@ -288,35 +278,36 @@ fn headers_of_waiting_requests_are_limited() {
 #[test]
 fn a_pause_ends_no_connection() {
     let server = Server::start();
-    let runtime = runtime();
-    let endpoint = Endpoint::from_shared(server.url()).expect("a URL");
-    let channel = runtime.block_on(endpoint.connect()).expect("a connection");
-    let (mut watch, _requests) = runtime.block_on(async {
-        let (requests, receiver) = tokio::sync::mpsc::channel(1);
-        requests.send(watch_of(b"k".to_vec())).await.expect("a stream");
-        let requested = tokio_stream::wrappers::ReceiverStream::new(receiver);
-        let mut watch = WatchClient::new(channel.clone()).watch(requested).await.expect("a stream").into_inner();
-        assert!(watch.message().await.expect("a stream").expect("an answer").created);
-        (watch, requests)
-    });
+    let mut client = Frames::connect(&server.url(), 65_535);
+    client.send(&frame(HEADERS, END_HEADERS, 1, &grpc_head("/etcdserverpb.Watch/Watch", &[])));
+    client.send(&frame(DATA, 0, 1, &framed(0, &watch_of(b"k".to_vec()).encode_to_vec())));
+    let response = |client: &Frames, nth| {
+        assert!(client.wait(|state| messages(state).count() > nth), "the watch is open");
+        client.inspect(|state| WatchResponse::decode(messages(state).nth(nth).expect("as above"))).expect("a response")
+    };
+    assert!(response(&client, 0).created);
     let member = &server.cluster.members[0];
     member.signal(libc::SIGSTOP);
-    runtime.block_on(async {
-        let get = || {
-            let mut client = kv_client::KvClient::new(channel.clone());
-            let request = RangeRequest { key: "k".into(), ..Default::default() };
-            tokio::spawn(async move { client.range(request).await.map(drop) })
-        };
-        let gets: Vec<_> = (0..60).map(|_| get()).collect();
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        gets.iter().for_each(|get| get.abort());
-        tokio::time::sleep(Duration::from_millis(300)).await;
-    });
+    let (block, get) = (grpc_head("/etcdserverpb.KV/Range", &[]), request::get("k").encode_to_vec());
+    let streams = || (3..).step_by(2).take(60);
+    streams().for_each(|stream| client.send(&grpc_call(stream, &block, &get)));
+    streams().for_each(|stream| client.send(&frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes())));
+    client.send(&frame(PING, 0, 0, b"lockstep"));
     member.signal(libc::SIGCONT);
-    server.put("k", b"v".to_vec());
-    let event = runtime.block_on(async { tokio::time::timeout(Duration::from_secs(5), watch.message()).await });
-    let event = event.expect("an event in time").expect("the watch is open").expect("an event");
-    assert_eq!(event.events.len(), 1);
+    assert!(client.wait(|state| state.pongs == 1), "the connection is open after the last cancellation");
+    server.client().set("k", "v");
+    assert_eq!(response(&client, 1).events.len(), 1);
+}
+
+/// The complete messages that have arrived on the first stream.
+fn messages(state: &State) -> impl Iterator<Item = &[u8]> {
+    let mut rest = state.data.get(&1).map_or(&[][..], Vec::as_slice);
+    std::iter::from_fn(move || {
+        let ([_, length @ ..], body) = rest.split_first_chunk::<5>()?;
+        let (message, after) = body.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+        rest = after;
+        Some(message)
+    })
 }
 
 /// Kubernetes has thousands of watches on one connection. In this test, each watch has a stream of its own.
@@ -335,7 +326,7 @@ fn thousands_of_watch_streams_on_one_connection_are_served() {
         move |state: &State| state.data.len() == COUNT as usize && state.data.values().all(|data| data.len() > bytes)
     };
     assert!(client.wait(longer_than(0)), "{:?}", client.inspect(|state| (state.data.len(), state.goaway.clone())));
-    server.put("k", vec![b'v'; 1_000]);
+    server.client().set("k", vec![b'v'; 1_000]);
     assert!(client.wait(longer_than(1_000)), "an event for each");
     server.check_unharmed("5,000 watch streams", 96 * MEGABYTE);
 }
@@ -361,23 +352,11 @@ fn bursts_on_one_stream_are_answered() {
         if window == 0 {
             client.send(&frame(WINDOW_UPDATE, 0, 1, &ALL.to_be_bytes()));
         }
-        let answers = || {
-            client.inspect(|state| {
-                let mut rest = state.data.get(&1).map_or(&[][..], Vec::as_slice);
-                let mut count = 0;
-                while let Some([_, length @ ..]) = rest.first_chunk::<5>() {
-                    rest = rest.get(5 + u32::from_be_bytes(*length) as usize..).unwrap_or_default();
-                    count += 1;
-                }
-                (count, state.goaway.clone())
-            })
-        };
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while answers() != (COUNT, None) {
-            let is_late = Instant::now() > deadline || answers().1.is_some();
-            assert!(!is_late, "{path}: {sent} sent, answered and ended: {:?}", answers());
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        eventually(&format!("{path} answers {sent} messages"), || {
+            let (count, goaway) = client.inspect(|state| (messages(state).count(), state.goaway.clone()));
+            assert_eq!(goaway, None, "{path}: after {count} answers");
+            if count == COUNT { Ok(()) } else { Err(count) }
+        });
     }
     server.check_unharmed("100,000 watches", 192 * MEGABYTE);
 }

@@ -1,7 +1,7 @@
 //! `lockstepctl tenant` and `du`, and what the clients of tenants get.
 
 use lockstep::os::amount;
-use lockstep::proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
+use lockstep::proto::etcdserverpb::WatchCreateRequest;
 use proptest::prelude::*;
 use serde_json::json;
 use tonic::Code;
@@ -11,21 +11,14 @@ use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
 use crate::util::metrics::Page;
 use crate::util::oracle::{self, Etcd};
+use crate::util::request::{get, put};
 use crate::util::wait::eventually;
 use crate::util::{process, soak};
 
 fn start(members: usize) -> (Cluster, Ctl) {
-    let cluster = Cluster::start_with(Kind::Lockstepd, members, &["--bcrypt-cost=4"]).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(members, &[]);
     let ctl = Ctl::of(&cluster);
     (cluster, ctl)
-}
-
-fn put(key: &'static str) -> PutRequest {
-    PutRequest { key: key.into(), ..Default::default() }
-}
-
-fn get(key: &'static str) -> RangeRequest {
-    RangeRequest { key: key.into(), ..Default::default() }
 }
 
 #[test]
@@ -36,12 +29,12 @@ fn a_full_tenant_reads_and_deletes_and_nobody_else_notices() {
     ctl.ok("put /shop/2 v");
     for client in (0..3).map(|at| cluster.client(at)) {
         assert_eq!(client.range(get("/shop/2")).expect("a read").count, 1);
-        let refusal = client.put(put("/shop/3")).expect_err("it is full");
+        let refusal = client.put(put("/shop/3", "")).expect_err("it is full");
         assert_eq!(refusal.code(), Code::ResourceExhausted);
         assert!(
             refusal.message().starts_with("etcdserver: mvcc: database space exceeded: tenant shop uses 2 of 2 keys")
         );
-        client.put(put("/other")).expect("a put of somebody else");
+        client.put(put("/other", "")).expect("a put of somebody else");
     }
     assert_eq!(ctl.ok("alarm list"), "");
     let page = Page::of(&cluster.members[0].client_url());
@@ -88,7 +81,9 @@ fn bad_settings_are_refused_with_their_cause() {
 
 #[test]
 fn rates_and_watches_are_limited_by_user_and_only_root_decides() {
-    let (cluster, ctl) = start(1);
+    // Puts that wait for a slow disk would stay below the rate.
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
+    let ctl = Ctl::of(&cluster);
     let (root, alice) = with_alice(&cluster);
     ctl.ok("--user root:root tenant add t --user alice --write-rate 1 --read-rate 1/s --max-watches 1");
     ctl.ok("--user root --password root tenant add secret --user bob --prefix s --max-bytes 1");
@@ -97,11 +92,11 @@ fn rates_and_watches_are_limited_by_user_and_only_root_decides() {
         ctl.fails(&format!("--user alice:alice {line}"), "permission denied");
     }
     for refusal in
-        [(0..100).find_map(|_| alice.put(put("a")).err()), (0..100).find_map(|_| alice.range(get("a")).err())]
+        [(0..100).find_map(|_| alice.put(put("a", "")).err()), (0..100).find_map(|_| alice.range(get("a")).err())]
     {
         assert_eq!(refusal.expect("a refusal").message(), "etcdserver: too many requests");
     }
-    (0..20).for_each(|_| _ = root.put(put("a")).expect("root has no tenant"));
+    (0..20).for_each(|_| _ = root.put(put("a", "")).expect("root has no tenant"));
 
     let watch = || alice.watch(WatchCreateRequest { key: "a".into(), ..Default::default() });
     let mut first = watch();

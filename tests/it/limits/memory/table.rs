@@ -2,16 +2,15 @@
 //! tests elsewhere:
 //!
 //! ```text
-//! streams of one connection     limits::streams_of_one_connection_are_limited
-//! watches of one connection     limits::a_watch_beyond_the_limit_is_refused_and_the_others_continue
+//! streams of one connection     memory::streams_of_one_connection_are_limited
+//! watches of one connection     memory::a_watch_beyond_the_limit_is_refused_and_the_others_continue
 //! incomplete messages           hostile_clients::unfinished_messages_have_a_memory_budget
-//! TLS handshakes                server_tls::cves, tls::cve_2026_73500_handshakes_have_a_deadline
+//! TLS handshakes                tls::server::cves, tests/paused/connections.rs
 //! connections                   hostile_clients::connections_leave_file_descriptors_for_the_log
 //! ```
 
 use super::*;
 use crate::util::soak;
-use crate::util::wait::eventually;
 use crate::v2::client::{Connection, ask};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -33,7 +32,7 @@ impl Server {
 /// Sends the frames of `count` streams, and waits until the server has seen them.
 fn send_all(client: &mut Frames, count: usize, frames: impl Fn(u32) -> Vec<u8>) {
     let pongs = client.inspect(|state| state.pongs);
-    client.send(&(0..count as u32).flat_map(|nth| frames(2 * nth + 1)).collect::<Vec<_>>());
+    client.send(&(0..count as u32).map(|nth| frames(2 * nth + 1)).collect::<Vec<_>>().concat());
     client.send(&frame(PING, 0, 0, b"lockstep"));
     assert!(client.wait(|state| state.pongs > pongs), "{:?}", client.inspect(|state| state.goaway.clone()));
 }
@@ -54,14 +53,13 @@ fn read_in_txn(stream: u32, range_end: &'static str) -> Vec<u8> {
 fn answered(server: &Server, client: &Frames, least: usize) -> usize {
     let count = || client.inspect(|state| state.heads.len());
     assert!(client.wait(|state| state.heads.len() >= least), "{} of {least}", count());
-    loop {
+    eventually("no more answers follow", || {
         let before = count();
-        server.put("other", Vec::new());
+        server.client().set("other", "");
+        // A request that waits for memory checks the limits every 100 ms.
         std::thread::sleep(Duration::from_millis(200));
-        if count() == before {
-            return before;
-        }
-    }
+        (count() == before).then_some(before)
+    })
 }
 
 #[test]
@@ -106,9 +104,8 @@ fn unread_answers_of_every_size_are_limited() {
         [("calls with a body", 4_000, in_two_parts), ("longer answers", 30_000, get as Call)],
     );
     for (what, bytes, frames) in cases {
-        // The time limit of requests grows with this flag.
-        let server = Server::start_with(&["--election-timeout=50000"]);
-        server.put("k", vec![b'v'; bytes]);
+        let server = Server::start();
+        server.client().set("k", vec![b'v'; bytes]);
         let (mut client, count) = (server.deaf(), 72 * MEGABYTE / bytes);
         send_all(&mut client, count, frames);
         let held = answered(&server, &client, 60 * MEGABYTE / bytes) * bytes;
@@ -125,7 +122,7 @@ fn unread_answers_of_every_size_are_limited() {
 fn unread_answers_of_all_connections_are_limited() {
     const BYTES: usize = 100_000;
     let server = Server::start();
-    server.put("k", vec![b'v'; BYTES]);
+    server.client().set("k", vec![b'v'; BYTES]);
     let _crowd = server.crowd();
     // Eight connections stay just below the total limit. The ninth gets the rest, or its fair share.
     let fill = |mebibytes: usize, least: usize| {
@@ -154,7 +151,7 @@ fn large_headers_are_limited_for_one_connection_and_for_all() {
         let expected = COUNT - mebibytes * MEGABYTE / CHARGE;
         let refused = answered(&server, client, expected - 10);
         assert!(refused.abs_diff(expected) <= 10, "{refused} and not {expected}");
-        assert_eq!(client.inspect(|state| state.count_heads(TOO_MANY)), refused);
+        client.inspect(|state| assert_eq!(state.count_heads(TOO_MANY), state.heads.len()));
     }
 }
 
@@ -178,8 +175,9 @@ fn endless_headers_and_resets_end_the_connection() {
 
 #[test]
 fn unread_answers_of_txns_make_others_wait_and_fail() {
-    let server = Server::start();
-    (0..20).for_each(|nth| server.put(&format!("k{nth}"), vec![b'v'; 500_000]));
+    // This test waits for the time limit of requests.
+    let server = Server::start_with(&["--election-timeout=200", "--unsafe-no-fsync"]);
+    (0..20).for_each(|nth| _ = server.client().set(format!("k{nth}"), vec![b'v'; 500_000]));
     let ask = || {
         let mut client = server.deaf();
         client.send(&read_in_txn(1, "l"));
@@ -191,25 +189,25 @@ fn unread_answers_of_txns_make_others_wait_and_fail() {
     assert!(holders.iter().all(|client| client.inspect(|state| state.count_heads(TOO_MANY)) == 0));
     let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
     let (url, sent) = (server.url(), delete.clone());
-    let deleting = std::thread::spawn(move || crate::util::client::Client::connect(&url).delete_range(sent));
+    let deleting = std::thread::spawn(move || Client::connect(&url).delete_range(sent));
     assert_eq!(ask().inspect(|state| state.count_heads(TOO_MANY)), 1);
     let refused = deleting.join().expect("no panic").expect_err("there is no memory");
     assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, "etcdserver: too many requests"));
     drop(holders);
-    assert_eq!(server.cluster.client(0).delete_range(delete).expect("there is memory again").deleted, 20);
+    assert_eq!(server.client().delete_range(delete).expect("there is memory again").deleted, 20);
 }
 
 #[test]
 fn four_snapshots_are_sent_at_a_time() {
     let server = Server::start();
     // More than the buffers of a snapshot hold.
-    (0..10).for_each(|nth| server.put(&format!("k{nth}"), vec![b'v'; 500_000]));
+    (0..10).for_each(|nth| _ = server.client().set(format!("k{nth}"), vec![b'v'; 500_000]));
     let mut client = server.deaf();
     send_all(&mut client, 5, |stream| grpc_call(stream, &grpc_head("/etcdserverpb.Maintenance/Snapshot", &[]), b""));
     answered(&server, &client, 5);
     assert_eq!(client.inspect(|state| state.count_heads(TOO_MANY)), 1);
     drop(client);
-    eventually("a snapshot", || server.cluster.client(0).snapshot().is_ok());
+    eventually("a snapshot", || server.client().snapshot().is_ok());
 }
 
 /// Opens watches of the v2 API whose clients do not read, and writes `events` values of `bytes`. Returns the clients,
@@ -267,7 +265,7 @@ fn watches_of_all_connections_are_limited() {
     // These count 1,040 MB of 1,074 MB.
     let (_clients, ended) = fall_behind(&server, (4, 13), 20, 1_000_000);
     assert_eq!(ended, 0);
-    let client = server.cluster.client(0);
+    let client = server.client();
     let create = || WatchCreateRequest { key: vec![b'x'; 1_000_000], ..Default::default() };
     let mut watch = client.watch(create());
     let refused = (0..100).find_map(|nth| {
