@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-pub use lockstep_host::client::blocking::runtime;
+pub use lockstep_host::client::blocking::{block_on, runtime};
 use lockstep_host::client::channel::Dialing;
 use lockstep_host::client::credentials::Identity;
 pub use lockstep_host::client::{Client, Log, RETRY_PAUSE, Settings, is_transient, never, stream_error};

@@ -2,7 +2,7 @@
 
 use lockstep_host::client::discovery::discover;
 
-use crate::client::runtime;
+use crate::client::block_on;
 use crate::flags::Flags;
 use crate::{Failure, code, say_error};
 
@@ -23,7 +23,7 @@ pub(crate) fn endpoints(flags: &Flags) -> Result<Vec<String>, Failure> {
 /// Returns the endpoints in the records of `domain`. Unless `accepts_insecure` is set, ignores those without TLS, and
 /// says so.
 pub(crate) fn discovered(domain: &str, name: &str, accepts_insecure: bool) -> Result<Vec<String>, String> {
-    let found = runtime().block_on(discover(domain, name))?;
+    let found = block_on(discover(domain, name))?;
     let mut found: Vec<String> = found.into_iter().map(|found| found.endpoint).collect();
     found.retain(|endpoint| {
         let is_used = accepts_insecure || endpoint.starts_with("https:");

@@ -9,7 +9,7 @@ use lockstep_host::golang::human_bytes;
 use serde_json::{Value, json};
 
 use super::snapshot::{failed, path_of};
-use crate::client::{Client, Settings, runtime};
+use crate::client::{Client, Settings, block_on};
 use crate::offline::backups;
 use crate::{Context, Failure, code, say_error};
 
@@ -155,7 +155,7 @@ fn timeout(context: &Context, flag: &str) -> Duration {
 /// Sends one HTTP request. Returns the status and the body, which is `Null` if it is unknown.
 fn send(settings: &Settings, endpoint: &str, method: &str, limit: Option<Duration>) -> Result<(u16, Value), Failure> {
     let request = settings.page(endpoint, method, "/lockstep/backups");
-    let answer = runtime().block_on(async {
+    let answer = block_on(async {
         match limit {
             Some(limit) => tokio::time::timeout(limit, request).await.unwrap_or_else(|_| Err("i/o timeout".to_owned())),
             None => request.await,

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::widen;
-use crate::client::{Client, Log, Settings, never, runtime};
+use crate::client::{Client, Log, Settings, block_on, never};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::progress::{Bar, REFRESH};
 use crate::{Context, Failure, code, emit};
@@ -81,7 +81,7 @@ struct Outcome {
 pub fn perf(context: &mut Context) -> Result<(), Failure> {
     let load = Load::of(&context.flags, [150, 1_000, 8_000, 15_000])?;
     let writers = Arc::new(Writers::open(context, load.clients, (256, 1_024))?);
-    runtime().block_on(async {
+    block_on(async {
         if writers.has_keys().await? {
             let prefix = writers.prefix_shown();
             let quoted = quote(&writers.prefix);
@@ -207,7 +207,7 @@ pub fn datascale(context: &mut Context) -> Result<(), Failure> {
     let load = Load::of(&context.flags, [10_000, 100_000, 1_000_000, 3_000_000])?;
     let writers = Arc::new(Writers::open(context, load.clients, (512, 512))?);
     let endpoint = context.flags.list("endpoints").into_iter().next().unwrap_or_default();
-    runtime().block_on(async {
+    block_on(async {
         if writers.has_keys().await? {
             let prefix = writers.prefix_shown();
             let quoted = quote(&writers.prefix);

@@ -8,7 +8,7 @@ use lockstep_host::golang::format_duration;
 use super::endpoint::endpoints;
 use super::offline;
 use super::snapshot::path_of;
-use crate::client::{Client, runtime};
+use crate::client::{Client, block_on};
 use crate::flags::{Flag, Kind, flag};
 use crate::{Context, Failure, code, emit, say_error};
 
@@ -34,7 +34,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     let mut failed = false;
     for endpoint in endpoints(context, &mut client.settings)? {
         let start = Instant::now();
-        let done = runtime().block_on(client.defragment_until(client.deadline(), &endpoint));
+        let done = block_on(client.defragment_until(client.deadline(), &endpoint));
         let took = format_duration(start.elapsed().as_nanos() as i64);
         match done {
             Ok(_) => emit(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n").as_bytes()),

@@ -4,7 +4,7 @@ use lockstep_host::client::concurrency::{Contender, observe};
 use lockstep_host::client::lease::{Session, TTL_DEFAULT_S};
 use tokio::sync::mpsc;
 
-use crate::client::{Client, runtime};
+use crate::client::{Client, block_on};
 use crate::exec::Signals;
 use crate::flags::{Flag, Kind, flag_short};
 use crate::{Context, Failure, code};
@@ -22,7 +22,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     }
     let client = Client::open(context)?;
     context.printer.live = true;
-    if listen { runtime().block_on(watch(context, &client)) } else { runtime().block_on(campaign(context, &client)) }
+    if listen { block_on(watch(context, &client)) } else { block_on(campaign(context, &client)) }
 }
 
 /// Opens the client before it refuses the arguments: as in etcdctl, errors of the client are reported first.

@@ -7,7 +7,7 @@ use lockstep_host::golang::format_duration;
 use lockstep_proto::etcdserverpb::{AlarmType, HashKvRequest};
 use tokio::task::JoinSet;
 
-use crate::client::{Client, Log, Settings, runtime};
+use crate::client::{Client, Log, Settings, block_on};
 use crate::flags::{Flag, Kind, flag};
 use crate::printer::Health;
 use crate::{Context, Failure, code, say_error, security};
@@ -23,7 +23,7 @@ raft term, raft index, raft applied index, errors, downgrade target version, dow
 pub fn health(context: &mut Context) -> Result<(), Failure> {
     let mut settings = Settings::read(context)?;
     let endpoints = endpoints(context, &mut settings)?;
-    let list: Vec<Health> = runtime().block_on(async {
+    let list: Vec<Health> = block_on(async {
         let mut checks = JoinSet::new();
         for endpoint in endpoints {
             let client = Client::with(&settings, vec![endpoint.clone()], Log::Health)?;

@@ -10,7 +10,7 @@ use lockstep_proto::etcdserverpb::ResponseHeader;
 
 use super::import_check::{SAFE_TO_KILL, explain_denial, free_for};
 use super::snapshot::{Arriving, failed, path_of};
-use crate::client::{Client, Settings, never, runtime, stream_error};
+use crate::client::{Client, Settings, block_on, never, stream_error};
 use crate::offline::prepared::{self, Origin, Preparation};
 use crate::progress::Flow;
 use crate::{Context, Failure, code, emit};
@@ -51,7 +51,7 @@ pub(super) fn run(context: &mut Context) -> Result<(), Failure> {
     let preparation = Preparation::begin(&data_dir).map_err(failed)?;
     check_room(&data_dir, status.db_size)?;
     let limit = if context.flags.changed("command-timeout") { client.deadline() } else { never() };
-    let downloaded = runtime().block_on(async {
+    let downloaded = block_on(async {
         let limited = tokio::time::timeout_at(limit, download(&client, &preparation)).await;
         limited.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
     });

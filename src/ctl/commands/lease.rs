@@ -3,7 +3,7 @@
 use lockstep_host::client::lease::{keep_alive, keep_alive_once};
 use lockstep_host::golang::{hex16, parse_int};
 
-use crate::client::{Client, runtime};
+use crate::client::{Client, block_on};
 use crate::flags::{Flag, Kind, flag};
 use crate::printer::Format;
 use crate::{Context, Failure, code, emit};
@@ -45,11 +45,11 @@ pub fn keepalive(context: &mut Context) -> Result<(), Failure> {
     let id = lease_id(one_argument(context, "lease keep-alive command needs lease ID as argument")?)?;
     let client = Client::open(context)?;
     if context.flags.bool("once") {
-        let answer = runtime().block_on(keep_alive_once(&client, id, client.deadline()));
+        let answer = block_on(keep_alive_once(&client, id, client.deadline()));
         return context.printer.lease_keep_alive(&answer.map_err(|why| Failure::new(code::BAD_CONNECTION, why))?);
     }
     context.printer.live = true;
-    runtime().block_on(async {
+    block_on(async {
         let mut kept = keep_alive(&client, id);
         while let Some(answer) = kept.recv().await {
             context.printer.lease_keep_alive(&answer)?;

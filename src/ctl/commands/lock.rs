@@ -4,7 +4,7 @@ use lockstep_host::client::concurrency::Contender;
 use lockstep_host::client::lease::{Session, TTL_DEFAULT_S};
 use lockstep_host::golang::now_iso8601;
 
-use crate::client::{Client, runtime};
+use crate::client::{Client, block_on};
 use crate::exec::{self, Signals, Variables};
 use crate::flags::{Flag, Kind, flag};
 use crate::{Context, Failure, code, say_error};
@@ -25,7 +25,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         return Err(Failure::new(code::BAD_ARGS, text));
     }
     let client = Client::open(context)?;
-    runtime().block_on(hold(context, &client))
+    block_on(hold(context, &client))
 }
 
 async fn hold(context: &mut Context, client: &Client) -> Result<(), Failure> {

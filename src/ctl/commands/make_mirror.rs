@@ -31,7 +31,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};
 
 use super::widen;
-use crate::client::{Client, Log, RETRY_PAUSE, is_transient, runtime, stream_error};
+use crate::client::{Client, Log, RETRY_PAUSE, block_on, is_transient, stream_error};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::interrupt::die_of;
 use crate::progress::REFRESH;
@@ -78,10 +78,10 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     let endpoints = destination.split(',').map(|endpoint| endpoint.trim().to_string()).collect();
     let settings = source.settings.for_destination(&context.flags, endpoints)?;
     let destination = Client::with(&settings, settings.endpoints.clone(), Log::Command)?;
-    runtime().block_on(destination.log_in()).map_err(|why| Failure::new(code::BAD_CONNECTION, why))?;
+    block_on(destination.log_in()).map_err(|why| Failure::new(code::BAD_CONNECTION, why))?;
     let progress = Progress::default();
     let mirror = Mirror { source, destination, plan, progress: progress.clone() };
-    runtime().block_on(async {
+    block_on(async {
         let printing = tokio::spawn(print_progress(progress.clone()));
         let listen = |kind| signal(kind).expect("a signal can be listened to");
         let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt()), listen(SignalKind::terminate()));

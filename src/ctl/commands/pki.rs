@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::pki_member::{self, member};
 use super::snapshot::failed;
-use crate::client::{Settings, runtime};
+use crate::client::{Settings, block_on};
 use crate::flags::{Flag, Flags, Kind as Of, flag};
 use crate::offline::pki::authority::{self, Choice};
 use crate::offline::pki::check::{Finding, Level, check as check_files, days_left, describe};
@@ -284,7 +284,7 @@ pub fn check(context: &mut Context) -> Result<(), Failure> {
         let settings = Settings::read(context)?;
         let connect = |endpoint: &String| {
             let address = settings.dialing.address(endpoint);
-            runtime().block_on(check_endpoint(endpoint, &address, &settings.dialing.dialer))
+            block_on(check_endpoint(endpoint, &address, &settings.dialing.dialer))
         };
         settings.endpoints.iter().map(connect).collect()
     } else if let Some(ports) = member(&mut context.flags).map_err(failed)? {

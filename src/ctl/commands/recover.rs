@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::archive::{self, IDENTITY, INSTANCE};
 use super::confirm::{DRY_RUN, YES, confirm};
 use super::snapshot::{self, failed};
-use crate::client::{Settings, runtime};
+use crate::client::{Settings, block_on};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::archive::restore::{self, Raise};
 use crate::offline::archive::{contents, plan};
@@ -198,12 +198,12 @@ fn ask(settings: &Settings, urls: &[String]) -> Vec<Survivor> {
         }
         _ => None,
     };
-    runtime().block_on(async { join_all(urls.iter().map(&page)).await }).into_iter().flatten().collect()
+    block_on(async { join_all(urls.iter().map(&page)).await }).into_iter().flatten().collect()
 }
 
 fn order(settings: &Settings, survivor: &Survivor, order: &str) -> Result<(), String> {
     let path = format!("{PAGE}?cluster={}&{order}", survivor.cluster_id);
-    match runtime().block_on(async { timeout(PAGE_LIMIT, settings.page(&survivor.url, "POST", &path)).await }) {
+    match block_on(async { timeout(PAGE_LIMIT, settings.page(&survivor.url, "POST", &path)).await }) {
         Ok(Ok((200, _))) => Ok(()),
         Ok(Ok((403, _))) => {
             Err("that needs the user root, who cannot log in without a quorum, except by a certificate".into())

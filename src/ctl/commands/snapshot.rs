@@ -15,7 +15,7 @@ use tokio::time::timeout_at;
 use tonic::Streaming;
 
 use super::offline::wait_for;
-use crate::client::{Client, never, runtime, stream_error};
+use crate::client::{Client, block_on, never, stream_error};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::maintain::status_of_file;
 use crate::offline::{self, Event, Request};
@@ -78,7 +78,7 @@ pub fn save(context: &mut Context) -> Result<(), Failure> {
     // member always has a time limit.
     let limit = if context.flags.changed("command-timeout") { client.deadline() } else { never() };
     let endpoint = log_string(endpoint.as_bytes());
-    let taken = runtime().block_on(async {
+    let taken = block_on(async {
         let stream = client.snapshot_until(client.deadline()).await?;
         log_client("v3/maintenance.go:236", "opened snapshot stream; downloading");
         log("snapshot/v3_snapshot.go:96", "fetching snapshot", &format!(r#","endpoint":{endpoint}"#));
@@ -105,7 +105,7 @@ pub fn save(context: &mut Context) -> Result<(), Failure> {
 /// Saves a snapshot of the client's only endpoint, without log lines.
 pub fn download(client: &Client, path: &Path) -> Result<(), String> {
     let output = Output::create(path)?;
-    runtime().block_on(async {
+    block_on(async {
         let stream = client.snapshot_until(client.deadline()).await?;
         take(&output, stream).await
     })?;

@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver};
 
 use super::txn_text::words;
 use super::widen;
-use crate::client::{Client, runtime};
+use crate::client::{Client, block_on};
 use crate::exec::{self, Variables};
 use crate::flags::{Flag, Flags, Kind, flag, flag_short};
 use crate::printer::Printer;
@@ -52,7 +52,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     context.inherited.extend(&VARIABLES);
     if context.flags.bool("interactive") {
         let client = Client::open(context)?;
-        return runtime().block_on(interactive(&client, &context.printer, &ranges));
+        return block_on(interactive(&client, &context.printer, &ranges));
     }
     let parsed = WatchArgs::read(&context.flags, &ranges)?;
     if !ranges.is_empty() && context.flags.before_dash.unwrap_or(context.flags.args.len()) > 0 {
@@ -64,7 +64,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     }
     let client = Client::open(context)?;
     let request = parsed.request(&context.flags).map_err(bad_args)?;
-    runtime().block_on(async {
+    block_on(async {
         let watches = Watches::of(&client);
         print(watches.watch(request), &context.printer, parsed.command.as_deref()).await
     })?;

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{Call, Exit, code, settings};
-use crate::client::{Client, Log, Settings, runtime};
+use crate::client::{Client, Log, Settings, block_on};
 use crate::commands::snapshot::{download, path_of};
 use crate::flags::Flags;
 use crate::offline::inspect::{is_in_use, member_of};
@@ -69,7 +69,7 @@ fn save(call: &Call, request: &Request, file: &Path) -> Result<(), Exit> {
     let member = member_of(data_dir, request.snapshot_wal_dir.as_deref()).map_err(failed)?;
     let settings = v3_settings(call)?;
     let client = Client::with(&settings, settings.endpoints.clone(), Log::Health).map_err(of_v3)?;
-    runtime().block_on(client.log_in()).map_err(failed)?;
+    block_on(client.log_in()).map_err(failed)?;
     let mut seen = Vec::new();
     for endpoint in &settings.endpoints {
         let found = match client.status(endpoint).map(|status| status.header.unwrap_or_default()) {

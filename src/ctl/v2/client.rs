@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::http::{Connector, Endpoint, Failure, Request, Response};
 use super::settings::Settings;
 use super::{Call, Exit, code};
-use crate::client::runtime;
+use crate::client::block_on;
 use crate::say_error;
 
 /// The error of a body that is not the answer of an etcd.
@@ -180,7 +180,7 @@ impl Client {
 
     /// Sends a request to the endpoints, beginning with the one that has answered last.
     pub(super) fn send(&mut self, request: &Request, retry: Retry, limit: Limit) -> Result<Response, Error> {
-        runtime().block_on(async {
+        block_on(async {
             if limit == Limit::None {
                 return self.try_endpoints(request, retry).await;
             }
@@ -200,7 +200,7 @@ impl Client {
         connector.prepare(std::slice::from_ref(&endpoint))?;
         let request = Request::new("GET", "");
         let exchange = async { timeout(connector.total_timeout, connector.send(&endpoint, &request, None)).await };
-        let answer = runtime().block_on(exchange);
+        let answer = block_on(exchange);
         let answer = answer.unwrap_or_else(|_| Err(Failure::other("context deadline exceeded")));
         answer.map_err(|failure| format!("Get \"{url}\": {}", failure.text))
     }

@@ -1,6 +1,7 @@
 //! Calls that block, for commands. An error is the text to print, or the [`Failure`] that ends the command.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::OnceLock;
 
 use lockstep_proto::etcdserverpb::auth_client::AuthClient;
@@ -24,7 +25,7 @@ impl Client {
     /// Reads a range as a stream of chunks and merges them.
     pub fn range_stream(&self, request: RangeRequest) -> Result<RangeResponse, Failure> {
         let failed = |why| Failure::new(code::ERROR, why);
-        runtime().block_on(async {
+        block_on(async {
             let deadline = self.deadline();
             let send = async |channel, request| kv(channel).range_stream(request).await;
             let chunks = loop {
@@ -64,23 +65,23 @@ impl Client {
     }
 
     pub fn lease_grant(&self, ttl_s: i64) -> Result<LeaseGrantResponse, String> {
-        runtime().block_on(self.lease_grant_until(self.deadline(), ttl_s))
+        block_on(self.lease_grant_until(self.deadline(), ttl_s))
     }
 
     pub fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, String> {
         let send = async |channel, request| lease(channel).lease_revoke(request).await;
-        runtime().block_on(self.call(self.deadline(), Retry::Yes, LeaseRevokeRequest { id }, send))
+        block_on(self.call(self.deadline(), Retry::Yes, LeaseRevokeRequest { id }, send))
     }
 
     /// This call and [`Client::leases`] end at the command's timeout. In etcdctl they have no time limit.
     pub fn lease_time_to_live(&self, id: i64, keys: bool) -> Result<LeaseTimeToLiveResponse, String> {
         let send = async |channel, request| lease(channel).lease_time_to_live(request).await;
-        runtime().block_on(self.call(self.deadline(), Retry::Yes, LeaseTimeToLiveRequest { id, keys }, send))
+        block_on(self.call(self.deadline(), Retry::Yes, LeaseTimeToLiveRequest { id, keys }, send))
     }
 
     pub fn leases(&self) -> Result<LeaseLeasesResponse, String> {
         let send = async |channel, request| lease(channel).lease_leases(request).await;
-        runtime().block_on(self.call(self.deadline(), Retry::Yes, LeaseLeasesRequest {}, send))
+        block_on(self.call(self.deadline(), Retry::Yes, LeaseLeasesRequest {}, send))
     }
 
     pub fn member_list(&self, linearizable: bool) -> Result<MemberListResponse, Failure> {
@@ -119,7 +120,7 @@ impl Client {
 
     pub fn alarm(&self, deadline: Instant, request: AlarmRequest) -> Result<AlarmResponse, Failure> {
         let send = async |channel, request| maintenance(channel).alarm(request).await;
-        let answer = runtime().block_on(self.call(deadline, Retry::Yes, request, send));
+        let answer = block_on(self.call(deadline, Retry::Yes, request, send));
         answer.map_err(|why| Failure::new(code::ERROR, why))
     }
 
@@ -127,14 +128,14 @@ impl Client {
     pub fn status(&self, endpoint: &str) -> Result<StatusResponse, String> {
         let (client, deadline) = (self.at(endpoint), self.deadline());
         let send = async |channel, request| maintenance(channel).status(request).await;
-        runtime().block_on(client.call(deadline, Retry::Yes, StatusRequest {}, send))
+        block_on(client.call(deadline, Retry::Yes, StatusRequest {}, send))
     }
 
     /// Sends the request to one endpoint. The error is the text to print.
     pub fn hash_kv(&self, endpoint: &str, request: HashKvRequest) -> Result<HashKvResponse, String> {
         let (client, deadline) = (self.at(endpoint), self.deadline());
         let send = async |channel, request| maintenance(channel).hash_kv(request).await;
-        runtime().block_on(client.call(deadline, Retry::Yes, request, send))
+        block_on(client.call(deadline, Retry::Yes, request, send))
     }
 
     pub fn tenant_change(&self, request: TenantChange) -> Result<TenantList, Failure> {
@@ -160,7 +161,7 @@ impl Client {
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let answer = runtime().block_on(self.call(self.deadline(), retry, request, send));
+        let answer = block_on(self.call(self.deadline(), retry, request, send));
         answer.map_err(|why| Failure::new(code::ERROR, why))
     }
 }
@@ -218,6 +219,18 @@ pub fn runtime() -> &'static Runtime {
     RUNTIME.get_or_init(|| {
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime can be built")
     })
+}
+
+/// Runs a future on [`runtime`]. The future's type is erased, because tokio's scheduler would otherwise be compiled
+/// once for each caller.
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    #[inline(never)]
+    fn run(future: Pin<Box<dyn Future<Output = ()> + '_>>) {
+        runtime().block_on(future);
+    }
+    let mut output = None;
+    run(Box::pin(async { output = Some(future.await) }));
+    output.expect("the future has ended")
 }
 
 /// Adds a chunk to the whole response, as protobuf merges two messages.

@@ -1,7 +1,7 @@
 //! Opens the client of a command.
 
 use super::{Failure, code, login, security};
-use crate::client::blocking::runtime;
+use crate::client::blocking::block_on;
 use crate::client::credentials::Identity;
 use crate::client::{Client, Log, Settings};
 use crate::pflag::Flags;
@@ -53,7 +53,7 @@ impl Client {
 
     pub fn open_with(settings: &Settings) -> Result<Client, Failure> {
         let client = Client::with(settings, settings.endpoints.clone(), Log::Command)?;
-        runtime().block_on(client.log_in()).map_err(|why| Failure::new(code::BAD_CONNECTION, why))?;
+        block_on(client.log_in()).map_err(|why| Failure::new(code::BAD_CONNECTION, why))?;
         Ok(client)
     }
 

@@ -24,7 +24,7 @@ pub(super) use self::survey::explain_denial;
 pub(super) use self::verdict::SAFE_TO_KILL;
 use self::verdict::judge;
 use super::snapshot::path_of;
-use crate::client::{Settings, runtime};
+use crate::client::{Settings, block_on};
 use crate::flags::Flags;
 use crate::offline::prepared;
 use crate::progress::waiting;
@@ -47,7 +47,7 @@ pub(super) fn run(context: &mut Context) -> Result<(), Failure> {
     }
     let limit = if context.flags.changed("command-timeout") { settings.command_timeout } else { HASH_LIMIT };
     let room = Some(context.flags.bytes("data-dir")).filter(|dir| !dir.is_empty()).map(|dir| room(path_of(dir)));
-    let (cluster, compared) = runtime().block_on(async {
+    let (cluster, compared) = block_on(async {
         let cluster = waiting("asking the members", survey::survey(&mut settings, &context.flags)).await?;
         let compared = match &cluster.users {
             Users::Denied(_) => None,

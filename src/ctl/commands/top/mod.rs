@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::ask::{Answer, Members};
 use self::screen::Screen;
-use crate::client::{Settings, runtime};
+use crate::client::{Settings, block_on};
 use crate::flags::{Flag, Kind, flag};
 use crate::printer::Format;
 use crate::progress::terminal_size;
@@ -55,10 +55,10 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     let of_callers = context.flags.bool("callers");
     let lines = if of_callers { callers::lines } else { table::lines };
     if format == Format::Simple && !context.flags.bool("once") && std::io::stdout().is_terminal() {
-        runtime().block_on(live(&mut members, lines));
+        block_on(live(&mut members, lines));
         return Ok(());
     }
-    let answers = runtime().block_on(members.ask(limit));
+    let answers = block_on(members.ask(limit));
     if of_callers && callers::reports(&answers).count() == 0 && ask::statuses(&answers).count() > 0 {
         return Err(Failure::new(code::ERROR, callers::MISSING));
     }

@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::Failure;
-use crate::client::{Client, runtime};
+use crate::client::{Client, block_on};
 use crate::commands::snapshot::failed;
 
 const PAGE_LIMIT: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ pub(super) fn events(
     if request.start_revision > until {
         return Ok(None);
     }
-    runtime().block_on(async {
+    block_on(async {
         let watches = Watches::of(client);
         let (mut watch, mut silent) = (watches.watch(request), Duration::ZERO);
         while silent < SILENCE {
@@ -112,7 +112,6 @@ fn ask(client: &Client, urls: &mut Vec<String>, query: &str) -> Vec<Value> {
         _ => None,
     };
     let answers;
-    (*urls, answers) =
-        runtime().block_on(async { join_all(urls.iter().map(&page)).await }).into_iter().flatten().unzip();
+    (*urls, answers) = block_on(async { join_all(urls.iter().map(&page)).await }).into_iter().flatten().unzip();
     answers
 }
