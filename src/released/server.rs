@@ -252,8 +252,9 @@ pub mod login_limits {
 
 #[doc(hidden)]
 pub mod metrics {
+    pub use lockstep_server::telemetry::metrics::Metrics;
     pub use lockstep_server::telemetry::metrics::calls::MethodMetrics;
-    pub use lockstep_server::telemetry::metrics::{METRICS, Metrics};
+    pub use lockstep_server::telemetry::process::METRICS;
 
     pub mod calls {
         pub use lockstep_server::telemetry::metrics::calls::{Calls, MethodMetrics};
@@ -351,10 +352,13 @@ pub mod tokens {
 
 #[doc(hidden)]
 pub mod traces {
-    pub use lockstep_server::telemetry::traces::{Exporter, MAX_SAMPLING_RATE, Parent, Settings, Span, is_on, start};
+    pub use lockstep_server::released::is_on;
+    pub use lockstep_server::telemetry::process::start_tracing as start;
+    pub use lockstep_server::telemetry::traces::{Exporter, MAX_SAMPLING_RATE, Parent, Settings, Span};
 
     pub mod calls {
-        pub use lockstep_server::telemetry::traces::calls::{LocalAddress, carry, current, record};
+        pub use lockstep_server::released::record;
+        pub use lockstep_server::telemetry::traces::calls::{LocalAddress, carry, current};
     }
 
     pub mod context {
@@ -370,7 +374,8 @@ pub mod traces {
     }
 
     pub mod passage {
-        pub use lockstep_server::telemetry::traces::passage::{Proposal, applied, committed, recorded, synced};
+        pub use lockstep_server::released::{applied, committed, recorded, synced};
+        pub use lockstep_server::telemetry::traces::passage::Proposal;
     }
 
     pub mod requests {

@@ -33,7 +33,8 @@ pub mod jobs;
 pub mod node;
 pub mod peer;
 pub mod pool;
-mod released;
+#[doc(hidden)]
+pub mod released;
 pub mod start;
 mod status;
 pub mod telemetry;

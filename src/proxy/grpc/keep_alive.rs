@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Status, Streaming};
 
 use super::caller::{Caller, Rights};
-use super::payloads;
+use super::payloads::Payloads;
 use super::raw::{decode, encode};
 use super::shared::{SharedTasks, may_share};
 use super::upstream::Upstream;
@@ -47,14 +47,15 @@ struct Renewal {
 type Keeper = UnboundedSender<Renewal>;
 
 pub(super) struct KeepAlives {
+    payloads: Payloads,
     upstream: Arc<Upstream>,
     /// By the rights of the clients, whether they need a leader, and the group of the lease.
     keepers: SharedTasks<(Rights, bool, u64), Renewal>,
 }
 
 impl KeepAlives {
-    pub(super) fn new(upstream: Arc<Upstream>) -> KeepAlives {
-        KeepAlives { upstream, keepers: SharedTasks::default() }
+    pub(super) fn new(upstream: Arc<Upstream>, payloads: Payloads) -> KeepAlives {
+        KeepAlives { payloads, upstream, keepers: SharedTasks::default() }
     }
 
     /// Opens a client's stream.
@@ -125,7 +126,7 @@ impl Stream for KeepAliveStream {
             if let Poll::Ready(Some(answer)) = this.answered.poll_recv(cx) {
                 this.under_way -= 1;
                 let answer = answer.map(|answer| encode(&answer));
-                answer.iter().for_each(|message| payloads::returned(PATH, message));
+                answer.iter().for_each(|message| this.all.payloads.returned(PATH, message));
                 return Poll::Ready(Some(answer));
             }
             let Some(requests) = this.requests.as_mut().filter(|_| this.under_way < CLIENT_REQUESTS_MAX) else {
@@ -134,7 +135,7 @@ impl Stream for KeepAliveStream {
             match Pin::new(requests).poll_next(cx) {
                 Poll::Ready(Some(message)) => {
                     let message = message?;
-                    payloads::received(PATH, &message);
+                    this.all.payloads.received(PATH, &message);
                     let request: LeaseKeepAliveRequest = decode(message)?;
                     this.renew(request.id);
                 }

@@ -15,7 +15,7 @@ use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
 use lockstep_server::http::health::health_page;
 use lockstep_server::http::{debug, fallback, only, plain};
-use lockstep_server::telemetry::metrics::METRICS;
+use lockstep_server::telemetry::process::METRICS;
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
 

@@ -22,7 +22,7 @@ use super::cluster::Cluster;
 use super::forward::{Forward, Responses};
 use super::keep_alive::KeepAlives;
 use super::kv::Kv;
-use super::payloads;
+use super::payloads::Payloads;
 use super::raw::Raw;
 use super::watch::{WatchCodec, Watches};
 
@@ -38,6 +38,7 @@ pub(super) struct Services {
     pub keep_alives: Arc<KeepAlives>,
     pub cluster: Cluster,
     pub forward: Forward,
+    pub payloads: Payloads,
     /// The length of the longest request.
     pub max_request: usize,
 }
@@ -83,11 +84,12 @@ impl Services {
             let services = self.clone();
             async move {
                 let caller = Caller::of(&request);
-                payloads::received(path, request.get_ref());
+                let payloads = services.payloads;
+                payloads.received(path, request.get_ref());
                 let answer = services.call(path, &caller, request.into_inner()).await;
                 match &answer {
-                    Ok(message) => payloads::returned(path, message),
-                    Err(status) => payloads::failed(path, status),
+                    Ok(message) => payloads.returned(path, message),
+                    Err(status) => payloads.failed(path, status),
                 }
                 answer.map(Response::new)
             }
@@ -101,11 +103,12 @@ impl Services {
             let services = self.clone();
             async move {
                 let caller = Caller::of(&request);
-                payloads::received(path, request.get_ref());
+                let payloads = services.payloads;
+                payloads.received(path, request.get_ref());
                 let responses = services.forward.stream(path, &caller, request.into_inner()).await?;
                 let logged = responses.inspect(move |response| match response {
-                    Ok(message) => payloads::returned(path, message),
-                    Err(status) => payloads::failed(path, status),
+                    Ok(message) => payloads.returned(path, message),
+                    Err(status) => payloads.failed(path, status),
                 });
                 Ok::<Response<Responses>, Status>(Response::new(Box::pin(logged)))
             }

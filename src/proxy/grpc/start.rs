@@ -12,6 +12,7 @@ use lockstep_host::net::url::Url;
 use lockstep_host::os::open_files;
 use lockstep_host::pflag::Flags;
 use lockstep_server::connection::app::{App, Pings};
+use lockstep_server::connection::limits::Limits;
 use lockstep_server::connection::listen::{Listener, ServeOptions, SocketOptions, serve};
 use lockstep_server::pool::workers::Workers;
 use lockstep_server::start::certificates::Certificates;
@@ -30,10 +31,11 @@ use super::kv::store::Store;
 use super::kv::{Kv, session};
 use super::namespace::Namespace;
 use super::pages::Pages;
+use super::payloads::Payloads;
+use super::security;
 use super::service::Services;
 use super::upstream::{self, Upstream};
 use super::watch::Watches;
-use super::{payloads, security};
 use crate::command::Refusal;
 use crate::discovery;
 
@@ -168,18 +170,16 @@ async fn serve_until_signal(
     let leasing = lease_keys(flags, &members)?;
     let pages = pages(flags, &members, tls.as_ref())?;
     let services = services(flags, &members, registration.clone(), leasing.clone());
-    let app = App::of_services(None, services, pages.clone(), Pings::Limited);
+    let limits = Arc::new(Limits::default());
+    let app = limits.apply_to(App::of_services(None, services, pages.clone(), Pings::Limited));
     follow_members(flags, &members.upstream);
-    if flags.bool("experimental-enable-grpc-logging") {
-        payloads::enable();
-    }
     let (stop, stopping) = channel(false);
     let mut signals = Signals::listen()?;
     let certificates =
         Certificates::of_grpc_proxy(certificate, metrics_certificate, members.dialing.dialer.tls, &systemd)?;
     tokio::spawn(certificates.keep_current(stopping.clone(), systemd.clone()));
     let options = serve_options(flags, max_connections);
-    tokio::spawn(serve(metrics, App::of_pages(pages), options, workers.clone(), stopping.clone()));
+    tokio::spawn(serve(metrics, limits.apply_to(App::of_pages(pages)), options, workers.clone(), stopping.clone()));
     let serving = tokio::spawn(serve(clients, app, options, workers, stopping));
     info!(address = flags.text("listen-addr"), "started gRPC proxy");
     systemd.ready("serving clients");
@@ -246,10 +246,12 @@ fn services(
     leasing: Option<Arc<Leasing>>,
 ) -> Router {
     let (store, upstream, namespace) = (&members.store, &members.upstream, &members.store.namespace);
+    let payloads = Payloads { are_logged: flags.bool("experimental-enable-grpc-logging") };
     let services = Services {
+        payloads,
         kv: Kv::new(store.clone(), leasing),
-        watches: Watches::new(upstream.clone(), namespace.clone()),
-        keep_alives: Arc::new(KeepAlives::new(upstream.clone())),
+        watches: Watches::new(upstream.clone(), namespace.clone()).logging(payloads),
+        keep_alives: Arc::new(KeepAlives::new(upstream.clone(), payloads)),
         cluster: Cluster::new(store.clone(), flags.text("advertise-client-url"), registration),
         forward: Forward { upstream: upstream.clone(), namespace: namespace.clone() },
         max_request: members.max_request,

@@ -20,7 +20,7 @@ use lockstep_server::connection::app::{App, Pings};
 use lockstep_server::connection::limits::Account;
 use lockstep_server::http;
 use lockstep_server::http::access::Access;
-use lockstep_server::telemetry::metrics::METRICS;
+use lockstep_server::telemetry::process::METRICS;
 use lockstep_server::v2::read_body;
 use serde_json::json;
 use tokio::time::Instant;

@@ -1,6 +1,7 @@
 //! A request on keys or leases while it is being answered: who asks, when it is its turn, and what the logs and the
 //! statistics say about it.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -20,18 +21,19 @@ use tonic::{Response, Status};
 
 use super::damage;
 use crate::auth::caller::{Caller, Source};
-use crate::auth::denied;
+use crate::auth::denied::Denials;
 use crate::connection::limits::{Account, exhausted};
 use crate::node::{Clearance, Encoded, Node};
 use crate::pool::blocking::Share;
-use crate::telemetry::load::{self, Load};
-use crate::telemetry::metrics::METRICS;
+use crate::telemetry::load::Load;
 use crate::telemetry::request_text::text;
-use crate::telemetry::slow::{self, Outcome, Sizes};
-use crate::telemetry::stages::{self, Stage};
-use crate::telemetry::{Who, audit};
+use crate::telemetry::slow::{Outcome, Sizes};
+use crate::telemetry::stages::Stage;
+use crate::telemetry::{Telemetry, Who, audit};
 
-pub(super) struct Asked {
+pub(super) struct Asked<'a> {
+    /// Borrowed, except by a stream. All threads would contend for the count of references.
+    telemetry: Cow<'a, Arc<Telemetry>>,
     pub caller: Caller,
     /// The path of the method, such as `/etcdserverpb.KV/Put`.
     method: &'static str,
@@ -57,16 +59,38 @@ struct Pacing {
     is_patient: bool,
 }
 
-impl Asked {
+impl<'a> Asked<'a> {
     /// Counts the request against the rate of its tenant. The caller must wait for [`Asked::paced`]. A request
     /// without a `command` reads leases.
     pub(super) fn new(
+        node: &'a Node,
+        caller: Caller,
+        method: &'static str,
+        source: &impl Source,
+        command: Option<Command<'_>>,
+    ) -> Asked<'a> {
+        Asked::begin(Cow::Borrowed(&node.telemetry), node, caller, method, source, command)
+    }
+
+    /// Like [`Asked::new`], for a request whose answer outlives its handler.
+    pub(super) fn streamed(
         node: &Node,
         caller: Caller,
         method: &'static str,
         source: &impl Source,
         command: Option<Command<'_>>,
-    ) -> Asked {
+    ) -> Asked<'static> {
+        Asked::begin(Cow::Owned(node.telemetry.clone()), node, caller, method, source, command)
+    }
+
+    fn begin(
+        telemetry: Cow<'a, Arc<Telemetry>>,
+        node: &Node,
+        caller: Caller,
+        method: &'static str,
+        source: &impl Source,
+        command: Option<Command<'_>>,
+    ) -> Asked<'a> {
         let (mut first_key, mut writes, mut puts, mut lists) = (None, false, false, false);
         let mut note = |touch: Touch<'_>| {
             first_key.get_or_insert_with(|| touch.keys().0.clone());
@@ -93,7 +117,7 @@ impl Asked {
         let (flow, pace) = node.flow(&caller, source.account(), command, limit);
         let (pace, account) = (pace.flatten(), source.account().cloned());
         let (reading, bytes, took_us) = Default::default();
-        Asked { caller, method, began, reading, account, flow, pace, first_key, bytes, took_us }
+        Asked { telemetry, caller, method, began, reading, account, flow, pace, first_key, bytes, took_us }
     }
 
     /// The wait is not counted as the request's time: it is no load, and does not make the request slow.
@@ -111,7 +135,7 @@ impl Asked {
             pacing.paces.retain(|(_, pace)| pace.is_refused);
             if !pacing.is_patient && !pacing.paces.is_empty() {
                 self.end();
-                METRICS.tenant_refusals.with_label_values(&["rate"]).inc();
+                self.telemetry.metrics.tenant_refusals.with_label_values(&["rate"]).inc();
                 return Err(exhausted());
             }
             for (access, pace) in &mut pacing.paces {
@@ -129,7 +153,7 @@ impl Asked {
         request: &(impl Method + Message),
     ) -> Result<Clearance, EtcdError> {
         let cleared = node.clear(&self.caller, |auth, by| auth.may_touch(by, command));
-        cleared.map_err(|error| denied::deny_message(&self.caller, self.account.as_ref(), request, error))
+        cleared.map_err(|error| node.users.denials.deny_message(&self.caller, self.account.as_ref(), request, error))
     }
 
     /// Checks the rights for a write. Each member does so again when it applies the entry.
@@ -162,7 +186,9 @@ impl Asked {
             alarm = alarm::refusal(&node.raised_alarms(), command);
         }
         self.end();
-        denied::report_write(&self.caller, self.account.as_ref(), self.method, error, command, || shown(command));
+        node.users
+            .denials
+            .report_write(&self.caller, self.account.as_ref(), self.method, error, command, || shown(command));
         Err(alarm.unwrap_or(error))
     }
 
@@ -188,9 +214,9 @@ impl Asked {
     }
 
     fn end_early(&self, error: &str) {
-        if slow::is_slow_answer(self.end()) && slow::may_write() {
-            let stage = stages::of_write(self.began, Stage::Other);
-            slow::answered(self.began, stage, self.who(), self.method, Sizes::UNKNOWN, "", Some(error));
+        if self.telemetry.slow.is_slow_answer(self.end()) && self.telemetry.slow.may_write() {
+            let stage = self.telemetry.stages.of_write(self.began, Stage::Other);
+            self.answered_slowly(stage, Sizes::UNKNOWN, &Outcome::new(String::new(), Some(error)));
         }
     }
 
@@ -204,7 +230,7 @@ impl Asked {
         memory_bytes: u64,
     ) -> impl Future<Output = Result<Applied, Status>> + Send {
         let command = Command::of(&request).expect("services propose what is applied");
-        let entry = audit::Entry::begin(self.who(), self.method, command);
+        let entry = self.telemetry.audit.begin_write(self.who(), self.method, command);
         // For a request on keys, the clearance covers all that `may_propose` checks.
         let permitted = match self.first_key {
             Some(_) => Ok(()),
@@ -258,8 +284,8 @@ impl Asked {
             || encoded.map(|entry| text(&schema::ETCDSERVERPB_INTERNALRAFTREQUEST, &entry.data)).unwrap_or_default();
         match EtcdError::from_message(refusal.message()) {
             Some(error @ (EtcdError::PermissionDenied | EtcdError::UserEmpty | EtcdError::UserNotFound)) => {
-                let report = if is_audited { denied::report_audited } else { denied::report };
-                report(&self.caller, self.account.as_ref(), self.method, error, shown);
+                let report = if is_audited { Denials::report_audited } else { Denials::report };
+                report(&node.users.denials, &self.caller, self.account.as_ref(), self.method, error, shown);
                 refusal
             }
             Some(error @ EtcdError::AnswerLost) => {
@@ -305,33 +331,33 @@ impl Asked {
         describe: impl FnOnce(&mut Outcome, &mut Sizes),
     ) {
         let took = self.end();
-        let (is_slow_apply, is_slow_answer) = (slow::is_slow_apply(took), slow::is_slow_answer(took));
+        let (is_slow_apply, is_slow_answer) =
+            (self.telemetry.slow.is_slow_apply(took), self.telemetry.slow.is_slow_answer(took));
         if is_slow_apply {
-            METRICS.slow_apply.inc();
+            self.telemetry.metrics.slow_apply.inc();
         }
-        if !(is_slow_apply || is_slow_answer) || !slow::may_write() {
+        if !(is_slow_apply || is_slow_answer) || !self.telemetry.slow.may_write() {
             return;
         }
         let (mut outcome, mut sizes) = (Outcome::default(), Sizes::UNKNOWN);
         describe(&mut outcome, &mut sizes);
         outcome.error = answer.err().map(|status| status.message().to_owned());
-        let stage = stages::of_read(self.began, self.reading.get().copied());
+        let stage = self.telemetry.stages.of_read(self.began, self.reading.get().copied());
         if is_slow_apply {
-            slow::applied(took, stage, self.who(), prefix, &outcome);
+            self.telemetry.slow.applied(took, stage, self.who(), prefix, &outcome);
         }
         if is_slow_answer {
-            let (request, error) = (&outcome.request, outcome.error.as_deref());
-            slow::answered(self.began, stage, self.who(), self.method, sizes, request, error);
+            self.answered_slowly(stage, sizes, &outcome);
         }
     }
 
     /// Reports a write that took long. `entry` is the data of its log entry.
     fn proposed(&self, node: &Node, entry: &Bytes, answer: &Result<Applied, Status>) {
-        if !slow::is_slow_answer(self.end()) || !slow::may_write() {
+        if !self.telemetry.slow.is_slow_answer(self.end()) || !self.telemetry.slow.may_write() {
             return;
         }
         let has_peers = node.membership().voters().count() > 1;
-        let stage = stages::of_write(self.began, if has_peers { Stage::Quorum } else { Stage::Other });
+        let stage = self.telemetry.stages.of_write(self.began, if has_peers { Stage::Quorum } else { Stage::Other });
         let mut sizes = Sizes::UNKNOWN;
         let error = answer.as_ref().err().map(Status::message);
         let request = InternalRaftRequest::decode(entry.clone()).unwrap_or_default();
@@ -342,7 +368,7 @@ impl Asked {
             }
             InternalRaftRequest { txn: Some(txn), .. } => (&schema::ETCDSERVERPB_TXNREQUEST, txn.encode_to_vec()),
             // As in etcd, nothing is said about a compaction or a lease.
-            _ => return slow::answered(self.began, stage, self.who(), self.method, sizes, "", error),
+            _ => return self.answered_slowly(stage, sizes, &Outcome::new(String::new(), error)),
         };
         sizes.request = (0, bytes.len() as i64);
         sizes.response = (0, 0);
@@ -358,7 +384,11 @@ impl Asked {
         if request.put.is_some() {
             sizes.request.0 = 1;
         }
-        slow::answered(self.began, stage, self.who(), self.method, sizes, &text(message, &bytes), error);
+        self.answered_slowly(stage, sizes, &Outcome::new(text(message, &bytes), error));
+    }
+
+    fn answered_slowly(&self, stage: Stage, sizes: Sizes, outcome: &Outcome) {
+        self.telemetry.slow.answered(self.began, stage, self.who(), self.method, sizes, outcome);
     }
 
     fn who(&self) -> Who<'_> {
@@ -379,12 +409,16 @@ fn shown(command: Command<'_>) -> String {
     text(&schema::ETCDSERVERPB_INTERNALRAFTREQUEST, &entry.encode_to_vec())
 }
 
-impl Drop for Asked {
+impl Drop for Asked<'_> {
     fn drop(&mut self) {
         if self.took_us.load(Relaxed) == 0 {
             self.end_early("the client has given up");
         }
         let (bytes, time_us) = (self.bytes.load(Relaxed), self.took_us.load(Relaxed));
-        load::count(self.who(), self.first_key.as_deref(), Load { requests: 1, bytes, time_us, watch_events: 0 });
+        self.telemetry.load.count(
+            self.who(),
+            self.first_key.as_deref(),
+            Load { requests: 1, bytes, time_us, watch_events: 0 },
+        );
     }
 }

@@ -16,14 +16,12 @@ use tonic::{Request, Response, Status};
 use super::kv::unexpected;
 use super::status;
 use crate::auth::caller::{Caller, Source};
-use crate::auth::denied::{deny, deny_audited, deny_message};
 use crate::auth::login_limits::address_of;
-use crate::auth::logins::{Attempt, hash};
+use crate::auth::logins::Attempt;
 use crate::connection::limits::Account;
 use crate::node::Node;
 use crate::node::releases::check_knows_users;
 use crate::pool::blocking::run_blocking;
-use crate::telemetry::audit;
 
 pub struct Auth {
     pub node: Arc<Node>,
@@ -37,14 +35,15 @@ macro_rules! change {
         let caller = $self.node.admit(&$request).await?;
         let $field = Some($request.get_ref().clone());
         let change = $self.change(&caller, InternalRaftRequest { $field, ..Default::default() });
-        audit::check()?;
+        $self.node.telemetry.audit.check()?;
         // The right is decided when the entry is applied. This member may not know the newest roles yet.
         let has_right = $self.node.require_root(&caller).is_ok();
-        let changed = audit::call(caller.who($request.account()), has_right, $request.get_ref(), change).await;
+        let who = caller.who($request.account());
+        let changed = $self.node.telemetry.audit.call(who, has_right, $request.get_ref(), change).await;
         if changed.is_err()
             && let Err(error) = $self.node.require_root(&caller)
         {
-            deny_audited(&caller, &$request, error);
+            $self.node.users.denials.deny_audited(&caller, &$request, error);
         }
         let header = changed?;
         Ok(Response::new(pb::$response { header }))
@@ -59,7 +58,7 @@ impl auth_server::Auth for Auth {
         let login = Login::new(request);
         if self.node.auth().is_enabled() {
             let admitted = self.node.users.logins.admit(login.address, &login.name);
-            admitted.map_err(|error| login.refuse(error))?;
+            admitted.map_err(|error| login.refuse(&self.node, error))?;
         }
         self.node.confirm().await?;
         loop {
@@ -101,7 +100,8 @@ impl auth_server::Auth for Auth {
         self.admit_to_hash(&request).await?;
         let add = request.get_mut();
         if !add.options.is_some_and(|options| options.no_password) {
-            add.hashed_password = hash(std::mem::take(&mut add.password), self.node.users.bcrypt_cost).await?;
+            add.hashed_password =
+                self.node.users.logins.hash(std::mem::take(&mut add.password), self.node.users.bcrypt_cost).await?;
         }
         change!(self, request, auth_user_add, AuthUserAddResponse)
     }
@@ -135,7 +135,8 @@ impl auth_server::Auth for Auth {
         self.admit_to_hash(&request).await?;
         let change = request.get_mut();
         if !change.password.is_empty() {
-            change.hashed_password = hash(std::mem::take(&mut change.password), self.node.users.bcrypt_cost).await?;
+            change.hashed_password =
+                self.node.users.logins.hash(std::mem::take(&mut change.password), self.node.users.bcrypt_cost).await?;
         }
         change!(self, request, auth_user_change_password, AuthUserChangePasswordResponse)
     }
@@ -222,7 +223,7 @@ impl Auth {
     /// Hashing a password takes long, so only `root` may ask for it.
     async fn admit_to_hash<T: Method + Message>(&self, request: &Request<T>) -> Result<(), EtcdError> {
         let caller = self.node.admit(request).await?;
-        self.node.require_root(&caller).map_err(|error| deny(&caller, request, error))
+        self.node.require_root(&caller).map_err(|error| self.node.users.denials.deny(&caller, request, error))
     }
 
     /// The users and roles after a linearizable read, if `rule` allows it.
@@ -233,7 +234,7 @@ impl Auth {
     ) -> Result<Arc<Rules>, EtcdError> {
         let caller = self.node.admit(request).await?;
         self.node.confirm().await?;
-        self.node.permit(&caller, rule).map_err(|error| deny(&caller, request, error))?;
+        self.node.permit(&caller, rule).map_err(|error| self.node.users.denials.deny(&caller, request, error))?;
         Ok(self.node.auth())
     }
 
@@ -243,13 +244,13 @@ impl Auth {
         if !auth.is_enabled() {
             return Err(status(EtcdError::AuthNotEnabled));
         }
-        let user = auth.user(&login.name).ok_or_else(|| login.refuse(EtcdError::AuthFailed))?;
+        let user = auth.user(&login.name).ok_or_else(|| login.refuse(&self.node, EtcdError::AuthFailed))?;
         if user.options.is_some_and(|options| options.no_password) {
-            return Err(login.refuse(EtcdError::PasswordNotWanted));
+            return Err(login.refuse(&self.node, EtcdError::PasswordNotWanted));
         }
         let Login { address, name, password, .. } = login;
         let attempt = Attempt { address: *address, user: name, hash: &user.password, password, is_basic: false };
-        self.node.users.logins.check(attempt).await.map_err(|error| login.refuse(error))?;
+        self.node.users.logins.check(attempt).await.map_err(|error| login.refuse(&self.node, error))?;
         Ok(auth.revision())
     }
 
@@ -287,8 +288,8 @@ impl Login {
     }
 
     /// Reports a failed login.
-    fn refuse(&self, error: EtcdError) -> Status {
+    fn refuse(&self, node: &Node, error: EtcdError) -> Status {
         let request = pb::AuthenticateRequest { name: self.name.clone(), ..Default::default() };
-        status(deny_message(&Caller::Client, self.account.as_ref(), &request, error))
+        status(node.users.denials.deny_message(&Caller::Client, self.account.as_ref(), &request, error))
     }
 }

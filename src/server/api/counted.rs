@@ -4,7 +4,9 @@
 //! The counting code does not decode messages: it reads only the five-byte header of each message. Calls of the
 //! JSON gateway pass through this middleware as well.
 
+use std::borrow::Cow;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -22,35 +24,40 @@ use tonic::{Code, Status};
 use super::gzip;
 use crate::auth::caller::Caller;
 use crate::connection::limits::{Account, exhausted};
-use crate::telemetry::audit;
-use crate::telemetry::metrics::METRICS;
-use crate::telemetry::metrics::calls::MethodMetrics;
-use crate::telemetry::slow::{self, Sizes};
-use crate::telemetry::stages::{self, Stage};
+use crate::telemetry::Telemetry;
+use crate::telemetry::metrics::calls::{Calls, MethodId, MethodMetrics};
+use crate::telemetry::slow::{Outcome, Sizes};
+use crate::telemetry::stages::Stage;
 
-pub(super) async fn count(State(max_message): State<usize>, request: Request, next: Next) -> Response {
-    counted(max_message, request, |request| next.run(request)).await
+pub(super) async fn count(
+    State((telemetry, max_message)): State<(Arc<Telemetry>, usize)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    counted(&telemetry, max_message, request, |request| next.run(request)).await
 }
 
 /// Counts a call that `answer` answers.
 pub(super) async fn counted<F: Future<Output = Response>>(
+    telemetry: &Arc<Telemetry>,
     max_message: usize,
     mut request: Request,
     answer: impl FnOnce(Request) -> F,
 ) -> Response {
-    if audit::is_on() {
+    if telemetry.audit.is_on() {
         // tonic does not pass the path on to a service.
         let uri = request.uri().clone();
         request.extensions_mut().insert(uri);
     }
-    let Some(of) = METRICS.calls.method(request.uri().path()) else {
-        return match unknown_method(request.uri().path()) {
+    let calls = &telemetry.metrics.calls;
+    let Some(method) = calls.id(request.uri().path()) else {
+        return match unknown_method(calls, request.uri().path()) {
             Some(refusal) => refusal.into_http(),
             None => answer(request).await,
         };
     };
     let account = request.extensions().get::<Account>().cloned();
-    let mut call = Call::new(of, request.headers(), account.clone());
+    let mut call = Call::new(telemetry, method, request.headers(), account.clone());
     let is_gzip = match gzip::is_used(request.headers()) {
         Ok(is_gzip) => is_gzip,
         Err(refusal) => {
@@ -59,8 +66,9 @@ pub(super) async fn counted<F: Future<Output = Response>>(
         }
     };
     let held = account.clone().map(|of| MessageMemory { of, bytes: 0, is_partial: false, idle: None });
-    let messages = Messages::new(&of.received, &METRICS.grpc_received_bytes);
-    let mut body = Body::new(Counted { body: std::mem::take(request.body_mut()), messages, call: None, held });
+    let side = Side::Request(telemetry.clone(), method);
+    let mut body =
+        Body::new(Counted { body: std::mem::take(request.body_mut()), messages: Messages::default(), side, held });
     if is_gzip {
         body = gzip::inflated(request.headers_mut(), body, max_message, account);
     }
@@ -76,76 +84,101 @@ pub(super) async fn counted<F: Future<Output = Response>>(
 }
 
 /// grpc-go's error for a path that is none of the methods, if its service exists.
-fn unknown_method(path: &str) -> Option<Status> {
+fn unknown_method(calls: &Calls, path: &str) -> Option<Status> {
     let (service, method) = path.strip_prefix('/')?.rsplit_once('/')?;
-    METRICS
-        .calls
-        .has_service(service)
-        .then(|| Status::unimplemented(format!("unknown method {method} for service {service}")))
+    calls.has_service(service).then(|| Status::unimplemented(format!("unknown method {method} for service {service}")))
 }
 
 /// A call in progress. If it is dropped without a code, the client has gone away and the call counts as cancelled.
-pub(super) struct Call {
-    of: &'static MethodMetrics,
+pub(super) struct Call<'a> {
+    /// Borrowed until the call moves into the body of a response, which a short call never does.
+    telemetry: Cow<'a, Arc<Telemetry>>,
+    method: MethodId,
     began: Instant,
     pub code: Option<Code>,
     account: Option<Account>,
+    /// Whether a body continues this call, and counts its end.
+    has_moved: bool,
 }
 
-impl Call {
-    fn new(of: &'static MethodMetrics, headers: &HeaderMap, account: Option<Account>) -> Call {
+impl<'a> Call<'a> {
+    fn new(telemetry: &'a Arc<Telemetry>, method: MethodId, headers: &HeaderMap, account: Option<Account>) -> Call<'a> {
+        let calls = &telemetry.metrics.calls;
+        let of = calls.get(method);
         of.started.inc();
-        METRICS.calls.requested(of, headers.get("client-api-version").and_then(|v| v.to_str().ok()));
-        Call { of, began: Instant::now(), code: None, account }
+        calls.requested(of, headers.get("client-api-version").and_then(|v| v.to_str().ok()));
+        Call {
+            telemetry: Cow::Borrowed(telemetry),
+            method,
+            began: Instant::now(),
+            code: None,
+            account,
+            has_moved: false,
+        }
     }
 
     /// Begins a call whose only message, of `bytes`, has arrived.
-    pub(super) fn begin(of: &'static MethodMetrics, headers: &HeaderMap, account: Account, bytes: usize) -> Call {
-        let call = Call::new(of, headers, Some(account));
-        of.received.inc();
-        METRICS.grpc_received_bytes.inc_by(bytes as u64);
+    pub(super) fn begin(
+        telemetry: &'a Arc<Telemetry>,
+        method: MethodId,
+        headers: &HeaderMap,
+        account: Account,
+        bytes: usize,
+    ) -> Call<'a> {
+        let call = Call::new(telemetry, method, headers, Some(account));
+        call.of().received.inc();
+        telemetry.metrics.grpc_received_bytes.inc_by(bytes as u64);
         call
+    }
+
+    pub(super) fn of(&self) -> &MethodMetrics {
+        self.telemetry.metrics.calls.get(self.method)
     }
 
     /// Ends the call with a message of `bytes`.
     pub(super) fn sent(mut self, bytes: usize) {
-        self.of.sent.inc();
-        METRICS.grpc_sent_bytes.inc_by(bytes as u64);
+        self.of().sent.inc();
+        self.telemetry.metrics.grpc_sent_bytes.inc_by(bytes as u64);
         self.code = Some(Code::Ok);
     }
 
     /// Counts the messages of the response, and ends the call with it.
-    pub(super) fn answer_with(self, response: Response) -> Response {
-        response.map(|body| {
-            let messages = Messages::new(&self.of.sent, &METRICS.grpc_sent_bytes);
-            Body::new(Counted { body, messages, call: Some(self), held: None })
-        })
+    pub(super) fn answer_with(mut self, response: Response) -> Response {
+        self.has_moved = true;
+        let Call { method, began, code, .. } = self;
+        let telemetry = Cow::Owned(Arc::clone(&self.telemetry));
+        let side =
+            Side::Response(Call { telemetry, method, began, code, account: self.account.take(), has_moved: false });
+        response.map(|body| Body::new(Counted { body, messages: Messages::default(), side, held: None }))
     }
 }
 
-impl Drop for Call {
+impl Drop for Call<'_> {
     fn drop(&mut self) {
-        let code = self.code.unwrap_or(Code::Cancelled);
+        if self.has_moved {
+            return;
+        }
+        let Telemetry { metrics, slow, stages, .. } = &**self.telemetry;
+        let of = self.of();
         let took = self.began.elapsed();
-        METRICS.calls.handled(self.of, code, took.as_secs_f64());
+        metrics.calls.handled(of, self.code.unwrap_or(Code::Cancelled), took.as_secs_f64());
         // Calls on keys, grants and revocations report themselves, because they know their content and their user.
         let has_own_report = || {
-            let method = self.of.path.trim_start_matches("/etcdserverpb.");
+            let method = of.path.trim_start_matches("/etcdserverpb.");
             method.starts_with("KV/") || ["Lease/LeaseGrant", "Lease/LeaseRevoke"].contains(&method)
         };
-        if slow::is_slow_answer(took) && self.of.is_unary() && !has_own_report() && slow::may_write() {
+        if slow.is_slow_answer(took) && of.is_unary() && !has_own_report() && slow.may_write() {
             let who = Caller::Client.who(self.account.as_ref());
-            let stage = stages::of_write(self.began, Stage::Other);
+            let stage = stages.of_write(self.began, Stage::Other);
             let error = self.code.is_none().then_some("the client has given up");
-            slow::answered(self.began, stage, who, self.of.path, Sizes::UNKNOWN, "", error);
+            slow.answered(self.began, stage, who, of.path, Sizes::UNKNOWN, &Outcome::new(String::new(), error));
         }
     }
 }
 
 /// Finds the boundaries of the messages in a gRPC body.
+#[derive(Default)]
 struct Messages {
-    count: &'static IntCounter,
-    bytes: &'static IntCounter,
     head: u8,
     length: u32,
     /// How many bytes of the current message have passed so far, without its header.
@@ -161,11 +194,7 @@ pub(super) const HEAD_BYTES: usize = 5;
 pub(super) const KEPT_BYTES: usize = 16 << 10;
 
 impl Messages {
-    fn new(count: &'static IntCounter, bytes: &'static IntCounter) -> Messages {
-        Messages { count, bytes, head: 0, length: 0, partial: 0, longest: 0 }
-    }
-
-    fn feed(&mut self, mut data: &[u8]) {
+    fn feed(&mut self, mut data: &[u8], count: &IntCounter, bytes: &IntCounter) {
         while data.has_remaining() {
             if usize::from(self.head) < HEAD_BYTES {
                 let byte = data.get_u8();
@@ -177,13 +206,13 @@ impl Messages {
                 data.advance(taken);
                 self.length -= taken as u32;
                 self.partial += taken;
-                self.bytes.inc_by(taken as u64);
+                bytes.inc_by(taken as u64);
             }
             if usize::from(self.head) == HEAD_BYTES && self.length == 0 {
                 self.head = 0;
                 self.longest = self.longest.max(self.partial);
                 self.partial = 0;
-                self.count.inc();
+                count.inc();
             }
         }
     }
@@ -192,8 +221,25 @@ impl Messages {
 struct Counted {
     body: Body,
     messages: Messages,
-    call: Option<Call>,
+    side: Side,
     held: Option<MessageMemory>,
+}
+
+enum Side {
+    Request(Arc<Telemetry>, MethodId),
+    Response(Call<'static>),
+}
+
+impl Counted {
+    fn count(&mut self, data: &[u8]) {
+        match &self.side {
+            Side::Request(telemetry, method) => {
+                let metrics = &telemetry.metrics;
+                self.messages.feed(data, &metrics.calls.get(*method).received, &metrics.grpc_received_bytes);
+            }
+            Side::Response(call) => self.messages.feed(data, &call.of().sent, &call.telemetry.metrics.grpc_sent_bytes),
+        }
+    }
 }
 
 /// The memory of a request's messages, which is charged to the connection's account.
@@ -255,7 +301,7 @@ impl HttpBody for Counted {
         };
         if let Some(Ok(frame)) = &frame {
             if let Some(data) = frame.data_ref() {
-                self.messages.feed(data);
+                self.count(data);
                 let Messages { partial, longest, .. } = self.messages;
                 if let Some(held) = &mut self.held
                     && let Err(refusal) = held.hold(partial, longest)
@@ -263,7 +309,7 @@ impl HttpBody for Counted {
                     return Poll::Ready(Some(Err(axum::Error::new(refusal))));
                 }
             }
-            if let (Some(call), Some(trailers)) = (&mut self.call, frame.trailers_ref()) {
+            if let (Side::Response(call), Some(trailers)) = (&mut self.side, frame.trailers_ref()) {
                 call.code = Status::from_header_map(trailers).map(|status| status.code());
             }
         }

@@ -20,8 +20,7 @@ use super::{counted, finish, gzip, keep_alive, kv, lease};
 use crate::auth::caller::ClientAt;
 use crate::connection::direct::{Call, DirectServices, KEEP_ALIVE, ShortCall};
 use crate::connection::limits::{self, Account};
-use crate::telemetry::metrics::METRICS;
-use crate::telemetry::metrics::calls::MethodMetrics;
+use crate::telemetry::metrics::calls::MethodId;
 
 const GRPC: &str = "application/grpc";
 /// The headers of a call that is answered here are no larger. Larger ones are charged to their connection.
@@ -42,7 +41,7 @@ struct Known {
     kv: Arc<kv::Kv>,
     lease: Arc<lease::Lease>,
     method: Method,
-    of: &'static MethodMetrics,
+    id: MethodId,
     head: Arc<Head>,
 }
 
@@ -66,7 +65,7 @@ impl DirectServices for Services {
             };
             finish(response.map(Body::new))
         };
-        Box::pin(counted::counted(self.max_request, request, answer))
+        Box::pin(counted::counted(&self.kv.node.telemetry, self.max_request, request, answer))
     }
 
     fn call(&self, head: &Arc<Head>) -> Option<Call> {
@@ -81,8 +80,8 @@ impl DirectServices for Services {
             _ => return None,
         };
         let is_plain = head.bytes <= HEAD_BYTES && matches!(gzip::is_used(&head.headers), Ok(false));
-        let of = METRICS.calls.method(head.path.path()).filter(|_| is_plain)?;
-        Some(Call(Arc::new(Known { kv: self.kv.clone(), lease: self.lease.clone(), method, of, head: head.clone() })))
+        let id = self.kv.node.telemetry.metrics.calls.id(head.path.path()).filter(|_| is_plain)?;
+        Some(Call(Arc::new(Known { kv: self.kv.clone(), lease: self.lease.clone(), method, id, head: head.clone() })))
     }
 }
 
@@ -96,7 +95,7 @@ impl ShortCall for Known {
                         Ok(begun) => begun,
                         Err(refusal) => return refusal,
                     };
-                    let source = ClientAt(&self.head.headers, Some(&account), self.of.path);
+                    let source = ClientAt(&self.head.headers, Some(&account), call.of().path);
                     let answered = match Message::decode(message) {
                         Ok(request) => self.$service.$method(&source, request).await,
                         Err(why) => Err(Status::internal(why.to_string())),
@@ -118,12 +117,12 @@ impl ShortCall for Known {
 }
 
 /// A call that its connection may have.
-struct Begun {
+struct Begun<'a> {
     stream: limits::Stream,
-    call: counted::Call,
+    call: counted::Call<'a>,
 }
 
-async fn begin(known: &Known, account: &Account, message: &Bytes) -> Result<Begun, Answer<limits::Answer>> {
+async fn begin<'a>(known: &'a Known, account: &Account, message: &Bytes) -> Result<Begun<'a>, Answer<limits::Answer>> {
     let stream = match account.take_stream() {
         Ok(stream) => stream,
         Err(refusal) => return Err(Answer::Response(refusal.into_http().map(limits::Answer::unlimited))),
@@ -131,13 +130,15 @@ async fn begin(known: &Known, account: &Account, message: &Bytes) -> Result<Begu
     if !account.is_drained() {
         Box::pin(account.wait_until_drained()).await;
     }
-    Ok(Begun { stream, call: counted::Call::begin(known.of, &known.head.headers, account.clone(), message.len()) })
+    let telemetry = &known.kv.node.telemetry;
+    let call = counted::Call::begin(telemetry, known.id, &known.head.headers, account.clone(), message.len());
+    Ok(Begun { stream, call })
 }
 
 /// Encodes the answer. A long one is produced no faster than the client reads.
 fn end<M: Message>(
     stream: limits::Stream,
-    mut call: counted::Call,
+    mut call: counted::Call<'_>,
     answered: Result<tonic::Response<M>, Status>,
 ) -> Answer<limits::Answer> {
     let mut response = match answered {

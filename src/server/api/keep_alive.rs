@@ -24,7 +24,7 @@ use super::status;
 use super::stream_codec::{StreamCodec, buffers};
 use crate::auth::users::Proof;
 use crate::node::admission::wants_leader;
-use crate::telemetry::load::{self, Load};
+use crate::telemetry::load::Load;
 use crate::telemetry::traces::{Parent, calls, requests as spans};
 
 /// Maximum number of keep-alives of one stream that are renewed together.
@@ -161,7 +161,11 @@ impl Renewer {
             return Ok(());
         }
         let _spans = spans::renewals(self.call.as_ref(), &ids);
-        load::count(self.rights.who(), None, Load { requests: ids.len() as u64, ..Load::default() });
+        self.forwarder.node.telemetry.load.count(
+            self.rights.who(),
+            None,
+            Load { requests: ids.len() as u64, ..Load::default() },
+        );
         self.rights.permit(&self.forwarder.node, &ids).await?;
         let mut header = None;
         self.forwarder.node.fill(&mut header);

@@ -28,7 +28,7 @@ use crate::connection::limits::Account;
 use crate::node::releases::all_decode_nested_txns;
 use crate::node::{Clearance, Consistency, Node, Sealed};
 use crate::pool::blocking::run_in_turn;
-use crate::telemetry::metrics::{METRICS, requests};
+use crate::telemetry::metrics::requests;
 use crate::telemetry::traces::{Span, requests as spans};
 
 pub struct Kv {
@@ -59,14 +59,14 @@ impl kv_server::Kv for Kv {
         let caller = self.node.admit(&request).await?;
         let (ref source, request) = taken_apart(request);
         let mut asked =
-            Asked::new(&self.node, caller, "/etcdserverpb.KV/RangeStream", source, Some(Command::Range(&request)));
+            Asked::streamed(&self.node, caller, "/etcdserverpb.KV/RangeStream", source, Some(Command::Range(&request)));
         asked.paced(&self.node).await?;
         check::range_stream(&request).map_err(status)?;
         let span = spans::range("range_streaming", &request);
         let view = asked.waited(self.view(request.serializable, &span).await)?;
         let reader = self.reader(&asked, asked.clear_read(&self.node, Command::Range(&request), &request)?);
         let view = view.open(reader.clearance);
-        METRICS.ranged();
+        self.node.telemetry.metrics.ranged();
         let cost = cost::of_ranges(&view, [&request]);
         let mut permit = asked.waited(reader.selection_permit(cost, &view, &request).await)?;
         let select = {
@@ -117,7 +117,7 @@ impl Kv {
         check::range(&request).map_err(status)?;
         let answer = self.read(&asked, request.clone(), source.account(), takes_body(source)).await;
         asked.count_bytes(request.key.len() + answer.as_ref().map_or(0, |answer| answer.get_ref().encoded_len()));
-        METRICS.requests.served(requests::Op::Range, answer.is_ok(), asked.began);
+        self.node.telemetry.metrics.requests.served(requests::Op::Range, answer.is_ok(), asked.began);
         asked.ranged(&request, &answer);
         answer.map_err(|why| revealed(&self.node, &asked.caller, why))
     }
@@ -215,7 +215,7 @@ impl Kv {
 
 impl Kv {
     /// Checks a txn. A deeply nested one is valid only if all members can decode it.
-    async fn check_txn(&self, asked: &Asked, request: &pb::TxnRequest) -> Result<(), EtcdError> {
+    async fn check_txn(&self, asked: &Asked<'_>, request: &pb::TxnRequest) -> Result<(), EtcdError> {
         let mut ops = request.success.iter().chain(&request.failure);
         match ops.any(|op| matches!(op.request, Some(Op::RequestTxn(_)))) {
             true => Box::pin(self.check_nested(asked, request)).await,
@@ -223,7 +223,7 @@ impl Kv {
         }
     }
 
-    async fn check_nested(&self, asked: &Asked, request: &pb::TxnRequest) -> Result<(), EtcdError> {
+    async fn check_nested(&self, asked: &Asked<'_>, request: &pb::TxnRequest) -> Result<(), EtcdError> {
         let is_read_by_all = self.node.membership().all_apply(Generation::NestedTxns);
         let (max_ops, bytes, request) = (self.max_txn_ops, request.encoded_len() as u64, request.clone());
         let check = move || {
@@ -241,7 +241,7 @@ impl Kv {
     /// Checks the rights for a write, and only then what it would read.
     async fn admit_write(
         &self,
-        asked: &Asked,
+        asked: &Asked<'_>,
         source: &(impl Source + Sync),
         command: Command<'_>,
     ) -> Result<(Clearance, Permit), Status> {
@@ -255,7 +255,7 @@ impl Kv {
     /// Checks the limits on work, and acquires the memory for the answer.
     async fn admit(
         &self,
-        asked: &Asked,
+        asked: &Asked<'_>,
         clearance: Clearance,
         account: Option<&Account>,
         command: Command<'_>,
@@ -274,7 +274,7 @@ impl Kv {
 
     async fn read(
         &self,
-        asked: &Asked,
+        asked: &Asked<'_>,
         request: pb::RangeRequest,
         account: Option<&Account>,
         takes_body: bool,
@@ -292,7 +292,7 @@ impl Kv {
             view = self.view(true, &None).await?;
         }
         let clearance = asked.clear_read(&self.node, Command::Range(&request), &request)?;
-        METRICS.ranged();
+        self.node.telemetry.metrics.ranged();
         let _reading = span.as_ref().map(|span| span.begin("read"));
         let began = *asked.reading.get_or_init(Instant::now);
         let answer = self
@@ -305,7 +305,7 @@ impl Kv {
                 account.is_some_and(Account::is_crowded),
             )
             .await;
-        METRICS.requests.ranged(answer.is_ok(), began);
+        self.node.telemetry.metrics.requests.ranged(answer.is_ok(), began);
         answer
     }
 
@@ -322,7 +322,7 @@ impl Kv {
 
     async fn read_view(
         &self,
-        asked: &Asked,
+        asked: &Asked<'_>,
         clearance: Clearance,
         view: Arc<View>,
         request: pb::RangeRequest,
@@ -352,7 +352,7 @@ impl Kv {
     /// Reads a range on the blocking pool.
     async fn read_on_pool(
         &self,
-        asked: &Asked,
+        asked: &Asked<'_>,
         clearance: Clearance,
         view: Arc<View>,
         request: pb::RangeRequest,
@@ -376,13 +376,13 @@ impl Kv {
 
     async fn answer_readonly(
         &self,
-        asked: &Asked,
+        asked: &Asked<'_>,
         source: &(impl Source + Sync),
         request: Arc<pb::TxnRequest>,
     ) -> Answer<pb::TxnResponse> {
         let began = Instant::now();
         let read = self.read_txn(asked, source, request.clone()).await;
-        METRICS.requests.served(requests::Op::ReadonlyTxn, read.is_ok(), began);
+        self.node.telemetry.metrics.requests.served(requests::Op::ReadonlyTxn, read.is_ok(), began);
         let answer_bytes = read.as_ref().map(TxnAnswer::bytes);
         asked.count_bytes(request.encoded_len() + answer_bytes.unwrap_or(0));
         asked.read_txn(&request, answer_bytes);
@@ -397,7 +397,7 @@ impl Kv {
 
     async fn read_txn(
         &self,
-        asked: &Asked,
+        asked: &Asked<'_>,
         source: &(impl Source + Sync),
         request: Arc<pb::TxnRequest>,
     ) -> Result<TxnAnswer, Status> {
@@ -417,7 +417,7 @@ impl Kv {
     /// Sends an answer that was too large for its permit in chunks.
     async fn answer_long<M: Default>(
         &self,
-        asked: &Asked,
+        asked: &Asked<'_>,
         clearance: Clearance,
         answer: Applied,
         permit: Permit,
@@ -433,7 +433,7 @@ impl Kv {
         if takes_body(source) { permit.whole_bytes(self.node.max_request_bytes) } else { u64::MAX }
     }
 
-    fn reader(&self, asked: &Asked, clearance: Clearance) -> Reader {
+    fn reader(&self, asked: &Asked<'_>, clearance: Clearance) -> Reader {
         Reader { node: self.node.clone(), budget: self.budget.clone(), flow: asked.flow, clearance }
     }
 
@@ -478,7 +478,7 @@ fn taken_apart<T>(request: Request<T>) -> (Request<()>, T) {
 
 /// Answers with a complete message. `permit` provides the memory for that message.
 async fn answer_whole<M: Message + Default + Clone + Send + Sync + 'static>(
-    asked: &Asked,
+    asked: &Asked<'_>,
     response: M,
     permit: Permit,
     source: &(impl Source + Sync),

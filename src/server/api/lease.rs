@@ -17,7 +17,6 @@ use super::lease_forwarder::Forwarder;
 use super::lease_rights::permit_lease;
 use super::{keep_alive, status};
 use crate::auth::caller::{Caller, Source};
-use crate::auth::denied::deny_message;
 use crate::node::Node;
 use crate::peer::LeaseClient;
 use crate::pool::blocking::run_blocking;
@@ -131,7 +130,7 @@ impl lease_server::Lease for Lease {
             found.unwrap_or(pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() });
         // The keys are checked again, because the lease may have got more since.
         let permitted = self.node.permit(&caller, |auth, by| auth.may_list(by, &response.keys));
-        permitted.map_err(|error| deny_message(&caller, account, &request, error))?;
+        permitted.map_err(|error| self.node.users.denials.deny_message(&caller, account, &request, error))?;
         // The leader's header describes the leader, not this member.
         response.header = None;
         self.node.fill(&mut response.header);

@@ -15,7 +15,6 @@ use lockstep_proto::method::Method;
 use prost::Message;
 
 use crate::auth::caller::Caller;
-use crate::auth::denied::deny_message;
 use crate::connection::limits::Account;
 use crate::node::Node;
 use crate::telemetry::Who;
@@ -62,7 +61,9 @@ impl Rights {
         let checks = leases.iter().map(|&(id, _)| async move {
             let request = LeaseKeepAliveRequest { id };
             if id == TURN_LEASE {
-                return node.require_root(caller).map_err(|error| deny_message(caller, account, &request, error));
+                return node
+                    .require_root(caller)
+                    .map_err(|error| node.users.denials.deny_message(caller, account, &request, error));
             }
             permit_lease(node, caller, account, &request, id, Access::Write).await
         });
@@ -80,7 +81,7 @@ pub(super) async fn permit_lease<T: Method + Message>(
     lease: i64,
     access: Access,
 ) -> Result<(), EtcdError> {
-    let deny = |error| deny_message(caller, account, request, error);
+    let deny = |error| node.users.denials.deny_message(caller, account, request, error);
     node.require_user(caller).map_err(deny)?;
     if node.require_root(caller).is_ok() {
         return Ok(());

@@ -17,12 +17,10 @@ use super::downgrade::downgrade;
 use super::kv::unexpected;
 use super::snapshot::{SnapshotStream, Snapshots};
 use super::{damage, status, store_status};
-use crate::auth::denied::deny;
 use crate::cluster::reconfigure::Reconfigure;
 use crate::node::space::reported_quota;
 use crate::node::{Clearance, Node};
 use crate::pool::blocking::run_blocking;
-use crate::telemetry::metrics::METRICS;
 
 pub(super) struct Maintenance {
     node: Arc<Node>,
@@ -60,7 +58,7 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn status(&self, request: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {
         let caller = self.node.admit_at_learner(&request).await?;
         let cleared = self.node.clear(&caller, |_, _| self.node.require_user(&caller));
-        let view = self.node.newest(cleared.map_err(|error| deny(&caller, &request, error))?);
+        let view = self.node.newest(cleared.map_err(|error| self.node.users.denials.deny(&caller, &request, error))?);
         let status = self.node.status();
         let is_learner = self.node.is_learner();
         let membership = self.node.membership();
@@ -101,7 +99,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let clearance = self.node.admit_root(&request).await?;
         let started = Instant::now();
         let (revision, hash) = self.read_blocking(clearance, |view| Ok((view.rev(), view.hash()?))).await?;
-        METRICS.hash_seconds.observe(started.elapsed().as_secs_f64());
+        self.node.telemetry.metrics.hash_seconds.observe(started.elapsed().as_secs_f64());
         Ok(Response::new(pb::HashResponse { header: self.node.header(revision), hash }))
     }
 
@@ -112,7 +110,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let hashes = self.node.compaction_hashes.clone();
         let hash = move |view: &View| hashes.at(at).map_or_else(|| view.hash_kv(at), Ok);
         let (revision, hash) = self.read_blocking(clearance, move |view| Ok((view.rev(), hash(view)?))).await?;
-        METRICS.hash_kv_seconds.observe(started.elapsed().as_secs_f64());
+        self.node.telemetry.metrics.hash_kv_seconds.observe(started.elapsed().as_secs_f64());
         Ok(Response::new(pb::HashKvResponse {
             header: self.node.header(revision),
             hash: hash.hash,

@@ -3,7 +3,7 @@
 
 mod asked;
 pub mod auth;
-pub(crate) mod budget;
+pub mod budget;
 mod chunked_range;
 mod cluster;
 mod counted;
@@ -24,7 +24,7 @@ mod maintenance;
 mod queue;
 mod range_stream;
 mod reader;
-mod snapshot;
+pub mod snapshot;
 mod stream_codec;
 mod tenancy;
 pub mod watch;
@@ -54,7 +54,8 @@ use crate::cluster::reconfigure::Reconfigure;
 use crate::connection::direct::Direct;
 use crate::node::Node;
 use crate::peer::LeaseClient;
-use crate::telemetry::traces;
+use crate::telemetry::process::METRICS;
+use crate::telemetry::{Telemetry, traces};
 
 /// As in etcd, a gRPC message may be longer than `--max-request-bytes` by this much.
 pub(super) const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
@@ -106,22 +107,27 @@ pub fn services(node: Arc<Node>, reconfigure: Arc<Reconfigure>, max_txn_ops: usi
         .add_service(
             TenancyServer::new(tenancy::Tenancy(node.clone())).max_decoding_message_size(tenancy::REQUEST_BYTES),
         )
-        .add_service(watch::WatchServer { node, max_request })
+        .add_service(watch::WatchServer { node: node.clone(), max_request })
         .prepare()
         .into_axum_router();
-    let router = layered(router, max_request);
-    if traces::is_on() {
-        return Services { router: router.layer(axum::middleware::from_fn(traces::calls::record)), direct: None, kv };
+    let router = with_layers(router, max_request, node.telemetry.clone());
+    if let Some(tracer) = node.telemetry.tracer.clone() {
+        let router = router.layer(axum::middleware::from_fn_with_state(tracer, traces::calls::record));
+        return Services { router, direct: None, kv };
     }
     let direct = Direct(Box::new(direct::Services { served, kv: kv.clone(), lease, max_request }));
     Services { router, direct: Some(direct), kv }
 }
 
 /// Adds what every gRPC service for clients has: metrics, limits on unfinished messages, gzip, and the errors of
-/// grpc-go.
+/// grpc-go. The metrics are those of the process.
 pub fn layered(services: Router, max_request: usize) -> Router {
+    with_layers(services, max_request, Arc::new(Telemetry::new(METRICS.clone())))
+}
+
+fn with_layers(services: Router, max_request: usize, telemetry: Arc<Telemetry>) -> Router {
     let finished = services.layer(axum::middleware::map_response(async |response| finish(response)));
-    finished.layer(axum::middleware::from_fn_with_state(max_request, counted::count))
+    finished.layer(axum::middleware::from_fn_with_state((telemetry, max_request), counted::count))
 }
 
 /// Changes responses in ways for which tonic has no option.

@@ -36,7 +36,7 @@ type Step = Result<(pb::RangeResponse, Option<Box<Chunks>>), Error>;
 
 struct Chunks {
     node: Arc<Node>,
-    asked: Asked,
+    asked: Asked<'static>,
     view: HeldView,
     request: pb::RangeRequest,
     selection: Selection,
@@ -50,7 +50,7 @@ impl RangeStream {
     /// `selection` must have been made on `view`.
     pub(super) fn new(
         node: Arc<Node>,
-        asked: Asked,
+        asked: Asked<'static>,
         view: HeldView,
         request: pb::RangeRequest,
         selection: Selection,

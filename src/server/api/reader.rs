@@ -23,7 +23,6 @@ use super::{status, store_status};
 use crate::connection::limits::Account;
 use crate::node::{Clearance, Node};
 use crate::pool::blocking::{Share, run_in_turn};
-use crate::telemetry::metrics::METRICS;
 
 #[derive(Clone)]
 pub struct Reader {
@@ -166,7 +165,7 @@ impl Reader {
             Ok((answer.map(TxnAnswer::Long), operations))
         };
         let (answer, operations) = self.read(cost, view, read).await?.map_err(kv_status)?;
-        METRICS.operations(operations);
+        self.node.telemetry.metrics.operations(operations);
         answer
     }
 

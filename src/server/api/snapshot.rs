@@ -25,7 +25,6 @@ use tracing::{info, warn};
 use super::{damage, store_status, too_many_requests};
 use crate::node::snapshots::export;
 use crate::node::{Clearance, Node};
-use crate::telemetry::metrics::METRICS;
 
 /// The size of a blob, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -70,7 +69,7 @@ impl Snapshots {
 
 /// Passes the blobs on to the client, and cancels the snapshot if the client reads too slowly. The thread that
 /// writes the snapshot then ends, and releases the view.
-async fn pass_on(mut blobs: mpsc::Receiver<Blob>, client: mpsc::Sender<Blob>) {
+pub async fn pass_on(mut blobs: mpsc::Receiver<Blob>, client: mpsc::Sender<Blob>) {
     let started = tokio::time::Instant::now();
     let mut bytes = 0;
     while let Some(blob) = blobs.recv().await {
@@ -109,7 +108,7 @@ fn write(node: &Node, _permit: OwnedSemaphorePermit, out: mpsc::Sender<Blob>) {
     });
     match written {
         Ok(bytes) => {
-            METRICS.snapshot_seconds.observe(started.elapsed().as_secs_f64());
+            node.telemetry.metrics.snapshot_seconds.observe(started.elapsed().as_secs_f64());
             info!("total-bytes" = bytes, took = ?started.elapsed(), "sent database snapshot to client");
         }
         Err(_) if out.is_closed() => info!(took = ?started.elapsed(), "the client disconnected during a snapshot"),

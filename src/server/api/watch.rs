@@ -224,7 +224,11 @@ impl<S: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<S> {
                 Taken::Some => {
                     // These responses may be newer than the last check.
                     self.rights.check(&self.node, self.watches.account.as_ref())?;
-                    watch_load::count(self.rights.caller.who(self.watches.account.as_ref()), &self.ready);
+                    watch_load::count(
+                        &self.node.telemetry.load,
+                        self.rights.caller.who(self.watches.account.as_ref()),
+                        &self.ready,
+                    );
                 }
                 Taken::Nothing if self.poll_request(cx)? => {}
                 Taken::Nothing => {

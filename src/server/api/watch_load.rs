@@ -13,8 +13,7 @@ use crate::auth::caller::Caller;
 use crate::connection::limits::Account;
 use crate::node::Node;
 use crate::telemetry::Who;
-use crate::telemetry::load::{self, Load};
-use crate::telemetry::metrics::METRICS;
+use crate::telemetry::load::{Load, LoadTables};
 
 #[derive(Default)]
 pub(super) struct TenantWatches {
@@ -33,13 +32,13 @@ impl TenantWatches {
         account: Option<&Account>,
         create: &WatchCreateRequest,
     ) -> Option<Flow> {
-        load::count(caller.who(account), Some(&create.key), Load { requests: 1, ..Load::default() });
+        node.telemetry.load.count(caller.who(account), Some(&create.key), Load { requests: 1, ..Load::default() });
         let range = RangeRequest { key: create.key.clone().into(), ..Default::default() };
         let limit = |tenant: &Arc<Tenant>| account.map(|_| tenant.watch());
         let (flow, watch) = node.flow(&node.renewed(caller), account, Some(Command::Range(&range)), limit);
         let is_refused = matches!(watch, Some(Some(None)));
         if is_refused {
-            METRICS.tenant_refusals.with_label_values(&["watches"]).inc();
+            node.telemetry.metrics.tenant_refusals.with_label_values(&["watches"]).inc();
         }
         self.requested.push_back(watch.flatten().flatten());
         (!is_refused).then_some(flow)
@@ -59,7 +58,7 @@ impl TenantWatches {
 }
 
 /// Counts the events of each response for the prefix of its first one. Responses that share events are counted at once.
-pub(super) fn count(who: Who<'_>, responses: &VecDeque<Response>) {
+pub(super) fn count(load: &LoadTables, who: Who<'_>, responses: &VecDeque<Response>) {
     let events = responses.iter().filter_map(|response| match &response.what {
         What::Events { events, .. } => Some(&**events),
         _ => None,
@@ -69,6 +68,6 @@ pub(super) fn count(who: Who<'_>, responses: &VecDeque<Response>) {
         let times = 1 + std::iter::from_fn(|| all.next_if(|next| std::ptr::eq(*next, events))).count();
         let (bytes, watch_events) = ((times * events.encoded_len()) as u64, (times * events.list().len()) as u64);
         let key = events.list().first().and_then(|event| Some(&*event.kv.as_ref()?.key));
-        load::count(who, key, Load { bytes, watch_events, ..Load::default() });
+        load.count(who, key, Load { bytes, watch_events, ..Load::default() });
     }
 }

@@ -6,7 +6,6 @@ use lockstep_core::member::watch::Response;
 use lockstep_proto::etcdserverpb::WatchRequest;
 
 use crate::auth::caller::Caller;
-use crate::auth::denied::deny_message;
 use crate::auth::users::Proof;
 use crate::connection::limits::Account;
 use crate::node::Node;
@@ -38,7 +37,7 @@ impl Rights {
         let by = identified.as_ref().map_or_else(|_| Identity::default(), Caller::identity);
         let permitted = self.keys.permit(&auth, by, request);
         let permitted = permitted.map_err(|error| identified.err().unwrap_or(error));
-        permitted.map_err(|error| deny_message(&self.caller, account, request, error))
+        permitted.map_err(|error| node.users.denials.deny_message(&self.caller, account, request, error))
     }
 
     /// Must be called with each response.
@@ -53,6 +52,8 @@ impl Rights {
             return Ok(());
         }
         let permitted = self.keys.check(&node.auth(), self.caller.identity());
-        permitted.map_err(|Denied { request, error }| deny_message(&self.caller, account, &request, error))
+        permitted.map_err(|Denied { request, error }| {
+            node.users.denials.deny_message(&self.caller, account, &request, error)
+        })
     }
 }

@@ -5,6 +5,7 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::apply::command::Command;
@@ -16,9 +17,8 @@ use tonic::Request;
 
 use super::caller::Caller;
 use crate::connection::limits::Account;
-use crate::telemetry::metrics::METRICS;
 use crate::telemetry::request_text::of_request;
-use crate::telemetry::{Sender, audit};
+use crate::telemetry::{Sender, Telemetry};
 
 /// How many denials of the same kind are logged for one user in a minute.
 const LINES: u64 = 10;
@@ -31,86 +31,130 @@ const TEXT_BYTES: usize = 512;
 /// By user or address and by kind: when the minute began, and the number of denials since then.
 type Logged = BTreeMap<(String, &'static str), (Instant, u64)>;
 
-/// Reports that a request was denied, and returns the error.
-pub(crate) fn deny<T: Method + Message>(caller: &Caller, request: &Request<T>, error: EtcdError) -> EtcdError {
-    deny_message(caller, request.extensions().get(), request.get_ref(), error)
+/// The denied requests of one member.
+pub(crate) struct Denials {
+    telemetry: Arc<Telemetry>,
+    /// Of strangers and of users.
+    logged: [Mutex<Logged>; 2],
 }
 
-/// Like [`deny`], for a request that has its own line in the audit log.
-pub(crate) fn deny_audited<T: Method + Message>(caller: &Caller, request: &Request<T>, error: EtcdError) {
-    report_audited(caller, request.extensions().get(), T::PATH, error, || of_request(request.get_ref()));
-}
-
-/// Like [`deny`]. `account` is that of the client's connection, if there is one.
-pub(crate) fn deny_message<T: Method + Message>(
-    caller: &Caller,
-    account: Option<&Account>,
-    request: &T,
-    error: EtcdError,
-) -> EtcdError {
-    report(caller, account, T::PATH, error, || of_request(request));
-    error
-}
-
-/// Reports that a request was denied. `method` is its path, in the v2 API after the method of HTTP.
-/// `request` describes the content.
-pub(crate) fn report(
-    caller: &Caller,
-    account: Option<&Account>,
-    method: &str,
-    error: EtcdError,
-    request: impl FnOnce() -> String,
-) {
-    let request = LazyCell::new(request);
-    if error != EtcdError::AuthOldRevision {
-        audit::denial(caller.who(account), method, || request.clone(), error.message());
+impl Denials {
+    pub(crate) fn new(telemetry: Arc<Telemetry>) -> Denials {
+        Denials { telemetry, logged: Default::default() }
     }
-    report_audited(caller, account, method, error, || request.clone());
-}
 
-/// Like [`report`], for a write. The audit log gets its keys.
-pub(crate) fn report_write(
-    caller: &Caller,
-    account: Option<&Account>,
-    method: &str,
-    error: EtcdError,
-    command: Command<'_>,
-    request: impl FnOnce() -> String,
-) {
-    if error != EtcdError::AuthOldRevision {
-        audit::denied_write(caller.who(account), method, command, error.message());
+    /// Reports that a request was denied, and returns the error.
+    pub(crate) fn deny<T: Method + Message>(
+        &self,
+        caller: &Caller,
+        request: &Request<T>,
+        error: EtcdError,
+    ) -> EtcdError {
+        self.deny_message(caller, request.extensions().get(), request.get_ref(), error)
     }
-    report_audited(caller, account, method, error, request);
-}
 
-/// Reports a request whose token is not valid, and returns the error.
-pub(crate) fn deny_token(account: Option<&Account>, method: &str) -> EtcdError {
-    let error = EtcdError::InvalidAuthToken;
-    audit::denial(Caller::Client.who(account), method, String::new, error.message());
-    report_audited(&Caller::Client, account, "", error, String::new);
-    error
-}
-
-/// Like [`report`], for a request that has its own line in the audit log.
-pub(crate) fn report_audited(
-    caller: &Caller,
-    account: Option<&Account>,
-    method: &str,
-    error: EtcdError,
-    request: impl FnOnce() -> String,
-) {
-    // Users have changed since the client has logged in. It gets a new token, and repeats the request.
-    if error == EtcdError::AuthOldRevision {
-        return;
+    /// Like [`Self::deny`], for a request that has its own line in the audit log.
+    pub(crate) fn deny_audited<T: Method + Message>(&self, caller: &Caller, request: &Request<T>, error: EtcdError) {
+        self.report_audited(caller, request.extensions().get(), T::PATH, error, || of_request(request.get_ref()));
     }
-    let kind = kind_of(method);
-    METRICS.denied.with_label_values(&[kind]).inc();
-    let (user, remote) = (caller.identity().user, account.map_or("", Account::remote));
-    if may_write(caller.who(account).sender(error.message()), kind) {
-        let (request, error) = (request(), error.message());
-        let [user, method, request] =
-            [user, method, &request].map(|text| &text[..text.floor_char_boundary(TEXT_BYTES)]);
-        tracing::warn!("user-name" = user, "remote-addr" = remote, method, request, error, "denied a request");
+
+    /// Like [`Self::deny`]. `account` is that of the client's connection, if there is one.
+    pub(crate) fn deny_message<T: Method + Message>(
+        &self,
+        caller: &Caller,
+        account: Option<&Account>,
+        request: &T,
+        error: EtcdError,
+    ) -> EtcdError {
+        self.report(caller, account, T::PATH, error, || of_request(request));
+        error
+    }
+
+    /// Reports that a request was denied. `method` is its path, in the v2 API after the method of HTTP.
+    /// `request` describes the content.
+    pub(crate) fn report(
+        &self,
+        caller: &Caller,
+        account: Option<&Account>,
+        method: &str,
+        error: EtcdError,
+        request: impl FnOnce() -> String,
+    ) {
+        let request = LazyCell::new(request);
+        if error != EtcdError::AuthOldRevision {
+            self.telemetry.audit.denial(caller.who(account), method, || request.clone(), error.message());
+        }
+        self.report_audited(caller, account, method, error, || request.clone());
+    }
+
+    /// Like [`Self::report`], for a write. The audit log gets its keys.
+    pub(crate) fn report_write(
+        &self,
+        caller: &Caller,
+        account: Option<&Account>,
+        method: &str,
+        error: EtcdError,
+        command: Command<'_>,
+        request: impl FnOnce() -> String,
+    ) {
+        if error != EtcdError::AuthOldRevision {
+            self.telemetry.audit.denied_write(caller.who(account), method, command, error.message());
+        }
+        self.report_audited(caller, account, method, error, request);
+    }
+
+    /// Reports a request whose token is not valid, and returns the error.
+    pub(crate) fn deny_token(&self, account: Option<&Account>, method: &str) -> EtcdError {
+        let error = EtcdError::InvalidAuthToken;
+        self.telemetry.audit.denial(Caller::Client.who(account), method, String::new, error.message());
+        self.report_audited(&Caller::Client, account, "", error, String::new);
+        error
+    }
+
+    /// Like [`Self::report`], for a request that has its own line in the audit log.
+    pub(crate) fn report_audited(
+        &self,
+        caller: &Caller,
+        account: Option<&Account>,
+        method: &str,
+        error: EtcdError,
+        request: impl FnOnce() -> String,
+    ) {
+        // Users have changed since the client has logged in. It gets a new token, and repeats the request.
+        if error == EtcdError::AuthOldRevision {
+            return;
+        }
+        let kind = kind_of(method);
+        self.telemetry.metrics.denied.with_label_values(&[kind]).inc();
+        let (user, remote) = (caller.identity().user, account.map_or("", Account::remote));
+        if self.may_write(caller.who(account).sender(error.message()), kind) {
+            let (request, error) = (request(), error.message());
+            let [user, method, request] =
+                [user, method, &request].map(|text| &text[..text.floor_char_boundary(TEXT_BYTES)]);
+            tracing::warn!("user-name" = user, "remote-addr" = remote, method, request, error, "denied a request");
+        }
+    }
+
+    /// Whether one more denial may be logged. The first line after a minute with too many says how many were left out.
+    fn may_write(&self, Sender { is_user, name: who }: Sender<'_>, kind: &'static str) -> bool {
+        let (now, key) = (Instant::now(), (who.to_owned(), kind));
+        let mut logged = self.logged[usize::from(is_user)].lock();
+        if logged.len() >= MAX_LOGGED && !logged.contains_key(&key) {
+            logged.retain(|_, (since, _)| now.saturating_duration_since(*since) < MINUTE);
+            if logged.len() >= MAX_LOGGED {
+                return false;
+            }
+        }
+        let (since, count) = logged.entry(key).or_insert((now, 0));
+        if now.saturating_duration_since(*since) >= MINUTE {
+            let missing = count.saturating_sub(LINES);
+            if missing > 0 {
+                tracing::warn!(who, kind, missing, "there were too many denied requests to log them all");
+            }
+            (*since, *count) = (now, 0);
+        }
+        *count += 1;
+        *count <= LINES
     }
 }
 
@@ -128,27 +172,4 @@ fn kind_of(method: &str) -> &'static str {
         write if write.contains(" /v2/keys") => "write",
         _ => "administration",
     }
-}
-
-/// Whether one more denial may be logged. The first line after a minute with too many says how many were left out.
-fn may_write(Sender { is_user, name: who }: Sender<'_>, kind: &'static str) -> bool {
-    static LOGGED: [Mutex<Logged>; 2] = [const { Mutex::new(BTreeMap::new()) }; 2];
-    let (now, key) = (Instant::now(), (who.to_owned(), kind));
-    let mut logged = LOGGED[usize::from(is_user)].lock();
-    if logged.len() >= MAX_LOGGED && !logged.contains_key(&key) {
-        logged.retain(|_, (since, _)| now.saturating_duration_since(*since) < MINUTE);
-        if logged.len() >= MAX_LOGGED {
-            return false;
-        }
-    }
-    let (since, count) = logged.entry(key).or_insert((now, 0));
-    if now.saturating_duration_since(*since) >= MINUTE {
-        let missing = count.saturating_sub(LINES);
-        if missing > 0 {
-            tracing::warn!(who, kind, missing, "there were too many denied requests to log them all");
-        }
-        (*since, *count) = (now, 0);
-    }
-    *count += 1;
-    *count <= LINES
 }

@@ -7,19 +7,17 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use lockstep_core::member::error::EtcdError;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::known_passwords::KnownPasswords;
 use super::login_limits::LoginLimits;
 use super::passwords;
 use crate::pool::blocking::run_blocking;
-
-static HASHING: Semaphore = Semaphore::const_new(1);
 
 /// The logins at this member.
 #[derive(Default)]
@@ -28,6 +26,8 @@ pub struct Logins {
     /// Addresses with a password that is being checked, or waits for it.
     turns: Mutex<BTreeMap<IpAddr, Arc<Semaphore>>>,
     known: KnownPasswords,
+    /// Held while a password is hashed. Waiting tasks get the lock in order.
+    hashing: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// A password that a client has sent.
@@ -44,7 +44,7 @@ pub struct Attempt<'a> {
 impl Logins {
     /// Fails if this address has sent too many wrong passwords.
     pub fn admit(&self, address: IpAddr, user: &str) -> Result<(), EtcdError> {
-        let is_allowed = self.limits.lock().allow(Instant::now(), address, user);
+        let is_allowed = self.limits.lock().allow(Instant::now().into_std(), address, user);
         if is_allowed { Ok(()) } else { Err(EtcdError::TooManyFailedLogins) }
     }
 
@@ -68,10 +68,10 @@ impl Logins {
         // The delay alone tells that this is not the remembered password. So the check is a task of its own, which
         // keeps the turn and counts the failure even if the client disconnects.
         let checking = tokio::spawn(async move {
-            let (_turn, _hashing) = (turn, HASHING.acquire().await);
+            let (_turn, _hashing) = (turn, logins.hashing.lock().await);
             let is_correct = run_blocking(move || passwords::is_correct(&hash, &password)).await.ok()?;
             if !is_correct {
-                logins.limits.lock().count(Instant::now(), address, &user);
+                logins.limits.lock().count(Instant::now().into_std(), address, &user);
                 logins.known.add_wrong(address, code);
             } else if is_basic {
                 logins.known.add_correct(code);
@@ -86,6 +86,17 @@ impl Logins {
         }
     }
 
+    /// Hashes a new password, with `--bcrypt-cost`.
+    pub(crate) async fn hash(&self, password: String, cost: u32) -> Result<String, Status> {
+        let hashing = self.hashing.clone().lock_owned().await;
+        let hashed = run_blocking(move || {
+            let _turn = hashing;
+            passwords::hash(&password, cost)
+        });
+        let hashed = hashed.await.map_err(|error| Status::internal(format!("hashing did not complete: {error}")))?;
+        hashed.map_err(|error| Status::unknown(error.to_string()))
+    }
+
     /// Waits until no other password from this address is being checked.
     async fn turn(&self, address: IpAddr) -> Option<OwnedSemaphorePermit> {
         let turn = {
@@ -96,15 +107,4 @@ impl Logins {
         // Waiting fails only if the semaphore is closed, which nobody does.
         turn.acquire_owned().await.ok()
     }
-}
-
-/// Hashes a new password, with `--bcrypt-cost`.
-pub(crate) async fn hash(password: String, cost: u32) -> Result<String, Status> {
-    let hashing = HASHING.acquire().await;
-    let hashed = run_blocking(move || {
-        let _turn = hashing;
-        passwords::hash(&password, cost)
-    });
-    let hashed = hashed.await.map_err(|error| Status::internal(format!("hashing did not complete: {error}")))?;
-    hashed.map_err(|error| Status::unknown(error.to_string()))
 }

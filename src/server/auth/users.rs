@@ -8,16 +8,17 @@ use lockstep_core::member::auth::{Auth, Identity};
 use parking_lot::RwLock;
 
 use super::caller::{Caller, Source};
+use super::denied::Denials;
 use super::logins::Logins;
 use super::tokens::Tokens;
 use crate::connection::limits::Account;
+use crate::telemetry::log_limits;
 
 /// The header of etcd's clients. A name that is parsed only once is found faster.
 static TOKEN: HeaderName = HeaderName::from_static("token");
 
 /// The header by which etcd recognises the calls of a gateway. The name in a certificate does not count in them.
 pub(crate) static FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
-use crate::telemetry::log_limits;
 
 /// The users of this member's cluster, and their tokens.
 pub struct Users {
@@ -28,6 +29,7 @@ pub struct Users {
     changes: AtomicU64,
     pub tokens: Arc<Tokens>,
     pub logins: Arc<Logins>,
+    pub(crate) denials: Denials,
     /// `--bcrypt-cost`
     pub bcrypt_cost: u32,
 }
@@ -42,11 +44,11 @@ pub enum Proof {
 }
 
 impl Users {
-    pub fn new(auth: Arc<Auth>, tokens: Tokens, bcrypt_cost: u32) -> Users {
+    pub(crate) fn new(auth: Arc<Auth>, tokens: Tokens, bcrypt_cost: u32, denials: Denials) -> Users {
         log_limits::enable_if(auth.is_enabled());
         let revision = AtomicU64::new(revision_of(&auth));
         let (auth, tokens) = (RwLock::new(auth), Arc::new(tokens));
-        Users { auth, revision, changes: AtomicU64::new(0), tokens, logins: Arc::default(), bcrypt_cost }
+        Users { auth, revision, changes: AtomicU64::new(0), tokens, logins: Arc::default(), denials, bcrypt_cost }
     }
 
     pub fn auth(&self) -> Arc<Auth> {

@@ -136,7 +136,7 @@ impl peer::Handler for PeerHandler {
     }
 
     fn wanted_snapshot(&self) -> peer::Wanted {
-        let wanted = self.snapshots.0.wanted();
+        let wanted = self.snapshots.driver.wanted();
         wanted.map_or(peer::Wanted::Later, |Revision { main, sub }| peer::Wanted::Rows { main, sub })
     }
 
@@ -211,7 +211,8 @@ impl peer::Handler for PeerHandler {
             let Some(reconfigure) = self.reconfigure.get().and_then(Weak::upgrade) else {
                 return PromoteAnswer::Failed(NOT_STARTED.to_owned());
             };
-            let mut entry = audit::Entry::of_text(Who::default(), "POST /members/promote", || format!("ID:{id}"));
+            let mut entry =
+                reconfigure.node.telemetry.audit.begin(Who::default(), "POST /members/promote", || format!("ID:{id}"));
             let promoted = reconfigure.promote_as_leader(id).await;
             entry.end(None, promoted.as_ref().map_or_else(|error| error.message(), |_| audit::OK));
             match promoted {

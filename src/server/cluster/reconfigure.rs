@@ -12,10 +12,9 @@ use lockstep_core::member::raft::Input;
 use tracing::{info, warn};
 
 use crate::auth::caller::ClientAt;
-use crate::auth::denied;
 use crate::node::{Clearance, Node};
 use crate::peer::{self, PromoteAnswer};
-use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::Metrics;
 
 /// The pause between two attempts to have a learner promoted by the leader.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
@@ -28,16 +27,16 @@ type Members = Result<Vec<Member>, EtcdError>;
 const REACH_LIMIT: Duration = Duration::from_secs(2);
 
 /// Counts the result of a promotion.
-fn counted(promoted: Members) -> Members {
+fn counted(metrics: &Metrics, promoted: Members) -> Members {
     match promoted {
-        Ok(_) => METRICS.learner_promoted(),
+        Ok(_) => metrics.learner_promoted(),
         Err(EtcdError::NotLeader) => {}
         // etcd's labels have the texts of its package `membership`.
-        Err(EtcdError::MemberNotFound) => METRICS.learner_not_promoted("membership: ID not found"),
+        Err(EtcdError::MemberNotFound) => metrics.learner_not_promoted("membership: ID not found"),
         Err(EtcdError::MemberNotLearner) => {
-            METRICS.learner_not_promoted("membership: can only promote a learner member")
+            metrics.learner_not_promoted("membership: can only promote a learner member")
         }
-        Err(error) => METRICS.learner_not_promoted(error.message()),
+        Err(error) => metrics.learner_not_promoted(error.message()),
     }
     promoted
 }
@@ -92,7 +91,12 @@ impl Reconfigure {
                 let answer = match way {
                     Promotion::Forward => peer::promote_as(dialer, &urls, id, token, left).await,
                     Promotion::AskReadiness => match peer::has_caught_up(dialer, &urls, id, left).await {
-                        Ok(is_ready) => return counted(self.change(Change::Promote { id, is_ready }).await),
+                        Ok(is_ready) => {
+                            return counted(
+                                &self.node.telemetry.metrics,
+                                self.change(Change::Promote { id, is_ready }).await,
+                            );
+                        }
                         Err(reason) => PromoteAnswer::Failed(reason),
                     },
                     Promotion::Impossible => return Err(EtcdError::NotLeader),
@@ -127,13 +131,14 @@ impl Reconfigure {
         let token = token.and_then(|token| HeaderValue::from_bytes(token).ok());
         let headers = HeaderMap::from_iter(token.map(|token| (header::AUTHORIZATION, token)));
         let caller = self.node.identify(&ClientAt(&headers, None, "/members/promote")).await?;
-        let report = |error: &EtcdError| denied::report(&caller, None, "/members/promote", *error, String::new);
+        let report =
+            |error: &EtcdError| self.node.users.denials.report(&caller, None, "/members/promote", *error, String::new);
         self.node.require_root(&caller).inspect_err(report)
     }
 
     /// Promotes a learner, or fails if this member does not lead.
     pub async fn promote_as_leader(&self, id: u64) -> Members {
-        counted(self.try_promote(id).await)
+        counted(&self.node.telemetry.metrics, self.try_promote(id).await)
     }
 
     /// Whether the progress of a member allows its promotion. `None` if this member does not lead.
@@ -195,7 +200,7 @@ impl Reconfigure {
                 let id = format!("{learner:x}");
                 match self.try_promote(learner).await {
                     Ok(_) => {
-                        METRICS.learner_promoted();
+                        self.node.telemetry.metrics.learner_promoted();
                         info!("promoted-member-id" = %id, "promoted a learner that has caught up");
                     }
                     Err(error) => tracing::debug!("learner-id" = %id, %error, "the learner is not promoted yet"),

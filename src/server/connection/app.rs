@@ -13,10 +13,18 @@ use tower::{BoxError, Service};
 
 use super::direct::{Call, Direct};
 use super::kind::{Kind, check_call, unknown_service};
+use super::totals::Limits;
+use crate::telemetry::process;
 
 /// The routes of a port. Services and pages have a router each, so no request reaches one as if it were for the other.
 #[derive(Clone)]
-pub struct App(Arc<Routes>);
+pub struct App {
+    routes: Arc<Routes>,
+    /// A new app shares its limits with no other one.
+    pub(super) limits: Arc<Limits>,
+    /// Whether requests need the address of their port, for their spans.
+    pub(super) is_traced: bool,
+}
 
 struct Routes {
     direct: Option<Direct>,
@@ -50,12 +58,12 @@ impl App {
     /// One router for all requests. It has to tell calls from other requests itself, and must have the services of
     /// `direct`, too.
     pub fn new(direct: Option<Direct>, routes: Router) -> App {
-        App(Arc::new(Routes { direct, services: routes.clone(), pages: routes, pings: Pings::Limited }))
+        App::of_routes(Routes { direct, services: routes.clone(), pages: routes, pings: Pings::Limited })
     }
 
     /// A port for gRPC and for pages. `services` must have the services of `direct`, too.
     pub fn of_services(direct: Option<Direct>, services: Router, pages: Router, pings: Pings) -> App {
-        App(Arc::new(Routes { direct, services: services.fallback(unknown_service), pages, pings }))
+        App::of_routes(Routes { direct, services: services.fallback(unknown_service), pages, pings })
     }
 
     /// A port without gRPC.
@@ -63,24 +71,49 @@ impl App {
         App::of_services(None, Router::new(), pages, Pings::Unlimited)
     }
 
+    fn of_routes(routes: Routes) -> App {
+        App { routes: Arc::new(routes), limits: Arc::default(), is_traced: process::tracer().is_some() }
+    }
+
+    pub(crate) fn traced(self, is_traced: bool) -> App {
+        App { is_traced, ..self }
+    }
+
     pub(super) fn limits_pings(&self, is_encrypted: bool) -> bool {
-        self.0.pings == Pings::Limited || (self.0.pings == Pings::LimitedWithoutTls && !is_encrypted)
+        self.routes.pings == Pings::Limited || (self.routes.pings == Pings::LimitedWithoutTls && !is_encrypted)
     }
 
     /// Whether requests with this head are calls that skip the router, and even the layers of HTTP.
     pub(super) fn call(&self, head: &Arc<Head>) -> Option<Call> {
-        let direct = self.0.direct.as_ref()?;
+        let direct = self.routes.direct.as_ref()?;
         let is_call = Kind::of_head(head) == Kind::Call && check_call(&head.method, &head.headers).is_ok();
         if is_call { direct.call(head) } else { None }
     }
 
     /// Answers a request, once the future is polled.
-    pub(super) async fn answer<B>(self, request: Request<B>) -> Response
+    pub(super) fn answer<B>(&self, request: Request<B>) -> impl Future<Output = Response> + Send + use<B>
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
-        let Routes { direct, services, pages, .. } = &*self.0;
+        self.routes.clone().answer(request)
+    }
+}
+
+impl Limits {
+    /// Makes the connections of `app` count against these limits.
+    pub fn apply_to(self: &Arc<Limits>, app: App) -> App {
+        App { limits: self.clone(), ..app }
+    }
+}
+
+impl Routes {
+    async fn answer<B>(self: Arc<Routes>, request: Request<B>) -> Response
+    where
+        B: HttpBody<Data = Bytes> + Send + 'static,
+        B::Error: Into<BoxError>,
+    {
+        let Routes { direct, services, pages, .. } = &*self;
         let routes = match Kind::of(&request) {
             Kind::Page => pages,
             Kind::Call => {

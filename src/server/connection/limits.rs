@@ -21,30 +21,22 @@ use futures_util::future::Either;
 use hyper::body::{Frame, SizeHint};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::Flow;
-use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 use tonic::Status;
 use tower::BoxError;
 
 use super::app::App;
 use super::kind::{Kind, has_grpc_type};
+pub use super::totals::Limits;
 use crate::wire::date;
 
 /// The maximum number of open streams of one connection, if `--max-concurrent-streams` is not set.
 pub const CONNECTION_STREAMS: u32 = 20_000;
 
-static STREAMS: Pool = Pool::new(100_000, 8);
-/// Bytes of large headers and of unfinished messages.
-static RECEIVED: Pool = Pool::new(512 << 20, 64 << 10);
-/// The limit of `RECEIVED` for one connection. It is enough for the largest request that the log accepts, and for
+/// The limit of received bytes for one connection. It is enough for the largest request that the log accepts, and for
 /// the request's headers.
 const CONNECTION_RECEIVED_BYTES: usize = 96 << 20;
-/// Bytes of responses that clients have not read yet.
-static UNREAD: Pool = Pool::new(512 << 20, 64 << 10);
 const CONNECTION_UNREAD_BYTES: usize = 64 << 20;
-
-/// Bytes of memory that watches occupy.
-static WATCHED: Pool = Pool::new(1 << 30, 64 << 10);
 const CONNECTION_WATCHED_BYTES: usize = 256 << 20;
 
 /// Headers of up to this size are not charged. They need no limit, because the stream itself occupies more memory.
@@ -56,54 +48,6 @@ const ITEM_BYTES: usize = 128;
 const HEADER_FACTOR: usize = 3;
 /// The interval at which a waiting response checks whether its client has read enough.
 const PAUSE: Duration = Duration::from_millis(100);
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-
-static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
-
-/// The limit of one resource for all connections together, in bytes or in streams.
-struct Pool {
-    limit: usize,
-    /// The amount that every connection may hold, even when the limit is reached.
-    guaranteed: usize,
-    held: AtomicUsize,
-}
-
-impl Pool {
-    const fn new(limit: usize, guaranteed: usize) -> Pool {
-        Pool { limit, guaranteed, held: AtomicUsize::new(0) }
-    }
-
-    /// Whether a connection may hold `own` while all connections together hold `held`. Above the total limit, each
-    /// connection may still hold its fair share: the limit divided by the number of connections. All fair shares
-    /// together are as large as the limit, so the total can reach twice the limit. Beyond that, a connection may
-    /// hold only its guaranteed amount.
-    fn allows(&self, own: usize, own_limit: usize, held: usize) -> bool {
-        let limit = self.limit.max(own_limit);
-        let fair_share = || limit / CONNECTIONS.load(Ordering::Relaxed).max(1);
-        own <= own_limit && (held <= limit || own <= self.guaranteed || (held <= 2 * limit && own <= fair_share()))
-    }
-
-    fn take(&self, own: &AtomicUsize, own_limit: usize, more: usize) -> bool {
-        let own_sum = own.fetch_add(more, Ordering::Relaxed).saturating_add(more);
-        let sum = self.held.fetch_add(more, Ordering::Relaxed).saturating_add(more);
-        let is_allowed = self.allows(own_sum, own_limit, sum);
-        if !is_allowed {
-            self.release(own, more);
-        }
-        is_allowed
-    }
-
-    /// Takes an amount whatever the limits are.
-    fn add(&self, own: &AtomicUsize, more: usize) {
-        own.fetch_add(more, Ordering::Relaxed);
-        self.held.fetch_add(more, Ordering::Relaxed);
-    }
-
-    fn release(&self, own: &AtomicUsize, less: usize) {
-        own.fetch_sub(less, Ordering::Relaxed);
-        self.held.fetch_sub(less, Ordering::Relaxed);
-    }
-}
 
 /// How much one connection holds of each resource. Each request carries the account of its connection as an
 /// extension.
@@ -111,6 +55,7 @@ impl Pool {
 pub struct Account(Arc<Usage>);
 
 struct Usage {
+    limits: Arc<Limits>,
     /// The client's address, for the log.
     remote: String,
     is_encrypted: bool,
@@ -129,31 +74,26 @@ struct Usage {
 
 impl Drop for Usage {
     fn drop(&mut self) {
-        CONNECTIONS.fetch_sub(1, Ordering::Relaxed);
+        self.limits.disconnect();
     }
 }
 
 impl Account {
     /// Opens the account of a new connection. `max_streams` is the number of open streams that HTTP/2 allows
-    /// the client.
-    pub fn open(remote: String, max_streams: u32, is_encrypted: bool, user: Option<Arc<str>>) -> Account {
-        Account::certified(remote, max_streams, is_encrypted, user, "")
-    }
-
-    /// Like [`Account::open`]. Connections with the same `name` in their certificates take turns as one caller.
-    pub(super) fn certified(
+    /// the client. Connections with the same `name` in their certificates take turns as one caller.
+    pub(crate) fn new(
+        limits: Arc<Limits>,
         remote: String,
         max_streams: u32,
         is_encrypted: bool,
         user: Option<Arc<str>>,
         name: &str,
     ) -> Account {
-        static OPENED: AtomicUsize = AtomicUsize::new(1);
-        let own = Flow::numbered(OPENED.fetch_add(1, Ordering::Relaxed) as u64);
-        CONNECTIONS.fetch_add(1, Ordering::Relaxed);
+        let own = Flow::numbered(limits.connect());
         let zero = || AtomicUsize::new(0);
         let max_streams = max_streams as usize;
         Account(Arc::new(Usage {
+            limits,
             flow: if name.is_empty() { own } else { Flow::named(b'c', name) },
             address_bytes: remote.rfind(':').unwrap_or(remote.len()),
             remote,
@@ -205,7 +145,7 @@ impl Account {
         };
         let mut request = request;
         request.extensions_mut().insert(self.clone());
-        let answering = app.clone().answer(request);
+        let answering = app.answer(request);
         Either::Right(async move {
             // A request waits here while its client has too many unread responses. `app` does not begin with the
             // request until `answering` is polled.
@@ -230,8 +170,8 @@ impl Account {
         // has closed it. The limit is at least `CONNECTION_STREAMS`, because `max_streams` does not apply to
         // HTTP/1.
         let most = max_streams.saturating_mul(2).max(CONNECTION_STREAMS as usize);
-        if !STREAMS.take(streams, most, 1) {
-            warn_rarely("too many requests and watches are open at a time; new ones are refused");
+        if !self.0.limits.streams.take(streams, most, 1) {
+            self.0.limits.warn_rarely("too many requests and watches are open at a time; new ones are refused");
             return Err(Status::unavailable("etcdserver: too many streams are open"));
         }
         Ok(Stream { of: self.clone(), header_bytes: 0 })
@@ -240,7 +180,7 @@ impl Account {
     /// Charges a short answer that has to wait for its client, and its stream, until the answer is dropped. Its call
     /// has ended, and given back its own [`Stream`]. The charge is never refused, because the answer exists already.
     pub(super) fn hold(&self, message: Bytes) -> Bytes {
-        STREAMS.add(&self.0.streams, 1);
+        self.0.limits.streams.add(&self.0.streams, 1);
         let stream = Stream { of: self.clone(), header_bytes: 0 };
         Bytes::from_owner(Held { unread: Unread::new(message, self), _stream: stream })
     }
@@ -249,7 +189,9 @@ impl Account {
         let Usage { max_streams, streams, .. } = &*self.0;
         let mut stream = self.take_stream().map_err(|status| refusal(request, status))?;
         if *max_streams > 1 && streams.load(Ordering::Relaxed) == *max_streams {
-            warn_rarely("a connection has as many streams as --max-concurrent-streams allows; its client waits");
+            self.0
+                .limits
+                .warn_rarely("a connection has as many streams as --max-concurrent-streams allows; its client waits");
         }
         let header_bytes = HEADER_FACTOR * (size(request.headers()) + request.uri().path().len());
         if header_bytes > FREE_BYTES {
@@ -265,20 +207,20 @@ impl Account {
     /// limit. This method does not wait until memory is released, because that would also block other requests on
     /// the same connection.
     pub fn receive(&self, bytes: usize) -> bool {
-        RECEIVED.take(&self.0.received, CONNECTION_RECEIVED_BYTES, bytes)
+        self.0.limits.received.take(&self.0.received, CONNECTION_RECEIVED_BYTES, bytes)
     }
 
     pub fn release(&self, bytes: usize) {
-        RECEIVED.release(&self.0.received, bytes);
+        self.0.limits.received.release(&self.0.received, bytes);
     }
 
     /// Charges the memory of a watch. Returns `false` if it exceeds a limit.
     pub fn watch(&self, bytes: usize) -> bool {
-        WATCHED.take(&self.0.watched, CONNECTION_WATCHED_BYTES, bytes)
+        self.0.limits.watched.take(&self.0.watched, CONNECTION_WATCHED_BYTES, bytes)
     }
 
     pub fn unwatch(&self, bytes: usize) {
-        WATCHED.release(&self.0.watched, bytes);
+        self.0.limits.watched.release(&self.0.watched, bytes);
     }
 
     /// Waits until the client has read so much of its responses that the next one may be produced.
@@ -293,7 +235,7 @@ impl Account {
         if !self.is_drained() {
             Box::pin(self.wait_until_drained()).await;
         }
-        UNREAD.add(&self.0.unread, bytes);
+        self.0.limits.unread.add(&self.0.unread, bytes);
         Expected { bytes, of: self.clone() }
     }
 
@@ -303,7 +245,7 @@ impl Account {
 
     fn may_answer(&self, times: usize) -> bool {
         let own = self.0.unread.load(Ordering::Relaxed);
-        UNREAD.allows(own / times, CONNECTION_UNREAD_BYTES, UNREAD.held.load(Ordering::Relaxed) / times)
+        self.0.limits.unread.allows(own / times, CONNECTION_UNREAD_BYTES, self.0.limits.unread.held() / times)
     }
 
     /// Whether this connection has many open requests. If so, even a response with a single key needs a permit from
@@ -340,7 +282,7 @@ impl Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        STREAMS.release(&self.of.0.streams, 1);
+        self.of.0.limits.streams.release(&self.of.0.streams, 1);
         if self.header_bytes > 0 {
             self.of.release(self.header_bytes);
         }
@@ -441,7 +383,7 @@ struct Unread {
 impl Unread {
     fn new(data: Bytes, of: &Account) -> Unread {
         let charge = data.len() + ITEM_BYTES;
-        UNREAD.add(&of.0.unread, charge);
+        of.0.limits.unread.add(&of.0.unread, charge);
         Unread { data, charge, of: of.clone() }
     }
 }
@@ -454,7 +396,7 @@ impl AsRef<[u8]> for Unread {
 
 impl Drop for Unread {
     fn drop(&mut self) {
-        UNREAD.release(&self.of.0.unread, self.charge);
+        self.of.0.limits.unread.release(&self.of.0.unread, self.charge);
     }
 }
 
@@ -472,7 +414,7 @@ impl fmt::Debug for Expected {
 
 impl Drop for Expected {
     fn drop(&mut self) {
-        UNREAD.release(&self.of.0.unread, self.bytes);
+        self.of.0.limits.unread.release(&self.of.0.unread, self.bytes);
     }
 }
 
@@ -505,17 +447,6 @@ fn dated(mut response: Response<Body>) -> Response<Body> {
         date::add(response.headers_mut());
     }
     response
-}
-
-/// Logs a warning, but each text at most once per [`WARNING_INTERVAL`].
-fn warn_rarely(what: &'static str) {
-    static WARNED: Mutex<Vec<(&str, Instant)>> = Mutex::new(Vec::new());
-    let mut warned = WARNED.lock();
-    warned.retain(|(_, at)| at.elapsed() < WARNING_INTERVAL);
-    if warned.iter().all(|(known, _)| *known != what) {
-        warned.push((what, Instant::now()));
-        tracing::warn!("{what}");
-    }
 }
 
 /// The error for a request that needs more memory than it can get.

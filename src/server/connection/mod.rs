@@ -11,6 +11,7 @@
 //! requests    answers the requests of a connection
 //! early       answers clients before the member has reached a quorum
 //! limits      limits memory and streams, for one connection and for all together
+//! totals      what all connections of a member hold together
 //! text        the socket of a connection that speaks HTTP/1
 //! ```
 
@@ -24,3 +25,4 @@ pub mod listen;
 mod requests;
 pub mod serve;
 mod text;
+mod totals;

@@ -233,14 +233,16 @@ impl Connection {
         }
         let name = stream.peer_certificate().map(|certificate| certificate.common_name.as_str());
         let user = name.filter(|_| self.options.certificates_name_users).map(Arc::from);
-        let account = Account::certified(
+        let account = Account::new(
+            self.app.limits.clone(),
             remote,
             max_streams(self.options),
             stream.is_encrypted(),
             user,
             name.unwrap_or_default(),
         );
-        let requests = Requests::new(self.app.clone(), self.early.take(), account, LocalAddress::of(&stream));
+        let local_address = self.app.is_traced.then(|| LocalAddress::of_socket(&stream)).flatten();
+        let requests = Requests::new(self.app.clone(), self.early.take(), account, local_address);
         if is_http2 {
             stream.limit_unsent();
         }

@@ -15,7 +15,6 @@ use lockstep_core::member::error::EtcdError;
 use super::gateway::websocket::is_handshake;
 use super::{after, plain};
 use crate::auth::caller::ClientAt;
-use crate::auth::denied;
 use crate::connection::limits::Account;
 use crate::node::Node;
 use crate::telemetry::audit;
@@ -198,7 +197,8 @@ pub(crate) async fn root_only(State(node): State<Arc<Node>>, request: Request, n
     let (account, uri) = (request.extensions().get::<Account>().cloned(), request.uri().clone());
     let identifying = node.identify(&ClientAt(request.headers(), account.as_ref(), uri.path()));
     let permitted = identifying.await.and_then(|caller| {
-        let report = |error: &EtcdError| denied::report(&caller, account.as_ref(), uri.path(), *error, String::new);
+        let report =
+            |error: &EtcdError| node.users.denials.report(&caller, account.as_ref(), uri.path(), *error, String::new);
         node.require_root(&caller).inspect_err(report).map(|()| caller)
     });
     let caller = match permitted {
@@ -206,12 +206,12 @@ pub(crate) async fn root_only(State(node): State<Arc<Node>>, request: Request, n
         Err(error) => return (StatusCode::FORBIDDEN, format!("{error}\n")).into_response(),
     };
     if !request.method().is_safe()
-        && let Err(error) = audit::check()
+        && let Err(error) = node.telemetry.audit.check()
     {
         return after(request, plain(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))).await;
     }
     let (method, query) = (format!("{} {}", request.method(), uri.path()), uri.query().unwrap_or_default());
-    let mut entry = audit::Entry::of_text(caller.who(account.as_ref()), &method, || query.to_owned());
+    let mut entry = node.telemetry.audit.begin(caller.who(account.as_ref()), &method, || query.to_owned());
     let response = next.run(request).await;
     let status = response.status().to_string();
     entry.end(None, if response.status().is_success() { audit::OK } else { &status });

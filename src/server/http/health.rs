@@ -20,7 +20,8 @@ use serde::Serialize;
 
 use super::{AlarmType, Answer, Health, only, plain, query_values};
 use crate::telemetry::log;
-use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::process::METRICS;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {
@@ -41,6 +42,7 @@ const LAG_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 struct Probed {
+    metrics: Arc<Metrics>,
     member: Arc<dyn Health>,
     request_limit: Duration,
 }
@@ -52,7 +54,7 @@ struct HealthPage {
     reason: String,
 }
 
-pub(super) fn router(member: Arc<dyn Health>, request_limit: Duration) -> Router {
+pub(super) fn router(member: Arc<dyn Health>, request_limit: Duration, metrics: Arc<Metrics>) -> Router {
     let mut router = Router::new().route("/health", any(health));
     for (path, checks) in [("/livez", LIVEZ), ("/readyz", READYZ)] {
         let page = move |State(probed), method: Method, RawQuery(query)| {
@@ -68,7 +70,7 @@ pub(super) fn router(member: Arc<dyn Health>, request_limit: Duration) -> Router
             router = router.route(&path, any(page));
         }
     }
-    router.with_state(Probed { member, request_limit })
+    router.with_state(Probed { metrics, member, request_limit })
 }
 
 async fn health(State(probed): State<Probed>, method: Method, RawQuery(query): RawQuery) -> Response {
@@ -78,12 +80,16 @@ async fn health(State(probed): State<Probed>, method: Method, RawQuery(query): R
     let excluded = query_values(query.as_deref(), "exclude");
     let serializable = query_values(query.as_deref(), "serializable").first().is_some_and(|v| v == "true");
     let outcome = probed.health(&excluded, serializable).await;
-    health_page(outcome)
+    counted_page(&probed.metrics, outcome)
 }
 
-/// The page `/health`. If the check has failed, the outcome is the reason.
+/// The page `/health` of a proxy. If the check has failed, the outcome is the reason.
 pub fn health_page(outcome: Result<(), String>) -> Response {
-    let counter = if outcome.is_ok() { &METRICS.health_success } else { &METRICS.health_failures };
+    counted_page(&METRICS, outcome)
+}
+
+fn counted_page(metrics: &Metrics, outcome: Result<(), String>) -> Response {
+    let counter = if outcome.is_ok() { &metrics.health_success } else { &metrics.health_failures };
     counter.inc();
     let page = match &outcome {
         Ok(()) => HealthPage { health: "true", reason: String::new() },
@@ -120,7 +126,7 @@ async fn checks_page(
         let page = path.trim_start_matches('/').split('/').next().unwrap_or_default();
         // These metrics equal etcd's. The other checks have metrics of their own.
         if check.is_etcds() {
-            METRICS.health_checked(page, check.name(), outcome.is_ok());
+            probed.metrics.health_checked(page, check.name(), outcome.is_ok());
         }
         match outcome {
             Ok(()) if !check.is_etcds() && checks.len() > 1 => {}

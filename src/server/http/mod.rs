@@ -32,6 +32,8 @@ use lockstep_core::member::raft::Lag;
 pub use lockstep_proto::etcdserverpb::AlarmType;
 
 use crate::connection::kind::{Kind, has_grpc_type, unknown_service};
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::process::METRICS;
 
 /// What the asynchronous methods of [`Health`] return.
 pub type Answer<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
@@ -66,7 +68,12 @@ pub trait Health: Send + Sync + 'static {
 /// Serves `/health`, `/livez` and `/readyz` with their sub-paths, and `/version`. A health check fails if its read
 /// takes longer than `request_limit`. In etcd, this limit is 5 s plus twice the election timeout.
 pub fn router(member: Arc<dyn Health>, request_limit: Duration) -> Router {
-    health::router(member.clone(), request_limit).merge(version::router(member))
+    router_with(member, request_limit, METRICS.clone())
+}
+
+/// Like [`router`], which counts in the metrics of the process.
+pub(crate) fn router_with(member: Arc<dyn Health>, request_limit: Duration, metrics: Arc<Metrics>) -> Router {
+    health::router(member.clone(), request_limit, metrics).merge(version::router(member))
 }
 
 /// Applies the checks of [`access`] to all requests for `pages`.

@@ -9,7 +9,6 @@ use lockstep_core::mvcc::read::{RangeOptions, Read};
 
 use super::{AlarmType, Answer, Health};
 use crate::node::{Clearance, Consistency, Node};
-use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::requests::Op;
 
 impl Health for Node {
@@ -58,7 +57,7 @@ fn probe(node: &Node, consistency: Consistency) -> Pin<Box<dyn Future<Output = R
     Box::pin(async move {
         let began = Instant::now();
         let read = read_health_key(node, consistency).await;
-        METRICS.requests.served(Op::Range, read.is_ok(), began);
+        node.telemetry.metrics.requests.served(Op::Range, read.is_ok(), began);
         read
     })
 }
@@ -67,9 +66,9 @@ fn probe(node: &Node, consistency: Consistency) -> Pin<Box<dyn Future<Output = R
 /// store answers. Its value is not read: a damaged one must not fail a liveness probe.
 async fn read_health_key(node: &Node, consistency: Consistency) -> Result<(), String> {
     let view = node.sealed_view(consistency).await.map_err(|e| e.to_string())?.open(Clearance::MEMBER);
-    METRICS.ranged();
+    node.telemetry.metrics.ranged();
     let began = Instant::now();
     let read = view.range(b"health", b"", RangeOptions { count_only: true, ..Default::default() });
-    METRICS.requests.ranged(read.is_ok(), began);
+    node.telemetry.metrics.requests.ranged(read.is_ok(), began);
     read.map(drop).map_err(|e| e.to_string())
 }

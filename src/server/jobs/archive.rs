@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use tracing::{error, info, warn};
 
 use crate::node::{Clearance, Node};
-use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::Metrics;
 
 const OBJECT_BYTES: u64 = 8 << 20;
 const LEAST_LOG_BYTES: u64 = 1 << 30;
@@ -112,7 +112,7 @@ impl Archiving {
             let _ = catch_unwind(AssertUnwindSafe(run));
             let text = "the archiver has panicked; restart this member";
             error!("{text}");
-            this.show(State { error: Some(text.to_owned()), ..State::default() });
+            this.show(&node.telemetry.metrics, State { error: Some(text.to_owned()), ..State::default() });
         });
         handle
     }
@@ -143,7 +143,7 @@ impl Archiving {
                 let _ = lanes[usize::from(job.lane() == Lane::Background)].send(job);
             }
             flush.take_if(|(index, _)| leads.is_none() || state.error.is_some() || archiver.has(*index));
-            self.show(state);
+            self.show(&node.telemetry.metrics, state);
             if keep_at <= Instant::now() {
                 // The log must not fill its disk for the sake of the archive.
                 let free_bytes = free_bytes(&log.path).unwrap_or(u64::MAX);
@@ -154,9 +154,10 @@ impl Archiving {
                 keep_at = Instant::now() + KEEP_INTERVAL;
             }
             match inbox.recv_timeout(pause) {
-                Ok(Message::Done(done)) => {
-                    archiver.finished(node.now(), *done).into_iter().for_each(|news| self.tell(news))
-                }
+                Ok(Message::Done(done)) => archiver
+                    .finished(node.now(), *done)
+                    .into_iter()
+                    .for_each(|news| self.tell(&node.telemetry.metrics, news)),
                 Ok(Message::Flush(index, done)) => {
                     archiver.hurry();
                     flush = Some((index, done));
@@ -167,21 +168,21 @@ impl Archiving {
         }
     }
 
-    fn show(&self, state: State) {
-        METRICS.archive_lag_s.set(state.lag_ms.map_or(0, |lag_ms| lag_ms / 1_000) as i64);
-        METRICS.archive_revision.set(state.restorable.map_or(0, |moment| moment.revision));
-        METRICS.archive_failing.set(state.error.is_some().into());
+    fn show(&self, metrics: &Metrics, state: State) {
+        metrics.archive_lag_s.set(state.lag_ms.map_or(0, |lag_ms| lag_ms / 1_000) as i64);
+        metrics.archive_revision.set(state.restorable.map_or(0, |moment| moment.revision));
+        metrics.archive_failing.set(state.error.is_some().into());
         let former = std::mem::replace(&mut *self.state.lock(), state.clone());
         if former.error.is_some() && state.error.is_none() {
             info!("archive-url" = %self.setup.place, "the archive works again");
         }
     }
 
-    fn tell(&self, news: News) {
+    fn tell(&self, metrics: &Metrics, news: News) {
         match news {
             News::Begun { timeline, abandoned: None } => info!(timeline, "began a new timeline in the archive"),
             News::Begun { timeline, abandoned: Some(abandoned) } => {
-                METRICS.archive_gaps.inc();
+                metrics.archive_gaps.inc();
                 warn!(
                     timeline,
                     abandoned,
@@ -189,9 +190,9 @@ impl Archiving {
                      cluster; began a new one. `lockstepctl archive verify` shows what is left"
                 );
             }
-            News::Appended { bytes } => METRICS.archive_bytes.inc_by(bytes),
+            News::Appended { bytes } => metrics.archive_bytes.inc_by(bytes),
             News::Gap { after_revision } => {
-                METRICS.archive_gaps.inc();
+                metrics.archive_gaps.inc();
                 warn!(
                     "after-revision" = after_revision,
                     "the archive has a gap, and begins again with a snapshot; --archive-log-bytes bounds the outages \
@@ -199,14 +200,14 @@ impl Archiving {
                 );
             }
             News::Snapshot { revision, bytes } => {
-                METRICS.archive_bytes.inc_by(bytes);
+                metrics.archive_bytes.inc_by(bytes);
                 info!(revision, bytes, "archived a snapshot");
             }
             News::Pruned { snapshots } => {
                 info!(snapshots, "removed from the archive what is older than --archive-retention")
             }
             News::Failed { error, is_new } => {
-                METRICS.archive_failures.inc();
+                metrics.archive_failures.inc();
                 if is_new {
                     let place = &self.setup.place;
                     error!("archive-url" = %place, error, "the archive fails, will retry; requests are not affected");

@@ -8,7 +8,6 @@ use tracing::{error, info};
 
 use crate::node::{Clearance, Node};
 use crate::pool::blocking::run_blocking;
-use crate::telemetry::metrics::METRICS;
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -28,7 +27,7 @@ async fn review(node: &Node) {
         }
         let reviewed = run_blocking(move || (view.review_damage(), view.known_damage(), view.lost()));
         let Ok((error, count, lost)) = reviewed.await else { return };
-        METRICS.store_damaged_rows.set(count as i64);
+        node.telemetry.metrics.store_damaged_rows.set(count as i64);
         match error {
             Some(error) if count > reported => error!(%error, "damaged-rows" = count, lost, "the store is damaged"),
             None if count == 0 => info!("the store has no known damage any more"),
@@ -45,7 +44,7 @@ async fn verify(node: &Node) {
         let view = node.newest(Clearance::MEMBER);
         let Ok((step, next)) = run_blocking(move || (scrub.step(&view), scrub)).await else { return };
         (scrub, pause_ms) = (next, step.pause_ms);
-        METRICS.store_damaged_rows.set(node.newest(Clearance::MEMBER).known_damage() as i64);
+        node.telemetry.metrics.store_damaged_rows.set(node.newest(Clearance::MEMBER).known_damage() as i64);
         if let Some(error) = step.error {
             error!(%error, "found damage while verifying the store");
         }

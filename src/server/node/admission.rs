@@ -12,7 +12,6 @@ use tonic::{Request, Status};
 use super::users::Identifying;
 use super::{Clearance, Node};
 use crate::auth::caller::{Caller, Source};
-use crate::auth::denied::{deny, deny_message};
 use crate::telemetry::audit;
 
 /// The calls of `root` that change nothing and return no keys or values. No other one can skip the audit log.
@@ -70,7 +69,8 @@ impl Node {
         request: &T,
     ) -> Result<Caller, EtcdError> {
         let caller = self.admit(source).await?;
-        self.require_user(&caller).map_err(|error| deny_message(&caller, source.account(), request, error))?;
+        self.require_user(&caller)
+            .map_err(|error| self.users.denials.deny_message(&caller, source.account(), request, error))?;
         Ok(caller)
     }
 
@@ -87,8 +87,8 @@ impl Node {
     ) -> Result<T, Status> {
         let caller = self.admit(request).await?;
         self.only_root(&caller, request)?;
-        audit::check()?;
-        audit::call(caller.who(request.account()), true, request.get_ref(), work(caller.clone())).await
+        self.telemetry.audit.check()?;
+        self.telemetry.audit.call(caller.who(request.account()), true, request.get_ref(), work(caller.clone())).await
     }
 
     /// Like [`Node::administrate`], for work on this member's store that changes no data. A learner does it too, and
@@ -100,7 +100,7 @@ impl Node {
     ) -> Result<T, Status> {
         let caller = self.admit_at_learner(request).await?;
         let work = work(self.only_root(&caller, request)?);
-        audit::call(caller.who(request.account()), true, request.get_ref(), work).await
+        self.telemetry.audit.call(caller.who(request.account()), true, request.get_ref(), work).await
     }
 
     /// Gives the line of a revocation the keys of its lease. Must be called before the proposal.
@@ -118,7 +118,8 @@ impl Node {
     }
 
     fn only_root<R: Method + Message>(&self, caller: &Caller, request: &Request<R>) -> Result<Clearance, EtcdError> {
-        self.clear(caller, |auth, by| auth.may_administrate(by)).map_err(|error| deny(caller, request, error))
+        self.clear(caller, |auth, by| auth.may_administrate(by))
+            .map_err(|error| self.users.denials.deny(caller, request, error))
     }
 }
 

@@ -23,7 +23,6 @@ use crate::connection::limits::Account;
 use crate::pool::blocking::{Share, run_in_turn};
 use crate::pool::turns::{Held, Turns};
 use crate::telemetry::load;
-use crate::telemetry::metrics::METRICS;
 
 const TICK: Duration = Duration::from_millis(100);
 /// The rows of an answer up to this cost are read on the connection's thread, unless that needs the disk.
@@ -99,7 +98,7 @@ impl Node {
             return Ok(Holds::default());
         }
         let refuse = |why: String| {
-            METRICS.tenant_refusals.with_label_values(&["quota"]).inc();
+            self.telemetry.metrics.tenant_refusals.with_label_values(&["quota"]).inc();
             Status::resource_exhausted(why)
         };
         let size_of = |key: &[u8]| self.newest(clearance).estimate(key, b"", 1);
@@ -122,7 +121,7 @@ impl Node {
         match self.with_gates(now, |gates| gates.enter(now, flow, cost, waiter)) {
             Ok(passed) => Ok(passed),
             Err(ticket) => {
-                METRICS.writes_queued.inc();
+                self.telemetry.metrics.writes_queued.inc();
                 let queued = Queued { node: self, cost, ticket, admitted: admitted.expect("it waits") };
                 Box::pin(queued.wait()).await
             }
@@ -175,7 +174,7 @@ impl Node {
         let mut periods = tokio::time::interval(load::PERIOD);
         loop {
             tokio::select! {
-                _ = periods.tick() => load::begin_period(),
+                _ = periods.tick() => self.telemetry.load.begin_period(),
                 () = tokio::time::sleep(TICK) => {
                     self.with_gates(self.now(), |gates| gates.tick(self.now()));
                     // The shared registry has no task that removes the proposals for which nobody waits.

@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::node::Node;
+use crate::telemetry::Who;
 use crate::telemetry::request_text::of_request;
-use crate::telemetry::{Who, audit};
 
 /// The leases of a member.
 pub(crate) struct Leases {
@@ -176,7 +176,12 @@ impl Node {
                 Effect::Confirm { term } => drop(tokio::spawn(confirm(self.clone(), term))),
                 Effect::Propose { term, requests } => {
                     for revoke in requests.iter().flat_map(|request| &request.lease_revoke) {
-                        audit::note(Who::default(), "Lease/LeaseRevoke", || of_request(revoke), "expired");
+                        self.telemetry.audit.note(
+                            Who::default(),
+                            "Lease/LeaseRevoke",
+                            || of_request(revoke),
+                            "expired",
+                        );
                     }
                     self.propose_in_term(term, requests);
                 }

@@ -65,6 +65,7 @@ use lockstep_host::text::time;
 use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
 use lockstep_proto::raftpb::ConfChange;
 use parking_lot::{Mutex, RwLock};
+use prometheus::IntGauge;
 use prost::Message;
 use tokio::sync::watch;
 
@@ -82,8 +83,8 @@ use self::watching::Watching;
 use crate::auth::caller::Caller;
 use crate::auth::users::Users;
 use crate::peer::Peers;
+use crate::telemetry::Telemetry;
 use crate::telemetry::log::RAFT;
-use crate::telemetry::metrics::METRICS;
 use crate::telemetry::metrics::requests::Op;
 use crate::telemetry::traces::{Span, passage, requests as spans};
 
@@ -96,6 +97,7 @@ pub struct Node {
     pub request_timeout: Duration,
     /// A stream that requires a leader ends when the member has had no leader for this long.
     leaderless: Duration,
+    pub(crate) telemetry: Arc<Telemetry>,
     /// Opens connections to other members.
     pub(crate) dialer: Dialer,
     pub(crate) mailbox: Mailbox,
@@ -156,11 +158,11 @@ pub struct Encoded {
 }
 
 /// Dropping this value reduces the metric of pending proposals by one.
-struct Pending;
+struct Pending<'a>(&'a IntGauge);
 
-impl Drop for Pending {
+impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        METRICS.proposals_pending.dec();
+        self.0.dec();
     }
 }
 
@@ -180,6 +182,7 @@ pub(crate) struct Parts {
     pub max_request_bytes: usize,
     pub request_timeout: Duration,
     pub leaderless: Duration,
+    pub telemetry: Arc<Telemetry>,
     pub dialer: Dialer,
     pub mailbox: Mailbox,
     pub leases: Leases,
@@ -202,6 +205,7 @@ impl Node {
             max_request_bytes: parts.max_request_bytes,
             request_timeout: parts.request_timeout,
             leaderless: parts.leaderless,
+            telemetry: parts.telemetry,
             dialer: parts.dialer,
             mailbox: parts.mailbox,
             leases: parts.leases,
@@ -287,8 +291,8 @@ impl Node {
     pub(crate) async fn propose_once(&self, encoded: &mut Encoded, expires: Instant) -> Result<Response, EtcdError> {
         let id = encoded.id;
         let proposal = Proposal { data: encoded.data.clone(), expires, term: None };
-        METRICS.proposals_pending.inc();
-        let _pending = Pending;
+        self.telemetry.metrics.proposals_pending.inc();
+        let _pending = Pending(&self.telemetry.metrics.proposals_pending);
         let passage = encoded.span.take().map(|span| passage::Proposal::send(span, id));
         let registry = self.registry();
         let answer = match encoded.waits_for {
@@ -302,12 +306,12 @@ impl Node {
         // an error does not.
         let is_lost = matches!(answer, Err(EtcdError::Timeout | EtcdError::Stopped));
         if is_lost {
-            METRICS.proposals_failed.inc();
+            self.telemetry.metrics.proposals_failed.inc();
         }
         if let Some(passage) = passage {
             passage.end(answer.as_ref().err().filter(|_| is_lost));
         }
-        METRICS.requests.served(encoded.op, !is_lost, encoded.began);
+        self.telemetry.metrics.requests.served(encoded.op, !is_lost, encoded.began);
         answer
     }
 
@@ -354,8 +358,8 @@ impl Node {
         let registry = self.registry();
         let read = registry.read(ReadRequest { id: registry.next_id(self.first_request_id), expires }).await;
         if matches!(read, Err(EtcdError::Timeout)) {
-            METRICS.slow_read_indexes.inc();
-            METRICS.read_indexes_failed.inc();
+            self.telemetry.metrics.slow_read_indexes.inc();
+            self.telemetry.metrics.read_indexes_failed.inc();
         }
         read
     }
@@ -616,7 +620,7 @@ impl Node {
         if former != status.leader {
             log_leader_change(former, &status);
             if status.leader != 0 {
-                METRICS.leader_changes.inc();
+                self.telemetry.metrics.leader_changes.inc();
             }
             self.leader.send_replace(status.leader);
         }

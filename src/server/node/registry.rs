@@ -34,6 +34,7 @@ pub(crate) const MAX_REGISTRIES: usize = ids::LANES;
 pub(crate) type Result<T> = std::result::Result<T, EtcdError>;
 
 thread_local! {
+    /// Set on the threads that serve clients. Such a thread belongs to one member, and ends with it.
     static HERE: RefCell<Option<Arc<Registry>>> = const { RefCell::new(None) };
 }
 

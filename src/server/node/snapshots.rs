@@ -24,7 +24,7 @@ use tracing::{info, warn};
 
 use super::{Clearance, Node};
 use crate::peer::Chunks;
-use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::Metrics;
 
 /// The size of a chunk of a snapshot that is being sent.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -32,12 +32,15 @@ const CHUNK_BYTES: usize = 64 << 10;
 const CHUNKS: usize = 8;
 
 /// Sends and receives the snapshots of one member.
-pub(crate) struct Snapshots(pub Arc<driver::Snapshots>);
+pub(crate) struct Snapshots {
+    pub driver: Arc<driver::Snapshots>,
+    pub metrics: Arc<Metrics>,
+}
 
 impl Snapshots {
     /// Reads the v2 store that goes with the snapshot at log index `index`.
     pub(crate) async fn v2_store(&self, index: u64) -> Result<V2Store, String> {
-        let view = self.0.view(index).ok_or("the snapshot is no longer kept")?;
+        let view = self.driver.view(index).ok_or("the snapshot is no longer kept")?;
         let read = tokio::task::spawn_blocking(move || snapshot::v2_store(&view));
         read.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
@@ -45,8 +48,9 @@ impl Snapshots {
     /// Starts a thread that writes the snapshot at log index `index`, and returns the stream of its chunks. Returns
     /// `None` if its view is no longer kept. With `from` it is a [`transfer`], otherwise an etcd database.
     pub(crate) fn open(&self, index: u64, from: Option<Revision>) -> Option<Chunks> {
-        let view = self.0.view(index)?;
+        let view = self.driver.view(index)?;
         let (chunks, body) = mpsc::channel(CHUNKS);
+        let metrics = self.metrics.clone();
         let write = move || {
             let mut out = ToChunks { chunks, buffer: Vec::with_capacity(CHUNK_BYTES) };
             let started = Instant::now();
@@ -55,7 +59,7 @@ impl Snapshots {
                 None => snapshot::write(&view, &mut out).map_err(io::Error::other),
             };
             match written.and_then(|()| out.flush()) {
-                Ok(()) => METRICS.snapshot_seconds.observe(started.elapsed().as_secs_f64()),
+                Ok(()) => metrics.snapshot_seconds.observe(started.elapsed().as_secs_f64()),
                 Err(error) => {
                     if error.kind() != io::ErrorKind::BrokenPipe {
                         warn!(%error, index, "failed to write a snapshot for a lagging member");
@@ -80,16 +84,25 @@ impl Snapshots {
         hand_over: impl FnOnce(Received) + Send + 'static,
     ) -> Result<(), String> {
         let index = SnapshotMeta::of(&message).ok_or("the message has no snapshot metadata")?.index;
-        let turn = self.0.take_turn().ok_or("another snapshot is being received")?;
-        let disk = self.0.disk().clone();
-        let took = tokio::task::spawn_blocking(move || take(&*disk, turn, index, message, body).map(hand_over));
+        let turn = self.driver.take_turn().ok_or("another snapshot is being received")?;
+        let disk = self.driver.disk().clone();
+        let metrics = self.metrics.clone();
+        let took =
+            tokio::task::spawn_blocking(move || take(&*disk, &metrics, turn, index, message, body).map(hand_over));
         let took = took.await.unwrap_or_else(|error| Err(io::Error::other(error.to_string())));
         took.map_err(|error| format!("receiving the snapshot of entry {index}: {error}"))
     }
 }
 
 /// Stores a body of either kind.
-fn take(disk: &dyn Disk, turn: Turn, index: u64, message: Message, chunks: Chunks) -> io::Result<Received> {
+fn take(
+    disk: &dyn Disk,
+    metrics: &Metrics,
+    turn: Turn,
+    index: u64,
+    message: Message,
+    chunks: Chunks,
+) -> io::Result<Received> {
     let (started, mut rest, mut start) =
         (Instant::now(), FromChunks { chunks, chunk: Bytes::new(), bytes: 0 }, Vec::new());
     rest.by_ref().take(transfer::MAGIC.len() as u64).read_to_end(&mut start)?;
@@ -99,7 +112,7 @@ fn take(disk: &dyn Disk, turn: Turn, index: u64, message: Message, chunks: Chunk
         false => convert(disk, turn, index, message, &mut body)?,
     };
     info!(index, bytes = rest.bytes, "received and saved database snapshot");
-    METRICS.snapshot_save_seconds.observe(started.elapsed().as_secs_f64());
+    metrics.snapshot_save_seconds.observe(started.elapsed().as_secs_f64());
     Ok(received)
 }
 

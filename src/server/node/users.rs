@@ -12,7 +12,6 @@ use prost::Message;
 
 use super::{Clearance, Encoded, Node};
 use crate::auth::caller::{Caller, Source};
-use crate::auth::denied;
 use crate::auth::users::{Proof, certified, name_in_certificate, token};
 
 /// The result of [`Node::identify`], which is nearly always known at once.
@@ -139,7 +138,7 @@ impl Node {
             return known(caller);
         }
         let (account, path) = (source.account().cloned(), source.path().to_owned());
-        let refuse = move || Err(denied::deny_token(account.as_ref(), &path));
+        let refuse = move || Err(self.users.denials.deny_token(account.as_ref(), &path));
         if self.users.tokens.index(token).is_none_or(|index| index < self.newest(Clearance::MEMBER).applied_index()) {
             return Either::Left(ready(refuse()));
         }

@@ -82,7 +82,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
     if text(request.headers(), &X_ETCD_CLUSTER_ID).is_some_and(|id| shared.identity.cluster() != id) {
         return Answer::refuse(StatusCode::PRECONDITION_FAILED, &Incompatible::ClusterId.to_string());
     }
-    let Ok(body) = collect(request.into_body(), MAX_REQUEST_BYTES).await else {
+    let Ok(body) = collect(shared, request.into_body(), MAX_REQUEST_BYTES).await else {
         return Answer::refuse(StatusCode::BAD_REQUEST, "error reading body");
     };
     let Ok(question) = serde_json::from_slice::<Question>(&body) else {

@@ -216,7 +216,7 @@ async fn receive(shared: &Shared, sender: Option<u64>, body: Incoming) -> Result
             shared.part_arrived(from, &mut since);
         }
     };
-    let bytes = collect_with(body, shared.max_message_bytes, on_part)
+    let bytes = collect_with(shared, body, shared.max_message_bytes, on_part)
         .await
         .map_err(|cause| (StatusCode::BAD_REQUEST, "error reading raft message", cause.to_string()))?;
     let length = bytes.len() as u64;
@@ -357,16 +357,20 @@ pub(super) enum BodyError {
 
 /// The limit for the total size of all request bodies that are being read, over all connections. Normally little of
 /// it is used, because a peer sends raft messages by POST only while its streams are down.
-const ALL_BODIES_BYTES: usize = 256 << 20;
-static BODIES: Semaphore = Semaphore::const_new(ALL_BODIES_BYTES);
+pub(super) const ALL_BODIES_BYTES: usize = 256 << 20;
 
 /// Reads a body to its end. Fails if the body has more than `limit` bytes, or if no data arrives for
 /// `READ_TIMEOUT`.
-pub(super) async fn collect(body: Incoming, limit: usize) -> Result<Bytes, BodyError> {
-    collect_with(body, limit, || ()).await
+pub(super) async fn collect(shared: &Shared, body: Incoming, limit: usize) -> Result<Bytes, BodyError> {
+    collect_with(shared, body, limit, || ()).await
 }
 
-async fn collect_with(mut body: Incoming, limit: usize, mut on_part: impl FnMut()) -> Result<Bytes, BodyError> {
+async fn collect_with(
+    shared: &Shared,
+    mut body: Incoming,
+    limit: usize,
+    mut on_part: impl FnMut(),
+) -> Result<Bytes, BodyError> {
     if body.size_hint().lower() > limit as u64 {
         let said = body.size_hint().lower();
         return Err(BodyError::TooLarge(format!("{said} bytes are over the limit of {limit}")));
@@ -384,7 +388,7 @@ async fn collect_with(mut body: Incoming, limit: usize, mut on_part: impl FnMut(
             return Err(BodyError::TooLarge(format!("the body exceeds the limit of {limit} bytes")));
         }
         // The cast loses nothing, because a chunk is far smaller than 2^32 bytes.
-        let more = BODIES.try_acquire_many(data.len() as u32);
+        let more = shared.bodies.try_acquire_many(data.len() as u32);
         let more = more.map_err(|_| BodyError::TooLarge("too many large messages are being received".to_owned()))?;
         match &mut permit {
             Some(permit) => permit.merge(more),

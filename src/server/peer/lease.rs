@@ -78,7 +78,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
         return Answer::refuse(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     }
     let is_renewal = request.uri().path() == RENEW_PATH;
-    let body = match collect(request.into_body(), MAX_REQUEST_BYTES).await {
+    let body = match collect(shared, request.into_body(), MAX_REQUEST_BYTES).await {
         Ok(body) => body,
         Err(BodyError::TooLarge(_)) => {
             return Answer::refuse(StatusCode::PAYLOAD_TOO_LARGE, "request body too large");

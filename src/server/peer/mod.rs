@@ -58,7 +58,7 @@ use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::raftpb::{Message, MessageType};
 use parking_lot::RwLock;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tracing::{info, warn};
 
 pub use self::client::{
@@ -222,6 +222,8 @@ struct Shared {
     dialer: Dialer,
     timeouts: Timeouts,
     peers: RwLock<BTreeMap<u64, Arc<Remote>>>,
+    /// A permit for each byte of the request bodies that are being read.
+    bodies: Semaphore,
     paused: AtomicBool,
     stopped: watch::Sender<bool>,
 }
@@ -246,6 +248,7 @@ impl Transport {
             dialer: config.dialer,
             timeouts: config.timeouts,
             peers: RwLock::default(),
+            bodies: Semaphore::new(http::ALL_BODIES_BYTES),
             paused: AtomicBool::new(false),
             stopped: watch::Sender::new(false),
         });

@@ -23,6 +23,7 @@ const LONG_READS: u64 = 1;
 const SHORT_COST: u64 = 8 << 20;
 
 thread_local! {
+    /// The turns at this thread's own pool. The thread belongs to one member, and ends with it.
     static READS: [Turns; 2] = [SHORT_READS, LONG_READS].map(Turns::new);
 }
 

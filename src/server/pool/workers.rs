@@ -56,3 +56,9 @@ impl Workers {
         &self.0.handles
     }
 }
+
+/// Workers without threads: their tasks run on the caller's runtime, and follow its clock.
+pub fn on_current_runtime() -> Workers {
+    let handles = vec![Handle::current()];
+    Workers(Arc::new(Shared { handles, next: AtomicUsize::new(0), _alive: watch::Sender::new(()) }))
+}

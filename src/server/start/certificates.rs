@@ -11,6 +11,7 @@ use lockstep_host::net::dialer::Dialer;
 use lockstep_host::net::tls::{Client, LoadedCertificate, Reload, Server, ServerSettings, self_signed};
 use lockstep_host::net::url::Url;
 use lockstep_host::os::open_files::Connections;
+use prometheus::{IntCounter, IntGaugeVec};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -20,7 +21,8 @@ use super::systemd::Systemd;
 use crate::config::Config;
 use crate::config::tls::TlsFlags;
 use crate::telemetry::log;
-use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::process::METRICS;
 
 /// How often the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,6 +45,14 @@ pub struct Certificates {
     /// So such a process ends with its terminal. Under systemd it has no terminal, and `systemctl reload` must not end
     /// it.
     hangups: Option<Signal>,
+    meters: Meters,
+}
+
+/// The metrics about certificates. The default, which proxies use, is those of the process.
+#[derive(Clone, Debug)]
+struct Meters {
+    expiry_s: IntGaugeVec,
+    reload_failures: IntCounter,
 }
 
 /// Files that are reloaded together, and the port that uses them.
@@ -51,14 +61,34 @@ struct Source {
     files: Arc<dyn Reload>,
 }
 
+impl Meters {
+    fn of(metrics: &Metrics) -> Meters {
+        Meters {
+            expiry_s: metrics.certificate_expiry_s.clone(),
+            reload_failures: metrics.certificate_reload_failures.clone(),
+        }
+    }
+}
+
+impl Default for Meters {
+    fn default() -> Meters {
+        Meters::of(&METRICS)
+    }
+}
+
 impl Certificates {
     /// Reads all files. `--auto-tls` and `--peer-auto-tls` create theirs in the data directory.
-    pub fn load(config: &Config, connections: Connections, systemd: &Systemd) -> Result<Certificates, String> {
+    pub(crate) fn of_member(
+        config: &Config,
+        connections: Connections,
+        systemd: &Systemd,
+        metrics: &Metrics,
+    ) -> Result<Certificates, String> {
         let is_tls = |urls: &[Url]| urls.iter().any(Url::is_tls);
         let server = |settings: ServerSettings, connections| -> Result<_, String> {
             Ok(Some(Arc::new(Server::new(settings)?.with_connections(connections))))
         };
-        let mut certificates = Certificates::default();
+        let mut certificates = Certificates { meters: Meters::of(metrics), ..Certificates::default() };
         let peers = with_files(config, "peer", &config.peer_tls, &config.listen_peer_urls)?;
         if is_tls(&config.listen_peer_urls) || !peers.is_empty() {
             check_client_pair(&peers)?;
@@ -138,7 +168,7 @@ impl Certificates {
     fn announced(mut self, systemd: &Systemd) -> Result<Certificates, String> {
         let sources = self.sources();
         sources.iter().for_each(Source::report);
-        export(&sources);
+        export(&sources, &self.meters);
         if !sources.is_empty() && !systemd.is_embedded || systemd.is_listening() {
             // A member can take long to start. A signal that arrives in this time must not end it.
             let hangups = signal(SignalKind::hangup()).map_err(|error| format!("listening for signals: {error}"))?;
@@ -186,7 +216,8 @@ impl Certificates {
             } else {
                 systemd.reloading();
             }
-            on_files(&sources, move |sources| reload(sources, is_asked)).await;
+            let meters = self.meters.clone();
+            on_files(&sources, move |sources| reload(sources, &meters, is_asked)).await;
             if is_asked {
                 systemd.reloaded();
             }
@@ -216,14 +247,14 @@ async fn on_files<T: Send + 'static>(
 }
 
 /// Reads the files again that have changed, or all if `is_asked`.
-fn reload(sources: &[Source], is_asked: bool) {
+fn reload(sources: &[Source], meters: &Meters, is_asked: bool) {
     let changed = sources.iter().filter(|source| is_asked || source.files.files_have_changed());
-    changed.for_each(Source::reload);
-    export(sources);
+    changed.for_each(|source| source.reload(meters));
+    export(sources, meters);
 }
 
 impl Source {
-    fn reload(&self) {
+    fn reload(&self, meters: &Meters) {
         let port = self.port;
         match self.files.reload() {
             Ok(()) => {
@@ -231,7 +262,7 @@ impl Source {
                 self.report();
             }
             Err(why) => {
-                METRICS.certificate_reload_failures.inc();
+                meters.reload_failures.inc();
                 error!(port, error = why, "cannot reload certificates; the old ones stay in use");
             }
         }
@@ -265,7 +296,7 @@ impl Source {
 
 /// Updates the metrics with the expiry dates. While a CA is replaced, a file can contain two certificates with the same
 /// name. Then the metric has the earlier date.
-fn export(sources: &[Source]) {
+fn export(sources: &[Source], meters: &Meters) {
     let mut expiries = BTreeMap::new();
     for Source { port, files } in sources {
         for LoadedCertificate { file, certificate } in files.certificates() {
@@ -275,9 +306,9 @@ fn export(sources: &[Source]) {
             *expiry_s = certificate.not_after_s.min(*expiry_s);
         }
     }
-    METRICS.certificate_expiry_s.reset();
+    meters.expiry_s.reset();
     for ((port, file, name), expiry_s) in expiries {
-        METRICS.certificate_expiry_s.with_label_values(&[port, &*file, &*name]).set(expiry_s);
+        meters.expiry_s.with_label_values(&[port, &*file, &*name]).set(expiry_s);
     }
 }
 

@@ -7,6 +7,7 @@ use axum::Router;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use super::context::Context;
 use crate::config::Config;
 use crate::connection::app::{App, Pings};
 use crate::connection::direct::Direct;
@@ -33,6 +34,7 @@ impl Clients {
     /// gRPC services, and the other pages.
     pub(super) fn start(
         config: &Config,
+        context: &Context,
         node: &Arc<Node>,
         ((services, direct), pages): ((Router, Option<Direct>), Router),
         listeners: [Vec<Listener>; 2],
@@ -52,6 +54,7 @@ impl Clients {
         let ((serving, is_serving), (stop, stopping)) = (watch::channel(false), watch::channel(false));
         let mut ports = Vec::new();
         let serving_ports = listeners.into_iter().zip(apps).map(|(listeners, (app, traffic))| {
+            let app = context.attach(app);
             let early = Early::new(app.clone(), node.watch_leader(), is_serving.clone());
             let listeners: Vec<Listener> = listeners.into_iter().map(|listener| listener.answering(&early)).collect();
             ports.extend(listeners.iter().map(|listener| listener.announcement(traffic)));

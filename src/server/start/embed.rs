@@ -1,8 +1,8 @@
 //! Runs members inside a program or a test, each on threads of its own.
 //!
 //! An embedded member handles no signals, reads no `ETCD_*` variables, and never ends the process. It logs through
-//! `tracing`, if the program has a subscriber. It raises the soft limit of open files. All members of a process share
-//! their metrics, the statistics of the status page, and the limits for the memory of clients.
+//! `tracing`, if the program has a subscriber. It raises the soft limit of open files. Each member has its own
+//! metrics, status page, limits for clients, audit log and traces, and frees them when it stops.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,6 +16,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 
+use super::context::Context;
 use super::owner::{Link, Owner};
 use super::run::{Stopped, run_for};
 use crate::config::{self, Config, Stop};
@@ -118,8 +119,6 @@ impl Builder {
             Err(Stop::Version) => return refuse("version"),
         };
         match config {
-            Config { audit: Some(_), .. } => refuse("audit-log"),
-            Config { traces: Some(_), .. } => refuse("enable-distributed-tracing"),
             Config { enable_pprof: true, .. } => refuse("enable-pprof"),
             Config { memory_mlock: true, .. } => refuse("memory-mlock"),
             config => Ok(config),
@@ -179,10 +178,14 @@ impl Shared {
 }
 
 fn run(config: Config, end: watch::Sender<Option<Result<(), String>>>, state: Arc<Shared>) -> Result<(), String> {
+    let mut context = Context::embedded(&config)?;
     let ((files, closed), ending) = (mpsc::channel(), end.subscribe());
     let owner = Owner::Program(Arc::new(Link { end, ready: Box::new(move || state.set(State::Ready)), files }));
-    let stopped = catch_unwind(AssertUnwindSafe(|| run_for(owner, config).map_err(|error| error.to_string())));
+    let stopped =
+        catch_unwind(AssertUnwindSafe(|| run_for(owner, config, &mut context).map_err(|error| error.to_string())));
     let is_closed = closed.recv_timeout(CLOSE_LIMIT) == Err(mpsc::RecvTimeoutError::Disconnected);
+    // Requests that the stop has cut off have their lines by now.
+    context.telemetry.audit.flush();
     ending.borrow().clone().unwrap_or(Ok(()))?;
     match stopped.map_err(|_| "the member has panicked")?? {
         Stopped::Recovery(amount) => Err(format!(

@@ -4,6 +4,7 @@
 //! run            one process from start to exit
 //! embed          members inside another program
 //! owner          what differs between these two
+//! context        the member's telemetry and limits
 //! disks          opens and locks the directories
 //! boot           boots the member, and finds its cluster
 //! running        the member's threads, transport and jobs
@@ -17,6 +18,7 @@
 mod boot;
 pub mod certificates;
 mod clients;
+mod context;
 mod disks;
 pub mod embed;
 mod owner;

@@ -12,7 +12,6 @@ use crate::config::Config;
 use crate::connection::direct::Direct;
 use crate::connection::kind::unknown_service;
 use crate::status::{self, Status};
-use crate::telemetry::metrics::METRICS;
 use crate::telemetry::{log, log_limits};
 use crate::v2::v2v3::V3Keys;
 use crate::{http, v2};
@@ -40,7 +39,11 @@ pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Opti
     if config.enable_grpc_gateway {
         // If the gateway calls a service that does not exist, it gets gRPC's error for that.
         let called = services.clone().fallback(unknown_service);
-        pages = pages.merge(http::gateway::router(called, api::max_message_bytes(node)));
+        pages = pages.merge(http::gateway::router_with(
+            called,
+            api::max_message_bytes(node),
+            node.telemetry.metrics.clone(),
+        ));
     }
     if config.enable_v2 {
         let stats = Arc::new(v2::stats::Stats::new(config.name.clone(), member.transport.clone()));
@@ -61,9 +64,11 @@ pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Opti
 /// Routes that the client port and `--listen-metrics-urls` share.
 pub(super) fn metrics_routes(config: &Config, member: &Running) -> Router {
     let Running { node, transport, .. } = member;
-    METRICS.features(&config.feature_gates);
+    let metrics = &node.telemetry.metrics;
+    metrics.features(&config.feature_gates);
     if config.extensive_metrics {
-        METRICS.enable_extensive();
+        metrics.enable_extensive();
     }
-    http::router(node.clone(), node.request_timeout).merge(http::metrics::router(node.clone(), transport.clone()))
+    http::router_with(node.clone(), node.request_timeout, metrics.clone())
+        .merge(http::metrics::router(node.clone(), transport.clone()))
 }

@@ -14,6 +14,7 @@ use tracing::{info, warn};
 use super::boot::{boot_member, check_initially, check_peers};
 use super::certificates::Certificates;
 use super::clients::Clients;
+use super::context::Context;
 use super::owner::Owner;
 use super::routes::{client_routes, metrics_routes};
 use super::running::{Running, Shell};
@@ -30,7 +31,7 @@ use crate::node::releases;
 use crate::node::snapshots::Snapshots;
 use crate::node::threads::{self, RealClock};
 use crate::pool::workers::Workers;
-use crate::telemetry::{audit, log, slow, traces};
+use crate::telemetry::log;
 use crate::{http, peer};
 
 /// How long a shutdown waits for the clients' streams to end. Watches would go on.
@@ -53,10 +54,9 @@ pub fn run(mut config: Config) -> Result<(), Error> {
     if config.memory_mlock {
         memory_lock::lock()?;
     }
-    slow::set_limits(config.slow);
-    config.audit.as_ref().map(audit::start).transpose()?;
-    let stopped = run_for(Owner::Process, config);
-    audit::flush();
+    let mut context = Context::of_process(&config)?;
+    let stopped = run_for(Owner::Process, config, &mut context);
+    context.telemetry.audit.flush();
     match stopped? {
         Stopped::Signal(signal) => end_by_signal(signal),
         // As in etcd, a removed member exits with status 0, because restarting it would be pointless.
@@ -66,7 +66,7 @@ pub fn run(mut config: Config) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) fn run_for(owner: Owner, config: Config) -> Result<Stopped, Error> {
+pub(super) fn run_for(owner: Owner, config: Config, context: &mut Context) -> Result<Stopped, Error> {
     let connections = open_files::connections()?;
     let bucket = config.archive.as_ref().map(archive::Setup::open).transpose()?;
     let (mailbox, inbox) = threads::mailbox();
@@ -77,7 +77,8 @@ pub(super) fn run_for(owner: Owner, config: Config) -> Result<Stopped, Error> {
         .enable_all()
         .build()
         .map_err(|e| format!("starting the thread that serves peers: {e}"))?;
-    let stopped = runtime.block_on(serve(config, Shell { workers, connections, mailbox, inbox, clock, bucket, owner }));
+    let stopped =
+        runtime.block_on(serve(config, context, Shell { workers, connections, mailbox, inbox, clock, bucket, owner }));
     // This call does not wait for the remaining tasks, so connections that are still open do not delay the exit.
     runtime.shutdown_background();
     stopped
@@ -98,14 +99,13 @@ pub(super) enum Stopped {
 }
 
 /// Serves until the server stops, and returns why.
-async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
+async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<Stopped, Error> {
     let (workers, connections) = (shell.workers.clone(), shell.connections);
     let (owner, is_process) = (shell.owner.clone(), matches!(shell.owner, Owner::Process));
     let systemd = if is_process { Systemd::from_env() } else { Systemd::embedded() };
     systemd.status("starting");
-    let traces = config.traces.as_ref().map(traces::start).transpose()?;
     let sockets = SocketOptions::from(&config);
-    let certificates = Certificates::load(&config, connections, &systemd)?;
+    let certificates = Certificates::of_member(&config, connections, &systemd, &context.telemetry.metrics)?;
     let dialer = certificates.dialer(local_address(&config));
     info!("listen-peer-urls" = ?log::json(&strings(&config.listen_peer_urls)), "configuring peer listeners");
     let peer_listeners = Listener::bind_all(&config.listen_peer_urls, sockets, certificates.peers.as_ref())?;
@@ -115,7 +115,8 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     let metrics_listeners = Listener::bind_all(&config.listen_metrics_urls, sockets, certificates.metrics.as_ref())?;
 
     let mut disks = disks::open(&config, &owner)?;
-    let snapshots = Arc::new(Snapshots(Arc::new(driver::Snapshots::new(disks.data.clone(), mvcc::Options::default()))));
+    let driver = Arc::new(driver::Snapshots::new(disks.data.clone(), mvcc::Options::default()));
+    let snapshots = Arc::new(Snapshots { driver, metrics: context.telemetry.metrics.clone() });
     let (mut booted, remotes) = tokio::select! {
         booted = boot_member(&config, &dialer, &mut disks) => booted?,
         has_failed = owner.ended() => return Ok(Stopped::Embedded { has_failed }),
@@ -130,7 +131,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     if config.initial_corrupt_check {
         check_initially(&config, peers, &booted).await?;
     }
-    let member = Running::start(&config, dialer, booted, remotes, snapshots, shell);
+    let member = Running::start(&config, dialer, booted, remotes, snapshots, shell, &context.telemetry);
     let mut signals = is_process.then(Signals::listen).transpose()?;
     let mut asked_to_stop = async || match &mut signals {
         Some(signals) => Stopped::Signal(signals.next().await),
@@ -152,7 +153,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     for listener in &metrics_listeners {
         info!(address = %listener.address(), "serving metrics");
     }
-    let metrics = App::of_pages(metrics_routes(&config, &member).fallback(http::fallback));
+    let metrics = context.attach(App::of_pages(metrics_routes(&config, &member).fallback(http::fallback)));
     let options = ServeOptions::new(&config, connections.metrics);
     let metrics = listen::serve(metrics_listeners, metrics, options, workers.clone(), peer_stop.clone());
     tokio::spawn(metrics);
@@ -163,7 +164,8 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
     // a quorum. Until then, the client port answers health checks and the like, see `Early`.
     let client_urls = strings(&config.advertise_client_urls);
     let ports = [client_listeners, http_listeners];
-    let clients = Clients::start(&config, node, client_routes(&config, &member), ports, connections.clients, workers);
+    let clients =
+        Clients::start(&config, context, node, client_routes(&config, &member), ports, connections.clients, workers);
 
     let (leaver, transport) = (node.clone(), member.transport.clone());
     let removed = async move {
@@ -267,9 +269,7 @@ async fn serve(config: Config, shell: Shell) -> Result<Stopped, Error> {
         let _ = tokio::time::timeout(CLOSING_LIMIT, stopping).await;
     }
     member.stop().await;
-    if let Some(traces) = traces {
-        traces.finish().await;
-    }
+    context.finish_traces().await;
     info!(name = %config.name, "data-dir" = %config.data_dir.display(), "closed etcd server");
     Ok(stopped)
 }

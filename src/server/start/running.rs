@@ -24,6 +24,7 @@ use tracing::{info, warn};
 use super::boot::{disk_root, hex, random_seed};
 use super::owner::Owner;
 use crate::api;
+use crate::auth::denied::Denials;
 use crate::auth::tokens::Tokens;
 use crate::auth::users::Users;
 use crate::cluster::guard::GuardDriver;
@@ -39,6 +40,7 @@ use crate::node::threads::{self, Inbox, Mailbox, MemberThreads, Pace, RealClock}
 use crate::node::{self, Node, registry, releases, space, watching};
 use crate::peer::{self, RemoteMember};
 use crate::pool::workers::Workers;
+use crate::telemetry::Telemetry;
 use crate::telemetry::log::FATAL;
 
 /// Time limit for stopping the member's threads at shutdown.
@@ -82,6 +84,7 @@ impl Running {
         remotes: Vec<RemoteMember>,
         snapshots: Arc<Snapshots>,
         shell: Shell,
+        telemetry: &Arc<Telemetry>,
     ) -> Running {
         let Shell { workers, connections, mailbox, inbox, clock, bucket, owner } = shell;
         let nonce = Nonce(random_seed());
@@ -100,7 +103,7 @@ impl Running {
         });
         let (watching, watch_inboxes) = watching::open_watching(&workers, watch_setup(config, &booted), clock);
         let (member_id, cluster_id, epoch) = (booted.member_id, booted.cluster_id, booted.epoch);
-        let mut stages = Stages::start(booted, snapshots.0.clone());
+        let mut stages = Stages::start(booted, snapshots.driver.clone());
         stages.log.append(config.archive.iter().map(archive::Setup::keep_all), &mut stages.first);
         let log = stages.log.wal().reader();
         let (applier, status) = (stages.apply.applier(), stages.consensus.consensus().status());
@@ -111,6 +114,7 @@ impl Running {
             max_request_bytes: config.max_request_bytes as usize,
             request_timeout: request_timeout(config),
             leaderless: Duration::from_millis(LEADERLESS_ELECTIONS * config.election_ms),
+            telemetry: telemetry.clone(),
             dialer: dialer.clone(),
             mailbox: mailbox.clone(),
             leases: Leases::new(config.election_ms, config.heartbeat_ms),
@@ -126,6 +130,7 @@ impl Running {
                 applier.auth().clone(),
                 Tokens::new(config.auth_token.clone(), config.auth_token_ttl),
                 config.bcrypt_cost,
+                Denials::new(telemetry.clone()),
             ),
         }));
         watching::serve_watching(&workers, &node, watch_inboxes);

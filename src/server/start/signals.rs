@@ -2,7 +2,7 @@
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::telemetry::log;
+use crate::telemetry::{log, process};
 
 /// SIGTERM and SIGINT, which ask the process to stop.
 pub struct Signals {
@@ -51,6 +51,6 @@ pub fn end_by_signal(signal: i32) {
 /// Ends the process without stopping anything first. This is the only place that does so. `exit` waits for the last
 /// lines of the log, see [`log::flush`].
 pub fn end_process(code: i32) -> ! {
-    crate::telemetry::audit::flush();
+    process::flush();
     std::process::exit(code)
 }

@@ -13,7 +13,6 @@ use tokio::time::timeout;
 
 use super::Status;
 use crate::auth::caller::{Caller, ClientAt};
-use crate::auth::denied;
 use crate::auth::known_passwords::credentials;
 use crate::auth::login_limits::address_of;
 use crate::auth::logins::Attempt;
@@ -53,16 +52,19 @@ impl Status {
                 caller.inspect_err(|error| {
                     // It counts as a failed login, wherever the password was sent.
                     let (method, request) = ("/etcdserverpb.Auth/Authenticate", || format!("name:{name:?}"));
-                    denied::report(&Caller::Client, account, method, *error, request);
+                    self.node.users.denials.report(&Caller::Client, account, method, *error, request);
                 })?
             }
             None => {
                 let source = ClientAt(&head.headers, account, head.uri.path());
                 let identified = timeout(TOKEN_LIMIT, self.node.identify(&source));
-                identified.await.unwrap_or_else(|_| Err(denied::deny_token(account, head.uri.path())))?
+                identified
+                    .await
+                    .unwrap_or_else(|_| Err(self.node.users.denials.deny_token(account, head.uri.path())))?
             }
         };
-        let report = |error: &EtcdError| denied::report(&caller, account, head.uri.path(), *error, String::new);
+        let report =
+            |error: &EtcdError| self.node.users.denials.report(&caller, account, head.uri.path(), *error, String::new);
         self.node.require_root(&caller).inspect_err(report)
     }
 

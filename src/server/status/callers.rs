@@ -14,7 +14,7 @@ use super::chart::ms;
 use super::html::Html;
 use super::problems::span;
 use crate::node::{Clearance, Node};
-use crate::telemetry::load::{self, Load};
+use crate::telemetry::load::Load;
 
 /// So many tenants are reported, and so many prefixes by bytes and by keys.
 const MOST: usize = 8;
@@ -90,7 +90,7 @@ impl Largest {
 
 impl CallersReport {
     pub(super) fn of(node: &Node, largest: &Largest) -> CallersReport {
-        let (covered_ms, tables) = load::heaviest();
+        let (covered_ms, tables) = node.telemetry.load.heaviest();
         let row = |(name, load): &(Box<[u8]>, Load)| LoadReport {
             name: printable(name),
             resource: folders::resource(name),

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 
-use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::Metrics;
 
 pub(super) const INTERVAL: Duration = Duration::from_secs(10);
 /// The time that the ring covers.
@@ -53,16 +53,14 @@ struct Histogram {
     count: u64,
 }
 
-impl Default for Latencies {
-    fn default() -> Latencies {
-        Latencies(Mutex::new(Ring { before: Counts::now(), points: VecDeque::with_capacity(POINTS) }))
-    }
-}
-
 impl Latencies {
+    pub(super) fn new(metrics: &Metrics) -> Latencies {
+        Latencies(Mutex::new(Ring { before: Counts::now(metrics), points: VecDeque::with_capacity(POINTS) }))
+    }
+
     /// Ends an interval.
-    pub(super) fn tick(&self) {
-        let now = Counts::now();
+    pub(super) fn tick(&self, metrics: &Metrics) {
+        let now = Counts::now(metrics);
         let mut ring = self.0.lock();
         let point = now.since(&ring.before);
         if ring.points.len() == POINTS {
@@ -73,18 +71,18 @@ impl Latencies {
     }
 
     /// All points, oldest first. The last one is that of the interval in progress.
-    pub(super) fn points(&self) -> Vec<Point> {
-        let now = Counts::now();
+    pub(super) fn points(&self, metrics: &Metrics) -> Vec<Point> {
+        let now = Counts::now(metrics);
         let ring = self.0.lock();
         ring.points.iter().copied().chain([now.since(&ring.before)]).collect()
     }
 }
 
 impl Counts {
-    fn now() -> Counts {
+    fn now(metrics: &Metrics) -> Counts {
         Counts {
-            fsync: Histogram::of(&METRICS.wal_fsync_seconds.collect()),
-            apply: Histogram::of(&METRICS.requests.apply_histograms()),
+            fsync: Histogram::of(&metrics.wal_fsync_seconds.collect()),
+            apply: Histogram::of(&metrics.requests.apply_histograms()),
         }
     }
 

@@ -39,7 +39,6 @@ use crate::jobs::archive::Archiving;
 use crate::jobs::backups::Backups;
 use crate::node::Node;
 use crate::peer::Transport;
-use crate::telemetry::stages;
 
 pub(crate) struct Status {
     node: Arc<Node>,
@@ -63,14 +62,15 @@ impl Status {
         archive: Option<Arc<Archiving>>,
     ) -> Status {
         let now = Instant::now();
-        stages::ELECTION.begin(now);
+        node.telemetry.stages.election.begin(now);
+        let latencies = Latencies::new(&node.telemetry.metrics);
         Status {
             node,
             transport,
             name,
             backups,
             archive,
-            latencies: Latencies::default(),
+            latencies,
             largest: Arc::default(),
             leader: Mutex::new((0, now)),
         }
@@ -88,7 +88,7 @@ impl Status {
             tokio::select! {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 _ = leader.changed() => {}
-                _ = intervals.tick() => self.latencies.tick(),
+                _ = intervals.tick() => self.latencies.tick(&self.node.telemetry.metrics),
             }
         }
     }
@@ -99,8 +99,8 @@ impl Status {
             return;
         }
         match (known.0, leader) {
-            (0, _) => stages::ELECTION.end(now - known.1),
-            (_, 0) => stages::ELECTION.begin(now),
+            (0, _) => self.node.telemetry.stages.election.end(now - known.1),
+            (_, 0) => self.node.telemetry.stages.election.begin(now),
             _ => {}
         }
         *known = (leader, now);

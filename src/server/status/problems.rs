@@ -6,7 +6,7 @@ use lockstep_host::golang::human_bytes;
 use serde::Serialize;
 
 use super::report::{MemberReport, Report};
-use crate::telemetry::audit;
+use crate::telemetry::audit::Audit;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -31,7 +31,7 @@ const HIGH_LAG_ENTRIES: u64 = 5_000;
 const HIGH_ARCHIVE_LAG_MS: u64 = 5_000;
 
 /// `backup_interval` is that of scheduled backups, if there are any. The worst problems come first.
-pub(super) fn problems(report: &Report, backup_interval: Option<Duration>) -> Vec<Problem> {
+pub(super) fn problems(report: &Report, audit: &Audit, backup_interval: Option<Duration>) -> Vec<Problem> {
     let mut found = Vec::new();
     let mut add = |severity, text| found.push(Problem { severity, text });
     let voters: Vec<&MemberReport> = report.members.iter().filter(|member| member.role != "learner").collect();
@@ -59,8 +59,8 @@ pub(super) fn problems(report: &Report, backup_interval: Option<Duration>) -> Ve
     if let Some(place) = &report.full_disk {
         add(Severity::Critical, format!("The disk is full: {place} cannot be written, and the member refuses writes."));
     }
-    if audit::is_failing() {
-        let (severity, result) = match audit::check() {
+    if audit.is_failing() {
+        let (severity, result) = match audit.check() {
             Ok(()) => (Severity::Warning, "lines may be lost"),
             Err(_) => (Severity::Critical, "this member refuses writes"),
         };

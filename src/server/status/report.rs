@@ -14,8 +14,8 @@ use super::latencies::{self, Point, Quantiles};
 use super::problems::{Problem, Severity, problems};
 use crate::jobs::archive::Archiving;
 use crate::node::Clearance;
-use crate::telemetry::metrics::METRICS;
-use crate::telemetry::slow_requests::{self, SlowRequest};
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::slow_requests::SlowRequest;
 
 /// Ids are in hexadecimal, and times in UTC.
 #[derive(Serialize)]
@@ -110,6 +110,7 @@ pub(super) struct SlowReport {
 impl Report {
     pub(super) async fn of(status: &Status) -> Report {
         let node = &status.node;
+        let metrics = &node.telemetry.metrics;
         status.largest.clone().refresh(node).await;
         let (raft, view, membership) = (node.status(), node.newest(Clearance::MEMBER), node.membership());
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -141,13 +142,14 @@ impl Report {
             damaged_rows: node.newest(Clearance::MEMBER).known_damage(),
             lag_reason: node.lag(),
             alarms: alarms.collect(),
-            backups: status.backups.as_ref().map(|backups| BackupReport::of(now_s, backups.is_failing())),
+            backups: status.backups.as_ref().map(|backups| BackupReport::of(metrics, now_s, backups.is_failing())),
             archive: status.archive.as_deref().map(ArchiveReport::of),
-            latencies: status.latencies.points().iter().map(LatencyReport::of).collect(),
-            slow_requests: slow_requests::last().into_iter().rev().map(SlowReport::of).collect(),
+            latencies: status.latencies.points(metrics).iter().map(LatencyReport::of).collect(),
+            slow_requests: node.telemetry.slow.last().into_iter().rev().map(SlowReport::of).collect(),
             callers: CallersReport::of(node, &status.largest),
         };
-        report.problems = problems(&report, status.backups.as_ref().map(|backups| backups.interval()));
+        report.problems =
+            problems(&report, &node.telemetry.audit, status.backups.as_ref().map(|backups| backups.interval()));
         report.severity = report.problems.iter().map(|problem| problem.severity).max().unwrap_or(Severity::Ok);
         report
     }
@@ -218,14 +220,14 @@ impl ArchiveReport {
 
 impl BackupReport {
     /// The metrics of scheduled backups know the newest one, so that no report waits for a disk.
-    fn of(now_s: u64, is_failing: bool) -> BackupReport {
+    fn of(metrics: &Metrics, now_s: u64, is_failing: bool) -> BackupReport {
         let number = |gauge: &prometheus::IntGauge| u64::try_from(gauge.get()).unwrap_or_default();
-        let last_s = Some(number(&METRICS.backup_last_success_s)).filter(|last_s| *last_s != 0);
+        let last_s = Some(number(&metrics.backup_last_success_s)).filter(|last_s| *last_s != 0);
         BackupReport {
             last_time: last_s.map(utc),
             last_age_ms: last_s.map(|last_s| now_s.saturating_sub(last_s) * 1_000),
-            last_size_bytes: number(&METRICS.backup_last_bytes),
-            files: number(&METRICS.backup_files),
+            last_size_bytes: number(&metrics.backup_last_bytes),
+            files: number(&metrics.backup_files),
             is_failing,
         }
     }

@@ -5,7 +5,6 @@
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -44,47 +43,49 @@ struct Table(HashMap<Box<[u8]>, Load>);
 #[repr(align(128))]
 struct Tables([Table; 3]);
 
-static CURRENT: LazyLock<[Mutex<Tables>; SHARDS]> = LazyLock::new(Default::default);
-/// When each period began. The last one has not ended.
-static PAST: Mutex<VecDeque<(Instant, Tables)>> = Mutex::new(VecDeque::new());
+/// The load of one member.
+#[derive(Default)]
+pub(crate) struct LoadTables {
+    current: [Mutex<Tables>; SHARDS],
+    /// When each period began. The last one has not ended.
+    past: Mutex<VecDeque<(Instant, Tables)>>,
+}
 
-/// `key` is the first one of the request, if it has any.
-pub(crate) fn count(who: Who<'_>, key: Option<&[u8]>, load: Load) {
-    static THREADS: AtomicUsize = AtomicUsize::new(0);
-    thread_local! {
-        static SHARD: usize = THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS;
-    }
-    let [users, addresses, prefixes] = &mut CURRENT[SHARD.with(|shard| *shard)].lock().0;
-    for (table, name) in [(users, who.user), (addresses, who.address)] {
-        if !name.is_empty() {
-            table.add(&name.as_bytes()[..name.len().min(NAME_BYTES)], load);
+impl LoadTables {
+    /// `key` is the first one of the request, if it has any.
+    pub(crate) fn count(&self, who: Who<'_>, key: Option<&[u8]>, load: Load) {
+        let [users, addresses, prefixes] = &mut self.current[shard()].lock().0;
+        for (table, name) in [(users, who.user), (addresses, who.address)] {
+            if !name.is_empty() {
+                table.add(&name.as_bytes()[..name.len().min(NAME_BYTES)], load);
+            }
+        }
+        if let Some(key) = key {
+            prefixes.add(folders::group(key), load);
         }
     }
-    if let Some(key) = key {
-        prefixes.add(folders::group(key), load);
-    }
-}
 
-/// Must be called at the start, and after each [`PERIOD`].
-pub(crate) fn begin_period() {
-    let mut past = PAST.lock();
-    if let Some((_, ended)) = past.back_mut() {
-        ended.take_current();
-        ended.0.iter_mut().for_each(|table| table.keep(KEPT_ROWS));
+    /// Must be called at the start, and after each [`PERIOD`].
+    pub(crate) fn begin_period(&self) {
+        let mut past = self.past.lock();
+        if let Some((_, ended)) = past.back_mut() {
+            ended.take_from(&self.current);
+            ended.0.iter_mut().for_each(|table| table.keep(KEPT_ROWS));
+        }
+        if past.len() == PERIODS {
+            past.pop_front();
+        }
+        past.push_back((Instant::now(), Tables::default()));
     }
-    if past.len() == PERIODS {
-        past.pop_front();
-    }
-    past.push_back((Instant::now(), Tables::default()));
-}
 
-/// The milliseconds that are covered, and the users, addresses and prefixes, each ordered by time.
-pub(crate) fn heaviest() -> (u64, [Rows; 3]) {
-    let (mut past, mut sum) = (PAST.lock(), Tables::default());
-    past.back_mut().into_iter().for_each(|(_, newest)| newest.take_current());
-    past.iter().for_each(|(_, tables)| sum.add(tables));
-    let covered_ms = past.front().map_or(0, |(began, _)| began.elapsed().as_millis() as u64);
-    (covered_ms, sum.0.map(Table::report))
+    /// The milliseconds that are covered, and the users, addresses and prefixes, each ordered by time.
+    pub(crate) fn heaviest(&self) -> (u64, [Rows; 3]) {
+        let (mut past, mut sum) = (self.past.lock(), Tables::default());
+        past.back_mut().into_iter().for_each(|(_, newest)| newest.take_from(&self.current));
+        past.iter().for_each(|(_, tables)| sum.add(tables));
+        let covered_ms = past.front().map_or(0, |(began, _)| began.elapsed().as_millis() as u64);
+        (covered_ms, sum.0.map(Table::report))
+    }
 }
 
 impl Load {
@@ -94,8 +95,8 @@ impl Load {
 }
 
 impl Tables {
-    fn take_current(&mut self) {
-        for shard in &*CURRENT {
+    fn take_from(&mut self, shards: &[Mutex<Tables>]) {
+        for shard in shards {
             let taken = std::mem::take(&mut *shard.lock());
             self.add(&taken);
         }
@@ -140,4 +141,13 @@ impl Table {
         rows.sort_by_key(|(_, load)| Reverse(load.measures()));
         rows
     }
+}
+
+/// The calling thread's shard, in the tables of any member. The statics only number the threads of the process.
+fn shard() -> usize {
+    static THREADS: AtomicUsize = AtomicUsize::new(0);
+    thread_local! {
+        static SHARD: usize = THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS;
+    }
+    SHARD.with(|shard| *shard)
 }

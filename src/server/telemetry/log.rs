@@ -191,6 +191,7 @@ pub fn set_level(level: LogLevel) {
 /// Replaces the [`Threshold`] of the process.
 type Switch = reload::Handle<Threshold, Registry>;
 
+/// Static, like [`OUTPUTS`], because `tracing` has one subscriber for the process.
 static SWITCH: OnceLock<Switch> = OnceLock::new();
 
 struct Outputs {

@@ -197,6 +197,7 @@ impl LogFile {
     /// Deletes and compresses rotated files, on a thread of its own. If the process ends meanwhile, the next one
     /// continues.
     fn tidy(&self) {
+        // Static, because this thread may outlive its member, whose next start has the same files.
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let Some(rotation) = self.rotation else { return };
         if self.tidy_waits.swap(true, Ordering::SeqCst) {

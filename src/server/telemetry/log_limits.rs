@@ -19,6 +19,7 @@ const EXEMPT: &str = "http::recovery";
 const BURST_BYTES: u32 = 1 << 20;
 const BYTES_PER_DAY: u32 = 32 << 20;
 
+/// Static, like the allowance, because the limit protects the log of the process.
 static IS_ON: AtomicBool = AtomicBool::new(false);
 
 pub(crate) fn enable_if(is_protected: bool) {

@@ -15,7 +15,7 @@ use lockstep_host::os::errno_text;
 use super::log::{LogConfig, LogFormat, LogLevel, LogOutput};
 use super::log_file::LogFile;
 use super::log_queue::{LogQueue, Next};
-use super::metrics::METRICS;
+use super::process::METRICS;
 
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 /// The lines that may wait for one output: about 15,000 of the usual length.

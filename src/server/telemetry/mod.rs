@@ -1,4 +1,6 @@
-//! What a process reports about itself. Every other part may report here, so nothing here reads their state.
+//! What a member reports about itself. Every other part may report here, so nothing here reads their state.
+//!
+//! Each member has a `Telemetry`. Only the log and the profiler belong to the process.
 //!
 //! ```text
 //! log, log_file   the log in zap's formats, and its rotation
@@ -10,6 +12,7 @@
 //! load            the heaviest users, addresses and prefixes
 //! metrics         the counters of `/metrics`
 //! traces          spans for an OpenTelemetry collector
+//! process         the telemetry of a member or proxy that has the process to itself
 //! profile         CPU profiles
 //! slow            warnings about slow requests
 //! slow_requests   the last slow requests, for the status page
@@ -26,6 +29,7 @@ pub(crate) mod log_limits;
 mod log_output;
 mod log_queue;
 pub mod metrics;
+pub mod process;
 pub(crate) mod profile;
 pub mod request_text;
 pub(crate) mod slow;
@@ -33,7 +37,28 @@ pub(crate) mod slow_requests;
 pub(crate) mod stages;
 pub mod traces;
 
+use std::sync::Arc;
+
 use lockstep_core::member::error::EtcdError;
+
+use self::audit::Audit;
+use self::load::LoadTables;
+use self::metrics::Metrics;
+use self::slow::SlowLog;
+use self::stages::Stages;
+use self::traces::Tracer;
+use self::traces::passage::Passages;
+
+/// All that one member counts and records.
+pub(crate) struct Telemetry {
+    pub metrics: Arc<Metrics>,
+    pub audit: Audit,
+    pub load: LoadTables,
+    pub slow: SlowLog,
+    pub stages: Stages,
+    /// `None` without `--enable-distributed-tracing`.
+    pub tracer: Option<Arc<Tracer>>,
+}
 
 /// Who has sent a request. What is not known is empty.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,6 +75,25 @@ pub(crate) struct Sender<'a> {
     pub is_user: bool,
     /// The user, or else the address.
     pub name: &'a str,
+}
+
+impl Telemetry {
+    /// Telemetry without an audit log, traces or warnings about slow requests.
+    pub(crate) fn new(metrics: Arc<Metrics>) -> Telemetry {
+        Telemetry {
+            metrics,
+            audit: Audit::default(),
+            load: LoadTables::default(),
+            slow: SlowLog::new(slow::Limits::NONE),
+            stages: Stages::new(),
+            tracer: None,
+        }
+    }
+
+    /// The proposals that are being traced; `None` without tracing.
+    pub(crate) fn passages(&self) -> Option<&Passages> {
+        self.tracer.as_deref().map(Tracer::passages)
+    }
 }
 
 impl<'a> Who<'a> {

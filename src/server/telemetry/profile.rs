@@ -47,6 +47,7 @@ struct Recording {
 }
 
 /// The recording that the signal handler writes to; null while no profile is taken.
+/// Static, because a signal handler belongs to the process and takes no context.
 static RECORDING: AtomicPtr<Recording> = AtomicPtr::new(ptr::null_mut());
 /// The number of signal handlers that are running and may use `RECORDING`.
 static IN_HANDLER: AtomicUsize = AtomicUsize::new(0);

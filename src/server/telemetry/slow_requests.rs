@@ -22,57 +22,76 @@ pub(crate) struct SlowRequest {
 }
 
 /// The newest is the last.
-static LAST: Mutex<VecDeque<SlowRequest>> = Mutex::new(VecDeque::new());
+#[derive(Default)]
+pub(super) struct SlowRequests(Mutex<VecDeque<SlowRequest>>);
 
 const KEPT: usize = 20;
 const MOST_CHARS: usize = 300;
 
-pub(crate) fn last() -> Vec<SlowRequest> {
-    LAST.lock().iter().cloned().collect()
-}
-
-/// Remembers a log entry that took long to apply, or a read. `prefix` and `text` are what the log says about it. The
-/// prefix is empty for a log entry.
-pub(crate) fn applied(took: Duration, stage: Stage, who: Who<'_>, prefix: &str, text: &str, error: Option<&str>) {
-    let (method, request) = match prefix.trim_end().rsplit(' ').next() {
-        None | Some("") => split(text),
-        Some(read) => (title(read), cut(text)),
-    };
-    let (user, address) = (cut(who.user), who.remote.to_owned());
-    add(SlowRequest {
-        ended: SystemTime::now(),
-        took,
-        stage,
-        user,
-        address,
-        method,
-        request,
-        error: error.map(str::to_owned),
-    });
-}
-
-/// Remembers a request whose client has waited long. `path` is that of its method. If a stage of the same request has
-/// been remembered already, this replaces it.
-pub(crate) fn answered(took: Duration, stage: Stage, who: Who<'_>, path: &str, text: &str, error: Option<&str>) {
-    let (ended, request) = (SystemTime::now(), cut(text));
-    let began = ended - took;
-    let method = path.rsplit('/').next().unwrap_or_default().to_owned();
-    let mut error = error.map(str::to_owned);
-    if !request.is_empty() {
-        let mut last = LAST.lock();
-        let part = last.iter().rposition(|one| one.request == request && one.ended >= began && one.took <= took);
-        error = error.or(part.and_then(|at| last.remove(at)).and_then(|part| part.error));
+impl SlowRequests {
+    pub(super) fn last(&self) -> Vec<SlowRequest> {
+        self.0.lock().iter().cloned().collect()
     }
-    let (user, address) = (cut(who.user), who.remote.to_owned());
-    add(SlowRequest { ended, took, stage, user, address, method, request, error });
-}
 
-fn add(request: SlowRequest) {
-    let mut last = LAST.lock();
-    if last.len() == KEPT {
-        last.pop_front();
+    /// Remembers a log entry that took long to apply, or a read. `prefix` and `text` are what the log says about it.
+    /// The prefix is empty for a log entry.
+    pub(super) fn applied(
+        &self,
+        took: Duration,
+        stage: Stage,
+        who: Who<'_>,
+        prefix: &str,
+        text: &str,
+        error: Option<&str>,
+    ) {
+        let (method, request) = match prefix.trim_end().rsplit(' ').next() {
+            None | Some("") => split(text),
+            Some(read) => (title(read), cut(text)),
+        };
+        let (user, address) = (cut(who.user), who.remote.to_owned());
+        self.add(SlowRequest {
+            ended: SystemTime::now(),
+            took,
+            stage,
+            user,
+            address,
+            method,
+            request,
+            error: error.map(str::to_owned),
+        });
     }
-    last.push_back(request);
+
+    /// Remembers a request whose client has waited long. `path` is that of its method. If a stage of the same request
+    /// has been remembered already, this replaces it.
+    pub(super) fn answered(
+        &self,
+        took: Duration,
+        stage: Stage,
+        who: Who<'_>,
+        path: &str,
+        text: &str,
+        error: Option<&str>,
+    ) {
+        let (ended, request) = (SystemTime::now(), cut(text));
+        let began = ended - took;
+        let method = path.rsplit('/').next().unwrap_or_default().to_owned();
+        let mut error = error.map(str::to_owned);
+        if !request.is_empty() {
+            let mut last = self.0.lock();
+            let part = last.iter().rposition(|one| one.request == request && one.ended >= began && one.took <= took);
+            error = error.or(part.and_then(|at| last.remove(at)).and_then(|part| part.error));
+        }
+        let (user, address) = (cut(who.user), who.remote.to_owned());
+        self.add(SlowRequest { ended, took, stage, user, address, method, request, error });
+    }
+
+    fn add(&self, request: SlowRequest) {
+        let mut last = self.0.lock();
+        if last.len() == KEPT {
+            last.pop_front();
+        }
+        last.push_back(request);
+    }
 }
 
 fn title(word: &str) -> String {

@@ -6,7 +6,6 @@
 //! the spans in [`traces`](super::traces), which follow single requests.
 
 use std::collections::VecDeque;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -45,7 +44,8 @@ impl Stage {
 
 /// Work for which requests wait, one piece after the other.
 pub(crate) struct Work {
-    /// When the work in progress began, in nanoseconds since [`START`]. 0: there is none.
+    start: Instant,
+    /// When the work in progress began, in nanoseconds since `start`. 0: there is none.
     began_ns: AtomicU64,
     /// Beginning and end of past work that has taken at least [`NOTED`].
     past: Mutex<VecDeque<(u64, u64)>>,
@@ -53,25 +53,26 @@ pub(crate) struct Work {
     most_awaited: usize,
 }
 
-/// The fsyncs of the log. A request waits for the one that is in progress when it arrives, and for its own.
-pub(crate) static FSYNC: Work = Work::new(2);
-pub(crate) static APPLY: Work = Work::new(usize::MAX);
-/// The times without a leader.
-pub(crate) static ELECTION: Work = Work::new(usize::MAX);
-
-static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+/// The recent work of one member.
+pub(crate) struct Stages {
+    /// The fsyncs of the log. A request waits for the one that is in progress when it arrives, and for its own.
+    pub fsync: Work,
+    pub apply: Work,
+    /// The times without a leader.
+    pub election: Work,
+}
 
 const NOTED: Duration = Duration::from_millis(10);
 /// With [`NOTED`], this covers at least ten seconds, and so every request that has not timed out.
 const PAST_LENGTH: usize = 1_024;
 
 impl Work {
-    const fn new(most_awaited: usize) -> Work {
-        Work { began_ns: AtomicU64::new(0), past: Mutex::new(VecDeque::new()), most_awaited }
+    fn new(most_awaited: usize) -> Work {
+        Work { start: Instant::now(), began_ns: AtomicU64::new(0), past: Mutex::new(VecDeque::new()), most_awaited }
     }
 
     pub(crate) fn begin(&self, at: Instant) {
-        self.began_ns.store(since_start(at).max(1), Ordering::Relaxed);
+        self.began_ns.store(self.since_start(at).max(1), Ordering::Relaxed);
     }
 
     /// Ends the work that began last, and took this long.
@@ -86,8 +87,13 @@ impl Work {
         }
     }
 
+    fn since_start(&self, at: Instant) -> u64 {
+        at.saturating_duration_since(self.start).as_nanos() as u64
+    }
+
     /// For how many nanoseconds of this time a request has waited for the work.
-    fn awaited(&self, from_ns: u64, to_ns: u64) -> u64 {
+    fn awaited(&self, from: Instant, to: Instant) -> u64 {
+        let (from_ns, to_ns) = (self.since_start(from), self.since_start(to));
         let running = match self.began_ns.load(Ordering::Relaxed) {
             0 => None,
             began_ns => Some((began_ns, to_ns)),
@@ -100,38 +106,39 @@ impl Work {
     }
 }
 
-fn since_start(at: Instant) -> u64 {
-    at.saturating_duration_since(*START).as_nanos() as u64
-}
-
-/// The stage that took most of the time of a write, or of another request that goes through the log. `rest` is the
-/// stage of the time in which this member had nothing to do for it.
-pub(crate) fn of_write(began: Instant, rest: Stage) -> Stage {
-    longest(
-        began,
-        Instant::now(),
-        &[(Stage::Election, &ELECTION), (Stage::Fsync, &FSYNC), (Stage::Apply, &APPLY)],
-        rest,
-    )
-}
-
-/// The stage that took most of the time of a read. `reading` is when the read from the store began; `None` if the
-/// request did not get so far.
-pub(crate) fn of_read(began: Instant, reading: Option<Instant>) -> Stage {
-    let now = Instant::now();
-    let reading = reading.unwrap_or(now);
-    if now.saturating_duration_since(reading) > reading.saturating_duration_since(began) {
-        return Stage::Read;
+impl Stages {
+    pub(super) fn new() -> Stages {
+        Stages { fsync: Work::new(2), apply: Work::new(usize::MAX), election: Work::new(usize::MAX) }
     }
-    // The view must have applied all entries that were committed when the read arrived.
-    longest(began, reading, &[(Stage::Election, &ELECTION), (Stage::Apply, &APPLY)], Stage::Confirm)
+
+    /// The stage that took most of the time of a write, or of another request that goes through the log. `rest` is the
+    /// stage of the time in which this member had nothing to do for it.
+    pub(crate) fn of_write(&self, began: Instant, rest: Stage) -> Stage {
+        longest(
+            began,
+            Instant::now(),
+            &[(Stage::Election, &self.election), (Stage::Fsync, &self.fsync), (Stage::Apply, &self.apply)],
+            rest,
+        )
+    }
+
+    /// The stage that took most of the time of a read. `reading` is when the read from the store began; `None` if the
+    /// request did not get so far.
+    pub(crate) fn of_read(&self, began: Instant, reading: Option<Instant>) -> Stage {
+        let now = Instant::now();
+        let reading = reading.unwrap_or(now);
+        if now.saturating_duration_since(reading) > reading.saturating_duration_since(began) {
+            return Stage::Read;
+        }
+        // The view must have applied all entries that were committed when the read arrived.
+        longest(began, reading, &[(Stage::Election, &self.election), (Stage::Apply, &self.apply)], Stage::Confirm)
+    }
 }
 
 fn longest(from: Instant, to: Instant, work: &[(Stage, &Work)], rest: Stage) -> Stage {
-    let (from_ns, to_ns) = (since_start(from), since_start(to));
-    let mut parts: Vec<(u64, Stage)> =
-        work.iter().map(|(stage, work)| (work.awaited(from_ns, to_ns), *stage)).collect();
+    let total_ns = to.saturating_duration_since(from).as_nanos() as u64;
+    let mut parts: Vec<(u64, Stage)> = work.iter().map(|(stage, work)| (work.awaited(from, to), *stage)).collect();
     let known_ns: u64 = parts.iter().map(|(ns, _)| ns).sum();
-    parts.push(((to_ns - from_ns).saturating_sub(known_ns), rest));
+    parts.push((total_ns.saturating_sub(known_ns), rest));
     parts.into_iter().max_by_key(|(ns, _)| *ns).map_or(rest, |(_, stage)| stage)
 }

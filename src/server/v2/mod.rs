@@ -61,8 +61,9 @@ pub(crate) fn router(
     stats: Arc<Stats>,
     v3_keys: Option<V3Keys>,
 ) -> Router {
+    let record = axum::middleware::from_fn_with_state(node.telemetry.clone(), record::record);
     let api = Api { node, reconfigure, stats, v3_keys: v3_keys.map(Arc::new) };
-    Router::new().route("/v2/{*path}", any(answer).layer(axum::middleware::from_fn(record::record))).with_state(api)
+    Router::new().route("/v2/{*path}", any(answer).layer(record)).with_state(api)
 }
 
 async fn answer(State(api): State<Api>, request: Request) -> Response {

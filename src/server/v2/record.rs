@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -13,8 +13,9 @@ use lockstep_host::golang::unescape_url;
 use crate::auth::caller::Caller;
 use crate::connection::limits::Account;
 use crate::http::{after, plain};
-use crate::telemetry::audit;
-use crate::telemetry::load::{self, Load};
+use crate::telemetry::Telemetry;
+use crate::telemetry::audit::{self, Audit};
+use crate::telemetry::load::Load;
 
 /// An extension of a request, in which the check of its rights leaves the result.
 #[derive(Default)]
@@ -26,6 +27,7 @@ pub(super) struct Checked {
 
 /// Reports when it is dropped, so also if the client leaves.
 struct Record {
+    telemetry: Arc<Telemetry>,
     checked: Arc<Checked>,
     account: Option<Account>,
     began: Instant,
@@ -34,21 +36,22 @@ struct Record {
     status: Option<StatusCode>,
 }
 
-pub(super) async fn record(mut request: Request, next: Next) -> Response {
+pub(super) async fn record(State(telemetry): State<Arc<Telemetry>>, mut request: Request, next: Next) -> Response {
     let path = request.uri().path();
     let key = unescape_url(path.as_bytes(), false).ok().and_then(|path| Some(path.strip_prefix(b"/v2/keys")?.to_vec()));
     let is_covered = |key: Vec<u8>| match *request.method() {
         // A directory goes with all that it has.
-        Method::DELETE => audit::covers(&key, &[&key[..], b"\xff"].concat()),
-        _ => audit::covers(&key, b""),
+        Method::DELETE => telemetry.audit.covers(&key, &[&key[..], b"\xff"].concat()),
+        _ => telemetry.audit.covers(&key, b""),
     };
-    let is_audited = audit::is_on() && !request.method().is_safe() && key.is_none_or(is_covered);
+    let is_audited = telemetry.audit.is_on() && !request.method().is_safe() && key.is_none_or(is_covered);
     let audited = is_audited.then(|| format!("{} {path}", request.method()));
-    if is_audited && let Err(error) = audit::check() {
+    if is_audited && let Err(error) = telemetry.audit.check() {
         return after(request, plain(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))).await;
     }
     let account = request.extensions().get().cloned();
-    let mut record = Record { checked: Arc::default(), account, began: Instant::now(), audited, status: None };
+    let mut record =
+        Record { telemetry, checked: Arc::default(), account, began: Instant::now(), audited, status: None };
     request.extensions_mut().insert(record.checked.clone());
     let response = next.run(request).await;
     record.status.replace(response.status());
@@ -57,8 +60,9 @@ pub(super) async fn record(mut request: Request, next: Next) -> Response {
 
 impl Drop for Record {
     fn drop(&mut self) {
+        let telemetry = &self.telemetry;
         let who = self.checked.user.get().unwrap_or(&Caller::Client).who(self.account.as_ref());
-        load::count(
+        telemetry.load.count(
             who,
             None,
             Load { requests: 1, time_us: self.began.elapsed().as_micros() as u64, ..Load::default() },
@@ -67,12 +71,12 @@ impl Drop for Record {
         let result = match self.status {
             // It has a line as a denied request.
             Some(StatusCode::UNAUTHORIZED) => return,
-            Some(status) if status.is_success() => return audit::note(who, method, String::new, audit::OK),
+            Some(status) if status.is_success() => return telemetry.audit.note(who, method, String::new, audit::OK),
             Some(status) => &status.to_string(),
             None => audit::UNKNOWN,
         };
         // Anybody can send a request that fails before its rights are checked.
-        let log = if self.checked.has_right.load(Ordering::Relaxed) { audit::note } else { audit::denial };
-        log(who, method, String::new, result);
+        let log = if self.checked.has_right.load(Ordering::Relaxed) { Audit::note } else { Audit::denial };
+        log(&telemetry.audit, who, method, String::new, result);
     }
 }

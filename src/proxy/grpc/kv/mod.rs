@@ -18,7 +18,7 @@ use bytes::Bytes;
 use lockstep_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
 };
-use lockstep_server::telemetry::metrics::METRICS;
+use lockstep_server::telemetry::process::METRICS;
 use prost::Message;
 use tonic::Status;
 

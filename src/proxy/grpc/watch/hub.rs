@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use lockstep_proto::etcdserverpb::WatchRequest;
-use lockstep_server::telemetry::metrics::METRICS;
+use lockstep_server::telemetry::process::METRICS;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tonic::{Code, Status};
@@ -44,8 +44,11 @@ pub type Hub = UnboundedSender<Command>;
 
 /// Starts a hub on the current thread.
 pub fn start(upstream: Arc<Upstream>, caller: Caller, namespace: Namespace) -> Hub {
+    spawn(upstream, caller, Merger::new(namespace))
+}
+
+pub(super) fn spawn(upstream: Arc<Upstream>, caller: Caller, merger: Merger) -> Hub {
     let (hub, commands) = unbounded_channel();
-    let merger = Merger::new(namespace);
     let relay =
         Relay { upstream, caller, merger, link: None, refusals: 0, pause: PAUSE_MIN, next: Instant::now(), saved: 0 };
     tokio::spawn(relay.run(commands));

@@ -20,10 +20,10 @@ use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use lockstep_server::telemetry::metrics::METRICS;
+use lockstep_server::telemetry::process::METRICS;
 use tonic::Status;
 
-use super::outbox::{Frame, Outbox, Shared};
+use super::outbox::{Backlog, Frame, Outbox, Shared};
 use crate::grpc::namespace::Namespace;
 
 /// The number of a client's stream.
@@ -34,6 +34,7 @@ type SharedId = u64;
 const NO_WATCH: i64 = -1;
 
 pub struct Merger {
+    backlog: Backlog,
     namespace: Namespace,
     streams: HashMap<StreamId, Stream>,
     shared: BTreeMap<SharedId, SharedWatch>,
@@ -87,7 +88,12 @@ struct Client {
 
 impl Merger {
     pub fn new(namespace: Namespace) -> Merger {
+        Merger::within(namespace, Backlog::default())
+    }
+
+    pub(super) fn within(namespace: Namespace, backlog: Backlog) -> Merger {
         Merger {
+            backlog,
             namespace,
             streams: HashMap::new(),
             shared: BTreeMap::new(),
@@ -451,7 +457,8 @@ impl Merger {
         let (first, last) = revisions.fold((i64::MAX, 0), |(first, last), at| (first.min(at), last.max(at)));
         let is_progress = last == 0;
         let reached = if is_progress { self.header.revision } else { last };
-        let whole: Vec<Shared> = responses.iter().cloned().map(Shared::new).collect();
+        let share = |response| self.backlog.share(response);
+        let whole: Vec<Shared> = responses.iter().cloned().map(share).collect();
         let before = watch.next;
         watch.next = before.max(reached + 1);
         let mut missed = Vec::new();
@@ -462,9 +469,7 @@ impl Merger {
             let frame = |rest: Shared| Frame { watch_id: *watch_id, rest, is_last: false };
             let frames: Vec<Frame> = match is_progress || from <= first {
                 true => whole.iter().cloned().map(frame).collect(),
-                false => {
-                    responses.iter().filter_map(|response| since(response, from)).map(Shared::new).map(frame).collect()
-                }
+                false => responses.iter().filter_map(|response| since(response, from)).map(share).map(frame).collect(),
             };
             // A progress notification that does not fit can be left out.
             if !stream_of.outbox.offer(&frames) && !is_progress {

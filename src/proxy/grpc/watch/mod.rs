@@ -27,11 +27,11 @@ use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic::{Request, Status, Streaming};
 
 use self::hub::{Command, Hub};
-use self::merger::{StreamId, refusal};
-use self::outbox::{Frame, Outbox, Taken};
+use self::merger::{Merger, StreamId, refusal};
+use self::outbox::{Backlog, Frame, Outbox, Taken};
 use super::caller::{Caller, Rights};
 use super::namespace::Namespace;
-use super::payloads;
+use super::payloads::Payloads;
 use super::raw::{Raw, decode};
 use super::shared::{SharedTasks, may_share};
 use super::upstream::Upstream;
@@ -46,11 +46,24 @@ pub struct Watches {
     /// By the rights of the clients, and whether they need a leader.
     hubs: SharedTasks<(Rights, bool), Command>,
     last_stream: AtomicU64,
+    backlog: Backlog,
+    payloads: Payloads,
 }
 
 impl Watches {
     pub fn new(upstream: Arc<Upstream>, namespace: Namespace) -> Watches {
-        Watches { upstream, namespace, hubs: SharedTasks::default(), last_stream: AtomicU64::new(0) }
+        Watches {
+            upstream,
+            namespace,
+            hubs: SharedTasks::default(),
+            last_stream: AtomicU64::new(0),
+            backlog: Backlog::default(),
+            payloads: Payloads::default(),
+        }
+    }
+
+    pub(super) fn logging(self, payloads: Payloads) -> Watches {
+        Watches { payloads, ..self }
     }
 
     /// Opens a client's stream.
@@ -68,15 +81,25 @@ impl Watches {
 
     fn join(&self, caller: &Caller, is_shared: bool, request: Request<Streaming<Bytes>>) -> WatchStream {
         let start = |(rights, needs_leader): &(Rights, bool)| {
-            hub::start(self.upstream.clone(), Caller::with(rights, *needs_leader), self.namespace.clone())
+            let merger = Merger::within(self.namespace.clone(), self.backlog.clone());
+            hub::spawn(self.upstream.clone(), Caller::with(rights, *needs_leader), merger)
         };
         let key = (caller.rights(), caller.needs_leader());
         let hub = if is_shared { self.hubs.get(key, start) } else { start(&key) };
         let id = self.last_stream.fetch_add(1, Ordering::Relaxed);
-        let outbox = Arc::new(Outbox::default());
+        let outbox = Arc::new(Outbox::within(self.backlog.clone()));
         let _ = hub.send(Command::Open(id, outbox.clone()));
         let memory = WatchMemory::new(request.extensions().get::<Account>().cloned());
-        WatchStream { id, hub, outbox, requests: Some(request.into_inner()), memory, in_a_row: 0, is_over: false }
+        WatchStream {
+            id,
+            hub,
+            outbox,
+            requests: Some(request.into_inner()),
+            memory,
+            payloads: self.payloads,
+            in_a_row: 0,
+            is_over: false,
+        }
     }
 }
 
@@ -87,6 +110,7 @@ pub struct WatchStream {
     outbox: Arc<Outbox>,
     requests: Option<Streaming<Bytes>>,
     memory: WatchMemory,
+    payloads: Payloads,
     in_a_row: u32,
     is_over: bool,
 }
@@ -99,7 +123,7 @@ impl WatchStream {
         match Pin::new(requests).poll_next(cx) {
             Poll::Ready(Some(message)) => {
                 let message = message?;
-                payloads::received(PATH, &message);
+                self.payloads.received(PATH, &message);
                 let request: WatchRequest = decode(message)?;
                 if self.memory.begin(&request) {
                     self.outbox.requested();
@@ -107,7 +131,7 @@ impl WatchStream {
                 } else {
                     // This watch was not counted, so its end must not be, either.
                     let refused = refusal(ResponseHeader::default(), EtcdError::TooManyRequests.to_string());
-                    self.outbox.add(Frame { is_last: false, ..Frame::new(refused) });
+                    self.outbox.add(Frame { is_last: false, ..self.outbox.frame(refused) });
                 }
                 Ok(true)
             }
@@ -130,10 +154,10 @@ impl WatchStream {
                     if frame.is_last {
                         self.memory.end();
                     }
-                    if payloads::are_logged() {
+                    if self.payloads.are_logged {
                         let mut message = Vec::new();
                         let _ = frame.encode(&mut message);
-                        payloads::returned(PATH, &message);
+                        self.payloads.returned(PATH, &message);
                     }
                     return Poll::Ready(Ok(frame));
                 }

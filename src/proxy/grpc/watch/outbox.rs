@@ -4,6 +4,7 @@
 //! its limit. The watches that have missed something continue later from where they are, see [`Merger`](super::merger).
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
@@ -21,32 +22,48 @@ const ALL_BYTES_MAX: usize = 128 << 20;
 /// How many requests of one client the hub may have before it. The client's next requests are read later.
 const REQUESTS_MAX: usize = 1_000;
 
-static ALL_BYTES: AtomicUsize = AtomicUsize::new(0);
+/// The bytes that wait for all clients of one proxy.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Backlog(Arc<AtomicUsize>);
 
 /// A marshalled response without its watch id, which clients may share.
 #[derive(Clone, Debug)]
 pub struct Shared(Bytes);
 
-struct Counted(Vec<u8>);
+struct Counted {
+    bytes: Vec<u8>,
+    backlog: Backlog,
+}
 
 impl AsRef<[u8]> for Counted {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        ALL_BYTES.fetch_sub(self.0.len(), Ordering::Relaxed);
+        self.backlog.0.fetch_sub(self.bytes.len(), Ordering::Relaxed);
     }
 }
 
 impl Shared {
-    pub fn new(mut response: WatchResponse) -> Shared {
+    pub fn new(response: WatchResponse) -> Shared {
+        Backlog::default().share(response)
+    }
+}
+
+impl Backlog {
+    fn frame(&self, response: WatchResponse) -> Frame {
+        Frame { watch_id: response.watch_id, is_last: response.canceled, rest: self.share(response) }
+    }
+
+    /// Encodes a response, and counts it until its last client has taken it.
+    pub(super) fn share(&self, mut response: WatchResponse) -> Shared {
         response.watch_id = 0;
         let bytes = response.encode_to_vec();
-        ALL_BYTES.fetch_add(bytes.len(), Ordering::Relaxed);
-        Shared(Bytes::from_owner(Counted(bytes)))
+        self.0.fetch_add(bytes.len(), Ordering::Relaxed);
+        Shared(Bytes::from_owner(Counted { bytes, backlog: self.clone() }))
     }
 }
 
@@ -61,7 +78,7 @@ pub struct Frame {
 
 impl Frame {
     pub fn new(response: WatchResponse) -> Frame {
-        Frame { watch_id: response.watch_id, is_last: response.canceled, rest: Shared::new(response) }
+        Backlog::default().frame(response)
     }
 
     pub fn encode(&self, into: &mut impl bytes::BufMut) -> Result<(), prost::EncodeError> {
@@ -77,7 +94,10 @@ impl Frame {
 }
 
 #[derive(Debug, Default)]
-pub struct Outbox(Mutex<State>);
+pub struct Outbox {
+    state: Mutex<State>,
+    backlog: Backlog,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -99,12 +119,20 @@ pub enum Taken {
 }
 
 impl Outbox {
+    pub(super) fn within(backlog: Backlog) -> Outbox {
+        Outbox { state: Mutex::default(), backlog }
+    }
+
+    pub(super) fn frame(&self, response: WatchResponse) -> Frame {
+        self.backlog.frame(response)
+    }
+
     /// Adds these responses, or none of them if they do not fit.
     pub fn offer(&self, frames: &[Frame]) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let bytes: usize = frames.iter().map(Frame::len).sum();
         let has_room = state.frames.is_empty() || state.bytes + bytes <= CLIENT_BYTES_MAX;
-        let fits = state.waker.is_some() || has_room && ALL_BYTES.load(Ordering::Relaxed) <= ALL_BYTES_MAX;
+        let fits = state.waker.is_some() || has_room && self.backlog.0.load(Ordering::Relaxed) <= ALL_BYTES_MAX;
         if fits {
             state.bytes += bytes;
             state.frames.extend(frames.iter().cloned());
@@ -117,11 +145,11 @@ impl Outbox {
 
     /// Adds a short response that must not be lost.
     pub fn push(&self, response: WatchResponse) {
-        self.add(Frame::new(response));
+        self.add(self.frame(response));
     }
 
     pub fn add(&self, frame: Frame) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.bytes += frame.len();
         state.frames.push_back(frame);
         state.wake();
@@ -129,24 +157,24 @@ impl Outbox {
 
     /// Ends the client's stream with this error, after what waits for it.
     pub fn end(&self, status: Status) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.end.get_or_insert(status);
         state.wake();
     }
 
     /// Whether the client's next request can be read. If not, the client's task is woken when it can.
     pub fn may_request(&self) -> bool {
-        self.0.lock().requests < REQUESTS_MAX
+        self.state.lock().requests < REQUESTS_MAX
     }
 
     /// Counts a request on its way to the hub.
     pub fn requested(&self) {
-        self.0.lock().requests += 1;
+        self.state.lock().requests += 1;
     }
 
     /// The hub has taken a request.
     pub fn request_taken(&self) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.requests == REQUESTS_MAX {
             state.wake();
         }
@@ -154,7 +182,7 @@ impl Outbox {
     }
 
     pub fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Taken> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if let Some(frame) = state.frames.pop_front() {
             state.bytes -= frame.len();
             return Poll::Ready(Taken::Frame(frame));

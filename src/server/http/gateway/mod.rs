@@ -36,7 +36,8 @@ use self::print::Printer;
 use self::websocket::FromWebsocket;
 use super::after;
 use crate::connection::limits::Account;
-use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::process::METRICS;
 use crate::telemetry::traces::calls::LocalAddress;
 
 /// A request's JSON may be this many times as large as the message that it describes, because of base64 and white
@@ -51,6 +52,7 @@ const TOKEN_HEADERS: [&str; 3] = ["authorization", "grpc-metadata-authorization"
 
 #[derive(Clone)]
 struct Gateway {
+    metrics: Arc<Metrics>,
     services: Router,
     /// The maximum size of a JSON value in a request.
     max_value_bytes: usize,
@@ -61,8 +63,13 @@ struct Gateway {
 /// `max_message_bytes` is the largest message that `services` accepts; the gateway derives its limit for JSON from
 /// it.
 pub fn router(services: Router, max_message_bytes: usize) -> Router {
+    router_with(services, max_message_bytes, METRICS.clone())
+}
+
+/// Like [`router`], which counts in the metrics of the process.
+pub(crate) fn router_with(services: Router, max_message_bytes: usize, metrics: Arc<Metrics>) -> Router {
     let max_value_bytes = max_message_bytes.saturating_mul(JSON_FACTOR);
-    let gateway = Gateway { services, max_value_bytes, bodies: Budget::new(body::ALL_BODIES_BYTES) };
+    let gateway = Gateway { metrics, services, max_value_bytes, bodies: Budget::new(body::ALL_BODIES_BYTES) };
     Router::new()
         .route("/v3/", any(not_found))
         .route("/v3beta/", any(not_found))
@@ -98,7 +105,7 @@ async fn handle(State(gateway): State<Gateway>, Path(path): Path<String>, reques
     if request.method() != HttpMethod::POST {
         return after(request, refusal(&Status::unimplemented("Method Not Allowed"))).await;
     }
-    METRICS.gateway_requests.inc();
+    gateway.metrics.gateway_requests.inc();
     let Some(method) = Method::find(grpc_path) else { return not_found(request).await };
     match gateway.answer(method, request).await {
         Ok(response) => response,

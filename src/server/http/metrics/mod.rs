@@ -12,7 +12,7 @@ use axum::routing::any;
 
 use crate::node::Node;
 use crate::peer::Transport;
-use crate::telemetry::metrics::{METRICS, Metrics};
+use crate::telemetry::metrics::Metrics;
 
 pub fn router(node: Arc<Node>, transport: Transport) -> Router {
     Router::new().route("/metrics", any(page)).with_state((node, transport))
@@ -20,7 +20,7 @@ pub fn router(node: Arc<Node>, transport: Transport) -> Router {
 
 async fn page(State((node, transport)): State<(Arc<Node>, Transport)>) -> Response {
     let kind = "text/plain; version=0.0.4; charset=utf-8";
-    ([(header::CONTENT_TYPE, kind)], METRICS.page(&node, &transport)).into_response()
+    ([(header::CONTENT_TYPE, kind)], node.telemetry.metrics.page(&node, &transport)).into_response()
 }
 
 impl Metrics {

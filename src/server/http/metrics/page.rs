@@ -10,7 +10,6 @@ use prometheus::{Histogram, IntCounterVec, IntGaugeVec, Opts};
 use crate::node::space::reported_quota;
 use crate::node::{Clearance, Node};
 use crate::peer::{PeerReport, TransferReport};
-use crate::telemetry::audit;
 use crate::telemetry::metrics::process::{Families, counter, gauge};
 
 /// Metrics of the member's current state.
@@ -65,7 +64,11 @@ pub(super) fn member(node: &Node) -> Families {
             "Total size of the underlying database logically in use in bytes.",
             view.size_in_use_bytes() as f64,
         ),
-        ("lockstep_audit_log_failing", "1 while the audit log cannot be written.", flag(audit::is_failing())),
+        (
+            "lockstep_audit_log_failing",
+            "1 while the audit log cannot be written.",
+            flag(node.telemetry.audit.is_failing()),
+        ),
         (
             "lockstep_tenant_quota_used_ratio",
             "The fraction of its quota that the fullest tenant uses.",

@@ -39,7 +39,6 @@ use tracing::{error, info, warn};
 use self::source::Source;
 use self::watchdog::Watchdog;
 use crate::node::Node;
-use crate::telemetry::metrics::METRICS;
 
 /// Prefix of the file name of a backup that is being written.
 const UNFINISHED: &str = ".tmp-";
@@ -232,7 +231,7 @@ impl Backups {
         match &taken {
             Ok((backup, bytes)) => {
                 *self.failed.lock() = None;
-                METRICS.backup_seconds.observe(started.elapsed().as_secs_f64());
+                self.node.telemetry.metrics.backup_seconds.observe(started.elapsed().as_secs_f64());
                 let dir = self.schedule.dir.display();
                 info!(
                     "backup-dir" = %dir, name = %backup, revision = backup.revision, bytes, took = ?started.elapsed(),
@@ -314,10 +313,10 @@ impl Backups {
 
     fn count(&self) {
         let Ok(list) = self.list() else { return };
-        METRICS.backup_files.set(list.len() as i64);
+        self.node.telemetry.metrics.backup_files.set(list.len() as i64);
         let (taken_s, bytes) = newest_of(&list, now_s()).map_or((0, 0), |(newest, bytes)| (newest.taken_s, bytes));
-        METRICS.backup_last_success_s.set(taken_s as i64);
-        METRICS.backup_last_bytes.set(bytes as i64);
+        self.node.telemetry.metrics.backup_last_success_s.set(taken_s as i64);
+        self.node.telemetry.metrics.backup_last_bytes.set(bytes as i64);
     }
 
     /// Warns of backups that are dated in the future. Such a backup does not count as the newest one, and does not
@@ -336,7 +335,7 @@ impl Backups {
 
     fn failed(&self, reason: &Error) {
         *self.failed.lock() = Some(Instant::now());
-        METRICS.backup_failures.inc();
+        self.node.telemetry.metrics.backup_failures.inc();
         error!(
             "backup-dir" = %self.schedule.dir.display(), error = %reason,
             "failed to take a backup, will retry; older backups are kept"

@@ -11,11 +11,9 @@ use lockstep_proto::raftpb::Entry;
 use prost::Message;
 
 use super::{Pace, Wires};
-use crate::telemetry::Who;
-use crate::telemetry::metrics::METRICS;
-use crate::telemetry::slow::{self, Outcome};
-use crate::telemetry::stages::{self, Stage};
-use crate::telemetry::traces::passage;
+use crate::telemetry::slow::Outcome;
+use crate::telemetry::stages::Stage;
+use crate::telemetry::{Telemetry, Who};
 
 pub(super) struct ApplyThread {
     stage: ApplyStage,
@@ -29,12 +27,13 @@ pub(super) struct ApplyThread {
 }
 
 /// Finds entries that take long to apply.
-struct Timer {
+struct Timer<'a> {
+    telemetry: &'a Telemetry,
     /// When the current entry began.
     began: StdInstant,
 }
 
-impl Timing for Timer {
+impl Timing for Timer<'_> {
     fn begin(&mut self) {
         self.began = StdInstant::now();
     }
@@ -42,12 +41,13 @@ impl Timing for Timer {
     fn applied(&mut self, entry: &Entry, reply: Option<&Reply>) {
         let now = StdInstant::now();
         let took = now - std::mem::replace(&mut self.began, now);
-        if slow::is_slow_apply(took) {
-            METRICS.slow_apply.inc();
-            if slow::may_write() {
+        let telemetry = self.telemetry;
+        if telemetry.slow.is_slow_apply(took) {
+            telemetry.metrics.slow_apply.inc();
+            if telemetry.slow.may_write() {
                 let header = InternalRaftRequest::decode(entry.data()).ok().and_then(|request| request.header);
                 let who = Who { user: header.as_ref().map_or("", |header| &header.username), ..Who::default() };
-                slow::applied(took, Stage::Apply, who, "", &Outcome::of(entry, reply));
+                telemetry.slow.applied(took, Stage::Apply, who, "", &Outcome::of(entry, reply));
             }
             self.began = StdInstant::now();
         }
@@ -90,17 +90,20 @@ impl ApplyThread {
     /// Returns whether the step has published a view.
     fn step(&mut self, messages: impl IntoIterator<Item = ToApply>) -> bool {
         let started = StdInstant::now();
-        stages::APPLY.begin(started);
-        self.stage.step(messages, &mut Timer { began: started }, &mut self.out);
+        let telemetry = &self.wires.node.telemetry;
+        telemetry.stages.apply.begin(started);
+        self.stage.step(messages, &mut Timer { telemetry, began: started }, &mut self.out);
         let took = started.elapsed();
-        stages::APPLY.end(took);
-        METRICS.operations(self.stage.applier_mut().take_operations());
+        telemetry.stages.apply.end(took);
+        telemetry.metrics.operations(self.stage.applier_mut().take_operations());
         let mut has_published = false;
         for output in self.out.drain(..) {
             match &output {
                 Output::Clients(Notice::Replies(replies)) => {
-                    METRICS.requests.applied(took, replies);
-                    passage::applied(replies, started);
+                    telemetry.metrics.requests.applied(took, replies);
+                    if let Some(passages) = telemetry.passages() {
+                        passages.applied(replies, started);
+                    }
                 }
                 Output::Clients(Notice::Installed(_)) => self.compacting_since = None,
                 Output::Clients(Notice::Publish { view, .. }) => {
@@ -124,9 +127,9 @@ impl ApplyThread {
             return;
         }
         if self.stage.compacts() {
-            METRICS.compaction_paused(started.elapsed());
+            self.wires.node.telemetry.metrics.compaction_paused(started.elapsed());
         } else if let Some(since) = self.compacting_since.take() {
-            METRICS.compacted(since.elapsed());
+            self.wires.node.telemetry.metrics.compacted(since.elapsed());
             let revision = self.compact_rev;
             tracing::info!("compact-revision" = revision, took = ?since.elapsed(), "finished scheduled compaction");
         }

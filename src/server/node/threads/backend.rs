@@ -9,7 +9,6 @@ use lockstep_host::os::disk_space::{DiskSpace, Work};
 use lockstep_host::os::queue::Receiver;
 
 use super::Wires;
-use crate::telemetry::metrics::METRICS;
 
 /// A defragmentation of a store in use pauses between its steps, so that other work can use the disk and the processor.
 /// A pause is twice as long as the step before it, but at least `DEFRAGMENT_PAUSE` and at most
@@ -75,15 +74,16 @@ impl BackendThread {
     }
 
     fn announce(&mut self, message: &ToBackend) {
+        let metrics = &self.wires.node.telemetry.metrics;
         match message {
-            ToBackend::Commit(batch) => METRICS.compacted_rows.inc_by(batch.compacted_rows()),
+            ToBackend::Commit(batch) => metrics.compacted_rows.inc_by(batch.compacted_rows()),
             ToBackend::Defragment => {
                 self.defragmenting_since = StdInstant::now();
-                METRICS.defragmenting.set(1);
+                metrics.defragmenting.set(1);
             }
             ToBackend::Install(_) => {
-                METRICS.defragmenting.set(0);
-                METRICS.snapshot_applying.set(1);
+                metrics.defragmenting.set(0);
+                metrics.snapshot_applying.set(1);
             }
             ToBackend::Stop => {}
         }
@@ -91,13 +91,14 @@ impl BackendThread {
 
     /// Measures a step, and delivers its outputs. Returns whether the stage goes on.
     fn report(&mut self, done: Done, began: StdInstant) -> bool {
+        let metrics = &self.wires.node.telemetry.metrics;
         match &done {
             Done::Committed { damage } => {
                 if let Some(damage) = damage {
                     tracing::error!("compaction met a damaged page of the store: {damage}");
                 }
-                METRICS.backend_committed(began.elapsed());
-                METRICS.store_file_bytes.set(self.stage.backend().file_bytes() as i64);
+                metrics.backend_committed(began.elapsed());
+                metrics.store_file_bytes.set(self.stage.backend().file_bytes() as i64);
             }
             Done::Copied { pauses: true } => {
                 let pause = (2 * began.elapsed()).clamp(DEFRAGMENT_PAUSE, DEFRAGMENT_LONGEST_PAUSE);
@@ -105,18 +106,18 @@ impl BackendThread {
             }
             Done::Defragmented { before_bytes, after_bytes } => {
                 let took = self.defragmenting_since.elapsed();
-                METRICS.defragment_blocking_seconds.observe(began.elapsed().as_secs_f64());
-                METRICS.defragment_seconds.observe(took.as_secs_f64());
-                METRICS.store_file_bytes.set(*after_bytes as i64);
+                metrics.defragment_blocking_seconds.observe(began.elapsed().as_secs_f64());
+                metrics.defragment_seconds.observe(took.as_secs_f64());
+                metrics.store_file_bytes.set(*after_bytes as i64);
                 tracing::info!(
                     "current-db-size-bytes-diff" = *after_bytes as i64 - *before_bytes as i64,
                     "current-db-size-bytes" = after_bytes,
                     took = ?took,
                     "finished defragmenting the store's file"
                 );
-                METRICS.defragmenting.set(0);
+                metrics.defragmenting.set(0);
             }
-            Done::Abandoned => METRICS.defragmenting.set(0),
+            Done::Abandoned => metrics.defragmenting.set(0),
             Done::Copied { pauses: false } | Done::Installed | Done::Stopped => {}
         }
         if !self.has_packed && self.stage.backend().has_packed() {

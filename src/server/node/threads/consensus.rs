@@ -10,7 +10,6 @@ use lockstep_core::member::raft::Input;
 use lockstep_host::os::steps;
 
 use super::Wires;
-use crate::telemetry::metrics::METRICS;
 
 /// The consensus stage, and the buffer for its outputs.
 pub(super) struct Machine {
@@ -41,7 +40,7 @@ impl steps::Machine for Machine {
         if let Some(late) = tick {
             let leads_others = || node.status().leader == node.member_id && node.membership().members().count() > 1;
             if late > 2 * self.tick && leads_others() {
-                METRICS.heartbeat_send_failures.inc();
+                node.telemetry.metrics.heartbeat_send_failures.inc();
             }
             let arriving = std::mem::take(&mut *node.mailbox.arriving.lock());
             arriving.into_iter().for_each(|from| self.stage.part_arrived(from));

@@ -7,9 +7,6 @@ use lockstep_host::os::disk_space::Work;
 use lockstep_host::os::queue::Receiver;
 
 use super::Wires;
-use crate::telemetry::metrics::METRICS;
-use crate::telemetry::stages;
-use crate::telemetry::traces::passage;
 
 pub(super) struct LogThread {
     stage: LogStage,
@@ -60,11 +57,16 @@ impl LogThread {
 
     /// Leaves in `waiting` what has arrived during the sync.
     fn round(&mut self, inbox: &Receiver<ToLog>, waiting: &mut Vec<ToLog>) {
+        let telemetry = &self.wires.node.telemetry;
         let entries = entries_of(waiting);
         let mut recorded = Vec::new();
         for message in &*waiting {
             match message {
-                ToLog::Persist(persist) => recorded.extend(passage::recorded(&persist.entries)),
+                ToLog::Persist(persist) => {
+                    if let Some(passages) = telemetry.passages() {
+                        recorded.extend(passages.recorded(&persist.entries));
+                    }
+                }
                 ToLog::Release(index) => tracing::debug!("compact-index" = index, "compacted Raft logs"),
                 ToLog::Fetch(_) | ToLog::Keep { .. } | ToLog::Stop => {}
             }
@@ -73,14 +75,16 @@ impl LogThread {
         self.stage.append(waiting.drain(..), &mut self.out);
         if self.stage.needs_sync() {
             let started = StdInstant::now();
-            METRICS.wal_write_seconds.observe((started - began).as_secs_f64());
-            stages::FSYNC.begin(started);
+            telemetry.metrics.wal_write_seconds.observe((started - began).as_secs_f64());
+            telemetry.stages.fsync.begin(started);
             self.stage.sync(&mut self.out);
             self.last_sync = started.elapsed();
-            stages::FSYNC.end(self.last_sync);
-            passage::synced(&recorded, started);
-            METRICS.wal_fsync_seconds.observe(self.last_sync.as_secs_f64());
-            METRICS.wal_written_bytes.set(self.stage.wal().written_bytes() as i64);
+            telemetry.stages.fsync.end(self.last_sync);
+            if let Some(passages) = telemetry.passages() {
+                passages.synced(&recorded, started);
+            }
+            telemetry.metrics.wal_fsync_seconds.observe(self.last_sync.as_secs_f64());
+            telemetry.metrics.wal_written_bytes.set(self.stage.wal().written_bytes() as i64);
             // The next batch will have the entries that were queued during this sync, plus one for each that was just
             // synced, because most clients send another request when they have a response. They are counted before the
             // responses leave. Otherwise a single client could count twice, and would wait for a second one.

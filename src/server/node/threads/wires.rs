@@ -12,8 +12,6 @@ use tracing::warn;
 
 use super::{Fatal, hashing};
 use crate::node::Node;
-use crate::telemetry::metrics::METRICS;
-use crate::telemetry::traces::passage;
 
 #[derive(Clone)]
 pub(super) struct Wires {
@@ -33,8 +31,10 @@ impl Wires {
             Output::ConsensusLater(message) => mailbox.consensus.send_later(message),
             Output::Log(message) => self.log.send(message),
             Output::Apply(message) => {
-                if let ToApply::Input(Input::Entries(entries)) = &message {
-                    passage::committed(entries);
+                if let ToApply::Input(Input::Entries(entries)) = &message
+                    && let Some(passages) = self.node.telemetry.passages()
+                {
+                    passages.committed(entries);
                 }
                 mailbox.apply.send(message);
             }
@@ -58,11 +58,11 @@ impl Wires {
         match notice {
             Notice::Reads(confirmed) => node.read_ready(confirmed),
             Notice::Leases(changes) => {
-                METRICS.leases_changed(&changes);
+                node.telemetry.metrics.leases_changed(&changes);
                 node.leases_changed(&changes);
             }
             Notice::Publish { view, changes } => {
-                METRICS.applied(&changes);
+                node.telemetry.metrics.applied(&changes);
                 node.publish(view, changes);
             }
             Notice::Membership(membership) => node.set_membership(membership),
@@ -81,7 +81,7 @@ impl Wires {
                 warn!("transferee-member-id" = %format_args!("{to:x}"), %reason, "giving up the leadership");
             }
             Notice::Installed(index) => {
-                METRICS.snapshot_applying.set(0);
+                node.telemetry.metrics.snapshot_applying.set(0);
                 tracing::info!("applied-index" = index, "applied snapshot of the leader");
             }
         }

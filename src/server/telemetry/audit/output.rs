@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use lockstep_host::os::errno_text;
 use parking_lot::{Condvar, Mutex};
+use prometheus::IntCounter;
 use tracing::{error, info};
 
 use super::line::{BRIEF, FULL, Line};
 use super::{Sender, Setup};
 use crate::telemetry::allowance::Allowance;
 use crate::telemetry::log_file::LogFile;
-use crate::telemetry::metrics::METRICS;
 
 const GATHER: Duration = Duration::from_millis(10);
 const RETRY: Duration = Duration::from_millis(200);
@@ -49,6 +49,7 @@ struct Shared {
     most_bytes: usize,
     /// Of strangers and of users.
     allowances: [Mutex<Allowance>; 2],
+    lines_lost: IntCounter,
 }
 
 #[derive(Default)]
@@ -63,10 +64,12 @@ struct State {
     /// When the current write began; `None` while the thread has no lines.
     writing_since: Option<Instant>,
     has_failed: bool,
+    /// The thread ends when it has no more lines, or cannot write them.
+    is_closed: bool,
 }
 
 impl Output {
-    pub(super) fn start(setup: &Setup) -> Result<Output, String> {
+    pub(super) fn start(setup: &Setup, lines_lost: IntCounter) -> Result<Output, String> {
         let path = setup.path.clone();
         let failed =
             |error| format!("--audit-log {}: {}; name a file that this user may write", setup.path, errno_text(&error));
@@ -84,8 +87,13 @@ impl Output {
         let burst_bytes = DENIAL_BURST_BYTES.min(history_bytes / 4) as u32;
         let bytes_per_day = (history_bytes / FLOOD_DAYS).try_into().unwrap_or(u32::MAX);
         let allowances = [(); 2].map(|()| Mutex::new(Allowance::new(burst_bytes, bytes_per_day)));
-        let output =
-            Output(Arc::new(Shared { state: Mutex::default(), changed: Condvar::new(), most_bytes, allowances }));
+        let output = Output(Arc::new(Shared {
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            most_bytes,
+            allowances,
+            lines_lost,
+        }));
         let writer = output.clone();
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || writer.run(file, &path)).map_err(failed)?;
         Ok(output)
@@ -94,7 +102,7 @@ impl Output {
     pub(super) fn push(&self, line: impl Fn(Line<'_>)) {
         let mut state = self.0.state.lock();
         if state.ordinary_bytes() >= self.0.most_bytes {
-            return state.lose();
+            return self.lose(&mut state);
         }
         let start = state.waiting.len();
         if start == 0 {
@@ -111,7 +119,7 @@ impl Output {
         }
         state.waiting.truncate(start);
         // A file that works takes the brief line soon. Otherwise the capacity is kept for ordinary lines.
-        if state.has_failed { state.lose() } else { line(Line::begin(&mut state.waiting, BRIEF)) }
+        if state.has_failed { self.lose(&mut state) } else { line(Line::begin(&mut state.waiting, BRIEF)) }
     }
 
     pub(super) fn push_denial(&self, sender: Sender<'_>, line: impl FnOnce(Line<'_>)) {
@@ -152,10 +160,19 @@ impl Output {
         }
     }
 
+    pub(super) fn close(&self) {
+        self.0.state.lock().is_closed = true;
+        self.0.changed.notify_all();
+    }
+
+    fn lose(&self, state: &mut State) {
+        state.lost += 1;
+        self.0.lines_lost.inc();
+    }
+
     fn run(&self, mut file: LogFile, path: &str) {
         let mut lines = String::new();
-        loop {
-            self.take(&mut lines);
+        while self.take(&mut lines) {
             let mut rest = lines.as_str();
             while !rest.is_empty() {
                 let least = rest.floor_char_boundary(WRITE_BYTES);
@@ -168,6 +185,7 @@ impl Output {
                 match written {
                     Ok(()) if had_failed => info!(path, "the audit log is written again"),
                     Ok(()) => {}
+                    Err(_) if self.0.state.lock().is_closed => return,
                     Err(_) if had_failed => std::thread::sleep(RETRY),
                     Err(error) => error!(path, error = errno_text(&error), "cannot write the audit log; retrying"),
                 }
@@ -175,8 +193,8 @@ impl Output {
         }
     }
 
-    /// Waits for lines, and replaces those that were written by them.
-    fn take(&self, lines: &mut String) {
+    /// Waits for lines, and replaces those that were written by them. Returns `false` if none will come.
+    fn take(&self, lines: &mut String) -> bool {
         lines.clear();
         lines.shrink_to(WAITING_BYTES / 4);
         let mut state = self.0.state.lock();
@@ -186,6 +204,7 @@ impl Output {
             match state.omitted {
                 Some((_, due)) if due <= Instant::now() => state.report_omitted(),
                 _ if !state.waiting.is_empty() => break,
+                _ if state.is_closed => return false,
                 Some((_, due)) => _ = self.0.changed.wait_until(&mut state, due),
                 None => self.0.changed.wait(&mut state),
             }
@@ -197,17 +216,13 @@ impl Output {
         if state.lost > 0 {
             Line::begin(lines, FULL).count("lost_lines", std::mem::take(&mut state.lost));
         }
+        true
     }
 }
 
 impl State {
     fn ordinary_bytes(&self) -> usize {
         self.waiting.len() - self.long_bytes - self.denial_bytes
-    }
-
-    fn lose(&mut self) {
-        self.lost += 1;
-        METRICS.audit_lines_lost.inc();
     }
 
     fn report_omitted(&mut self) {

@@ -18,6 +18,10 @@ pub struct Calls {
     clients: RwLock<Vec<ClientMetrics>>,
 }
 
+/// Names a method without borrowing its metrics.
+#[derive(Clone, Copy)]
+pub(crate) struct MethodId(usize);
+
 /// Requests from clients of one version.
 struct ClientMetrics {
     version: Box<str>,
@@ -26,7 +30,7 @@ struct ClientMetrics {
 }
 
 /// Limits on the number and the length of the values of the label `client_api_version`. Clients choose the value, and
-/// each new value takes memory until the process ends. Requests with a value beyond the limits are counted as
+/// each new value takes memory until the member stops. Requests with a value beyond the limits are counted as
 /// `unknown`.
 const MAX_CLIENT_VERSIONS: usize = 32;
 const MAX_CLIENT_VERSION_BYTES: usize = 16;
@@ -110,7 +114,15 @@ impl Calls {
     }
 
     pub fn method(&self, path: &str) -> Option<&MethodMetrics> {
-        self.methods.iter().find(|method| method.path == path)
+        self.id(path).map(|id| self.get(id))
+    }
+
+    pub(crate) fn id(&self, path: &str) -> Option<MethodId> {
+        self.methods.iter().position(|method| method.path == path).map(MethodId)
+    }
+
+    pub(crate) fn get(&self, id: MethodId) -> &MethodMetrics {
+        &self.methods[id.0]
     }
 
     /// Whether a service has this name, such as `etcdserverpb.KV`.

@@ -1,7 +1,7 @@
-//! The metrics of this process, served at `/metrics`. Metrics that also exist in etcd have the same names here, so
+//! The metrics of one member, served at `/metrics`. Metrics that also exist in etcd have the same names here, so
 //! that dashboards and alerts for etcd work unchanged.
 //!
-//! Counters are relaxed atomics in the static [`METRICS`]. Values that the member keeps anyway, such as its leader,
+//! Counters are relaxed atomics in its [`Metrics`]. Values that the member keeps anyway, such as its leader,
 //! its log indexes and the size of its store, are read only when a client requests `/metrics`. Only the
 //! server updates metrics; the core does not use them.
 
@@ -11,7 +11,6 @@ mod maker;
 pub(crate) mod process;
 pub mod requests;
 
-use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lockstep_core::member::apply::{Change, Operations};
@@ -26,8 +25,6 @@ use self::requests::Requests;
 
 /// The kinds of denied requests: the values of that metric's label.
 const DENIED_KINDS: [&str; 8] = ["read", "write", "txn", "watch", "lease", "administration", "login", "token"];
-
-pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);
 
 /// Translates the name of a constructor of [`Maker`] into the type that the constructor returns.
 macro_rules! metric_type {
@@ -63,7 +60,7 @@ macro_rules! metrics {
         }
 
         impl Metrics {
-            fn new() -> Metrics {
+            pub(crate) fn new() -> Metrics {
                 let mut make = Maker::default();
                 always_zero::register(&mut make);
                 Metrics {

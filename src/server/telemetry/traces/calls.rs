@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use axum::body::{Body, HttpBody};
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use futures_util::future::Either;
@@ -20,8 +20,7 @@ use tonic::{Code, Status};
 
 use super::context::{SAMPLED, TraceParent, trace_state};
 use super::messages::{self, Attribute};
-use super::{Parent, Span, TRACER, Trace, Tracer};
-use crate::telemetry::metrics::METRICS;
+use super::{Parent, Span, Trace, Tracer};
 
 tokio::task_local! {
     /// The span of the call that the current task serves.
@@ -30,7 +29,6 @@ tokio::task_local! {
 
 /// The span of the call that the current task serves; `None` if it is not recorded.
 pub fn current() -> Option<Parent> {
-    TRACER.get()?;
     CALL.try_with(Parent::clone).ok()
 }
 
@@ -47,9 +45,7 @@ pub fn carry<F: Future>(future: F) -> impl Future<Output = F::Output> {
 pub struct LocalAddress(Arc<[Attribute]>);
 
 impl LocalAddress {
-    /// Returns `None` if nothing is recorded.
-    pub fn of(stream: &Stream) -> Option<LocalAddress> {
-        TRACER.get()?;
+    pub(crate) fn of_socket(stream: &Stream) -> Option<LocalAddress> {
         Some(LocalAddress(match stream.socket() {
             Stream::Tcp(stream) => {
                 let address = stream.local_addr().ok()?;
@@ -69,8 +65,8 @@ impl LocalAddress {
 }
 
 /// Middleware that records calls. The services find the call's span with [`current`].
-pub async fn record(request: Request, next: Next) -> Response {
-    let Some(mut call) = TRACER.get().and_then(|tracer| Call::begin(tracer, &request)) else {
+pub(crate) async fn record(State(tracer): State<Arc<Tracer>>, request: Request, next: Next) -> Response {
+    let Some(mut call) = Call::begin(tracer, &request) else {
         return next.run(request).await;
     };
     let response = CALL.scope(call.span.here.clone(), next.run(request)).await;
@@ -92,9 +88,9 @@ struct Call {
 
 impl Call {
     /// Returns `None` for calls that are not recorded, and, as in etcd, for unknown methods.
-    fn begin(tracer: &'static Tracer, request: &Request) -> Option<Call> {
+    fn begin(tracer: Arc<Tracer>, request: &Request) -> Option<Call> {
         let path = request.uri().path();
-        METRICS.calls.method(path)?;
+        tracer.metrics.calls.method(path)?;
         let parent = parent(request.headers());
         let trace = match parent {
             Some(parent) if parent.is_sampled() => {

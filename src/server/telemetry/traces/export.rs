@@ -30,7 +30,7 @@ use super::messages::{
     Attribute, EXPORT_PATH, ExportRequest, ExportResponse, Resource, ResourceSpans, Scope, ScopeSpans, SpanRecord,
     retry_delay,
 };
-use crate::telemetry::metrics::METRICS;
+use crate::telemetry::metrics::Metrics;
 use crate::wire::raw::Raw;
 
 /// The maximum number of spans in the queue. A span takes a few hundred bytes, and at most 5 KiB.
@@ -51,19 +51,23 @@ const KEPT_FOR: Duration = Duration::from_secs(60);
 /// The time limit for sending the remaining spans at shutdown.
 const FINISH_LIMIT: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
 pub(super) struct Queue {
+    metrics: Arc<Metrics>,
     spans: Mutex<VecDeque<SpanRecord>>,
     /// Notified when there are enough spans for a batch.
     has_batch: Notify,
 }
 
 impl Queue {
+    pub(super) fn new(metrics: Arc<Metrics>) -> Queue {
+        Queue { metrics, spans: Mutex::default(), has_batch: Notify::new() }
+    }
+
     pub(super) fn push(&self, span: SpanRecord) {
         let mut spans = self.spans.lock();
         if spans.len() >= QUEUE_SPANS {
             drop(spans);
-            METRICS.trace_spans_dropped.inc();
+            self.metrics.trace_spans_dropped.inc();
             return;
         }
         spans.push_back(span);
@@ -221,14 +225,14 @@ impl Sender {
                 let pause = failure.pause.min(LONGEST_PAUSE);
                 self.paused_until = Instant::now() + pause;
                 if !failure.is_passing || since.elapsed() + pause >= KEPT_FOR {
-                    METRICS.trace_spans_dropped.inc_by(spans);
+                    self.queue.metrics.trace_spans_dropped.inc_by(spans);
                     self.batch = None;
                 }
                 return false;
             }
         };
-        METRICS.trace_spans_sent.inc_by(spans - rejected);
-        METRICS.trace_spans_dropped.inc_by(rejected);
+        self.queue.metrics.trace_spans_sent.inc_by(spans - rejected);
+        self.queue.metrics.trace_spans_dropped.inc_by(rejected);
         self.batch = None;
         true
     }

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! As in etcd, a client that sends a trace context decides whether its call is recorded. For other calls, the sampling
-//! rate decides. Without the flag, [`TRACER`] is empty, and every function here returns after reading it.
+//! rate decides. Without the flag, the member has no `Tracer`, and no call has a span.
 //!
 //! OpenTelemetry's own crates are not used, for three reasons. Their API has changed incompatibly five times in two
 //! years. They do not tell how many spans they have dropped, which is a metric here. And little is missing without
@@ -25,14 +25,15 @@ pub mod passage;
 pub mod requests;
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 pub use self::export::Exporter;
 use self::export::Queue;
 use self::messages::{Attribute, Event, SpanRecord, Value};
 use self::passage::Passages;
+use super::metrics::Metrics;
 
 /// The values of the flags `--distributed-tracing-*`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,9 +48,9 @@ pub struct Settings {
 
 pub const MAX_SAMPLING_RATE: u64 = 1_000_000;
 
-static TRACER: OnceLock<Tracer> = OnceLock::new();
-
-struct Tracer {
+/// Records the spans of one member.
+pub(crate) struct Tracer {
+    metrics: Arc<Metrics>,
     /// A new trace is recorded if the last 63 bits of its id are below this number.
     sampled_below: u64,
     queue: Arc<Queue>,
@@ -59,31 +60,32 @@ struct Tracer {
     id_count: AtomicU64,
 }
 
-/// Begins to record spans. Must be called only once in a process.
-pub fn start(settings: &Settings) -> Result<Exporter, String> {
-    let queue = Arc::new(Queue::default());
-    let exporter = Exporter::start(settings, queue.clone())?;
-    let sampled_below = (u128::from(settings.sampling_rate) << 63) / u128::from(MAX_SAMPLING_RATE);
-    let _ = TRACER.set(Tracer {
-        sampled_below: sampled_below as u64,
-        queue,
-        passages: Passages::default(),
-        id_key: RandomState::new(),
-        id_count: AtomicU64::new(0),
-    });
-    tracing::info!(
-        address = settings.address,
-        "samples-per-million" = settings.sampling_rate,
-        "distributed tracing setup enabled"
-    );
-    Ok(exporter)
-}
-
-pub fn is_on() -> bool {
-    TRACER.get().is_some()
-}
-
 impl Tracer {
+    /// Begins to record spans.
+    pub(crate) fn start(settings: &Settings, metrics: Arc<Metrics>) -> Result<(Arc<Tracer>, Exporter), String> {
+        let queue = Arc::new(Queue::new(metrics.clone()));
+        let exporter = Exporter::start(settings, queue.clone())?;
+        let sampled_below = (u128::from(settings.sampling_rate) << 63) / u128::from(MAX_SAMPLING_RATE);
+        let tracer = Arc::new(Tracer {
+            metrics,
+            sampled_below: sampled_below as u64,
+            queue,
+            passages: Passages::default(),
+            id_key: RandomState::new(),
+            id_count: AtomicU64::new(0),
+        });
+        tracing::info!(
+            address = settings.address,
+            "samples-per-million" = settings.sampling_rate,
+            "distributed tracing setup enabled"
+        );
+        Ok((tracer, exporter))
+    }
+
+    pub(crate) fn passages(&self) -> &Passages {
+        &self.passages
+    }
+
     /// A random id, which is not 0.
     fn id(&self) -> [u8; 8] {
         let id = self.id_key.hash_one(self.id_count.fetch_add(1, Ordering::Relaxed));
@@ -105,7 +107,7 @@ impl Tracer {
 
 /// What the spans of one call have in common.
 struct Trace {
-    tracer: &'static Tracer,
+    tracer: Arc<Tracer>,
     id: [u8; 16],
     state: String,
     flags: u32,
@@ -115,7 +117,7 @@ struct Trace {
 }
 
 impl Trace {
-    fn new(tracer: &'static Tracer, id: [u8; 16], state: String, flags: u8) -> Trace {
+    fn new(tracer: Arc<Tracer>, id: [u8; 16], state: String, flags: u8) -> Trace {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let began_unix_ns = since_epoch.as_nanos() as u64;
         Trace { tracer, id, state, flags: flags.into(), began: Instant::now(), began_unix_ns }

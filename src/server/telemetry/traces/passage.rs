@@ -19,12 +19,12 @@ use lockstep_proto::raftpb::Entry;
 use parking_lot::Mutex;
 use prost::Message;
 
+use super::Span;
 use super::messages::Attribute;
-use super::{Span, TRACER};
 
 /// The recorded proposals that wait for an answer, by request id.
 #[derive(Default)]
-pub(super) struct Passages(Mutex<BTreeMap<u64, Passage>>);
+pub(crate) struct Passages(Mutex<BTreeMap<u64, Passage>>);
 
 /// `None`: the proposal has not got so far.
 #[derive(Clone, Copy, Default)]
@@ -37,6 +37,34 @@ struct Passage {
 }
 
 impl Passages {
+    /// The request ids of the recorded proposals in these entries.
+    pub(crate) fn recorded(&self, entries: &[Entry]) -> Vec<u64> {
+        let waiting = self.0.lock();
+        if waiting.is_empty() {
+            return Vec::new();
+        }
+        entries.iter().filter_map(request_id).filter(|id| waiting.contains_key(id)).collect()
+    }
+
+    /// An fsync that ends now has made these proposals durable on this member.
+    pub(crate) fn synced(&self, ids: &[u64], began: Instant) {
+        if !ids.is_empty() {
+            let fsync = Some((began, Instant::now()));
+            self.update(ids.iter().copied(), |passage| passage.fsync = fsync);
+        }
+    }
+
+    pub(crate) fn committed(&self, entries: &[Entry]) {
+        let now = Some(Instant::now());
+        self.update(entries.iter().filter_map(request_id), |passage| passage.committed = now);
+    }
+
+    /// A batch of entries with these replies has been applied.
+    pub(crate) fn applied(&self, replies: &[Reply], began: Instant) {
+        let applied = Some((began, Instant::now()));
+        self.update(replies.iter().map(|reply| reply.id), |passage| passage.applied = applied);
+    }
+
     fn update(&self, ids: impl Iterator<Item = u64>, update: impl Fn(&mut Passage)) {
         let mut waiting = self.0.lock();
         // Without waiting proposals, the entries need not be decoded.
@@ -107,37 +135,4 @@ struct OnlyHeader {
 
 fn request_id(entry: &Entry) -> Option<u64> {
     Some(OnlyHeader::decode(entry.data.as_deref()?).ok()?.header?.id)
-}
-
-/// The request ids of the recorded proposals in these entries.
-pub fn recorded(entries: &[Entry]) -> Vec<u64> {
-    let Some(tracer) = TRACER.get() else { return Vec::new() };
-    let waiting = tracer.passages.0.lock();
-    if waiting.is_empty() {
-        return Vec::new();
-    }
-    entries.iter().filter_map(request_id).filter(|id| waiting.contains_key(id)).collect()
-}
-
-/// An fsync that ends now has made these proposals durable on this member.
-pub fn synced(ids: &[u64], began: Instant) {
-    if let Some(tracer) = TRACER.get().filter(|_| !ids.is_empty()) {
-        let fsync = Some((began, Instant::now()));
-        tracer.passages.update(ids.iter().copied(), |passage| passage.fsync = fsync);
-    }
-}
-
-pub fn committed(entries: &[Entry]) {
-    if let Some(tracer) = TRACER.get() {
-        let now = Some(Instant::now());
-        tracer.passages.update(entries.iter().filter_map(request_id), |passage| passage.committed = now);
-    }
-}
-
-/// A batch of entries with these replies has been applied.
-pub fn applied(replies: &[Reply], began: Instant) {
-    if let Some(tracer) = TRACER.get() {
-        let applied = Some((began, Instant::now()));
-        tracer.passages.update(replies.iter().map(|reply| reply.id), |passage| passage.applied = applied);
-    }
 }

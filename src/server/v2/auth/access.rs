@@ -12,7 +12,6 @@ use serde_json::Value;
 use super::records::{GUEST, ROOT, Role, User};
 use crate::api::Permit;
 use crate::auth::caller::Caller;
-use crate::auth::denied;
 use crate::auth::known_passwords::credentials;
 use crate::auth::login_limits::address_of;
 use crate::auth::logins::Attempt;
@@ -176,7 +175,7 @@ impl Client<'_> {
     fn deny(&self, user: &str, error: EtcdError, key: &str) {
         let caller = if user.is_empty() { Caller::Client } else { Caller::User(user.into(), 0) };
         let request = format!("{} {}", self.head.method, self.head.uri.path());
-        denied::report(&caller, self.account(), &request, error, || key.to_owned());
+        self.api.node.users.denials.report(&caller, self.account(), &request, error, || key.to_owned());
     }
 
     /// That of the client's connection.

@@ -23,7 +23,6 @@ use self::access::{Client, DIRECTORY, Users};
 use self::records::{GUEST, ROOT, Role, User};
 use super::form::Form;
 use super::{Api, allow, json, print, read_body};
-use crate::auth::logins::hash;
 use crate::connection::limits::Account;
 use crate::http::{drain, fallback};
 
@@ -354,7 +353,7 @@ impl Api {
     }
 
     async fn hash(&self, password: String) -> Result<String, Page> {
-        let hashed = hash(password, self.node.users.bcrypt_cost).await;
+        let hashed = self.node.users.logins.hash(password, self.node.users.bcrypt_cost).await;
         let hashed = hashed.map_err(|error| refuse(StatusCode::BAD_REQUEST, error.message()))?;
         let hashed = base64::decode(hashed.as_bytes()).and_then(|hash| String::from_utf8(hash).ok());
         Ok(hashed.expect("the hash of a password is a text in base64"))
