@@ -5,15 +5,13 @@
 //! including errors, apart from the fields that they have for the clients of etcd 3.5.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use crate::util::cluster::{Cluster, Kind};
-use crate::util::http::http_get;
+use crate::util::http::{Response, connect, exchange, http_get};
 use crate::util::oracle::Etcd;
-use crate::util::wait::PATIENCE;
 
 /// The parts of a response that must be equal.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,54 +34,20 @@ const HEADERS: [&str; 8] = [
     "access-control-allow-headers",
 ];
 
-pub fn connect(url: &str) -> TcpStream {
-    let stream = TcpStream::connect(url.trim_start_matches("http://")).expect("the server accepts");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a socket takes a time-out");
-    stream
-}
-
 pub fn ask(url: &str, method: &str, path: &str, more: &str, body: &[u8]) -> Answer {
     let answer = ask_unmasked(url, method, path, more, body);
     Answer { body: masked(&answer.body), ..answer }
 }
 
 pub fn ask_unmasked(url: &str, method: &str, path: &str, more: &str, body: &[u8]) -> Answer {
-    let mut stream = connect(url);
     let host = if more.to_ascii_lowercase().contains("host:") { "" } else { "Host: localhost\r\n" };
     let head = format!("{method} {path} HTTP/1.1\r\n{host}Connection: close\r\nContent-Length: {}\r\n", body.len());
     // Head and body are sent in one write: if etcd has already responded when the body arrives, it may close the
     // connection.
-    stream.write_all(&[head.as_bytes(), more.as_bytes(), b"\r\n", body].concat()).expect("the request is sent");
-    let mut bytes = Vec::new();
-    // etcd resets the connection if it has not read the whole request, so an error after the response is ignored.
-    let read = stream.read_to_end(&mut bytes);
-    assert!(!bytes.is_empty(), "no answer: {read:?}");
-    let text = String::from_utf8(bytes).expect("the answer is text");
-    let (head, body) = text.split_once("\r\n\r\n").expect("the answer has a head");
-    let status = head.split(' ').nth(1).and_then(|s| s.parse().ok()).expect("the answer has a status");
-    let lines = head.lines().skip(1).filter_map(|line| line.split_once(": "));
-    let lines = lines.map(|(name, value)| (name.to_ascii_lowercase(), value));
-    let mut headers: Vec<String> = lines
-        .clone()
-        .filter(|(name, _)| HEADERS.contains(&name.as_str()))
-        .map(|(name, value)| format!("{name}: {value}"))
-        .collect();
-    headers.sort();
-    let chunked = lines.into_iter().any(|(name, value)| name == "transfer-encoding" && value == "chunked");
-    Answer { status, headers, body: if chunked { unchunk(body) } else { body.to_owned() } }
-}
-
-fn unchunk(mut body: &str) -> String {
-    let mut out = String::new();
-    while let Some((size, rest)) = body.split_once("\r\n") {
-        let size = usize::from_str_radix(size, 16).unwrap_or(0);
-        if size == 0 {
-            break;
-        }
-        out.push_str(&rest[..size]);
-        body = &rest[size + 2..];
-    }
-    out
+    let request = [head.as_bytes(), more.as_bytes(), b"\r\n", body].concat();
+    let Response { status, mut headers, body } = exchange(url, &request).expect("a response");
+    headers.retain(|name, _| HEADERS.contains(&name.as_str()));
+    Answer { status, headers: headers.iter().map(|(name, value)| format!("{name}: {value}")).collect(), body }
 }
 
 /// Removes the spaces after commas between JSON fields, but not within strings.
@@ -628,13 +592,9 @@ fn heads_are_accepted_and_refused_as_by_etcd() {
     ];
     for (head, status, body) in cases {
         for cluster in [&pair.etcd, &pair.ours] {
-            let mut stream = connect(&cluster.members[0].client_url());
-            write!(stream, "{head}Connection: close\r\n\r\n").expect("the request is sent");
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).expect("the answer is read");
-            let (first, got) = (answer.split(' ').nth(1), answer.split("\r\n\r\n").nth(1));
-            let is_body = got.is_some_and(|got| body.is_empty() || got.starts_with(body));
-            assert!(first == Some(&status.to_string()) && is_body, "{:?} {head}: {answer}", cluster.kind);
+            let request = format!("{head}Connection: close\r\n\r\n");
+            let answer = exchange(&cluster.members[0].client_url(), request.as_bytes()).expect("a response");
+            assert!(answer.status == status && answer.body.starts_with(body), "{:?} {head}: {answer:?}", cluster.kind);
         }
     }
 }

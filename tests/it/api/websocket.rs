@@ -25,9 +25,10 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role};
 use tokio_tungstenite::tungstenite::{Error, Message, WebSocket};
 
-use crate::api::gateway::{Pair, ask, connect, lines_of_stream, masked, without_blanks_after_commas};
+use crate::api::gateway::{Pair, ask, lines_of_stream, masked, without_blanks_after_commas};
 use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::connect;
 use crate::util::oracle::Etcd;
 
 /// The example of RFC 6455: a client's key, and the header that proves that the server has read it.

@@ -11,11 +11,11 @@ use serde_json::Value;
 
 use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind};
-use crate::util::http::http_get;
+use crate::util::http::{Connection, Response, http_get};
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
 use crate::util::process::{Process, command, lockstepd, start};
-use crate::v2::client::{Connection, Response, ask};
+use crate::v2::client::ask;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(5);

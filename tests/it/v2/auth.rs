@@ -6,9 +6,10 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use serde_json::{Value, json};
 
-use super::client::{Connection, Response, ask};
+use super::client::ask;
 use super::differential::{FORM, JSON, Pair, Request, Source};
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::{Connection, Response};
 use crate::util::soak;
 
 /// The user of a request as `name:password`, or another value of the header `Authorization`. Then the method, the path,

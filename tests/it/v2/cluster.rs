@@ -3,8 +3,9 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::client::{Connection, Response, ask};
+use super::client::ask;
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::{Connection, Response};
 use crate::util::oracle;
 use crate::util::release::{LOG_RELEASES, write_until_released};
 

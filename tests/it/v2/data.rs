@@ -22,8 +22,9 @@ use prost::encoding::{decode_varint, encode_varint};
 use crate::cluster::membership::settle;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::Response;
 use crate::util::oracle::Etcd;
-use crate::v2::client::{Response, ask};
+use crate::v2::client::ask;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

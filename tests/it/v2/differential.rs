@@ -15,8 +15,9 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use serde_json::Value;
 
-use super::client::{Connection, Response, ask};
+use super::client::ask;
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::{Connection, Response};
 use crate::util::oracle::Etcd;
 use crate::util::soak;
 

@@ -5,10 +5,11 @@ use lockstep::proto::etcdserverpb::{CompactionRequest, PutRequest};
 use lockstep_server::v2::v2v3::layout::Layout;
 use proptest::prelude::*;
 
-use super::client::{Connection, Response, ask};
+use super::client::ask;
 use super::differential::{FORM, JSON, Keys, Pair, Request};
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::{Connection, Response};
 use crate::util::soak;
 
 #[rustfmt::skip]

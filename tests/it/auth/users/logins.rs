@@ -11,10 +11,11 @@ use lockstep_server::auth::login_limits::{LoginLimits, MAX_ADDRESSES, address_of
 use proptest::prelude::*;
 
 use super::{FLAGS, add_user, change_password, error, put, with_alice};
-use crate::api::gateway::{ask, connect};
+use crate::api::gateway::ask;
 use crate::proxy::Proxy;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::http::connect;
 use crate::util::soak;
 use crate::util::wait::eventually;
 

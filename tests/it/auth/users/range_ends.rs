@@ -8,8 +8,9 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::api::gateway::{ask_unmasked, connect};
+use crate::api::gateway::ask_unmasked;
 use crate::proxy::Proxy;
+use crate::util::http::connect;
 
 /// The key `a`, and an empty `range_end` as field 2.
 const ONE_KEY: &[u8] = b"\x0a\x01a\x12\x00";
