@@ -161,7 +161,7 @@ pub struct Process {
 impl Process {
     /// Starts the server. Returns `None` if the program is an oracle that is missing.
     pub fn start(kind: Kind) -> Option<Process> {
-        let cluster = Cluster::start(kind, 1)?;
+        let cluster = Cluster::start_with(kind, 1, &["--unsafe-no-fsync"])?;
         let client = cluster.client(0);
         Some(Process { cluster, client })
     }

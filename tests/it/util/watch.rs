@@ -15,6 +15,8 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Endpoint;
 use tonic::{Request, Status};
 
+use super::wait::PATIENCE;
+
 pub struct Watch {
     runtime: tokio::runtime::Runtime,
     requests: Option<mpsc::UnboundedSender<WatchRequest>>,
@@ -68,6 +70,12 @@ impl Watch {
     /// Closes the client's half of the stream.
     pub fn end_requests(&mut self) {
         self.requests = None;
+    }
+
+    /// Waits for a response that must arrive.
+    #[track_caller]
+    pub fn response(&mut self) -> WatchResponse {
+        self.next(PATIENCE).expect("a response").expect("the stream is open")
     }
 
     /// Returns the next response, or the error that ended the stream. Returns `None` if nothing arrives within
