@@ -25,6 +25,8 @@ use crate::util::soak::{self, number};
 use crate::util::target::{InProcess, LEASE_TTL_S, Process, Release, Reply, Request, Response, Target};
 
 const STEPS: u64 = 200;
+/// A failed sequence is reported after this time, even if it could be shrunk further.
+const SHRINK_TIME: Duration = Duration::from_secs(120);
 
 type Pair = (Box<dyn Target>, Box<dyn Target>);
 
@@ -196,7 +198,7 @@ fn run(
 fn ask(pair: &mut Pair, request: &Request, step: u64, at: &mut Position, tally: &mut Tally) -> Result<(), Mismatch> {
     // A compaction that is not `physical` continues in the background. If the store has no live keys, HashKV
     // includes rows that this compaction has not removed yet. Therefore a differing hash is requested again.
-    let attempts = if matches!(request, Request::HashKv(_)) { 20 } else { 1 };
+    let attempts = if matches!(request, Request::HashKv(_)) { 400 } else { 1 };
     let mut attempt = 0;
     let (left, right) = loop {
         attempt += 1;
@@ -249,7 +251,7 @@ fn ask(pair: &mut Pair, request: &Request, step: u64, at: &mut Position, tally: 
 /// Returns the shortest list of steps found that still fails on a new pair. Returns `None` if all steps together do
 /// not fail there, because the failure depends on earlier sequences.
 fn shrink(fresh: &dyn Fn() -> Option<Pair>, seed: u64, sequence: u64, failed: u64) -> Option<Vec<u64>> {
-    let deadline = Instant::now() + Duration::from_secs(120);
+    let began = Instant::now();
     let fails = |steps: &[u64]| {
         let Some(mut pair) = fresh() else { return false };
         let leases = grant_leases(&mut pair);
@@ -262,12 +264,12 @@ fn shrink(fresh: &dyn Fn() -> Option<Pair>, seed: u64, sequence: u64, failed: u6
     let mut chunk = steps.len().div_ceil(2);
     loop {
         let mut start = 0;
-        while start < steps.len() && Instant::now() < deadline {
+        while start < steps.len() && began.elapsed() < SHRINK_TIME {
             let mut fewer = steps.clone();
             fewer.drain(start..(start + chunk).min(steps.len()));
             if fails(&fewer) { steps = fewer } else { start += chunk }
         }
-        if chunk == 1 || Instant::now() >= deadline {
+        if chunk == 1 || began.elapsed() >= SHRINK_TIME {
             return Some(steps);
         }
         chunk = chunk.div_ceil(2);

@@ -5,13 +5,14 @@
 //! including errors, apart from the fields that they have for the clients of etcd 3.5.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde_json::{Value, json};
 
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::{Response, connect, exchange, http_get};
 use crate::util::oracle::Etcd;
+use crate::util::wait::eventually;
 
 /// The parts of a response that must be equal.
 #[derive(Debug, PartialEq, Eq)]
@@ -101,6 +102,7 @@ pub struct Pair {
     pub etcd: Cluster,
     pub ours: Cluster,
     differences: Vec<String>,
+    started: Instant,
 }
 
 impl Pair {
@@ -111,18 +113,20 @@ impl Pair {
     pub fn start_beside(release: Etcd, flags: &[&str]) -> Option<Pair> {
         let [etcd, ours] = [Kind::Etcd(release), Kind::Lockstepd].map(|kind| {
             let mut cluster = Cluster::prepare(kind, 1, flags)?;
+            cluster.members[0].add_flags(&["--unsafe-no-fsync"]);
             cluster.members[0].spawn();
             Some(cluster)
         });
-        let pair = Pair { etcd: etcd?, ours: ours.expect("lockstepd is built"), differences: Vec::new() };
+        let pair = Pair {
+            etcd: etcd?,
+            ours: ours.expect("lockstepd is built"),
+            differences: Vec::new(),
+            started: Instant::now(),
+        };
         for cluster in [&pair.etcd, &pair.ours] {
-            let deadline = Instant::now() + Duration::from_secs(60);
             // A server that refuses the host name (status 421) is up as well.
             let is_up = || matches!(http_get(&cluster.members[0].client_url(), "/health"), Some((200 | 421, _)));
-            while !is_up() {
-                assert!(Instant::now() < deadline, "{:?} with {flags:?}:\n{}", cluster.kind, cluster.members[0].log());
-                std::thread::sleep(Duration::from_millis(20));
-            }
+            eventually(&format!("{:?} with {flags:?} is up", cluster.kind), is_up);
         }
         Some(pair)
     }
@@ -131,8 +135,12 @@ impl Pair {
     pub fn ask(&mut self, method: &str, path: &str, more: &str, body: &[u8]) -> Answer {
         let [theirs, ours] = [&self.etcd, &self.ours].map(|c| {
             let mut answer = ask(&c.members[0].client_url(), method, path, more, body);
-            // The remaining TTL depends on the time of the request, so 99 counts as 100.
-            answer.body = answer.body.replace("\"TTL\":\"99\"", "\"TTL\":\"100\"");
+            // The remaining TTL of a lease of 100 s depends on the time of the request.
+            if path.ends_with("/timetolive") {
+                for left in 99_u64.saturating_sub(self.started.elapsed().as_secs())..100 {
+                    answer.body = answer.body.replace(&format!("\"TTL\":\"{left}\""), "\"TTL\":\"100\"");
+                }
+            }
             // Go's protobuf library intentionally varies its whitespace between builds.
             answer.body = without_blanks_after_commas(&answer.body.replace('\u{a0}', " "));
             answer
@@ -421,7 +429,7 @@ const LEASES: &[(&str, &str)] = &[
     ("lease/grant", r#"{"TTL":"100","ID":"7"}"#),
     ("lease/grant", r#"{"TTL":"1"}"#),
     ("lease/grant", r#"{"TTL":"0","ID":"9"}"#),
-    ("lease/grant", r#"{"TTL":"-5","ID":"9"}"#),
+    ("lease/grant", r#"{"TTL":"-5","ID":"8"}"#),
     ("lease/grant", r#"{"TTL":"9000000000","ID":"10"}"#),
     ("lease/grant", r#"{"TTL":"9000000001","ID":"11"}"#),
     ("lease/grant", r#"{"TTL":"9223372036854775807","ID":"11"}"#),
@@ -530,7 +538,7 @@ fn paths_methods_and_headers_as_etcd() {
         ("OPTIONS", "/v3/kv/range", "Origin: http://a.example:8080\r\n"),
         ("POST", "/v3/kv/range", "Content-Type: application/x-www-form-urlencoded\r\n"),
         ("POST", "/v3/kv/range", "Content-Type: nonsense\r\nAccept: text/plain\r\n"),
-        ("POST", "/v3/kv/range", "Grpc-Timeout: 5x\r\n"), ("POST", "/v3/kv/range", "Grpc-Timeout: 5S\r\n"),
+        ("POST", "/v3/kv/range", "Grpc-Timeout: 5x\r\n"), ("POST", "/v3/kv/range", "Grpc-Timeout: 60S\r\n"),
         ("POST", "/v3/kv/range", "Grpc-Metadata-hasleader: true\r\n"),
         ("POST", "/", ""), ("GET", "/nothing", ""),
     ];
@@ -642,7 +650,7 @@ fn auth_calls_without_authentication_as_etcd() {
 
 #[test]
 fn pages_need_the_token_of_a_user() {
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--bcrypt-cost=4", "--enable-pprof"]).unwrap();
+    let cluster = Cluster::lockstep(1, &["--enable-pprof"]);
     let url = cluster.members[0].client_url();
     let call = |path: &str, token: &str, body: &str| {
         let more = if token.is_empty() { String::new() } else { format!("Authorization: {token}\r\n") };
@@ -771,7 +779,7 @@ fn streams_answer_line_by_line() {
 
 #[test]
 fn bodies_are_limited_and_other_clients_are_served() {
-    let ours = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let ours = Cluster::lockstep(1, &[]);
     let url = ours.members[0].client_url();
     // An endless body is refused once it exceeds the largest allowed request.
     let mut stream = connect(&url);

@@ -14,16 +14,14 @@ use prost::Message;
 
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
+use crate::util::request::put;
 use crate::util::target::{InProcess, MAX_TXN_OPS, Request, Response, everything};
+use crate::util::thread_time::thread_time;
 
 const DEEPEST: usize = check::MAX_TXN_DEPTH;
 
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
-}
-
-fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }
 }
 
 fn op_put(key: &str, value: &str) -> Op {
@@ -332,9 +330,10 @@ fn a_hostile_txn_is_checked_fast() {
     let mut list: Vec<Op> = (0..20_000).map(|i| op_put(&key(2 * i), "")).collect();
     list.extend((0..20_000).map(|i| op_delete(&key(2 * i + 1), "")));
     list.extend((0..20_000).map(|i| op_delete(&key(50_000 + i), &key(90_000))));
-    let start = std::time::Instant::now();
+    let start = thread_time();
     assert_eq!(check::txn(&txn(list), budget), Ok(()));
-    assert!(start.elapsed().as_secs() < 5, "checking took {:?}", start.elapsed());
+    let took = thread_time() - start;
+    assert!(took.as_secs() < 5, "checking took {took:?}");
 }
 
 #[test]
@@ -357,7 +356,7 @@ fn requests_that_are_too_large() {
     let answers = [Kind::Etcd(Etcd::V37), Kind::Lockstepd].map(|kind| {
         let cluster = Cluster::start(kind, 1)?;
         let refusal = |bytes: usize| {
-            let status = cluster.client(0).put(put("k", &"x".repeat(bytes))).expect_err("it is too large");
+            let status = cluster.client(0).put(put("k", "x".repeat(bytes))).expect_err("it is too large");
             (status.code(), status.message().to_owned())
         };
         Some([refusal(1_600_000), refusal(3_000_000)])

@@ -13,6 +13,8 @@ use lockstep::proto::mvccpb::KeyValue;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
+use crate::util::request::{get, put};
+use crate::util::wait::eventually;
 
 // The lease table.
 
@@ -410,14 +412,17 @@ fn grant(client: &Client, id: i64, ttl: i64) -> LeaseGrantResponse {
     client.lease_grant(LeaseGrantRequest { id, ttl }).unwrap_or_else(|e| panic!("granting {id}: {e}"))
 }
 
-fn put(client: &Client, key: &str, lease: i64) {
-    let request = PutRequest { key: key.to_owned().into(), value: "v".into(), lease, ..Default::default() };
-    client.put(request).unwrap_or_else(|e| panic!("putting {key}: {e}"));
+fn exists(client: &Client, key: &str) -> bool {
+    eventually("a read", || client.range(get(key))).count == 1
 }
 
-fn exists(client: &Client, key: &str) -> bool {
-    let request = RangeRequest { key: key.to_owned().into(), ..Default::default() };
-    client.range(request).expect("a range").count == 1
+/// Renews lease 1 until another lease of `span_s` has expired. Each renewal must return `ttl_s`.
+fn keep_alive_for(client: &Client, ttl_s: i64, span_s: i64) {
+    let timer = grant(client, 0, span_s).id;
+    eventually("the other lease expires", || {
+        assert_eq!(client.keep_alive(&[1]).expect("a keep-alive")[0].ttl, ttl_s);
+        ttl(client, timer).1 == 0
+    });
 }
 
 fn ttl(client: &Client, id: i64) -> (i64, i64, Vec<String>) {
@@ -428,31 +433,19 @@ fn ttl(client: &Client, id: i64) -> (i64, i64, Vec<String>) {
     (response.ttl, response.granted_ttl, keys)
 }
 
-fn wait_until(what: &str, limit: Duration, mut done: impl FnMut() -> bool) -> Duration {
-    let started = StdInstant::now();
-    while !done() {
-        assert!(started.elapsed() < limit, "{what}: not within {limit:?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    started.elapsed()
-}
-
 fn leader(cluster: &Cluster, among: &[usize]) -> usize {
-    let mut found = None;
-    wait_until("a leader", Duration::from_secs(30), || {
-        found = among.iter().copied().find(|i| {
+    eventually("a leader", || {
+        among.iter().copied().find(|i| {
             let status = cluster.client(*i).status(StatusRequest::default());
             status.is_ok_and(|s| s.leader != 0 && s.leader == s.header.expect("a header").member_id)
-        });
-        found.is_some()
-    });
-    found.expect("just found")
+        })
+    })
 }
 
 /// Runs the check on Lockstep and on a real etcd. The run on etcd shows that the check expects etcd's behaviour.
 fn on_both(check: impl Fn(Kind, &Cluster)) {
     for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V37)] {
-        if let Some(cluster) = Cluster::start(kind, 1) {
+        if let Some(cluster) = Cluster::start_with(kind, 1, &["--unsafe-no-fsync"]) {
             check(kind, &cluster);
         }
     }
@@ -466,12 +459,12 @@ fn a_single_member_answers_as_etcd() {
         // Tests valid and invalid grants and revocations.
         let granted = grant(&client, 0, 0);
         assert!(granted.id > 0 && granted.ttl == 1 && granted.error.is_empty(), "{kind:?}: {granted:?}");
-        for (id, ttl, error) in
-            [(granted.id, 5, EtcdError::LeaseExists), (5, MAX_TTL_S + 1, EtcdError::LeaseTtlTooLarge)]
-        {
+        let taken = grant(&client, 0, 1_000).id;
+        for (id, ttl, error) in [(taken, 5, EtcdError::LeaseExists), (5, MAX_TTL_S + 1, EtcdError::LeaseTtlTooLarge)] {
             let refused = client.lease_grant(LeaseGrantRequest { id, ttl }).expect_err("it must be refused");
             assert_eq!(code(refused), (error.code().number(), error.message().to_owned()), "{kind:?}");
         }
+        client.lease_revoke(LeaseRevokeRequest { id: taken }).expect("a revocation");
         let refused = client.lease_revoke(LeaseRevokeRequest { id: 404 }).expect_err("there is no such lease");
         assert_eq!(code(refused).1, EtcdError::LeaseNotFound.message(), "{kind:?}");
         assert_eq!(ttl(&client, 404), (-1, 0, vec![]), "{kind:?}");
@@ -482,7 +475,7 @@ fn a_single_member_answers_as_etcd() {
             grant(&client, id, ttl);
         }
         for (key, lease) in [("b", 10), ("a", 10), ("c", 10), ("c", 11), ("d", 11), ("e", 11)] {
-            put(&client, key, lease);
+            client.set_leased(key, "v", lease);
         }
         client.delete_range(DeleteRangeRequest { key: "e".into(), ..Default::default() }).expect("a deletion");
         let (left, whole, keys) = ttl(&client, 10);
@@ -515,75 +508,78 @@ fn a_single_member_answers_as_etcd() {
         assert_eq!(revoked.header.expect("a header").revision, header.revision + 1, "{kind:?}");
 
         // A lease with the shortest possible TTL expires, and its keys are deleted.
-        let short = grant(&client, 20, 1);
-        put(&client, "short", 20);
-        put(&client, "kept", 20);
-        put(&client, "kept", 0);
-        let took = wait_until("expiry", Duration::from_secs(10), || !exists(&client, "short"));
-        assert!(took >= Duration::from_secs(short.ttl as u64 - 1), "{kind:?}: gone after {took:?}");
+        let (began, lease) = eventually("three puts within the TTL", || {
+            let (began, lease) = (StdInstant::now(), grant(&client, 0, 1).id);
+            for key in ["short", "kept"] {
+                client.put(PutRequest { lease, ..put(key, "v") })?;
+            }
+            // This put fails if the key has already expired.
+            client.put(PutRequest { ignore_value: true, ..put("kept", "") }).map(|_| (began, lease))
+        });
+        eventually("expiry", || !exists(&client, "short"));
+        assert!(began.elapsed() >= Duration::from_millis(990), "{kind:?}: gone after {:?}", began.elapsed());
         assert!(exists(&client, "kept"), "{kind:?}: it had no lease any more");
-        assert_eq!(client.keep_alive(&[20]).expect("a keep-alive")[0].ttl, 0, "{kind:?}");
+        assert_eq!(client.keep_alive(&[lease]).expect("a keep-alive")[0].ttl, 0, "{kind:?}");
     });
 }
 
 #[test]
 fn a_lease_that_is_kept_alive_stays() {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let client = cluster.client(0);
-    let granted = grant(&client, 1, 1);
-    put(&client, "k", 1);
-    let started = StdInstant::now();
-    while started.elapsed() < Duration::from_secs(4) {
-        assert_eq!(client.keep_alive(&[1]).expect("a keep-alive")[0].ttl, granted.ttl);
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    grant(&client, 1, 4);
+    client.set_leased("k", "v", 1);
+    keep_alive_for(&client, 4, 9);
     assert!(exists(&client, "k"));
-    wait_until("expiry", Duration::from_secs(10), || !exists(&client, "k"));
+    eventually("expiry", || !exists(&client, "k"));
 }
 
 #[test]
 fn leases_and_their_keys_survive_a_kill() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let client = cluster.client(0);
     grant(&client, 1, 500);
-    grant(&client, 2, 3);
+    grant(&client, 2, 8);
     for (key, lease) in [("a", 1), ("b", 2), ("c", 2), ("c", 1)] {
-        put(&client, key, lease);
+        client.set_leased(key, "v", lease);
     }
+    let killed = StdInstant::now();
     cluster.members[0].restart();
     let client = cluster.client(0);
     let (left, granted, keys) = ttl(&client, 1);
     assert_eq!((granted, keys), (500, vec!["a".to_owned(), "c".to_owned()]));
-    assert!((495..=500).contains(&left), "{left} s left");
-    wait_until("expiry after the restart", Duration::from_secs(15), || !exists(&client, "b"));
+    assert!((499 - killed.elapsed().as_secs() as i64..=500).contains(&left), "{left} s left");
+    eventually("expiry after the restart", || !exists(&client, "b"));
     assert!(exists(&client, "c"));
 }
 
 #[test]
 fn followers_forward_to_the_leader_and_a_new_leader_takes_over() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &["--unsafe-no-fsync"]);
     let first = leader(&cluster, &[0, 1, 2]);
     let others: Vec<usize> = (0..3).filter(|i| *i != first).collect();
     let follower = cluster.client(others[0]);
     grant(&follower, 1, 60);
-    grant(&follower, 2, 5);
-    put(&follower, "long", 1);
-    put(&follower, "short", 2);
+    grant(&follower, 2, 8);
+    follower.set_leased("long", "v", 1);
+    follower.set_leased("short", "v", 2);
     assert_eq!(ttl(&follower, 1).2, ["long"]);
     assert_eq!(ttl(&follower, 404).0, -1);
     let answers = follower.keep_alive(&[1, 404, 2]).expect("keep-alives");
-    assert_eq!(answers.iter().map(|a| (a.id, a.ttl)).collect::<Vec<_>>(), [(1, 60), (404, 0), (2, 5)]);
+    assert_eq!(answers.iter().map(|a| (a.id, a.ttl)).collect::<Vec<_>>(), [(1, 60), (404, 0), (2, 8)]);
     let own = follower.status(StatusRequest::default()).expect("a status").header.expect("a header").member_id;
     assert_eq!(answers[0].header.expect("a header").member_id, own, "the header is the follower's");
     let listed = follower.lease_leases(LeaseLeasesRequest {}).expect("a list").leases;
     assert_eq!(listed.iter().map(|l| l.id).collect::<Vec<_>>(), [1, 2]);
 
+    let killed = StdInstant::now();
     cluster.members[first].kill();
     let second = leader(&cluster, &others);
     let client = cluster.client(second);
     let (left, granted, keys) = ttl(&client, 1);
-    assert!((55..=61).contains(&left) && granted == 60 && keys == ["long"], "{left} of {granted}, {keys:?}");
-    wait_until("expiry under the new leader", Duration::from_secs(20), || !exists(&client, "short"));
+    let least = 59 - killed.elapsed().as_secs() as i64;
+    assert!((least..=61).contains(&left) && granted == 60 && keys == ["long"], "{left} of {granted}, {keys:?}");
+    eventually("expiry under the new leader", || !exists(&client, "short"));
     assert_eq!(client.keep_alive(&[1]).expect("a keep-alive")[0].ttl, 60);
     assert!(exists(&client, "long"));
 }
@@ -591,7 +587,7 @@ fn followers_forward_to_the_leader_and_a_new_leader_takes_over() {
 /// The leader still believes that it leads when the keep-alive arrives.
 #[test]
 fn a_leader_without_its_followers_renews_nothing() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &["--unsafe-no-fsync"]);
     let first = leader(&cluster, &[0, 1, 2]);
     let client = cluster.client(first);
     grant(&client, 1, 60);
@@ -616,7 +612,7 @@ fn a_leader_without_its_followers_renews_nothing() {
 /// new leader.
 #[test]
 fn requests_to_a_hanging_leader_are_retried_at_the_next_one() {
-    let cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(3, &["--unsafe-no-fsync"]);
     let first = leader(&cluster, &[0, 1, 2]);
     let others: Vec<usize> = (0..3).filter(|i| *i != first).collect();
     grant(&cluster.client(others[0]), 1, 60);
@@ -649,25 +645,20 @@ fn requests_to_a_hanging_leader_are_retried_at_the_next_one() {
 /// outdated, and must have no effect.
 #[test]
 fn a_paused_leader_revokes_no_renewed_lease() {
-    let cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(3, &["--unsafe-no-fsync"]);
     let first = leader(&cluster, &[0, 1, 2]);
     let others: Vec<usize> = (0..3).filter(|i| *i != first).collect();
     let client = cluster.client(others[0]);
-    grant(&client, 1, 3);
-    put(&client, "k", 1);
+    grant(&client, 1, 5);
+    client.set_leased("k", "v", 1);
     cluster.members[first].signal(libc::SIGSTOP);
     leader(&cluster, &others);
-    let started = StdInstant::now();
-    let mut is_paused = true;
-    while started.elapsed() < Duration::from_secs(8) {
-        assert_eq!(client.keep_alive(&[1]).expect("a keep-alive")[0].ttl, 3);
-        if is_paused && started.elapsed() > Duration::from_secs(5) {
-            cluster.members[first].signal(libc::SIGCONT);
-            is_paused = false;
-        }
-        std::thread::sleep(Duration::from_millis(300));
-    }
+    // The grant below must not be forwarded to the paused leader.
+    assert!(exists(&client, "k"));
+    keep_alive_for(&client, 5, 6);
+    cluster.members[first].signal(libc::SIGCONT);
+    keep_alive_for(&client, 5, 3);
     assert!(exists(&client, "k"));
     let awake = cluster.client(first);
-    assert_eq!(awake.keep_alive(&[1]).expect("a keep-alive through the old leader")[0].ttl, 3);
+    assert_eq!(awake.keep_alive(&[1]).expect("a keep-alive through the old leader")[0].ttl, 5);
 }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use lockstep::proto::etcdserverpb::kv_client::KvClient;
 use lockstep::proto::etcdserverpb::lease_client::LeaseClient;
 use lockstep::proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
-    RangeRequest, ResponseHeader,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, RangeRequest,
+    ResponseHeader,
 };
 use lockstep::proto::mvccpb::KeyValue;
 use lockstep::proto::v3electionpb::election_client::ElectionClient;
@@ -26,6 +26,8 @@ use tonic::transport::{Channel, Endpoint};
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
 use crate::util::parallel::side_by_side;
+use crate::util::request::{get, put};
+use crate::util::wait::{PATIENCE, eventually_async};
 
 /// Each case: the name of a script, and the script with one call per line.
 ///
@@ -119,7 +121,7 @@ fn locks_and_elections_answer_as_etcds() {
 #[test]
 fn a_thousand_wait_for_one_lock() {
     const WAITERS: i64 = 1_000;
-    let cluster = Cluster::start(Kind::Lockstepd, 1).unwrap();
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let channel = channel(&cluster.members[0].client_url());
@@ -143,17 +145,10 @@ fn a_thousand_wait_for_one_lock() {
             // After the first call, and then after every 50th, waits until all callers so far are in the queue. So
             // the first caller gets the lock.
             if lease % 50 == 1 {
-                let deadline = Instant::now() + Duration::from_secs(30);
-                while count(&mut kv).await < lease && Instant::now() < deadline {
-                    tokio::time::sleep(Duration::from_millis(2)).await;
-                }
+                eventually_async("the callers are in the queue", async || count(&mut kv).await >= lease).await;
             }
         }
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while count(&mut kv).await < WAITERS {
-            assert!(Instant::now() < deadline, "{} of {WAITERS} are in the queue", count(&mut kv).await);
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        eventually_async("all callers are in the queue", async || count(&mut kv).await >= WAITERS).await;
         // Every third caller cancels. The first caller is left out, because it holds the lock.
         for (lease, call) in waiting.iter_mut().skip(1).filter(|(lease, _)| *lease % 3 == 0) {
             if call.is_finished() {
@@ -163,17 +158,14 @@ fn a_thousand_wait_for_one_lock() {
         }
         waiting.retain(|(lease, _)| lease % 3 != 0);
         let left = waiting.len() as i64;
-        while count(&mut kv).await > left {
-            assert!(Instant::now() < deadline, "{} are in the queue, {left} should be", count(&mut kv).await);
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        eventually_async("the canceled calls have left", async || count(&mut kv).await <= left).await;
         let request = RangeRequest { key: "l/".into(), range_end: "l0".into(), ..Default::default() };
         let mut queue = kv.range(request).await.unwrap().into_inner().kvs;
         queue.sort_by_key(|kv| kv.create_revision);
         let mut calls: BTreeMap<i64, _> = waiting.into_iter().collect();
         let start = Instant::now();
         for place in queue {
-            let answer = timeout(Duration::from_secs(10), calls.remove(&place.lease).unwrap()).await;
+            let answer = timeout(PATIENCE, calls.remove(&place.lease).unwrap()).await;
             let answer = answer.expect("the next waiter gets the lock").unwrap().unwrap().into_inner();
             assert_eq!(answer.key, place.key);
             assert_eq!(count(&mut kv).await, calls.len() as i64 + 1);
@@ -189,11 +181,19 @@ fn play_all(kind: Kind) -> Option<Vec<(&'static str, Vec<String>)>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let played = SCRIPTS.iter().map(|(name, script)| {
         // Each script gets a fresh cluster, because revisions are compared.
-        let cluster = Cluster::start(kind, 1).unwrap();
+        let cluster = Cluster::start_with(kind, 1, &["--unsafe-no-fsync"]).unwrap();
         let channel = runtime.block_on(async { channel(&cluster.members[0].client_url()) });
         let mut stage = Stage { channel, calls: BTreeMap::new(), held: BTreeMap::new(), observers: BTreeMap::new() };
         let lines = script.lines().map(str::trim).filter(|line| !line.is_empty());
-        (*name, lines.map(|line| format!("{line} -> {}", runtime.block_on(stage.play(line)))).collect())
+        let play = |line: &str| {
+            let answer = runtime.block_on(stage.play(line));
+            // After its write, a call reads the queue. The next line must not overtake that read.
+            if answer == "begun" {
+                cluster.members[0].wait_idle();
+            }
+            format!("{line} -> {answer}")
+        };
+        (*name, lines.map(play).collect())
     });
     Some(played.collect())
 }
@@ -216,9 +216,8 @@ struct Stage {
     observers: BTreeMap<String, (UnboundedReceiver<String>, JoinHandle<()>)>,
 }
 
-/// After this time, every call that does not block has returned.
+/// How long `?` gives a call to return by mistake.
 const SOON: Duration = Duration::from_millis(300);
-const LONG: Duration = Duration::from_secs(10);
 
 impl Stage {
     async fn play(&mut self, line: &str) -> String {
@@ -276,24 +275,20 @@ impl Stage {
             }
             other => panic!("no call {other}"),
         };
-        // Most calls write their key first. A call whose key exists writes nothing, and may still block.
-        self.wait_for_write(before, 10 * SOON, || call.is_finished()).await;
+        // Each call of the scripts writes its key, or returns at once.
+        self.wait_for_write(before, || call.is_finished()).await;
         self.calls.insert(name.into(), call);
-        tokio::time::sleep(SOON / 3).await;
         "begun".into()
     }
 
     async fn revision(&self) -> i64 {
-        let request = RangeRequest { key: "any".into(), ..Default::default() };
+        let request = get("any");
         KvClient::new(self.channel.clone()).range(request).await.unwrap().into_inner().header.unwrap().revision
     }
 
     /// Waits until the store is beyond this revision, so that a slow disk does not change the order of a script.
-    async fn wait_for_write(&self, revision: i64, limit: Duration, is_over: impl Fn() -> bool) {
-        let deadline = Instant::now() + limit;
-        while self.revision().await == revision && !is_over() && Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+    async fn wait_for_write(&self, revision: i64, is_over: impl Fn() -> bool) {
+        eventually_async("a write", async || self.revision().await != revision || is_over()).await;
     }
 
     async fn look(&mut self, name: &str, what: &str) -> String {
@@ -303,7 +298,7 @@ impl Stage {
                 self.observers.remove(name);
                 return "gone".into();
             }
-            let limit = if what == "." { LONG } else { SOON };
+            let limit = if what == "." { PATIENCE } else { SOON };
             return match timeout(limit, observer.recv()).await {
                 Err(_) => "nothing".into(),
                 Ok(Some(answer)) => answer,
@@ -314,7 +309,7 @@ impl Stage {
             "-" => {
                 let before = self.revision().await;
                 self.calls.remove(name).unwrap().abort();
-                self.wait_for_write(before, LONG, || false).await;
+                self.wait_for_write(before, || false).await;
                 "hung up".into()
             }
             "?" => {
@@ -323,7 +318,7 @@ impl Stage {
             }
             _ => {
                 let call = self.calls.remove(name).unwrap();
-                let Ok(held) = timeout(LONG, call).await else { return "still waits".into() };
+                let Ok(held) = timeout(PATIENCE, call).await else { return "still waits".into() };
                 self.held.insert(name.into(), held.unwrap());
                 self.held[name].shown.clone()
             }
@@ -354,10 +349,7 @@ impl Stage {
                 let answer = lease.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true }).await;
                 show(answer, |answer| format!("{} {}", answer.granted_ttl, answer.keys.len()))
             }
-            ["put", key, value] => {
-                let request = PutRequest { key: bytes(key).into(), value: bytes(value).into(), ..Default::default() };
-                show(kv.put(request).await, |answer| header(&answer.header))
-            }
+            ["put", key, value] => show(kv.put(put(key, value)).await, |answer| header(&answer.header)),
             ["del", key] => {
                 let request = DeleteRangeRequest { key: bytes(key).into(), ..Default::default() };
                 show(kv.delete_range(request).await, |answer| header(&answer.header))

@@ -12,18 +12,13 @@ use crate::util::oracle::Etcd;
 
 const MEGABYTE: usize = 1 << 20;
 
-fn put(client: &Client, key: String, value: Vec<u8>, lease: i64) -> i64 {
-    let request = PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() };
-    client.put(request).expect("a put").header.expect("a header").revision
-}
-
 /// Puts `count` keys named `k0000` and so on, with values of about `bytes` bytes. Every third key is written twice.
 fn fill(client: &Client, count: usize, bytes: usize) {
     for nth in 0..count {
-        put(client, format!("k{nth:04}"), vec![(nth % 251) as u8; bytes + nth % 7], 0);
+        client.set(format!("k{nth:04}"), vec![(nth % 251) as u8; bytes + nth % 7]);
     }
     for nth in (0..count).step_by(3) {
-        put(client, format!("k{nth:04}"), vec![(nth % 249) as u8; bytes], 0);
+        client.set(format!("k{nth:04}"), vec![(nth % 249) as u8; bytes]);
     }
 }
 
@@ -74,7 +69,8 @@ fn in_key_order_where_equal(request: &RangeRequest, mut kvs: Vec<KeyValue>) -> V
 
 #[test]
 fn a_response_is_the_same_however_it_is_sent() {
-    let servers = [Cluster::start(Kind::Lockstepd, 1), Cluster::start(Kind::Etcd(Etcd::V35), 1)];
+    let servers =
+        [Kind::Lockstepd, Kind::Etcd(Etcd::V35)].map(|kind| Cluster::start_with(kind, 1, &["--unsafe-no-fsync"]));
     let [Some(ours), Some(theirs)] = servers else { return };
     let (ours, theirs) = (ours.client(0), theirs.client(0));
     for client in [&ours, &theirs] {
@@ -98,7 +94,7 @@ fn a_response_is_the_same_however_it_is_sent() {
 
 #[test]
 fn a_stream_adds_up_to_the_range() {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let client = cluster.client(0);
     fill(&client, 1_200, 4_000);
     for request in shapes() {
@@ -127,10 +123,10 @@ fn a_stream_adds_up_to_the_range() {
 #[test]
 fn unread_ranges_hold_little_memory() {
     const COUNT: usize = 120;
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let client = cluster.client(0);
     for nth in 0..COUNT {
-        put(&client, format!("k{nth:04}"), vec![nth as u8; MEGABYTE], 0);
+        client.set(format!("k{nth:04}"), vec![nth as u8; MEGABYTE]);
     }
     let whole = client.range(everything()).expect("a long range");
     let is_right = |(nth, kv): (usize, &KeyValue)| kv.value.len() == MEGABYTE && kv.value[77] == nth as u8;
@@ -147,7 +143,7 @@ fn unread_ranges_hold_little_memory() {
     assert!(grown < 600 * MEGABYTE, "30 unread answers of 120 MB made the server grow by {} MB", grown / MEGABYTE);
     // Other clients still get long responses. The unread responses still contain the rows that this compaction
     // removes.
-    let revision = put(&client, "k0000".into(), b"new".to_vec(), 0);
+    let revision = client.set("k0000", "new");
     client.compact(CompactionRequest { revision, physical: true }).expect("a compaction");
     assert_eq!(client.range(everything()).expect("another long range").kvs.len(), COUNT);
     let first = unread.into_iter().next().expect("one of them").finish();

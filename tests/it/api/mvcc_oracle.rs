@@ -1,72 +1,21 @@
 //! Compares the store with real etcds: the same requests must give the same revisions, rows and HashKV.
 
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use lockstep::mvcc::read::{RangeOptions, Read, Write};
 use lockstep::mvcc::{Backend, CompactProgress, Options, Store};
 use lockstep::ports::disk::Disk;
-use lockstep::proto::etcdserverpb::kv_client::KvClient;
-use lockstep::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use lockstep::proto::etcdserverpb::request_op::Request;
 use lockstep::proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, HashKvRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, DeleteRangeRequest, HashKvRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use tonic::transport::{Channel, Endpoint};
 
+use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::port::Port;
+use crate::util::request::put;
 use crate::util::small_disk::SmallDisk;
-
-struct Server {
-    child: Child,
-    endpoint: String,
-    _ports: [Port; 2],
-    _dir: tempfile::TempDir,
-}
-
-impl Server {
-    fn start(etcd: Etcd) -> Option<Server> {
-        let program = etcd.program("etcd")?;
-        let dir = tempfile::tempdir().unwrap();
-        let ports = [Port::reserve(), Port::reserve()];
-        let [client, peer] = ports.each_ref().map(Port::url);
-        let child = Command::new(program)
-            .arg("--data-dir")
-            .arg(dir.path())
-            .args(["--name=m", "--log-level=error"])
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("m={peer}")])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        Some(Server { child, endpoint: client, _ports: ports, _dir: dir })
-    }
-
-    async fn connect(&self) -> Channel {
-        for _ in 0..1_200 {
-            if let Ok(channel) = Endpoint::new(self.endpoint.clone()).unwrap().connect().await {
-                let probe = RangeRequest { key: Bytes::from_static(b"probe"), ..RangeRequest::default() };
-                if KvClient::new(channel.clone()).range(probe).await.is_ok() {
-                    return channel;
-                }
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        panic!("etcd at {} does not answer", self.endpoint);
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
 
 /// Pseudo-random numbers, the same in every run.
 struct Draw(u64);
@@ -79,8 +28,7 @@ impl Draw {
 }
 
 struct Pair {
-    kv: KvClient<Channel>,
-    maintenance: MaintenanceClient<Channel>,
+    etcd: Client,
     disk: Arc<SmallDisk>,
     store: Store,
     backend: Backend,
@@ -89,7 +37,7 @@ struct Pair {
 impl Pair {
     /// Runs a transaction on the etcd and on the store. On the store, the test does for each operation what etcd's
     /// applier does.
-    async fn txn(&mut self, ops: Vec<Request>) {
+    fn txn(&mut self, ops: Vec<Request>) {
         let mut txn = self.store.write();
         for op in ops.clone() {
             match op {
@@ -100,14 +48,14 @@ impl Pair {
         }
         drop(txn);
         let success = ops.into_iter().map(|op| RequestOp { request: Some(op) }).collect();
-        let response = self.kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap().into_inner();
+        let response = self.etcd.txn(TxnRequest { success, ..TxnRequest::default() }).unwrap();
         assert_eq!(response.header.unwrap().revision, self.store.revision());
         self.commit();
     }
 
-    async fn compact(&mut self, revision: i64) {
+    fn compact(&mut self, revision: i64) {
         let ours = self.store.compact(revision).map_err(|e| format!("etcdserver: {e}"));
-        let theirs = self.kv.compact(CompactionRequest { revision, physical: true }).await;
+        let theirs = self.etcd.compact(CompactionRequest { revision, physical: true });
         assert_eq!(ours, theirs.map(|_| ()).map_err(|status| status.message().to_string()));
     }
 
@@ -137,7 +85,7 @@ impl Pair {
     }
 
     /// Compares HashKV and all keys at several revisions.
-    async fn compare(&mut self, draw: &mut Draw) {
+    fn compare(&mut self, draw: &mut Draw) {
         let view = self.store.publish(1);
         let (oldest, newest) = (view.compact_rev().max(1), view.rev());
         let mut revisions = vec![0, newest, oldest + 1];
@@ -145,7 +93,7 @@ impl Pair {
         // etcd 3.4 and 3.5 refuse HashKV at the compaction revision, so this revision is not compared. Later
         // releases and the store do not refuse it.
         for rev in revisions.into_iter().filter(|r| *r == 0 || (*r <= newest && *r > view.compact_rev())) {
-            let theirs = self.maintenance.hash_kv(HashKvRequest { revision: rev }).await.unwrap().into_inner();
+            let theirs = self.etcd.hash_kv(HashKvRequest { revision: rev }).unwrap();
             let ours = view.hash_kv(rev).unwrap();
             assert_eq!(ours.hash, theirs.hash, "HashKV at {rev} of {newest}, compacted at {oldest}");
             assert_eq!(ours.compact_revision, theirs.compact_revision);
@@ -157,7 +105,7 @@ impl Pair {
                 limit: 3,
                 ..RangeRequest::default()
             };
-            let theirs = self.kv.range(request).await.unwrap().into_inner();
+            let theirs = self.etcd.range(request).unwrap();
             let ours = view.range(b"\0", b"\0", RangeOptions { rev, limit: 3, ..RangeOptions::default() }).unwrap();
             assert_eq!((ours.kvs, ours.count), (theirs.kvs, theirs.count), "all keys at {rev}");
         }
@@ -168,8 +116,8 @@ fn open(disk: &Arc<SmallDisk>) -> (Store, Backend) {
     Store::open(disk.clone() as Arc<dyn Disk>, "db", Options { cache_bytes: 1 << 20, ..Options::default() }).unwrap()
 }
 
-fn put(key: String, value: String) -> Request {
-    Request::RequestPut(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
+fn op_put(key: &str, value: String) -> Request {
+    Request::RequestPut(put(key, value))
 }
 
 fn delete(key: &str, range_end: &str) -> Request {
@@ -188,62 +136,57 @@ fn revisions_and_hashes_are_those_of_etcd_3_4() {
 }
 
 fn same_as(etcd: Etcd, seed: u64) {
-    let Some(server) = Server::start(etcd) else { return };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let channel = server.connect().await;
-        let disk = Arc::<SmallDisk>::default();
-        let (store, backend) = open(&disk);
-        let (kv, maintenance) = (KvClient::new(channel.clone()), MaintenanceClient::new(channel));
-        let mut pair = Pair { kv, maintenance, disk, store, backend };
-        let mut draw = Draw(seed);
+    let Some(server) = Cluster::start_with(Kind::Etcd(etcd), 1, &["--unsafe-no-fsync"]) else { return };
+    let disk = Arc::<SmallDisk>::default();
+    let (store, backend) = open(&disk);
+    let mut pair = Pair { etcd: server.client(0), disk, store, backend };
+    let mut draw = Draw(seed);
 
-        pair.compare(&mut draw).await;
-        for round in 0..12 {
-            for _ in 0..25 {
-                let key = |draw: &mut Draw| format!("k{}", draw.below(8));
-                let value = "v".repeat(draw.below(300) as usize);
-                let ops = match draw.below(8) {
-                    0 => vec![delete("k0", "k3")],
-                    1 => vec![delete(&key(&mut draw), "")],
-                    2 => vec![put("t1".into(), value.clone()), delete("k1", "k4"), put("t2".into(), value)],
-                    3 => vec![delete("nothing", "")],
-                    _ => vec![put(key(&mut draw), value)],
-                };
-                pair.txn(ops).await;
-            }
-            pair.compare(&mut draw).await;
-            let (oldest, newest) = (pair.store.compact_revision().max(0), pair.store.revision());
-            // In turn, the rounds compact in the middle of the history, twice at the same tombstone, at a future
-            // revision, and just before the newest revision.
-            match round % 4 {
-                0 => pair.compact(oldest + (newest - oldest) / 2).await,
-                1 => {
-                    pair.txn(vec![put("doomed".into(), String::new())]).await;
-                    pair.txn(vec![delete("doomed", "")]).await;
-                    pair.compact(pair.store.revision()).await;
-                    pair.compact(pair.store.revision()).await;
-                }
-                2 => pair.compact(newest + 1).await,
-                _ => pair.compact(newest - 1).await,
-            }
-            pair.compare(&mut draw).await;
-            pair.sweep();
-            pair.compare(&mut draw).await;
-            if round % 3 == 2 {
-                pair.reopen();
-                pair.compare(&mut draw).await;
-            }
+    pair.compare(&mut draw);
+    for round in 0..12 {
+        for _ in 0..25 {
+            let key = |draw: &mut Draw| format!("k{}", draw.below(8));
+            let value = "v".repeat(draw.below(300) as usize);
+            let ops = match draw.below(8) {
+                0 => vec![delete("k0", "k3")],
+                1 => vec![delete(&key(&mut draw), "")],
+                2 => vec![op_put("t1", value.clone()), delete("k1", "k4"), op_put("t2", value)],
+                3 => vec![delete("nothing", "")],
+                _ => vec![op_put(&key(&mut draw), value)],
+            };
+            pair.txn(ops);
         }
-        // Of the rows up to the compaction revision, HashKV usually includes only the newest row of each existing
-        // key. But if no key exists any more, etcd includes all rows that the compaction has not removed.
-        pair.compact(pair.store.revision()).await;
-        pair.txn(vec![delete("\0", "\0")]).await;
-        pair.compare(&mut draw).await;
+        pair.compare(&mut draw);
+        let (oldest, newest) = (pair.store.compact_revision().max(0), pair.store.revision());
+        // In turn, the rounds compact in the middle of the history, twice at the same tombstone, at a future
+        // revision, and just before the newest revision.
+        match round % 4 {
+            0 => pair.compact(oldest + (newest - oldest) / 2),
+            1 => {
+                pair.txn(vec![op_put("doomed", String::new())]);
+                pair.txn(vec![delete("doomed", "")]);
+                pair.compact(pair.store.revision());
+                pair.compact(pair.store.revision());
+            }
+            2 => pair.compact(newest + 1),
+            _ => pair.compact(newest - 1),
+        }
+        pair.compare(&mut draw);
         pair.sweep();
-        pair.compare(&mut draw).await;
-        pair.compact(pair.store.revision()).await;
-        pair.txn(vec![put("again".into(), "1".into())]).await;
-        pair.compare(&mut draw).await;
-    });
+        pair.compare(&mut draw);
+        if round % 3 == 2 {
+            pair.reopen();
+            pair.compare(&mut draw);
+        }
+    }
+    // Of the rows up to the compaction revision, HashKV usually includes only the newest row of each existing
+    // key. But if no key exists any more, etcd includes all rows that the compaction has not removed.
+    pair.compact(pair.store.revision());
+    pair.txn(vec![delete("\0", "\0")]);
+    pair.compare(&mut draw);
+    pair.sweep();
+    pair.compare(&mut draw);
+    pair.compact(pair.store.revision());
+    pair.txn(vec![op_put("again", "1".into())]);
+    pair.compare(&mut draw);
 }

@@ -18,9 +18,8 @@ use lockstep::proto::etcdserverpb::*;
 use lockstep::proto::mvccpb::{Event, event::EventType};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
-use tonic::{Code, Status};
+use tonic::Code;
 
-use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::differences::reconcile;
 use crate::util::generator::{self, Position};
@@ -28,9 +27,12 @@ use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
 use crate::util::soak;
 use crate::util::target::{Process, Request, Target};
+use crate::util::wait::{PATIENCE, eventually};
 use crate::util::watch::Watch;
 
-const SOON: Duration = Duration::from_secs(10);
+/// The id of a watch whose only purpose is its response.
+const MARKER_ID: i64 = 1_000;
+/// How long a server gets to send a response by mistake.
 const QUIET: Duration = Duration::from_millis(300);
 
 #[derive(Clone)]
@@ -206,7 +208,7 @@ fn scenarios() -> Vec<(&'static str, Vec<Do>)> {
                 Watch(prev(on("a", "z"))),
                 Receive(2),
                 Delete("a", "z"),
-                Receive(5),
+                Receive(4),
             ],
         ),
     ]
@@ -222,7 +224,7 @@ fn scenarios_have_the_same_responses_as_on_etcd() {
 }
 
 fn transcript(kind: Kind, steps: &[Do]) -> Option<String> {
-    let cluster = Cluster::start(kind, 1)?;
+    let cluster = Cluster::start_with(kind, 1, &["--unsafe-no-fsync"])?;
     let client = cluster.client(0);
     // While a member starts, it proposes log entries, but none of them writes a key. So the first write of a
     // scenario has revision 2.
@@ -233,8 +235,8 @@ fn transcript(kind: Kind, steps: &[Do]) -> Option<String> {
             Watch(request) => watch.create(request),
             Cancel(watch_id) => watch.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })),
             Progress => watch.ask(RequestUnion::ProgressRequest(WatchProgressRequest {})),
-            Put(key, value) => put(&client, key, value.as_bytes()),
-            PutLarge(key, len) => put(&client, key, &vec![b'v'; len]),
+            Put(key, value) => _ = client.set(key, value),
+            PutLarge(key, len) => _ = client.set(key, vec![b'v'; len]),
             Delete(key, end) => {
                 let copy = |text: &str| Bytes::copy_from_slice(text.as_bytes());
                 let request = DeleteRangeRequest { key: copy(key), range_end: copy(end), prev_kv: false };
@@ -244,7 +246,7 @@ fn transcript(kind: Kind, steps: &[Do]) -> Option<String> {
                 client.compact(CompactionRequest { revision, physical: true }).expect("it can be compacted");
             }
             Receive(count) => {
-                let mut received: Vec<String> = (0..count).map(|i| show(watch.next(SOON), i, count)).collect();
+                let mut received: Vec<String> = (0..count).map(|_| show(watch.response())).collect();
                 received.sort();
                 let _ = writeln!(text, "{}", received.join("\n"));
             }
@@ -256,16 +258,7 @@ fn transcript(kind: Kind, steps: &[Do]) -> Option<String> {
     Some(text)
 }
 
-fn put(client: &Client, key: &str, value: &[u8]) {
-    let (key, value) = (Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value));
-    client.put(PutRequest { key, value, ..Default::default() }).expect("it can be put");
-}
-
-fn show(response: Option<Result<WatchResponse, Status>>, i: usize, count: usize) -> String {
-    let r = match response {
-        Some(Ok(response)) => response,
-        other => return format!("response {i} of {count} is {other:?}"),
-    };
+fn show(r: WatchResponse) -> String {
     let header = r.header.expect("a response has a header");
     assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term != 0, "{header:?}");
     let events: Vec<String> = r.events.iter().map(show_event).collect();
@@ -293,14 +286,29 @@ fn show_event(event: &Event) -> String {
 struct Received {
     streams: Vec<Watch>,
     lines: BTreeMap<(usize, i64), Vec<String>>,
+    /// Whether a request may still be waiting at the server.
+    is_asking: bool,
 }
 
 impl Received {
+    /// Not every request has a response, so a marker follows it.
+    fn ask(&mut self, stream: usize, request: RequestUnion) {
+        let watch = &self.streams[stream];
+        watch.ask(request);
+        watch.create(id(MARKER_ID, on("marker", "")));
+        watch.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: MARKER_ID }));
+        self.is_asking = true;
+    }
+
     /// Reads all pending responses.
     fn listen(&mut self) {
         for (stream, watch) in self.streams.iter_mut().enumerate() {
             while let Some(response) = watch.next(Duration::from_millis(2)) {
                 let r = response.unwrap_or_else(|status| panic!("the stream ended: {status}"));
+                if r.watch_id == MARKER_ID {
+                    self.is_asking &= !r.canceled;
+                    continue;
+                }
                 let lines = self.lines.entry((stream, r.watch_id)).or_default();
                 if r.events.is_empty() {
                     let header = r.header.map_or(0, |header| header.revision);
@@ -360,7 +368,9 @@ fn compare_sequence(etcd: &mut Process, ours: &mut Process, sequence: u64) -> u6
         if rng.next_u32() % 6 == 0 {
             let stream = rng.next_u32() as usize % 3;
             let request = watch_request(&mut rng, at);
-            received.iter().for_each(|received| received.streams[stream].ask(request.clone()));
+            // A cancellation drops the events that have not been sent yet.
+            settle(&mut received, sequence, step, Duration::ZERO);
+            received.iter_mut().for_each(|received| received.ask(stream, request.clone()));
             // etcd serves watchers that are behind only once every 100 ms, so this waits longer.
             settle(&mut received, sequence, step, Duration::from_millis(130));
         }
@@ -371,22 +381,17 @@ fn compare_sequence(etcd: &mut Process, ours: &mut Process, sequence: u64) -> u6
 
 /// Waits until both servers have sent the same responses, and at least for the duration `least`.
 fn settle(received: &mut [Received; 2], sequence: u64, step: u64, least: Duration) {
-    let start = Instant::now();
-    loop {
+    std::thread::sleep(least);
+    eventually(&format!("equal responses in sequence {sequence}, step {step}"), || {
         received.iter_mut().for_each(Received::listen);
-        let is_equal = received[0].lines == received[1].lines;
-        if is_equal && start.elapsed() >= least {
-            return;
+        let [etcd, ours] = &*received;
+        let at = |place| (place, etcd.lines.get(place), ours.lines.get(place));
+        match etcd.lines.keys().chain(ours.lines.keys()).map(at).find(|(_, etcd, ours)| etcd != ours) {
+            Some((place, etcd, ours)) => Err(format!("(stream, id) {place:?}: etcd {etcd:?}, ours {ours:?}")),
+            None if etcd.is_asking || ours.is_asking => Err("a marker has no response".to_owned()),
+            None => Ok(()),
         }
-        if start.elapsed() > SOON {
-            let differing = received[0].lines.iter().find(|(place, lines)| received[1].lines.get(place) != Some(lines));
-            let place = differing.map(|(place, _)| *place).or(received[1].lines.keys().next_back().copied());
-            let of =
-                |received: &Received| place.and_then(|place| received.lines.get(&place)).map(|lines| lines.join("\n"));
-            let (etcd, ours) = (of(&received[0]).unwrap_or_default(), of(&received[1]).unwrap_or_default());
-            panic!("sequence {sequence}, step {step}, (stream, id) {place:?}:\netcd:\n{etcd}\nours:\n{ours}");
-        }
-    }
+    });
 }
 
 fn watch_request(rng: &mut ChaCha8Rng, at: Position) -> RequestUnion {
@@ -419,19 +424,21 @@ fn watch_request(rng: &mut ChaCha8Rng, at: Position) -> RequestUnion {
 /// open.
 #[test]
 fn streams_that_require_a_leader_end_without_one() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &["--unsafe-no-fsync"]);
     let url = cluster.members[0].client_url();
     let [mut wants, mut patient] = [true, false].map(|wants_leader| self::Watch::open_with(&url, wants_leader));
     for watch in [&mut wants, &mut patient] {
         watch.create(on("a", ""));
-        assert!(watch.next(SOON).expect("a response").expect("it is created").created);
+        assert!(watch.response().created);
     }
     cluster.members[1].kill();
     cluster.members[2].kill();
-    let end = wants.next(Duration::from_secs(20)).expect("it ends").expect_err("there is no leader");
+    let end = wants.next(PATIENCE).expect("it ends").expect_err("there is no leader");
     assert_eq!((end.code(), end.message()), (Code::Unavailable, "etcdserver: no leader"));
-    assert!(patient.next(QUIET).is_none());
-    let refused = self::Watch::open_with(&url, true).next(SOON).expect("it ends").expect_err("there is no leader");
+    patient.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 }));
+    let next = patient.response();
+    assert!(next.canceled && next.cancel_reason.is_empty(), "{next:?}");
+    let refused = self::Watch::open_with(&url, true).next(PATIENCE).expect("it ends").expect_err("there is no leader");
     assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: no leader"));
 }
 
@@ -439,14 +446,14 @@ fn streams_that_require_a_leader_end_without_one() {
 fn a_stop_ends_streams_at_once() {
     // The limit below is for the streams. A stop also commits the store, which a busy disk would delay.
     let flags = soak::fixed_or(&["--unsafe-no-fsync"][..], &[]);
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, flags).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, flags);
     let mut watch = self::Watch::open(&cluster.members[0].client_url());
     watch.create(on("a", ""));
-    assert!(watch.next(SOON).expect("a response").expect("it is created").created);
+    assert!(watch.response().created);
     let start = Instant::now();
     cluster.members[0].terminate();
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
-    let end = watch.next(SOON).expect("it ends").expect_err("the server stopped");
+    let end = watch.next(PATIENCE).expect("it ends").expect_err("the server stopped");
     // With this code, client libraries connect to another member.
     assert_eq!(end.code(), Code::Unavailable, "{end}");
 }
@@ -455,26 +462,26 @@ fn a_stop_ends_streams_at_once() {
 #[test]
 fn a_stream_whose_requests_have_ended_continues() {
     for kind in [Kind::Etcd(Etcd::V37), Kind::Lockstepd] {
-        let Some(cluster) = Cluster::start(kind, 1) else { continue };
+        let Some(cluster) = Cluster::start_with(kind, 1, &["--unsafe-no-fsync"]) else { continue };
         let mut watch = self::Watch::open(&cluster.members[0].client_url());
         watch.create(on("a", ""));
         watch.end_requests();
-        assert!(watch.next(SOON).expect("a response").expect("it is created").created);
-        put(&cluster.client(0), "a", b"1");
-        assert_eq!(watch.next(SOON).expect("a response").expect("an event").events.len(), 1, "{kind:?}");
+        assert!(watch.response().created);
+        cluster.client(0).set("a", b"1");
+        assert_eq!(watch.response().events.len(), 1, "{kind:?}");
     }
 }
 
 #[test]
 fn progress_is_sent_at_the_configured_interval() {
     for flag in ["--experimental-watch-progress-notify-interval=300ms", "--watch-progress-notify-interval=300ms"] {
-        let cluster = Cluster::start_with(Kind::Lockstepd, 1, &[flag]).expect("lockstepd is built");
+        let cluster = Cluster::lockstep(1, &[flag]);
+        let start = Instant::now();
         let mut watch = self::Watch::open(&cluster.members[0].client_url());
         watch.create(WatchCreateRequest { progress_notify: true, ..on("a", "") });
-        watch.next(SOON).expect("a response").expect("it is created");
-        let start = Instant::now();
+        watch.response();
         for _ in 0..3 {
-            let response = watch.next(SOON).expect("a response").expect("the stream is open");
+            let response = watch.response();
             assert!(response.events.is_empty() && response.watch_id == 0, "{response:?}");
             assert_eq!(response.header.map(|header| header.revision), Some(1));
         }
@@ -491,7 +498,7 @@ fn thousands_of_streams_receive_every_change() {
     const CHANNELS: usize = 10;
     const WATCHERS: usize = 10;
     const PUTS: usize = 5;
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let url = cluster.members[0].client_url();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
@@ -528,7 +535,7 @@ fn thousands_of_streams_receive_every_change() {
         runtime.block_on(is_ready.recv()).expect("all are created");
     }
     let client = cluster.client(0);
-    (0..PUTS).for_each(|_| put(&client, "a", b"1"));
+    (0..PUTS).for_each(|_| _ = client.set("a", b"1"));
     for task in tasks {
         let received = runtime.block_on(task).expect("every event arrives");
         assert_eq!(received.len(), WATCHERS);
@@ -545,23 +552,23 @@ fn thousands_of_streams_receive_every_change() {
 fn a_slow_client_delays_no_other_and_misses_nothing() {
     const PUTS: usize = 600;
     const LEN: usize = 200_000;
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let url = cluster.members[0].client_url();
     let [mut slow, mut quick] = [0, 1].map(|_| self::Watch::open(&url));
     for watch in [&mut slow, &mut quick] {
         watch.create(on("a", ""));
-        assert!(watch.next(SOON).expect("a response").expect("it is created").created);
+        assert!(watch.response().created);
     }
     let client = cluster.client(0);
     let value = vec![b'v'; LEN];
     for i in 0..PUTS {
-        put(&client, "a", &value);
-        let response = quick.next(SOON).expect("a response").expect("the stream is open");
+        client.set("a", &value);
+        let response = quick.response();
         assert_eq!(response.events.len(), 1, "put {i}");
     }
     let mut received = Vec::new();
     while received.len() < PUTS {
-        let response = slow.next(SOON).expect("every event arrives").expect("the stream is open");
+        let response = slow.response();
         received.extend(response.events.into_iter().filter_map(|event| event.kv).map(|kv| kv.mod_revision));
     }
     assert_eq!(received, (2..2 + PUTS as i64).collect::<Vec<_>>());

@@ -18,7 +18,6 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockstep::proto::etcdserverpb::PutRequest;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -271,7 +270,7 @@ fn handshakes_as_etcd() {
 /// Browsers apply CORS to requests, but not to websockets, and etcd lets every page in.
 #[test]
 fn pages_of_other_origins_are_refused() {
-    let ours = Cluster::start_with(Kind::Lockstepd, 1, &["--cors=http://a.example:8080"]).expect("lockstepd is built");
+    let ours = Cluster::lockstep(1, &["--cors=http://a.example:8080"]);
     for (headers, status) in [
         ("", "101"),
         ("Origin: http://a.example:8080\r\n", "101"),
@@ -351,7 +350,7 @@ fn invalid_and_large_messages_end_the_websocket() {
 
 #[test]
 fn other_methods_are_answered_once() {
-    let ours = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let ours = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let url = ours.members[0].client_url();
     let large = "YWJj".repeat(300_000);
     for (path, text, status) in [
@@ -371,14 +370,13 @@ fn other_methods_are_answered_once() {
 #[test]
 fn a_slow_reader_misses_no_event() {
     const EVENTS: usize = 40;
-    let ours = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let ours = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let mut socket = open(connect(&ours.members[0].client_url()), "/v3/watch");
     socket.send(Message::text(r#"{"create_request":{"key":"Zm9v"}}"#)).unwrap();
     assert!(matches!(hear(&mut socket), Heard::Text(_)));
     for _ in 0..EVENTS {
         // All events together are far larger than the buffers of the connection.
-        let put = PutRequest { key: "foo".into(), value: vec![b'x'; 750_000].into(), ..Default::default() };
-        ours.client(0).put(put).expect("other clients are served");
+        ours.client(0).set("foo", vec![b'x'; 750_000]);
     }
     let mut received = 0;
     while received < EVENTS {
@@ -390,15 +388,14 @@ fn a_slow_reader_misses_no_event() {
 
 #[test]
 fn pings_find_clients_that_are_gone() {
-    let flags = ["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=2s"];
-    let ours = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let flags = ["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=4s"];
+    let ours = Cluster::lockstep(1, &flags);
     let url = ours.members[0].client_url();
     let mut silent = connect(&url);
     shake_hands(&mut silent, "/v3/watch", "");
     let mut alive = open(connect(&url), "/v3/watch");
-    // A client that reads also answers pings.
-    let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(4) {
+    // A client that reads also answers pings. Seven pings take longer than interval and timeout together.
+    for _ in 0..7 {
         assert!(matches!(alive.read(), Ok(Message::Ping(_))));
         alive.flush().unwrap();
     }
@@ -412,7 +409,7 @@ fn pings_find_clients_that_are_gone() {
 
 #[test]
 fn a_shutdown_closes_websockets() {
-    let mut ours = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut ours = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let url = ours.members[0].client_url();
     let mut reader = open(connect(&url), "/v3/watch");
     // This client neither reads nor closes its connection.

@@ -21,12 +21,12 @@ use crate::util::soak;
 use crate::util::target::LEASE_TTL_S;
 use crate::util::wait::eventually;
 
-const FLAGS: [&str; 1] = ["--bcrypt-cost=4"];
+const FLAGS: [&str; 1] = ["--unsafe-no-fsync"];
 
 /// The methods that are not drawn. All others are, also new ones.
 #[rustfmt::skip]
 const NOT_DRAWN: &[&str] = &[
-    // They wait for other requests: see `watch_server` and `lock`.
+    // They wait for other requests: see `watch` and `lock`.
     "Watch", "Lock", "Campaign", "Observe",
     // They name members, which differ between two clusters: see `membership` and `mixed`.
     "MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote", "MemberList", "MoveLeader", "Downgrade",
@@ -62,15 +62,14 @@ fn lockstepd_answers_as_etcd() {
             let (method, caller) = (draw.pick(&methods), draw.pick(&[0, 0, 0, 1, 1, 1, 2]));
             let request = draw.request(method.input);
             let mut ask = || pair.each_ref().map(|callers| callers.call(caller, method, &request, &mut draw));
-            let mut answers = ask();
-            // A hash includes the rows that a compaction has not removed yet.
-            for _ in (0..40).filter(|_| name(method) == "HashKV") {
-                if answers[0] != answers[1] {
-                    std::thread::sleep(std::time::Duration::from_millis(25));
-                    answers = ask();
-                }
-            }
-            let [theirs, ours] = answers;
+            let [theirs, ours] = match name(method) {
+                // A hash includes the rows that a compaction has not removed yet.
+                "HashKV" => eventually(&format!("equal hashes in {round:?}"), || {
+                    let answers = ask();
+                    if answers[0] == answers[1] { Ok(answers) } else { Err(answers) }
+                }),
+                _ => ask(),
+            };
             // Lockstep proposes nothing for a stranger, while etcd looks at the alarms first, and then at the keys.
             let is = |answer: &Answer, error: EtcdError| answer.as_ref().is_err_and(|e| e.1 == error.message());
             let names_no_key = || name(method) == "Txn" && !json(method.input, &request).to_string().contains("key");
@@ -126,7 +125,7 @@ fn a_mixed_cluster_keeps_one_state() {
             }
             members[0].set_alarms(&[]);
             // Old releases have no hash at the compacted revision.
-            members[0].put("a");
+            members[0].0[0].set("a", "x");
             let token = |i: usize| members[i].0[0].token();
             let roots = [0, 1].map(|i| token(i).into_iter().fold(cluster.client(i), Client::with_token));
             agree(&roots, &format!("{}, {round:?}", program.display()));
@@ -168,12 +167,8 @@ impl Callers {
         self.set_alarms(&[]);
         // The lease may still exist.
         let _ = self.0[0].lease_grant(LeaseGrantRequest { id: LEASES[0], ttl: LEASE_TTL_S });
-        ["a", "a/1", "ab", "b", "c"].into_iter().for_each(|key| self.put(key));
+        ["a", "a/1", "ab", "b", "c"].into_iter().for_each(|key| _ = self.0[0].set(key, "x"));
         self.set_alarms(round.alarms);
-    }
-
-    fn put(&self, key: &'static str) {
-        self.0[0].put(PutRequest { key: key.into(), value: "x".into(), ..Default::default() }).expect("a put");
     }
 
     fn log_in(&mut self, round: Round) {
