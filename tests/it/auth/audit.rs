@@ -8,7 +8,7 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use lockstep::proto::etcdserverpb::request_op::Request;
-use lockstep::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use lockstep::proto::etcdserverpb::{RequestOp, TxnRequest};
 use serde_json::{Value, json};
 
 use crate::auth::users::with_alice;
@@ -16,6 +16,7 @@ use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
 use crate::util::metrics::Page;
 use crate::util::process;
+use crate::util::request::put;
 use crate::util::wait::eventually;
 
 const SECRET: &str = "hunter2";
@@ -57,13 +58,12 @@ impl Audited {
 }
 
 fn op(key: &[u8]) -> RequestOp {
-    let put = PutRequest { key: key.to_vec().into(), value: SECRET.into(), ..Default::default() };
-    RequestOp { request: Some(Request::RequestPut(put)) }
+    RequestOp { request: Some(Request::RequestPut(put(key, SECRET))) }
 }
 
 #[test]
 fn each_change_and_denial_has_one_line_without_secrets() {
-    let mut log = Audited::start(&["--bcrypt-cost=4", "--enable-v2"], |_| ());
+    let mut log = Audited::start(&["--enable-v2"], |_| ());
     log.ctl.clone().with("ETCDCTL_API", "2").ok(&format!("set /old {SECRET}"));
     let (root, _) = with_alice(&log.cluster);
     let [alice, admin] = ["alice:alice", "root:root"].map(|user| log.ctl.clone().with("ETCDCTL_USER", user));
@@ -152,7 +152,10 @@ fn bad_flags_stop_the_start() {
         (&["--audit-log=a", "--audit-log-on-failure=stop"], "count or refuse"),
         (&["--audit-log=a", "--log-outputs=a"], "a file of its own"),
     ] {
-        let ended = process::run_to_end(process::command(&process::lockstepd(), dir.path(), flags, &[]));
+        let ports = ["--listen-peer-urls", "--listen-client-urls", "--advertise-client-urls"];
+        let mut command = process::command(&process::lockstepd(), dir.path(), flags, &[]);
+        command.args(ports.map(|flag| format!("{flag}=http://127.0.0.1:0")));
+        let ended = process::run_to_end(command);
         assert!(ended.code != Some(0) && ended.stderr.contains(says), "{flags:?}: {}", ended.stderr);
     }
 }

@@ -23,7 +23,7 @@ use crate::util::oracle::Etcd;
 use crate::util::process::lockstepd;
 use crate::util::soak;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3_600);
 
 /// The signing methods, each with the name of its key in [`keys`].
 const METHODS: [(&str, &str); 13] = [
@@ -70,7 +70,7 @@ fn keys() -> TempDir {
 /// The tokens of a server with this `--auth-token`, in which `DIR` stands for the folder of the keys.
 fn tokens(flag: &str, dir: &Path) -> Tokens {
     let flag = flag.replace("DIR", &dir.display().to_string());
-    Tokens::new(Settings::read(&flag).unwrap_or_else(|refusal| panic!("{flag}: {refusal:?}")), MINUTE)
+    Tokens::new(Settings::read(&flag).unwrap_or_else(|refusal| panic!("{flag}: {refusal:?}")), HOUR)
 }
 
 fn owner(user: &str, revision: Option<u64>) -> Option<Owner> {
@@ -245,7 +245,7 @@ fn expired_jwts_are_refused() {
 
 #[test]
 fn simple_tokens_belong_to_their_users() {
-    let tokens = Tokens::new(Settings::Simple, MINUTE);
+    let tokens = Tokens::new(Settings::Simple, HOUR);
     let prefix = tokens.new_prefix();
     assert!(prefix.len() == 16 && prefix.bytes().all(|letter| letter.is_ascii_alphabetic()), "{prefix}");
     assert_ne!(prefix, tokens.new_prefix());
@@ -275,18 +275,21 @@ fn simple_tokens_belong_to_their_users() {
 fn unused_simple_tokens_expire_and_free_their_memory() {
     let ttl = Duration::from_millis(500);
     let tokens = Tokens::new(Settings::Simple, ttl);
+    // Never later than the last use of the token.
+    let mut last = Instant::now();
     for index in 0..20 {
         tokens.assign("u", "abc", index, 1).expect("a token");
     }
     // One of them remains in use.
-    let (start, mut last) = (Instant::now(), Instant::now());
+    let start = Instant::now();
     while start.elapsed() < ttl * 3 / 2 {
         std::thread::sleep(Duration::from_millis(20));
+        let before = Instant::now();
         if tokens.owner("abc.7").is_none() {
             assert!(last.elapsed() >= ttl, "the token expired while it was in use");
             return;
         }
-        last = Instant::now();
+        last = before;
     }
     assert_eq!(tokens.owner("abc.8"), None);
     for _ in 0..20 {
@@ -297,19 +300,19 @@ fn unused_simple_tokens_expire_and_free_their_memory() {
 
 #[test]
 fn a_user_with_very_many_logins_only_loses_own_tokens() {
-    const LIMIT: u64 = 100_000;
-    let tokens = Tokens::new(Settings::Simple, MINUTE);
-    for (index, user) in (0..=LIMIT).map(|index| (index, if index == 0 { "rare" } else { "busy" })) {
+    const MAX_TOKENS: u64 = 100_000;
+    let tokens = Tokens::new(Settings::Simple, HOUR);
+    for (index, user) in (0..=MAX_TOKENS).map(|index| (index, if index == 0 { "rare" } else { "busy" })) {
         tokens.assign(user, "abc", index, 1).expect("a token");
     }
     assert_eq!(tokens.owner("abc.0"), owner("rare", None));
     assert_eq!((tokens.owner("abc.1"), tokens.owner("abc.2")), (None, owner("busy", None)));
-    assert_eq!(tokens.owner(&format!("abc.{LIMIT}")), owner("busy", None));
+    assert_eq!(tokens.owner(&format!("abc.{MAX_TOKENS}")), owner("busy", None));
 }
 
 #[test]
 fn without_a_kind_of_tokens_nobody_gets_one() {
-    let tokens = Tokens::new(Settings::parse("").expect("a valid flag"), MINUTE);
+    let tokens = Tokens::new(Settings::parse("").expect("a valid flag"), HOUR);
     assert_eq!(tokens.assign("u", "abc", 1, 1), Err(AssignError::Off));
     assert_eq!((tokens.owner("abc.1"), tokens.index("abc.1")), (None, None));
 }
@@ -366,7 +369,7 @@ proptest! {
     /// Arbitrary input is refused, without a panic.
     #[test]
     fn arbitrary_tokens_are_refused(text in "[a-zA-Z0-9._=\\-]{0,60}", bytes in vec(any::<u8>(), 0..80)) {
-        let tokens = Tokens::new(Settings::Simple, MINUTE);
+        let tokens = Tokens::new(Settings::Simple, HOUR);
         prop_assert_eq!(tokens.owner(&text), None);
         prop_assert_eq!(tokens.owner(&String::from_utf8_lossy(&bytes)), None);
         prop_assert!(Unverified::parse(&text).is_none());

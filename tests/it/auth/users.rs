@@ -26,9 +26,9 @@ use tonic::Status;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
+use crate::util::request::put;
 
-/// Hashing passwords is made quick, and so is the election.
-const FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
+const FLAGS: [&str; 1] = ["--unsafe-no-fsync"];
 
 fn cluster(kind: Kind, members: usize) -> Option<Cluster> {
     Cluster::start_with(kind, members, &FLAGS)
@@ -79,11 +79,11 @@ pub fn change_password(root: &Client, name: &str, password: &str) {
 }
 
 /// The flag with which simple tokens expire within [`outlast_tokens`].
-pub const SHORT_TOKENS: &str = "--auth-token-ttl=3";
+pub const SHORT_TOKENS: &str = "--auth-token-ttl=5";
 
 /// Waits until the tokens that nobody uses have expired. Asking whether one has would renew it.
 pub fn outlast_tokens() {
-    std::thread::sleep(std::time::Duration::from_millis(3_200));
+    std::thread::sleep(std::time::Duration::from_millis(5_200));
 }
 
 /// A new client of this URL that has logged in. The password is the name.
@@ -91,10 +91,6 @@ pub fn logged_in(url: &str, name: &str) -> Client {
     let mut client = Client::connect(url);
     client.log_in(name, name).expect("a login");
     client
-}
-
-fn put(key: &str) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: "1".into(), ..Default::default() }
 }
 
 fn get(key: &str, range_end: &str) -> RangeRequest {
@@ -115,7 +111,7 @@ fn error<T: Debug>(result: Result<T, Status>) -> String {
 #[test]
 fn cve_2021_28235_logs_have_no_passwords_hashes_and_tokens() {
     let slow = ["--warning-apply-duration=1ns", "--warning-unary-request-duration=1ns", "--log-level=debug"];
-    let Some(cluster) = Cluster::start_with(Kind::Lockstepd, 1, &[&FLAGS[..], &slow].concat()) else { return };
+    let cluster = Cluster::lockstep(1, &[&FLAGS[..], &slow].concat());
     let mut root = cluster.client(0);
     let password = "Sesame-17";
     root.user_add(AuthUserAddRequest { name: "root".into(), password: password.into(), ..Default::default() })
@@ -274,7 +270,7 @@ impl Request {
 }
 
 fn random_put(draw: &mut Draw) -> PutRequest {
-    PutRequest { prev_kv: draw.below(3) == 0, lease: draw.below(6) as i64 % 4, ..put(draw.of(&KEYS)) }
+    PutRequest { prev_kv: draw.below(3) == 0, lease: draw.below(6) as i64 % 4, ..put(draw.of(&KEYS), "1") }
 }
 
 fn random_delete(draw: &mut Draw) -> DeleteRangeRequest {

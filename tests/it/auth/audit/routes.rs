@@ -42,7 +42,7 @@ impl Audited {
         let read = || fs::read_to_string(&self.path).expect("the audit log");
         let start = read().len();
         send();
-        root.put(PutRequest { key: "the end".into(), ..Default::default() }).expect("a put");
+        root.set("the end", "");
         eventually("the line of the put", || {
             Some(read()).is_some_and(|all| all[start..].contains("the end") && all.ends_with('\n'))
         });
@@ -58,7 +58,7 @@ fn has(lines: &[Value], user: &str, method: &str, result: &str) -> bool {
 
 #[test]
 fn every_method_logs_its_changes_and_its_denials() {
-    let log = Audited::start(&["--bcrypt-cost=4", "--unsafe-no-fsync"], |_| ());
+    let log = Audited::start(&["--unsafe-no-fsync"], |_| ());
     let (root, _) = with_alice(&log.cluster);
     let (nobody, expired) = (log.cluster.client(0), log.cluster.client(0).with_token("expired.1"));
     log.lines_of(&root, || ());
@@ -87,7 +87,7 @@ fn every_method_logs_its_changes_and_its_denials() {
 
 #[test]
 fn pages_the_gateway_and_the_v2_api_are_logged() {
-    let log = Audited::start(&["--bcrypt-cost=4", "--unsafe-no-fsync", "--enable-pprof", "--enable-v2"], |_| ());
+    let log = Audited::start(&["--unsafe-no-fsync", "--enable-pprof", "--enable-v2"], |_| ());
     let ((root, alice), url) = (with_alice(&log.cluster), log.cluster.members[0].client_url());
     let send = |route: &str, token: Option<&str>| {
         let (verb, path) = route.split_once(' ').expect("a route");
@@ -113,7 +113,7 @@ fn a_revocation_names_its_keys() {
     let client = log.cluster.client(0);
     client.lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).expect("a lease");
     for key in ["a", "b"] {
-        client.put(PutRequest { key: key.into(), lease: 7, ..Default::default() }).expect("a put");
+        client.set_leased(key, "", 7);
     }
     client.lease_revoke(LeaseRevokeRequest { id: 7 }).expect("a revocation");
     drop(client);

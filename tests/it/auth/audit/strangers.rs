@@ -8,17 +8,13 @@ use super::*;
 use crate::api::gateway::ask;
 use crate::util::client::Client;
 
-const QUICK: [&str; 2] = ["--bcrypt-cost=4", "--unsafe-no-fsync"];
-
-fn put(key: &'static str) -> PutRequest {
-    PutRequest { key: key.into(), ..Default::default() }
-}
+const QUICK: [&str; 1] = ["--unsafe-no-fsync"];
 
 #[test]
 fn a_flood_of_denials_takes_a_bounded_part_of_both_logs() {
     const ROUNDS: usize = 150;
     let rotation = r#"--audit-log-rotation-config-json={"maxsize": 1, "maxbackups": 1}"#;
-    let mut log = Audited::start(&[QUICK[0], QUICK[1], "--enable-v2", rotation], |_| ());
+    let mut log = Audited::start(&[QUICK[0], "--enable-v2", rotation], |_| ());
     for line in ["user add root:root", "auth enable"] {
         log.ctl.clone().with("ETCDCTL_API", "2").ok(line);
     }
@@ -39,10 +35,10 @@ fn a_flood_of_denials_takes_a_bounded_part_of_both_logs() {
         for _ in 0..ROUNDS {
             floods.iter().for_each(|send| send());
             ask(&url, "GET", &format!("/livez?exclude={long}"), "", b"");
-            alice.put(put("a")).expect("a put");
+            alice.put(put("a", "1")).expect("a put");
         }
-        alice.put(put("of alice")).expect_err("a denial");
-        Client::connect_from(Some([127, 0, 0, 2].into()), &url).put(put("of another")).expect_err("a denial");
+        alice.put(put("of alice", "1")).expect_err("a denial");
+        Client::connect_from(Some([127, 0, 0, 2].into()), &url).put(put("of another", "1")).expect_err("a denial");
         floods.len()
     };
     let (lines, server_log) = (log.lines(), log.cluster.members[0].log());
@@ -68,7 +64,7 @@ fn long_lines_leave_capacity_for_ordinary_ones() {
 
 #[test]
 fn a_user_cannot_take_the_leases_of_others() {
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &QUICK).expect("a member");
+    let cluster = Cluster::lockstep(1, &QUICK);
     let (root, alice) = with_alice(&cluster);
     let grant = |client: &Client, id| client.lease_grant(LeaseGrantRequest { id, ttl: 600 });
     let granted = grant(&alice, TURN_LEASE).map(drop);

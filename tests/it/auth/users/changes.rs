@@ -1,9 +1,10 @@
-//! Clients with a simple token notice nothing while other users change. Those with a certificate are in `server_tls`.
+//! Clients with a simple token notice nothing while other users change. Those with a certificate are in `tls::server`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
 use crate::api::gateway::ask;
+use crate::util::steady;
 
 /// Runs `work` while `change` is called again and again, with a new number each time.
 pub fn while_users_change(change: impl Fn(usize) + Sync, work: impl FnOnce()) {
@@ -20,14 +21,15 @@ pub fn while_users_change(change: impl Fn(usize) + Sync, work: impl FnOnce()) {
 /// Better than etcd, which answers `revision of auth store is old` and leaves it to the client to repeat the request.
 #[test]
 fn requests_succeed_while_other_users_change() {
-    let cluster = cluster(Kind::Lockstepd, 3).expect("a cluster");
+    let cluster = steady::three_members(&FLAGS);
     let (root, alice) = with_alice(&cluster);
     let change = |n: usize| assert_eq!(error(root.role_add(AuthRoleAddRequest { name: format!("role{n}") })), "");
     while_users_change(change, || {
         for lease in 1..=30 {
             alice.lease_grant(LeaseGrantRequest { id: lease, ttl: 100 }).expect("a lease");
-            let before = alice.put(PutRequest { lease, ..put("a") }).expect("a put").header.expect("a header").revision;
-            let after = alice.txn(txn(Op::RequestPut(PutRequest { lease, ..put("a") }))).expect("a txn");
+            let before =
+                alice.put(PutRequest { lease, ..put("a", "1") }).expect("a put").header.expect("a header").revision;
+            let after = alice.txn(txn(Op::RequestPut(PutRequest { lease, ..put("a", "1") }))).expect("a txn");
             assert_eq!(after.header.expect("a header").revision, before + 1, "each write is carried out once");
             alice.range(get("a", "")).expect("a range");
             alice.txn(txn(Op::RequestRange(get("b", "")))).expect("a txn that reads");
@@ -35,7 +37,7 @@ fn requests_succeed_while_other_users_change() {
             alice.lease_time_to_live(LeaseTimeToLiveRequest { id: lease, keys: true }).expect("the keys");
             alice.lease_revoke(LeaseRevokeRequest { id: lease }).expect("a revocation");
             alice.delete_range(DeleteRangeRequest { key: "a".into(), ..Default::default() }).expect("a deletion");
-            assert_eq!(error(alice.put(put("b"))), "etcdserver: permission denied");
+            assert_eq!(error(alice.put(put("b", "1"))), "etcdserver: permission denied");
         }
         logged_in(&cluster.members[2].client_url(), "alice");
     });
@@ -44,7 +46,7 @@ fn requests_succeed_while_other_users_change() {
 /// The v2 API has users of its own. Members stay out of its reach, as in etcd.
 #[test]
 fn the_v2_api_writes_while_the_v3_api_has_users() {
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &[&FLAGS[..], &["--enable-v2"]].concat()).expect("a member");
+    let cluster = Cluster::lockstep(1, &[&FLAGS[..], &["--enable-v2"]].concat());
     with_alice(&cluster);
     let url = cluster.members[0].client_url();
     let json = "Content-Type: application/json\r\n";

@@ -4,10 +4,11 @@ use lockstep::proto::etcdserverpb::request_op::Request as Op;
 use lockstep::proto::etcdserverpb::*;
 use serde_json::Value;
 
-use super::{add_user, cluster, error, get, put, txn, with_alice};
+use super::{add_user, cluster, error, get, txn, with_alice};
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
 use crate::util::metrics::Page;
+use crate::util::request::put;
 
 const DENIED: &str = "etcdserver: permission denied";
 const SECRET: &str = "a value that no log may have";
@@ -32,7 +33,7 @@ fn every_kind_of_denial_is_counted_and_logged() {
     let cluster = cluster(Kind::Lockstepd, 1).expect("a member");
     let (root, alice) = with_alice(&cluster);
     let nobody = cluster.client(0);
-    let secret = |key: &str| PutRequest { value: SECRET.into(), ..put(key) };
+    let secret = |key: &str| put(key, SECRET);
     let lease = root.lease_grant(LeaseGrantRequest { ttl: 100, id: 9 }).expect("a lease").id;
     root.put(PutRequest { lease, ..secret("c") }).expect("a put");
     let watch = |key: &str| WatchCreateRequest { key: key.into(), ..Default::default() };
@@ -43,7 +44,7 @@ fn every_kind_of_denial_is_counted_and_logged() {
         ("read", "alice", "KV/Range", "key:\"c\" range_end:\"d\"", &|| error(alice.range(get("c", "d")))),
         ("read", "", "KV/Range", "key:\"b\"", &|| error(nobody.range_stream(get("b", "")))),
         ("write", "alice", "KV/Put", "put:<key:\"c\" value_size:28>", &|| error(alice.put(secret("c")))),
-        ("write", "", "KV/Put", "put:<key:\"a\"", &|| error(nobody.put(put("a")))),
+        ("write", "", "KV/Put", "put:<key:\"a\"", &|| error(nobody.put(put("a", "1")))),
         ("write", "alice", "KV/DeleteRange", "delete_range:<key:\"c\">", &|| {
             error(alice.delete_range(DeleteRangeRequest { key: "c".into(), ..Default::default() }))
         }),

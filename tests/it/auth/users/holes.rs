@@ -6,10 +6,11 @@ use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep::proto::etcdserverpb::request_op::Request as Op;
 use lockstep::proto::etcdserverpb::*;
 
-use super::{allow, cluster, error, get, put, txn, with_alice};
+use super::{allow, cluster, error, get, txn, with_alice};
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
+use crate::util::request::put;
 
 const DENIED: &str = "etcdserver: permission denied";
 const NOBODY: &str = "etcdserver: user name is empty";
@@ -55,16 +56,16 @@ fn cve_2026_33413_calls_without_a_token_are_refused() {
 #[test]
 fn cve_2026_33343_requests_in_nested_txns_are_checked() {
     on_both(|_, root, alice| {
-        root.put(put("c")).expect("a put");
+        root.put(put("c", "1")).expect("a put");
         let delete = DeleteRangeRequest { key: "c".into(), ..Default::default() };
-        for op in [Op::RequestPut(put("c")), Op::RequestRange(get("c", "")), Op::RequestDeleteRange(delete)] {
+        for op in [Op::RequestPut(put("c", "1")), Op::RequestRange(get("c", "")), Op::RequestDeleteRange(delete)] {
             let nested = txn(Op::RequestTxn(txn(Op::RequestTxn(txn(op)))));
             assert_eq!(error(alice.txn(nested.clone())), DENIED, "{nested:?}");
             // The branch that does not run counts, too.
             let other = TxnRequest { failure: nested.success, ..Default::default() };
             assert_eq!(error(alice.txn(other)), DENIED);
         }
-        alice.txn(txn(Op::RequestTxn(txn(Op::RequestPut(put("a")))))).expect("its own key");
+        alice.txn(txn(Op::RequestTxn(txn(Op::RequestPut(put("a", "1")))))).expect("its own key");
     });
 }
 
@@ -73,9 +74,9 @@ fn cve_2026_44283_a_put_needs_the_right_to_read_and_to_all_keys_of_the_lease() {
     on_both(|_, root, alice| {
         allow(&root, "r", permission::Type::Write, "w", "").expect("a permission");
         let id = root.lease_grant(LeaseGrantRequest { ttl: 100, id: 9 }).expect("a lease").id;
-        root.put(PutRequest { lease: id, ..put("secret") }).expect("a put");
-        alice.put(put("w")).expect("it may write");
-        for request in [PutRequest { prev_kv: true, ..put("w") }, PutRequest { lease: id, ..put("a") }] {
+        root.put(PutRequest { lease: id, ..put("secret", "1") }).expect("a put");
+        alice.put(put("w", "1")).expect("it may write");
+        for request in [PutRequest { prev_kv: true, ..put("w", "1") }, PutRequest { lease: id, ..put("a", "1") }] {
             assert_eq!(error(alice.put(request.clone())), DENIED);
             assert_eq!(error(alice.txn(txn(Op::RequestPut(request)))), DENIED);
         }
@@ -105,7 +106,7 @@ fn cve_2026_73499_a_watch_needs_the_right_to_its_whole_range() {
 fn cve_2023_32082_the_keys_of_a_lease_are_shown_to_readers_only() {
     on_both(|_, root, alice| {
         let id = root.lease_grant(LeaseGrantRequest { ttl: 100, id: 9 }).expect("a lease").id;
-        root.put(PutRequest { lease: id, ..put("secret") }).expect("a put");
+        root.put(PutRequest { lease: id, ..put("secret", "1") }).expect("a put");
         assert_eq!(error(alice.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true })), DENIED);
         alice.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false }).expect("the time");
     });

@@ -4,24 +4,25 @@
 use lockstep::proto::authpb::permission::Type::Write;
 use lockstep::proto::etcdserverpb::*;
 
-use super::{add_user, allow, cluster, error, put, with_alice};
+use super::{FLAGS, add_user, allow, error, with_alice};
 use crate::util::client::Client;
-use crate::util::cluster::Kind;
+use crate::util::request::put;
+use crate::util::steady;
 use crate::util::wait::eventually;
 
 const DENIED: &str = "etcdserver: permission denied";
 
 #[test]
 fn a_keep_alive_takes_the_right_to_the_present_keys() {
-    // The members hold the log entries of the same puts. Alice uses a member that may not be the leader.
-    let cluster = cluster(Kind::Lockstepd, 3).expect("a cluster");
+    // The members hold the log entries of the same puts. Alice uses a member that is not the leader.
+    let cluster = steady::three_members(&FLAGS);
     let (root, alice) = with_alice(&cluster);
     for id in [8, 9] {
         root.lease_grant(LeaseGrantRequest { ttl: 1_000, id }).expect("a lease");
     }
     // A member that lags behind with a change of users refuses the put.
     let attach = |client: &Client, key: &str, lease| {
-        eventually("a put", || client.put(PutRequest { lease, ..put(key) }).is_ok());
+        eventually("a put", || client.put(PutRequest { lease, ..put(key, "1") }).is_ok());
     };
     attach(&alice, "a", 9);
     let mut stream = alice.keep_alive_stream();

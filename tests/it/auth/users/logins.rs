@@ -10,15 +10,18 @@ use lockstep::proto::etcdserverpb::*;
 use lockstep_server::auth::login_limits::{LoginLimits, MAX_ADDRESSES, address_of};
 use proptest::prelude::*;
 
-use super::{FLAGS, add_user, change_password, error, put, with_alice};
+use super::{FLAGS, add_user, change_password, error, with_alice};
 use crate::api::gateway::ask;
 use crate::proxy::Proxy;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::connect;
+use crate::util::request::put;
 use crate::util::soak;
 use crate::util::wait::eventually;
 
+/// The cost that a server has by default.
+const SLOW_HASHES: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=10"];
 const WRONG: &str = "etcdserver: authentication failed, invalid user ID or password";
 const TOO_MANY: &str = "etcdserver: too many failed logins from this address, try again in 10 seconds";
 
@@ -30,7 +33,7 @@ fn login(name: &str, password: &str) -> AuthenticateRequest {
 /// about 50 ms.
 #[test]
 fn cve_2020_15115_a_flood_of_guesses_is_limited_and_locks_out_nobody() {
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--unsafe-no-fsync"]).expect("a member");
+    let cluster = Cluster::lockstep(1, &SLOW_HASHES);
     let (root, _) = with_alice(&cluster);
     add_user(&root, "bob").expect("a user");
     let url = cluster.members[0].client_url();
@@ -62,7 +65,7 @@ fn cve_2020_15115_a_flood_of_guesses_is_limited_and_locks_out_nobody() {
         for address in ["127.0.0.3", "127.0.0.4", "127.0.0.5"] {
             let mut alice = from(address);
             alice.log_in("alice", "alice").expect("another address");
-            alice.put(put("a")).expect("a put");
+            alice.put(put("a", "1")).expect("a put");
         }
         from("127.0.0.2").log_in("bob", "bob").expect("another user");
         is_over.store(true, Ordering::Relaxed);
@@ -87,7 +90,7 @@ fn the_gateway_has_the_same_limits() {
     assert_eq!(error(alice.authenticate(login("alice", "alice"))), TOO_MANY);
     assert_eq!(log_in(r#"{"name":"root","password":"root"}"#).status, 200);
     // Those who have a token need no login.
-    alice.put(put("a")).expect("a put");
+    alice.put(put("a", "1")).expect("a put");
 }
 
 fn basic(password: &str) -> String {
@@ -97,7 +100,7 @@ fn basic(password: &str) -> String {
 /// A member whose users `root` of both APIs have the password `root`.
 fn member_with_both_roots(flags: &[&str]) -> Cluster {
     let flags = [flags, &["--enable-v2", "--enable-status-page"]].concat();
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("a member");
+    let cluster = Cluster::lockstep(1, &flags);
     with_alice(&cluster);
     for (page, body) in [("users/root", r#"{"user":"root","password":"root"}"#), ("enable", "")] {
         let answer = ask(&cluster.members[0].client_url(), "PUT", &format!("/v2/auth/{page}"), "", body.as_bytes());
@@ -166,7 +169,7 @@ fn a_new_password_voids_what_was_remembered() {
 /// before it.
 #[test]
 fn guesses_that_are_under_way_count_before_the_remembered_password() {
-    let cluster = member_with_both_roots(&["--unsafe-no-fsync"]);
+    let cluster = member_with_both_roots(&SLOW_HASHES);
     let url = cluster.members[0].client_url();
     assert!(by_page(&url, "/status.json", "root").0);
     let began = Instant::now();

@@ -5,7 +5,7 @@ use std::process::{Output, Stdio};
 
 use super::*;
 use crate::api::gateway::ask;
-use crate::util::process::command;
+use crate::util::ctl::Ctl;
 
 /// The bytes of a line, and the password in it. `None`: it is blank.
 const LINES: &[(&[u8], Option<&str>)] = &[
@@ -24,10 +24,9 @@ const LINES: &[(&[u8], Option<&str>)] = &[
 ];
 
 fn ctl(url: &str, api: &str, line: &str, input: &[u8]) -> Output {
-    let line = format!("--endpoints={url} {line}");
-    let words: Vec<&str> = line.split(' ').collect();
-    let program = std::path::Path::new(env!("CARGO_BIN_EXE_lockstepctl"));
-    let mut command = command(program, &std::env::temp_dir(), &words, &[("ETCDCTL_API", api)]);
+    let timeouts = if api == "2" { "--timeout=30s --total-timeout=60s" } else { "" };
+    let ctl = Ctl::within(&std::env::temp_dir()).with("ETCDCTL_API", api);
+    let mut command = ctl.command(&format!("--endpoints={url} {timeouts} {line}"));
     let mut child = command.stdin(Stdio::piped()).spawn().expect("the program starts");
     // A command that has refused the first line does not read the second one.
     let _ = child.stdin.take().expect("a pipe").write_all(input);
@@ -36,7 +35,7 @@ fn ctl(url: &str, api: &str, line: &str, input: &[u8]) -> Output {
 
 #[test]
 fn a_password_is_the_whole_line_and_a_prompt_refuses_an_empty_one() {
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &[&FLAGS[..], &["--enable-v2"]].concat()).expect("a member");
+    let cluster = Cluster::lockstep(1, &[&FLAGS[..], &["--enable-v2"]].concat());
     let (url, (root, _)) = (cluster.members[0].client_url(), with_alice(&cluster));
     for line in ["user add root:root", "auth enable"] {
         assert!(ctl(&url, "2", line, b"").status.success(), "{line}");

@@ -10,10 +10,12 @@ use serde_json::Value;
 
 use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::ctl::Ctl;
 use crate::util::oracle::{self, Etcd};
-use crate::util::process::{command, lockstepd, run_to_end, until_ok};
+use crate::util::process::lockstepd;
+use crate::util::wait::eventually;
 
-const FLAGS: [&str; 3] = ["--unsafe-no-fsync", "--bcrypt-cost=4", "--strict-reconfig-check=false"];
+const FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--strict-reconfig-check=false"];
 const LEADER: usize = 0;
 const FOLLOWER: usize = 1;
 /// The answer to a permitted promotion of a member that does not exist.
@@ -48,7 +50,7 @@ impl Two {
         cluster.members.iter_mut().for_each(|member| member.wait_ready());
         let two = Two { cluster, authority, members };
         for words in ["user add root:root", "user add alice:alice", "user grant-role root root", "auth enable"] {
-            until_ok(|| {
+            eventually(words, || {
                 let done = two.ctl(LEADER, ROOT_BY_CERTIFICATE, words);
                 done.or_else(|error| if error.contains("already exists") { Ok(error) } else { Err(error) })
             });
@@ -60,15 +62,13 @@ impl Two {
         let url = self.cluster.members[at].client_url();
         let user = user.map(|user| format!("--user={user}")).unwrap_or_default();
         let line = format!("--endpoints={url} --cacert=ca.pem --cert={name}.pem --key={name}-key.pem {user} {words}");
-        let args: Vec<&str> = line.split_whitespace().collect();
-        let ended =
-            run_to_end(command(env!("CARGO_BIN_EXE_lockstepctl").as_ref(), self.authority.dir.path(), &args, &[]));
+        let ended = Ctl::within(self.authority.dir.path()).run(&line);
         if ended.code == Some(0) { Ok(ended.stdout) } else { Err(ended.stderr) }
     }
 
     /// Makes [`LEADER`] lead.
     fn settle(&self) {
-        until_ok(|| {
+        eventually("the first member leads", || {
             let status = self.ctl(LEADER, ROOT_BY_CERTIFICATE, "endpoint status -w json")?;
             let status: Value = serde_json::from_str(&status).expect("JSON");
             let status = &status[0]["Status"];
@@ -106,7 +106,7 @@ impl Two {
 
     /// Repeats a request until it gets the expected answer, because an election may come in between.
     fn check(&self, expected: &str, ask: impl Fn() -> String) {
-        until_ok(|| {
+        eventually(expected, || {
             self.settle();
             let answer = ask();
             if answer.contains(expected) { Ok(()) } else { Err(format!("{answer}, and not {expected}")) }
@@ -141,7 +141,7 @@ fn check(programs: [Option<PathBuf>; 2], without_token: u16, by_certificate: Opt
     two.cluster.members[learner].run_as(&lockstepd());
     two.cluster.members[learner].secure(&two.members);
     let add = format!("member add m2 --learner --peer-urls={}", two.cluster.members[learner].peer_url());
-    let added = until_ok(|| two.ctl(LEADER, ROOT_BY_CERTIFICATE, &add));
+    let added = eventually("a learner", || two.ctl(LEADER, ROOT_BY_CERTIFICATE, &add));
     let promote = format!("member promote {}", added.split_whitespace().nth(1).expect("the id"));
     if who == ROOT_BY_CERTIFICATE {
         two.check("in sync with leader", || two.ctl(FOLLOWER, who, &promote).expect_err("it has not started"));

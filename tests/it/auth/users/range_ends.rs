@@ -40,7 +40,8 @@ fn count(txn: &TxnResponse) -> i64 {
 fn fill(root: &Client) -> i64 {
     root.delete_range(DeleteRangeRequest { key: "a".into(), range_end: "z".into(), prev_kv: false })
         .expect("a deletion");
-    let revisions = ["secret", "secret", "a"].map(|key| root.put(put(key)).expect("a put").header.expect("a header"));
+    let revisions =
+        ["secret", "secret", "a"].map(|key| root.put(put(key, "1")).expect("a put").header.expect("a header"));
     revisions[2].revision
 }
 

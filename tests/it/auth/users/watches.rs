@@ -1,16 +1,14 @@
 //! Watches while users and roles change.
 
 use super::*;
+use crate::util::request::watch_of;
+use crate::util::steady;
 use crate::util::wait::eventually;
-
-fn watch_of(key: &str) -> WatchCreateRequest {
-    WatchCreateRequest { key: key.into(), ..Default::default() }
-}
 
 /// Better than etcd, where a watch goes on.
 #[test]
 fn a_watch_ends_when_its_user_loses_the_right() {
-    let Some(cluster) = cluster(Kind::Lockstepd, 3) else { return };
+    let cluster = steady::three_members(&FLAGS);
     let early = cluster.client(1);
     let mut anonymous = early.watch(watch_of("a"));
     assert!(!anonymous.next().expect("a response").canceled);
@@ -19,7 +17,7 @@ fn a_watch_ends_when_its_user_loses_the_right() {
 
     let mut watch = alice.watch(watch_of("a"));
     assert!(!watch.next().expect("a response").canceled);
-    root.put(put("a")).expect("a put");
+    root.put(put("a", "1")).expect("a put");
     assert_eq!(watch.next().expect("an event").events.len(), 1);
     root.role_revoke_permission(AuthRoleRevokePermissionRequest {
         role: "r".into(),
@@ -91,7 +89,7 @@ fn a_stream_takes_new_watches_after_its_token_has_expired_unless_the_login_has_e
             INVALID,
         ),
     ];
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &[&FLAGS[..], &[SHORT_TOKENS]].concat()).expect("a member");
+    let cluster = Cluster::lockstep(1, &[&FLAGS[..], &[SHORT_TOKENS]].concat());
     let (url, (root, _)) = (cluster.members[0].client_url(), with_alice(&cluster));
     let names: Vec<String> = (0..cases.len()).map(|n| format!("user{n}")).collect();
     for name in &names {
@@ -115,8 +113,8 @@ fn a_stream_takes_new_watches_after_its_token_has_expired_unless_the_login_has_e
 fn a_stream_takes_no_watches_after_its_signed_token_has_expired() {
     let secret = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&secret, "a secret that is long enough for HS256").expect("a key");
-    let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=4s", secret.path().display());
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &[&FLAGS[..], &[&flag]].concat()).expect("a member");
+    let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=6s", secret.path().display());
+    let cluster = Cluster::lockstep(1, &[&FLAGS[..], &[&flag]].concat());
     let (_, alice) = with_alice(&cluster);
     let mut watch = alice.watch(watch_of("a"));
     assert_eq!(watch.next().expect("a response").cancel_reason, "");
@@ -129,7 +127,7 @@ fn a_stream_takes_no_watches_after_its_signed_token_has_expired() {
 #[test]
 fn a_password_that_changes_within_a_snapshot_ends_its_logins() {
     let flags = [&FLAGS[..], &["--snapshot-count=10", "--snapshot-catchup-entries=1"]].concat();
-    let cluster = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("a cluster");
+    let cluster = Cluster::lockstep(3, &flags);
     let (root, _) = with_alice(&cluster);
     let leader = root.status(StatusRequest {}).expect("a status");
     let is_leader = |at: usize| {
@@ -144,9 +142,9 @@ fn a_password_that_changes_within_a_snapshot_ends_its_logins() {
     behind.signal(libc::SIGSTOP);
     // More than the leader has on its way to a member that does not answer.
     let value = vec![0; 1 << 20];
-    (0..40).for_each(|_| drop(root.put(PutRequest { value: value.clone().into(), ..put("large") })));
+    (0..40).for_each(|_| drop(root.put(put("large", &value))));
     change_password(&root, "alice", "new");
-    (0..600).for_each(|_| drop(root.put(put("a"))));
+    (0..600).for_each(|_| drop(root.put(put("a", "1"))));
     behind.signal(libc::SIGCONT);
     eventually("the member has caught up", || clients[1].range(get("a", "")).is_ok());
     for (stream, reason) in streams.iter_mut().zip([INVALID, ""]) {
