@@ -2,7 +2,7 @@
 //! nothing, so every error of the proxy shows.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockstep::proto::etcdserverpb::*;
 use lockstep::proto::v3electionpb::election_client::ElectionClient;
@@ -13,10 +13,10 @@ use super::{Proxy, three_members};
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Member};
 use crate::util::metrics::Page;
-use crate::util::wait::eventually;
+use crate::util::request::{get, put, watch_of};
+use crate::util::wait::{PATIENCE, eventually};
 use crate::util::watch::Watch;
 
-const LIMIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// What the clients have experienced.
@@ -35,8 +35,8 @@ fn under_load(cluster: &mut Cluster, fail: impl FnOnce(&mut Cluster, &dyn Fn(usi
     let proxy = Proxy::in_front_of("grpc-proxy", cluster, &[]);
     let url = proxy.port.url();
     let mut watch = Watch::open(&url);
-    watch.create(WatchCreateRequest { key: "k".into(), ..Default::default() });
-    assert!(watch.next(LIMIT).expect("a response").expect("a watch").created);
+    watch.create(watch_of("k"));
+    assert!(watch.response().created);
     let is_over = AtomicBool::new(false);
     let puts = std::sync::atomic::AtomicUsize::new(0);
     let mut outcome = std::thread::scope(|scope| {
@@ -44,7 +44,7 @@ fn under_load(cluster: &mut Cluster, fail: impl FnOnce(&mut Cluster, &dyn Fn(usi
             let client = Client::connect(&url);
             let mut outcome = Outcome::default();
             while !is_over.load(Ordering::Relaxed) {
-                match client.put(PutRequest { key: "k".into(), value: "v".into(), ..Default::default() }) {
+                match client.put(put("k", "v")) {
                     Ok(response) => {
                         outcome.put.push(response.header.expect("a header").revision);
                         puts.fetch_add(1, Ordering::Relaxed);
@@ -59,7 +59,7 @@ fn under_load(cluster: &mut Cluster, fail: impl FnOnce(&mut Cluster, &dyn Fn(usi
             let client = Client::connect(&url);
             let mut reads = 0;
             while !is_over.load(Ordering::Relaxed) {
-                client.range(RangeRequest { key: "k".into(), ..Default::default() }).expect("no read fails");
+                client.range(get("k")).expect("no read fails");
                 reads += 1;
                 std::thread::sleep(PAUSE);
             }
@@ -79,11 +79,10 @@ fn under_load(cluster: &mut Cluster, fail: impl FnOnce(&mut Cluster, &dyn Fn(usi
         });
         // Waits until so many more puts are acknowledged.
         let progress = |count: usize| {
-            let (wanted, deadline) = (puts.load(Ordering::Relaxed) + count, Instant::now() + LIMIT);
-            while puts.load(Ordering::Relaxed) < wanted && !reader.is_finished() && !keeper.is_finished() {
-                assert!(Instant::now() < deadline, "the puts have stopped");
-                std::thread::sleep(PAUSE);
-            }
+            let wanted = puts.load(Ordering::Relaxed) + count;
+            eventually("the puts go on", || {
+                puts.load(Ordering::Relaxed) >= wanted || reader.is_finished() || keeper.is_finished()
+            });
         };
         progress(20);
         fail(cluster, &progress);
@@ -97,7 +96,7 @@ fn under_load(cluster: &mut Cluster, fail: impl FnOnce(&mut Cluster, &dyn Fn(usi
     let last = *outcome.put.last().expect("puts");
     let mut seen = Vec::new();
     while seen.last().is_none_or(|seen| *seen < last) {
-        let response = watch.next(LIMIT).expect("all events arrive").expect("the watch goes on");
+        let response = watch.response();
         assert!(!response.canceled, "{response:?}");
         seen.extend(response.events.iter().map(|event| event.kv.as_ref().expect("a key").mod_revision));
     }
@@ -151,20 +150,14 @@ fn a_crash_fails_only_puts_that_were_under_way() {
 #[test]
 fn a_put_after_the_crash_of_the_leader_waits_for_the_next_one() {
     let mut cluster = three_members();
-    let status = |at: usize| eventually("status", || cluster.client(at).status(StatusRequest::default()));
-    let id = |at: usize| status(at).header.expect("a header").member_id;
-    let leader = (0..3).find(|at| id(*at) == status(*at).leader).expect("one of them leads");
+    let leader = eventually("a leader", || (0..3).find(|at| cluster.member_id(*at) == cluster.leader_id(*at)));
     let follower = (leader + 1) % 3;
     let client = cluster.client(follower);
     let lost = |cluster: &Cluster| cluster.members[follower].log().matches("lost TCP streaming connection").count();
     let before = lost(&cluster);
     cluster.members[leader].kill();
-    let deadline = Instant::now() + LIMIT;
-    while lost(&cluster) == before {
-        assert!(Instant::now() < deadline, "the follower has not noticed the crash");
-        std::thread::sleep(PAUSE);
-    }
-    client.put(PutRequest { key: "k".into(), ..Default::default() }).expect("the next leader carries it out");
+    eventually("the follower notices the crash", || lost(&cluster) != before);
+    client.put(put("k", "")).expect("the next leader carries it out");
 }
 
 /// The member crashes after it has passed on the request, and before it has answered. The next member finds no lease.
@@ -174,7 +167,7 @@ fn a_lease_that_ends_during_a_crash_was_revoked() {
     let proxy = Proxy::in_front_of("grpc-proxy", &cluster, &[]);
     let client = Client::connect(&proxy.port.url());
     let id = client.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).expect("a lease").id;
-    let used = client.range(RangeRequest { key: "k".into(), ..Default::default() }).expect("an answer");
+    let used = client.range(get("k")).expect("an answer");
     let used = used.header.expect("a header").member_id;
     // Only a leader has the request in its log before others answer.
     eventually("a transfer", || {
@@ -198,18 +191,15 @@ fn a_lease_that_ends_during_a_crash_was_revoked() {
     others(libc::SIGSTOP);
     let url = proxy.port.url();
     let revoking = std::thread::spawn(move || Client::connect(&url).lease_revoke(LeaseRevokeRequest { id }));
-    let deadline = Instant::now() + LIMIT;
-    while Page::of(&cluster.members[at].client_url()).value("etcd_server_proposals_pending") < 1.0 {
-        assert!(Instant::now() < deadline, "the request has not arrived");
-        std::thread::sleep(PAUSE);
-    }
+    let pending = || Page::of(&cluster.members[at].client_url()).value("etcd_server_proposals_pending");
+    eventually("the request arrives", || pending() >= 1.0);
     // The proxy waits for the next leader. What a member forwards before it has noticed the crash is lost, as in etcd.
     proxy.process.signal(libc::SIGSTOP);
     cluster.members[at].signal(libc::SIGKILL);
     others(libc::SIGCONT);
     for other in (0..3).filter(|other| *other != at) {
         let other = Client::connect(&cluster.members[other].client_url());
-        eventually("a read", || other.range(RangeRequest { key: "k".into(), ..Default::default() }));
+        eventually("a read", || other.range(get("k")));
     }
     proxy.process.signal(libc::SIGCONT);
     let response = revoking.join().expect("the thread has ended").expect("the lease is gone");
@@ -233,14 +223,14 @@ fn an_observer_of_an_election_continues_at_another_member() {
     let observe = LeaderRequest { name: b"e".to_vec() };
     let mut leaders = runtime.block_on(election.observe(observe)).expect("a stream").into_inner();
     let mut next = || {
-        let response = runtime.block_on(async { tokio::time::timeout(LIMIT, leaders.message()).await });
+        let response = runtime.block_on(async { tokio::time::timeout(PATIENCE, leaders.message()).await });
         response.expect("a response in time").expect("the stream goes on").expect("a leader").kv.expect("its key").value
     };
     assert_eq!(next(), "first");
     for member in &mut cluster.members {
         member.terminate();
         member.restart();
-        eventually("a put", || client.put(PutRequest { key: "k".into(), ..Default::default() }));
+        eventually("a put", || client.put(put("k", "")));
     }
     let proclaim = ProclaimRequest { leader, value: b"second".to_vec() };
     runtime.block_on(election.proclaim(proclaim)).expect("it still leads");
@@ -254,7 +244,7 @@ fn a_member_that_hangs_is_left() {
     let proxy = Proxy::in_front_of("grpc-proxy", &cluster, &[]);
     let client = Client::connect(&proxy.port.url());
     let read = || {
-        let response = client.range(RangeRequest { key: "k".into(), ..Default::default() });
+        let response = client.range(get("k"));
         response.expect("no read fails").header.expect("a header").member_id
     };
     let used = read();

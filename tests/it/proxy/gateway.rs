@@ -2,12 +2,12 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::time::{Duration, Instant};
 
 use super::{Proxy, ctl, ctl_ok, three_members};
 use crate::cluster::discovery::network::in_private_network;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::Cluster;
 use crate::util::port::Port;
+use crate::util::wait::eventually;
 
 #[test]
 fn clients_reach_the_members_that_are_left() {
@@ -30,12 +30,14 @@ fn clients_reach_the_members_that_are_left() {
 /// etcd's gateway refuses all clients for the whole `--retry-delay` once every member has failed.
 #[test]
 fn a_cluster_that_returns_is_reached_at_once() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("our program");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let mut gateway = Proxy::in_front_of("gateway", &cluster, &["--retry-delay=1h"]);
     let endpoint = gateway.port.address();
     ctl_ok(&endpoint, &["put", "a", "1"]);
     cluster.members[0].kill();
     assert_ne!(ctl(&endpoint, &["--dial-timeout=100ms", "--command-timeout=300ms", "get", "a"]).code, Some(0));
+    // The command may have given up before it connected.
+    drop(TcpStream::connect(&endpoint).expect("a connection"));
     gateway.process.line("deactivated endpoint");
     cluster.members[0].restart();
     assert_eq!(ctl_ok(&endpoint, &["get", "a"]), "a\n1\n");
@@ -73,7 +75,8 @@ fn bytes_pass_in_both_directions_until_each_has_ended() {
         client.write_all(&request).expect("the client still reads");
     });
     let mut client = TcpStream::connect(gateway.port.address()).expect("a connection");
-    let request: Vec<u8> = (0..BYTES).map(|at| (at / 7) as u8).collect();
+    let period: Vec<u8> = (0..7 * 256).map(|at| (at / 7) as u8).collect();
+    let request = period.repeat(BYTES.div_ceil(period.len()));
     client.write_all(&request).expect("the server reads");
     client.shutdown(Shutdown::Write).expect("a connection");
     let mut response = Vec::new();
@@ -98,13 +101,12 @@ fn dns_leads_to_the_members() {
         for listener in [&rare, &often] {
             listener.set_nonblocking(true).expect("a socket");
         }
-        let (mut by_weight, deadline) = ([0, 0], Instant::now() + Duration::from_secs(60));
-        while by_weight[0] + by_weight[1] < clients.len() {
-            assert!(Instant::now() < deadline, "only {by_weight:?} connections arrived");
-            by_weight[0] += usize::from(rare.accept().is_ok());
-            by_weight[1] += usize::from(often.accept().is_ok());
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        let mut by_weight = [0, 0];
+        eventually("all connections arrive", || {
+            by_weight[0] += rare.incoming().map_while(Result::ok).count();
+            by_weight[1] += often.incoming().map_while(Result::ok).count();
+            by_weight[0] + by_weight[1] >= clients.len()
+        });
         assert!(by_weight[1] > by_weight[0], "{by_weight:?}");
 
         // Endpoints without TLS are not trusted, so the default of --endpoints is used.

@@ -2,24 +2,24 @@
 //! installed, its proxy must give the same.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use lockstep::proto::etcdserverpb::*;
 
-use super::{Proxy, ctl, ctl_ok};
+use super::{Proxy, ctl, ctl_command, ctl_ok};
 use crate::util::certificates::Authority;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
+use crate::util::parallel::side_by_side;
 use crate::util::port::Port;
 use crate::util::process::{Process, command, lockstepd, start};
-
-const LIMIT: Duration = Duration::from_secs(60);
+use crate::util::request::{get, put, watch_of};
+use crate::util::wait::eventually;
 
 fn one_member() -> Cluster {
-    Cluster::start_with(Kind::Lockstepd, 1, &["--bcrypt-cost=4"]).expect("our program")
+    Cluster::lockstep(1, &["--unsafe-no-fsync"])
 }
 
 /// etcd's own proxy. `None`: it is not installed.
@@ -35,14 +35,6 @@ fn etcds_proxy(cluster: &Cluster, flags: &[&str]) -> Option<(Port, Process)> {
     let mut proxy = start(command(&etcd, &std::env::temp_dir(), &args, &[]));
     proxy.line("started gRPC proxy");
     Some((port, proxy))
-}
-
-fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + LIMIT;
-    while !is_done() {
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// What etcdctl does through a proxy with a namespace.
@@ -93,7 +85,7 @@ fn etcdctl_gets_the_same_from_both_proxies() {
             let shown = ended.stdout.lines().filter(is_same).collect::<Vec<_>>().join("\n");
             (ended.code, hide(shown), hide(error))
         };
-        let (got, wanted) = (run(&ours.port), run(&port));
+        let (got, wanted) = side_by_side(|| run(&ours.port), || run(&port));
         if got != wanted {
             differences.push(format!("{line}\n  etcd: {wanted:?}\n  ours: {got:?}"));
         }
@@ -130,7 +122,7 @@ fn nobody_gets_what_belongs_to_another_user() {
         client
     };
     let (alice, bob) = (connect("alice"), connect("bob"));
-    let watch = WatchCreateRequest { key: "a".into(), ..Default::default() };
+    let watch = watch_of("a");
     let mut watching = alice.watch(watch.clone());
     assert!(watching.next().expect("a watch").created);
     for _ in 0..3 {
@@ -143,7 +135,8 @@ fn nobody_gets_what_belongs_to_another_user() {
     ctl_ok(&at, &["--user=root:r", "put", "a", "new"]);
     let event = watching.next().expect("an event");
     assert_eq!(event.events[0].kv.as_ref().expect("a key").value, "new");
-    assert_eq!(http_get(&proxy.port.url(), "/health").expect("a page").0, 200);
+    // The proxy gives the member only a second for this check.
+    eventually("the proxy is healthy", || http_get(&proxy.port.url(), "/health").expect("a page").0 == 200);
 }
 
 #[test]
@@ -154,20 +147,17 @@ fn serializable_reads_come_from_the_cache_until_a_write() {
     let flags = [metrics.as_str(), "--enable-pprof", "--experimental-serializable-ordering"];
     let proxy = Proxy::in_front_of("grpc-proxy", &cluster, &flags);
     let (client, direct) = (Client::connect(&proxy.port.url()), cluster.client(0));
-    let put = |client: &Client, value: &str| {
-        client.put(PutRequest { key: "k".into(), value: value.to_owned().into(), ..Default::default() }).expect("a put")
-    };
     let read = || {
         let request = RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
         String::from_utf8_lossy(&client.range(request).expect("a read").kvs[0].value).into_owned()
     };
     for value in ["1", "2", "3"] {
-        put(&client, value);
+        client.set("k", value);
         assert_eq!([read(), read()], [value, value]);
     }
     // The proxy does not see this write, but it does not keep its answer for long.
-    put(&direct, "4");
-    wait_until("the cache has an old value", || read() == "4");
+    direct.set("k", "4");
+    eventually("the cache drops the old value", || read() == "4");
     let page = |path: &str| http_get(&metrics_port.url(), path).expect("a page");
     let (_, metrics) = page("/proxy/metrics");
     let hits = metrics.lines().find_map(|line| line.strip_prefix("etcd_grpc_proxy_cache_hits_total "));
@@ -193,14 +183,14 @@ fn leased_keys_are_never_stale() {
     let read = |client: &Client, key: &str| {
         client.range(RangeRequest { key: key.to_owned().into(), ..Default::default() }).expect("a read")
     };
-    other.put(PutRequest { key: "k".into(), value: "0".into(), ..Default::default() }).expect("a put");
-    wait_until("the proxy does not become the owner", || {
+    other.put(put("k", "0")).expect("a put");
+    eventually("the proxy becomes the owner", || {
         read(&client, "k");
         read(&direct, "/owners/k").count == 1
     });
     // The proxy answers from its memory: the header keeps the old revision.
     let before = read(&client, "k").header;
-    direct.put(PutRequest { key: "unrelated".into(), ..Default::default() }).expect("a put");
+    direct.put(put("unrelated", "")).expect("a put");
     assert_eq!(read(&client, "k").header, before);
     for round in 1..=10 {
         let value = round.to_string();
@@ -233,9 +223,9 @@ fn registered_proxies_are_the_members() {
     };
     let mut both = proxies.each_ref().map(|proxy| proxy.port.address());
     both.sort();
-    wait_until("both proxies are registered", || members(&proxies[0]) == both);
+    eventually("both proxies are registered", || members(&proxies[0]) == both);
     // A proxy that ends takes itself from the list.
-    let signalled = proxies[1].process.terminate(LIMIT).expect("it ends");
+    let signalled = proxies[1].process.stop();
     assert!(!signalled.success(), "it ends by the signal");
     assert_eq!(members(&proxies[0]), [proxies[0].port.address()]);
 }
@@ -261,6 +251,7 @@ fn tls_works_on_both_sides() {
         member.args_mut().push(format!("{flag}={endpoint}"));
     }
     member.spawn();
+    member.process().line("serving client traffic securely");
     let own = |cert: &str, key: &str| {
         [
             format!("--endpoints={endpoint}"),
@@ -284,9 +275,13 @@ fn tls_works_on_both_sides() {
     ];
     let identity: Vec<&str> = identity.iter().map(String::as_str).collect();
     assert_eq!(ctl_ok(&at, &[&identity[..], &["put", "a", "1"]].concat()), "OK\n");
-    assert_ne!(ctl(&at, &["--command-timeout=500ms", "--insecure-skip-tls-verify", "get", "a"]).code, Some(0));
+    assert_ne!(
+        ctl(&at, &["--dial-timeout=2s", "--command-timeout=500ms", "--insecure-skip-tls-verify", "get", "a"]).code,
+        Some(0)
+    );
     // The port for metrics does compare the address.
-    ctl(&format!("https://{}", metrics.address()), &[&identity[..], &["--command-timeout=2s", "get", "a"]].concat());
+    let _rejected =
+        start(ctl_command(&format!("https://{}", metrics.address()), &[&identity[..], &["get", "a"]].concat()));
     let is_about_address = |line: serde_json::Value| line.to_string().contains("valid for 127.0.0.9, not 127.0.0.1");
     while !is_about_address(proxy.process.line("rejected connection on client endpoint")) {}
 
@@ -323,7 +318,7 @@ fn messages_have_limits_and_are_logged_without_values() {
     let refused = put(&client, 1_400).expect_err("a long put");
     assert_eq!(refused.message(), "trying to send message larger than max (1406 vs. 1000)");
     put(&cluster.client(0), 2_800).expect("members accept it");
-    let refused = client.range(RangeRequest { key: "k".into(), ..Default::default() }).expect_err("a long answer");
+    let refused = client.range(get("k")).expect_err("a long answer");
     assert!(refused.message().starts_with("grpc: received message larger than max ("), "{refused}");
     assert!(!proxy.process.seen.join("\n").contains("secret!"));
 }

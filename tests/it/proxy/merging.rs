@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use lockstep::proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep::proto::etcdserverpb::*;
 use lockstep::proto::mvccpb::{Event, KeyValue};
@@ -30,7 +31,7 @@ struct Cluster {
     /// The events by revision. An event belongs to one key; a revision can have several.
     history: BTreeMap<i64, Vec<&'static str>>,
     compacted: i64,
-    value: Vec<u8>,
+    value: Bytes,
     /// How far the current member is. It knows no later revisions yet.
     applied: i64,
     watches: BTreeMap<i64, (WatchCreateRequest, i64)>,
@@ -105,7 +106,7 @@ impl Cluster {
         for (revision, keys) in revisions {
             *next = revision + 1;
             for key in keys.iter().filter(|key| key.as_bytes() == create.key) {
-                let (key, value) = (key.to_string().into(), self.value.clone().into());
+                let (key, value) = (key.to_string().into(), self.value.clone());
                 let kv = Some(KeyValue { key, value, mod_revision: *revision, ..Default::default() });
                 events.push(Event { kv, ..Default::default() });
             }
@@ -142,7 +143,7 @@ impl Client {
                 Poll::Ready(Taken::Frame(frame)) => {
                     let mut bytes = Vec::new();
                     frame.encode(&mut bytes).expect("it fits");
-                    self.check(WatchResponse::decode(&bytes[..]).expect("a response"), cluster);
+                    self.check(WatchResponse::decode(Bytes::from(bytes)).expect("a response"), cluster);
                 }
                 Poll::Ready(Taken::CaughtUp) => merger.caught_up(self.id),
                 Poll::Ready(Taken::End(status)) => panic!("{status}"),
@@ -199,7 +200,7 @@ fn no_event_is_lost_or_repeated() {
         let mut cluster = Cluster {
             history: BTreeMap::new(),
             compacted: 0,
-            value: vec![b'x'; if seed % 3 == 0 { VALUE_BYTES } else { 1 }],
+            value: vec![b'x'; if seed % 3 == 0 { VALUE_BYTES } else { 1 }].into(),
             applied: 1,
             watches: BTreeMap::new(),
             last_id: 0,

@@ -10,11 +10,12 @@ pub mod v2;
 mod watchers;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::Cluster;
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
-use crate::util::process::{Ended, Process, command, lockstepd, run_for, run_to_end, start};
+use crate::util::process::{Ended, Process, command, lockstepctl, lockstepd, run_for, run_to_end, start};
 
 /// A running proxy, and the port on which it listens.
 pub struct Proxy {
@@ -48,11 +49,16 @@ fn servers(dir: &Path) -> (PathBuf, Option<PathBuf>) {
     (ours, Etcd::V37.program("etcd"))
 }
 
-/// Runs etcdctl 3.7.5 or, if it is not installed, `lockstepctl`. Both have to get the same.
-fn ctl(endpoint: &str, args: &[&str]) -> Ended {
-    let program = Etcd::V37.program("etcdctl").unwrap_or_else(|| env!("CARGO_BIN_EXE_lockstepctl").into());
+/// A command of etcdctl 3.7.5 or, if it is not installed, `lockstepctl`. Both have to get the same.
+fn ctl_command(endpoint: &str, args: &[&str]) -> Command {
+    let program = Etcd::V37.program("etcdctl").unwrap_or_else(lockstepctl);
     let endpoint = format!("--endpoints={endpoint}");
-    let command = command(&program, &std::env::temp_dir(), &[&[endpoint.as_str()], args].concat(), &[]);
+    let common = [endpoint.as_str(), "--dial-timeout=30s", "--command-timeout=30s"];
+    command(&program, &std::env::temp_dir(), &[&common, args].concat(), &[])
+}
+
+fn ctl(endpoint: &str, args: &[&str]) -> Ended {
+    let command = ctl_command(endpoint, args);
     match args {
         ["elect", "-l", ..] => run_for(command, std::time::Duration::from_secs(10)),
         _ => run_to_end(command),
@@ -61,11 +67,11 @@ fn ctl(endpoint: &str, args: &[&str]) -> Ended {
 
 /// Runs a command that must succeed, and returns its output.
 fn ctl_ok(endpoint: &str, args: &[&str]) -> String {
-    let ended = ctl(endpoint, &[&["--dial-timeout=30s", "--command-timeout=30s"], args].concat());
+    let ended = ctl(endpoint, args);
     assert_eq!((ended.code, ended.stderr.as_str()), (Some(0), ""), "{args:?}: {}", ended.stdout);
     ended.stdout
 }
 
 fn three_members() -> Cluster {
-    Cluster::start(Kind::Lockstepd, 3).expect("our program")
+    Cluster::lockstep(3, &["--unsafe-no-fsync"])
 }

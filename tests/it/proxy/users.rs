@@ -6,17 +6,14 @@ use tonic::Code;
 use super::Proxy;
 use crate::auth::users::{SHORT_TOKENS, logged_in, outlast_tokens, with_alice};
 use crate::util::client::{Client, Watch};
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::Cluster;
+use crate::util::request::watch_of;
 
 const INVALID: &str = "etcdserver: invalid auth token";
 
-fn watch_of(key: &str) -> WatchCreateRequest {
-    WatchCreateRequest { key: key.into(), ..Default::default() }
-}
-
 fn start() -> (Cluster, Proxy) {
-    let flags = ["--unsafe-no-fsync", "--bcrypt-cost=4", SHORT_TOKENS];
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("a member");
+    let flags = ["--unsafe-no-fsync", SHORT_TOKENS];
+    let cluster = Cluster::lockstep(1, &flags);
     with_alice(&cluster);
     let proxy = Proxy::in_front_of("grpc-proxy", &cluster, &[]);
     (cluster, proxy)
@@ -36,8 +33,7 @@ fn a_slow_watch_misses_nothing_after_its_token_has_expired() {
     outlast_tokens();
     let root = logged_in(&cluster.members[0].client_url(), "root");
     // The client reads nothing meanwhile. These events are far longer than what may wait for it.
-    let put = PutRequest { key: "a".into(), value: vec![b'x'; 200 << 10].into(), ..Default::default() };
-    let revisions: Vec<i64> = (0..80).map(|_| root.put(put.clone()).expect("a put").header.unwrap().revision).collect();
+    let revisions: Vec<i64> = (0..80).map(|_| root.set("a", vec![b'x'; 200 << 10])).collect();
     let mut seen = Vec::new();
     while seen.len() < revisions.len() {
         let response = watch.next().expect("the stream goes on");

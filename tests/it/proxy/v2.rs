@@ -3,26 +3,26 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockstep::net::dialer::{Address, Dialer};
 use lockstep::net::tls::{Client, ClientSettings};
 use serde_json::Value;
 
 use crate::util::certificates::Authority;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::Cluster;
 use crate::util::http::{Connection, Response, http_get};
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
 use crate::util::process::{Process, command, lockstepd, start};
+use crate::util::wait::eventually;
 use crate::v2::client::ask;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(5);
 const LISTENING: &str = "v2 proxy started listening on client requests";
 
 fn cluster(members: usize) -> Cluster {
-    Cluster::start_with(Kind::Lockstepd, members, &["--enable-v2"]).expect("our program")
+    Cluster::lockstep(members, &["--enable-v2", "--unsafe-no-fsync"])
 }
 
 fn initial(cluster: &Cluster) -> String {
@@ -44,16 +44,7 @@ fn server(program: &Path, dir: &Path, port: &Port, flags: &[&str]) -> Process {
     start(command(program, dir, &args, &[]))
 }
 
-pub fn until<T>(what: &str, mut try_it: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(done) = try_it() {
-            return done;
-        }
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::sleep(PAUSE);
-    }
-}
+pub use crate::util::wait::eventually as until;
 
 fn modified(event: &str) -> (u64, String) {
     let event: Value = serde_json::from_str(event).unwrap_or_else(|error| panic!("{error}: {event:?}"));
@@ -93,7 +84,7 @@ fn polls(url: &str, mut since: u64) -> Vec<u64> {
 
 /// The member that gets the requests of the proxy.
 fn used(cluster: &Cluster, url: &str) -> usize {
-    until("a member", || {
+    eventually("a member", || {
         let (_, page) = http_get(url, "/v2/config/local/proxy")?;
         let page: Value = serde_json::from_str(&page).ok()?;
         cluster.members.iter().position(|member| page["endpoints"][0] == member.client_url())
@@ -141,7 +132,7 @@ fn members_that_crash_cause_no_errors() {
         });
         let progress = |count: usize| {
             let wanted = puts.load(Ordering::Relaxed) + count;
-            until("the puts go on", || (puts.load(Ordering::Relaxed) >= wanted || reader.is_finished()).then_some(()));
+            eventually("the puts go on", || puts.load(Ordering::Relaxed) >= wanted || reader.is_finished());
         };
         progress(10);
         for _ in 0..2 {
@@ -153,7 +144,7 @@ fn members_that_crash_cause_no_errors() {
         }
         is_over.store(true, Ordering::Relaxed);
         let (put, failed) = writer.join().expect("the writer has ended");
-        until("the last put", || (ask(&url, "PUT", "/v2/keys/k", "value=end").status == 200).then_some(()));
+        eventually("the last put", || ask(&url, "PUT", "/v2/keys/k", "value=end").status == 200);
         let seen = watchers.map(|watcher| watcher.join().expect("no watch fails"));
         (put, failed, reader.join().expect("no read fails"), seen)
     });
@@ -182,7 +173,7 @@ fn a_member_that_hangs_is_left() {
     let member = &cluster.members[used(&cluster, &url)];
     member.signal(libc::SIGSTOP);
     assert_eq!(ask(&url, "GET", "/v2/keys/k", "").status, 200);
-    until("a put", || (ask(&url, "PUT", "/v2/keys/k", "value=1").status == 200).then_some(()));
+    eventually("a put", || ask(&url, "PUT", "/v2/keys/k", "value=1").status == 200);
     let event = watcher.chunk().expect("an event");
     assert_eq!(modified(std::str::from_utf8(&event).expect("a text")).1, "\"1\"");
     member.signal(libc::SIGCONT);
@@ -194,7 +185,7 @@ fn a_member_that_hangs_is_left() {
 fn a_proxy_does_not_call_itself_without_end() {
     let port = Port::reserve();
     let advertised = format!("--advertise-client-urls={}", port.url());
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--enable-v2", &advertised]).expect("our program");
+    let cluster = Cluster::lockstep(1, &["--enable-v2", &advertised]);
     let dir = tempfile::tempdir().expect("a folder");
     let mut proxy = server(&lockstepd(), dir.path(), &port, &["--proxy=on", &initial(&cluster)]);
     proxy.line(LISTENING);
@@ -235,7 +226,7 @@ fn answers_are_those_of_etcds_proxy() {
             let flags = [&log[..], &[&mode, &initial]].concat();
             let mut proxy = server(&program, dir.path(), &port, &flags);
             proxy.line(LISTENING);
-            until("an answer", || http_get(&port.url(), "/v2/config/local/proxy"));
+            eventually("an answer", || http_get(&port.url(), "/v2/config/local/proxy"));
             // Both proxies must find the same tree.
             ask(&cluster.members[0].client_url(), "DELETE", "/v2/keys/a", "");
             let answers = REQUESTS.iter().map(|(method, target, form)| shown(ask(&port.url(), method, target, form)));
@@ -268,6 +259,10 @@ fn shown(mut answer: Response) -> Response {
     const VARYING: [&str; 6] =
         ["date", "x-raft-index", "x-raft-term", "x-etcd-index", "content-length", "transfer-encoding"];
     answer.headers.retain(|name, _| !VARYING.contains(&name.as_str()));
+    // etcd's proxy adds its own CORS headers to those of the member.
+    for (_, value) in answer.headers.iter_mut().filter(|(name, _)| name.starts_with("access-control-")) {
+        *value = value.lines().last().unwrap_or_default().to_owned();
+    }
     let mut body = String::new();
     for part in answer.body.split_inclusive(['"', ',', '}']) {
         let is_number = part.trim_matches([':', ',', '}']).parse::<u64>().is_ok();
@@ -289,7 +284,7 @@ fn a_data_directory_decides_who_uses_it() {
         let (dir, port) = (tempfile::tempdir().expect("a folder"), Port::reserve());
         let mut first = server(&program, dir.path(), &port, &[&log[..], &["--proxy=on", &initial]].concat());
         first.line(LISTENING);
-        first.terminate(PATIENCE).expect("it ends");
+        first.stop();
         let path = dir.path().join("p.etcd/proxy/cluster");
         assert_eq!(std::fs::read_to_string(&path).expect("a file"), file, "{program:?}");
         // Without --proxy, too, the directory is that of a proxy.
@@ -298,7 +293,7 @@ fn a_data_directory_decides_who_uses_it() {
             assert_eq!(again.line("server has been already initialized")["dir-type"], "proxy");
             again.line(LISTENING);
             assert_eq!(ask(&port.url(), "GET", "/v2/keys", "").status, 200);
-            again.terminate(PATIENCE).expect("it ends");
+            again.stop();
         }
         // etcd leaves a store of a member when it becomes a proxy, and does not start again. A log shows a member.
         std::fs::create_dir_all(dir.path().join("p.etcd/member/wal")).expect("a folder");

@@ -8,9 +8,10 @@ use serde_json::{Value, json};
 
 use super::client::ask;
 use super::differential::{FORM, JSON, Pair, Request, Source};
-use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::{Connection, Response};
 use crate::util::soak;
+use crate::util::steady;
+use crate::util::wait::eventually;
 
 /// The user of a request as `name:password`, or another value of the header `Authorization`. Then the method, the path,
 /// and the body.
@@ -187,8 +188,8 @@ fn change(url: &str, user: &str, method: &str, page: &str, body: &Value) -> Resp
 
 #[test]
 fn users_hold_at_every_member_and_changes_are_not_lost() {
-    let flags = ["--enable-v2", "--bcrypt-cost=4", "--unsafe-no-fsync"];
-    let mut three = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
+    let flags = ["--enable-v2", "--unsafe-no-fsync"];
+    let mut three = steady::three_members(&flags);
     let urls: Vec<String> = three.members.iter().map(|member| member.client_url()).collect();
     for (page, body) in [
         ("users/root", json!({ "user": "root", "password": "secret" })),
@@ -220,7 +221,7 @@ fn users_hold_at_every_member_and_changes_are_not_lost() {
         // After a quorum read, this member knows the users.
         let mut root = Connection::open(url);
         root.log_in("root:secret");
-        while root.ask("GET", "/v2/keys?quorum=true", "", b"").status != 200 {}
+        eventually("a quorum read", || root.ask("GET", "/v2/keys?quorum=true", "", b"").status == 200);
         assert_eq!(ask(url, "GET", "/v2/keys", "").status, 401);
         assert_eq!(change(url, "u:pw", "GET", "users", &Value::Null).status, 401);
     }

@@ -1,59 +1,48 @@
 //! The v2 API in clusters: restarts, snapshots for a slow member, expiry, and limits.
 
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::client::ask;
+use super::client::{ask, ask_until};
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::ctl::Ctl;
 use crate::util::http::{Connection, Response};
 use crate::util::oracle;
 use crate::util::release::{LOG_RELEASES, write_until_released};
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::util::wait::eventually;
 
 fn cluster(members: usize, flags: &[&str]) -> Cluster {
-    Cluster::start_with(Kind::Lockstepd, members, &[&["--enable-v2"], flags].concat()).expect("lockstepd is built")
+    Cluster::lockstep(members, &[&["--enable-v2", "--unsafe-no-fsync"], flags].concat())
 }
 
-/// Asks member `i` until the answer is good.
-fn until(
-    cluster: &Cluster,
-    i: usize,
-    (method, target, form): (&str, &str, &str),
-    good: impl Fn(&Response) -> bool,
-) -> Response {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let answer = ask(&cluster.members[i].client_url(), method, target, form);
-        if good(&answer) {
-            return answer;
-        }
-        assert!(Instant::now() < deadline, "{method} {target} at member {i}: {answer:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+fn set_v2_key(cluster: &Cluster, i: usize, key: &str, value: &str) -> Response {
+    ask_until(&cluster.members[i].client_url(), ("PUT", &format!("/v2/keys/{key}"), &format!("value={value}")), |r| {
+        r.status < 300
+    })
 }
 
-fn put(cluster: &Cluster, i: usize, key: &str, value: &str) -> Response {
-    until(cluster, i, ("PUT", &format!("/v2/keys/{key}"), &format!("value={value}")), |r| r.status < 300)
+/// Whether the release a536095 accepts this flag.
+fn is_released(flag: &str) -> bool {
+    flag != "--enable-v2" && !flag.starts_with("--bcrypt-cost")
 }
 
 fn all(cluster: &Cluster, i: usize) -> (u64, String) {
-    let all = ask(&cluster.members[i].client_url(), "GET", "/v2/keys?recursive=true&quorum=true", "");
+    let read = ("GET", "/v2/keys?recursive=true&quorum=true", "");
+    let all = ask_until(&cluster.members[i].client_url(), read, |r| r.status == 200);
     (all.index(), all.body)
 }
 
 #[test]
 fn a_restarted_member_has_its_keys_events_and_ttls() {
-    let mut one = cluster(1, &[]);
+    let mut one = Cluster::lockstep(1, &["--enable-v2"]);
     for value in 0..20 {
-        put(&one, 0, "a/b", &value.to_string());
+        set_v2_key(&one, 0, "a/b", &value.to_string());
     }
-    // The first key expires while the member is down, the second one after it.
-    put(&one, 0, "short?ttl=1", "x");
-    put(&one, 0, "long?ttl=6", "x");
+    // The short TTL ends while the member is down, the long one after that.
+    set_v2_key(&one, 0, "long?ttl=6", "x");
+    let index = set_v2_key(&one, 0, "short?ttl=1", "x").index();
     let watch = "/v2/keys/a?wait=true&recursive=true&waitIndex=10";
     let url = one.members[0].client_url();
-    let (expected, (index, _)) = (ask(&url, "GET", watch, ""), all(&one, 0));
+    let expected = ask(&url, "GET", watch, "");
     assert!(expected.body.starts_with(r#"{"action":"set","node":{"key":"/a/b","value":"6""#), "{expected:?}");
     one.members[0].kill();
     std::thread::sleep(Duration::from_secs(1));
@@ -67,34 +56,31 @@ fn a_restarted_member_has_its_keys_events_and_ttls() {
 
     // An operator can read the requests in the log.
     one.members[0].kill();
-    let mut dump = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
-    dump.args(["log", "dump", "--data-dir"]).arg(&one.members[0].data_dir);
-    let dump = dump.output().expect("lockstepctl runs");
-    let dump = String::from_utf8_lossy(&dump.stdout);
+    let dump = Ctl::within(&one.members[0].data_dir).ok("log dump --data-dir .");
     assert!(dump.contains(r#" v2 method=PUT path="/1/a/b" value="7""#), "{dump}");
 }
 
 #[test]
 fn any_member_answers_and_a_slow_one_receives_the_tree_in_a_snapshot() {
     let mut three = cluster(3, &["--snapshot-count=100", LOG_RELEASES]);
-    put(&three, 0, "early", "1");
+    set_v2_key(&three, 0, "early", "1");
     for i in 0..3 {
-        put(&three, i, &format!("from/{i}"), "x");
+        set_v2_key(&three, i, &format!("from/{i}"), "x");
         let (from, to) = (all(&three, i), all(&three, (i + 1) % 3));
         assert_eq!(from, to);
         // A write at one member reaches the watchers of another.
         let mut watcher = Connection::open(&three.members[(i + 2) % 3].client_url());
         watcher.send("GET", "/v2/keys/seen?wait=true", "", b"");
         assert_eq!(watcher.head().status, 200);
-        put(&three, i, "seen", &i.to_string());
+        set_v2_key(&three, i, "seen", &i.to_string());
         let event = String::from_utf8(watcher.chunk().expect("an event")).expect("a text");
         assert!(event.contains(&format!(r#""value":"{i}""#)), "{event}");
     }
     three.members[2].kill();
     for value in 0..300 {
-        put(&three, value % 2, "late", &value.to_string());
+        set_v2_key(&three, value % 2, "late", &value.to_string());
     }
-    write_until_released(&three, &[0, 1], || _ = put(&three, 0, "late", "last"));
+    write_until_released(&three, &[0, 1], || _ = set_v2_key(&three, 0, "late", "last"));
     three.members[2].restart();
     let expected = all(&three, 0);
     assert_eq!(all(&three, 2), expected);
@@ -113,17 +99,17 @@ fn only_a_store_with_keys_is_closed_to_earlier_releases() {
     let member = &mut one.members[0];
     assert_eq!(ask(&member.client_url(), "GET", "/v2/keys", "").status, 200);
     member.terminate();
-    member.args_mut().retain(|flag| flag != "--enable-v2");
+    member.args_mut().retain(|flag| is_released(flag));
     member.run_as(&released);
     member.restart();
     member.terminate();
     member.args_mut().push("--enable-v2".to_owned());
     member.run_as(&ours);
     member.restart();
-    put(&one, 0, "a", "1");
+    set_v2_key(&one, 0, "a", "1");
     let member = &mut one.members[0];
     member.terminate();
-    member.args_mut().retain(|flag| flag != "--enable-v2");
+    member.args_mut().retain(|flag| is_released(flag));
     member.run_as(&released);
     member.spawn();
     assert!(!member.wait_end().success());
@@ -138,20 +124,16 @@ fn nothing_is_written_while_a_member_runs_an_earlier_release() {
     let mut two = cluster(2, &[]);
     let old = &mut two.members[1];
     old.terminate();
-    old.args_mut().retain(|flag| flag != "--enable-v2");
+    old.args_mut().retain(|flag| is_released(flag));
     old.run_as(&released);
     let announcements = |log: String| log.matches("published local member to cluster through raft").count();
     let before = announcements(old.log());
     old.restart();
-    let deadline = Instant::now() + PATIENCE;
-    while announcements(old.log()) == before {
-        assert!(Instant::now() < deadline, "{}", old.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually("the member announces its release", || announcements(old.log()) != before);
     let url = two.members[0].client_url();
     // After a quorum read, this member knows which release the other one runs.
     for _ in 0..2 {
-        let read = until(&two, 0, ("GET", "/v2/keys?quorum=true", ""), |r| r.status == 200);
+        let read = ask_until(&two.members[0].client_url(), ("GET", "/v2/keys?quorum=true", ""), |r| r.status == 200);
         assert_eq!(read.index(), 3);
         let refused = ask(&url, "PUT", "/v2/keys/a", "value=1");
         assert!(refused.status == 500 && refused.body.contains("m1; upgrade them first"), "{refused:?}");
@@ -160,7 +142,7 @@ fn nothing_is_written_while_a_member_runs_an_earlier_release() {
     upgraded.terminate();
     upgraded.run_as(&ours);
     upgraded.restart();
-    put(&two, 0, "a", "1");
+    set_v2_key(&two, 0, "a", "1");
 }
 
 #[test]
@@ -184,7 +166,7 @@ fn clients_are_limited() {
             break;
         }
     }
-    until(&one, 0, ("GET", "/v2/stats/store", ""), watchers);
+    ask_until(&one.members[0].client_url(), ("GET", "/v2/stats/store", ""), watchers);
     // The events and the key have used up the quota.
     let refused = refused.expect("the quota is used up");
     assert_eq!(refused.status, 500);
@@ -202,7 +184,7 @@ fn clients_are_limited() {
 
 #[test]
 fn the_api_is_off_by_default() {
-    let one = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let one = Cluster::lockstep(1, &[]);
     for page in ["/v2/keys", "/v2/members", "/v2/stats/self"] {
         assert_eq!(ask(&one.members[0].client_url(), "GET", page, "").status, 404, "{page}");
     }

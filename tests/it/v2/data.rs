@@ -9,24 +9,20 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use lockstep::member::boot::STORE_PATH;
 use lockstep::member::v2::{Content, State as Tree};
 use lockstep::mvcc::{Bucket, Options, Store};
 use lockstep::os::disk::RealDisk;
-use lockstep::proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, PutRequest, RangeRequest};
+use lockstep::proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, RangeRequest};
 use prost::encoding::{decode_varint, encode_varint};
 
 use crate::cluster::membership::settle;
-use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
-use crate::util::http::Response;
 use crate::util::oracle::Etcd;
-use crate::v2::client::ask;
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::util::process::lockstepctl;
+use crate::v2::client::{ask, ask_until};
 
 /// Requests for keys of every kind: method, key with parameters, and form.
 const REQUESTS: &[(&str, &str, &str)] = &[
@@ -55,22 +51,9 @@ fn fill(url: &str) {
         let answer = ask(url, method, &format!("/v2/keys/{key}"), form);
         assert!(answer.status < 300 || form.contains("wrong") || key.contains("wrong"), "{key}: {answer:?}");
     }
-    until(url, ("GET", "/v2/keys/short", ""), |answer| answer.status == 404);
+    ask_until(url, ("GET", "/v2/keys/short", ""), |answer| answer.status == 404);
     for value in 0..10 {
         ask(url, "PUT", "/v2/keys/often", &format!("value={value}"));
-    }
-}
-
-/// Repeats a request until the answer is good.
-fn until(url: &str, (method, target, form): (&str, &str, &str), good: impl Fn(&Response) -> bool) -> Response {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let answer = ask(url, method, target, form);
-        if good(&answer) {
-            return answer;
-        }
-        assert!(Instant::now() < deadline, "{method} {target}: {answer:?}");
-        std::thread::sleep(Duration::from_millis(50));
     }
 }
 
@@ -150,10 +133,10 @@ fn keys_of_a_killed_etcd_are_imported_as_they_were() {
             assert!(error.contains("the log does not reach back to the first key"), "{error}");
             turn_into_etcd_2(data_dir);
         }
-        lockstepctl(&[&import(&cluster.members[0].data_dir, &made)[..], &[OsStr::new("--ignore-v2-keys")]].concat());
+        run_ok(&[&import(&cluster.members[0].data_dir, &made)[..], &[OsStr::new("--ignore-v2-keys")]].concat());
         assert!(tree(&made).get(b"/1/a").is_err(), "the keys were left out");
         std::fs::remove_dir_all(&made).expect("it was made");
-        lockstepctl(&import(&cluster.members[0].data_dir, &made));
+        run_ok(&import(&cluster.members[0].data_dir, &made));
         let user = tree(&made).get(b"/2/users/root").expect("the user").node;
         assert!(
             matches!(&user.content, Content::Value(json) if json.starts_with(br#"{"user":"root","password":"$2a$"#))
@@ -163,7 +146,7 @@ fn keys_of_a_killed_etcd_are_imported_as_they_were() {
         member.switch_to(Kind::Lockstepd, &made);
         member.restart();
         assert_eq!(Seen::of(&url), before);
-        let next = until(&url, ("PUT", "/v2/keys/new", "value=x"), |answer| answer.status == 201);
+        let next = ask_until(&url, ("PUT", "/v2/keys/new", "value=x"), |answer| answer.status == 201);
         assert_eq!(next.index(), before.index + 1);
         let before = Seen::of(&url);
         cluster.members[0].restart();
@@ -196,12 +179,12 @@ fn members_that_are_imported_on_their_own_agree() {
     cluster.members[2].restart();
     change_members(&cluster, "http://127.0.0.1:2");
     let urls: Vec<String> = cluster.members.iter().map(|member| member.client_url()).collect();
-    until(&urls[0], ("PUT", "/v2/keys/last", "value=x"), |answer| answer.status == 201);
+    ask_until(&urls[0], ("PUT", "/v2/keys/last", "value=x"), |answer| answer.status == 201);
     let before = Seen::of(&urls[0]);
     cluster.members.iter_mut().for_each(|member| member.kill());
     for member in &mut cluster.members {
         let made = member.data_dir.with_extension("made");
-        lockstepctl(&import(&member.data_dir, &made));
+        run_ok(&import(&member.data_dir, &made));
         member.switch_to(Kind::Lockstepd, &made);
         member.spawn();
     }
@@ -209,7 +192,7 @@ fn members_that_are_imported_on_their_own_agree() {
     for url in &urls {
         assert_eq!(Seen::of(url), before, "{url}");
     }
-    let next = until(&urls[2], ("POST", "/v2/keys/queue", "value=x"), |answer| answer.status == 201);
+    let next = ask_until(&urls[2], ("POST", "/v2/keys/queue", "value=x"), |answer| answer.status == 201);
     assert_eq!(next.index(), before.index + 1);
     let expected = Seen::of(&urls[2]);
     assert!(urls.iter().all(|url| Seen::of(url) == expected));
@@ -223,7 +206,7 @@ fn a_backup_by_etcdctl_is_restored() {
         let Some(mut cluster) = Cluster::start_with(Kind::Etcd(Etcd::V34), 1, &flags) else { return };
         let url = cluster.members[0].client_url();
         fill(&url);
-        put(&cluster.client(0), "v3", "x");
+        cluster.client(0).set("v3", "x");
         cluster.members[0].terminate();
         let dir = cluster.dir().to_owned();
         let [backup, made, saved, again] = ["backup", "made", "saved.db", "again"].map(|name| dir.join(name));
@@ -255,7 +238,7 @@ fn a_backup_by_etcdctl_is_restored() {
         assert_eq!(seen(&cluster), expected);
 
         // Lockstep's own snapshots have the keys, too.
-        lockstepctl(&["--endpoints".as_ref(), url.as_ref(), "snapshot".as_ref(), "save".as_ref(), saved.as_os_str()]);
+        run_ok(&["--endpoints".as_ref(), url.as_ref(), "snapshot".as_ref(), "save".as_ref(), saved.as_os_str()]);
         restore(&cluster, &saved, &again).expect("a restore");
         let member = &mut cluster.members[0];
         member.terminate();
@@ -268,16 +251,10 @@ fn a_backup_by_etcdctl_is_restored() {
 /// Restores a snapshot or a folder to a data directory for member 0.
 fn restore(cluster: &Cluster, from: &Path, to: &Path) -> Result<String, String> {
     let (name, peer) = (&cluster.members[0].name, cluster.members[0].peer_url());
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
+    let mut command = Command::new(lockstepctl());
     command.args(["snapshot", "restore", "--name", name, "--initial-cluster", &format!("{name}={peer}")]);
     command.args(["--initial-advertise-peer-urls", &peer, "--data-dir"]).args([to, from]);
     said(command.output().expect("lockstepctl runs"))
-}
-
-fn put(client: &Client, key: &str, value: &str) {
-    client
-        .put(PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() })
-        .expect("a put");
 }
 
 /// The v2 API's tree in the store of a stopped member.
@@ -303,13 +280,13 @@ fn etcdctl_v2(words: &[&str]) {
     assert!(done.status.success(), "{words:?}: {done:?}");
 }
 
-fn lockstepctl(words: &[&OsStr]) -> String {
+fn run_ok(words: &[&OsStr]) -> String {
     run(words).unwrap_or_else(|said| panic!("{words:?}: {said}"))
 }
 
 /// Runs `lockstepctl`. Returns everything that it prints, as an error if it fails.
 fn run(words: &[&OsStr]) -> Result<String, String> {
-    said(Command::new(env!("CARGO_BIN_EXE_lockstepctl")).args(words).output().expect("lockstepctl runs"))
+    said(Command::new(lockstepctl()).args(words).output().expect("lockstepctl runs"))
 }
 
 fn said(Output { status, stdout, stderr }: Output) -> Result<String, String> {

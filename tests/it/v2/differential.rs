@@ -7,7 +7,6 @@
 //! begins with an empty tree.
 
 use std::collections::BTreeMap;
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use lockstep::base64;
@@ -15,11 +14,11 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use serde_json::Value;
 
-use super::client::ask;
 use crate::util::cluster::{Cluster, Kind};
-use crate::util::http::{Connection, Response};
+use crate::util::http::{Connection, Response, http_get};
 use crate::util::oracle::Etcd;
 use crate::util::soak;
+use crate::util::wait::eventually;
 
 const STEPS: u64 = 40;
 pub const FORM: &str = "application/x-www-form-urlencoded";
@@ -62,8 +61,8 @@ impl Pair {
 
     pub fn start_with(keys: Keys) -> Option<Pair> {
         let flags: &[&str] = match keys {
-            Keys::Tree => &["--enable-v2"],
-            Keys::Store => &["--enable-v2", "--experimental-enable-v2v3=/v2"],
+            Keys::Tree => &["--unsafe-no-fsync", "--enable-v2"],
+            Keys::Store => &["--unsafe-no-fsync", "--enable-v2", "--experimental-enable-v2v3=/v2"],
         };
         let mut theirs = Cluster::prepare(Kind::Etcd(Etcd::V34), 1, flags)?;
         let member = &mut theirs.members[0];
@@ -76,12 +75,8 @@ impl Pair {
             }
             // In this mode, etcd does not answer health checks.
             Keys::Store => {
-                let (url, deadline) = (member.client_url(), Instant::now() + Duration::from_secs(60));
-                let is_up = || TcpStream::connect(url.trim_start_matches("http://")).is_ok();
-                while !is_up() || ask(&url, "GET", "/v2/keys", "").status != 200 {
-                    assert!(Instant::now() < deadline, "{}", member.log());
-                    std::thread::sleep(Duration::from_millis(20));
-                }
+                let url = member.client_url();
+                eventually("etcd serves keys", || matches!(http_get(&url, "/v2/keys"), Some((200, _))));
             }
         }
         let clusters = [theirs, Cluster::start_with(Kind::Lockstepd, 1, flags)?];
@@ -342,9 +337,9 @@ fn compare(keys: Keys, expected: &str) {
             *outcomes.entry(format!("{} {}", request.method, code.unwrap_or(u64::from(ours.status)))).or_default() += 1;
         }
         for (target, connections) in &mut watches {
-            let told = heard(connections);
-            assert_eq!(told[0], told[1], "{target}; seed {seed}, sequence {sequence}:\n{}", story.join("\n"));
-            let kind = if told[0].is_empty() { "watch without events" } else { "watch with events" };
+            let case = format!("{target}; seed {seed}, sequence {sequence}:\n{}", story.join("\n"));
+            let told = equal_events(connections, &case);
+            let kind = if told.is_empty() { "watch without events" } else { "watch with events" };
             *outcomes.entry(kind.to_owned()).or_default() += 1;
         }
         if is_store {
@@ -384,11 +379,10 @@ fn empty(pair: &mut Pair) -> u64 {
     pair.ask(&Request::new("GET", "/v2/keys", "", ""))[1].index()
 }
 
-/// What both servers have sent to a watcher. A server may still be sending, so a difference is looked at again.
-fn heard(connections: &mut [Connection; 2]) -> [String; 2] {
-    let deadline = Instant::now() + Duration::from_secs(10);
+/// Waits until both servers have sent the same events to a watcher, and returns the events.
+fn equal_events(connections: &mut [Connection; 2], case: &str) -> String {
     let mut told = [String::new(), String::new()];
-    loop {
+    eventually(case, || {
         for (connection, told) in connections.iter_mut().zip(&mut told) {
             told.push_str(&connection.rest(Duration::from_millis(2)));
         }
@@ -399,10 +393,8 @@ fn heard(connections: &mut [Connection; 2]) -> [String; 2] {
             let end = if told.ends_with("0\r\n\r\n") { "end" } else { "" };
             comparable(&lines) + end
         });
-        if events[0] == events[1] || Instant::now() > deadline {
-            return events;
-        }
-    }
+        if events[0] == events[1] { Ok(events[0].clone()) } else { Err(events) }
+    })
 }
 
 /// Requests that are not generated: other pages, and what is odd about them.

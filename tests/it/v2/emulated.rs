@@ -1,14 +1,14 @@
 //! The v2 API on keys of the v3 store, beyond the generated requests of `differential.rs`: users, what etcd answers by
 //! closing the connection or by ending, and keys that clients of the v3 API write.
 
-use lockstep::proto::etcdserverpb::{CompactionRequest, PutRequest};
+use lockstep::proto::etcdserverpb::CompactionRequest;
 use lockstep_server::v2::v2v3::layout::Layout;
 use proptest::prelude::*;
 
 use super::client::ask;
 use super::differential::{FORM, JSON, Keys, Pair, Request};
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::Cluster;
 use crate::util::http::{Connection, Response};
 use crate::util::soak;
 
@@ -53,12 +53,12 @@ fn users_in_the_store_have_the_answers_of_etcd() {
 
 fn member() -> (Cluster, String, Client) {
     let flags = ["--enable-v2", "--experimental-enable-v2v3=/v2"];
-    let one = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let one = Cluster::lockstep(1, &flags);
     let (url, client) = (one.members[0].client_url(), one.client(0));
     (one, url, client)
 }
 
-fn put(url: &str, key: &str) -> Response {
+fn set_v2_key(url: &str, key: &str) -> Response {
     let done = ask(url, "PUT", &format!("/v2/keys/{key}"), "value=1");
     assert!(done.status < 300, "{done:?}");
     done
@@ -77,7 +77,7 @@ fn there_is_an_answer_where_etcd_has_none() {
     assert_eq!(watcher.head().status, 200);
     assert_eq!(ask(&url, "DELETE", "/v2/keys/a", "").status, 404);
     assert_eq!(ask(&url, "DELETE", "/v2/keys/a?dir=true", "").status, 412);
-    let index = put(&url, "a/b").index();
+    let index = set_v2_key(&url, "a/b").index();
     let event = String::from_utf8(watcher.chunk().expect("an event")).expect("a text");
     let start = r#"{"action":"set","node":{"key":"/a/b","value":"1","modifiedIndex":"#;
     assert_eq!(event, format!("{start}{index},\"createdIndex\":{index}}}}}\n"));
@@ -87,11 +87,11 @@ fn there_is_an_answer_where_etcd_has_none() {
 #[test]
 fn keys_and_events_are_those_that_a_client_asks_for() {
     let (_one, url, _) = member();
-    put(&url, "foo/x");
-    let after = put(&url, "foobar/x").index() + 1;
+    set_v2_key(&url, "foo/x");
+    let after = set_v2_key(&url, "foobar/x").index() + 1;
     let listed = ask(&url, "GET", "/v2/keys/foo", "").body;
     assert!(listed.contains("/foo/x") && !listed.contains("/foobar"), "{listed}");
-    let next = put(&url, "foobar/y").index();
+    let next = set_v2_key(&url, "foobar/y").index();
     assert_eq!(after, next);
     let event = ask(&url, "GET", &format!("/v2/keys/foobar?wait=true&recursive=true&waitIndex={after}"), "");
     assert!(event.body.contains("/foobar/y"), "{event:?}");
@@ -105,20 +105,17 @@ fn keys_and_events_are_those_that_a_client_asks_for() {
 #[test]
 fn clients_of_both_apis_see_the_same_keys() {
     let (_one, url, client) = member();
-    let put = |key: &'static str, value: &'static str| {
-        client.put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }).expect("a put")
-    };
     let mut watcher = Connection::open(&url);
     watcher.send("GET", "/v2/keys/new?wait=true", "", b"");
     assert_eq!(watcher.head().status, 200);
-    put("/v2/002/k//1/new", "from v3");
+    client.set("/v2/002/k//1/new", "from v3");
     let event = String::from_utf8(watcher.chunk().expect("an event")).expect("a text");
     assert!(event.starts_with(r#"{"action":"set","node":{"key":"/new","value":"from v3""#), "{event}");
     let read = ask(&url, "GET", "/v2/keys/new", "");
     assert!(read.body.contains("from v3"), "{read:?}");
     // What has not the form of a key of the v2 API is not shown.
     for odd in ["/v2/x", "/v2/002/k/", "/v2/002/k//1//", "/v2/002/k//1/a/b/c", "/v2/99/k//1/a"] {
-        put(odd, "x");
+        client.set(odd, "x");
     }
     let all = ask(&url, "GET", "/v2/keys?recursive=true", "");
     assert_eq!(all.status, 200);

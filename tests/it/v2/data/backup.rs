@@ -5,11 +5,12 @@ use std::process::Command;
 
 use lockstep::proto::etcdserverpb::RangeRequest;
 
-use super::{Seen, fill, put, restore, said};
+use super::{Seen, fill, restore, said};
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::process::lockstepctl;
 
 fn backup(endpoint: &str, from: &Path, to: &Path) -> Result<String, String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
+    let mut command = Command::new(lockstepctl());
     command.env("ETCDCTL_API", "2").args(["--endpoints", endpoint, "backup", "--data-dir"]).arg(from);
     said(command.arg("--backup-dir").arg(to).output().expect("lockstepctl runs"))
 }
@@ -17,7 +18,7 @@ fn backup(endpoint: &str, from: &Path, to: &Path) -> Result<String, String> {
 /// A server is asked for a snapshot. After a crash, the backup also has what is only in the log.
 #[test]
 fn a_backup_has_the_keys_of_both_apis() {
-    let Some(mut cluster) = Cluster::start_with(Kind::Lockstepd, 1, &["--enable-v2"]) else { return };
+    let mut cluster = Cluster::lockstep(1, &["--enable-v2"]);
     let (dir, data_dir) = (cluster.dir().to_owned(), cluster.members[0].data_dir.clone());
     let url = cluster.members[0].client_url();
     let seen = |cluster: &Cluster| {
@@ -26,14 +27,14 @@ fn a_backup_has_the_keys_of_both_apis() {
         (keys, hidden, cluster.client(0).range(all).expect("a range").kvs)
     };
     fill(&url);
-    put(&cluster.client(0), "v3", "x");
+    cluster.client(0).set("v3", "x");
     let error = backup("http://127.0.0.1:1", &data_dir, &dir.join("never")).expect_err("it is another endpoint");
     assert!(error.contains("none of the endpoints is this member") && !dir.join("never").exists(), "{error}");
 
     let mut backups = vec![(dir.join("parent/of the/running"), seen(&cluster))];
     assert_eq!(backup(&url, &data_dir, &backups[0].0).as_deref(), Ok(""));
-    put(&cluster.client(0), "v3", "y");
-    put(&cluster.client(0), "more", "z");
+    cluster.client(0).set("v3", "y");
+    cluster.client(0).set("more", "z");
     backups.push((dir.join("stopped"), seen(&cluster)));
     cluster.members[0].kill();
     assert_eq!(backup(&url, &data_dir, &backups[1].0).as_deref(), Ok(""));

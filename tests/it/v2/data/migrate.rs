@@ -10,10 +10,11 @@ use std::process::Command;
 use lockstep::proto::etcdserverpb::DeleteRangeRequest;
 use lockstep::proto::mvccpb::KeyValue;
 
-use super::{copy_dir, fill, import, lockstepctl, put, run, said, until, without_ttl};
+use super::{ask_until, copy_dir, fill, import, run, run_ok, said, without_ttl};
 use crate::recovery::snapshot::State;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
+use crate::util::process::lockstepctl;
 
 /// Keeps what it reads in a file of its own, and writes the key `/made`. It ends later, because etcdctl can lose the
 /// output of a program that ends at once.
@@ -58,8 +59,8 @@ fn keys_move_to_the_v3_api_as_with_etcdctl() {
         assert!(!expected.is_empty());
 
         let ours = dir.join(format!("ours-{name}"));
-        lockstepctl(&import(&data_dir, &ours));
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
+        run_ok(&import(&data_dir, &ours));
+        let mut command = Command::new(lockstepctl());
         let done = command.env("SEEN_BY", "lockstep").args(migrate(&ours, &more)).output().expect("it runs");
         let text = said(done).expect("a migration");
         assert!(text.contains(&format!("{} keys written", expected.len())), "{text}");
@@ -76,10 +77,10 @@ fn keys_move_to_the_v3_api_as_with_etcdctl() {
 
 #[test]
 fn a_migration_can_be_repeated() {
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--enable-v2"]).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &["--enable-v2"]);
     let (url, data_dir) = (cluster.members[0].client_url(), cluster.members[0].data_dir.clone());
     let set = |key: &str, value: &str| {
-        until(&url, ("PUT", &format!("/v2/keys/{key}"), &format!("value={value}")), |answer| answer.status < 300);
+        ask_until(&url, ("PUT", &format!("/v2/keys/{key}"), &format!("value={value}")), |answer| answer.status < 300);
     };
     // `value` and `version` of each key of the v3 API.
     let keys = |cluster: &Cluster| -> Vec<String> {
@@ -99,18 +100,18 @@ fn a_migration_can_be_repeated() {
     set("a", "1");
     set("b", "1");
     // The store has a key, so the others get new revisions.
-    put(&cluster.client(0), "/own", "x");
-    put(&cluster.client(0), "/b", "1");
+    cluster.client(0).set("/own", "x");
+    cluster.client(0).set("/b", "1");
     again(&mut cluster, "1 keys written");
     assert_eq!(keys(&cluster), ["/a=1 1", "/b=1 1", "/own=x 1"]);
     again(&mut cluster, "0 keys written");
     // A key that was changed in the v3 API only stays as it is.
-    put(&cluster.client(0), "/b", "2");
+    cluster.client(0).set("/b", "2");
     set("a", "2");
     set("c", "1");
     again(&mut cluster, "2 keys written");
     assert_eq!(keys(&cluster), ["/a=2 2", "/b=2 2", "/c=1 1", "/own=x 1"]);
-    put(&cluster.client(0), "/a", "3");
+    cluster.client(0).set("/a", "3");
     set("a", "4");
     set("d", "1");
     again(&mut cluster, "1 keys have another value in the v3 API, such as \"/a\": nothing was migrated");
@@ -120,10 +121,10 @@ fn a_migration_can_be_repeated() {
 /// The first migration leaves out keys with a TTL, and the third one those that the v3 API has deleted.
 #[test]
 fn another_migration_copies_what_was_left_out() {
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--enable-v2"]).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &["--enable-v2"]);
     let (url, data_dir) = (cluster.members[0].client_url(), cluster.members[0].data_dir.clone());
-    until(&url, ("PUT", "/v2/keys/a", "value=1"), |answer| answer.status < 300);
-    until(&url, ("PUT", "/v2/keys/lasts", "value=1&ttl=5000"), |answer| answer.status < 300);
+    ask_until(&url, ("PUT", "/v2/keys/a", "value=1"), |answer| answer.status < 300);
+    ask_until(&url, ("PUT", "/v2/keys/lasts", "value=1&ttl=5000"), |answer| answer.status < 300);
     let delete = DeleteRangeRequest { key: "/a".into(), ..Default::default() };
     for (flags, expected) in [(&["--no-ttl".as_ref()][..], 1), (&[], 1), (&[], 0)] {
         cluster.members[0].kill();
@@ -137,13 +138,13 @@ fn another_migration_copies_what_was_left_out() {
 
 #[test]
 fn a_member_that_is_behind_is_not_migrated() {
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 3, &["--enable-v2"]).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &["--enable-v2"]);
     let url = cluster.members[0].client_url();
-    until(&url, ("PUT", "/v2/keys/a", "value=1"), |answer| answer.status < 300);
-    until(&cluster.members[2].client_url(), ("GET", "/v2/keys/a", ""), |answer| answer.status == 200);
+    ask_until(&url, ("PUT", "/v2/keys/a", "value=1"), |answer| answer.status < 300);
+    ask_until(&cluster.members[2].client_url(), ("GET", "/v2/keys/a", ""), |answer| answer.status == 200);
     cluster.members[2].terminate();
-    until(&url, ("PUT", "/v2/keys/b", "value=1"), |answer| answer.status < 300);
-    until(&cluster.members[1].client_url(), ("GET", "/v2/keys/b", ""), |answer| answer.status == 200);
+    ask_until(&url, ("PUT", "/v2/keys/b", "value=1"), |answer| answer.status < 300);
+    ask_until(&cluster.members[1].client_url(), ("GET", "/v2/keys/b", ""), |answer| answer.status == 200);
     for member in &mut cluster.members[..2] {
         member.terminate();
     }
@@ -160,10 +161,10 @@ fn a_member_that_is_behind_is_not_migrated() {
 
 #[test]
 fn etcdutl_migrates_to_a_version() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let (dir, ours) = (cluster.dir().to_owned(), cluster.members[0].data_dir.clone());
     let etcdutl = dir.join("etcdutl");
-    symlink(env!("CARGO_BIN_EXE_lockstepctl"), &etcdutl).expect("a link");
+    symlink(lockstepctl(), &etcdutl).expect("a link");
     let run = |program: &Path, data_dir: &Path, words: &[&str]| {
         let done = Command::new(program).arg("migrate").arg("--data-dir").arg(data_dir).args(words).output();
         let done = done.expect("it runs");

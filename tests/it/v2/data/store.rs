@@ -1,6 +1,6 @@
 //! The reader of etcd's v2 store: random trees, invalid ones, and large ones.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use lockstep::interop::etcd::Member;
@@ -10,6 +10,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use crate::util::soak;
+use crate::util::thread_time::thread_time;
 
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
@@ -131,7 +132,7 @@ fn times_are_those_of_go() {
 
 #[test]
 fn large_and_deep_stores_are_read_in_time() {
-    let start = Instant::now();
+    let start = thread_time();
     let keys: serde_json::Map<String, Value> =
         (0..100_000).map(|i| (format!("key{i}"), node(i, NEVER, "some value of a key", None))).collect();
     let read = V2Store::read(store(Value::Object(keys)).as_bytes()).expect("a store");
@@ -147,5 +148,6 @@ fn large_and_deep_stores_are_read_in_time() {
     let read = V2Store::read(deep.as_bytes()).expect("a store");
     let last = read.nodes.last().expect("a node");
     assert_eq!((last.directory, &last.value), (Some(1_000), &Some(Bytes::from_static(b"deep"))));
-    assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
+    let took = thread_time() - start;
+    assert!(took < Duration::from_secs(60), "{took:?}");
 }
