@@ -1,7 +1,6 @@
 //! Requests of the v2 API.
 
-pub use crate::util::http::Connection;
-use crate::util::http::Response;
+use crate::util::http::{Connection, Response};
 use crate::util::wait::eventually;
 
 /// One request on a connection of its own. The body is a form.

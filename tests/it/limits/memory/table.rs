@@ -10,8 +10,9 @@
 //! ```
 
 use super::*;
+use crate::util::http::Connection;
 use crate::util::soak;
-use crate::v2::client::{Connection, ask};
+use crate::v2::client::ask;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const TOO_MANY: &str = "too many requests";
