@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::future::{Future, pending};
 use std::pin::Pin;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 use axum::Router;
 use axum::extract::Request;
@@ -12,13 +12,14 @@ use axum::routing::post;
 use lockstep_server::telemetry::traces::messages::{
     Attribute, EXPORT_PATH, ExportRequest, ExportResponse, SpanRecord, Value,
 };
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tonic::server::{Grpc, UnaryService};
 use tonic::{Code, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::port::Port;
+use super::wait::eventually;
 
 /// How a collector answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,14 +51,15 @@ pub struct Collector {
 struct Shared {
     mood: Mood,
     spans: Mutex<Vec<Received>>,
-    arrived: Condvar,
+    /// The newest request that [`Mood::Hangs`] has received.
+    held: Mutex<Weak<usize>>,
     requests: Mutex<Vec<Instant>>,
 }
 
 impl Collector {
     pub fn start(port: &Port, mood: Mood) -> Collector {
         let shared =
-            Arc::new(Shared { mood, spans: Mutex::default(), arrived: Condvar::new(), requests: Mutex::default() });
+            Arc::new(Shared { mood, spans: Mutex::default(), held: Mutex::default(), requests: Mutex::default() });
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
         let service = Service(shared.clone());
@@ -74,13 +76,15 @@ impl Collector {
 
     /// Waits until the spans that have arrived fulfil a condition, and returns them.
     pub fn wait_for(&self, what: &str, is_enough: impl Fn(&[Received]) -> bool) -> Vec<Received> {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        let mut spans = self.shared.spans.lock();
-        while !is_enough(&spans) {
-            let waited = self.shared.arrived.wait_until(&mut spans, deadline);
-            assert!(!waited.timed_out(), "waiting for {what}, and there is only: {:#?}", names(&spans));
-        }
-        spans.clone()
+        eventually(what, || {
+            let spans = self.spans();
+            if is_enough(&spans) { Ok(spans) } else { Err(names(&spans).join(", ")) }
+        })
+    }
+
+    /// The number, from 1, of the request that [`Mood::Hangs`] holds. `None` if the member waits for no answer.
+    pub fn held_request(&self) -> Option<usize> {
+        self.shared.held.lock().upgrade().map(|number| *number)
     }
 
     /// When each request has arrived.
@@ -131,7 +135,15 @@ impl UnaryService<ExportRequest> for Service {
                 return Box::pin(async move { Err(Status::with_details(code, "busy", details.into())) });
             }
             Mood::HangsOnce if self.0.requests.lock().len() == 1 => return Box::pin(pending()),
-            Mood::Hangs => return Box::pin(pending()),
+            Mood::Hangs => {
+                let number = Arc::new(self.0.requests.lock().len());
+                *self.0.held.lock() = Arc::downgrade(&number);
+                // The server drops this future when the member cancels the request.
+                return Box::pin(async move {
+                    let _held = number;
+                    pending().await
+                });
+            }
             Mood::Refuses => return Box::pin(async { Err(Status::permission_denied("no token")) }),
             Mood::Accepts | Mood::HangsOnce | Mood::Busy(..) => {}
         }
@@ -146,7 +158,6 @@ impl UnaryService<ExportRequest> for Service {
                 }
             }
         }
-        self.0.arrived.notify_all();
         Box::pin(async { Ok(Response::new(ExportResponse::default())) })
     }
 }

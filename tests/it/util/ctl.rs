@@ -33,13 +33,19 @@ impl Ctl {
         let args: Vec<String> = line.split_whitespace().map(|word| word.replace('␣', " ")).collect();
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let env: Vec<(&str, &str)> = self.env.iter().map(|(name, value)| (&**name, &**value)).collect();
-        process::command(Path::new(env!("CARGO_BIN_EXE_lockstepctl")), &self.dir, &args, &env)
+        process::command(&process::lockstepctl(), &self.dir, &args, &env)
     }
 
     pub fn run(&self, line: &str) -> Ended {
         let output = self.command(line).output().expect("lockstepctl runs");
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         Ended { code: output.status.code(), stdout: text(&output.stdout), stderr: text(&output.stderr) }
+    }
+
+    /// The standard output of a command that succeeds, or the standard error of one that fails.
+    pub fn attempt(&self, line: &str) -> Result<String, String> {
+        let ended = self.run(line);
+        if ended.code == Some(0) { Ok(ended.stdout) } else { Err(ended.stderr) }
     }
 
     /// The standard output of a command that must succeed.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use super::wait::eventually;
+
 #[derive(Default)]
 pub struct Page {
     /// The help text and the type of each metric family, by the family's name.
@@ -33,6 +35,12 @@ impl Page {
             }
         }
         page
+    }
+
+    /// Waits until the page fulfils a condition.
+    #[track_caller]
+    pub fn when(url: &str, condition: &str, holds: impl Fn(&Page) -> bool) -> Page {
+        eventually(&format!("{url} shows {condition}"), || Some(Page::of(url)).filter(&holds))
     }
 
     pub fn value(&self, sample: &str) -> f64 {

@@ -35,6 +35,10 @@ pub use lockstep_testing::{skip, small_disk, soak, wait};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
+/// Flags for several members whose test is about neither elections nor durability: a slow disk or a pause of a few
+/// seconds causes no election.
+pub const STEADY: [&str; 2] = ["--election-timeout=5000", "--unsafe-no-fsync"];
+
 /// A value that the store cannot compress, also not with the help of other such values.
 pub fn noise(bytes: usize) -> Vec<u8> {
     static SEED: AtomicU64 = AtomicU64::new(0);

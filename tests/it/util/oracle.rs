@@ -42,12 +42,20 @@ impl Etcd {
 
 /// The path of `go`. If it is missing, reports a skip and returns `None`.
 pub fn go() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let go = std::env::split_paths(&path).map(|folder| folder.join("go")).find(|go| go.is_file());
+    let go = in_path("go");
     if go.is_none() {
         skip("Go is missing");
     }
     go
+}
+
+/// The path of a program of the system. If `PATH` lacks the program, reports a skip and returns `None`.
+pub fn tool(name: &str) -> Option<PathBuf> {
+    let path = in_path(name);
+    if path.is_none() {
+        skip(&format!("{name} is missing"));
+    }
+    path
 }
 
 /// The path of SeaweedFS, an S3 server. If it is missing, reports a skip and returns `None`.
@@ -57,6 +65,10 @@ pub fn seaweedfs() -> Option<PathBuf> {
         missing("SeaweedFS");
     }
     path
+}
+
+fn in_path(name: &str) -> Option<PathBuf> {
+    std::env::split_paths(&std::env::var_os("PATH")?).map(|folder| folder.join(name)).find(|path| path.is_file())
 }
 
 fn oracles() -> PathBuf {

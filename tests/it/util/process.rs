@@ -117,6 +117,11 @@ impl Process {
         Process::spawn(command, log_file.to_owned(), None)
     }
 
+    /// Starts a program whose outputs the test has connected itself.
+    pub fn without_log(command: Command) -> Process {
+        Process::spawn(command, PathBuf::from("/dev/null"), None)
+    }
+
     fn spawn(mut command: Command, log_file: PathBuf, temporary: Option<TempPath>) -> Process {
         let mut unseen = BufReader::new(File::open(&log_file).expect("the log file opens"));
         unseen.seek(SeekFrom::End(0)).expect("the log is a file");
@@ -250,6 +255,21 @@ pub fn wait_for_log(pid: u32) {
     while tasks().any(is_writing) && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(1));
     }
+}
+
+/// Waits until these processes have done all that they can with each other's messages: three times in a row, none of
+/// their threads runs or waits for a processor or a disk.
+pub fn wait_all_idle(pids: &[u32]) {
+    let is_busy = |task: std::fs::DirEntry| {
+        let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+        stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['R', 'D']))
+    };
+    let tasks = || pids.iter().flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/task"))).flatten().flatten();
+    let mut idle_times = 0;
+    eventually("the processes are idle", || {
+        idle_times = if tasks().any(is_busy) { 0 } else { idle_times + 1 };
+        idle_times >= 3
+    });
 }
 
 pub fn read_log(file: &Path) -> String {
