@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockstep_proto::health::health_client::HealthClient;
 use lockstep_proto::health::{HealthCheckRequest, HealthCheckResponse};
@@ -13,8 +13,10 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request};
 
 use crate::api::gateway::{Pair, ask};
+use crate::util::STEADY;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
+use crate::util::wait::{PATIENCE, eventually};
 
 const LOG: &str = "/config/local/log";
 
@@ -47,8 +49,7 @@ fn the_log_level_changes_as_in_3_4() {
 /// are still logged.
 #[test]
 fn the_log_has_only_lines_of_its_level() {
-    let cluster =
-        Cluster::start_with(Kind::Lockstepd, 1, &["--host-whitelist=localhost,127.0.0.1"]).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &["--host-whitelist=localhost,127.0.0.1"]);
     let member = &cluster.members[0];
     let url = member.client_url();
     let set = |level: &str| {
@@ -57,10 +58,13 @@ fn the_log_has_only_lines_of_its_level() {
     };
     // Returns the number of lines in the member's log that have this level.
     let lines = |level: &str| member.log().matches(&format!("\"level\":\"{level}\"")).count();
+    // A slow machine causes other warnings.
+    let is_refusal = |line: &&str| line.contains("\"level\":\"warn\"") && line.contains("bad.example");
+    let refusals = || member.log().lines().filter(is_refusal).count();
     let warn = || {
-        let before = lines("warn");
+        let before = refusals();
         assert_eq!(ask(&url, "GET", "/health", "Host: bad.example\r\n", b"").status, 421);
-        lines("warn") - before
+        refusals() - before
     };
     assert_eq!((warn(), lines("debug")), (1, 0));
     set("ERROR");
@@ -128,30 +132,26 @@ struct Sample {
 fn a_cpu_profile_shows_running_functions() {
     // A member that waits for a slow disk gives hardly any samples.
     let flags = ["--enable-pprof", "--unsafe-no-fsync"];
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &flags);
     let url = cluster.members[0].client_url();
     let is_over = AtomicBool::new(false);
-    let (profile, refused, puts) = std::thread::scope(|scope| {
+    let (profile, puts) = std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             let client = cluster.client(0);
             let mut puts = 0;
             while !is_over.load(Ordering::Relaxed) {
-                let request = lockstep_proto::etcdserverpb::PutRequest { key: "key".into(), ..Default::default() };
-                client.put(request).expect("a put beside a profile");
+                client.set("key", "");
                 puts += 1;
             }
             puts
         });
         let profile = scope.spawn(|| get(&url, "/debug/pprof/profile?seconds=3"));
-        std::thread::sleep(Duration::from_millis(1000));
-        let refused = get(&url, "/debug/pprof/profile?seconds=1");
         let profile = profile.join().expect("the profile is read");
         is_over.store(true, Ordering::Relaxed);
-        (profile, refused, load.join().expect("the load ran"))
+        (profile, load.join().expect("the load ran"))
     });
     assert!(puts > 0);
-    let text = "Could not enable CPU profiling: cpu profiling already in use\n";
-    assert_eq!((refused.0, refused.2.as_slice()), (500, text.as_bytes()));
+
     let (status, head, body) = profile;
     assert_eq!(status, 200, "{}", String::from_utf8_lossy(&body));
     assert!(head.contains("content-type: application/octet-stream"), "{head}");
@@ -188,15 +188,20 @@ fn a_cpu_profile_shows_running_functions() {
         let answer = get(&url, path);
         assert_eq!((answer.0, String::from_utf8_lossy(&answer.2).as_ref()), (status, text), "{path}");
     }
-    // A profile whose client has disconnected does not block the next profile.
-    let mut gone = TcpStream::connect(url.trim_start_matches("http://")).expect("the server accepts");
-    write!(gone, "GET /debug/pprof/profile?seconds=600 HTTP/1.0\r\nHost: x\r\n\r\n").expect("the request is sent");
-    std::thread::sleep(Duration::from_millis(100));
-    drop(gone);
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while get(&url, "/debug/pprof/profile?seconds=1").0 != 200 {
-        assert!(Instant::now() < deadline, "the profile of a disconnected client is still running");
-    }
+    // Of two profiles of an hour, one is refused.
+    let long = [(); 2].map(|()| {
+        let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("the server accepts");
+        stream.write_all(b"GET /debug/pprof/profile?seconds=3600 HTTP/1.0\r\nHost: x\r\n\r\n").expect("it is sent");
+        stream.set_nonblocking(true).expect("a socket");
+        stream
+    });
+    eventually("a refusal", || long.iter().any(|stream| stream.peek(&mut [0]).is_ok()));
+    let refused = get(&url, "/debug/pprof/profile?seconds=1");
+    let text = "Could not enable CPU profiling: cpu profiling already in use\n";
+    assert_eq!((refused.0, refused.2.as_slice()), (500, text.as_bytes()));
+
+    drop(long);
+    eventually("the profile of a disconnected client ends", || get(&url, "/debug/pprof/profile?seconds=1").0 == 200);
 }
 
 #[test]
@@ -229,7 +234,7 @@ fn health(url: &str, service: &str, wants_leader: bool) -> [Said; 2] {
             if wants_leader {
                 request.metadata_mut().insert("hasleader", "true".parse().expect("plain text"));
             }
-            request.set_timeout(Duration::from_secs(10));
+            request.set_timeout(PATIENCE);
             request
         };
         let said = |response: HealthCheckResponse| response.status;
@@ -249,8 +254,8 @@ fn health(url: &str, service: &str, wants_leader: bool) -> [Said; 2] {
 
 #[test]
 fn the_health_service_answers_as_etcd_does() {
-    let Some(etcd) = Cluster::start(Kind::Etcd(Etcd::V37), 3) else { return };
-    let ours = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let Some(etcd) = Cluster::start_with(Kind::Etcd(Etcd::V37), 3, &STEADY) else { return };
+    let ours = Cluster::lockstep(3, &STEADY);
     let mut clusters = [etcd, ours];
     let services = ["", "etcdserverpb.KV", "grpc.health.v1.Health", "nothing"];
     for has_quorum in [true, false] {
@@ -258,11 +263,10 @@ fn the_health_service_answers_as_etcd_does() {
             for cluster in &mut clusters {
                 cluster.members[1].kill();
                 cluster.members[2].kill();
+            }
+            for cluster in &clusters {
                 let url = cluster.members[0].client_url();
-                let deadline = Instant::now() + Duration::from_secs(20);
-                while health(&url, "", true)[0].is_ok() {
-                    assert!(Instant::now() < deadline, "{:?}: a leader without a quorum", cluster.kind);
-                }
+                eventually(&format!("{:?} loses its leader", cluster.kind), || health(&url, "", true)[0].is_err());
             }
         }
         for service in services {

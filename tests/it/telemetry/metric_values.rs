@@ -2,7 +2,6 @@
 //! tables here say. `metrics.rs` compares names, types and labels.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
 
 use lockstep_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use lockstep_proto::etcdserverpb::request_op::Request as Op;
@@ -13,6 +12,7 @@ use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
+use crate::util::request::put;
 use crate::util::wait::eventually;
 
 /// The beginnings of the samples that cannot be equal, and why.
@@ -43,32 +43,32 @@ const STEPS: &[Step] = &[
         ("etcd_server_feature_enabled{name=\"NonBlockingDefrag\",stage=\"BETA\"}", -1.0),
         ("etcd_server_feature_enabled{name=\"PriorityRequest\",stage=\"ALPHA\"}", -1.0),
     ]),
-    ("puts", |s| ["a", "a", "b", "c", "d1", "d2", "d3"].into_iter().for_each(|key| s.put(put(key))), &[]),
-    ("a put with the previous value", |s| s.put(PutRequest { prev_kv: true, ..put("a") }), &[]),
-    ("a put that keeps the lease", |s| s.put(PutRequest { ignore_lease: true, ..put("a") }), &[]),
-    ("a put that lacks its key", |s| refused(s.client.put(PutRequest { ignore_lease: true, ..put("x") })), &[]),
-    ("a put that lacks its lease", |s| refused(s.client.put(PutRequest { lease: 9, prev_kv: true, ..put("a") })), &[]),
-    ("a put without a key", |s| refused(s.client.put(put(""))), &[]),
+    ("puts", |s| ["a", "a", "b", "c", "d1", "d2", "d3"].into_iter().for_each(|key| s.write(put(key, "value"))), &[]),
+    ("a put with the previous value", |s| s.write(PutRequest { prev_kv: true, ..put("a", "value") }), &[]),
+    ("a put that keeps the lease", |s| s.write(PutRequest { ignore_lease: true, ..put("a", "value") }), &[]),
+    ("a put that lacks its key", |s| refused(s.client.put(PutRequest { ignore_lease: true, ..put("x", "value") })), &[]),
+    ("a put that lacks its lease", |s| refused(s.client.put(PutRequest { lease: 9, prev_kv: true, ..put("a", "value") })), &[]),
+    ("a put without a key", |s| refused(s.client.put(put("", "value"))), &[]),
     ("a deletion", |s| ok(s.client.delete_range(delete("b", ""))), &[]),
     ("a deletion of nothing", |s| ok(s.client.delete_range(delete("b", ""))), &[]),
     ("a deletion of three keys", |s| ok(s.client.delete_range(DeleteRangeRequest { prev_kv: true, ..delete("d", "e") })), &[]),
-    ("a deleted key again", |s| s.put(put("b")), &[]),
+    ("a deleted key again", |s| s.write(put("b", "value")), &[]),
     ("a read", |s| ok(s.client.range(range("a", ""))), &[]),
     ("a read of all keys", |s| ok(s.client.range(RangeRequest { serializable: true, ..range("a", "z") })), &[]),
     ("a read of the future", |s| refused(s.client.range(RangeRequest { revision: 999, ..range("a", "") })), &[]),
     ("a stream of keys", |s| ok(s.client.range_stream(range("a", "z"))), &[]),
-    ("an update", |s| s.txn(&[0], vec![Op::RequestPut(put("t"))], vec![Op::RequestRange(range("t", ""))]), &[]),
-    ("a lost update", |s| s.txn(&[1, 0, 1], vec![Op::RequestPut(put("t"))], vec![Op::RequestRange(range("t", ""))]), &[]),
+    ("an update", |s| s.txn(&[0], vec![Op::RequestPut(put("t", "value"))], vec![Op::RequestRange(range("t", ""))]), &[]),
+    ("a lost update", |s| s.txn(&[1, 0, 1], vec![Op::RequestPut(put("t", "value"))], vec![Op::RequestRange(range("t", ""))]), &[]),
     ("a txn that reads", |s| s.txn(&[1], vec![Op::RequestRange(range("a", ""))], vec![]), &[]),
     ("an empty txn", |s| s.txn(&[], vec![], vec![]), &[]),
     ("a nested txn", |s| {
-        let inner = txn(&[1], vec![Op::RequestPut(PutRequest { prev_kv: true, ..put("a") })], vec![]);
+        let inner = txn(&[1], vec![Op::RequestPut(PutRequest { prev_kv: true, ..put("a", "value") })], vec![]);
         s.txn(&[1], vec![Op::RequestTxn(inner), Op::RequestDeleteRange(delete("c", ""))], vec![]);
     }, &[]),
-    ("a refused txn", |s| refused(s.client.txn(txn(&[1, 1], vec![Op::RequestPut(PutRequest { lease: 9, ..put("a") })], vec![]))), &[]),
+    ("a refused txn", |s| refused(s.client.txn(txn(&[1, 1], vec![Op::RequestPut(PutRequest { lease: 9, ..put("a", "value") })], vec![]))), &[]),
     ("a lease with keys", |s| {
         ok(s.client.lease_grant(LeaseGrantRequest { id: 1, ttl: 200 }));
-        ["l1", "l2"].into_iter().for_each(|key| s.put(PutRequest { lease: 1, ..put(key) }));
+        ["l1", "l2"].into_iter().for_each(|key| s.write(PutRequest { lease: 1, ..put(key, "value") }));
     }, &[]),
     ("the same lease again", |s| refused(s.client.lease_grant(LeaseGrantRequest { id: 1, ttl: 200 })), &[]),
     ("renewals", |s| ok(s.client.keep_alive(&[1, 1, 9])), &[]),
@@ -88,7 +88,7 @@ const STEPS: &[Step] = &[
         s.watch().create(WatchCreateRequest { key: "w".into(), ..Default::default() });
         ok(s.watch().next());
     }, &[]),
-    ("an event", |s| { s.put(put("w")); ok(s.watch().next()) }, &[]),
+    ("an event", |s| { s.write(put("w", "value")); ok(s.watch().next()) }, &[]),
     ("the end of the watches", |s| { s.watch = None; ok(s.client.status(StatusRequest {})) }, &[]),
     // etcd reads a key to learn its revision.
     ("a compaction", |s| ok(s.client.compact(CompactionRequest { revision: 14, physical: true })), &[("etcd_mvcc_range_total", 1.0)]),
@@ -96,7 +96,7 @@ const STEPS: &[Step] = &[
     ("hashes", |s| ok(s.client.hash(HashRequest {}).and_then(|_| s.client.hash_kv(HashKvRequest::default()))), &[]),
     ("a defragmentation", |s| ok(s.client.defragment(DefragmentRequest {})), &[]),
     ("an alarm", |s| s.alarm(alarm_request::AlarmAction::Activate), &[]),
-    ("a put during the alarm", |s| refused(s.client.put(put("a"))), &[]),
+    ("a put during the alarm", |s| refused(s.client.put(put("a", "value"))), &[]),
     ("a failed health check", |s| s.get("/health"), &[]),
     ("the end of the alarm", |s| s.alarm(alarm_request::AlarmAction::Deactivate), &[]),
     ("health checks", |s| ["/health", "/livez", "/readyz"].into_iter().for_each(|path| s.get(path)), &[]),
@@ -122,14 +122,13 @@ struct Session<'a> {
 #[test]
 fn gauges_and_counters_have_the_values_of_etcd() {
     let Some(etcd) = Cluster::start(Kind::Etcd(Etcd::V37), 1) else { return };
-    let ours = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let ours = Cluster::lockstep(1, &[]);
     ours.members[0].wait_for_version();
     let clients = [etcd.client(0), ours.client(0)];
     let mut sessions = [Session::new(&etcd, &clients[0]), Session::new(&ours, &clients[1])];
     // How much higher each sample is on etcd. The servers were asked for their health until they were ready.
     let mut leads = leads_of_etcd(&sessions);
     leads.retain(|sample, _| ["_health", "_range_total"].iter().any(|part| sample.contains(part)));
-    let mut wrong = Vec::new();
     for (what, step, more) in STEPS {
         sessions.iter_mut().for_each(step);
         more.iter().for_each(|(sample, by)| *leads.entry(sample.to_string()).or_default() += by);
@@ -143,27 +142,24 @@ fn gauges_and_counters_have_the_values_of_etcd() {
             sessions.iter_mut().for_each(|session| session.revocations = 0.0);
         }
         // Some samples change after the response.
-        let deadline = Instant::now() + Duration::from_secs(if wrong.is_empty() { 10 } else { 1 });
-        let mut found = leads_of_etcd(&sessions);
-        while found != leads && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(20));
-            found = leads_of_etcd(&sessions);
-        }
-        for sample in found.keys().chain(leads.keys()).collect::<BTreeSet<_>>() {
-            let by = found.get(sample).unwrap_or(&0.0) - leads.get(sample).unwrap_or(&0.0);
-            wrong.extend((by != 0.0).then(|| format!("{what}: {sample} is higher on etcd by {by}")));
-        }
-        leads = found;
+        eventually(what, || {
+            let found = leads_of_etcd(&sessions);
+            let difference = |sample: &String| {
+                let by = found.get(sample).unwrap_or(&0.0) - leads.get(sample).unwrap_or(&0.0);
+                (by != 0.0).then(|| format!("{sample} is higher on etcd by {by}"))
+            };
+            let wrong: BTreeSet<String> = found.keys().chain(leads.keys()).filter_map(difference).collect();
+            if wrong.is_empty() { Ok(()) } else { Err(wrong) }
+        });
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 /// Needs no etcd, and has a restart, at which the number is counted anew.
 #[test]
 fn deleted_keys_are_not_counted() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let client = cluster.client(0);
-    (0..300).for_each(|number| ok(client.put(put(&format!("{number:03}")))));
+    (0..300).for_each(|number| _ = client.set(format!("{number:03}"), "value"));
     ok(client.delete_range(delete("010", "290")));
     let url = cluster.members[0].client_url();
     assert_eq!(Page::of(&url).value("etcd_debugging_mvcc_keys_total"), 20.0);
@@ -195,7 +191,7 @@ impl<'a> Session<'a> {
         Session { client, url: cluster.members[0].client_url(), member_id, watch: None, revocations: 0.0 }
     }
 
-    fn put(&self, request: PutRequest) {
+    fn write(&self, request: PutRequest) {
         ok(self.client.put(request));
     }
 
@@ -222,10 +218,6 @@ fn ok<T>(result: Result<T, tonic::Status>) {
 
 fn refused<T>(result: Result<T, tonic::Status>) {
     assert!(result.is_err());
-}
-
-fn put(key: &str) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: "value".into(), ..Default::default() }
 }
 
 fn delete(key: &'static str, end: &'static str) -> DeleteRangeRequest {

@@ -3,16 +3,18 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 use lockstep_proto::etcdserverpb as pb;
 
+use crate::util::STEADY;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
+use crate::util::request::get;
+use crate::util::wait::eventually;
 
 /// Metrics that etcd 3.7.5 exports and Lockstep does not. They measure a loop that does not exist in Lockstep. The
 /// metrics of the Go runtime are not in this list.
@@ -53,41 +55,23 @@ const DASHBOARDS: &[&str] = &[
     "process_resident_memory_bytes",
 ];
 
-fn put(client: &Client, value: &str) {
-    let request = pb::PutRequest { key: "key".into(), value: value.to_owned().into(), ..Default::default() };
-    client.put(request).expect("a put");
-}
-
-/// Waits until a condition on the page holds.
-fn wait_for(url: &str, what: &str, is_so: impl Fn(&Page) -> bool) -> Page {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    loop {
-        let page = Page::of(url);
-        if is_so(&page) {
-            return page;
-        }
-        assert!(Instant::now() < deadline, "{url} never showed {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 /// Each cluster has three members. After some traffic, one member of each cluster is killed, because etcd exports
 /// some metrics only after a failure.
 #[test]
 fn a_cluster_exports_what_etcd_does() {
-    let flags = ["--metrics=extensive"];
+    let flags = [&STEADY[..], &["--metrics=extensive"]].concat();
     let Some(etcd) = Cluster::start_with(Kind::Etcd(Etcd::V37), 3, &flags) else { return };
-    let ours = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
+    let ours = Cluster::lockstep(3, &flags);
     let pages = [etcd, ours].map(|mut cluster| {
         let client = cluster.client(0);
         for value in 0..10 {
-            put(&client, &value.to_string());
+            client.set("key", value.to_string());
         }
         client.compact(pb::CompactionRequest { revision: 8, physical: true }).expect("a compaction");
         client.hash_kv(pb::HashKvRequest::default()).expect("a hash");
         // In etcd, every health check reads a key, and so creates the metrics of range requests. This read creates
         // them in Lockstep, too.
-        client.range(pb::RangeRequest { key: "key".into(), ..Default::default() }).expect("a read");
+        client.range(get("key")).expect("a read");
         client.lease_grant(pb::LeaseGrantRequest { ttl: 100, id: 7 }).expect("a lease");
         let url = cluster.members[0].client_url();
         let status = client.status(pb::StatusRequest::default()).expect("a status");
@@ -100,7 +84,7 @@ fn a_cluster_exports_what_etcd_does() {
         let active = |peer: &str| format!("etcd_network_active_peers{{Local=\"{local}\",Remote=\"{peer}\"}}");
         let count = |peer: &str| format!("etcd_network_peer_round_trip_time_seconds_count{{To=\"{peer}\"}}");
         // Members probe each other every four seconds.
-        let before = wait_for(&url, "probes", |page| others.iter().all(|peer| page.value(&count(peer)) > 0.0));
+        let before = Page::when(&url, "probes", |page| others.iter().all(|peer| page.value(&count(peer)) > 0.0));
         for peer in &others {
             assert_eq!(before.value(&active(peer)), 1.0, "{peer}");
         }
@@ -108,9 +92,9 @@ fn a_cluster_exports_what_etcd_does() {
         let (sent, received) = ("etcd_network_peer_sent_bytes_total", "etcd_network_peer_received_bytes_total");
         assert!(traffic(&before, sent) > 0.0 && traffic(&before, received) > 0.0);
         for value in 0..10 {
-            put(&client, &"x".repeat(1000 + value));
+            client.set("key", "x".repeat(1000 + value));
         }
-        let after = wait_for(&url, "traffic", |page| {
+        let after = Page::when(&url, "traffic", |page| {
             traffic(page, sent) > traffic(&before, sent) && traffic(page, received) > traffic(&before, received)
         });
         // If this member is the leader, it sends each put to two followers. If it is a follower, it receives each
@@ -120,23 +104,18 @@ fn a_cluster_exports_what_etcd_does() {
         assert!(grew > 10_000.0, "{grew} bytes for ten puts of 1 kB");
         cluster.members[2].kill();
         let lost = format!("etcd_network_disconnected_peers_total{{Local=\"{local}\",Remote=\"{gone}\"}}");
-        wait_for(&url, "the loss of a peer", |page| page.value(&active(&gone)) == 0.0 && page.value(&lost) >= 1.0);
+        Page::when(&url, "the loss of a peer", |page| page.value(&active(&gone)) == 0.0 && page.value(&lost) >= 1.0);
         // Only the leader sends messages to the killed member, so the member that counts failures is the leader.
         let urls: Vec<String> = cluster.members[..2].iter().map(|member| member.client_url()).collect();
-        let deadline = Instant::now() + Duration::from_secs(20);
-        let leader = loop {
-            let leads = |url: &&String| Page::of(url).sum("etcd_network_peer_sent_failures_total") > 0.0;
-            if let Some(url) = urls.iter().find(leads) {
-                break url;
-            }
-            assert!(Instant::now() < deadline, "no member counts failures");
-            let more = pb::PutRequest { key: "more".into(), ..Default::default() };
-            let _ = client.put(more);
+        let leads = |url: &&String| {
+            let page = Page::of(url);
+            page.value("etcd_server_is_leader") == 1.0 && page.sum("etcd_network_peer_sent_failures_total") > 0.0
         };
+        let leader = eventually("the leader counts failures", || urls.iter().find(leads));
         // The leader's page is compared, so the leader must have served some clients too.
         let client = Client::connect(leader);
-        put(&client, "last");
-        client.range(pb::RangeRequest { key: "key".into(), ..Default::default() }).expect("a read");
+        client.set("key", "last");
+        client.range(get("key")).expect("a read");
         let page = Page::of(leader);
         (page, cluster)
     });
@@ -167,7 +146,7 @@ fn is_of_go(name: &str) -> bool {
 /// failure would not be visible.
 #[test]
 fn every_series_of_grpc_calls_is_there_from_the_start() {
-    let ours = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let ours = Cluster::lockstep(1, &[]);
     let ours = Page::of(&ours.members[0].client_url());
     let of_put = |code: &str| {
         let labels = "grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"";
@@ -188,10 +167,10 @@ fn every_series_of_grpc_calls_is_there_from_the_start() {
 
 #[test]
 fn a_failure_is_counted_under_its_code_and_time() {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &[]);
     let url = cluster.members[0].client_url();
     let client = cluster.client(0);
-    put(&client, "1");
+    client.set("key", "1");
     let refused = pb::PutRequest { key: "key".into(), lease: 77, ..Default::default() };
     client.put(refused).expect_err("there is no such lease");
     // As in etcd, health checks count as reads of a range, too.
@@ -200,7 +179,7 @@ fn a_failure_is_counted_under_its_code_and_time() {
         "etcd_server_request_duration_seconds_count{type=\"Range\",success=\"true\"}",
     ];
     let before = Page::of(&url);
-    client.range(pb::RangeRequest { key: "key".into(), ..Default::default() }).expect("a read");
+    client.range(get("key")).expect("a read");
     let after = Page::of(&url);
     for sample in ranges {
         let (before, after) = (before.value(sample), after.value(sample));
@@ -237,7 +216,7 @@ fn a_failure_is_counted_under_its_code_and_time() {
 #[test]
 fn counters_count_as_in_etcd() {
     let Some(etcd) = Cluster::start(Kind::Etcd(Etcd::V37), 1) else { return };
-    let ours = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let ours = Cluster::lockstep(1, &[]);
     let compacted = "etcd_debugging_mvcc_db_compaction_keys_total";
     let ended = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count";
     let pages = [etcd, ours].map(|cluster| {
@@ -245,12 +224,12 @@ fn counters_count_as_in_etcd() {
         let url = cluster.members[0].client_url();
         let before = Page::of(&url);
         for at in 0..50 {
-            put(&client, &at.to_string());
+            client.set("key", at.to_string());
         }
         client.delete_range(pb::DeleteRangeRequest { key: "key".into(), ..Default::default() }).expect("a deletion");
-        put(&client, "last");
+        client.set("key", "last");
         for _ in 0..3 {
-            client.range(pb::RangeRequest { key: "key".into(), ..Default::default() }).expect("a read");
+            client.range(get("key")).expect("a read");
         }
         for (id, ttl) in [(1, 100), (2, 3000), (3, 100_000)] {
             client.lease_grant(pb::LeaseGrantRequest { id, ttl }).expect("a lease");
@@ -259,7 +238,7 @@ fn counters_count_as_in_etcd() {
         client.hash(pb::HashRequest::default()).expect("a hash");
         client.hash_kv(pb::HashKvRequest::default()).expect("a hash");
         client.compact(pb::CompactionRequest { revision: 53, physical: true }).expect("a compaction");
-        let after = wait_for(&url, "the compaction", |page| {
+        let after = Page::when(&url, "the compaction", |page| {
             page.value(compacted) > before.value(compacted) && page.value(ended) > before.value(ended)
         });
         (before, after)
@@ -302,7 +281,7 @@ fn counters_count_as_in_etcd() {
 
 #[test]
 fn events_are_counted_and_versions_of_clients_are_bounded() {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &[]);
     let url = cluster.members[0].client_url();
     let mut watch = TcpStream::connect(url.trim_start_matches("http://")).expect("the server accepts");
     let body = r#"{"create_request":{"key":"a2V5"}}"#;
@@ -310,7 +289,7 @@ fn events_are_counted_and_versions_of_clients_are_bounded() {
     let mut lines = BufReader::new(watch).lines();
     assert!(lines.any(|line| line.expect("the stream is open").contains("created")));
     for at in 0..5 {
-        put(&cluster.client(0), &at.to_string());
+        cluster.client(0).set("key", at.to_string());
         assert!(lines.any(|line| line.expect("the stream is open").contains("events")));
     }
     let page = Page::of(&url);
@@ -335,14 +314,14 @@ fn events_are_counted_and_versions_of_clients_are_bounded() {
 fn requests_are_counted() {
     let metrics = Port::reserve();
     let flag = format!("--listen-metrics-urls={}", metrics.url());
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &[&flag]).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &[&flag]);
     let url = cluster.members[0].client_url();
     let before = Page::of(&url);
     let client = cluster.client(0);
     for at in 0..5 {
-        put(&client, &at.to_string());
+        client.set("key", at.to_string());
     }
-    client.range(pb::RangeRequest { key: "key".into(), ..Default::default() }).expect("a read");
+    client.range(get("key")).expect("a read");
     for _ in 0..2 {
         client.delete_range(pb::DeleteRangeRequest { key: "key".into(), ..Default::default() }).expect("a deletion");
     }

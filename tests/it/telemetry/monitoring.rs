@@ -7,6 +7,7 @@ use std::path::Path;
 use lockstep_proto::etcdserverpb as pb;
 use serde_json::Value;
 
+use crate::util::STEADY;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::metrics::Page;
 use crate::util::yaml::{self, list, text};
@@ -141,11 +142,12 @@ fn page_of_a_member() -> Page {
     for member in &mut cluster.members {
         let of_peers = |arg: &&mut String| arg.contains("peer-urls=") || arg.starts_with("--initial-cluster=");
         member.args_mut().iter_mut().filter(of_peers).for_each(|arg| *arg = arg.replace("http://", "https://"));
+        member.add_flags(&STEADY);
         member.spawn();
     }
     cluster.members.iter_mut().for_each(|member| member.wait_ready());
     let client = cluster.client(0);
-    client.put(pb::PutRequest { key: "key".into(), ..Default::default() }).expect("a put");
+    client.set("key", "");
     for alarm in [pb::AlarmType::Nospace, pb::AlarmType::Corrupt] {
         let action = pb::alarm_request::AlarmAction::Activate as i32;
         client.alarm(pb::AlarmRequest { action, member_id: 1, alarm: alarm as i32 }).expect("an alarm");

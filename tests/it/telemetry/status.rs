@@ -5,8 +5,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Stdio;
 
 use lockstep::base64;
 use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
@@ -14,10 +13,12 @@ use lockstep::proto::etcdserverpb::*;
 use serde_json::Value;
 
 use crate::auth::users::with_alice;
+use crate::util::STEADY;
 use crate::util::cluster::{Cluster, Kind, Member};
 use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
-use crate::util::wait::eventually;
+use crate::util::process::Process;
+use crate::util::wait::{PATIENCE, eventually};
 
 /// Every request is a slow one.
 const SLOW: [&str; 2] = ["--warning-apply-duration=1ns", "--warning-unary-request-duration=1ns"];
@@ -28,7 +29,7 @@ const SECRET: &str = "a value that no page may have";
 fn open(member: &Member, path: &str, authorization: &str) -> (u16, String, String) {
     let url = member.client_url();
     let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("the member accepts");
-    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a socket takes a time-out");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a socket takes a time-out");
     let more = if authorization.is_empty() { String::new() } else { format!("Authorization: {authorization}\r\n") };
     write!(stream, "GET {path} HTTP/1.0\r\nHost: localhost\r\n{more}\r\n").expect("the request is sent");
     let mut answer = String::new();
@@ -42,33 +43,6 @@ fn status(member: &Member) -> Value {
     let (code, body) = http_get(&member.client_url(), "/status.json").expect("an answer");
     assert_eq!(code, 200, "{body}");
     serde_json::from_str(&body).expect("JSON")
-}
-
-/// Waits until the status of this member is as expected.
-fn wait_for(member: &Member, is_expected: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    loop {
-        let status = status(member);
-        if is_expected(&status) {
-            return status;
-        }
-        assert!(Instant::now() < deadline, "{status:#}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
-fn top(args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
-    command.arg("top").args(args).stdin(Stdio::null()).output().expect("it runs")
-}
-
-fn printed(output: Output) -> String {
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).expect("text")
-}
-
-fn put(key: &str) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: SECRET.into(), ..Default::default() }
 }
 
 /// The paths of all fields, such as `members[].name`.
@@ -116,7 +90,7 @@ fn page_and_json_tell_the_same_and_text_stays_text() {
     assert_eq!(leader, format!("{id:x}"));
     let alarm = AlarmType::Nospace as i32;
     let alarm = AlarmRequest { action: AlarmAction::Activate as i32, member_id: id, alarm };
-    client.put(put(SCRIPT)).expect("a put");
+    client.set(SCRIPT, SECRET);
     client.alarm(alarm).expect("an alarm");
 
     let status = status(member);
@@ -147,24 +121,24 @@ fn page_and_json_tell_the_same_and_text_stays_text() {
     for text in ["<script", "<i>", SECRET] {
         assert!(!page.contains(text) && !status.to_string().contains(SECRET), "{text} is in\n{page}");
     }
-    let table = printed(top(&["--endpoints", &member.client_url()]));
+    let table = Ctl::of(&cluster).ok("top");
     assert!(table.contains("<i>m0") && table.contains("leader") && table.contains(SCRIPT), "{table}");
     assert!(table.contains("leader   NOSPACE") && table.contains("\nlast backup: "), "{table}");
 }
 
 #[test]
 fn the_heaviest_callers_are_found_among_many() {
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &[SLOW[1], "--bcrypt-cost=4"]).expect("a member");
+    let cluster = Cluster::lockstep(1, &[SLOW[1]]);
     let ((root, alice), ctl) = (with_alice(&cluster), Ctl::of(&cluster).with("ETCDCTL_USER", "root:root"));
     let mut watch = alice.watch(WatchCreateRequest { key: "a".into(), ..Default::default() });
     watch.next().expect("it is created");
-    alice.put(put("a")).expect("a put");
+    alice.set("a", SECRET);
     watch.next().expect("its event");
     let table = ctl.ok("top");
     assert!(table.contains(" from alice 127.0.0.1:"), "{table}");
 
-    (0..20).for_each(|nth| _ = root.put(put(&format!("/registry/minions/{nth}"))).expect("a put"));
-    root.put(put("/<i>\x1b[2J/key")).expect("a put");
+    (0..20).for_each(|nth| _ = root.set(format!("/registry/minions/{nth}"), SECRET));
+    root.set("/<i>\x1b[2J/key", SECRET);
     for nth in 0..2_500 {
         root.range(RangeRequest { key: format!("/{nth}/").into(), serializable: true, ..Default::default() })
             .expect("a read");
@@ -193,8 +167,8 @@ fn the_heaviest_callers_are_found_among_many() {
 
 #[test]
 fn users_need_the_role_root_and_wrong_passwords_are_limited() {
-    let flags = ["--bcrypt-cost=4", "--unsafe-no-fsync"];
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("a member");
+    let flags = ["--unsafe-no-fsync"];
+    let cluster = Cluster::lockstep(1, &flags);
     let member = &cluster.members[0];
     assert_eq!(open(member, "/status", "").0, 200);
     let (root, alice) = with_alice(&cluster);
@@ -218,12 +192,12 @@ fn users_need_the_role_root_and_wrong_passwords_are_limited() {
             assert!(code == 200 || body.starts_with("etcdserver: "), "{body}");
         }
     }
-    let endpoint = format!("--endpoints={}", member.client_url());
-    let table = printed(top(&[&endpoint, "--user=root:root"]));
+    let ctl = Ctl::of(&cluster);
+    let table = ctl.ok("top --user=root:root");
     assert!(table.contains("m0") && table.contains("FSYNC"), "{table}");
-    let table = printed(top(&[&endpoint, "--user=alice:alice"]));
+    let table = ctl.ok("top --user=alice:alice");
     assert!(table.contains("not shown: use --user with a user that has the role root"), "{table}");
-    assert!(!top(&[&endpoint]).status.success(), "nobody gets a status");
+    assert!(ctl.attempt("top").is_err(), "nobody gets a status");
 
     let wrong = (0..20).map(|n| open(member, "/status", &basic(&format!("root:wrong{n}"))).0).find(|code| *code != 401);
     assert_eq!(wrong, Some(429));
@@ -234,12 +208,12 @@ fn users_need_the_role_root_and_wrong_passwords_are_limited() {
 
 #[test]
 fn without_the_flag_there_is_no_page_and_top_asks_otherwise() {
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--enable-status-page=false"]).expect("a member");
+    let cluster = Cluster::lockstep(1, &["--enable-status-page=false"]);
     let url = cluster.members[0].client_url();
     for path in ["/status", "/status.json"] {
         assert_eq!(http_get(&url, path).map(|(code, _)| code), Some(404), "{path}");
     }
-    let table = printed(top(&["--endpoints", &url, "--once"]));
+    let table = Ctl::of(&cluster).ok("top --once");
     let row = table.lines().find(|line| line.starts_with("m0 ")).unwrap_or_else(|| panic!("no row in\n{table}"));
     assert_eq!(row.split_whitespace().nth(1), Some("leader"), "{table}");
 }
@@ -249,13 +223,10 @@ fn a_member_that_waits_for_a_quorum_has_a_page() {
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("members");
     cluster.members[0].spawn();
     let member = &cluster.members[0];
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while http_get(&member.client_url(), "/version").is_none() {
-        assert!(Instant::now() < deadline, "{}", member.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually("the member serves", || http_get(&member.client_url(), "/version"));
     // The member applies the first membership after it has begun to serve.
-    let status = wait_for(member, |status| status["members"].as_array().is_some_and(|members| members.len() == 3));
+    let has_all = |status: &Value| status["members"].as_array().is_some_and(|members| members.len() == 3);
+    let status = eventually("three members", || Some(status(member)).filter(has_all));
     assert!(status["leader_id"].is_null() && status["severity"] == "critical", "{status:#}");
     assert!(status["leader_age_ms"].is_u64());
     let reachable = |member: &Value| (member["name"].clone(), member["is_reachable"].clone());
@@ -271,7 +242,7 @@ fn a_member_that_waits_for_a_quorum_has_a_page() {
 
 #[test]
 fn top_shows_a_cluster_of_three_with_one_member_stopped() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("members");
+    let mut cluster = Cluster::lockstep(3, &STEADY);
     let lost = cluster.members[2].client_url();
     cluster.members[2].kill();
     let is_settled = |status: &Value| {
@@ -280,11 +251,14 @@ fn top_shows_a_cluster_of_three_with_one_member_stopped() {
         let leads = |member: &Value| member["id"] == leader && member["name"] != "m2";
         members.iter().any(leads) && members.iter().any(|one| one["name"] == "m2" && one["is_reachable"] == false)
     };
-    let status = wait_for(&cluster.members[0], is_settled);
+    let status =
+        eventually("a leader beside an unreachable member", || Some(status(&cluster.members[0])).filter(is_settled));
     assert_eq!(status["severity"], "warning", "{status:#}");
 
-    let endpoint = format!("--endpoints={}", cluster.members[0].client_url());
-    let table = printed(top(&[&endpoint, "--cluster", "--once"]));
+    let ctl = Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &cluster.members[0].client_url());
+    // `top` may wait this long for the stopped member.
+    let ctl = ctl.with("ETCDCTL_COMMAND_TIMEOUT", "5s");
+    let table = ctl.ok("top --cluster --once");
     assert!(!table.contains('\x1b'), "{table}");
     let row = |name: &str| table.lines().find(|line| line.starts_with(name)).unwrap_or_else(|| panic!("{table}"));
     let roles: BTreeSet<&str> = ["m0 ", "m1 "].iter().filter_map(|name| row(name).split_whitespace().nth(1)).collect();
@@ -293,7 +267,7 @@ fn top_shows_a_cluster_of_three_with_one_member_stopped() {
     let is_whole = |line: &str| line.contains("m2 has been unreachable for ") && line.contains("stop.");
     assert!(table.lines().any(is_whole), "{table}");
 
-    let json: Value = serde_json::from_str(&printed(top(&[&endpoint, "--cluster", "-w=json"]))).expect("JSON");
+    let json: Value = serde_json::from_str(&ctl.ok("top --cluster -w=json")).expect("JSON");
     let answers = json.as_array().expect("a list");
     assert_eq!(answers.iter().filter(|answer| answer["status"].is_object()).count(), 2, "{json:#}");
     let failed = answers.iter().find(|answer| answer["error"].is_string()).expect("an error");
@@ -302,15 +276,16 @@ fn top_shows_a_cluster_of_three_with_one_member_stopped() {
 
 #[test]
 fn requests_whose_client_gives_up_are_among_the_slow_ones() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 2).expect("members");
+    let mut cluster = Cluster::lockstep(2, &STEADY);
     cluster.members[1].kill();
     let member = &cluster.members[0];
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
-    command.args(["--endpoints", &member.client_url(), "--command-timeout=1s", "put", "key", SECRET]);
-    assert!(!command.output().expect("it runs").status.success(), "there is no quorum");
+    let ctl = Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &member.client_url());
+    let mut put = ctl.clone().with("ETCDCTL_COMMAND_TIMEOUT", "3s").command("put key");
+    assert!(!put.arg(SECRET).output().expect("it runs").status.success(), "there is no quorum");
     let given_up = |slow: &Value| slow["method"] == "Put" && slow["error"] == "the client has given up";
-    let status = wait_for(member, |status| status["slow_requests"].as_array().expect("a list").iter().any(given_up));
-    let table = printed(top(&["--endpoints", &member.client_url()]));
+    let has_it = |status: &Value| status["slow_requests"].as_array().expect("a list").iter().any(given_up);
+    let status = eventually("the put is among the slow requests", || Some(status(member)).filter(has_it));
+    let table = ctl.ok("top");
     assert!(table.contains("Put (the client has given up)"), "{table}");
     assert!(!status.to_string().contains(SECRET), "{status:#}");
 }
@@ -339,14 +314,14 @@ fn modes(terminal: &File) -> libc::tcflag_t {
 
 #[test]
 fn top_fills_a_terminal_until_q_is_typed() {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("a member");
+    let cluster = Cluster::lockstep(1, &[]);
     let (mut user, program) = terminal();
     let before = modes(&user);
     let mut child = {
         let stdio = || Stdio::from(program.try_clone().expect("a descriptor"));
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
-        command.args(["top", "--endpoints", &cluster.members[0].client_url()]);
-        command.stdin(stdio()).stdout(stdio()).stderr(stdio()).spawn().expect("it runs")
+        let mut command = Ctl::of(&cluster).command("top");
+        command.stdin(stdio()).stdout(stdio()).stderr(stdio());
+        Process::without_log(command)
     };
     // If the program ends, reading fails from now on.
     drop(program);
@@ -362,7 +337,7 @@ fn top_fills_a_terminal_until_q_is_typed() {
     read_until("APPLY P99");
     read_until("m0 ");
     user.write_all(b"xq").expect("keys");
-    assert!(child.wait().expect("it ends").success());
+    assert!(child.wait_end().success());
     assert_eq!(modes(&user), before);
     let mut rest = Vec::new();
     let _ = user.read_to_end(&mut rest);

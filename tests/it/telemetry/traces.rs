@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockstep::proto::etcdserverpb::request_op::Request as Op;
 use lockstep::proto::etcdserverpb::*;
@@ -20,14 +20,16 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
+use crate::util::STEADY;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::collector::{Collector, Mood, Received, attributes};
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
 use crate::util::process::{command, lockstepd, run_to_end};
+use crate::util::request::{get, put};
 use crate::util::soak;
-use crate::util::wait::eventually;
+use crate::util::wait::{PATIENCE, eventually, eventually_async};
 
 /// The spans that only Lockstep has.
 const OURS: &[&str] = &["answer", "apply", "confirm", "fsync", "log", "propose", "quorum", "read"];
@@ -60,13 +62,13 @@ impl Caller {
         message: M,
         metadata: &[(&'static str, &str)],
     ) -> Result<(), Status> {
-        self.call_for(Duration::MAX, path, message, metadata).expect("there is no limit")
+        self.call_until(async { tokio::time::sleep(PATIENCE).await }, path, message, metadata).expect("an answer")
     }
 
-    /// Like [`Caller::call`]. Cancels the call after `limit`, and then returns `None`.
-    fn call_for<M: Message + 'static>(
+    /// Like [`Caller::call`]. Cancels the call when `end` completes, and then returns `None`.
+    fn call_until<M: Message + 'static>(
         &self,
-        limit: Duration,
+        end: impl Future<Output = ()>,
         path: &'static str,
         message: M,
         metadata: &[(&'static str, &str)],
@@ -80,26 +82,23 @@ impl Caller {
             client.ready().await.expect("a connection");
             client.unary(request, PathAndQuery::from_static(path), ProstCodec::<M, ()>::default()).await.map(|_| ())
         };
-        self.runtime.block_on(async { tokio::time::timeout(limit, call).await.ok() })
+        self.runtime.block_on(async {
+            tokio::select! {
+                answer = call => Some(answer),
+                () = end => None,
+            }
+        })
     }
 
-    fn put(&self, put: PutRequest) -> Result<(), Status> {
+    fn write(&self, put: PutRequest) -> Result<(), Status> {
         self.call("/etcdserverpb.KV/Put", put, &[])
     }
 
     /// Reads without consensus.
     fn read(&self, key: &str, metadata: &[(&'static str, &str)]) {
-        let range = RangeRequest { serializable: true, ..range(key) };
+        let range = RangeRequest { serializable: true, ..get(key) };
         self.call("/etcdserverpb.KV/Range", range, metadata).expect("a read");
     }
-}
-
-fn put(key: &str) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() }
-}
-
-fn range(key: &str) -> RangeRequest {
-    RangeRequest { key: key.to_owned().into(), ..Default::default() }
 }
 
 fn op(request: Op) -> RequestOp {
@@ -149,22 +148,22 @@ const STATES: &[&str] = &[
 
 /// Sends requests of all kinds.
 fn send_requests(to: &Caller) {
-    let _ = to.put(put("a"));
-    let _ = to.put(PutRequest { lease: 5, ..put("a") });
-    let _ = to.put(put(""));
+    let _ = to.write(put("a", "v"));
+    let _ = to.write(PutRequest { lease: 5, ..put("a", "v") });
+    let _ = to.write(put("", "v"));
     for request in [
-        range("a"),
-        range(""),
-        RangeRequest { serializable: true, range_end: "b".into(), limit: 3, revision: 1, ..range("a") },
-        RangeRequest { count_only: true, keys_only: true, ..range("a") },
-        RangeRequest { revision: 1_000, ..range("a") },
+        get("a"),
+        get(""),
+        RangeRequest { serializable: true, range_end: "b".into(), limit: 3, revision: 1, ..get("a") },
+        RangeRequest { count_only: true, keys_only: true, ..get("a") },
+        RangeRequest { revision: 1_000, ..get("a") },
     ] {
         let _ = to.call("/etcdserverpb.KV/Range", request, &[]);
     }
     let compare = Compare { key: "c".into(), ..Default::default() };
     let deletion = DeleteRangeRequest { key: "a".into(), ..Default::default() };
-    let writes = vec![op(Op::RequestDeleteRange(deletion.clone())), op(Op::RequestPut(put("b")))];
-    let reads = vec![op(Op::RequestRange(range("a")))];
+    let writes = vec![op(Op::RequestDeleteRange(deletion.clone())), op(Op::RequestPut(put("b", "v")))];
+    let reads = vec![op(Op::RequestRange(get("a")))];
     for request in [
         TxnRequest { compare: vec![compare], success: writes.clone(), failure: reads.clone() },
         TxnRequest { success: reads, ..Default::default() },
@@ -297,12 +296,12 @@ fn check_order(spans: &BTreeMap<String, SpanRecord>, parent: &str, names: &[&str
 fn spans_show_where_the_time_went() {
     let collector = Collector::start(&Port::reserve(), Mood::Accepts);
     let rate = "--distributed-tracing-sampling-rate=1000000";
-    let cluster = start(Kind::Lockstepd, 3, &collector.address, &[rate]).expect("this build");
+    let cluster = start(Kind::Lockstepd, 3, &collector.address, &[&STEADY[..], &[rate]].concat()).expect("this build");
     for member in 0..3 {
         let caller = Caller::of(&cluster, member);
         let (written, read, read_locally) = (format!("w{member}"), format!("r{member}"), format!("l{member}"));
-        caller.put(put(&written)).expect("a put");
-        caller.call("/etcdserverpb.KV/Range", range(&read), &[]).expect("a read");
+        caller.write(put(&written, "v")).expect("a put");
+        caller.call("/etcdserverpb.KV/Range", get(&read), &[]).expect("a read");
         caller.read(&read_locally, &[]);
         let is_complete = |received: &[Received]| {
             let calls = [&written, &read, &read_locally].map(|key| spans_of(received, key));
@@ -329,23 +328,27 @@ fn a_proposal_without_quorum_shows_where_it_waits() {
     const PATH: &str = "/etcdserverpb.KV/Put";
     let collector = Collector::start(&Port::reserve(), Mood::Accepts);
     let rate = "--distributed-tracing-sampling-rate=1000000";
-    let mut cluster = start(Kind::Lockstepd, 2, &collector.address, &[rate]).expect("this build");
+    let mut cluster =
+        start(Kind::Lockstepd, 2, &collector.address, &[&STEADY[..], &[rate]].concat()).expect("this build");
     let caller = Caller::of(&cluster, 0);
     // Of two members, each is part of every majority.
-    caller.put(put("synced")).expect("a put");
+    caller.write(put("synced", "v")).expect("a put");
     let has_call = |received: &[Received]| spans_of(received, "synced").values().any(|span| span.kind == SERVER);
     let received = collector.wait_for("the spans of the put", has_call);
     check_order(&spans_of(&received, "synced"), "log", &["fsync", "quorum"]);
     cluster.members[1].kill();
-    let limit = Duration::from_millis(300);
-    assert!(caller.call_for(limit, PATH, put("stuck"), &[]).is_none(), "there is no quorum");
+    let url = cluster.members[0].client_url();
+    let proposed = async {
+        eventually_async("a proposal", async || Page::of(&url).value("etcd_server_proposals_pending") > 0.0).await;
+        cluster.members[0].wait_idle();
+    };
+    assert!(caller.call_until(proposed, PATH, put("stuck", "v"), &[]).is_none(), "there is no quorum");
     // The client gives up. Later, the member notices that there is no leader any more.
-    let mut answer = None;
-    eventually("an answer without a leader", || {
-        answer = caller.call_for(limit, PATH, put("refused"), &[("hasleader", "true")]);
-        answer.is_some()
+    let answer = eventually("an answer without a leader", || {
+        let soon = async { tokio::time::sleep(Duration::from_millis(300)).await };
+        caller.call_until(soon, PATH, put("refused", "v"), &[("hasleader", "true")])
     });
-    let error = answer.expect("an answer").expect_err("there is no leader");
+    let error = answer.expect_err("there is no leader");
     let is_call = |span: &SpanRecord| span.kind == SERVER;
     let received = collector.wait_for("the failed calls", |received| {
         let failed = |received: &Received| received.span.status.as_ref().is_some_and(|status| status.code == FAILED);
@@ -367,13 +370,13 @@ fn clients_and_the_rate_decide_what_is_sampled() {
     for (rate, samples_others) in [("0", false), ("500000", true)] {
         let collector = Collector::start(&Port::reserve(), Mood::Accepts);
         let rate = format!("--distributed-tracing-sampling-rate={rate}");
-        let mut cluster = start(Kind::Lockstepd, 1, &collector.address, &[&rate]).expect("this build");
+        let cluster = start(Kind::Lockstepd, 1, &collector.address, &[&rate]).expect("this build");
         let caller = Caller::of(&cluster, 0);
         caller.read("sampled", &[("traceparent", &context("01"))]);
         caller.read("not sampled", &[("traceparent", &context("00"))]);
         (0..CALLS).for_each(|_| caller.read("undecided", &[]));
-        cluster.members[0].terminate();
-        let received = collector.spans();
+        caller.read("last", &[("traceparent", &context("01"))]);
+        let received = collector.wait_for("the last call", |received| !spans_of(received, "last").is_empty());
         let count = |key: &str| {
             let value = format!("{key:?}");
             let is_of = |received: &&Received| attributes(&received.span.attributes).get("range_begin") == Some(&value);
@@ -402,7 +405,7 @@ fn spans_wait_for_a_missing_collector() {
     let cluster = start(Kind::Lockstepd, 1, &port.address(), &[rate]).expect("this build");
     let caller = Caller::of(&cluster, 0);
     // Keys need not be UTF-8, but the texts in spans must be.
-    caller.put(PutRequest { key: b"early \xff"[..].into(), ..Default::default() }).expect("a put");
+    caller.write(PutRequest { key: b"early \xff"[..].into(), ..Default::default() }).expect("a put");
     eventually("the log has the error", || !errors(&cluster, CANNOT_SEND).is_empty());
     let collector = Collector::start(&port, Mood::Accepts);
     collector.wait_for("an early span", |received| !spans_of(received, "early \u{fffd}").is_empty());
@@ -415,7 +418,7 @@ fn a_collector_that_has_hung_gets_its_spans_when_it_returns() {
     let collector = Collector::start(&Port::reserve(), Mood::HangsOnce);
     let rate = "--distributed-tracing-sampling-rate=1000000";
     let cluster = start(Kind::Lockstepd, 1, &collector.address, &[rate]).expect("this build");
-    Caller::of(&cluster, 0).put(put("early")).expect("a put");
+    Caller::of(&cluster, 0).write(put("early", "v")).expect("a put");
     collector.wait_for("an early span", |received| !spans_of(received, "early").is_empty());
     eventually("the log has the return", || cluster.members[0].log().contains("the collector accepts traces again"));
     assert_eq!(errors(&cluster, CANNOT_SEND), ["\"no answer within 10 s\""]);
@@ -432,9 +435,9 @@ fn a_busy_collector_gets_the_pause_that_it_asks_for() {
         let rate = "--distributed-tracing-sampling-rate=1000000";
         let cluster = start(Kind::Lockstepd, 1, &collector.address, &[rate]).expect("this build");
         let caller = Caller::of(&cluster, 0);
-        caller.put(put("first")).expect("a put");
+        caller.write(put("first", "v")).expect("a put");
         eventually("the first request", || !collector.requests().is_empty());
-        caller.put(put("second")).expect("a put");
+        caller.write(put("second", "v")).expect("a put");
         collector.wait_for("the second put", |received| !spans_of(received, "second").is_empty());
         let requests = collector.requests();
         assert!((requests[1] - requests[0]).as_secs() >= pause_s.unwrap_or(0).into(), "{code:?}: {requests:?}");
@@ -444,26 +447,53 @@ fn a_busy_collector_gets_the_pause_that_it_asks_for() {
     std::thread::scope(|scope| cases.into_iter().for_each(|case| drop(scope.spawn(move || check(case)))));
 }
 
+/// Calls are answered while the collector holds one and the same export, with an empty queue of spans and with a full
+/// one. A call that waited for the exporter would outlast that export.
 #[test]
 fn a_bad_collector_delays_nothing() {
-    // More calls than the queue has space for: each has four spans.
-    const CALLS: usize = 2_500;
-    for (mood, calls, reason) in [(Mood::Refuses, 1, "no token"), (Mood::Hangs, CALLS, "no answer within 10 s")] {
-        let began = Instant::now();
+    const SPANS_OF_CALL: usize = 4;
+    /// More calls than the queue has space for.
+    const OVERFLOW: usize = 2_500;
+    /// These calls have more spans than a batch.
+    const CALLS: usize = 150;
+    let start_with = |mood| {
         let collector = Collector::start(&Port::reserve(), mood);
-        let rate = "--distributed-tracing-sampling-rate=1000000";
-        let mut cluster = start(Kind::Lockstepd, 1, &collector.address, &[rate]).expect("this build");
-        let caller = Caller::of(&cluster, 0);
-        (0..calls).for_each(|_| caller.read("k", &[]));
-        let dropped = || Page::of(&cluster.members[0].client_url()).value("lockstep_trace_spans_dropped_total");
-        eventually("spans are dropped", || dropped() >= 1.0);
-        cluster.members[0].terminate();
-        let errors = errors(&cluster, CANNOT_SEND);
-        assert!(errors.len() <= 1 && errors.iter().all(|error| error.contains(reason)), "{mood:?}: {errors:?}");
-        // On a slow machine, the calls last until the hanging request has timed out.
-        if mood == Mood::Refuses || began.elapsed().as_secs() < 10 {
-            assert_eq!(errors.len(), usize::from(mood == Mood::Refuses), "{mood:?}");
+        let flags = ["--distributed-tracing-sampling-rate=1000000", "--unsafe-no-fsync"];
+        let cluster = start(Kind::Lockstepd, 1, &collector.address, &flags).expect("this build");
+        (Caller::of(&cluster, 0), cluster, collector)
+    };
+    let dropped = |cluster: &Cluster| {
+        Page::of(&cluster.members[0].client_url()).value("lockstep_trace_spans_dropped_total") as usize
+    };
+
+    let (caller, mut cluster, _collector) = start_with(Mood::Refuses);
+    caller.read("k", &[]);
+    eventually("spans are dropped", || dropped(&cluster) >= 1);
+    cluster.members[0].terminate();
+    assert_eq!(errors(&cluster, CANNOT_SEND), ["\"PermissionDenied: no token\""]);
+
+    for is_full in [false, true] {
+        let (caller, mut cluster, collector) = start_with(Mood::Hangs);
+        caller.read("k", &[]);
+        let mut export = eventually("the first export", || collector.held_request());
+        if is_full {
+            (0..OVERFLOW).for_each(|_| caller.read("k", &[]));
+            // The member gives up an export after 10 s, which filling the queue may have used up.
+            let earlier = collector.requests().len();
+            export = eventually("another export", || collector.held_request().filter(|number| *number > earlier));
         }
+        let before = dropped(&cluster);
+        for call in 0..CALLS {
+            caller.read("k", &[]);
+            assert_eq!(collector.held_request(), Some(export), "call {call} has outlasted the export");
+        }
+        let expected = if is_full { CALLS * SPANS_OF_CALL } else { 0 };
+        eventually(&format!("{expected} spans are dropped"), || dropped(&cluster) == before + expected);
+
+        // A shutdown that waited for the first export would log its timeout.
+        drop(caller);
+        cluster.members[0].terminate();
+        assert_eq!(errors(&cluster, CANNOT_SEND), is_full.then_some("\"no answer within 10 s\"").as_slice());
     }
 }
 

@@ -1,12 +1,12 @@
 //! Tests of the log messages about changes of leader. Lockstep takes their wording from etcd, because people and
 //! scripts search for it.
 
-use std::time::{Duration, Instant};
-
 use lockstep::proto::etcdserverpb::StatusRequest;
 use serde_json::Value;
 
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::STEADY;
+use crate::util::cluster::Cluster;
+use crate::util::wait::eventually;
 
 /// The messages about leaders that member `i` has logged so far.
 fn said(cluster: &Cluster, i: usize) -> Vec<String> {
@@ -19,18 +19,18 @@ fn said(cluster: &Cluster, i: usize) -> Vec<String> {
 
 #[test]
 fn every_member_logs_a_change_of_leader() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
-    let status = |i: usize| cluster.client(i).status(StatusRequest {}).expect("a status");
-    let ids: Vec<u64> = (0..3).map(|i| status(i).header.expect("a header").member_id).collect();
-    let (leader, term) = (status(0).leader, status(0).raft_term);
-    for (i, id) in ids.iter().enumerate() {
-        let line = format!("raft.node: {id:x} elected leader {leader:x} at term {term}");
-        assert_eq!(said(&cluster, i).last(), Some(&line));
-    }
+    let mut cluster = Cluster::lockstep(3, &STEADY);
+    let ids = [0, 1, 2].map(|i| cluster.member_id(i));
+    let leader = eventually("all members have logged the same leader", || {
+        let status = cluster.client(0).status(StatusRequest {}).expect("a status");
+        let (leader, term) = (status.leader, status.raft_term);
+        let expected = ids.map(|id| Some(format!("raft.node: {id:x} elected leader {leader:x} at term {term}")));
+        let found = [0, 1, 2].map(|i| said(&cluster, i).pop());
+        if found == expected { Ok(leader) } else { Err((found, expected)) }
+    });
     let leads = ids.iter().position(|id| *id == leader).expect("it is one of them");
     let others: Vec<usize> = (0..3).filter(|i| *i != leads).collect();
     cluster.members[leads].kill();
-    let deadline = Instant::now() + Duration::from_secs(60);
     for i in others {
         let id = ids[i];
         let is_lost = |line: &String| line.starts_with(&format!("raft.node: {id:x} lost leader {leader:x} at term "));
@@ -39,10 +39,7 @@ fn every_member_logs_a_change_of_leader() {
             let changed = line.starts_with(&format!("raft.node: {id:x} changed leader from {leader:x} to "));
             changed || elected && !line.contains(&format!(" leader {leader:x} "))
         };
-        while !said(&cluster, i).last().is_some_and(is_next) {
-            assert!(Instant::now() < deadline, "{:?}", said(&cluster, i));
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        eventually("the next leader is logged", || said(&cluster, i).last().is_some_and(is_next));
         let lines = said(&cluster, i);
         assert!(lines.iter().any(|line| is_lost(line) || line.contains(" changed leader from ")), "{lines:?}");
         assert!(lines.len() < 20, "{lines:?}");
