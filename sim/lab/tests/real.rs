@@ -3,9 +3,10 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockstep_testing::skip::skip;
+use lockstep_testing::wait::eventually;
 use tempfile::TempDir;
 
 const LAB: &str = env!("CARGO_BIN_EXE_lockstep-lab");
@@ -137,18 +138,12 @@ fn what_cannot_be_played_is_refused_by_name() {
 #[test]
 fn no_signal_leaves_a_member_behind() {
     for (signal, files) in [(libc::SIGTERM, 0), (libc::SIGKILL, 1)] {
-        let (bench, began) = (Bench::new("members 3; until 100s"), Instant::now());
-        let wait_for = |processes| {
-            while bench.processes() != processes {
-                assert!(began.elapsed() < Duration::from_secs(60), "there are not {processes} members");
-                std::thread::sleep(Duration::from_millis(50));
-            }
-        };
+        let bench = Bench::new("members 3; until 100s");
         let mut lab = bench.command(&[lockstepd()], "file").spawn().unwrap();
-        wait_for(3);
+        eventually("all members run", || bench.processes() == 3);
         send(&lab, signal);
         assert!(!lab.wait().unwrap().success());
-        wait_for(0);
+        eventually("no member runs", || bench.processes() == 0);
         assert_eq!(bench.files(), files);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockstep::member::membership::ids::{cluster_id, member_id};
 use lockstep_server::auth::tokens::Settings;
@@ -204,7 +204,7 @@ fn relative_directories_are_in_the_working_directory() {
         for _ in ["new", "restarted"] {
             let mut running = start(command(&lockstepd(), dir.path(), &words, &[]));
             running.client_address();
-            assert!(running.terminate(Duration::from_secs(20)).is_some());
+            running.stop();
         }
         let segments = std::fs::read_dir(dir.path().join(log)).unwrap();
         assert!(segments.flatten().any(|e| e.path().extension().is_some_and(|x| x == "seg")), "{text}");
@@ -509,6 +509,7 @@ fn a_start_with_environment_variables_only() {
         ("ETCD_ADVERTISE_CLIENT_URLS", "http://127.0.0.1:1"),
         ("ETCD_LISTEN_PEER_URLS", "http://127.0.0.1:0"),
         ("ETCD_LOG_OUTPUTS", "stderr,log.txt"),
+        ("ETCD_UNSAFE_NO_FSYNC", "true"),
     ];
     let mut running = start(command(&lockstepd(), dir.path(), &[], &env));
     let line = running.line("Running: ");
@@ -520,7 +521,9 @@ fn a_start_with_environment_variables_only() {
     let used = running.line("recognized and used environment variable");
     assert_eq!(used["variable-name"], "ETCD_ADVERTISE_CLIENT_URLS");
     assert_ne!(running.client_address(), running.client_address(), "two listeners, two ports");
-    let status = running.terminate(Duration::from_secs(2)).expect("stops in time");
+    let began = Instant::now();
+    let status = running.stop();
+    assert!(began.elapsed() < Duration::from_secs(2), "an idle member has nothing to wait for");
     assert_eq!(status.signal(), Some(15), "it ends by the signal, as etcd does");
     let file = std::fs::read_to_string(dir.path().join("log.txt")).unwrap();
     assert!(file.lines().all(|line| serde_json::from_str::<Value>(line).is_ok()), "{file}");

@@ -7,7 +7,8 @@ use lockstep_server::config::{self, Note};
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
-use crate::util::process::{command, lockstepd, start, until_ok};
+use crate::util::process::{command, lockstepd, start};
+use crate::util::wait::eventually;
 
 /// `URL` is the URL that the test asks for `/metrics`, and `DIR` the working directory.
 const MEMBER: &str = "--listen-client-urls=URL --advertise-client-urls=URL --listen-peer-urls=http://127.0.0.1:0 \
@@ -42,12 +43,12 @@ fn check(program: &Path, line: &str) {
     let (env, args): (Vec<&str>, Vec<&str>) = line.split_whitespace().partition(|word| word.starts_with("ETCD_"));
     let env: Vec<(&str, &str)> = env.iter().filter_map(|word| word.split_once('=')).collect();
     let mut running = start(command(program, dir.path(), &args, &env));
-    until_ok(|| {
-        if running.child.try_wait().unwrap().is_some() {
+    eventually(&line, || {
+        if running.exit_status().is_some() {
             running.read_to_end();
             panic!("{} {line}: {:?}", program.display(), running.seen.last());
         }
-        http_get(&port.url(), "/metrics").map(drop).ok_or(format!("no answer: {line}"))
+        http_get(&port.url(), "/metrics")
     });
 }
 

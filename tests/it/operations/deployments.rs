@@ -1,15 +1,14 @@
 //! The deployments in `dist/`: the variables of their containers start real members, which form a cluster, and the
 //! paths of the probes answer. Needs no container program. The names of pods and services become ports of 127.0.0.1.
 
-use std::process::Command;
-use std::time::Duration;
-
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
 use crate::util::port::Port;
-use crate::util::process::{self, Process, lockstepd, until_ok};
+use crate::util::process::{self, Process, lockstepd};
+use crate::util::wait::eventually;
 use crate::util::yaml::{list, read, text};
 
 const IMAGE: &str = concat!("localhost/lockstep:", env!("CARGO_PKG_VERSION"));
@@ -74,27 +73,26 @@ impl Deployment {
         self.members[i].server = Some(process::start(process::command(&lockstepd(), &dir, &[], &variables)));
     }
 
-    /// Runs a command of `lockstepctl` in container `i`.
-    fn ctl(&self, i: usize, args: &[&str]) -> Result<String, String> {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
-        command.args(args).env("ETCDCTL_ENDPOINTS", self.members[i].ports[0].url());
-        let done = command.output().expect("it runs");
-        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        if done.status.success() { Ok(text(&done.stdout)) } else { Err(text(&done.stderr)) }
+    /// `lockstepctl` in container `i`.
+    fn ctl(&self, i: usize) -> Ctl {
+        Ctl::within(self.dir.path()).with("ETCDCTL_ENDPOINTS", &self.members[i].ports[0].url())
     }
 
-    fn count_started(&self, i: usize) -> usize {
-        self.ctl(i, &["member", "list"]).expect("the members").matches(", started, ").count()
+    fn wait_all_started(&self) {
+        let has_all = |list: String| list.matches(", started, ").count() == self.members.len();
+        eventually("all members have started", || self.ctl(0).attempt("member list").is_ok_and(has_all));
     }
 
     /// Checks that the last member has a value that was written through the first, and that every member has known all
     /// of its variables.
     fn check(&mut self) {
-        self.ctl(0, &["put", "greeting", "hello"]).expect("a put");
-        assert_eq!(self.ctl(self.members.len() - 1, &["get", "greeting"]), Ok("greeting\nhello\n".to_owned()));
+        // Requests fail during an election.
+        eventually("a put", || self.ctl(0).attempt("put greeting hello"));
+        let last = self.ctl(self.members.len() - 1);
+        assert_eq!(eventually("a read", || last.attempt("get greeting")), "greeting\nhello\n");
         for member in &mut self.members {
             let mut server = member.server.take().expect("a running member");
-            assert!(server.terminate(Duration::from_secs(30)).is_some(), "{} does not stop", member.host);
+            server.stop();
             server.read_to_end();
             let unknown = server.seen.iter().find(|line| line.contains("unrecognized environment variable"));
             assert_eq!(unknown, None);
@@ -157,16 +155,16 @@ fn the_stateful_set_forms_a_cluster_and_grows() {
     };
     for i in 0..replicas {
         for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
-            until_ok(|| is_ok(&deployment, i, probe));
+            eventually(probe, || is_ok(&deployment, i, probe));
         }
     }
-    assert_eq!(deployment.count_started(0), replicas);
+    deployment.wait_all_started();
 
     // One more member, as `docs/operating/containers.md` adds it. It is ready once it votes.
     deployment.add(host(replicas));
     let (added, url) = (format!("{name}-{replicas}"), format!("http://{}:2380", host(replicas)));
     let peer_urls = format!("--peer-urls={}", deployment.adapt(replicas, &url));
-    until_ok(|| deployment.ctl(0, &["member", "add", &added, "--learner", &peer_urls]));
+    eventually("a new learner", || deployment.ctl(0).attempt(&format!("member add {added} --learner {peer_urls}")));
     let mut variables = pod_variables(container, &added);
     for (name, value) in &mut variables {
         match name.as_str() {
@@ -176,7 +174,7 @@ fn the_stateful_set_forms_a_cluster_and_grows() {
         }
     }
     deployment.start(replicas, &variables);
-    until_ok(|| is_ok(&deployment, replicas, "readinessProbe"));
+    eventually("the new member is ready", || is_ok(&deployment, replicas, "readinessProbe"));
     deployment.check();
 }
 
@@ -196,8 +194,8 @@ fn the_compose_file_forms_a_cluster() {
     for (i, service) in services.values().enumerate() {
         let test: Vec<&str> = list(&service["healthcheck"]["test"]).iter().map(text).collect();
         assert_eq!(test[..2], ["CMD", "lockstepctl"]);
-        until_ok(|| deployment.ctl(i, &test[2..]));
+        eventually("the health check passes", || deployment.ctl(i).attempt(&test[2..].join(" ")));
     }
-    assert_eq!(deployment.count_started(0), services.len());
+    deployment.wait_all_started();
     deployment.check();
 }

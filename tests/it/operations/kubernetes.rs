@@ -3,14 +3,15 @@
 //! Kubernetes; this test does not.
 
 use std::os::unix::process::CommandExt;
-use std::process::Command;
 
 use tempfile::TempDir;
 
 use crate::util::certificates::Authority;
+use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
 use crate::util::port::Port;
-use crate::util::process::{self, Process, lockstepd, until_ok};
+use crate::util::process::{self, Process, lockstepd};
+use crate::util::wait::eventually;
 
 /// The command in the manifest of etcd's pod, as `kubeadm init` of 1.36.4 and 1.37.3 writes it on a machine with the
 /// name `one` and the address 192.0.2.1.
@@ -90,9 +91,7 @@ impl Place {
                      --cert=/etc/kubernetes/pki/etcd/healthcheck-client.crt \
                      --key=/etc/kubernetes/pki/etcd/healthcheck-client.key";
         let words = self.adapt(&format!("{flags} {command}"));
-        let done = Command::new(env!("CARGO_BIN_EXE_lockstepctl")).args(words.split(' ')).output().expect("it runs");
-        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        if done.status.success() { Ok(text(&done.stdout)) } else { Err(text(&done.stderr)) }
+        Ctl::within(self.authority.dir.path()).attempt(&words)
     }
 }
 
@@ -116,7 +115,8 @@ impl Machine {
         let command = place.adapt(&command);
         let (name, flags) = command.split_once('\n').expect("a name and flags");
         let mut process = process::command(&lockstepd(), data_dir.path(), &flags.lines().collect::<Vec<_>>(), &[]);
-        process.arg0(name);
+        // A slow disk must not cause an election.
+        process.arg0(name).env("ETCD_UNSAFE_NO_FSYNC", "true");
         let mut server = process::start(process);
         server.line("ready to serve client requests");
         Machine { _server: server, _data_dir: data_dir, local }
@@ -136,7 +136,7 @@ fn the_command_lines_of_kubeadm_work() {
         (status, body) => Err(format!("{status}: {body}")),
     };
     let one = Machine::start(&place, INIT);
-    until_ok(|| is_ready(&one));
+    eventually("the first member is ready", || is_ready(&one));
     assert_eq!(one.probe("/livez").0, 200);
 
     // kubeadm adds a learner, starts its server, and promotes it as soon as that is possible.
@@ -146,7 +146,7 @@ fn the_command_lines_of_kubeadm_work() {
     assert_eq!(two.probe("/livez").0, 200);
     let (status, body) = two.probe("/readyz");
     assert!(status == 503 && body.contains("[-]non_learner failed"), "a learner is not ready: {status} {body}");
-    until_ok(|| place.ctl(&format!("member promote {id}")));
-    until_ok(|| is_ready(&two));
+    eventually("the promotion", || place.ctl(&format!("member promote {id}")));
+    eventually("the second member is ready", || is_ready(&two));
     assert_eq!(one.probe("/readyz").0, 200);
 }

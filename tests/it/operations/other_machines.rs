@@ -3,17 +3,15 @@
 use std::fs;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::process::Command;
-
-use lockstep_proto::etcdserverpb::PutRequest;
 
 use crate::limits::hostile_clients::under_limit;
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Kind, initial_member_flags};
+use crate::util::cluster::{Cluster, initial_member_flags};
+use crate::util::ctl::Ctl;
 use crate::util::port::Port;
 use crate::util::preload;
-use crate::util::process::{command, run_to_end, start};
+use crate::util::process::start;
 
 /// Each thread that serves clients has descriptors of its own. With a thread for each core, they took those that are
 /// reserved for the log, and the member stopped at its next segment.
@@ -28,12 +26,11 @@ fn many_cores_leave_file_descriptors_for_the_log() {
     let mut server = start(command);
     let address = server.client_address();
     let other = Client::connect(&client.url());
-    let put = PutRequest { key: "k".into(), ..Default::default() };
-    other.put(put.clone()).expect("a put");
+    other.set("k", "before the flood");
     let _flood: Vec<TcpStream> =
         (0..FILES * 2 / 3).map(|_| TcpStream::connect(&address).expect("it listens")).collect();
     server.line("connection limit reached: new connections wait; raise the limit of open files (LimitNOFILE)");
-    other.put(put).expect("a put during the flood");
+    other.set("k", "during the flood");
     // What is left is for peers, metrics and files.
     let open = fs::read_dir(format!("/proc/{}/fd", server.child.id())).expect("it runs").count();
     assert!(open < FILES * 3 / 4, "{open} descriptors are open");
@@ -41,13 +38,11 @@ fn many_cores_leave_file_descriptors_for_the_log() {
 
 #[test]
 fn offline_commands_lock_a_directory_on_nfs() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let nfs = preload::library(cluster.dir(), preload::NFS);
-    let (dir, data) = (cluster.dir().to_owned(), cluster.members[0].data_dir.display().to_string());
-    let ctl = |words: &str| {
-        let words: Vec<&str> = words.split(' ').map(|word| if word == "DATA" { &data } else { word }).collect();
-        run_to_end(command(Path::new(env!("CARGO_BIN_EXE_lockstepctl")), &dir, &words, &[("LD_PRELOAD", &nfs)]))
-    };
+    let data = cluster.members[0].data_dir.display().to_string();
+    let on_nfs = Ctl::within(cluster.dir()).with("LD_PRELOAD", &nfs);
+    let ctl = |words: &str| on_nfs.run(&words.replace("DATA", &data));
     let commands =
         ["verify --data-dir DATA", "hashkv --data-dir DATA", "log dump --data-dir DATA", "defrag --data-dir DATA"];
     for words in commands {

@@ -9,9 +9,9 @@ use lockstep_server::config::flags::env_name;
 use lockstep_server::config::{self, Note, defs};
 use tempfile::TempDir;
 
-use crate::util::oracle::missing;
+use crate::util::oracle::tool;
 use crate::util::port::Port;
-use crate::util::process::{command, lockstepd, start};
+use crate::util::process::{command, lockstepctl, lockstepd, start};
 
 const CONFIGURATION: &str = "/etc/lockstep/lockstepd.conf";
 
@@ -31,9 +31,8 @@ struct Installed(TempDir);
 impl Installed {
     /// `None` where Debian's tools are missing.
     fn new() -> Option<Installed> {
-        if !Path::new("/usr/bin/dpkg-shlibdeps").exists() {
-            missing("dpkg-dev, for Debian packages,");
-            return None;
+        for name in ["dpkg-deb", "dpkg-shlibdeps", "gzip"] {
+            tool(name)?;
         }
         let folder = tempfile::tempdir().unwrap();
         let mut build = Command::new(repository().join("dist/debian/build"));
@@ -66,9 +65,6 @@ fn settings(text: &str, with_comments: bool) -> BTreeMap<String, String> {
 
 #[test]
 fn the_packages_are_complete() {
-    if !["dpkg-deb", "dpkg-shlibdeps"].iter().all(|tool| Path::new("/usr/bin").join(tool).is_file()) {
-        return missing("dpkg-dev");
-    }
     let Some(installed) = Installed::new() else { return };
     the_unit_names_what_is_installed(&installed);
     the_manual_has_every_flag_of_the_server(&installed);
@@ -159,7 +155,7 @@ fn the_manual_has_every_command_and_flag_of_the_client(installed: &Installed) {
     let page = installed.manual("man1/lockstepctl.1");
     let (page, global) = page.split_once("\n.SH GLOBAL OPTIONS\n").unwrap();
     let complete = |command: &[&str], word: &str| -> Vec<String> {
-        let mut program = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
+        let mut program = Command::new(lockstepctl());
         let candidates = run(program.arg("__complete").args(command).arg(word));
         candidates.lines().map(|line| line.split('\t').next().unwrap().to_owned()).collect()
     };

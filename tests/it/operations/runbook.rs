@@ -11,11 +11,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
 
 use crate::util::oracle::{Etcd, missing};
 use crate::util::port::Port;
+use crate::util::process::{lockstepctl, lockstepd, read_log, tail};
+use crate::util::skip::skip;
 use crate::util::soak;
+use crate::util::wait::eventually;
 
 /// The machines that the pages mention, with their addresses.
 const MACHINES: [(&str, &str); 4] = [
@@ -188,6 +190,9 @@ fn the_runbook_applies_to_etcd() {
 fn etcdctl_3_4_runs_the_commands_of_the_v2_api() {
     let [server, client] = ours();
     let Some(v2_client) = Etcd::V34.program("etcdctl") else { return };
+    if !has_shell_tools() {
+        return;
+    }
     let programs = Programs { server, restorer: client.clone(), client, v2_client, with_etcd: false };
     let sections = read_pages();
     let named = |name: &str| sections.iter().flat_map(|section| &section.blocks).find(|block| block.name == name);
@@ -205,10 +210,20 @@ fn etcdctl_3_4_runs_the_commands_of_the_v2_api() {
 }
 
 fn ours() -> [PathBuf; 2] {
-    [env!("CARGO_BIN_EXE_lockstepd"), env!("CARGO_BIN_EXE_lockstepctl")].map(PathBuf::from)
+    [lockstepd(), lockstepctl()]
+}
+
+/// Whether the simulated machines find the programs that most pages need. If they do not, reports a skip.
+fn has_shell_tools() -> bool {
+    let is_there = |tool: &&str| ["/usr/bin", "/bin"].iter().any(|folder| Path::new(folder).join(tool).is_file());
+    let lacking = ["bash", "timeout", "grep", "egrep", "sed", "find", "gzip"].into_iter().find(|tool| !is_there(tool));
+    lacking.inspect(|tool| skip(&format!("{tool} is missing"))).is_none()
 }
 
 fn run_all(programs: &Programs) {
+    if !has_shell_tools() {
+        return;
+    }
     let mut sections = read_pages();
     for section in &mut sections {
         section.blocks.retain(|block| !(block.only_ours && programs.with_etcd));
@@ -234,11 +249,14 @@ fn run_all(programs: &Programs) {
     std::thread::scope(|scope| {
         for section in sections.iter().filter(|section| !section.blocks.is_empty()).filter(is_wanted) {
             let (all, failures) = (&all, &failures);
-            scope.spawn(move || {
+            // A skip is reported under the name of its thread.
+            let thread = std::thread::Builder::new().name(std::thread::current().name().unwrap_or_default().to_owned());
+            let play = move || {
                 if let Err(why) = play_section(section, all, programs) {
                     writeln!(failures.lock().unwrap(), "[{}] {why}", section.title).unwrap();
                 }
-            });
+            };
+            thread.spawn_scoped(scope, play).expect("a thread");
         }
     });
     let failures = failures.into_inner().unwrap();
@@ -566,27 +584,21 @@ impl Machines {
         let looks = [" get ", "endpoint ", "member list", "import --check", "archive status", "snapshot save"]
             .iter()
             .any(|word| step.command.contains(word));
-        // The limit is generous, for a busy machine.
-        let deadline = Instant::now() + Duration::from_secs(60);
         let expected = self.plain(&step.shown);
-        loop {
+        let what = format!("{}, on {machine}: {}", step.place, step.command);
+        // An outer error repeats the command, and an inner one ends the section.
+        eventually(&what, || {
             let (said, is_ok) = self.run(&step.command, machine);
             let got = self.plain(&said);
             if is_as_shown(&got, &expected) && (is_ok || step.shown.contains("Error: ")) {
-                return Ok(());
+                return Ok(Ok(()));
             }
             let refusals = ["etcdserver: unhealthy cluster", " has no leader", " has a leader", "therefore still runs"];
             let again = looks || refusals.iter().any(|refusal| said.contains(refusal));
-            if !again || Instant::now() >= deadline {
-                let (place, command) = (&step.place, &step.command);
-                let logs: String = self.log_tail(machine);
-                return Err(format!(
-                    "{place}, on {machine}: {command}\nsaid:\n{said}\nas compared: {got:#?}\n\
-                     expected: {expected:#?}\n{logs}"
-                ));
-            }
-            std::thread::sleep(Duration::from_millis(200));
-        }
+            let log = tail(&read_log(&self.dir.path().join(machine).join("lockstepd.log")), 5);
+            let why = format!("{what}\nsaid:\n{said}\nas compared: {got:#?}\nexpected: {expected:#?}\n{log}");
+            if again { Err(why) } else { Ok(Err(why)) }
+        })
     }
 
     fn run(&self, command: &str, machine: &str) -> (String, bool) {
@@ -613,18 +625,14 @@ impl Machines {
         shell.env("HOST_ROOT", &root).env("ROOTS", self.dir.path()).env("LC_ALL", "C");
         // A busy machine can take longer than the defaults of 5 s and 2 s. Logins have the second one.
         shell.env("ETCDCTL_COMMAND_TIMEOUT", "20s").env("ETCDCTL_DIAL_TIMEOUT", "20s");
+        // The members of all sections share one disk, whose delays would cause elections.
+        shell.env("ETCD_UNSAFE_NO_FSYNC", "true");
         let output = shell.stdin(Stdio::null()).output().unwrap();
         (String::from_utf8_lossy(&output.stdout).into_owned(), output.status.success())
     }
 
     fn own(&self, folder: &str, machine: &str) -> String {
         format!("{}/{machine}{folder}", self.dir.path().display())
-    }
-
-    fn log_tail(&self, machine: &str) -> String {
-        let log = std::fs::read_to_string(self.dir.path().join(machine).join("lockstepd.log")).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(5)..].join("\n")
     }
 
     /// Masks values that differ between runs. Also sorts the lines, because members are listed in the order of

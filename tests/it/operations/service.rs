@@ -21,8 +21,8 @@ use lockstep::net::tls::Protocol;
 use lockstep::os::disk::RealDisk;
 use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep::proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
-    RangeRequest, StatusRequest,
+    AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest,
+    StatusRequest,
 };
 use lockstep_proto::health::health_check_response::ServingStatus;
 use lockstep_proto::health::health_client::HealthClient;
@@ -34,6 +34,7 @@ use proptest::prelude::*;
 use serde_json::Value;
 use tonic::transport::Endpoint;
 
+use crate::util::STEADY;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind, Member};
 use crate::util::metrics::Page;
@@ -69,12 +70,6 @@ fn lines(member: &Member, message: &str) -> Vec<Value> {
     lines.filter(|line| line["msg"] == message).collect()
 }
 
-fn put(client: &Client, key: &str, value: &[u8]) -> i64 {
-    let request =
-        PutRequest { key: key.as_bytes().to_vec().into(), value: value.to_vec().into(), ..Default::default() };
-    client.put(request).expect("a put").header.expect("a header").revision
-}
-
 fn compact(client: &Client, revision: i64) {
     client.compact(CompactionRequest { revision, physical: true }).expect("a compaction");
 }
@@ -82,7 +77,7 @@ fn compact(client: &Client, revision: i64) {
 /// Puts and deletes 16 MB, of which the store's file keeps the space.
 fn leave_space(client: &Client, member: &Member) {
     for n in 0..16 {
-        put(client, &format!("big{n}"), &noise(1_000_000));
+        client.set(format!("big{n}"), noise(1_000_000));
     }
     eventually("the store is committed", || store_bytes(member) > 16_000_000);
     let all =
@@ -190,7 +185,7 @@ fn compactions_work_in_portions() {
         ] {
             let Some(cluster) = Cluster::start_with(kind, 1, flags) else { continue };
             let client = cluster.client(0);
-            let last = (0..300).map(|n: i32| put(&client, "key", n.to_string().as_bytes())).last().unwrap();
+            let last = (0..300).map(|n: i32| client.set("key", n.to_string())).last().unwrap();
             compact(&client, last);
             let pauses = Page::of(&cluster.members[0].client_url()).value(PAUSES) as u64;
             assert!(portions.contains(&pauses), "{kind:?} {flags:?}: {pauses}");
@@ -203,17 +198,19 @@ fn compactions_work_in_portions() {
 fn the_store_commits_in_batches() {
     const COMMITS: &str = "etcd_disk_backend_commit_duration_seconds_count";
     for kind in BOTH {
-        let flags = ["--backend-batch-interval=1h", "--backend-batch-limit=100"];
+        let flags = ["--backend-batch-interval=1h", "--backend-batch-limit=100", "--unsafe-no-fsync"];
         let Some(cluster) = Cluster::start_with(kind, 1, &flags) else { continue };
         let client = cluster.client(0);
         let commits = || Page::of(&cluster.members[0].client_url()).value(COMMITS);
+        cluster.members[0].wait_for_version();
+        cluster.members[0].wait_idle();
         let before = commits();
-        put(&client, "key", b"value");
+        client.set("key", b"value");
         // By default, there is a commit every 100 ms.
         std::thread::sleep(Duration::from_millis(300));
         assert_eq!(commits(), before, "{kind:?}");
         for n in 0..200 {
-            put(&client, "key", &[n]);
+            client.set("key", [n]);
         }
         eventually(&format!("{kind:?} commits"), || commits() > before);
     }
@@ -226,7 +223,7 @@ fn slow_requests_are_logged_as_by_etcd() {
     let logged = |kind: Kind| -> Option<BTreeSet<String>> {
         let cluster = Cluster::start_with(kind, 1, &flags)?;
         let client = cluster.client(0);
-        put(&client, "foo", b"secret");
+        client.set("foo", b"secret");
         let range = RangeRequest { key: b"foo".to_vec().into(), ..Default::default() };
         client.range(range.clone()).expect("a range");
         client.range(RangeRequest { serializable: true, ..range }).expect("a range");
@@ -302,7 +299,7 @@ fn a_deep_txn_has_a_short_text() {
 #[test]
 fn the_first_election_comes_early() {
     for kind in BOTH {
-        let Some(mut cluster) = Cluster::prepare(kind, 3, &[]) else { continue };
+        let Some(mut cluster) = Cluster::prepare(kind, 3, &["--unsafe-no-fsync"]) else { continue };
         cluster.members[2].args_mut().push("--initial-election-tick-advance=false".to_owned());
         cluster.members.iter_mut().for_each(Member::spawn);
         cluster.members.iter_mut().for_each(Member::wait_ready);
@@ -313,7 +310,7 @@ fn the_first_election_comes_early() {
         assert!(advanced.iter().all(|line| line["forward-ticks"] == 8 && line["forward-duration"] == "800ms"));
         let skipped = "skipping initial election tick advance";
         // The member that starts last may serve before it has looked at its connections.
-        crate::util::wait::eventually(skipped, || !lines(&cluster.members[2], skipped).is_empty());
+        eventually(skipped, || !lines(&cluster.members[2], skipped).is_empty());
         assert_eq!(cluster.members.iter().flat_map(|member| lines(member, skipped)).count(), 1, "{kind:?}");
     }
 }
@@ -341,10 +338,10 @@ fn timeouts_between_members_have_a_minimum() {
 fn a_compaction_reveals_a_corrupt_member() {
     let flags = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=200ms"];
     for kind in BOTH {
-        let Some(mut cluster) = Cluster::start_with(kind, 3, &flags) else { continue };
+        let Some(mut cluster) = Cluster::start_with(kind, 3, &[STEADY, flags].concat()) else { continue };
         let client = cluster.client(0);
-        put(&client, "key", b"1");
-        let revision = put(&client, "key", b"2");
+        client.set("key", b"1");
+        let revision = client.set("key", b"2");
         compact(&client, revision);
         let is_checked = |member: &Member| !lines(member, "successfully checked hash on whole cluster").is_empty();
         eventually(&format!("{kind:?} checks a compaction"), || cluster.members.iter().any(is_checked));
@@ -361,12 +358,12 @@ fn a_compaction_reveals_a_corrupt_member() {
         drop((store, backend));
         member.spawn();
         member.wait_ready();
-        let revision = put(&client, "key", b"3");
+        let revision = client.set("key", b"3");
         compact(&client, revision);
         let list = AlarmRequest { action: AlarmAction::Get as i32, ..Default::default() };
         let alarms = || client.alarm(list).expect("the alarms").alarms;
         eventually("an alarm", || !alarms().is_empty());
-        let id = cluster.client(2).status(StatusRequest {}).unwrap().header.unwrap().member_id;
+        let id = cluster.member_id(2);
         let raised: Vec<(u64, AlarmType)> = alarms().iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect();
         assert_eq!(raised, [(id, AlarmType::Corrupt)]);
     }
@@ -380,7 +377,7 @@ fn health_changes_during_a_defragmentation() {
         let Some(cluster) = Cluster::start_with(kind, 1, &flags) else { continue };
         let (client, member) = (cluster.client(0), &cluster.members[0]);
         for n in 0..16 {
-            put(&client, &format!("big{n}"), &noise(1_000_000));
+            client.set(format!("big{n}"), noise(1_000_000));
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let statuses = runtime.block_on(async {

@@ -7,6 +7,8 @@ use serde_json::Value;
 use spdx::{Expression, ParseMode};
 use toml::Table;
 
+use crate::util::skip::skip;
+
 fn policy() -> Table {
     let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/deny.toml")).expect("deny.toml exists");
     text.parse().expect("deny.toml is TOML")
@@ -17,17 +19,23 @@ fn list(policy: &Table, section: &str, key: &str) -> Vec<String> {
     entries.iter().map(|entry| entry.as_str().expect("a string").to_owned()).collect()
 }
 
-/// Returns all packages that are compiled for this machine's platform.
-fn packages() -> Vec<Value> {
-    let rustc = Command::new("rustc").arg("-vV").output().expect("rustc runs");
-    let rustc = String::from_utf8_lossy(&rustc.stdout).into_owned();
-    let host = rustc.lines().find_map(|line| line.strip_prefix("host: ")).expect("rustc names its host");
+/// Returns all packages that are compiled for this machine's platform. Nothing is built or downloaded.
+fn packages() -> Option<Vec<Value>> {
+    let version = Command::new(env!("CARGO")).arg("-vV").output().expect("cargo runs");
+    let version = String::from_utf8_lossy(&version.stdout);
+    let host = version.lines().find_map(|line| line.strip_prefix("host: ")).expect("cargo names its host");
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["metadata", "--locked", "--offline", "--format-version", "1", "--filter-platform", host]);
     let output = cargo.current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo runs");
-    assert!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
+    let error = String::from_utf8_lossy(&output.stderr);
+    // A build downloads only the packages that it needs.
+    if error.contains("failed to download") {
+        skip("some packages are not downloaded (run cargo fetch)");
+        return None;
+    }
+    assert!(output.status.success(), "cargo metadata: {error}");
     let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
-    metadata["packages"].as_array().expect("packages").clone()
+    Some(metadata["packages"].as_array().expect("packages").clone())
 }
 
 /// Whether a licence expression can be satisfied by allowed licences alone.
@@ -43,7 +51,7 @@ fn is_allowed(expression: &str, allowed: &[String]) -> bool {
 #[test]
 fn every_dependency_has_an_allowed_licence() {
     let allowed = list(&policy(), "licenses", "allow");
-    let packages = packages();
+    let Some(packages) = packages() else { return };
     assert!(packages.len() > 100, "cargo metadata lists only {} packages", packages.len());
     let refused =
         packages.iter().filter(|package| !is_allowed(package["license"].as_str().unwrap_or_default(), &allowed));

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use lockstep::proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest, StatusRequest};
+use lockstep::proto::etcdserverpb::MemberListRequest;
 
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
+use crate::util::request::{get_all, put};
+use crate::util::wait::eventually;
 
 #[test]
 fn a_cluster_survives_kill_pause_and_restart_of_its_members() {
@@ -15,35 +17,27 @@ fn a_cluster_survives_kill_pause_and_restart_of_its_members() {
     assert_eq!(cluster.endpoints().split(',').count(), 3);
     let client = cluster.client(0);
     assert_eq!(client.member_list(MemberListRequest::default()).expect("members").members.len(), 3);
-    let put = |key: &'static str| {
-        let request = PutRequest { key: key.into(), value: "v".into(), ..Default::default() };
-        client.put(request).unwrap_or_else(|e| panic!("{key} is not accepted: {e}"))
-    };
-    put("before");
+    // Puts fail during an election.
+    let write = |key: &str| eventually(key, || client.put(put(key, "v")));
+    write("before");
 
     // A killed follower misses a write, and has it after its restart.
-    let leader = client.status(StatusRequest {}).expect("status").leader;
-    let follower = (1..3)
-        .find(|i| {
-            let status = cluster.client(*i).status(StatusRequest {}).expect("status");
-            status.header.expect("a header").member_id != leader
-        })
-        .expect("two of three are followers");
+    let leader = cluster.leader_id(0);
+    let follower = (1..3).find(|i| cluster.member_id(*i) != leader).expect("two of three are followers");
     let (old_pid, urls) = (cluster.members[follower].pid(), cluster.endpoints());
     cluster.members[follower].kill();
     let first_log = cluster.members[follower].log();
     assert_eq!(cluster.members[follower].pid(), None);
-    put("meanwhile");
+    write("meanwhile");
     cluster.members[follower].restart();
     assert_ne!(cluster.members[follower].pid(), old_pid);
     assert_eq!(cluster.endpoints(), urls);
-    let everything = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-    let found = cluster.client(follower).range(everything).expect("a linearizable read");
+    let found = eventually("a linearizable read", || cluster.client(follower).range(get_all()));
     assert_eq!(found.count, 2);
 
     // The follower is paused, resumed and terminated. Its log file has the output of both of its starts.
     cluster.members[follower].signal(libc::SIGSTOP);
-    put("paused");
+    write("paused");
     cluster.members[follower].signal(libc::SIGCONT);
     let status = cluster.members[follower].terminate();
     assert_eq!(cluster.members[follower].pid(), None, "ended with {status}");
@@ -58,33 +52,23 @@ fn a_cluster_survives_kill_pause_and_restart_of_its_members() {
 /// missed a write, and this write would be lost.
 #[test]
 fn a_wiped_member_does_not_rejoin() {
-    let Some(mut cluster) = Cluster::start(Kind::Lockstepd, 3) else { return };
+    let mut cluster = Cluster::lockstep(3, &[]);
     // Puts fail while there is no leader, so they are retried.
-    let put = |cluster: &Cluster, i: usize, key: &'static str| {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        let request = PutRequest { key: key.into(), value: "v".into(), ..Default::default() };
-        while let Err(why) = cluster.client(i).put(request.clone()) {
-            assert!(Instant::now() < deadline, "{key} is not accepted: {why}");
-        }
-    };
-    put(&cluster, 1, "seen by all");
+    let client = cluster.client(1);
+    let write = |key: &str| eventually(key, || client.put(put(key, "v")));
+    write("seen by all");
     cluster.members[0].kill();
-    put(&cluster, 1, "missed by the first");
+    write("missed by the first");
     cluster.members[1].kill();
     cluster.members[2].kill();
     std::fs::remove_dir_all(&cluster.members[2].data_dir).expect("the directory goes");
 
     cluster.members[2].spawn();
     cluster.members[0].spawn();
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !cluster.members[2].log().contains("has already been bootstrapped") {
-        assert!(Instant::now() < deadline, "the wiped member reports no error: {}", cluster.members[2].log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    eventually("the wiped member is refused", || cluster.members[2].log().contains("has already been bootstrapped"));
     cluster.members[1].spawn();
     cluster.members[0].wait_ready();
-    let everything = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-    assert_eq!(cluster.client(0).range(everything).expect("a linearizable read").count, 2);
+    assert_eq!(eventually("a linearizable read", || cluster.client(0).range(get_all())).count, 2);
 }
 
 #[test]

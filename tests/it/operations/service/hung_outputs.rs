@@ -7,10 +7,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use lockstep::proto::etcdserverpb::{HashKvRequest, PutRequest};
+use lockstep::proto::etcdserverpb::HashKvRequest;
 
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind, Member, initial_member_flags};
@@ -19,8 +19,8 @@ use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::port::Port;
 use crate::util::preload;
-use crate::util::process::{command, lockstepd, run_to_end, wait};
-use crate::util::wait::eventually;
+use crate::util::process::{Process, command, lockstepd, run_to_end};
+use crate::util::wait::{PATIENCE, eventually};
 
 const DROPPED: &str = "lockstep_log_lines_dropped_total";
 const FAILURES: &str = "lockstep_backup_failures_total";
@@ -48,9 +48,6 @@ enum Output {
     Files(PathBuf, Disks),
     Journal(UnixDatagram),
 }
-
-/// A process that is killed when this value is dropped.
-struct Process(Child);
 
 impl Output {
     /// A stream whose buffer is full, and its other end.
@@ -105,23 +102,6 @@ fn read_files(dir: &Path) -> Vec<u8> {
     files.map(|file| fs::read(file.path()).unwrap_or_default()).collect::<Vec<_>>().concat()
 }
 
-impl Process {
-    /// Sends SIGTERM, which must end the process.
-    fn terminate(&mut self) {
-        // SAFETY: kill(2) accesses no memory. The child has not been waited for, so no other process has its id.
-        unsafe { libc::kill(self.0.id() as libc::pid_t, libc::SIGTERM) };
-        let status = wait(&mut self.0, Duration::from_secs(30)).expect("the process ends");
-        assert_eq!(status.signal(), Some(libc::SIGTERM));
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The command of a single member, and its ports for clients and for peers.
 fn member_in(dir: &Path) -> (Command, [Port; 2]) {
     let (client, peer) = (Port::reserve(), Port::reserve());
@@ -134,10 +114,6 @@ fn wait_healthy(url: &str) {
     eventually("a healthy member", || http_get(url, "/health").is_some_and(|(status, _)| status == 200));
 }
 
-fn put(url: &str, key: &str) {
-    Client::connect(url).put(PutRequest { key: key.to_owned().into(), ..Default::default() }).expect("a put");
-}
-
 /// Makes the member log a line that contains `text`.
 fn log(url: &str, text: &str) {
     assert_eq!(http_get(url, &format!("/livez?exclude={text}")).map(|(status, _)| status), Some(200));
@@ -148,12 +124,12 @@ fn check_hung_output(connect: impl FnOnce(&Path, &mut Command) -> Output) {
     let dir = tempfile::tempdir().unwrap();
     let (mut member, ports) = member_in(dir.path());
     let mut output = connect(dir.path(), &mut member);
-    let (mut process, url) = (Process(member.spawn().unwrap()), ports[0].url());
+    let (mut process, url) = (Process::without_log(member), ports[0].url());
     wait_healthy(&url);
     let flood = |lines| (0..lines).for_each(|_| log(&url, &"x".repeat(30_000)));
     // 6 MB, of which the queue holds 4 MiB.
     flood(200);
-    put(&url, "key");
+    Client::connect(&url).set("key", "");
     log(&url, "the-newest-line");
     assert!(Page::of(&url).value(DROPPED) >= 40.0);
 
@@ -163,7 +139,7 @@ fn check_hung_output(connect: impl FnOnce(&Path, &mut Command) -> Output) {
     assert!(told >= 40.0 && told <= Page::of(&url).value(DROPPED), "{told}");
 
     flood(20);
-    process.terminate();
+    assert_eq!(process.stop().signal(), Some(libc::SIGTERM));
 }
 
 #[test]
@@ -224,9 +200,9 @@ fn the_last_lines_reach_a_slow_output_beside_a_hung_one() {
     let (mut member, ports) = member_in(dir.path());
     let (_hung, theirs) = Output::full_stream();
     member.envs(disks.env()).arg("--log-outputs=stdout,member.log").stdout(theirs);
-    let mut process = Process(member.spawn().unwrap());
+    let mut process = Process::without_log(member);
     wait_healthy(&ports[0].url());
-    process.terminate();
+    assert_eq!(process.stop().signal(), Some(libc::SIGTERM));
     assert!(last_line().contains("closed etcd server"), "{}", last_line());
 
     let flags = ["--log-outputs=member.log", "--listen-peer-urls=http://127.0.0.1:99999"];
@@ -236,19 +212,20 @@ fn the_last_lines_reach_a_slow_output_beside_a_hung_one() {
 
 #[test]
 fn proxies_serve_while_their_log_hangs() {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &[]);
     for kind in ["gateway", "grpc-proxy"] {
         let port = Port::reserve();
         let (listen, endpoints) =
             (format!("--listen-addr={}", port.address()), format!("--endpoints={}", cluster.endpoints()));
         let (mut output, theirs) = Output::full_stream();
         let mut proxy = command(&lockstepd(), cluster.dir(), &[kind, "start", &listen, &endpoints], &[]);
-        let mut process = Process(proxy.stderr(theirs).spawn().unwrap());
+        proxy.stderr(theirs);
+        let mut process = Process::without_log(proxy);
         wait_healthy(&port.url());
-        put(&port.url(), kind);
+        Client::connect(&port.url()).set(kind, "");
         match kind {
             "gateway" => drop(output.read_until("ready to proxy client requests")),
-            _ => process.terminate(),
+            _ => assert_eq!(process.stop().signal(), Some(libc::SIGTERM)),
         }
     }
 }
@@ -280,7 +257,7 @@ fn requests_for_a_hung_backup_directory_take_no_threads_from_other_requests() {
     let ask = |_| {
         let mut stream = std::net::TcpStream::connect(url.trim_start_matches("http://")).unwrap();
         stream.write_all(b"GET /lockstep/backups HTTP/1.0\r\n\r\n").unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream
     };
     let waiting: Vec<_> = (0..requests).map(ask).collect();
@@ -302,10 +279,12 @@ fn a_backup_that_hangs_releases_its_view_and_the_next_one_succeeds() {
     disks.hang("/.tmp-backup");
     // A view is counted once there is a newer one.
     let views = || {
-        put(&url, "key");
+        Client::connect(&url).set("key", "");
         Page::of(&url).value(VIEWS)
     };
     eventually("the backup holds a view", || views() > 1.0);
+    // Reading the log is much cheaper than asking for metrics for ten seconds.
+    eventually("the hang is logged", || member.log().contains("no answer for 10s"));
     eventually("the hang is counted", || Page::of(&url).value(FAILURES) >= 1.0);
     eventually("the view is released", || views() == 1.0);
     disks.repair();

@@ -4,10 +4,9 @@ use std::fs;
 use std::io::Read;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use lockstep::calendar::Civil;
-use lockstep::proto::etcdserverpb::PutRequest;
 use lockstep_server::telemetry::log_file::{LogFile, Rotation};
 use serde_json::Value;
 
@@ -15,7 +14,7 @@ use super::refusal;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
-use crate::util::process::{Process, command, lockstepd, run_to_end, start};
+use crate::util::process::{Process, command, lockstepd, run_to_end, start, wait_all_idle};
 use crate::util::wait::eventually;
 
 /// Whether etcd refuses the same, the outputs, the settings, and the error.
@@ -81,7 +80,7 @@ fn files_are_rotated_as_by_etcd() {
         eventually(&format!("{kind:?} rotates its log"), || {
             for n in 0..50 {
                 let key = format!("{n:04}").repeat(1_000);
-                client.put(PutRequest { key: key.into_bytes().into(), ..Default::default() }).expect("a put");
+                client.set(key, "");
             }
             names(&folder) == [backup, backup, "member.log"]
         });
@@ -166,15 +165,20 @@ fn diverted(running: &mut Process) -> usize {
 fn started(dir: &Path, output: &str) -> (Process, String) {
     let output = format!("--log-outputs={output}");
     let flags = ["--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1"];
-    let flags = [&flags[..], &["--listen-peer-urls=http://127.0.0.1:0", &output]].concat();
+    let flags = [&flags[..], &["--listen-peer-urls=http://127.0.0.1:0", "--unsafe-no-fsync", &output]].concat();
     let running = start(command(&lockstepd(), dir, &flags, &[]));
     let log = || fs::read_to_string(dir.join("logs/member.log")).unwrap_or_default();
     let address = |log: String| {
         let line = log.lines().find(|line| line.contains("serving client traffic"))?.to_owned();
         Some(serde_json::from_str::<Value>(&line).ok()?["address"].as_str()?.to_owned())
     };
-    eventually("the member serves clients", || address(log()).is_some());
-    (running, format!("http://{}", address(log()).unwrap()))
+    let address = eventually("the member serves clients", || address(log()));
+    // A late line of the start would create the file again while the test replaces it.
+    eventually("a cluster version", || {
+        http_get(&address, "/version").filter(|(_, text)| !text.contains("not_decided"))
+    });
+    wait_all_idle(&[running.pid()]);
+    (running, format!("http://{address}"))
 }
 
 /// The folder is deleted, then a file takes its place, and then there is a folder again.
@@ -201,7 +205,7 @@ fn a_log_survives_the_loss_of_its_folder() {
     log(&url, "fourth");
     eventually("the file is there again", || fs::read_to_string(&file).is_ok_and(|text| text.contains("fourth")));
     let text = fs::read_to_string(&file).unwrap();
-    assert!(running.terminate(Duration::from_secs(10)).is_some());
+    running.stop();
     assert_eq!(missing(&text), Some(diverted(&mut running)), "{text}");
 }
 
@@ -221,6 +225,6 @@ fn a_log_survives_a_full_disk() {
     log(&url, "second");
     eventually("the file is written again", || fs::read_to_string(&file).is_ok_and(|text| text.contains("second")));
     let text = fs::read_to_string(&file).unwrap();
-    assert!(running.terminate(Duration::from_secs(10)).is_some());
+    running.stop();
     assert_eq!(missing(&text), Some(diverted(&mut running)), "{text}");
 }

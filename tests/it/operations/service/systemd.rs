@@ -9,7 +9,6 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::time::Duration;
 
-use lockstep::proto::etcdserverpb::PutRequest;
 use lockstep_server::connection::early::has_request;
 use proptest::prelude::*;
 use serde_json::Value;
@@ -19,8 +18,10 @@ use crate::util::cluster::initial_member_flags;
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
-use crate::util::process::{Process, command, lockstepd, start, wait};
+use crate::util::process::{Process, command, lockstepd, start};
+use crate::util::request::put;
 use crate::util::soak;
+use crate::util::wait::PATIENCE;
 
 /// The beginning of every HTTP/2 connection, with the client's settings.
 const HTTP2_CLIENT: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -62,13 +63,13 @@ struct Manager(UnixDatagram);
 impl Manager {
     fn at(address: &SocketAddr) -> Manager {
         let socket = UnixDatagram::bind_addr(address).expect("the socket is bound");
-        socket.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");
+        socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         Manager(socket)
     }
 
     fn next(&self) -> String {
         let mut message = [0; 1024];
-        let length = self.0.recv(&mut message).expect("a message within 30 s");
+        let length = self.0.recv(&mut message).expect("a message");
         String::from_utf8_lossy(&message[..length]).into_owned()
     }
 
@@ -89,17 +90,12 @@ fn member(program: &Path, dir: &Path, index: usize, ports: &[(Port, Port)], sock
     let initial: Vec<String> = initial.collect();
     let (client, peer) = &ports[index];
     let flags = initial_member_flags(&format!("m{index}"), &dir.join(format!("m{index}")), client, peer, &initial);
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    let flags: Vec<&str> = flags.iter().map(String::as_str).chain(["--unsafe-no-fsync"]).collect();
     start(command(program, dir, &flags, &[("NOTIFY_SOCKET", socket)]))
 }
 
 fn ports(count: usize) -> Vec<(Port, Port)> {
     (0..count).map(|_| (Port::reserve(), Port::reserve())).collect()
-}
-
-fn signal(running: &Process, signal: i32) {
-    // SAFETY: kill(2) accesses no memory of this process, and the child has not been waited for.
-    assert_eq!(unsafe { libc::kill(running.child.id() as libc::pid_t, signal) }, 0);
 }
 
 /// `systemctl enable --now` on the first member of a new cluster must return, although there is no quorum yet.
@@ -128,18 +124,16 @@ fn the_first_member_is_ready_before_there_is_a_quorum() {
     let error = waiting.read(&mut frame).expect_err("no frame before there is a quorum");
     assert_eq!(error.kind(), ErrorKind::WouldBlock);
     // A client that sends its request anyway gets its answer later.
-    let eager = std::thread::spawn(move || {
-        Client::connect(&url).put(PutRequest { key: b"a".to_vec().into(), ..Default::default() })
-    });
+    let eager = std::thread::spawn(move || Client::connect(&url).put(put("a", "")));
 
     let _second = member(&lockstepd(), dir.path(), 1, &ports, "");
     manager.wait("STATUS=serving clients as ");
-    waiting.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    waiting.set_read_timeout(Some(PATIENCE)).unwrap();
     waiting.read_exact(&mut frame).expect("the server's first frame");
     assert_eq!(frame[3], SETTINGS, "{frame:?}");
     eager.join().unwrap().expect("the put succeeds");
 
-    assert!(first.terminate(Duration::from_secs(10)).is_some());
+    first.stop();
     assert_eq!(manager.wait("STOPPING=1"), "STOPPING=1\nSTATUS=stopping");
 }
 
@@ -164,8 +158,8 @@ fn sighup_ends_a_member_that_has_no_files() {
         };
         let mut running = start(server);
         running.client_address();
-        signal(&running, libc::SIGHUP);
-        let status = wait(&mut running.child, Duration::from_secs(10)).expect("the process ends");
+        running.signal(libc::SIGHUP);
+        let status = running.wait_end();
         assert_eq!(status.signal(), Some(libc::SIGHUP), "{}", program.display());
     }
 }
@@ -181,23 +175,23 @@ fn a_unit_is_started_reloaded_and_restarted() {
     let mut running = member(&lockstepd(), dir.path(), 0, &ports, &format!("@{name}"));
     manager.wait("READY=1");
     manager.wait("STATUS=serving clients as leader");
-    signal(&running, libc::SIGHUP);
+    running.signal(libc::SIGHUP);
     let reloading = manager.wait("RELOADING=1");
     let since = reloading.strip_prefix("RELOADING=1\nMONOTONIC_USEC=").expect("the time of the message");
     assert!(since.parse::<u64>().unwrap() > 0);
     assert_eq!(manager.next(), "READY=1");
-    assert!(running.terminate(Duration::from_secs(10)).is_some());
+    running.stop();
     manager.wait("STOPPING=1");
 
     let mut running = member(&lockstepd(), dir.path(), 0, &ports, &format!("@{name}"));
     assert_eq!(manager.wait("READY=1"), "READY=1\nSTATUS=serving clients");
-    assert!(running.terminate(Duration::from_secs(10)).is_some());
+    running.stop();
 
     let Some(etcd) = Etcd::V37.program("etcd") else { return };
     let other = tempfile::tempdir().unwrap();
     let mut running = member(&etcd, other.path(), 0, &ports, &format!("@{name}"));
     manager.wait("READY=1");
-    assert!(running.terminate(Duration::from_secs(10)).is_some());
+    running.stop();
 }
 
 #[test]
@@ -206,7 +200,7 @@ fn a_missing_socket_is_reported_as_by_etcd() {
         let dir = tempfile::tempdir().unwrap();
         let mut running = member(program, dir.path(), 0, &ports(1), "/nonexistent/notify");
         let line = running.line("failed to notify systemd for readiness");
-        assert!(wait(&mut running.child, Duration::ZERO).is_none(), "the member runs nevertheless");
+        assert!(running.exit_status().is_none(), "the member runs nevertheless");
         line["error"].clone()
     };
     let ours = error(&lockstepd());
