@@ -76,7 +76,7 @@ fn members(load: &Load, client: &Client) -> Vec<Listed> {
 #[test]
 fn a_running_cluster_moves_from_http_to_https() {
     let certificate = Certificate::new();
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &["--unsafe-no-fsync"]);
     let urls: Vec<String> = cluster.members.iter().map(Member::client_url).collect();
     let secure_urls: Vec<String> = urls.iter().map(|url| secure(url)).collect();
     let current = Arc::new(Mutex::new(client(urls.clone(), None)));

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use lockstep::net::tls::Details;
@@ -15,18 +15,17 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::util::certificates::Authority;
+use crate::util::ctl::Ctl;
 use crate::util::oracle::{Etcd, missing};
 use crate::util::port::Port;
-use crate::util::process::{Ended, Process, command, lockstepd, run_to_end, start};
+use crate::util::process::{Ended, Process, command, lockstepctl, lockstepd, run_to_end, start};
 use crate::util::soak;
 use crate::util::wait::eventually;
 
+/// Runs a client, which may be etcdctl.
 fn run(program: &Path, dir: &Path, words: &str) -> Ended {
-    run_with(program, dir, words, &[])
-}
-
-fn run_with(program: &Path, dir: &Path, words: &str, variables: &[(&str, &str)]) -> Ended {
-    run_to_end(command(program, dir, &words.split_whitespace().collect::<Vec<_>>(), variables))
+    let words: Vec<&str> = words.split_whitespace().chain(["--dial-timeout=30s", "--command-timeout=30s"]).collect();
+    run_to_end(command(program, dir, &words, &[]))
 }
 
 /// Runs `lockstepctl pki`. No argument contains a space.
@@ -35,7 +34,7 @@ fn pki(dir: &Path, words: &str) -> Ended {
 }
 
 fn pki_with(dir: &Path, words: &str, variables: &[(&str, &str)]) -> Ended {
-    run_with(Path::new(env!("CARGO_BIN_EXE_lockstepctl")), dir, &format!("pki {words}"), variables)
+    variables.iter().fold(Ctl::within(dir), |ctl, (name, value)| ctl.with(name, value)).run(&format!("pki {words}"))
 }
 
 /// Like [`pki`], for a command that must succeed. Returns what it prints.
@@ -89,7 +88,7 @@ fn a_member_and_both_clients_use_the_certificates() {
     let client = format!("--endpoints={url} {}", usage(&made, "lockstepctl"));
     let check = || pki(dir, &format!("check {client}"));
     eventually("the member", || check().code == Some(0));
-    let ctl = PathBuf::from(env!("CARGO_BIN_EXE_lockstepctl"));
+    let ctl = lockstepctl();
     let etcdctl = Etcd::V37.program("etcdctl");
     assert_eq!(run(&ctl, dir, &format!("{client} put a 1")).stdout, "OK\n");
     for program in [Some(ctl), etcdctl.clone()].into_iter().flatten() {
@@ -111,7 +110,7 @@ fn a_member_and_both_clients_use_the_certificates() {
     done(dir, "issue client --force");
     assert_eq!(check().code, Some(0));
     let nameless = usage(&done(dir, "issue client --name gateway --no-common-name"), "lockstepctl");
-    let got = run(Path::new(env!("CARGO_BIN_EXE_lockstepctl")), dir, &format!("--endpoints={url} {nameless} get a"));
+    let got = run(&lockstepctl(), dir, &format!("--endpoints={url} {nameless} get a"));
     assert_eq!(got.stdout, "a\n1\n", "{}", got.stderr);
     let shown = done(dir, "show pki/gateway.pem -w json");
     assert!(shown.contains(r#""commonName":"""#), "{shown}");

@@ -11,6 +11,7 @@ use lockstep::net::dialer::{Address, Dialer};
 use lockstep::net::tls::{Client, ClientSettings, Protocol, Reload, Settings};
 use rcgen::date_time_ymd;
 
+use crate::util::STEADY;
 use crate::util::certificates::{Authority, named_ca};
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
@@ -131,7 +132,7 @@ impl Folder {
 
 impl Secured {
     fn start(generation: &Generation) -> Secured {
-        let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("lockstepd is built");
+        let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &STEADY).expect("lockstepd is built");
         let ways = [Way::Overwrite, Way::Rename, Way::Link];
         let mut folders: Vec<Folder> = (0..).zip(ways).map(|(i, way)| folder(cluster.dir(), i, way)).collect();
         let metrics: Vec<Port> = folders.iter().map(|_| Port::reserve()).collect();
@@ -182,15 +183,15 @@ impl Secured {
     }
 
     /// Waits until each port of each member uses a certificate with this date, or no certificate of this name.
-    fn wait_for(&self, file: &str, name: &str, expiry_s: Option<f64>) {
+    fn expect_expiry(&self, file: &str, name: &str, expiry_s: Option<f64>) {
         for (i, folder) in self.folders.iter().enumerate() {
-            for port in PORTS.iter().filter(|port| file == "ca.pem" || (**port == "client") == (file == "server.pem")) {
-                let file = folder.path.join(file);
-                let labels = format!("certificate=\"{name}\",file=\"{}\",port=\"{port}\"", file.display());
-                let sample = format!("lockstep_certificate_expiry_timestamp_seconds{{{labels}}}");
-                let found = || Some(self.page(i).value(&sample)).filter(|value| !value.is_nan());
-                eventually(&format!("{sample} is {expiry_s:?}"), || found() == expiry_s);
-            }
+            let ports = PORTS.iter().filter(|port| file == "ca.pem" || (**port == "client") == (file == "server.pem"));
+            let labels = format!("certificate=\"{name}\",file=\"{}\"", folder.path.join(file).display());
+            let sample = |port| format!("lockstep_certificate_expiry_timestamp_seconds{{{labels},port=\"{port}\"}}");
+            let samples: Vec<String> = ports.map(sample).collect();
+            Page::when(&self.metrics[i].url(), &format!("{expiry_s:?} for {samples:?}"), |page| {
+                samples.iter().all(|sample| page.samples.get(sample).copied() == expiry_s)
+            });
         }
     }
 
@@ -221,16 +222,16 @@ impl Secured {
         // Everybody trusts both CAs.
         let both = [old.authority.ca.pem(), new.authority.ca.pem()].concat().into_bytes();
         self.install(&[("ca.pem", both.clone())]);
-        self.wait_for("ca.pem", old.name, Some(old.expiry_s()));
-        self.wait_for("ca.pem", new.name, Some(new.expiry_s()));
+        self.expect_expiry("ca.pem", old.name, Some(old.expiry_s()));
+        self.expect_expiry("ca.pem", new.name, Some(new.expiry_s()));
         fs::write(&settings.trusted_ca_file, both).unwrap();
         tls.reload().unwrap();
         load.progress(20);
 
         // Everybody gets a new certificate.
         self.install(&new.certificates());
-        self.wait_for("server.pem", "server", Some(new.expiry_s()));
-        self.wait_for("peer.pem", "peer", Some(new.expiry_s()));
+        self.expect_expiry("server.pem", "server", Some(new.expiry_s()));
+        self.expect_expiry("peer.pem", "peer", Some(new.expiry_s()));
         let issued = new.issue("client", None);
         fs::copy(issued.cert_file, &settings.cert_file).unwrap();
         fs::copy(issued.key_file, &settings.key_file).unwrap();
@@ -242,8 +243,9 @@ impl Secured {
 
         // Nobody trusts the old CA any more.
         let only_new = new.authority.ca.pem().into_bytes();
-        self.install(&[("ca.pem", only_new.clone()), ("crl.pem", new.revoke(new.serial()))]);
-        self.wait_for("ca.pem", old.name, None);
+        // The list comes first, because the metrics show only when a member has read the CAs.
+        self.install(&[("crl.pem", new.revoke(new.serial())), ("ca.pem", only_new.clone())]);
+        self.expect_expiry("ca.pem", old.name, None);
         fs::write(&settings.trusted_ca_file, only_new).unwrap();
         tls.reload().unwrap();
         load.progress(20);
@@ -290,9 +292,10 @@ fn certificates_are_replaced_under_load() {
     let good = secured.folders[0].files["server.pem"].clone();
     secured.folders[0].install(&[("server.pem", b"oops".to_vec())]);
     eventually("the failure is counted", || failures(&secured) >= 1.0);
-    let log = secured.cluster.members[0].log();
-    let line = log.lines().find(|line| line.contains("cannot reload certificates; the old ones stay in use"));
-    let line = line.expect("the failure is logged");
+    let is_failure = |line: &&str| line.contains("cannot reload certificates; the old ones stay in use");
+    let line = eventually("the failure is logged", || {
+        secured.cluster.members[0].log().lines().find(is_failure).map(str::to_owned)
+    });
     assert!(line.contains("server.pem contains no certificate") && line.contains("\"port\":\"client\""), "{line}");
     assert_eq!(secured.errors(&load, &tls, first.expiry_s()), [""; 0]);
     secured.folders[0].install(&[("server.pem", good)]);
@@ -327,7 +330,7 @@ fn of_two_certificates_with_the_same_name_the_metric_shows_the_earlier_date() {
     let [first, second] = [2091, 2090].map(|year| Generation::new("CA", year));
     let both = [first.authority.ca.pem(), second.authority.ca.pem()].concat();
     let file = first.authority.write("both.pem", both);
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &[&format!("--peer-trusted-ca-file={file}")]).unwrap();
+    let cluster = Cluster::lockstep(1, &[&format!("--peer-trusted-ca-file={file}")]);
     let labels = format!("certificate=\"CA\",file=\"{file}\",port=\"outgoing\"");
     let page = Page::of(&cluster.members[0].client_url());
     let found = page.value(&format!("lockstep_certificate_expiry_timestamp_seconds{{{labels}}}"));

@@ -42,7 +42,8 @@ const PORTS: [&str; 5] = ["$client", "$http", "$metrics", "$peer", "$plain"];
 const LISTEN: &str = "--listen-client-urls=https://$client --advertise-client-urls=https://$client \
                       --listen-metrics-urls=https://$metrics --listen-peer-urls=https://$peer \
                       --initial-advertise-peer-urls=https://$peer --initial-cluster=default=https://$peer \
-                      --data-dir=data --heartbeat-interval=20 --election-timeout=200";
+                      --data-dir=data --unsafe-no-fsync --bcrypt-cost=4 \
+                      --heartbeat-interval=20 --election-timeout=200";
 const CERT: &str = "--cert-file=DIR/server.pem --key-file=DIR/server-key.pem";
 const PEER_CERT: &str = "--peer-cert-file=DIR/server.pem --peer-key-file=DIR/server-key.pem";
 
@@ -318,7 +319,7 @@ fn members_present_their_client_certificates() {
         let peer = &peers[at].0;
         format!(
             "$CERT --name=m{at} {cluster} --listen-peer-urls=https://{peer} \
-             --initial-advertise-peer-urls=https://{peer} --heartbeat-interval=100 --election-timeout=1000 \
+             --initial-advertise-peer-urls=https://{peer} --heartbeat-interval=100 --election-timeout=5000 \
              --peer-cert-file=DIR/for-servers.pem --peer-key-file=DIR/for-servers-key.pem \
              --peer-client-cert-file=DIR/bob.pem --peer-client-key-file=DIR/bob-key.pem \
              --peer-trusted-ca-file=DIR/ca.pem --peer-client-cert-auth --peer-cert-allowed-cn=bob,for-servers"

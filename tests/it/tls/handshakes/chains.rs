@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use super::*;
 use crate::util::oracle;
+use crate::util::skip::skip;
 use crate::util::soak;
 
 /// The number of chains, valid or not, that are also used in handshakes.
@@ -28,12 +29,21 @@ struct Verdict {
     is_weak: bool,
 }
 
-fn generate(go: &Path, count: usize) -> Vec<Verdict> {
+fn generate(go: &Path, count: usize) -> Option<Vec<Verdict>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/chains");
     let (seed, count) = (soak::seed(1).to_string(), count.to_string());
-    let output = Command::new(go).args(["run", ".", &seed, &count]).current_dir(folder).output().expect("go");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    serde_json::Deserializer::from_slice(&output.stdout).into_iter().map(|line| line.expect("a verdict")).collect()
+    let mut go = Command::new(go);
+    // An older Go would download a newer one.
+    go.args(["run", ".", &seed, &count]).current_dir(folder).env("GOTOOLCHAIN", "local");
+    let output = go.output().expect("go");
+    let error = String::from_utf8_lossy(&output.stderr);
+    if error.to_lowercase().contains("requires go ") {
+        skip("Go is older than tests/chains/go.mod requires");
+        return None;
+    }
+    assert!(output.status.success(), "{error}");
+    let verdicts = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+    Some(verdicts.map(|line| line.expect("a verdict")).collect())
 }
 
 /// Whether a message has a word like `UnknownIssuer`.
@@ -50,7 +60,8 @@ async fn generated_chains_are_judged_as_by_go() {
     let authority = Authority::new();
     let good = authority.issue("good", &["localhost"]);
     let (mut accepted, mut reasons) = (0, BTreeSet::new());
-    for (number, verdict) in generate(&go, count).into_iter().enumerate() {
+    let Some(verdicts) = generate(&go, count) else { return };
+    for (number, verdict) in verdicts.into_iter().enumerate() {
         let Verdict { trusted, chain, key, host, error, common_name, is_weak } = &verdict;
         let case = format!("chain {number}, host {host:?}, Go: {error:?}\ntrusted:\n{trusted}sent:\n{chain}");
         let verifying = Settings { trusted_ca_file: authority.write("trusted.pem", trusted), ..good.clone() };

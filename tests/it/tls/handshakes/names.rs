@@ -6,6 +6,7 @@ use super::*;
 use crate::cluster::discovery::network::in_private_network;
 use crate::util::oracle::missing;
 use crate::util::soak;
+use crate::util::wait::PATIENCE;
 
 /// HAProxy with `sni req.hdr(host)` sends a port with the server name.
 #[tokio::test]
@@ -30,7 +31,7 @@ async fn clients_may_send_any_server_name() {
             openssl.args(["-servername", name, "-cert", &files.cert_file, "-key", &files.key_file]);
             openssl.args(options.split(' ')).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
             let Ok(openssl) = openssl.spawn() else { return missing("openssl") };
-            let connected = tokio::time::timeout(Duration::from_secs(30), listener.accept()).await;
+            let connected = tokio::time::timeout(PATIENCE, listener.accept()).await;
             let accepted = server.accept(Stream::Tcp(connected.expect("openssl connects").unwrap().0)).await;
             let mut stream = accepted.unwrap_or_else(|error| panic!("{name} {options}: {error}"));
             assert_eq!(stream.peer_certificate().unwrap().common_name, "both");

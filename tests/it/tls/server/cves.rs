@@ -106,7 +106,7 @@ async fn cve_2026_73500_unfinished_handshakes_are_limited() {
         return;
     }
     let pki = Pki::new();
-    let tls = server(&pki, Duration::from_secs(60));
+    let tls = server(&pki, Duration::from_secs(3_600));
     let mut idle = Vec::new();
     let mut begin = || {
         let (near, far) = UnixStream::pair().unwrap();
@@ -131,7 +131,7 @@ fn cve_2026_73500_idle_clients_do_not_keep_others_out() {
     let (client, peer) = (&ports[0].0, &ports[1].0);
     let flags = pki.text(&format!(
         "$CERT --listen-client-urls=https://{client} --advertise-client-urls=https://{client} \
-         --listen-peer-urls=http://{peer} --heartbeat-interval=20 --election-timeout=200"
+         --listen-peer-urls=http://{peer} --heartbeat-interval=20 --election-timeout=200 --unsafe-no-fsync"
     ));
     let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
     // The limit allows 310 clients.

@@ -42,7 +42,7 @@ impl Server {
 fn cve_2018_16886_the_gateway_refuses_certificates_with_a_name() {
     let pki = Pki::new();
     pki.0.issue_with("nameless", &["localhost"], |params| params.distinguished_name = DistinguishedName::new());
-    let flags = "$CERT --trusted-ca-file=DIR/ca.pem --client-cert-auth $PEER_CERT --bcrypt-cost=4";
+    let flags = "$CERT --trusted-ca-file=DIR/ca.pem --client-cert-auth $PEER_CERT";
     let responses = programs().into_iter().map(|program| {
         let server = Server::start(&program, &pki, flags);
         let ask = |certificate: &str, path: &str, body: &str| server.request(&pki, certificate, "POST", path, body);
@@ -76,7 +76,7 @@ fn cve_2018_16886_the_gateway_refuses_certificates_with_a_name() {
 fn a_client_with_a_named_certificate_logs_in_and_never_is_the_user_of_that_name() {
     let pki = Pki::new();
     pki.0.issue("root", &["localhost"]);
-    let flags = "$CERT --trusted-ca-file=DIR/ca.pem --client-cert-auth $PEER_CERT --bcrypt-cost=4";
+    let flags = "$CERT --trusted-ca-file=DIR/ca.pem --client-cert-auth $PEER_CERT";
     let server = Server::start(&lockstepd(), &pki, flags);
     let ask = |path: &str, more: &str, body: &str| {
         let request = format!("POST /v3/{path} HTTP/1.0\r\n{more}Content-Length: {}\r\n\r\n{body}", body.len());
@@ -136,7 +136,7 @@ fn a_client_with_a_named_certificate_logs_in_and_never_is_the_user_of_that_name(
 #[test]
 fn a_certificate_names_a_user_of_the_v2_api() {
     let pki = Pki::new();
-    let flags = "$CERT --trusted-ca-file=DIR/ca.pem --client-cert-auth $PEER_CERT --bcrypt-cost=4 --enable-v2";
+    let flags = "$CERT --trusted-ca-file=DIR/ca.pem --client-cert-auth $PEER_CERT --enable-v2";
     let server = Server::start(&lockstepd(), &pki, flags);
     let ask = |name: &str, method: &str, path: &str, body: &str| server.request(&pki, name, method, path, body).0;
     for (page, body, status) in [

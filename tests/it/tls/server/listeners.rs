@@ -1,8 +1,6 @@
 //! Every listener of members and proxies, crossed with protocol, content type, path, host and credentials. One rule
 //! says which requests are served, and it holds for a real etcd 3.7.5, too.
 
-use std::time::Duration;
-
 use http::header::AUTHORIZATION;
 use http_body_util::BodyExt;
 use lockstep::net::dialer::{Address, Dialer};
@@ -11,13 +9,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 use crate::util::http2::{ACK, GOAWAY, PING, PREFACE, SETTINGS, frame};
+use crate::util::wait::PATIENCE;
 
 const MEMBER: &str = "$CERT $PEER_CERT --client-cert-auth --trusted-ca-file=DIR/ca.pem --host-whitelist=good.example \
-                      --listen-client-urls=https://$client,http://$plain,unix://socket:0 --enable-pprof \
-                      --bcrypt-cost=4";
+                      --listen-client-urls=https://$client,http://$plain,unix://socket:0 --enable-pprof";
 const TYPES: [&str; 6] = ["", "text/plain", "application/json", "application/grpc-web", GRPC, "application/grpc+proto"];
 const GRPC: &str = "application/grpc";
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// A family of paths.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -293,7 +290,8 @@ impl Site {
                     let stream = dial(&self.pki, &at.address, credentials, is_http2 && at.role != Role::Peer).await;
                     sender.insert(Sender::open(stream, is_http2).await?).ask(request).await
                 };
-                let answer = tokio::time::timeout(LIMIT, asking).await.unwrap_or_else(|_| panic!("{at:?} {probe:?}"));
+                let answer =
+                    tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("{at:?} {probe:?}"));
                 let is_served = answer.is_ok_and(|answer| answer.contains(served));
                 if is_served != probe.is_served(at) {
                     wrong.push(format!("{:?} {:?}: {probe:?}: served: {is_served}", at.role, at.address));
@@ -355,7 +353,8 @@ fn pings_are_limited_on_the_same_listeners_as_in_etcd() {
             let has_calls = at.serves.contains(&Call);
             let has_http2 = at.role != Role::Peer && (site.is_ours || has_calls || at.address.is_tls);
             if has_http2 {
-                let is_limited = runtime().block_on(async { tokio::time::timeout(LIMIT, site.limits_pings(at)).await });
+                let is_limited =
+                    runtime().block_on(async { tokio::time::timeout(PATIENCE, site.limits_pings(at)).await });
                 let expected = has_calls && !(at.serves == ALL && at.address.is_tls);
                 assert_eq!(is_limited, Ok(expected), "{} {at:?}", program.display());
             }

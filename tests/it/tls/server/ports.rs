@@ -11,6 +11,7 @@ use tokio::net::TcpSocket;
 use tokio_rustls::client::TlsStream;
 
 use super::*;
+use crate::util::wait::PATIENCE;
 
 /// The server's own certificate is for servers only. With `--client-cert-auth`, etcd's gateway then needs another one
 /// to reach etcd's own client port.
@@ -178,7 +179,7 @@ fn a_client_that_reads_late_gets_the_whole_response() {
         }
         let response = post("/v3/kv/range", "{\"key\":\"AA==\",\"range_end\":\"AA==\"}".to_owned()).await;
         tokio::time::sleep(Duration::from_millis(300)).await;
-        let body = tokio::time::timeout(Duration::from_secs(60), response.into_body().collect()).await;
+        let body = tokio::time::timeout(PATIENCE, response.into_body().collect()).await;
         let body = body.expect("the response ends").expect("the whole body").to_bytes();
         assert!(body.len() > VALUES * VALUE_TEXT_BYTES, "{}", body.len());
     });

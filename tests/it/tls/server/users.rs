@@ -21,7 +21,7 @@ use crate::util::load;
 #[test]
 fn a_watch_of_a_permitted_user_continues_when_authentication_is_enabled() {
     let pki = Pki::new();
-    let flags = "$CERT --trusted-ca-file=DIR/ca.pem --client-cert-auth $PEER_CERT --bcrypt-cost=4";
+    let flags = "$CERT --trusted-ca-file=DIR/ca.pem --client-cert-auth $PEER_CERT";
     for program in programs() {
         let server = Server::start(&program, &pki, flags);
         let tls = Arc::new(Client::new(pki.client("bob")).expect("the client's files are good"));
@@ -65,7 +65,7 @@ fn a_watch_of_a_permitted_user_continues_when_authentication_is_enabled() {
 fn requests_succeed_while_other_users_change() {
     let pki = Pki::new();
     pki.0.issue("root", &["localhost"]);
-    let flags = "$CERT --trusted-ca-file=DIR/ca.pem --client-cert-auth $PEER_CERT --unsafe-no-fsync";
+    let flags = "$CERT --trusted-ca-file=DIR/ca.pem --client-cert-auth $PEER_CERT";
     let server = Server::start(&lockstepd(), &pki, flags);
     let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let threads = threads.expect("a runtime");
