@@ -18,7 +18,7 @@ use std::io::{Read, Write as _};
 use std::net::TcpListener;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Once, OnceLock};
 use std::thread::{JoinHandle, sleep};
@@ -33,10 +33,12 @@ use waiting::WAITING;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
+use crate::util::parallel::side_by_side;
 use crate::util::port::Port;
-use crate::util::process::wait;
+use crate::util::process::{self, Process, lockstepctl, lockstepd, wait_all_idle};
 use crate::util::skip::soak_only;
 use crate::util::soak;
+use crate::util::wait::eventually;
 
 /// A client, and the server that it connects to.
 #[derive(Clone, Debug, PartialEq)]
@@ -75,12 +77,11 @@ fn lockstepctl_prints_what_etcdctl_prints() {
 /// older etcdctls run only the sessions of watches and transactions.
 #[test]
 fn etcdctl_prints_the_same_against_lockstepd() {
-    let lockstepd = Path::new(env!("CARGO_BIN_EXE_lockstepd"));
     let Some(etcd) = Etcd::V37.program("etcd") else { return };
     for release in [Etcd::V34, Etcd::V35, Etcd::V37] {
         let Some(client) = release.program("etcdctl") else { continue };
         let theirs = Pair { client: client.clone(), server: etcd.clone() };
-        let ours = Pair { client, server: lockstepd.to_path_buf() };
+        let ours = Pair { client, server: lockstepd() };
         let has_all = release == Etcd::V37 || soak::is_soak();
         compare(&theirs, &ours, Servers::Different, |name| has_all || ["watch", "txn"].contains(&name));
     }
@@ -163,7 +164,7 @@ fn lockstepctl_checks_as_etcdctl_does() {
 fn a_check_with_auto_defrag_defragments() {
     let links = tempfile::tempdir().unwrap();
     let program = our_etcdctl(links.path());
-    let server = Server::start(Path::new(env!("CARGO_BIN_EXE_lockstepd")), &[]);
+    let server = Server::start(&lockstepd(), &[]);
     let said = speak(&program, &server, "check datascale --auto-defrag");
     let text = String::from_utf8(said.stdout).unwrap();
     let [.., defragmenting, defragmented, verdict] = text.lines().collect::<Vec<_>>()[..] else { panic!("{text}") };
@@ -176,17 +177,18 @@ fn a_check_with_auto_defrag_defragments() {
 /// Members are killed. A watch resumes at another member without losing events, and a lease is still kept alive.
 #[test]
 fn lockstepctl_continues_at_another_member() {
-    let Some(mut cluster) = Cluster::start(Kind::Etcd(Etcd::V37), 3) else { return };
+    let Some(mut cluster) = Cluster::start_with(Kind::Etcd(Etcd::V37), 3, &["--unsafe-no-fsync"]) else { return };
     let links = tempfile::tempdir().unwrap();
     let program = our_etcdctl(links.path());
     let urls: Vec<String> = cluster.members.iter().map(|member| member.client_url()).collect();
-    let start = |endpoints: &str, words: &[&str]| {
+    let command = |endpoints: &str, words: &[&str]| {
         let mut command = client(&program);
         command.arg(format!("--endpoints={endpoints}")).args(words);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
     };
     let run = |words: &[&str]| {
-        let output = start(&urls[1], words).wait_with_output().unwrap();
+        let output = command(&urls[1], words).output().unwrap();
         assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     };
@@ -194,17 +196,12 @@ fn lockstepctl_continues_at_another_member() {
     let lease = granted.split(' ').nth(1).unwrap().to_string();
     run(&["put", "stays", "here", "--lease", &lease]);
     let both = format!("{},{}", urls[0], urls[1]);
-    let mut watching = Ending(start(&both, &["watch", "k", "--prefix", "--rev", "1"]));
-    let _keeping = Ending(start(&both, &["lease", "keep-alive", &lease]));
+    let mut watching = process::start(command(&both, &["watch", "k", "--prefix", "--rev", "1"]));
+    let _keeping = process::start(command(&both, &["lease", "keep-alive", &lease]));
     let seen = Arc::new(Mutex::new(Vec::new()));
-    let reader = gather(watching.0.stdout.take().unwrap(), seen.clone());
+    let reader = gather(watching.child.stdout.take().unwrap(), seen.clone());
     let lines = || seen.lock().unwrap().iter().filter(|&&byte| byte == b'\n').count();
-    let wait_lines = |count: usize| {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while lines() < count && Instant::now() < deadline {
-            sleep(Duration::from_millis(10));
-        }
-    };
+    let wait_lines = |count: usize| eventually("the watch prints the event", || lines() >= count);
     let mut expected = String::new();
     for round in 0..3 {
         // Restarts the members that serve the two clients, one after the other.
@@ -212,7 +209,7 @@ fn lockstepctl_continues_at_another_member() {
             let value = format!("{round}.{at}");
             let via = &urls[2];
             let put = |value: &str| {
-                let output = start(via, &["put", "k/x", value]).wait_with_output().unwrap();
+                let output = command(via, &["put", "k/x", value]).output().unwrap();
                 assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
             };
             put(&value);
@@ -222,10 +219,7 @@ fn lockstepctl_continues_at_another_member() {
             sleep(Duration::from_millis(300));
             let value = format!("{value}.down");
             // If the killed member led, puts fail until another member is elected.
-            let deadline = Instant::now() + Duration::from_secs(20);
-            while !start(via, &["put", "other", "x"]).wait_with_output().unwrap().status.success() {
-                assert!(Instant::now() < deadline, "no leader");
-            }
+            eventually("a leader", || command(via, &["put", "other", "x"]).output().unwrap().status.success());
             put(&value);
             expected.push_str(&format!("PUT\nk/x\n{value}\n"));
             wait_lines(expected.lines().count());
@@ -274,9 +268,6 @@ fn lockstepctl_fails_over_from_endpoints_that_are_not_etcd() {
     }
 }
 
-/// If the results of a session differ, it runs again. A difference counts only after this many runs.
-const ATTEMPTS: usize = 3;
-
 /// Runs the wanted sessions with both pairs, each time on a new server. Returns the output of the left pair. If the
 /// servers are different programs, leaves out the lines that do not reach them.
 fn compare(left: &Pair, right: &Pair, servers: Servers, is_wanted: impl Fn(&str) -> bool) -> Vec<(String, Said)> {
@@ -296,25 +287,15 @@ fn compare(left: &Pair, right: &Pair, servers: Servers, is_wanted: impl Fn(&str)
                         Servers::Same => BTreeSet::new(),
                         Servers::Different => reference(session).refused_by_the_client(),
                     };
-                    let both = |attempt| {
-                        std::thread::scope(|both| {
-                            let theirs = both.spawn(|| match attempt {
-                                0 if *left == Pair::reference() => reference(session).masked(servers, &left_out),
-                                _ => hold(session, left, &left_out).masked(servers, &left_out),
-                            });
-                            let ours = hold(session, right, &left_out).masked(servers, &left_out);
-                            (ours, theirs.join().unwrap())
-                        })
-                    };
-                    // A result that depends on rounding or a timeout may vary between runs; a real difference
-                    // occurs in every run.
-                    let mut held = both(0);
-                    for attempt in 1..ATTEMPTS {
-                        if held.0 != held.1 {
-                            held = both(attempt);
+                    let held = |pair| hold(session, pair, &left_out).masked(servers, &left_out);
+                    let theirs = || {
+                        if *left == Pair::reference() {
+                            reference(session).masked(servers, &left_out)
+                        } else {
+                            held(left)
                         }
-                    }
-                    let (ours, theirs) = held;
+                    };
+                    let (theirs, ours) = side_by_side(theirs, || held(right));
                     let mut outcome = outcome.lock().unwrap();
                     for ((line, expected), (_, got)) in theirs.iter().zip(&ours) {
                         if expected != got {
@@ -347,8 +328,21 @@ fn hold(session: &Session, pair: &Pair, left_out: &BTreeSet<String>) -> Held {
     let server = Server::start(&pair.server, session.flags);
     let mut talk = Talk::new(&pair.client, &server);
     let lines = session.lines.lines().filter(|line| !line.is_empty() && !left_out.contains(*line));
-    let said = lines.filter_map(|line| talk.step(line)).collect();
+    // Commands that only wait for their timeout reach no server, so they run beside the others.
+    let (unheard, others): (Vec<&str>, Vec<&str>) =
+        lines.partition(|line| is_for_nobody(line) && line.contains("--command-timeout"));
+    let said = std::thread::scope(|scope| {
+        let run = |line: &str| (line.to_owned(), speak(&pair.client, &server, line));
+        let unheard: Vec<_> = unheard.into_iter().map(|line| scope.spawn(move || run(line))).collect();
+        let others = others.into_iter().filter_map(|line| talk.step(line));
+        others.chain(unheard.into_iter().map(|thread| thread.join().unwrap())).collect()
+    });
     Held { said, address: server.address.clone(), nobody: server.nobody.clone() }
+}
+
+/// Whether no server listens at any endpoint of this line.
+fn is_for_nobody(line: &str) -> bool {
+    line.contains("@X") && !line.contains("@E")
 }
 
 /// Returns what the reference pair prints in a session. The session runs once, for all tests of this process.
@@ -375,9 +369,8 @@ impl Held {
         let is_refused = |(line, said): &&(String, Said)| {
             // These two ask the server first, and may then refuse what it has answered.
             let asks_first = line.contains("move-leader") || line.contains("--cluster");
-            let nobody_only = line.contains("@X") && !line.contains("@E");
             let [stdout, stderr] = [&said.stdout, &said.stderr].map(|text| String::from_utf8_lossy(text));
-            nobody_only
+            is_for_nobody(line)
                 || (said.code == Some(BAD_ARGUMENTS) && !asks_first)
                 || SYNTAX_ERRORS.iter().any(|error| stderr.starts_with(error))
                 || stdout.lines().chain(stderr.lines()).any(is_start_of_usage)
@@ -417,9 +410,9 @@ pub struct Talk<'a> {
 /// A command that runs in the background.
 struct Running {
     line: String,
-    child: Ending,
+    process: Process,
     stdout: Arc<Mutex<Vec<u8>>>,
-    readers: [JoinHandle<Vec<u8>>; 2],
+    reader: JoinHandle<Vec<u8>>,
 }
 
 impl<'a> Talk<'a> {
@@ -433,6 +426,10 @@ impl<'a> Talk<'a> {
             sleep(Duration::from_millis(ms.parse().unwrap()));
             return None;
         }
+        if line == "settle" {
+            self.settle();
+            return None;
+        }
         let name_ends = line.find(|c: char| !c.is_ascii_uppercase()).unwrap_or(line.len());
         let (name, rest) = line.split_at(name_ends);
         if !name.is_empty() && rest.starts_with(['>', '<', '?', '!', '.']) {
@@ -444,32 +441,37 @@ impl<'a> Talk<'a> {
         Some((line.to_string(), said))
     }
 
+    fn settle(&self) {
+        let commands = self.running.values().map(|running| running.process.pid());
+        let pids: Vec<u32> = commands.chain([self.server.process.pid()]).collect();
+        wait_all_idle(&pids);
+        // etcd serves watches of past revisions by a timer of 100 ms.
+        sleep(Duration::from_millis(300));
+        wait_all_idle(&pids);
+    }
+
     fn background(&mut self, name: &str, rest: &str) -> Option<(String, Said)> {
         if let Some(line) = rest.strip_prefix("> ") {
-            let (mut command, _) = prepare(self.program, self.server, &self.fill(line));
-            let mut child = command.spawn().unwrap();
+            let mut process = process::start(prepare(self.program, self.server, &self.fill(line)).0);
             let stdout = Arc::new(Mutex::new(Vec::new()));
-            let err = child.stderr.take().unwrap();
-            let readers = [gather(child.stdout.take().unwrap(), stdout.clone()), gather(err, Arc::default())];
-            let child = Ending(child);
-            self.running.insert(name.into(), Running { line: line.into(), child, stdout, readers });
+            let reader = gather(process.child.stdout.take().unwrap(), stdout.clone());
+            self.running.insert(name.into(), Running { line: line.into(), process, stdout, reader });
             return None;
         }
         let running = self.running.get_mut(name).unwrap_or_else(|| panic!("{name} does not run"));
         if let Some(text) = rest.strip_prefix("< ") {
             let text = split(text).concat();
-            running.child.0.stdin.as_mut().unwrap().write_all(&text).unwrap();
+            running.process.child.stdin.as_mut().unwrap().write_all(&text).unwrap();
         } else if let Some(lines) = rest.strip_prefix("? ") {
             let lines: usize = lines.parse().unwrap();
-            let deadline = Instant::now() + Duration::from_secs(20);
             let count = |text: &[u8]| text.iter().filter(|byte| b"\n\r".contains(byte)).count();
-            while count(&running.stdout.lock().unwrap()) < lines && Instant::now() < deadline {
-                sleep(Duration::from_millis(5));
-            }
+            eventually(&format!("{} prints {lines} lines", running.line), || {
+                let printed = count(&running.stdout.lock().unwrap());
+                // An older etcdctl may refuse the command.
+                if printed >= lines || running.process.exit_status().is_some() { Ok(()) } else { Err(printed) }
+            });
         } else if let Some(signal) = rest.strip_prefix('!') {
-            let signal = if signal == "INT" { libc::SIGINT } else { libc::SIGTERM };
-            // SAFETY: kill(2) touches no memory of ours; the child has not been waited for, so the id is still its own.
-            assert_eq!(unsafe { libc::kill(running.child.0.id() as libc::pid_t, signal) }, 0);
+            running.process.signal(if signal == "INT" { libc::SIGINT } else { libc::SIGTERM });
         } else {
             let said = self.running.remove(name).unwrap().end();
             return Some(said);
@@ -493,25 +495,11 @@ impl<'a> Talk<'a> {
 }
 
 impl Running {
-    /// Waits until the command ends. After 20 s the command is killed, and its exit code is reported as -1.
+    /// Waits until the command ends.
     fn end(mut self) -> (String, Said) {
-        let ended = wait(&mut self.child.0, Duration::from_secs(20));
-        if ended.is_none() {
-            let _ = self.child.0.kill();
-        }
-        let code = self.child.0.wait().unwrap().code();
-        let [stdout, stderr] = self.readers.map(|reader| reader.join().unwrap());
-        (self.line, Said { stdout, stderr, code: if ended.is_none() { Some(-1) } else { code } })
-    }
-}
-
-/// A process that is killed when dropped.
-struct Ending(Child);
-
-impl Drop for Ending {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let code = eventually(&format!("{} ends", self.line), || self.process.exit_status()).code();
+        let stdout = self.reader.join().unwrap();
+        (self.line, Said { stdout, stderr: self.process.log().into_bytes(), code })
     }
 }
 
@@ -629,7 +617,7 @@ fn split(line: &str) -> Vec<Vec<u8>> {
 
 /// A server on free ports, with its data in a temporary directory. The member's id is the same in every run.
 pub struct Server {
-    child: Child,
+    process: Process,
     pub address: String,
     /// An address where nothing listens.
     pub nobody: String,
@@ -639,59 +627,31 @@ pub struct Server {
 
 impl Server {
     pub fn start(program: &Path, extra: &[&str]) -> Server {
-        for _ in 0..5 {
-            let dir = tempfile::tempdir().unwrap();
-            // All ports have five digits, so that tables have the same width in every run.
-            let ports: [Port; 3] = std::array::from_fn(|_| Port::reserve());
-            let [address, peer, nobody] = ports.each_ref().map(Port::address);
-            let urls = [
-                format!("--listen-client-urls=http://{address}"),
-                format!("--advertise-client-urls=http://{address}"),
-                format!("--listen-peer-urls=http://{peer}"),
-            ];
-            let child = Command::new(program)
-                .args(urls)
-                .arg("--data-dir")
-                .arg(dir.path().join("data"))
-                .args(["--initial-advertise-peer-urls=http://10.0.0.1:2380", "--log-level=error"])
-                .args(["--initial-cluster=default=http://10.0.0.1:2380", "--unsafe-no-fsync"])
-                .args(["--heartbeat-interval=20", "--election-timeout=200"])
-                .args(extra)
-                .stdin(Stdio::null())
-                .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()
-                .unwrap();
-            let mut server = Server { child, address, nobody, _ports: ports, _dir: dir };
-            if server.is_ready() {
-                return server;
-            }
-        }
-        panic!("{} does not start", program.display());
-    }
-
-    fn is_ready(&mut self) -> bool {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while Instant::now() < deadline && self.child.try_wait().unwrap().is_none() {
-            if self.version().is_some_and(|version| !version.contains("not_decided")) {
-                return true;
-            }
-            sleep(Duration::from_millis(20));
-        }
-        false
-    }
-
-    /// The response of `/version`, once the cluster version is set.
-    fn version(&self) -> Option<String> {
-        let (_, answer) = http_get(&self.address, "/version")?;
-        answer.contains("etcdcluster").then_some(answer)
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let dir = tempfile::tempdir().unwrap();
+        // All ports have five digits, so that tables have the same width in every run.
+        let ports: [Port; 3] = std::array::from_fn(|_| Port::reserve());
+        let [address, peer, nobody] = ports.each_ref().map(Port::address);
+        let urls = [
+            format!("--listen-client-urls=http://{address}"),
+            format!("--advertise-client-urls=http://{address}"),
+            format!("--listen-peer-urls=http://{peer}"),
+        ];
+        let mut command = Command::new(program);
+        command
+            .args(urls)
+            .arg("--data-dir")
+            .arg(dir.path().join("data"))
+            .args(["--initial-advertise-peer-urls=http://10.0.0.1:2380", "--log-level=error"])
+            .args(["--initial-cluster=default=http://10.0.0.1:2380", "--unsafe-no-fsync"])
+            .args(["--heartbeat-interval=20", "--election-timeout=200", "--bcrypt-cost=4"])
+            .args(extra);
+        let mut process = Process::with_log(command, &dir.path().join("server.log"));
+        eventually("a cluster version", || {
+            assert_eq!(process.exit_status(), None, "{} does not start", program.display());
+            http_get(&address, "/version")
+                .is_some_and(|(_, text)| text.contains("etcdcluster") && !text.contains("not_decided"))
+        });
+        Server { process, address, nobody, _ports: ports, _dir: dir }
     }
 }
 
@@ -699,7 +659,7 @@ impl Drop for Server {
 pub fn our_etcdctl(dir: &Path) -> PathBuf {
     let link = dir.join("etcdctl");
     if !link.exists() {
-        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_lockstepctl"), &link).unwrap();
+        std::os::unix::fs::symlink(lockstepctl(), &link).unwrap();
     }
     link
 }

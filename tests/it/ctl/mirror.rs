@@ -2,56 +2,43 @@
 //! `make-mirror`, keeps transactions together, and loses nothing when the source or the destination is down for a
 //! while.
 
-use std::io::{BufRead, BufReader, Read};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
+pub use crate::util::process::lockstepctl;
+use crate::util::process::{self, Process};
+use crate::util::request::put;
 use crate::util::skip::soak_only;
+use crate::util::wait::eventually;
 
 /// A process that runs `make-mirror`; killed when dropped.
-pub struct Mirror(Child);
+pub struct Mirror(Process);
 
 impl Mirror {
     pub fn start(program: &Path, args: &[&str]) -> Mirror {
         let mut command = Command::new(program);
-        command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Mirror(command.spawn().unwrap())
+        command.args(args).stdin(Stdio::null()).stdout(Stdio::piped());
+        Mirror(process::start(command))
     }
 
     /// Waits until the program exits. Returns the exit code and standard error.
     pub fn end(mut self) -> (Option<i32>, String) {
-        let mut output = String::new();
-        self.0.stderr.take().unwrap().read_to_string(&mut output).unwrap();
-        (self.0.wait().unwrap().code(), output)
+        (self.0.wait_end().code(), self.0.log())
     }
-
-    fn signal(&self, signal: i32) {
-        // SAFETY: kill(2) does not access this process's memory. The child has not been waited for, so no other
-        // process can have its id.
-        assert_eq!(unsafe { libc::kill(self.0.id() as libc::pid_t, signal) }, 0);
-    }
-}
-
-impl Drop for Mirror {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-pub fn lockstepctl() -> PathBuf {
-    PathBuf::from(env!("CARGO_BIN_EXE_lockstepctl"))
 }
 
 fn run(endpoint: &str, args: &[&str], stdin: &str) -> String {
     let mut command = Command::new(lockstepctl());
     command.arg(format!("--endpoints={endpoint}")).args(args).stdin(Stdio::piped());
+    command.args(["--dial-timeout=30s", "--command-timeout=30s"]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     std::io::Write::write_all(&mut child.stdin.take().unwrap(), stdin.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
@@ -69,12 +56,9 @@ fn keys(endpoint: &str) -> Vec<(String, String, i64, i64)> {
 }
 
 /// Waits until a key has this value. It may be the last of a thousand that `etcdctl` copies one by one.
-fn wait_for(endpoint: &str, key: &str, value: &str) {
-    let deadline = Instant::now() + Duration::from_secs(180);
-    while run(endpoint, &["get", key, "--print-value-only"], "").trim() != value {
-        assert!(Instant::now() < deadline, "{key} is not copied to {endpoint}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
+fn expect_copy(endpoint: &str, key: &str, value: &str) {
+    let client = Client::connect(endpoint);
+    eventually(&format!("{key} is copied to {endpoint}"), || client.value(key).is_some_and(|found| found == value));
 }
 
 fn txn(endpoint: &str, requests: &str) {
@@ -126,13 +110,13 @@ fn mirror_both_ways(etcdctl: &Path, kind: Kind, flags: &[&str]) {
         [_, prefix, _, other] => key.replacen(prefix, other, 1),
         _ => key.to_string(),
     };
-    [&theirs, &ours].iter().for_each(|destination| wait_for(destination, &renamed("k/leased"), "x"));
+    [&theirs, &ours].iter().for_each(|destination| expect_copy(destination, &renamed("k/leased"), "x"));
     txn(&source, "put k/0001 after\nput k/new \"in one\"\ndel k/0002\nput elsewhere x");
     run(&source, &["del", "k/001", "--prefix"], "");
     run(&source, &["put", "k/0003", "again", "--lease", lease], "");
     run(&source, &["lease", "revoke", lease], "");
     run(&source, &["put", "k/last", "done"], "");
-    [&theirs, &ours].iter().for_each(|destination| wait_for(destination, &renamed("k/last"), "done"));
+    [&theirs, &ours].iter().for_each(|destination| expect_copy(destination, &renamed("k/last"), "done"));
     assert_eq!(keys(&ours), keys(&theirs), "{flags:?}");
     drop(mirrors);
 }
@@ -142,16 +126,16 @@ fn mirror_both_ways(etcdctl: &Path, kind: Kind, flags: &[&str]) {
 #[test]
 fn a_mirrored_transaction_stays_one_transaction() {
     for (most, revisions) in [("128", 1), ("3", 2), ("2", 3), ("1", 5)] {
-        let servers = [(); 2].map(|()| Cluster::start(Kind::Lockstepd, 1).unwrap());
+        let servers = [(); 2].map(|()| Cluster::lockstep(1, &[]));
         let [source, destination] = servers.each_ref().map(|server| server.members[0].client_url());
         let endpoints = format!("--endpoints={source}");
         let args = ["make-mirror", &endpoints, "--rev", "2", "--max-txn-ops", most, &destination];
         run(&source, &["put", "first", "1"], "");
         let _mirror = Mirror::start(&lockstepctl(), &args);
-        wait_for(&destination, "first", "1");
+        expect_copy(&destination, "first", "1");
         txn(&source, "put a 1\nput b 2\nput c 3\nput d 4\ndel first");
         run(&source, &["put", "last", "1"], "");
-        wait_for(&destination, "last", "1");
+        expect_copy(&destination, "last", "1");
         let status = run(&destination, &["get", "last", "-w", "fields"], "");
         // The destination starts at revision 1. Then follow one revision for `first`, `revisions` for the
         // transaction, and one for `last`.
@@ -163,7 +147,7 @@ fn a_mirrored_transaction_stays_one_transaction() {
 /// the revision that it reports.
 #[test]
 fn a_mirror_continues_after_a_server_was_down() {
-    let mut servers = [(); 2].map(|()| Cluster::start(Kind::Lockstepd, 1).unwrap());
+    let mut servers = [(); 2].map(|()| Cluster::lockstep(1, &[]));
     let [source, destination] = servers.each_ref().map(|server| server.members[0].client_url());
     let endpoints = format!("--endpoints={source}");
     let start = |extra: &[&str]| {
@@ -172,38 +156,35 @@ fn a_mirror_continues_after_a_server_was_down() {
     };
     fill(&source, "old/", 2_500);
     let mirror = start(&[]);
-    let over = AtomicBool::new(false);
+    let written = AtomicUsize::new(0);
     std::thread::scope(|scope| {
-        let writer = scope.spawn(|| {
-            let mut at = 0;
-            while !over.load(Ordering::Relaxed) {
-                // A put that fails while the source is down may or may not have taken effect. The mirror must equal
-                // the source in both cases.
-                let put = ["put", &format!("k/{}", at % 50), &at.to_string()].map(str::to_string);
-                let mut command = Command::new(lockstepctl());
-                command.arg(&endpoints).arg("--command-timeout=500ms").args(put);
-                let _ = command.stdin(Stdio::null()).output().unwrap();
-                at += 1;
+        let killer = scope.spawn(|| {
+            for downtime_ms in [100, 1_500] {
+                for side in [1, 0] {
+                    let before = written.load(Ordering::Relaxed);
+                    eventually("more puts", || written.load(Ordering::Relaxed) >= before + 15);
+                    servers[side].members[0].kill();
+                    std::thread::sleep(Duration::from_millis(downtime_ms));
+                    servers[side].members[0].restart();
+                }
             }
         });
-        for round in 0..2 {
-            for side in [1, 0] {
-                std::thread::sleep(Duration::from_millis(300));
-                servers[side].members[0].kill();
-                std::thread::sleep(Duration::from_millis(if round == 0 { 100 } else { 1_500 }));
-                servers[side].members[0].restart();
-            }
+        let client = Client::connect(&source);
+        for at in (0..).take_while(|_| !killer.is_finished()) {
+            // A put that fails while the source is down may or may not have taken effect. The mirror must equal the
+            // source in both cases.
+            let is_written = client.put(put(format!("k/{}", at % 50), format!("{at}"))).is_ok();
+            written.fetch_add(is_written.into(), Ordering::Relaxed);
+            std::thread::sleep(Duration::from_millis(20));
         }
-        over.store(true, Ordering::Relaxed);
-        writer.join().unwrap();
     });
     run(&source, &["put", "mark", "1"], "");
-    wait_for(&destination, "mark", "1");
+    expect_copy(&destination, "mark", "1");
     let versionless =
         |endpoint: &str| keys(endpoint).into_iter().map(|(key, value, ..)| (key, value)).collect::<Vec<_>>();
     assert_eq!(versionless(&source), versionless(&destination));
 
-    mirror.signal(libc::SIGINT);
+    mirror.0.signal(libc::SIGINT);
     let (code, output) = mirror.end();
     let rev = output.rsplit_once("--rev=").map(|(_, rest)| rest.split(' ').next().unwrap().to_string());
     let rev = rev.unwrap_or_else(|| panic!("it does not report where to continue: {output}"));
@@ -211,7 +192,7 @@ fn a_mirror_continues_after_a_server_was_down() {
     run(&source, &["del", "old/", "--prefix"], "");
     run(&source, &["put", "mark", "2"], "");
     let mirror = start(&["--rev", &rev]);
-    wait_for(&destination, "mark", "2");
+    expect_copy(&destination, "mark", "2");
     assert_eq!(versionless(&source), versionless(&destination));
 
     // A mirror cannot continue from a compacted revision.
@@ -228,21 +209,21 @@ fn a_mirror_continues_after_a_server_was_down() {
 #[test]
 fn a_mirror_counts() {
     let Some(()) = soak_only() else { return };
-    let servers = [(); 2].map(|()| Cluster::start(Kind::Lockstepd, 1).unwrap());
+    let servers = [(); 2].map(|()| Cluster::lockstep(1, &[]));
     let [source, destination] = servers.each_ref().map(|server| server.members[0].client_url());
     fill(&source, "k/", 7);
     let mut counting = Mirror::start(&lockstepctl(), &["make-mirror", &format!("--endpoints={source}"), &destination]);
     run(&source, &["put", "big"], &"x".repeat(2_000));
     let mut line = String::new();
-    BufReader::new(counting.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(counting.0.child.stdout.take().unwrap()).read_line(&mut line).unwrap();
     assert_eq!(line, "8\n");
 }
 
 /// A mirror ends if a retry would be useless: here, the destination refuses a put because it is too large.
 #[test]
 fn a_mirror_ends_with_a_refusal() {
-    let small = Cluster::start_with(Kind::Lockstepd, 1, &["--max-request-bytes=1024"]).unwrap();
-    let server = Cluster::start(Kind::Lockstepd, 1).unwrap();
+    let small = Cluster::lockstep(1, &["--max-request-bytes=1024"]);
+    let server = Cluster::lockstep(1, &[]);
     let (source, destination) = (server.endpoints(), small.endpoints());
     fill(&source, "k/", 7);
     run(&source, &["put", "big"], &"x".repeat(2_000));

@@ -1,11 +1,10 @@
 //! `lockstepctl` with TLS, beside etcdctl: the same certificates, endpoints and mistakes, with a server of Lockstep and
 //! with a real etcd.
 
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rcgen::date_time_ymd;
 
@@ -13,9 +12,11 @@ use crate::ctl::conformance::{client, mask_log, our_etcdctl};
 use crate::util::certificates::{Authority, named_ca};
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
+use crate::util::parallel::side_by_side;
 use crate::util::port::Port;
 use crate::util::process;
 use crate::util::soak;
+use crate::util::wait::eventually;
 
 /// What lockstepctl prints, compared with etcdctl.
 #[derive(Clone, Copy, Debug)]
@@ -316,51 +317,34 @@ fn lockstepctl_does_what_etcdctl_does() {
         while let Some(((servers, kind), (expected, line))) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
             let names = servers.names(&authority);
             let filled = names.iter().fold(line.to_string(), |line, (name, value)| line.replace(name, value));
-            let run = |limit| {
-                std::thread::scope(|scope| {
-                    let theirs = scope.spawn(|| speak(&etcdctl, &filled, limit));
-                    let ours = speak(&lockstepctl, &filled, limit);
-                    let theirs = theirs.join().unwrap();
-                    if is_right(*expected, *kind, &theirs, &ours) {
-                        Ok(())
-                    } else {
-                        Err(format!("{theirs:?}\n  {ours:?}"))
-                    }
-                })
-            };
-            // On a busy machine, a handshake may take longer than the first limits.
-            let [short, longer, long] = [1, 3, 9].map(Duration::from_secs);
-            let result = run(short).or_else(|_| run(longer)).or_else(|_| run(long));
-            failed.extend(result.err().map(|why| format!("{kind:?}: {line}: {expected:?}\n  {why}")));
+            // A client that cannot connect reports the reason when this time is over. With more than 5 s,
+            // lockstepctl would also report the reason while it waits.
+            let limit = Duration::from_secs(if matches!(expected, Same) { 30 } else { 4 });
+            let (theirs, ours) =
+                side_by_side(|| speak(&etcdctl, &filled, limit), || speak(&lockstepctl, &filled, limit));
+            if !is_right(*expected, *kind, &theirs, &ours) {
+                failed.push(format!("{kind:?}: {line}: {expected:?}\n  {theirs:?}\n  {ours:?}"));
+            }
         }
         failed
     };
     let failed: Vec<String> = std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..8).map(|_| scope.spawn(work)).collect();
+        // The workers mostly wait.
+        let workers: Vec<_> = (0..12).map(|_| scope.spawn(work)).collect();
         workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
     });
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
-/// A process that is killed when dropped.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 fn lockstepctl(args: &[&str]) -> Command {
-    let mut command = client(&PathBuf::from(env!("CARGO_BIN_EXE_lockstepctl")));
+    let mut command = client(&process::lockstepctl());
     command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
 /// Runs a command that must succeed. Returns its standard output.
 fn run(args: &[&str]) -> String {
-    let output = lockstepctl(args).output().unwrap();
+    let output = lockstepctl(args).args(["--dial-timeout=30s", "--command-timeout=30s"]).output().unwrap();
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
@@ -376,11 +360,10 @@ fn a_waiting_command_reports_problems_with_tls() {
     let ca = format!("--cacert={}", other.display());
     let commands: [&[&str]; 5] =
         [&["watch", "a"], &["lock", "a"], &["elect", "a", "b"], &["check", "perf"], &["make-mirror", &destination]];
-    let running = commands.map(|words| Running(lockstepctl(&[&[&*endpoints, &*ca], words].concat()).spawn().unwrap()));
-    for (mut running, words) in running.into_iter().zip(commands) {
-        let mut line = String::new();
-        BufReader::new(running.0.stderr.take().unwrap()).read_line(&mut line).unwrap();
-        assert_eq!(line, format!("cannot connect to {endpoint}: {UNKNOWN}; trying again\n"), "{words:?}");
+    let running = commands.map(|words| process::start(lockstepctl(&[&[&*endpoints, &*ca], words].concat())));
+    for (running, words) in running.into_iter().zip(commands) {
+        let line = eventually("a line", || running.log().split_once('\n').map(|(line, _)| line.to_owned()));
+        assert_eq!(line, format!("cannot connect to {endpoint}: {UNKNOWN}; trying again"), "{words:?}");
     }
 }
 
@@ -437,16 +420,13 @@ fn every_command_works_with_tls() {
     }
 
     // A check of the performance takes a minute, unless it is interrupted.
-    let mut command = lockstepctl(&[&format!("--endpoints={secure}"), &own[0], &own[1], &own[2], "check", "perf"]);
-    let mut check = Running(command.spawn().unwrap());
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while with(&secure, &["get", "/etcdctl-check-perf/", "--prefix", "--limit=1"]).is_empty() {
-        assert!(Instant::now() < deadline, "the check writes nothing");
-    }
-    // SAFETY: kill(2) does not access this process's memory. The child has not been waited for, so no other process can
-    // have its id.
-    assert_eq!(unsafe { libc::kill(check.0.id() as libc::pid_t, libc::SIGINT) }, 0);
-    let said = std::io::read_to_string(check.0.stdout.take().unwrap()).unwrap();
+    let command = lockstepctl(&[&format!("--endpoints={secure}"), &own[0], &own[1], &own[2], "check", "perf"]);
+    let mut check = process::start(command);
+    eventually("the check writes", || {
+        !with(&secure, &["get", "/etcdctl-check-perf/", "--prefix", "--limit=1"]).is_empty()
+    });
+    check.signal(libc::SIGINT);
+    let said = std::io::read_to_string(check.child.stdout.take().unwrap()).unwrap();
     assert!(said.contains("Throughput") && !said.contains("ERROR"), "{said}");
 }
 
@@ -474,13 +454,10 @@ fn mirrors_work_with_tls() {
             let endpoints = format!("--endpoints={from}");
             let mut args = vec![&*endpoints, "make-mirror", &*to, "--prefix=a", "--dest-prefix", &*prefix];
             args.extend(source_flags.iter().chain(&destination_flags).map(String::as_str));
-            mirrors.push(Running(lockstepctl(&args).spawn().unwrap()));
+            mirrors.push(process::start(lockstepctl(&args)));
         }
     }
-    let deadline = Instant::now() + Duration::from_secs(60);
     let count =
         || run(&["--endpoints", &destination.plain(), "get", "", "--from-key", "--print-value-only"]).lines().count();
-    while count() < mirrors.len() {
-        assert!(Instant::now() < deadline, "{} of {} mirrors work", count(), mirrors.len());
-    }
+    eventually("all mirrors work", || count() >= mirrors.len());
 }

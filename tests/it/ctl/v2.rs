@@ -4,16 +4,16 @@
 mod sessions;
 
 use std::path::Path;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 use sessions::{CLUSTER, SESSIONS};
 
 use crate::ctl::conformance::{Said, Server, Talk, client, our_etcdctl, speak};
+use crate::util::STEADY;
 use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
+use crate::util::wait::eventually;
 
 /// What every command of a session gets. `@E` is the address of the server.
 const PREFIX: &str = "ETCDCTL_API=2 ETCDCTL_ENDPOINTS=http://@E";
@@ -46,7 +46,8 @@ fn lockstepctl_prints_what_etcdctl_prints_for_the_v2_api() {
 #[test]
 fn lockstepctl_manages_a_cluster_with_the_v2_api() {
     let Some(etcdctl) = Etcd::V34.program("etcdctl") else { return };
-    let Some(mut cluster) = Cluster::start_with(Kind::Etcd(Etcd::V34), 3, &["--enable-v2"]) else { return };
+    let flags = [&STEADY[..], &["--enable-v2"]].concat();
+    let Some(mut cluster) = Cluster::start_with(Kind::Etcd(Etcd::V34), 3, &flags) else { return };
     let links = tempfile::tempdir().unwrap();
     let ours = our_etcdctl(links.path());
     let run = |program: &Path, endpoints: &str, line: &str| {
@@ -68,14 +69,11 @@ fn lockstepctl_manages_a_cluster_with_the_v2_api() {
     let id = members.lines().find_map(|line| line.split_once(": name=m2 ")).expect("m2 is a member").0.to_owned();
     cluster.members[2].kill();
     // The others may have to elect a leader, and refuse changes until they have been connected for a while.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    let finally = |line: &str| loop {
-        let said = run(&ours, &endpoints, line);
-        if said.code == Some(0) {
-            return String::from_utf8(said.stdout).unwrap();
-        }
-        assert!(Instant::now() < deadline, "{line}: {said}");
-        sleep(Duration::from_millis(200));
+    let finally = |line: &str| {
+        eventually(line, || {
+            let said = run(&ours, &endpoints, line);
+            if said.code == Some(0) { Ok(String::from_utf8(said.stdout).unwrap()) } else { Err(said.to_string()) }
+        })
     };
     assert_eq!(finally("set k v"), "v\n");
     assert_eq!(compare("cluster-health").code, Some(5));
@@ -197,7 +195,9 @@ fn transcript(program: &Path, etcd: &Path, lines: &str) -> Vec<(String, Said)> {
     let said = lines.filter_map(|line| {
         let line = match line.split_once("> ") {
             Some((name, line)) if name.len() == 1 => format!("{name}> {}", complete(line)),
-            _ if line.starts_with("pause ") || line[1..].starts_with(['?', '!', '.']) => line.to_owned(),
+            _ if line == "settle" || line.starts_with("pause ") || line[1..].starts_with(['?', '!', '.']) => {
+                line.to_owned()
+            }
             _ => complete(line),
         };
         let (line, said) = talk.step(&line)?;

@@ -3,10 +3,12 @@
 use std::process::Command;
 
 use super::our_etcdctl;
+use crate::util::oracle::tool;
 
 /// Runs the bash completion script in bash. Each case has a command line and the expected candidates.
 #[test]
 fn bash_completes_commands_and_flags() {
+    let Some(bash) = tool("bash") else { return };
     let links = tempfile::tempdir().unwrap();
     let program = our_etcdctl(links.path());
     let complete = |line: &str| {
@@ -29,7 +31,7 @@ fn bash_completes_commands_and_flags() {
             line.len()
         );
         let path = format!("{}:/usr/bin:/bin", links.path().display());
-        let output = Command::new("bash").args(["-c", &script]).env("PATH", path).output().unwrap();
+        let output = Command::new(&bash).args(["-c", &script]).env("PATH", path).output().unwrap();
         assert!(output.stderr.is_empty(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
         let text = String::from_utf8(output.stdout).unwrap();
         let (choices, registered) = text.split_once('\n').unwrap();

@@ -131,6 +131,12 @@ fn mask_line(line: &str, table: &mut Vec<usize>, servers: Servers) -> String {
         let fields = fields.iter().enumerate().map(|(at, field)| if vary.contains(&at) { "*" } else { field });
         line = fields.collect::<Vec<_>>().join(", ") + "\n";
     }
+    // The random ID of an added member is padded to 16 columns.
+    if let Some(id) = line.strip_prefix("Member ").and_then(|rest| rest.get(..16))
+        && u64::from_str_radix(id.trim_start(), 16).is_ok()
+    {
+        line = line.replacen(id, &id.replace(' ', "0"), 1);
+    }
     line = mask_ids(&line);
     let until_end = ["took = ", "\"Took\" : ", "\"DBSize\" : ", "\"DBSizeInUse\" : ", "\"StorageVersion\" : "];
     let index_end = ["\"RaftIndex\" : ", "\"RaftAppliedIndex\" : "];

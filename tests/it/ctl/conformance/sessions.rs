@@ -12,6 +12,7 @@
 //! A command in the background has a name in capital letters. `A> words…` starts command A, and `A< "text"` writes
 //! to its standard input. `A? 3` waits until A has printed three lines; a progress bar counts each time it is
 //! drawn. `A!INT` and `A!TERM` send a signal to A, and `A.` waits until A ends. `pause 300` waits 300 milliseconds.
+//! `settle` waits until the server and the commands in the background have nothing left to do.
 
 /// A named session. Each session gets a new server. A name that ends in `of etcd's server` marks a session with
 /// features that lockstepd does not support yet.
@@ -379,41 +380,41 @@ endpoint --help
         flags: &[],
         lines: r#"
 put a 1
---endpoints @X --command-timeout 200ms get a
---endpoints @X --command-timeout=200ms put a b
---endpoints @X --command-timeout=200ms del a
---endpoints @X --command-timeout=200ms compaction 1
---endpoints @X --command-timeout=200ms member list
---endpoints @X --command-timeout=200ms endpoint health
---endpoints @X --command-timeout=200ms endpoint health -w json
---endpoints @X --command-timeout=200ms endpoint health -w fields
---endpoints @X --command-timeout=200ms endpoint health -w table
---endpoints @X --command-timeout=200ms endpoint status
---endpoints @X --command-timeout=200ms endpoint status -w json
---endpoints @X --command-timeout=200ms endpoint status -w table
---endpoints @X --command-timeout=200ms endpoint hashkv
---endpoints @X --command-timeout=200ms endpoint hashkv -w json
---endpoints @X --command-timeout=200ms endpoint status --cluster
---endpoints @X --command-timeout=200ms endpoint health --cluster
---endpoints @X,@E --command-timeout=400ms endpoint health
---endpoints @X,@E --command-timeout=400ms endpoint status
---endpoints @E,@X --command-timeout=400ms endpoint hashkv
---endpoints @E,@X --command-timeout=400ms endpoint hashkv -w table
---endpoints @E, --command-timeout=400ms endpoint hashkv
+--endpoints @X --command-timeout 3s get a
+--endpoints @X --command-timeout=3s put a b
+--endpoints @X --command-timeout=3s del a
+--endpoints @X --command-timeout=3s compaction 1
+--endpoints @X --command-timeout=3s member list
+--endpoints @X --command-timeout=3s endpoint health
+--endpoints @X --command-timeout=3s endpoint health -w json
+--endpoints @X --command-timeout=3s endpoint health -w fields
+--endpoints @X --command-timeout=3s endpoint health -w table
+--endpoints @X --command-timeout=3s endpoint status
+--endpoints @X --command-timeout=3s endpoint status -w json
+--endpoints @X --command-timeout=3s endpoint status -w table
+--endpoints @X --command-timeout=3s endpoint hashkv
+--endpoints @X --command-timeout=3s endpoint hashkv -w json
+--endpoints @X --command-timeout=3s endpoint status --cluster
+--endpoints @X --command-timeout=3s endpoint health --cluster
+--endpoints @X,@E --command-timeout=3s endpoint health
+--endpoints @X,@E --command-timeout=3s endpoint status
+--endpoints @E,@X --command-timeout=3s endpoint hashkv
+--endpoints @E,@X --command-timeout=3s endpoint hashkv -w table
+--endpoints @E, --command-timeout=3s endpoint hashkv
 --endpoints @X,@E get a
 --endpoints @E,@X put a 2
 --endpoints http://@X,http://@E get a --rev 999
 --endpoints @X,@E endpoint health --cluster
 --endpoints @X,@E member list
---endpoints unix:///nowhere/socket --command-timeout 400ms get a # @X
---endpoints unix://nowhere --command-timeout 400ms get a # @X
---endpoints 127.0.0.1:99999 --command-timeout 100ms get a # @X
---endpoints 127.0.0.1:a/b --command-timeout 100ms get a # @X
---endpoints ::1:1 --command-timeout 100ms get a # @X
---endpoints ftp://@E --command-timeout 100ms put a b
+--endpoints unix:///nowhere/socket --command-timeout 3s get a # @X
+--endpoints unix://nowhere --command-timeout 3s get a # @X
+--endpoints 127.0.0.1:99999 --command-timeout 3s get a # @X
+--endpoints 127.0.0.1:a/b --command-timeout 3s get a # @X
+--endpoints ::1:1 --command-timeout 3s get a # @X
+--endpoints ftp://@E --command-timeout 3s put a b
 --endpoints HTTP://@E/path get a
---endpoints nowhere --command-timeout 100ms get a # @X
---endpoints "no where" --command-timeout 100ms get a # @X
+--endpoints nowhere --command-timeout 3s get a # @X
+--endpoints "no where" --command-timeout 3s get a # @X
 --endpoints " @E" get a
 --endpoints "" get a
 --endpoints "" put a b
@@ -477,15 +478,15 @@ move-leader x
 move-leader 10000000000000000
 move-leader 0
 move-leader 5
---endpoints @X --command-timeout 200ms move-leader 5
+--endpoints @X --command-timeout 3s move-leader 5
 member remove
 member remove x
 member remove "" -w json
 member remove -1
 member remove 10000000000000000
 member remove 5
---endpoints @X --command-timeout 200ms member remove 5
---endpoints @X --command-timeout 200ms member add x --peer-urls http://10.0.0.2:2380
+--endpoints @X --command-timeout 3s member remove 5
+--endpoints @X --command-timeout 3s member add x --peer-urls http://10.0.0.2:2380
 member remove @M
 member remove @M
 member add "a\"\u00e9 b" --learner --peer-urls http://10.0.0.5:2380
@@ -549,8 +550,8 @@ alarm disarm
 alarm disarm -w protobuf
 put a 1
 alarm disarm -w table
---endpoints @X --command-timeout 200ms alarm list
---endpoints @X --command-timeout 200ms alarm disarm
+--endpoints @X --command-timeout 3s alarm list
+--endpoints @X --command-timeout 3s alarm disarm
 "#,
     },
     Session {
@@ -568,8 +569,8 @@ defrag --bogus
 defrag -w json
 defrag -w yaml
 --endpoints @E,http://@E defrag
---endpoints @X,@E --command-timeout 2s defrag
---endpoints @X --command-timeout 200ms defrag --cluster
+--endpoints @X,@E --command-timeout 3s defrag
+--endpoints @X --command-timeout 3s defrag --cluster
 get a
 "#,
     },
@@ -673,13 +674,13 @@ get a --write-out
 --debug put a 1
 --debug=true endpoint status
 --debug --hex -w fields --command-timeout 90s --keepalive-time 1m30s member list
---dial-timeout 1s get a
+--dial-timeout 10s get a
 --dial-timeout=0s get a
 --dial-timeout 5 get a
 --dial-timeout x get a
 --dial-timeout get a
---command-timeout 1500ms get a
---command-timeout=1.5s get a
+--command-timeout 15000ms get a
+--command-timeout=15.5s get a
 --command-timeout=1h2m3s4ms5us6ns get a
 --command-timeout 0s get a
 --command-timeout=-1s get a

@@ -7,9 +7,6 @@ use super::{Server, Servers, our_etcdctl, speak};
 use crate::api::gateway::ask;
 use crate::util::oracle::Etcd;
 
-/// Hashes passwords quickly.
-const QUICK: &[&str] = &["--bcrypt-cost=4"];
-
 pub const USERS: &[Session] = &[
     Session {
         name: "logging in without authentication",
@@ -35,7 +32,7 @@ ETCDCTL_USER=a:b get a
     },
     Session {
         name: "users",
-        flags: QUICK,
+        flags: &[],
         lines: r#"
 user
 user bogus
@@ -144,7 +141,7 @@ get a -w json
     },
     Session {
         name: "roles",
-        flags: QUICK,
+        flags: &[],
         lines: r#"
 role
 role bogus
@@ -253,7 +250,7 @@ role list
     },
     Session {
         name: "authentication",
-        flags: QUICK,
+        flags: &[],
         lines: r#"
 put a 1
 put b/1 1
@@ -343,7 +340,7 @@ ETCDCTL_USER=root ETCDCTL_PASSWORD=secret user list
 --user bob:bobby put c 2
 --user bob:bobby user list
 A> --user ann:annie watch b/ --prefix
-pause 500
+settle
 --user bob:bobby put b/4 4
 A? 3
 A!INT
@@ -357,7 +354,7 @@ D.
 E> --user ann:annie elect free me
 E.
 F> --endpoints @E --user ann:annie make-mirror --prefix b/ --dest-prefix m/ --dest-user bob:bobby @E
-pause 1000
+settle
 F!INT
 F.
 --user root:secret get m/ --prefix
@@ -390,7 +387,7 @@ auth enable
 fn a_token_takes_the_place_of_a_user() {
     let (Some(etcd), Some(etcdctl)) = (Etcd::V37.program("etcd"), Etcd::V37.program("etcdctl")) else { return };
     let links = tempfile::tempdir().unwrap();
-    let server = Server::start(&etcd, QUICK);
+    let server = Server::start(&etcd, &[]);
     let ours = our_etcdctl(links.path());
     for line in ["put k v", "user add root:secret", "auth enable"] {
         let said = speak(&ours, &server, line);

@@ -26,18 +26,18 @@ make-mirror --max-txn-ops x a
 A> --endpoints @E make-mirror --prefix a/ --dest-prefix b/ @E
 B> --endpoints @E make-mirror --prefix=a/ --no-dest-prefix @E
 C> --endpoints @E make-mirror --prefix=a/ --dest-prefix c/ --rev 3 --max-txn-ops 1 @E
-pause 1000
+settle
 get b/ --prefix
 get 0 9
 del a/1
 put a/4 four
 txn < "\nput a/5 five\nput a/6 six\ndel a/3\nput away too\n\n\n"
-pause 500
+settle
 get b/ --prefix
 get 0 9
 get leased
 del a/ --prefix
-pause 500
+settle
 get b/ --prefix
 get 0 9 --keys-only
 A!INT
@@ -48,7 +48,7 @@ get c/ --prefix
 compaction 10
 B!TERM
 B.
---endpoints @X --command-timeout 100ms member list
+--endpoints @X --command-timeout 3s member list
 "#,
     },
     Session {
@@ -136,8 +136,8 @@ lease bogus
 lease --help
 lease grant --help
 le gr 20
---endpoints @X --command-timeout 200ms lease grant 5
---endpoints @X --command-timeout=200ms lease revoke 5
+--endpoints @X --command-timeout 3s lease grant 5
+--endpoints @X --command-timeout=3s lease revoke 5
 ETCDCTL_KEYS=1 lease revoke 5
 "#,
     },
@@ -158,10 +158,11 @@ lease list --bogus
 "#,
     },
     Session {
+        // A keep-alive prints a line every 3 s. The commands that end it must take less.
         name: "keep-alive",
         flags: &[],
         lines: r#"
-lease grant 3
+lease grant 9
 put a 1 --lease @L
 A> lease keep-alive @L
 A? 3
@@ -169,23 +170,24 @@ get a
 lease revoke @L
 A.
 get a
-lease grant 2
+lease grant 9
 B> lease keep-alive @L -w json
 B? 2
 B!TERM
 B.
-lease grant 2
+lease grant 9
 C> lease keep-alive --once=false @L -w fields
 C? 6
 lease revoke @L
 C.
 D> lease keep-alive @L -w table
 D.
-E> --endpoints @X --dial-timeout 200ms lease keep-alive 5
+E> --endpoints @X --dial-timeout 3s lease keep-alive 5
 E.
-lease grant 2
+lease grant 4
 put gone 1 --lease @L
-pause 5000
+pause 7000
+settle
 get gone
 lease timetolive @L
 lease keep-alive @L --once
@@ -222,15 +224,15 @@ A? 9
 A!TERM
 A.
 A> watch k --prefix --prev-kv --rev=2 -w json
-A? 4
+A? 1
 A!INT
 A.
 A> watch k l --rev 2 -w fields --prev-kv
-A? 50
+A? 44
 A!TERM
 A.
 A> watch k l --rev 2 -w protobuf
-pause 500
+settle
 A!TERM
 A.
 A> watch k --rev 2 -w table
@@ -262,7 +264,7 @@ A? 2
 A!TERM
 A.
 A> watch k
-pause 700
+settle
 put k 5
 put other 6
 txn < "\nput k 6\nput k/y 6\n\n\n"
@@ -271,7 +273,7 @@ A? 9
 A!TERM
 A.
 A> watch k/ --prefix --prev-kv
-pause 700
+settle
 put k/a 1
 put k/b 1
 del k/ --prefix
@@ -279,7 +281,7 @@ A? 16
 A!TERM
 A.
 A> watch a b c
-pause 300
+settle
 A!TERM
 A.
 compaction 6
@@ -313,14 +315,14 @@ A!TERM
 A.
 A> watch -i --prefix --rev 1
 A< "watch k -- echo \"two words\"\n"
-pause 700
+settle
 put k 3
 A? 4
 A!TERM
 A.
 A> watch -i -w json
 A< "  watch k --prefix --rev 3 --prev-kv\n"
-A? 2
+A? 1
 A!TERM
 A.
 A> watch -i
@@ -350,7 +352,7 @@ A.
 compaction 3
 A> watch -i
 A< "watch k --rev 2\n"
-pause 500
+settle
 A< "watch k --rev 3\n"
 A? 6
 A!TERM
@@ -419,12 +421,12 @@ A> lock name --ttl 5 -w json
 A? 1
 get name/ --prefix --keys-only
 B> lock name
-pause 700
+settle
 B!TERM
 B.
 get name/ --prefix --keys-only
 C> lock name --ttl=0
-pause 700
+settle
 A!TERM
 A.
 C? 2
@@ -469,25 +471,25 @@ A? 2
 B> elect e two
 L> elect -l e
 L? 2
-pause 500
+settle
 A!INT
 A.
 B? 2
 L? 4
 B!TERM
 B.
-pause 300
+settle
 L!INT
 L.
 get e --prefix
 L> elect --listen e -w json
-pause 500
+settle
 A> elect e three
 A? 2
 L? 1
 A!TERM
 A.
-pause 300
+settle
 L!TERM
 L.
 A> elect e four -w table
@@ -496,7 +498,7 @@ A.
     },
     Session {
         name: "watch, notified",
-        flags: &["--watch-progress-notify-interval=500ms"],
+        flags: &["--watch-progress-notify-interval=3s"],
         lines: r#"
 put k 1
 compaction 2

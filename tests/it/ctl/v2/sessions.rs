@@ -1,4 +1,4 @@
-//! The sessions of the tests for the v2 commands, in the notation of `ctl_conformance/sessions.rs`. `@E` is the address
+//! The sessions of the tests for the v2 commands, in the notation of `conformance/sessions.rs`. `@E` is the address
 //! of the server, and `@X` one where nothing listens. Watches begin at an index that has passed, so that it does not
 //! matter how fast they start.
 
@@ -126,6 +126,7 @@ mkdir d --ttl 50
 mk --in-order --ttl 60 q 1
 set s 1 --ttl 1
 pause 2500
+settle
 get s
 "#,
     ),
