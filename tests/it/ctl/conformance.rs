@@ -72,19 +72,30 @@ fn lockstepctl_prints_what_etcdctl_prints() {
     every_flag::was_there(&transcripts);
 }
 
-/// Runs real etcdctls against lockstepd and against etcd. Leaves out command lines that etcdctl refuses by itself:
-/// the server has no part in them, and `lockstepctl_prints_what_etcdctl_prints` runs them. In the fixed set, the
-/// older etcdctls run only the sessions of watches and transactions.
 #[test]
 fn etcdctl_prints_the_same_against_lockstepd() {
-    let Some(etcd) = Etcd::V37.program("etcd") else { return };
-    for release in [Etcd::V34, Etcd::V35, Etcd::V37] {
-        let Some(client) = release.program("etcdctl") else { continue };
-        let theirs = Pair { client: client.clone(), server: etcd.clone() };
-        let ours = Pair { client, server: lockstepd() };
-        let has_all = release == Etcd::V37 || soak::is_soak();
-        compare(&theirs, &ours, Servers::Different, |name| has_all || ["watch", "txn"].contains(&name));
-    }
+    compare_servers(Etcd::V37);
+}
+
+#[test]
+fn etcdctl_3_5_prints_the_same_against_lockstepd() {
+    compare_servers(Etcd::V35);
+}
+
+#[test]
+fn etcdctl_3_4_prints_the_same_against_lockstepd() {
+    compare_servers(Etcd::V34);
+}
+
+/// Runs a real etcdctl against lockstepd and against etcd. Leaves out command lines that etcdctl refuses by itself:
+/// the server has no part in them, and `lockstepctl_prints_what_etcdctl_prints` runs them. In the fixed set, the
+/// older etcdctls run only the sessions of watches and transactions.
+fn compare_servers(release: Etcd) {
+    let (Some(etcd), Some(client)) = (Etcd::V37.program("etcd"), release.program("etcdctl")) else { return };
+    let theirs = Pair { client: client.clone(), server: etcd };
+    let ours = Pair { client, server: lockstepd() };
+    let has_all = release == Etcd::V37 || soak::is_soak();
+    compare(&theirs, &ours, Servers::Different, |name| has_all || ["watch", "txn"].contains(&name));
 }
 
 /// A reader that closes the pipe early causes neither an error message nor a panic.
