@@ -4,7 +4,7 @@
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use lockstep::interop::etcd;
 use lockstep::offline::file::Snapshot;
@@ -20,7 +20,9 @@ use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
+use crate::util::request::put;
 use crate::util::soak;
+use crate::util::wait::eventually;
 
 #[test]
 fn keys_leases_and_hashes_survive_restores_between_etcd_and_lockstep() {
@@ -196,36 +198,32 @@ fn a_snapshot_is_sent_in_the_same_chunks_as_by_etcd() {
 fn writes_continue_while_a_snapshot_is_taken() {
     let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
     fill(&cluster.client(0), 5_000);
-    let stop = AtomicBool::new(false);
-    let (files, written) = std::thread::scope(|scope| {
-        let writing = scope.spawn(|| {
-            let client = cluster.client(0);
-            let mut written = 0;
-            while !stop.load(Ordering::Relaxed) {
-                // One txn writes the same value to both keys, so the keys must be equal in every snapshot.
-                let put = |key: &str| RequestOp {
-                    request: Some(Request::RequestPut(PutRequest {
-                        value: written.to_string().into(),
-                        ..one_put(key)
-                    })),
-                };
-                let both = TxnRequest { success: vec![put("one"), put("other")], ..Default::default() };
-                let revision = client.txn(both).expect("a txn").header.expect("a header").revision;
-                written += 1;
-                if written % 50 == 0 {
-                    client.compact(CompactionRequest { revision, physical: false }).expect("a compaction");
-                }
-            }
-            written
-        });
+    let written = AtomicUsize::new(0);
+    // Only writes during a snapshot count. Eight rounds of seven writes include a compaction.
+    let snapshot_beside_writes = |client: &Client| {
+        let mut concurrent = 0;
+        eventually("writes are acknowledged during snapshots", || {
+            let before = written.load(Ordering::Relaxed);
+            let chunks = client.snapshot().expect("a snapshot");
+            concurrent += written.load(Ordering::Relaxed) - before;
+            (concurrent >= 7).then(|| Vec::from_iter(chunks.iter().map(|chunk| &chunk.blob[..])).concat())
+        })
+    };
+    let files = std::thread::scope(|scope| {
+        let taking = scope.spawn(|| [(); 8].map(|()| snapshot_beside_writes(&cluster.client(0))));
         let client = cluster.client(0);
-        let files: Vec<Vec<u8>> = (0..8)
-            .map(|_| client.snapshot().expect("a snapshot").iter().flat_map(|answer| answer.blob.to_vec()).collect())
-            .collect();
-        stop.store(true, Ordering::Relaxed);
-        (files, writing.join().expect("the writer"))
+        for number in (1..).take_while(|_| !taking.is_finished()) {
+            // One txn writes the same value to both keys, so the keys must be equal in every snapshot.
+            let write = |key| RequestOp { request: Some(Request::RequestPut(put(key, format!("{number}")))) };
+            let both = TxnRequest { success: vec![write("one"), write("other")], ..Default::default() };
+            let revision = client.txn(both).expect("a txn").header.expect("a header").revision;
+            written.store(number, Ordering::Relaxed);
+            if number % 50 == 0 {
+                client.compact(CompactionRequest { revision, physical: false }).expect("a compaction");
+            }
+        }
+        taking.join().expect("the snapshots")
     });
-    assert!(written > 50, "only {written} writes");
     for (at, file) in files.iter().enumerate() {
         let path = cluster.dir().join(format!("{at}.db"));
         std::fs::write(&path, file).expect("a file");
