@@ -5,16 +5,22 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::time::Duration;
 
+use bytes::Bytes;
 use lockstep::net::tls::Settings;
-use lockstep::proto::etcdserverpb::StatusRequest;
+use lockstep::proto::etcdserverpb::{PutRequest, StatusRequest, StatusResponse};
 
 use super::client::Client;
 use super::http::http_get;
 use super::oracle::Etcd;
 use super::port::Port;
 use super::process::{Process, lockstepd, read_log};
+use super::request::{get, put};
 use super::wait::eventually;
+
+/// For tests that an election would spoil: a pause of a few seconds causes none. Requests time out later, too.
+pub const STEADY: &str = "--election-timeout=5000";
 
 /// The server program that a cluster runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,12 +80,7 @@ impl Cluster {
     /// override the flags that every cluster gets.
     pub fn start_with(kind: Kind, n: usize, flags: &[&str]) -> Option<Cluster> {
         let mut cluster = Cluster::prepare(kind, n, flags)?;
-        for i in 0..n {
-            cluster.members[i].spawn();
-        }
-        for member in &mut cluster.members {
-            member.wait_ready();
-        }
+        cluster.start_all();
         // Several etcds can take seconds for it, so their tests wait only if they need it.
         if let (Kind::Etcd(_), [only]) = (kind, &cluster.members[..]) {
             only.wait_for_version();
@@ -110,6 +111,12 @@ impl Cluster {
         Some(Cluster { kind, members, dir })
     }
 
+    /// Starts all members, and waits until they are healthy.
+    pub fn start_all(&mut self) {
+        self.members.iter_mut().for_each(Member::spawn);
+        self.members.iter_mut().for_each(Member::wait_ready);
+    }
+
     /// Prepares a member that will join this cluster, and returns its index in `members`. Its `--initial-cluster`
     /// names this new member and the existing members whose indices are in `of`. The test has to add the member to
     /// the cluster and to start it.
@@ -136,8 +143,37 @@ impl Cluster {
         Client::connect(&self.members[i].client_url())
     }
 
+    /// Repeats a put at member `i` until it is acknowledged. An election can make the put take effect twice.
+    #[track_caller]
+    pub fn set(&self, i: usize, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.set_leased(i, key, value, 0);
+    }
+
+    #[track_caller]
+    pub fn set_leased(&self, i: usize, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: i64) {
+        let request = PutRequest { lease, ..put(key, value) };
+        eventually("a put is acknowledged", || self.client(i).put(request.clone()));
+    }
+
+    /// Repeats a linearizable read at member `i` until it is answered.
+    #[track_caller]
+    pub fn value(&self, i: usize, key: impl AsRef<[u8]>) -> Option<Bytes> {
+        eventually("a read is answered", || self.client(i).range(get(&key))).kvs.pop().map(|kv| kv.value)
+    }
+
+    #[track_caller]
+    pub fn status(&self, i: usize) -> StatusResponse {
+        eventually("a status", || self.client(i).status(StatusRequest {}))
+    }
+
     pub fn member_id(&self, i: usize) -> u64 {
-        eventually("a status", || self.client(i).status(StatusRequest {})).header.expect("a header").member_id
+        self.status(i).header.expect("a header").member_id
+    }
+
+    /// Waits until a running member leads, and returns its index.
+    pub fn leader(&self) -> usize {
+        let leads = |i: &usize| self.members[*i].pid().is_some() && self.status(*i).leader == self.member_id(*i);
+        eventually("a member leads", || (0..self.members.len()).find(leads))
     }
 
     /// Waits until member `i` knows a leader, and returns the leader's ID.
@@ -220,7 +256,7 @@ impl Member {
         eventually("the member is idle", || {
             let is_idle = !std::fs::read_dir(&tasks).expect("the process is there").flatten().any(is_busy);
             idle_times = if is_idle { idle_times + 1 } else { 0 };
-            std::thread::sleep(std::time::Duration::from_millis(10));
+            std::thread::sleep(Duration::from_millis(10));
             idle_times >= 5
         });
     }
@@ -263,6 +299,10 @@ impl Member {
     /// Makes the next start run this program, with the same flags, ports and data directory as before.
     pub fn run_as(&mut self, program: &Path) {
         self.program = program.to_owned();
+        // The first release has no users, and refuses this flag.
+        if program.ends_with("a536095/lockstepd") {
+            self.args.retain(|arg| !arg.starts_with("--bcrypt-cost"));
+        }
     }
 
     /// Whether the next start runs the program of `kind`.
@@ -347,6 +387,22 @@ impl Member {
         self.kill();
         self.spawn();
         self.wait_ready();
+    }
+
+    /// Waits until the log of this or an earlier start contains `text`.
+    #[track_caller]
+    pub fn wait_for_log(&self, text: &str) {
+        eventually(&format!("{} logs {text:?}", self.name), || self.log().contains(text));
+    }
+
+    /// Like [`Member::wait_for_log`], but looks every millisecond, for a test that must act right after the line.
+    #[track_caller]
+    pub fn catch_log(&self, text: &str) {
+        let is_logged = |_| {
+            std::thread::sleep(Duration::from_millis(1));
+            read_log(&self.log_file).contains(text)
+        };
+        eventually(&format!("{} logs {text:?}", self.name), || (0..5_000).any(is_logged));
     }
 
     /// Everything the member has logged so far.

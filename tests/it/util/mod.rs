@@ -22,6 +22,7 @@ pub mod process;
 pub mod release;
 pub mod request;
 pub mod s3;
+pub mod search;
 pub mod steady;
 pub mod target;
 pub mod thread_time;

@@ -3,20 +3,19 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command};
-use std::time::Duration;
+use std::process::Command;
 
 use super::oracle;
 use super::port::Port;
-use super::process::log_to;
-use super::wait::eventually;
+use super::process::Process;
+use super::wait::{PATIENCE, eventually};
 
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "Write", "List"],
     "credentials": [{"accessKey": "test-key", "secretKey": "test-secret"}]}]}"#;
 const SERVICES: [&str; 4] = ["master", "volume", "filer", "s3"];
 
 pub struct S3 {
-    child: Child,
+    process: Process,
     /// For each of [`SERVICES`]: the port for HTTP, and that for gRPC.
     ports: [(Port, Port); 4],
     _dir: tempfile::TempDir,
@@ -49,8 +48,7 @@ impl S3 {
                 format!("-{service}.port.grpc={}", grpc.number()),
             ]);
         }
-        log_to(&mut command, &dir.path().join("log"));
-        let s3 = S3 { child: command.spawn().expect("SeaweedFS starts"), ports, _dir: dir };
+        let s3 = S3 { process: Process::with_log(command, &dir.path().join("seaweedfs.log")), ports, _dir: dir };
         eventually("SeaweedFS answers", || succeeds(&s3.ports[3].0, "GET /healthz"));
         // The filer makes a bucket of each folder in `/buckets`.
         assert!(succeeds(&s3.ports[2].0, "POST /buckets/backups/"), "the bucket is made");
@@ -70,15 +68,7 @@ impl S3 {
 
     /// SIGSTOP makes every request hang, until SIGCONT.
     pub fn signal(&self, signal: i32) {
-        // SAFETY: kill(2) accesses no memory of this process, and the child has not been waited for.
-        assert_eq!(unsafe { libc::kill(self.child.id() as libc::pid_t, signal) }, 0);
-    }
-}
-
-impl Drop for S3 {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.process.signal(signal);
     }
 }
 
@@ -86,7 +76,7 @@ impl Drop for S3 {
 fn succeeds(port: &Port, request: &str) -> bool {
     let mut status = [0; 11];
     let read = TcpStream::connect(port.address()).and_then(|mut stream| {
-        stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+        stream.set_read_timeout(Some(PATIENCE))?;
         stream.write_all(format!("{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n").as_bytes())?;
         stream.read_exact(&mut status)
     });

@@ -13,6 +13,7 @@ use std::process::{Child, Command, Stdio};
 
 use lockstep::os::disk::free_bytes;
 
+use super::cluster::Member;
 use super::skip::skip;
 
 pub struct Volume {
@@ -78,6 +79,11 @@ impl Volume {
         let Some(keeper) = &self.keeper else { return Vec::new() };
         let id = keeper.id().to_string();
         ["nsenter", "-t", &id, "--user", "--mount", "--preserve-credentials"].map(str::to_owned).to_vec()
+    }
+
+    /// Makes the member see this volume, from the next start on.
+    pub fn share_with(&self, member: &mut Member) {
+        member.run_under(&Vec::from_iter(self.prefix().iter().map(String::as_str)));
     }
 
     /// The path under which the test can open a file of the volume.
