@@ -9,7 +9,6 @@ mod defragmented;
 mod expendable;
 mod full_disk;
 mod large_requests;
-mod process;
 mod slow_disk;
 
 use lockstep::member::boot::WAL_DIR;
@@ -19,33 +18,42 @@ use lockstep::proto::etcdserverpb::kv_client::KvClient;
 use lockstep::proto::etcdserverpb::lease_client::LeaseClient;
 use lockstep::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use lockstep::proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    request_op,
+    Compare, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, PutRequest, PutResponse, RangeRequest, RequestOp,
+    TxnRequest, request_op,
 };
 use lockstep::proto::v3lockpb::lock_client::LockClient;
 use lockstep::proto::v3lockpb::{LockRequest, UnlockRequest};
 use lockstep::wal::Wal;
-use process::{Member, members, works};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::util::cluster::{Cluster, Kind, Member, STEADY};
+use crate::util::request::{get, put};
+use crate::util::skip::skip;
 use crate::util::soak;
+use crate::util::volume::run;
+use crate::util::wait::{PATIENCE, eventually_async};
 
 type Kv = KvClient<Channel>;
 
-/// The server under test.
-fn server() -> Option<PathBuf> {
-    match std::env::var_os("LOCKSTEP_DURABILITY_SERVER") {
-        Some(path) => Some(PathBuf::from(path)),
-        None => Some(PathBuf::from(env!("CARGO_BIN_EXE_lockstepd"))),
+/// Prepares members of the server under test, without starting them.
+fn prepare(count: usize) -> Cluster {
+    let flags: &[&str] = if count == 1 { &["--heartbeat-interval=100", STEADY] } else { &[] };
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, count, flags).expect("lockstepd is built");
+    if let Some(program) = std::env::var_os("LOCKSTEP_DURABILITY_SERVER") {
+        cluster.members.iter_mut().for_each(|member| member.run_as(program.as_ref()));
     }
+    cluster
+}
+
+fn revision_of(response: tonic::Response<PutResponse>) -> i64 {
+    response.into_inner().header.expect("a header").revision
 }
 
 fn runtime() -> tokio::runtime::Runtime {
@@ -54,27 +62,18 @@ fn runtime() -> tokio::runtime::Runtime {
 
 fn channel(endpoint: &str, timeout: Duration) -> Channel {
     let endpoint = Endpoint::from_shared(endpoint.to_string()).expect("a URL");
-    endpoint.connect_timeout(Duration::from_secs(1)).timeout(timeout).connect_lazy()
-}
-
-async fn put(kv: &mut Kv, key: impl Into<String>, value: impl Into<Vec<u8>>) -> Result<i64, Status> {
-    let (key, value) = (key.into().into(), value.into().into());
-    let answer = kv.put(PutRequest { key, value, ..Default::default() }).await?;
-    Ok(answer.into_inner().header.expect("a header").revision)
+    endpoint.timeout(timeout).connect_lazy()
 }
 
 /// Waits until the member answers a linearizable read.
 async fn wait_up(member: &mut Member) -> Kv {
-    let mut kv = KvClient::new(channel(&member.endpoint, Duration::from_secs(5)));
-    let deadline = Instant::now() + Duration::from_secs(40);
-    loop {
-        let Err(why) = kv.range(RangeRequest { key: "up".into(), ..Default::default() }).await else { return kv };
-        if let Some(status) = member.ended(Duration::ZERO) {
-            panic!("the server stopped while it started ({status}):\n{}", member.log_end());
-        }
-        assert!(Instant::now() < deadline, "{} is not up: {why}\n{}", member.endpoint, member.log_end());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let mut kv = KvClient::new(channel(&member.client_url(), PATIENCE));
+    eventually_async("the member answers a read", async || {
+        assert_eq!(member.process().exit_status(), None, "the server stopped while it started");
+        kv.range(get("up")).await
+    })
+    .await;
+    kv
 }
 
 /// Returns every key with the prefix, with the key's value and mod revision.
@@ -107,20 +106,27 @@ fn strace(inject: &str) -> [&str; 10] {
 }
 
 fn strace_works() -> bool {
-    works(&["strace", "-D", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync", "true"])
+    let works = run(&["strace", "-D", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync", "true"]);
+    if !works {
+        skip("strace is missing, or may not trace here");
+    }
+    works
 }
 
 #[test]
 fn no_write_of_a_single_member_is_answered_before_its_fsync() {
-    let Some(program) = server().filter(|_| strace_works()) else { return };
+    if !strace_works() {
+        return;
+    }
     const DELAY: Duration = Duration::from_millis(500);
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut member = members(&program, 1, folder.path()).remove(0);
-    member.start(&strace("--inject=fdatasync,fsync:delay_exit=500000"));
+    let mut cluster = prepare(1);
+    let member = &mut cluster.members[0];
+    member.run_under(&strace("--inject=fdatasync,fsync:delay_exit=500000"));
+    member.spawn();
     runtime().block_on(async {
-        let kv = wait_up(&mut member).await;
+        let kv = wait_up(member).await;
         type Write = fn(Kv, i64) -> std::pin::Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
-        let put_one: Write = |mut kv, n| Box::pin(async move { put(&mut kv, format!("k{n}"), "v").await.map(drop) });
+        let put_one: Write = |mut kv, n| Box::pin(async move { kv.put(put(format!("k{n}"), "v")).await.map(drop) });
         let transact: Write = |mut kv, n| Box::pin(async move { kv.txn(txn(n)).await.map(drop) });
         let delete: Write = |mut kv, n| {
             let request = DeleteRangeRequest { key: format!("k{n}").into(), ..Default::default() };
@@ -154,18 +160,21 @@ fn no_write_of_a_single_member_is_answered_before_its_fsync() {
 /// While one fsync takes longer than a request may, a call for a lock keeps waiting, and so it keeps its place.
 #[test]
 fn a_call_for_a_lock_outlasts_a_slow_fsync() {
-    let Some(program) = server().filter(|_| strace_works()) else { return };
+    if !strace_works() {
+        return;
+    }
     const TIMEOUT: Duration = Duration::from_millis(5_400);
     const CALLS: i64 = 60;
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut member = members(&program, 1, folder.path()).remove(0);
+    let mut cluster = prepare(1);
+    let member = &mut cluster.members[0];
     member.add_flags(&["--heartbeat-interval=20", "--election-timeout=200"]);
     // strace counts the syncs of each thread separately. There is one for each lease and one for each call, so the slow
     // one belongs to a call.
-    member.start(&strace("--inject=fdatasync:delay_enter=6500000:when=90"));
+    member.run_under(&strace("--inject=fdatasync:delay_enter=6500000:when=90"));
+    member.spawn();
     runtime().block_on(async {
-        let mut kv = wait_up(&mut member).await;
-        let channel = channel(&member.endpoint, Duration::from_secs(60));
+        let mut kv = wait_up(member).await;
+        let channel = channel(&member.client_url(), PATIENCE);
         for id in 1..=CALLS {
             let request = LeaseGrantRequest { ttl: 600, id };
             LeaseClient::new(channel.clone()).lease_grant(request).await.expect("a lease");
@@ -176,9 +185,10 @@ fn a_call_for_a_lock_outlasts_a_slow_fsync() {
         for lease in 1..=CALLS {
             let (mut locks, began) = (locks.clone(), Instant::now());
             calls.push(tokio::spawn(async move { locks.lock(LockRequest { name: b"l".to_vec(), lease }).await }));
-            while read_all(&mut kv, "l/").await.expect("a read needs no fsync").len() < calls.len() {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
+            eventually_async("the call has written its key", async || {
+                read_all(&mut kv, "l/").await.expect("a read needs no fsync").len() >= calls.len()
+            })
+            .await;
             longest = longest.max(began.elapsed());
         }
         assert!(longest > TIMEOUT, "the slowest fsync took {longest:?}");
@@ -209,20 +219,22 @@ fn txn(n: i64) -> TxnRequest {
 
 #[test]
 fn after_a_failed_fsync_nothing_is_acknowledged() {
-    let Some(program) = server().filter(|_| strace_works()) else { return };
+    if !strace_works() {
+        return;
+    }
     // strace counts the syncs of each thread separately. In the first case, the 30th sync of a thread and all later
     // ones fail. This is late enough for the log thread to start. In the second case, they fail from the 75th on,
     // which is late enough for the other threads to start, too.
     for inject in ["--inject=fdatasync,fsync:error=EIO:when=30+", "--inject=fdatasync,fsync:error=EIO:when=75+"] {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let mut member = members(&program, 1, folder.path()).remove(0);
-        member.start(&strace(inject));
-        let acknowledged = runtime().block_on(write_until_it_breaks(&mut member, 100));
-        let status = member.ended(Duration::from_secs(10));
-        let status = status.unwrap_or_else(|| panic!("{inject}: the server keeps running:\n{}", member.log_end()));
+        let mut cluster = prepare(1);
+        let member = &mut cluster.members[0];
+        member.run_under(&strace(inject));
+        member.spawn();
+        let acknowledged = runtime().block_on(write_until_it_breaks(member, 100));
+        let status = member.wait_end();
         assert!(!status.success(), "{inject}: the server exited with success");
-        assert_explained(&member, "input/output error", "sync");
-        check_after_restart(&mut member, &acknowledged);
+        assert_explained(member, "input/output error", "sync");
+        check_after_restart(member, &acknowledged);
     }
 }
 
@@ -233,20 +245,19 @@ async fn write_until_it_breaks(member: &mut Member, value_size: usize) -> Vec<i6
     let mut acknowledged = Vec::new();
     loop {
         let value = vec![b'v'; value_size];
-        match put(&mut kv, format!("k/{:06}", acknowledged.len()), value).await {
+        match kv.put(put(format!("k/{:06}", acknowledged.len()), value)).await.map(revision_of) {
             Ok(revision) => acknowledged.push(revision),
             Err(_) => break,
         }
         assert!(acknowledged.len() < 5000, "5000 writes, and none of them failed");
     }
-    assert!(!acknowledged.is_empty(), "not one write was acknowledged:\n{}", member.log_end());
-    let until = Instant::now() + Duration::from_secs(2);
-    while Instant::now() < until {
-        let mut kv = KvClient::new(channel(&member.endpoint, Duration::from_millis(500)));
-        let late = put(&mut kv, "late", "v").await;
-        assert!(late.is_err(), "acknowledged after a failure:\n{}", member.log_end());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    assert!(!acknowledged.is_empty(), "not one write was acknowledged");
+    eventually_async("the server stops", async || {
+        let mut kv = KvClient::new(channel(&member.client_url(), Duration::from_millis(500)));
+        assert!(kv.put(put("late", "v")).await.is_err(), "acknowledged after a failure");
+        member.process().exit_status()
+    })
+    .await;
     acknowledged
 }
 
@@ -254,17 +265,18 @@ async fn write_until_it_breaks(member: &mut Member, value_size: usize) -> Vec<i6
 /// and the file or directory.
 fn assert_explained(member: &Member, error: &str, doing: &str) {
     let log = member.log().to_lowercase();
-    let folder = member.dir.display().to_string().to_lowercase();
+    let folder = member.data_dir.display().to_string().to_lowercase();
     let mut wanted = vec![error];
-    if member.program.ends_with("lockstepd") {
+    if member.runs(Kind::Lockstepd) {
         wanted.extend([doing, &folder]);
     }
     let explained = log.lines().any(|line| wanted.iter().all(|word| line.contains(word)));
-    assert!(explained, "no line of the log says {wanted:?}:\n{}", member.log_end());
+    assert!(explained, "no line of the log says {wanted:?}");
 }
 
 fn check_after_restart(member: &mut Member, acknowledged: &[i64]) {
-    member.start(&[]);
+    member.run_under(&[]);
+    member.spawn();
     runtime().block_on(async {
         let mut kv = wait_up(member).await;
         for (number, revision) in acknowledged.iter().enumerate() {
@@ -272,7 +284,7 @@ fn check_after_restart(member: &mut Member, acknowledged: &[i64]) {
             let range = RangeRequest { key: key.clone().into(), ..Default::default() };
             let answer = kv.range(range).await.expect("read after the restart").into_inner();
             let found = answer.kvs.first().map(|kv| kv.mod_revision);
-            assert_eq!(found, Some(*revision), "{key} was acknowledged:\n{}", member.log_end());
+            assert_eq!(found, Some(*revision), "{key} was acknowledged");
         }
     });
     member.kill();
@@ -293,35 +305,36 @@ const WRITERS: usize = 6;
 
 #[test]
 fn a_killed_cluster_loses_nothing_acknowledged() {
-    let Some(program) = server() else { return };
     let rounds = soak::number("LOCKSTEP_KILL_ROUNDS", soak::fixed_or(5, 25));
     // The rounds of the fixed seed kill one member, two, and all three.
     let mut random = ChaCha8Rng::seed_from_u64(soak::seed(1));
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut cluster = members(&program, 3, folder.path());
-    cluster.iter_mut().for_each(|member| member.start(&[]));
-    let endpoints: Vec<_> = cluster.iter().map(|member| member.endpoint.clone()).collect();
+    let mut cluster = prepare(3);
+    cluster.members.iter_mut().for_each(|member| member.spawn());
+    let endpoints: Vec<_> = cluster.members.iter().map(|member| member.client_url()).collect();
     runtime().block_on(async {
-        for member in &mut cluster {
+        for member in &mut cluster.members {
             wait_up(member).await;
         }
         let ledger = Arc::new(Ledger::default());
         let writers: Vec<_> =
             (0..WRITERS).map(|writer| tokio::spawn(write(writer, endpoints.clone(), ledger.clone()))).collect();
+        let count = || ledger.acknowledged.lock().expect("the ledger").len();
         for round in 1..=rounds {
+            let before = count();
+            eventually_async("the cluster is under load", async || count() > before + 20).await;
             tokio::time::sleep(Duration::from_millis(200 + random.next_u64() % 800)).await;
             let victims = victims(&mut random);
             for &victim in &victims {
-                cluster[victim].kill();
+                cluster.members[victim].kill();
             }
             tokio::time::sleep(Duration::from_millis(random.next_u64() % 1500)).await;
             for &victim in &victims {
-                cluster[victim].start(&[]);
+                cluster.members[victim].spawn();
             }
-            for member in &mut cluster {
+            for member in &mut cluster.members {
                 wait_up(member).await;
             }
-            let acknowledged = check_cluster(&mut cluster, &ledger).await;
+            let acknowledged = check_cluster(&cluster.members, &ledger).await;
             println!("round {round}: killed {victims:?}, {acknowledged} acknowledged writes are there");
         }
         ledger.stopped.store(true, Ordering::SeqCst);
@@ -357,7 +370,7 @@ async fn write(writer: usize, endpoints: Vec<String>, ledger: Arc<Ledger>) {
             return;
         }
         let key = format!("w/{writer}/{n:08}");
-        match put(&mut clients[at % clients.len()].clone(), key.clone(), key.clone()).await {
+        match clients[at % clients.len()].clone().put(put(&key, &key)).await.map(revision_of) {
             Ok(revision) => drop(ledger.acknowledged.lock().expect("the ledger").insert(key, revision)),
             Err(_) => {
                 at += 1;
@@ -369,24 +382,21 @@ async fn write(writer: usize, endpoints: Vec<String>, ledger: Arc<Ledger>) {
 
 /// Checks that every member has every acknowledged write at its revision, and that the members' hashes are equal.
 /// Returns the number of writes.
-async fn check_cluster(cluster: &mut [Member], ledger: &Ledger) -> usize {
+async fn check_cluster(members: &[Member], ledger: &Ledger) -> usize {
     ledger.paused.store(true, Ordering::SeqCst);
-    while !ledger.idle.iter().all(|idle| idle.load(Ordering::SeqCst)) {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    eventually_async("the writers pause", async || ledger.idle.iter().all(|idle| idle.load(Ordering::SeqCst))).await;
     let acknowledged = ledger.acknowledged.lock().expect("the ledger").clone();
-    let mut mark = KvClient::new(channel(&cluster[0].endpoint, Duration::from_secs(10)));
-    let revision = put(&mut mark, "mark", "v").await.expect("a write while all members are up");
+    let mut mark = KvClient::new(channel(&members[0].client_url(), PATIENCE));
+    let revision = revision_of(eventually_async("a write", async || mark.put(put("mark", "v")).await).await);
     let mut hashes = Vec::new();
-    for member in cluster.iter() {
-        let mut kv = KvClient::new(channel(&member.endpoint, Duration::from_secs(10)));
-        let found = read_all(&mut kv, "w/").await.expect("a linearizable read");
+    for member in members {
+        let mut kv = KvClient::new(channel(&member.client_url(), PATIENCE));
+        let found = eventually_async("a linearizable read", async || read_all(&mut kv, "w/").await).await;
         for (key, revision) in &acknowledged {
             let expected = (key.as_bytes().to_vec(), *revision);
-            let end = || member.log_end();
-            assert_eq!(found.get(key), Some(&expected), "{key} was acknowledged; {}:\n{}", member.endpoint, end());
+            assert_eq!(found.get(key), Some(&expected), "{key} was acknowledged; {}", member.name);
         }
-        let mut maintenance = MaintenanceClient::new(channel(&member.endpoint, Duration::from_secs(10)));
+        let mut maintenance = MaintenanceClient::new(channel(&member.client_url(), PATIENCE));
         let hash = maintenance.hash_kv(HashKvRequest { revision }).await.expect("HashKV").into_inner();
         hashes.push((hash.hash, hash.compact_revision));
     }
@@ -401,25 +411,24 @@ async fn check_cluster(cluster: &mut [Member], ledger: &Ledger) -> usize {
 /// boot takes the initial members from the flags and completes the bootstrap.
 #[test]
 fn the_next_boot_completes_a_crashed_bootstrap() {
-    let Some(program) = server() else { return };
-    let scratch = tempfile::tempdir().expect("a folder");
-    let mut member = members(&program, 1, scratch.path()).remove(0);
+    let mut cluster = prepare(1);
+    let member = &mut cluster.members[0];
     let runtime = runtime();
-    member.start(&[]);
-    runtime.block_on(wait_up(&mut member));
+    member.spawn();
+    runtime.block_on(wait_up(member));
     member.kill();
 
     // Recreates the data directory as such a crash leaves it, with the metadata of this member.
-    let open_disk = || Arc::new(RealDisk::new(&member.dir).expect("the data directory"));
+    let open_disk = || Arc::new(RealDisk::new(&member.data_dir).expect("the data directory"));
     let (wal, _) = Wal::open(open_disk(), WAL_DIR, Default::default(), 0).expect("a whole log");
     let metadata = wal.metadata();
     drop(wal);
-    std::fs::remove_dir_all(&member.dir).expect("the member is stopped");
-    std::fs::create_dir_all(&member.dir).expect("a folder");
+    std::fs::remove_dir_all(&member.data_dir).expect("the member is stopped");
+    std::fs::create_dir_all(&member.data_dir).expect("a folder");
     drop(Wal::create(open_disk(), WAL_DIR, metadata, Default::default()).expect("a new log"));
 
-    member.start(&[]);
-    let mut kv = runtime.block_on(wait_up(&mut member));
-    runtime.block_on(put(&mut kv, "k", "v")).expect("a member that works");
+    member.spawn();
+    let mut kv = runtime.block_on(wait_up(member));
+    runtime.block_on(kv.put(put("k", "v"))).expect("a member that works");
     member.kill();
 }

@@ -6,7 +6,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
-use std::time::Duration;
 
 use lockstep::os::disk::RealDisk;
 use lockstep::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -19,13 +18,16 @@ use lockstep::wal;
 use sha2::{Digest, Sha256};
 
 use crate::recovery::snapshot::{State, fill};
-use crate::util::client::Client;
+use crate::storage::wait_for_last_commit;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
+use crate::util::process::lockstepctl;
+use crate::util::search::positions;
+use crate::util::wait::eventually;
 
 #[test]
 fn offline_commands_work_on_a_stopped_member_only() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let client = cluster.client(0);
     fill(&client, 2_000);
     let dir = cluster.members[0].data_dir.clone();
@@ -40,9 +42,8 @@ fn offline_commands_work_on_a_stopped_member_only() {
         assert!(error.contains("is in use by a running server (pid "), "{words:?}: {error}");
     }
     let before = State::of(&client);
-    // The store file has only the changes up to its last commit. Later changes are only in the log. This pause lets
-    // the store commit.
-    std::thread::sleep(Duration::from_millis(500));
+    // The store file has only the changes up to its last commit. Later changes are only in the log.
+    wait_for_last_commit(&cluster.members[0], &db);
     cluster.members[0].kill();
 
     let hash = run("lockstepctl", &["hashkv", "--data-dir", dir]).expect("a hash");
@@ -82,7 +83,7 @@ fn offline_commands_work_on_a_stopped_member_only() {
         fs::read_dir(Path::new(dir).join("member/wal")).expect("a log").map(|entry| entry.expect("a file").path());
     let log = log.filter(|path| path.extension().is_some_and(|ext| ext == "seg")).min().expect("a segment");
     let flip_all = |file: &mut [u8], what: &[u8]| {
-        let places: Vec<usize> = (0..file.len() - what.len()).filter(|at| file[*at..].starts_with(what)).collect();
+        let places = positions(file, what);
         assert!(!places.is_empty());
         places.into_iter().for_each(|at| file[at] ^= 0x10);
     };
@@ -97,7 +98,7 @@ fn offline_commands_work_on_a_stopped_member_only() {
         }
         fs::write(path, whole).expect("a file");
     }
-    for missing in ["/nowhere/at/all", "/tmp"] {
+    for missing in ["/nowhere/at/all", cluster.dir().to_str().expect("a plain name")] {
         let error = run("lockstepctl", &["verify", "--data-dir", missing]).expect_err("no directory");
         assert!(error.contains("is not a data directory"), "{error}");
     }
@@ -106,7 +107,7 @@ fn offline_commands_work_on_a_stopped_member_only() {
 /// The error names the remedy. The remedy depends on the files that are left.
 #[test]
 fn a_missing_store_is_reported_with_the_remedy() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     fill(&cluster.client(0), 500);
     let before = State::of(&cluster.client(0));
     cluster.members[0].terminate();
@@ -152,7 +153,7 @@ fn a_missing_store_is_reported_with_the_remedy() {
 /// This works with the file in the data directory, and with a copy of it.
 #[test]
 fn the_store_of_a_stopped_member_is_restored() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let client = cluster.client(0);
     fill(&client, 2_000);
     let before = State::of(&client);
@@ -178,15 +179,14 @@ fn the_store_of_a_stopped_member_is_restored() {
     }
     // A killed member's store lacks the writes that it had not committed yet. A restart applies them again.
     let status = |file: &str| run("lockstepctl", &["snapshot", "status", file]);
-    for attempt in 1.. {
-        std::thread::sleep(Duration::from_millis(500));
-        cluster.members[0].kill();
-        if status(&store) == status(&saved) {
-            break;
+    eventually("the store is complete", || {
+        if cluster.members[0].pid().is_none() {
+            cluster.members[0].restart();
         }
-        assert!(attempt < 20, "the store is never complete");
-        cluster.members[0].restart();
-    }
+        wait_for_last_commit(&cluster.members[0], Path::new(&store));
+        cluster.members[0].kill();
+        status(&store) == status(&saved)
+    });
     fs::copy(&store, &copy).expect("a copy");
     let error = restore(&copy, &made, &[]).expect_err("it has no digest");
     assert!(error.contains("snapshot missing hash but --skip-hash-check=false"), "{error}");
@@ -219,7 +219,7 @@ fn the_store_of_a_stopped_member_is_restored() {
     cluster.members[0].terminate();
     let mut corrupt = fs::read(&store).expect("a file");
     // A page that is no longer used may contain the key, too. Damage there would go unnoticed.
-    let places: Vec<usize> = (0..corrupt.len() - 10).filter(|at| corrupt[*at..].starts_with(b"key0000100")).collect();
+    let places = positions(&corrupt, b"key0000100");
     assert!(!places.is_empty(), "the store contains the key");
     places.into_iter().for_each(|at| corrupt[at] ^= 0x10);
     fs::write(&copy, &corrupt).expect("a file");
@@ -239,7 +239,7 @@ fn the_store_of_a_stopped_member_is_restored() {
 /// the file that it refers to. So the command refuses a link.
 #[test]
 fn a_store_behind_a_link_is_not_defragmented() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     fill(&cluster.client(0), 100);
     cluster.members[0].terminate();
     let data_dir = cluster.members[0].data_dir.clone();
@@ -273,13 +273,10 @@ fn log_from(dir: &Path, first: u64) {
 
 #[test]
 fn the_log_is_dumped_as_text_and_json() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let client = cluster.client(0);
-    let put = |client: &Client, key: &'static str, lease| {
-        client.put(PutRequest { key: key.into(), value: "a\nvalue".into(), lease, ..Default::default() })
-    };
     client.lease_grant(LeaseGrantRequest { id: 0x1a2b, ttl: 900 }).expect("a lease");
-    put(&client, "k1", 0x1a2b).expect("a put");
+    client.set_leased("k1", "a\nvalue", 0x1a2b);
     client.lease_revoke(LeaseRevokeRequest { id: 0x1a2b }).expect("a revocation");
     let (key, range_end) = ("a".into(), "z".into());
     client.delete_range(DeleteRangeRequest { key, range_end, prev_kv: false }).expect("a deletion");
@@ -350,7 +347,7 @@ fn the_log_is_dumped_as_text_and_json() {
 fn snapshots_and_etcdutl() {
     let utl = tempfile::tempdir().expect("a folder");
     let name = utl.path().join("etcdutl");
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_lockstepctl"), &name).expect("a link");
+    std::os::unix::fs::symlink(lockstepctl(), &name).expect("a link");
     let utl = name.to_str().expect("a plain name").to_owned();
     for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V34), Kind::Etcd(Etcd::V35)] {
         let Some(cluster) = Cluster::start(kind, 1) else { return };
@@ -392,7 +389,7 @@ fn snapshots_and_etcdutl() {
 
 /// Runs a program. Returns its output, or its error output if it fails.
 fn run(program: &str, words: &[&str]) -> Result<String, String> {
-    let program = if program == "lockstepctl" { env!("CARGO_BIN_EXE_lockstepctl") } else { program };
+    let program = if program == "lockstepctl" { lockstepctl() } else { program.into() };
     let Output { status, stdout, stderr } = Command::new(program).args(words).output().expect("the program runs");
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     if status.success() { Ok(text(stdout)) } else { Err(text(stderr)) }

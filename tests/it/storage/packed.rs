@@ -9,29 +9,25 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::Code;
 
 use crate::auth::users::with_alice;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::Cluster;
 use crate::util::disks::Disks;
 use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::noise;
 use crate::util::release::{LOG_RELEASES, write_until_released};
+use crate::util::search::positions;
 use crate::util::wait::eventually;
-
-fn put(cluster: &Cluster, key: &str, value: Vec<u8>) {
-    let request = PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() };
-    eventually("a put", || cluster.client(0).put(request.clone()));
-}
 
 #[test]
 fn the_next_leader_resumes_a_broken_transfer() {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1", LOG_RELEASES];
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &flags);
     cluster.members[2].kill();
     // The first rows fit into the first packet, and the others are more than the buffers between two members hold.
     for (nth, bytes) in [2_000; 3].into_iter().chain([1_000_000; 50]).enumerate() {
-        put(&cluster, &format!("key{nth}"), noise(bytes));
+        cluster.set(0, format!("key{nth}"), noise(bytes));
     }
-    write_until_released(&cluster, &[0, 1], || put(&cluster, "last", Vec::new()));
+    write_until_released(&cluster, &[0, 1], || cluster.set(0, "last", ""));
 
     let (disks, dir) = (Disks::of(&mut cluster.members[2]), cluster.members[2].data_dir.join(SNAP_DIR));
     let files = || dir.read_dir().expect("the folder").count();
@@ -53,11 +49,11 @@ fn the_next_leader_resumes_a_broken_transfer() {
 
 #[test]
 fn a_member_starts_with_a_damaged_value_and_finds_it() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let (value, path) = (noise(2_000), cluster.members[0].data_dir.join(STORE_PATH));
-    let find = || std::fs::read(&path).expect("the store").windows(64).position(|bytes| *bytes == value[..64]);
-    put(&cluster, "damaged", value.clone());
-    put(&cluster, "sound", vec![b'v'; 2_000]);
+    let find = || positions(&std::fs::read(&path).expect("the store"), &value[..64]).first().copied();
+    cluster.set(0, "damaged", &value);
+    cluster.set(0, "sound", vec![b'v'; 2_000]);
     eventually("the value is in the store", || find().is_some());
     cluster.members[0].terminate();
     let file = std::fs::File::options().write(true).open(&path).expect("the store");
@@ -77,11 +73,11 @@ fn a_member_starts_with_a_damaged_value_and_finds_it() {
 /// Puts these keys, and damages their values at member `i`.
 fn damage(cluster: &Cluster, i: usize, keys: &[&str]) {
     let path = cluster.members[i].data_dir.join(STORE_PATH);
-    let find = |value: &[u8]| std::fs::read(&path).expect("the store").windows(64).position(|at| *at == value[..64]);
+    let find = |value: &[u8]| positions(&std::fs::read(&path).expect("the store"), &value[..64]).first().copied();
     // When the last value is in the file, the commits before it have ended, and their rows are no longer in memory.
     let values = Vec::from_iter(keys.iter().chain(&["last"]).map(|key| {
         let value = noise(2_000);
-        put(cluster, key, value.clone());
+        cluster.set(0, key, &value);
         eventually("the value is in the store", || find(&value).is_some());
         value
     }));
@@ -93,12 +89,12 @@ fn damage(cluster: &Cluster, i: usize, keys: &[&str]) {
 
 #[test]
 fn a_damaged_member_says_so_and_does_not_lead_until_the_row_is_compacted() {
-    let cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(3, &[]);
     cluster.members.iter().for_each(|member| member.wait_for_version());
     let status = |i: usize| cluster.client(i).status(StatusRequest {}).expect("a status");
     let id = |i| status(i).header.expect("a header").member_id;
     let leader = || (0..3).find(|i| status(*i).leader == id(*i));
-    let damaged = leader().expect("a leader");
+    let damaged = cluster.leader();
     let page = |path| http_get(&cluster.members[damaged].client_url(), path).expect("a page");
     // The probes read this key.
     damage(&cluster, damaged, &["health"]);
@@ -121,7 +117,7 @@ fn a_damaged_member_says_so_and_does_not_lead_until_the_row_is_compacted() {
         move_back().is_err_and(|why| why.message().contains("bad leader transferee"))
     });
 
-    put(&cluster, "health", Vec::new());
+    cluster.set(0, "health", "");
     let revision = status(0).header.expect("a header").revision;
     cluster.client(0).compact(CompactionRequest { revision, physical: true }).expect("a compaction");
     eventually("it is sound", || page("/health").0 == 200 && status(damaged).errors.is_empty());
@@ -130,7 +126,7 @@ fn a_damaged_member_says_so_and_does_not_lead_until_the_row_is_compacted() {
 
 #[test]
 fn only_root_is_told_which_keys_are_damaged() {
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--bcrypt-cost=4"]).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &[]);
     damage(&cluster, 0, &["a", "hidden"]);
     let (root, alice) = with_alice(&cluster);
     let get = RangeRequest { key: "a".into(), ..Default::default() };

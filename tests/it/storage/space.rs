@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use lockstep::member::boot::STORE_PATH;
@@ -17,10 +16,12 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::Status;
 
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
+use crate::util::request::put;
 use crate::util::small_disk::SmallDisk;
+use crate::util::wait::eventually;
 
 const PATH: &str = "member/snap/db";
 
@@ -208,10 +209,6 @@ fn say<T: std::fmt::Debug>(answer: Result<T, Status>, header: impl Fn(&T) -> Opt
     }
 }
 
-fn put(key: &str, value: &[u8]) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: value.to_vec().into(), ..Default::default() }
-}
-
 fn txn(op: Op) -> TxnRequest {
     TxnRequest { success: vec![RequestOp { request: Some(op) }], ..Default::default() }
 }
@@ -248,7 +245,7 @@ fn alarms_of(kind: Kind) -> Option<Vec<String>> {
     let me = client.status(StatusRequest {}).expect("a status").header.expect("a header").member_id;
     let mut said = Vec::new();
     for n in 0..10 {
-        client.put(put(&format!("key{n}"), b"value")).expect("a put");
+        client.put(put(format!("key{n}"), b"value")).expect("a put");
     }
     let name = |alarms: &[AlarmMember]| -> Vec<String> {
         let name = |a: &AlarmMember| format!("{}{}", a.alarm().as_str_name(), if a.member_id == me { "" } else { "?" });
@@ -287,11 +284,7 @@ fn alarms_of(kind: Kind) -> Option<Vec<String>> {
     cluster.members[0].kill();
     cluster.members[0].spawn();
     client = cluster.client(0);
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while client.alarm(AlarmRequest::default()).is_err() {
-        assert!(Instant::now() < deadline, "it does not come back: {}", cluster.members[0].log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    eventually("the member answers again", || client.alarm(AlarmRequest::default()));
     said.push(format!("listed: {:?}", name(&set(&client, AlarmAction::Get, 0, AlarmType::None))));
     said.extend(everything(&client, round));
     said.push(format!("{:?}", http_get(&cluster.members[0].client_url(), "/health")));
@@ -364,35 +357,23 @@ fn a_full_quota_raises_an_alarm_and_compaction_and_defragmentation_free_space() 
     }
 }
 
-/// Polls until there is a result.
-fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    loop {
-        if let Some(found) = poll() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "{what}: not within 30 s");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 #[test]
 fn a_quota_alarm_is_resolved_automatically_with_auto_heal() {
-    let flags = ["--quota-backend-bytes", "3000000", "--quota-auto-heal"];
+    let flags = ["--quota-backend-bytes", "3000000", "--quota-auto-heal", STEADY];
     // With large values, the store may be well below the quota when a put is refused.
     for value_bytes in [50_000, 800_000] {
-        let cluster = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
+        let cluster = Cluster::lockstep(3, &flags);
         let client = cluster.client(1);
         let value = vec![b'x'; value_bytes];
         while client.put(put("big", &value)).is_ok() {}
-        wait_for("the alarm is disarmed and puts work again", || client.put(put("big", &value)).ok());
+        eventually("the alarm is disarmed and puts work again", || client.put(put("big", &value)).ok());
         let raised = client.alarm(AlarmRequest::default()).expect("a list").alarms;
         assert_eq!(raised, [], "nothing is raised any more");
-        let logs: String = cluster.members.iter().map(|m| m.log()).collect();
+        let is_logged = |line: &str| cluster.members.iter().any(|member| member.log().contains(line));
         for line in ["alarm raised", "compacted the history", "alarm disarmed"] {
-            assert!(logs.contains(line), "no member says {line:?}");
+            eventually(line, || is_logged(line));
         }
-        assert!(value_bytes > 50_000 || logs.contains("has used 80 % of its quota"), "no member warns");
+        assert!(value_bytes > 50_000 || is_logged("has used 80 % of its quota"), "no member warns");
     }
 }
 
@@ -405,13 +386,16 @@ fn the_leader_compacts_history_periodically() {
         let term = || client.status(StatusRequest {}).expect("a status").raft_term;
         let first_term = term();
         for n in 0..50 {
-            client.put(put("key", &[n])).expect("a put");
+            cluster.set(0, "key", [n]);
         }
         let old = RangeRequest { key: "key".into(), revision: 10, ..Default::default() };
-        let refused = wait_for("revision 10 is compacted", || client.range(old.clone()).err());
+        let refused = eventually("revision 10 is compacted", || {
+            client.range(old.clone()).err().filter(|why| why.code() != tonic::Code::Unavailable)
+        });
         assert_eq!(refused.message(), "etcdserver: mvcc: required revision has been compacted", "{kind:?}");
-        let logs: Vec<String> = cluster.members.iter().map(|m| m.log()).collect();
-        let done = logs.iter().filter(|log| log.contains("completed auto periodic compaction")).count();
+        let has_compacted = |i: &usize| cluster.members[*i].log().contains("completed auto periodic compaction");
+        eventually("a member logs the compaction", || (0..3).any(|i| has_compacted(&i)));
+        let done = (0..3).filter(has_compacted).count();
         // On a busy machine, there may have been another leader, which compacts too.
         let most = if term() == first_term { 1 } else { 3 };
         assert!((1..=most).contains(&done), "{kind:?}: the leader alone compacts, not {done} members");
@@ -420,15 +404,15 @@ fn the_leader_compacts_history_periodically() {
 
 #[test]
 fn members_with_equal_data_pass_the_corruption_checks() {
-    let flags = ["--experimental-initial-corrupt-check", "--experimental-corrupt-check-time", "300ms"];
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
+    let flags = ["--experimental-initial-corrupt-check", "--experimental-corrupt-check-time", "300ms", STEADY];
+    let mut cluster = Cluster::lockstep(3, &flags);
     let client = cluster.client(0);
     for n in 0..20 {
-        client.put(put(&format!("key{n}"), b"value")).expect("a put");
+        client.put(put(format!("key{n}"), b"value")).expect("a put");
     }
-    wait_for("a check of two peers", || {
+    eventually("a check of two peers", || {
         let logs: String = cluster.members.iter().map(|m| m.log()).collect();
-        logs.contains(r#""number-of-peers-checked":2"#).then_some(())
+        logs.contains(r#""number-of-peers-checked":2"#)
     });
     cluster.members[2].restart();
     let log = cluster.members[2].log();
@@ -468,36 +452,29 @@ fn tamper(data_dir: &std::path::Path) {
 
 #[test]
 fn a_member_with_different_data_is_found_and_raises_an_alarm() {
-    let flags = ["--corrupt-check-time", "300ms", "--initial-corrupt-check"];
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
-    let status = cluster.client(0).status(StatusRequest {}).expect("a status");
-    let mut ids = (0..3).map(|i| {
-        let status = cluster.client(i).status(StatusRequest {}).expect("a status");
-        status.header.expect("a header").member_id
-    });
-    let ids: Vec<u64> = ids.by_ref().collect();
-    let victim = (0..3).find(|i| ids[*i] != status.leader).expect("a follower");
+    let flags = ["--corrupt-check-time", "300ms", "--initial-corrupt-check", STEADY];
+    let mut cluster = Cluster::lockstep(3, &flags);
+    let victim = (cluster.leader() + 1) % 3;
+    let member_id = cluster.member_id(victim);
     let client = cluster.client((victim + 1) % 3);
     client.put(put("key", b"value")).expect("a put");
     cluster.members[victim].terminate();
     tamper(&cluster.members[victim].data_dir);
     for n in 0..3 {
-        client.put(put("key", &[n])).expect("two of three are enough");
+        client.put(put("key", [n])).expect("two of three are enough");
     }
     cluster.members[victim].spawn();
-    wait_for("the member refuses to start", || {
-        cluster.members[victim].log().contains("found data inconsistency with peers").then_some(())
-    });
+    cluster.members[victim].wait_for_log("found data inconsistency with peers");
     assert!(client.put(put("key", b"still")).is_ok(), "the others continue");
     // Without the initial check, the member starts, and the leader finds the difference.
     cluster.members[victim].kill();
-    cluster.members[victim].args_mut().push("--initial-corrupt-check=false".to_owned());
+    cluster.members[victim].add_flags(&["--initial-corrupt-check=false"]);
     cluster.members[victim].spawn();
-    let raised = wait_for("an alarm", || {
+    let raised = eventually("an alarm", || {
         let raised = client.alarm(AlarmRequest::default()).ok()?.alarms;
         (!raised.is_empty()).then_some(raised)
     });
-    assert_eq!(raised, [AlarmMember { member_id: ids[victim], alarm: AlarmType::Corrupt as i32 }]);
+    assert_eq!(raised, [AlarmMember { member_id, alarm: AlarmType::Corrupt as i32 }]);
     let refused = client.put(put("key", b"value")).expect_err("the cluster is corrupt");
     assert_eq!((refused.code(), refused.message()), (tonic::Code::DataLoss, "etcdserver: corrupt cluster"));
     let url = cluster.members[(victim + 1) % 3].client_url();

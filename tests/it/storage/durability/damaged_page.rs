@@ -14,9 +14,13 @@ use lockstep::proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-use super::process::{Member, members};
-use super::{Kv, channel, put, runtime, server, wait_up};
+use super::{Kv, channel, prepare, revision_of, runtime, wait_up};
+use crate::storage::wait_for_last_commit;
+use crate::util::cluster::Member;
+use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
+use crate::util::request::put;
+use crate::util::wait::PATIENCE;
 
 const STORE: &str = "member/snap/db";
 /// The number of keys. Their values need more space than the store's cache has.
@@ -89,40 +93,26 @@ fn is_lost(why: &Status, n: usize) {
 async fn filled(member: &mut Member) -> Kv {
     wait_up(member).await;
     let learner = MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()], is_learner: true };
-    let mut cluster = ClusterClient::new(channel(&member.endpoint, Duration::from_secs(60)));
+    let mut cluster = ClusterClient::new(channel(&member.client_url(), PATIENCE));
     cluster.member_add(learner).await.expect("a learner");
     let mut kv = wait_up(member).await;
     for n in 0..KEYS {
-        put(&mut kv, key(n), value(n)).await.expect("a put");
+        kv.put(put(key(n), value(n))).await.expect("a put");
     }
-    wait_until_written(&member.dir.join(STORE)).await;
+    // A commit may move a value to another page.
+    wait_for_last_commit(member, &member.data_dir.join(STORE));
     kv
-}
-
-/// Waits until the store file has not changed for a second, because a commit may move a value to another page.
-async fn wait_until_written(path: &Path) {
-    let changed = || std::fs::metadata(path).and_then(|store| store.modified()).expect("the store");
-    let mut last = changed();
-    for _ in 0..60 {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        match changed() {
-            now if now == last => return,
-            now => last = now,
-        }
-    }
-    panic!("the store is written to for a minute");
 }
 
 #[test]
 fn a_damaged_page_fails_only_requests_that_need_it() {
-    let Some(program) = server() else { return };
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut member = members(&program, 1, folder.path()).remove(0);
-    member.start(&[]);
+    let mut cluster = prepare(1);
+    let member = &mut cluster.members[0];
+    member.spawn();
     runtime().block_on(async {
-        let mut kv = filled(&mut member).await;
-        let mut maintenance = MaintenanceClient::new(channel(&member.endpoint, Duration::from_secs(60)));
-        let lost = damage(&mut kv, &member.dir, 1).await[0];
+        let mut kv = filled(member).await;
+        let mut maintenance = MaintenanceClient::new(channel(&member.client_url(), PATIENCE));
+        let lost = damage(&mut kv, &member.data_dir, 1).await[0];
         // Every kind of request that needs the page must fail. Reads are repeated, with other requests in between.
         for round in 0..3 {
             is_lost(&get(&mut kv, lost).await.expect_err("a read"), lost);
@@ -133,7 +123,7 @@ fn a_damaged_page_fails_only_requests_that_need_it() {
             for n in (lost + 1..KEYS - 3).step_by(7) {
                 assert_eq!(get(&mut kv, n + round).await.expect("another page"), 500_000);
             }
-            put(&mut kv, format!("round/{round}"), "v").await.expect("a put");
+            kv.put(put(format!("round/{round}"), "v")).await.expect("a put");
             tokio::time::sleep(Duration::from_millis(150)).await;
         }
         is_lost(&maintenance.hash_kv(HashKvRequest::default()).await.expect_err("a hash"), lost);
@@ -152,10 +142,10 @@ fn a_damaged_page_fails_only_requests_that_need_it() {
                 Err(why) => break is_lost(&why, lost),
             }
         }
-        assert!(member.ended(Duration::ZERO).is_none(), "it ended:\n{}", member.log_end());
-        assert_eq!(http_get(&member.endpoint, "/health").expect("an answer").0, 503);
-        assert_eq!(http_get(&member.endpoint, "/health?exclude=store_intact").expect("an answer").0, 200);
-        let ctl = crate::util::ctl::Ctl::within(&std::env::temp_dir()).with("ETCDCTL_ENDPOINTS", &member.endpoint);
+        assert_eq!(member.process().exit_status(), None);
+        assert_eq!(http_get(&member.client_url(), "/health").expect("an answer").0, 503);
+        assert_eq!(http_get(&member.client_url(), "/health?exclude=store_intact").expect("an answer").0, 200);
+        let ctl = Ctl::within(&std::env::temp_dir()).with("ETCDCTL_ENDPOINTS", &member.client_url());
         ctl.fails("endpoint health", "store is damaged");
     });
 }
@@ -164,13 +154,12 @@ fn a_damaged_page_fails_only_requests_that_need_it() {
 /// executed, although it is answered with an error.
 #[test]
 fn a_key_on_a_damaged_page_can_be_written_again() {
-    let Some(program) = server() else { return };
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut member = members(&program, 1, folder.path()).remove(0);
-    member.start(&[]);
+    let mut cluster = prepare(1);
+    let member = &mut cluster.members[0];
+    member.spawn();
     runtime().block_on(async {
-        let mut kv = filled(&mut member).await;
-        let lost = damage(&mut kv, &member.dir, 4).await;
+        let mut kv = filled(member).await;
+        let lost = damage(&mut kv, &member.data_dir, 4).await;
         let [a, b, c, d] = lost[..] else { unreachable!("it returns four") };
         let write =
             |n: usize, prev_kv| PutRequest { key: key(n).into(), value: "new".into(), prev_kv, ..Default::default() };
@@ -199,28 +188,28 @@ fn a_key_on_a_damaged_page_can_be_written_again() {
         assert_eq!(get(&mut kv, d).await.expect("all of the txn is done"), 3);
 
         // All damaged keys have been overwritten, so a compaction may remove the damaged rows.
-        let revision = put(&mut kv, "last", "v").await.expect("a put");
+        let revision = kv.put(put("last", "v")).await.map(revision_of).expect("a put");
         kv.compact(CompactionRequest { revision, physical: true }).await.expect("a compaction");
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        put(&mut kv, "after", "v").await.expect("a put");
-        assert!(member.log().contains("compaction met a damaged page"), "{}", member.log_end());
+        member.wait_for_log("compaction met a damaged page");
+        member.wait_idle();
+        kv.put(put("after", "v")).await.expect("a put");
         // The damaged pages are no longer in use, so nothing fails because of them.
-        let mut maintenance = MaintenanceClient::new(channel(&member.endpoint, Duration::from_secs(60)));
+        let mut maintenance = MaintenanceClient::new(channel(&member.client_url(), PATIENCE));
         maintenance.hash_kv(HashKvRequest::default()).await.expect("a hash");
         let mut snapshot = maintenance.snapshot(SnapshotRequest {}).await.expect("a snapshot").into_inner();
         while snapshot.message().await.expect("the whole of it").is_some() {}
-        assert!(member.ended(Duration::ZERO).is_none(), "it ended:\n{}", member.log_end());
+        assert_eq!(member.process().exit_status(), None);
 
         // After the bits on the disk are restored, the next process can read everything.
         member.kill();
-        lost.iter().for_each(|n| flip(&member.dir, *n));
-        member.start(&[]);
-        let mut kv = wait_up(&mut member).await;
+        lost.iter().for_each(|n| flip(&member.data_dir, *n));
+        member.spawn();
+        let mut kv = wait_up(member).await;
         for n in 0..KEYS {
             let expected = if lost.contains(&n) { 3 } else { 500_000 };
             assert_eq!(get(&mut kv, n).await.expect("a read"), expected, "{}", key(n));
         }
-        let mut maintenance = MaintenanceClient::new(channel(&member.endpoint, Duration::from_secs(60)));
+        let mut maintenance = MaintenanceClient::new(channel(&member.client_url(), PATIENCE));
         maintenance.hash_kv(HashKvRequest::default()).await.expect("a hash");
     });
 }

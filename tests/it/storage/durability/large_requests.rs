@@ -3,7 +3,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use lockstep::proto::etcdserverpb::cluster_client::ClusterClient;
 use lockstep::proto::etcdserverpb::{MemberAddRequest, PutRequest, RangeRequest};
@@ -12,8 +11,8 @@ use lockstep_proto::raftpb::{Entry, Message, MessageType};
 use prost::Message as _;
 use tonic::Code;
 
-use super::process::members;
-use super::{Kv, channel, put, runtime, server, wait_up};
+use super::{Kv, channel, prepare, runtime, wait_up};
+use crate::util::request::put;
 use crate::util::soak;
 use crate::util::wait::PATIENCE;
 
@@ -41,16 +40,15 @@ fn zeros(bytes: usize) -> String {
 
 #[test]
 fn a_request_larger_than_a_log_entry_is_refused_by_every_api() {
-    let Some(program) = server() else { return };
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut member = members(&program, 1, folder.path()).remove(0);
+    let mut cluster = prepare(1);
+    let member = &mut cluster.members[0];
     // The member's time-out for requests grows with that for elections. A slow disk takes long for such an entry.
     member.add_flags(&["--max-request-bytes=200000000", "--election-timeout=25000"]);
-    member.start(&[]);
+    member.spawn();
     runtime().block_on(async {
-        wait_up(&mut member).await;
-        let mut kv = Kv::new(channel(&member.endpoint, PATIENCE));
-        assert!(member.log().contains("over the size limit of a log entry are refused"), "{}", member.log_end());
+        wait_up(member).await;
+        let mut kv = Kv::new(channel(&member.client_url(), PATIENCE));
+        assert!(member.log().contains("over the size limit of a log entry are refused"));
 
         let put_of = |key, bytes| format!(r#"{{"key":"{key}","value":"{}"}}"#, zeros(bytes));
         let txn_of = |bytes| {
@@ -67,7 +65,7 @@ fn a_request_larger_than_a_log_entry_is_refused_by_every_api() {
             ],
         ) {
             let body = if path.ends_with("txn") { txn_of(bytes) } else { put_of("YQ==", bytes) };
-            let answer = post(&member.endpoint, path, &body);
+            let answer = post(&member.client_url(), path, &body);
             assert!(answer.contains(refusal), "{path} of {}: {}", body.len(), &answer[..answer.len().min(500)]);
         }
 
@@ -77,7 +75,7 @@ fn a_request_larger_than_a_log_entry_is_refused_by_every_api() {
         assert!(matches!(why.code(), Code::InvalidArgument | Code::ResourceExhausted), "{why}");
 
         // A peer whose limit is higher may forward a larger proposal. The member drops such a proposal.
-        let mut cluster = ClusterClient::new(channel(&member.endpoint, PATIENCE));
+        let mut cluster = ClusterClient::new(channel(&member.client_url(), PATIENCE));
         let urls = vec!["http://127.0.0.1:1".to_owned()];
         let learner = MemberAddRequest { peer_ur_ls: urls, is_learner: true };
         let list = cluster.member_add(learner).await.expect("a learner").into_inner();
@@ -101,10 +99,10 @@ fn a_request_larger_than_a_log_entry_is_refused_by_every_api() {
 
         // The member still works, and accepts a request that fits into a log entry.
         let value = vec![1; MAX_DATA_BYTES - 1_000];
-        put(&mut kv, "large", value).await.expect("a request as large as an entry");
+        kv.put(put("large", value)).await.expect("a request as large as an entry");
         let read = kv.range(RangeRequest { key: "large".into(), count_only: true, ..Default::default() }).await;
         assert_eq!(read.expect("a read").into_inner().count, 1);
-        assert!(member.log().contains("dropped a forwarded proposal"), "{}", member.log_end());
-        assert!(member.ended(Duration::ZERO).is_none(), "it ended:\n{}", member.log_end());
+        assert!(member.log().contains("dropped a forwarded proposal"));
+        assert_eq!(member.process().exit_status(), None);
     });
 }
