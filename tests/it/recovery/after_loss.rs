@@ -8,16 +8,12 @@ use std::process::Command;
 
 use lockstep::proto::etcdserverpb::*;
 
-use crate::util::cluster::{Cluster, Kind, Member};
-use crate::util::process::{Ended, command, run_to_end};
-use crate::util::wait::eventually;
-
-fn single(flags: &[&str]) -> Cluster {
-    Cluster::start_with(Kind::Lockstepd, 1, flags).expect("our program")
-}
+use crate::util::cluster::{Cluster, Member, STEADY};
+use crate::util::ctl::Ctl;
+use crate::util::process::{Ended, command, lockstepctl, run_to_end};
 
 fn ctl(words: &[&str]) -> Ended {
-    run_to_end(command(Path::new(env!("CARGO_BIN_EXE_lockstepctl")), &std::env::temp_dir(), words, &[]))
+    run_to_end(command(&lockstepctl(), &std::env::temp_dir(), words, &[]))
 }
 
 fn text(path: &Path) -> &str {
@@ -39,20 +35,10 @@ fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs").success());
 }
 
-fn put(cluster: &Cluster, i: usize, key: &str) {
-    let request = PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-    eventually(key, || cluster.client(i).put(request.clone()));
-}
-
-fn has(cluster: &Cluster, i: usize, key: &str) -> bool {
-    let request = RangeRequest { key: key.to_owned().into(), ..Default::default() };
-    eventually(key, || cluster.client(i).range(request.clone())).count == 1
-}
-
 /// Each of these clusters has the member id of the first one, and most have a boot epoch that was used before.
 #[test]
 fn no_lease_id_of_an_earlier_cluster_is_generated_again() {
-    let mut cluster = single(&[]);
+    let mut cluster = Cluster::lockstep(1, &[]);
     let (mut leases, mut members) = (BTreeSet::new(), BTreeSet::new());
     let mut grant = |cluster: &Cluster, what: &str| {
         // Each thread that serves clients counts for itself, and connections go to the threads in turn.
@@ -67,7 +53,7 @@ fn no_lease_id_of_an_earlier_cluster_is_generated_again() {
     };
     grant(&cluster, "new");
     let (saved, copied) = (cluster.dir().join("saved.db"), cluster.dir().join("copied"));
-    assert_eq!(ctl(&["--endpoints", &cluster.endpoints(), "snapshot", "save", text(&saved)]).code, Some(0));
+    Ctl::of(&cluster).ok("snapshot save saved.db");
     cluster.members[0].kill();
     copy(&cluster.members[0].data_dir, &copied);
 
@@ -78,7 +64,7 @@ fn no_lease_id_of_an_earlier_cluster_is_generated_again() {
         ("started from a copy", &|member| copy(&copied, &member.data_dir)),
         ("forced", &|member| {
             copy(&copied, &member.data_dir);
-            member.args_mut().push("--force-new-cluster".to_owned());
+            member.add_flags(&["--force-new-cluster"]);
         }),
     ];
     for (what, prepare) in table.iter().flat_map(|case| [case, case]) {
@@ -98,12 +84,12 @@ fn the_log_of_a_running_member_is_refused_to_other_processes() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let separate = folder.path().join("wal");
         let flag = format!("--wal-dir={}", separate.display());
-        let mut first = if is_separate { single(&[&flag]) } else { single(&[]) };
+        let mut first = if is_separate { Cluster::lockstep(1, &[&flag]) } else { Cluster::lockstep(1, &[]) };
         let log = if is_separate { separate } else { first.members[0].data_dir.join("member/wal") };
         let refusal = format!("the write-ahead log in {} is in use by another process", log.display());
-        put(&first, 0, "before");
+        first.set(0, "before", "v");
 
-        let mut second = single(&[]);
+        let mut second = Cluster::lockstep(1, &[]);
         let other = &mut second.members[0];
         other.kill();
         let (data_dir, exported) = (other.data_dir.clone(), folder.path().join("exported"));
@@ -117,15 +103,15 @@ fn the_log_of_a_running_member_is_refused_to_other_processes() {
         assert_eq!(other.wait_end().code(), Some(1));
         assert!(other.log().contains(&refusal), "{}", other.log());
 
-        put(&first, 0, "after");
+        first.set(0, "after", "v");
         first.members[0].restart();
-        assert!(has(&first, 0, "before") && has(&first, 0, "after"));
+        assert!(first.value(0, "before").is_some() && first.value(0, "after").is_some());
     }
 }
 
 #[test]
 fn a_start_with_a_wrong_log_directory_does_not_create_it() {
-    let mut cluster = single(&[]);
+    let mut cluster = Cluster::lockstep(1, &[]);
     let wrong = cluster.dir().join("wrong");
     let member = &mut cluster.members[0];
     member.terminate();
@@ -138,19 +124,18 @@ fn a_start_with_a_wrong_log_directory_does_not_create_it() {
 /// One of two members is removed, and then the other one is lost.
 #[test]
 fn a_removed_member_names_the_way_to_its_data() {
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 2, &["--strict-reconfig-check=false"]).expect("our program");
-    put(&cluster, 0, "k");
+    let mut cluster = Cluster::lockstep(2, &["--strict-reconfig-check=false", STEADY]);
+    cluster.set(0, "k", "v");
     // A leader always applies its own removal.
-    let status = |i: usize| eventually("status", || cluster.client(i).status(StatusRequest {}));
-    let id = status(0).leader;
-    let removed = usize::from(status(0).header.expect("a header").member_id != id);
+    let removed = cluster.leader();
+    let id = cluster.member_id(removed);
     let _ = cluster.client(removed).member_remove(MemberRemoveRequest { id });
     cluster.members[removed].wait_end();
     cluster.members[1 - removed].kill();
 
     let kept = cluster.dir().join("kept");
     let member = &mut cluster.members[removed];
-    member.args_mut().push("--force-new-cluster".to_owned());
+    member.add_flags(&["--force-new-cluster"]);
     member.spawn();
     assert_eq!(member.wait_end().code(), Some(1));
     let log = member.log();
@@ -159,5 +144,5 @@ fn a_removed_member_names_the_way_to_its_data() {
     fs::rename(&member.data_dir, &kept).expect("it is there");
     restore(&kept, member);
     member.restart();
-    assert!(has(&cluster, removed, "k"));
+    assert!(cluster.value(removed, "k").is_some());
 }

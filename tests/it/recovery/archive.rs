@@ -94,8 +94,7 @@ impl Archived {
     /// Restores and starts all members.
     fn restore(&mut self, flags: &str) {
         (0..self.cluster.members.len()).for_each(|at| drop(self.ctl.ok(&self.restore_of(at, flags))));
-        self.cluster.members.iter_mut().for_each(|member| member.spawn());
-        self.cluster.members.iter_mut().for_each(|member| member.wait_ready());
+        self.cluster.start_all();
     }
 
     /// The files below a folder of the archive, in order.

@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
 use lockstep::interop::backup::{Backup, expired};
@@ -13,10 +13,13 @@ use serde_json::Value;
 
 use crate::auth::users::with_alice;
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
+use crate::util::ctl::Ctl;
+use crate::util::disks::Disks;
 use crate::util::http::http_get;
-use crate::util::skip::skip;
+use crate::util::process::lockstepd;
 use crate::util::volume::Volume;
+use crate::util::wait::{PATIENCE, eventually};
 
 const DAY_S: u64 = 86_400;
 
@@ -77,7 +80,7 @@ fn invalid_backup_flags_are_refused() {
         (vec!["--backup-dir=default.etcd/member/x"], "lies within the data directory"),
     ];
     for (flags, said) in table {
-        let output = Command::new(env!("CARGO_BIN_EXE_lockstepd")).args(&flags).output().expect("it runs");
+        let output = Command::new(lockstepd()).args(&flags).output().expect("it runs");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(!output.status.success() && text.contains(said), "{flags:?}: {text}");
     }
@@ -87,7 +90,7 @@ fn invalid_backup_flags_are_refused() {
 fn the_leader_takes_verified_backups_that_restore_the_same_state() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = folder.path().join("deep/backups");
-    let flags = [&format!("--backup-dir={}", dir.display()), "--backup-interval=1s", "--backup-retention=2s"];
+    let flags = [&format!("--backup-dir={}", dir.display()), "--backup-interval=1s", "--backup-retention=2s", STEADY];
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
     fs::create_dir_all(&dir).expect("a folder");
     // The folder already contains a file that a killed process left, an expired backup of another cluster, and an
@@ -98,12 +101,11 @@ fn the_leader_takes_verified_backups_that_restore_the_same_state() {
     for file in [&unfinished, &others, &notes] {
         fs::write(file, "x").expect("a file");
     }
-    cluster.members.iter_mut().for_each(|member| member.spawn());
-    cluster.members.iter_mut().for_each(|member| member.wait_ready());
+    cluster.start_all();
     let client = cluster.client(0);
-    put(&client, 200);
-    let first = wait_for(|| ours(&dir, &others).first().cloned());
-    wait_for(|| (!first.exists()).then_some(()));
+    fill(&client, 200);
+    let first = eventually("a backup", || ours(&dir, &others).first().cloned());
+    eventually("the first backup expires", || !first.exists());
     assert!(others.exists() && notes.exists() && !unfinished.exists());
     let mode = fs::metadata(ours(&dir, &others).last().expect("a newer one")).map(|m| m.permissions().mode() & 0o777);
     assert!(mode.is_err() || mode.is_ok_and(|mode| mode == 0o600));
@@ -111,9 +113,17 @@ fn the_leader_takes_verified_backups_that_restore_the_same_state() {
     assert_eq!(writers, 1, "one member at a time");
 
     let endpoints = format!("--endpoints={}", cluster.endpoints());
-    let taken: Value = serde_json::from_str(&ok(ctl(&[&endpoints, "-w=json", "backups", "now"]))).expect("JSON");
-    let kept = folder.path().join(taken["name"].as_str().expect("a name"));
-    fs::copy(dir.join(kept.file_name().expect("a name")), &kept).expect("it is there");
+    // The backup expires after two seconds, which may be before the test has copied it.
+    let (taken, kept) = eventually("a copy of a requested backup", || {
+        let output = ctl(&[&endpoints, "-w=json", "backups", "now"]);
+        if String::from_utf8_lossy(&output.stderr).contains("the last backup was requested") {
+            return None;
+        }
+        let taken: Value = serde_json::from_str(&ok(output)).expect("JSON");
+        let name = taken["name"].as_str().expect("a name");
+        let kept = folder.path().join(name);
+        fs::copy(dir.join(name), &kept).ok().map(|_| (taken, kept))
+    });
     let revision = taken["revision"].as_i64().expect("a revision");
     let hash = client.hash_kv(HashKvRequest { revision }).expect("a hash").hash;
     assert!(ok(ctl(&[&endpoints, "-w=table", "backups", "list"])).contains("REVISION"));
@@ -148,9 +158,9 @@ fn the_leader_takes_verified_backups_that_restore_the_same_state() {
     let leader =
         cluster.members.iter().position(|member| member.log().contains("took a backup")).expect("there is one");
     cluster.members[leader].kill();
-    wait_for(|| {
+    eventually("the next leader takes a backup", || {
         let others = cluster.members.iter().enumerate().filter(|(at, _)| *at != leader);
-        others.map(|(_, member)| member).any(|member| member.log().contains("took a backup")).then_some(())
+        others.map(|(_, member)| member).any(|member| member.log().contains("took a backup"))
     });
 }
 
@@ -159,12 +169,12 @@ fn verify_finds_a_flipped_bit_and_names_the_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = folder.path().to_str().expect("text");
     let flags = [&format!("--backup-dir={dir}"), "--backup-interval=1h"];
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
-    put(&cluster.client(0), 50);
+    let cluster = Cluster::lockstep(1, &flags);
+    fill(&cluster.client(0), 50);
     let endpoint = format!("--endpoints={}", cluster.endpoints());
     let name = |said: String| said.split(", ").next().expect("a name").to_owned();
     let mut names = vec![name(ok(ctl(&[&endpoint, "backups", "now"])))];
-    put(&cluster.client(0), 50);
+    fill(&cluster.client(0), 50);
     let first = Backup::parse(&names[0]).expect("a backup's name");
     let next = Backup { taken_s: first.taken_s + 1, revision: first.revision + 50, ..first };
     names.push(next.to_string());
@@ -196,7 +206,7 @@ fn requested_backups_are_taken_one_at_a_time_and_rate_limited() {
     let folder = tempfile::tempdir().expect("a folder");
     // No scheduled backup interferes: the member first checks a minute after its start whether one is due.
     let flags = [&format!("--backup-dir={}", folder.path().display()), "--backup-interval=1h"];
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &flags);
     for at in 0..16 {
         let put =
             PutRequest { key: format!("large{at}").into(), value: vec![at; 1 << 20].into(), ..Default::default() };
@@ -204,29 +214,28 @@ fn requested_backups_are_taken_one_at_a_time_and_rate_limited() {
     }
     let endpoint = format!("--endpoints={}", cluster.endpoints());
     let now = [&*endpoint, "backups", "now"];
+    let began = Instant::now();
     let askers: Vec<Child> = (0..8).map(|_| ctl_begin(&now)).collect();
     let answers: Vec<Output> = askers.into_iter().map(|asker| asker.wait_with_output().expect("it ends")).collect();
     let (taken, others): (Vec<_>, Vec<_>) = answers.into_iter().partition(|answer| answer.status.success());
-    let ended = Instant::now();
     assert_eq!((taken.len(), ours(folder.path(), Path::new("")).len()), (1, 1));
     for other in others {
         let text = String::from_utf8_lossy(&other.stderr);
-        let said = ["another backup is being taken in ", "the last backup was requested 0s ago; retry in 10s"];
-        assert!(said.iter().any(|said| text.contains(said)), "{text}");
+        let too_soon = |ago_s| format!("the last backup was requested {ago_s}s ago; retry in {}s", 10 - ago_s);
+        let is_too_soon = (0..=began.elapsed().as_secs().min(9)).any(|ago_s| text.contains(&too_soon(ago_s)));
+        assert!(is_too_soon || text.contains("another backup is being taken in "), "{text}");
     }
     refused(ctl(&now), &["the last backup was requested "]);
-    wait_for(|| ctl(&now).status.success().then_some(()));
-    assert!(ended.elapsed() > Duration::from_secs(8), "{:?}", ended.elapsed());
+    eventually("another request is accepted", || ctl(&now).status.success());
+    assert!(began.elapsed() >= Duration::from_secs(10), "{:?}", began.elapsed());
     assert_eq!(ours(folder.path(), Path::new("")).len(), 2);
 }
 
-/// A new store is at revision 1 but has no rows. etcd's `snapshot status` reports revision 0 for it, and so do the
-/// commands for backups.
 #[test]
 fn backups_need_the_role_root() {
     let folder = tempfile::tempdir().expect("a folder");
-    let flags = [&format!("--backup-dir={}", folder.path().display()), "--backup-interval=1h", "--bcrypt-cost=4"];
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let flags = [&format!("--backup-dir={}", folder.path().display()), "--backup-interval=1h"];
+    let cluster = Cluster::lockstep(1, &flags);
     let _clients = with_alice(&cluster);
     let endpoint = format!("--endpoints={}", cluster.endpoints());
     for command in ["now", "list"] {
@@ -239,12 +248,14 @@ fn backups_need_the_role_root() {
     ok(ctl(&[&endpoint, &format!("--auth-jwt-token={token}"), "backups", "list"]));
 }
 
+/// A new store is at revision 1 but has no rows. etcd's `snapshot status` reports revision 0 for it, and so do the
+/// commands for backups.
 #[test]
 fn a_backup_of_an_empty_store_has_revision_0() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = folder.path().to_str().expect("text");
     let flags = [&format!("--backup-dir={dir}"), "--backup-interval=1h"];
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &flags);
     let endpoint = format!("--endpoints={}", cluster.endpoints());
     ok(ctl(&[&endpoint, "backups", "now"]));
     let path = ours(folder.path(), Path::new("")).remove(0);
@@ -260,18 +271,18 @@ fn a_backup_of_an_empty_store_has_revision_0() {
 fn a_backup_dated_in_the_future_is_not_the_last_backup() {
     let folder = tempfile::tempdir().expect("a folder");
     let flags = [&format!("--backup-dir={}", folder.path().display()), "--backup-interval=1s"];
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
-    let first = wait_for(|| ours(folder.path(), Path::new("")).first().cloned());
+    let cluster = Cluster::lockstep(1, &flags);
+    let first = eventually("a backup", || ours(folder.path(), Path::new("")).first().cloned());
     let real = Backup::parse(&first.file_name().expect("a name").to_string_lossy()).expect("a backup's name");
     let ahead = Backup { taken_s: real.taken_s + 365 * DAY_S, ..real }.to_string();
     fs::write(folder.path().join(&ahead), "x").expect("a file");
     // The backup that is dated in the future delays no other backup, is not deleted, and is reported in the log.
-    wait_for(|| {
+    eventually("a warning about the date", || {
         let log = cluster.members[0].log();
-        log.lines().any(|line| line.contains("is dated ahead of") && line.contains(&ahead)).then_some(())
+        log.lines().any(|line| line.contains("is dated ahead of") && line.contains(&ahead))
     });
     let count = ours(folder.path(), Path::new("")).len();
-    wait_for(|| (ours(folder.path(), Path::new("")).len() >= count + 2).then_some(()));
+    eventually("two more backups", || ours(folder.path(), Path::new("")).len() >= count + 2);
     let page = metrics(&cluster.members[0].client_url());
     let last = page.lines().find_map(|line| line.strip_prefix("lockstep_backup_last_success_timestamp_seconds "));
     let last: f64 = last.and_then(|last| last.parse().ok()).expect("a time");
@@ -287,13 +298,13 @@ fn an_unusable_backup_directory_is_reported_and_the_member_serves() {
     fs::write(&file, "x").expect("a file");
     for dir in [file.clone(), file.join("below")] {
         let flags = [&format!("--backup-dir={}", dir.display()), "--backup-interval=1s"];
-        let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
-        put(&cluster.client(0), 1);
+        let cluster = Cluster::lockstep(1, &flags);
+        fill(&cluster.client(0), 1);
         let endpoint = format!("--endpoints={}", cluster.endpoints());
         refused(ctl(&[&endpoint, "backups", "now"]), &["--backup-dir", dir.to_str().expect("text")]);
         assert!(!metrics(&cluster.members[0].client_url()).contains("lockstep_backup_failures_total 0\n"));
     }
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &[]);
     let endpoint = format!("--endpoints={}", cluster.endpoints());
     for command in ["now", "list"] {
         refused(ctl(&[&endpoint, "backups", command]), &["this member runs without --backup-dir"]);
@@ -306,39 +317,38 @@ fn a_scheduled_backup_leaves_free_disk_space() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = folder.path().join("volume");
     let Some(volume) = Volume::tmpfs(&dir, 64) else { return };
-    if !volume.prefix().is_empty() {
-        return skip("a volume that the test and the server share needs root");
-    }
     volume.fill(15 << 20);
     let flags = [&format!("--backup-dir={}", dir.display()), "--backup-interval=1s", "--backup-retention=1s"];
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    volume.share_with(&mut cluster.members[0]);
+    cluster.start_all();
     let member = &cluster.members[0];
-    wait_for(|| (!metrics(&member.client_url()).contains("lockstep_backup_failures_total 0\n")).then_some(()));
-    assert!(member.log().contains("are needed for a backup of") && !member.log().contains("took a backup"));
+    eventually("a backup fails", || !metrics(&member.client_url()).contains("lockstep_backup_failures_total 0\n"));
+    member.wait_for_log("are needed for a backup of");
+    assert!(!member.log().contains("took a backup"));
     volume.remove_ballast();
-    wait_for(|| member.log().contains("took a backup").then_some(()));
+    eventually("a backup", || member.log().contains("took a backup"));
 }
 
 #[test]
 fn a_member_killed_during_a_backup_leaves_no_incomplete_backup() {
     let folder = tempfile::tempdir().expect("a folder");
     let flags = [&format!("--backup-dir={}", folder.path().display()), "--backup-interval=1h"];
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
-    let client = cluster.client(0);
-    for at in 0..30 {
-        let put =
-            PutRequest { key: format!("large{at}").into(), value: vec![at; 1 << 20].into(), ..Default::default() };
-        client.put(put).expect("a put");
-    }
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let disks = Disks::of(&mut cluster.members[0]);
+    cluster.start_all();
+    cluster.client(0).set("large", vec![1; 1 << 20]);
+    // The backup can create its file, but cannot finish before the kill.
+    disks.slow_down(".tmp-backup", 10 * PATIENCE);
     let unfinished = || {
         let names = fs::read_dir(folder.path()).expect("a folder").map(|entry| entry.expect("an entry").file_name());
         names.filter(|name| name.to_string_lossy().starts_with(".tmp-")).count()
     };
     let endpoint = format!("--endpoints={}", cluster.endpoints());
-    let mut asker =
-        Command::new(env!("CARGO_BIN_EXE_lockstepctl")).args([&endpoint, "backups", "now"]).spawn().expect("it runs");
-    wait_for(|| (unfinished() == 1).then_some(()));
+    let mut asker = ctl_begin(&[&endpoint, "backups", "now"]);
+    eventually("an unfinished backup", || unfinished() == 1);
     cluster.members[0].kill();
+    disks.repair();
     assert!(!asker.wait().expect("it ends").success());
     assert_eq!(unfinished(), 1, "the kill came too late");
     for entry in fs::read_dir(folder.path()).expect("a folder") {
@@ -352,10 +362,9 @@ fn a_member_killed_during_a_backup_leaves_no_incomplete_backup() {
     assert_eq!(unfinished(), 0);
 }
 
-fn put(client: &Client, count: usize) {
+fn fill(client: &Client, count: usize) {
     for at in 0..count {
-        let put = PutRequest { key: format!("key{at}").into(), value: "v".repeat(at).into(), ..Default::default() };
-        client.put(put).expect("a put");
+        client.set(format!("key{at}"), "v".repeat(at));
     }
 }
 
@@ -376,24 +385,12 @@ fn metrics(url: &str) -> String {
     http_get(url, "/metrics").expect("an answer").1
 }
 
-fn wait_for<T>(mut until: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        if let Some(found) = until() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "the condition does not hold after 60 s");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 fn ctl(args: &[&str]) -> Output {
     ctl_begin(args).wait_with_output().expect("it ends")
 }
 
 fn ctl_begin(args: &[&str]) -> Child {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
-    command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs")
+    Ctl::within(&std::env::temp_dir()).command("").args(args).spawn().expect("it runs")
 }
 
 fn ok(output: Output) -> String {

@@ -5,11 +5,10 @@ use std::os::unix::fs::MetadataExt;
 
 use lockstep::proto::etcdserverpb::PutRequest;
 
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
 use crate::util::noise;
-use crate::util::process::until_ok;
 use crate::util::wait::eventually;
 
 fn at(cluster: &Cluster, at: usize) -> Ctl {
@@ -23,7 +22,7 @@ fn wait_for_no_leader(cluster: &Cluster, at: usize) {
 
 #[test]
 fn a_dead_member_is_replaced_by_way_of_a_learner() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &[]);
     let ctl = at(&cluster, 0);
     ctl.ok("put a 1");
     ctl.fails("member replace m2 --yes", "m2 still answers");
@@ -35,7 +34,7 @@ fn a_dead_member_is_replaced_by_way_of_a_learner() {
     let said = ctl.ok("member replace m2 --yes --wait 0");
     assert!(said.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\"") && said.contains("has yet to start"), "{said}");
     assert!(ctl.ok("member list").contains("unstarted"));
-    cluster.members[2].args_mut().push("--initial-cluster-state=existing".to_owned());
+    cluster.members[2].add_flags(&["--initial-cluster-state=existing"]);
     cluster.members[2].spawn();
     assert!(ctl.ok("member replace m2").contains("m2 has caught up, and is a voter"));
     assert_eq!(ctl.ok("member list").matches(", false").count(), 3);
@@ -44,7 +43,7 @@ fn a_dead_member_is_replaced_by_way_of_a_learner() {
 
 #[test]
 fn a_survivor_becomes_a_cluster_and_old_members_stop() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &[]);
     let ctl = at(&cluster, 0);
     ctl.ok("put a 1");
     ctl.fails("cluster recover --yes", "the quorum is not lost");
@@ -121,7 +120,7 @@ fn the_archive_is_used_if_it_has_more_than_the_survivors() {
 
 #[test]
 fn a_forced_cluster_raises_its_revision() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let ctl = at(&cluster, 0);
     ctl.ok("put a 1");
     cluster.members[0]
@@ -134,18 +133,14 @@ fn a_forced_cluster_raises_its_revision() {
 
 #[test]
 fn members_return_their_space_one_at_a_time() {
-    let cluster =
-        Cluster::start_with(Kind::Lockstepd, 2, &["--auto-defrag", "--unsafe-no-fsync"]).expect("lockstepd is built");
-    let (ctl, client) = (at(&cluster, 0), cluster.client(0));
-    let put = |key: String, bytes| {
-        client.put(PutRequest { key: key.into(), value: noise(bytes).into(), ..Default::default() })
-    };
-    (0..80).for_each(|number| drop(until_ok(|| put(format!("large{number}"), 1 << 20).map_err(|why| why.to_string()))));
+    let cluster = Cluster::lockstep(2, &["--auto-defrag", "--unsafe-no-fsync", STEADY]);
+    let ctl = at(&cluster, 0);
+    (0..80).for_each(|number| cluster.set(0, format!("large{number}"), noise(1 << 20)));
     let used = |at: usize| {
         cluster.members[at].data_dir.join("member/snap/db").metadata().map_or(0, |file| file.blocks() * 512)
     };
     eventually("the files have grown", || used(0).min(used(1)) > 80 << 20);
-    put("kept".to_owned(), 10).expect("a put");
+    cluster.set(0, "kept", noise(10));
     ctl.ok("del --prefix large");
     let revision = ctl.revision();
     ctl.ok(&format!("compaction --physical {revision}"));
@@ -169,7 +164,7 @@ fn members_return_their_space_one_at_a_time() {
 #[test]
 fn the_oldest_history_is_compacted_before_the_alarm() {
     let flags = ["--quota-auto-heal", "--quota-backend-bytes=8000000"];
-    let cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &flags);
     let (ctl, client) = (at(&cluster, 0), cluster.client(0));
     for _ in 0..68 {
         client

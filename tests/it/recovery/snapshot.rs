@@ -1,6 +1,7 @@
 //! Saves and restores snapshots between Lockstep and two releases of etcd, with the commands that operators use.
 //! Also tests which files and flags are refused, and that a refused restore leaves no files.
 
+use std::io::Read;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -17,9 +18,11 @@ use lockstep::proto::mvccpb::KeyValue;
 use sha2::{Digest, Sha256};
 
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
+use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
+use crate::util::process::{Ended, lockstepctl};
 use crate::util::request::put;
 use crate::util::soak;
 use crate::util::wait::eventually;
@@ -80,7 +83,7 @@ impl State {
 
 /// Writes keys, some with leases, overwrites and deletes some, compacts, and writes more.
 pub fn fill(client: &Client, count: usize) {
-    let put = |key: String, value: String, lease| {
+    let write = |key: String, value: String, lease| {
         let put = PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() };
         RequestOp { request: Some(Request::RequestPut(put)) }
     };
@@ -88,7 +91,7 @@ pub fn fill(client: &Client, count: usize) {
     for round in 0..2 {
         for batch in (0..count / (1 + round)).step_by(100) {
             let one = |at: usize| {
-                put(format!("key{at:07}"), "v".repeat(at % 40), if at.is_multiple_of(10) { granted } else { 0 })
+                write(format!("key{at:07}"), "v".repeat(at % 40), if at.is_multiple_of(10) { granted } else { 0 })
             };
             let success = (batch..batch + 100).map(one).collect();
             client.txn(TxnRequest { success, ..Default::default() }).expect("a txn");
@@ -96,15 +99,11 @@ pub fn fill(client: &Client, count: usize) {
         let gone =
             DeleteRangeRequest { key: "key0000020".into(), range_end: "key0000040".into(), ..Default::default() };
         client.delete_range(gone).expect("a deletion");
-        let revision = client.put(one_put("between")).expect("a put").header.expect("a header").revision;
+        let revision = client.put(put("between", "a value")).expect("a put").header.expect("a header").revision;
         if round == 0 {
             client.compact(CompactionRequest { revision, physical: true }).expect("a compaction");
         }
     }
-}
-
-fn one_put(key: &str) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: "a value".into(), ..Default::default() }
 }
 
 /// Saves a snapshot with the server's own client.
@@ -115,7 +114,10 @@ pub fn save(cluster: &Cluster) -> PathBuf {
         Kind::Lockstepd => lockstepctl(),
     };
     let endpoint = format!("--endpoints={}", cluster.members[0].client_url());
-    ok(Command::new(program).env("ETCDCTL_API", "3").arg(endpoint).args(["snapshot", "save"]).arg(&path));
+    ok(Command::new(program)
+        .env("ETCDCTL_API", "3")
+        .args([&endpoint, "--dial-timeout=30s", "snapshot", "save"])
+        .arg(&path));
     let mode = |path: &Path| std::fs::metadata(path).expect("a file").permissions().mode() & 0o777;
     assert_eq!(mode(&path), 0o600);
     assert!(!path.with_extension("db.part").exists());
@@ -157,10 +159,6 @@ fn modes(path: &Path) {
     }
 }
 
-fn lockstepctl() -> PathBuf {
-    env!("CARGO_BIN_EXE_lockstepctl").into()
-}
-
 /// Runs a command that must succeed. Returns its standard error.
 fn ok(command: &mut Command) -> String {
     let Output { status, stderr, .. } = command.output().expect("the program runs");
@@ -196,7 +194,7 @@ fn a_snapshot_is_sent_in_the_same_chunks_as_by_etcd() {
 /// A snapshot is consistent, however much is written while it is taken.
 #[test]
 fn writes_continue_while_a_snapshot_is_taken() {
-    let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    let cluster = Cluster::lockstep(1, &[]);
     fill(&cluster.client(0), 5_000);
     let written = AtomicUsize::new(0);
     // Only writes during a snapshot count. Eight rounds of seven writes include a compaction.
@@ -259,7 +257,8 @@ fn status_prints_what_etcdutl_prints() {
 /// Targets that are not regular files receive the snapshot's bytes, and are not replaced.
 #[test]
 fn a_snapshot_goes_into_pipes_and_through_links() {
-    let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    let cluster = Cluster::lockstep(1, &[]);
+    cluster.members[0].wait_for_version();
     fill(&cluster.client(0), 2_000);
     let expected = std::fs::read(save(&cluster)).expect("a file");
     let dir = cluster.dir();
@@ -329,7 +328,7 @@ fn a_snapshot_goes_into_pipes_and_through_links() {
 
 #[test]
 fn two_saves_to_one_file_do_not_mix() {
-    let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    let cluster = Cluster::lockstep(1, &[]);
     fill(&cluster.client(0), 10);
     let (target, part) = (cluster.dir().join("backup.db"), cluster.dir().join("backup.db.part"));
     std::fs::write(&part, "of the first").expect("a file");
@@ -342,7 +341,8 @@ fn two_saves_to_one_file_do_not_mix() {
     let said = save();
     assert!(String::from_utf8_lossy(&said.stderr).contains("another command is writing it"), "{said:?}");
     assert_eq!(std::fs::read_to_string(&part).expect("it is there"), "of the first");
-    drop(first);
+    // A child that another test is just starting may have the file open, so closing it would not be enough.
+    first.unlock().expect("it is locked");
     let said = save();
     assert!(said.status.success() && target.exists() && !part.exists(), "{said:?}");
 }
@@ -351,27 +351,23 @@ fn two_saves_to_one_file_do_not_mix() {
 /// its exit code reports the failure.
 #[test]
 fn a_pipe_that_breaks_fails_the_snapshot() {
-    let Some(mut cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    let mut cluster = Cluster::lockstep(1, &[]);
     fill(&cluster.client(0), 20_000);
-    let (endpoint, dir) = (cluster.members[0].client_url(), cluster.dir().to_owned());
-    let run = |reader: &str| {
-        let save =
-            format!("{} --endpoints={endpoint} --command-timeout=1s snapshot save link", lockstepctl().display());
-        let script = format!("set -o pipefail; {save} | {reader}");
-        let output = Command::new("bash").args(["-c", &script]).current_dir(&dir).output().expect("it runs");
-        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
-    };
+    let (ctl, dir) = (Ctl::of(&cluster), cluster.dir().to_owned());
     std::os::unix::fs::symlink("/proc/self/fd/1", dir.join("link")).expect("a link");
-    let (code, said) = run("head -c 10 >/dev/null");
+    let mut save = ctl.command("snapshot save link").spawn().expect("lockstepctl runs");
+    save.stdout.take().expect("a pipe").read_exact(&mut [0; 10]).expect("the first bytes");
+    let output = save.wait_with_output().expect("lockstepctl ends");
+    let (code, said) = (output.status.code(), String::from_utf8_lossy(&output.stderr));
     assert!(code == Some(5) && said.contains("Error: write link: broken pipe"), "{said}");
     cluster.members[0].kill();
-    let (code, said) = run("cat");
+    let Ended { code, stderr: said, .. } = ctl.with("ETCDCTL_COMMAND_TIMEOUT", "1s").run("snapshot save link");
     assert!(code == Some(5) && said.contains("Error: context deadline exceeded"), "{said}");
 }
 
 #[test]
 fn a_refused_restore_leaves_no_files() {
-    let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    let cluster = Cluster::lockstep(1, &[]);
     fill(&cluster.client(0), 200);
     let dir = cluster.dir();
     let good = std::fs::read(save(&cluster)).expect("a file");
@@ -419,16 +415,12 @@ fn an_interrupted_restore_does_not_start() {
     std::fs::create_dir_all(cluster.members[0].data_dir.join("member.restoring/snap")).expect("a folder");
     let member = &mut cluster.members[0];
     member.spawn();
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
-    while !member.log().contains("restoring a snapshot into it was cut short") {
-        assert!(std::time::Instant::now() < deadline, "{}", member.log());
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
+    member.wait_for_log("restoring a snapshot into it was cut short");
 }
 
 #[test]
 fn a_bumped_revision_is_never_reused() {
-    let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    let cluster = Cluster::lockstep(1, &[]);
     fill(&cluster.client(0), 200);
     let before = State::of(&cluster.client(0));
     let file = save(&cluster);
@@ -451,7 +443,7 @@ fn a_bumped_revision_is_never_reused() {
     let old = RangeRequest { key: "key0000050".into(), revision: before.revision, ..Default::default() };
     let refused = client.range(old).expect_err("a revision of the old cluster");
     assert_eq!(refused.message(), "etcdserver: mvcc: required revision has been compacted");
-    let put = client.put(one_put("next")).expect("a put").header.expect("a header").revision;
+    let put = client.put(put("next", "a value")).expect("a put").header.expect("a header").revision;
     assert_eq!(put, after.revision + 1);
 }
 
@@ -459,11 +451,9 @@ fn a_bumped_revision_is_never_reused() {
 /// cluster version.
 #[test]
 fn a_snapshot_has_no_cluster_version() {
-    let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    let cluster = Cluster::lockstep(1, &[]);
     let version = || http_get(&cluster.members[0].client_url(), "/version").map_or(String::new(), |(_, text)| text);
-    while !version().contains("\"etcdcluster\":\"3.7.0\"") {
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
+    eventually("the cluster version", || version().contains("\"etcdcluster\":\"3.7.0\""));
     let saved = Snapshot::open(&save(&cluster), "open").expect("a file");
     let etcd = etcd::Etcd::new(saved.database().expect("a database")).expect("etcd's");
     assert_eq!((etcd.members().expect("members").count(), etcd.cluster_version().expect("readable")), (1, None));
@@ -471,7 +461,7 @@ fn a_snapshot_has_no_cluster_version() {
 
 #[test]
 fn every_etcd_starts_on_a_snapshot_with_its_storage_version() {
-    let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    let cluster = Cluster::lockstep(1, &[]);
     cluster.members[0].wait_for_version();
     fill(&cluster.client(0), 300);
     let (before, file) = (State::of(&cluster.client(0)), save(&cluster));
@@ -489,11 +479,11 @@ fn every_etcd_starts_on_a_snapshot_with_its_storage_version() {
 
 #[test]
 fn a_whole_cluster_is_restored_at_once() {
-    let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    let cluster = Cluster::lockstep(1, &[]);
     fill(&cluster.client(0), 500);
     let before = State::of(&cluster.client(0));
     let file = save(&cluster);
-    let Some(mut next) = Cluster::prepare(Kind::Lockstepd, 3, &[]) else { return };
+    let Some(mut next) = Cluster::prepare(Kind::Lockstepd, 3, &[STEADY]) else { return };
     let initial: Vec<String> = next.members.iter().map(|m| format!("{}={}", m.name, m.peer_url())).collect();
     let output = next.dir().join("out");
     let run = || {
@@ -520,7 +510,7 @@ fn a_whole_cluster_is_restored_at_once() {
     for i in 0..3 {
         assert!(State::of(&next.client(i)) == before, "member {i}");
     }
-    next.client(1).put(one_put("next")).expect("a put");
+    next.client(1).put(put("next", "a value")).expect("a put");
     // A restored member that has lost its store cannot rebuild the store from the log. The member must not start
     // with an empty store.
     next.members[2].kill();
@@ -536,7 +526,7 @@ fn a_whole_cluster_is_restored_at_once() {
 /// directory.
 #[test]
 fn members_that_join_a_restored_cluster_receive_its_data() {
-    let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    let cluster = Cluster::lockstep(1, &[]);
     fill(&cluster.client(0), 500);
     let before = State::of(&cluster.client(0));
     let file = save(&cluster);
@@ -553,8 +543,7 @@ fn members_that_join_a_restored_cluster_receive_its_data() {
             let dir = output.join(&member.name);
             member.args_mut().push(format!("--data-dir={}", dir.display()));
         }
-        next.members.iter_mut().for_each(|member| member.spawn());
-        next.members.iter_mut().for_each(|member| member.wait_ready());
+        next.start_all();
         let of: Vec<usize> = (0..initial_members).collect();
         let newcomer = crate::cluster::membership::add(&mut next, 0, &of, false);
         for i in [&of[..], &[newcomer]].concat() {

@@ -3,8 +3,6 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 
-use lockstep::proto::etcdserverpb::PutRequest;
-
 use crate::recovery::archive::now;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
@@ -73,14 +71,12 @@ fn changes_are_shown_and_undone_and_so_is_the_undo() {
 
 #[test]
 fn a_key_that_changes_after_the_plan_is_left_alone_and_a_run_can_be_resumed() {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let (ctl, client) = (Ctl::of(&cluster), cluster.client(0));
     let lease = ctl.ok("lease grant 500").split(' ').nth(1).expect("an id").to_owned();
     // More than a page and a batch.
     for number in 0..600 {
-        client
-            .put(PutRequest { key: format!("/k{number}").into(), value: "old".into(), ..Default::default() })
-            .expect("a put");
+        client.set(format!("/k{number}"), "old");
     }
     ctl.ok(&format!("put /leased old --lease {lease}"));
     let revision = ctl.revision();
@@ -131,7 +127,7 @@ fn a_namespace_returns_from_an_archive_or_a_snapshot() {
         let found = ctl.ok("get --prefix / --keys-only");
         assert!(found.split_whitespace().count() == 3 && ours.iter().all(|key| found.contains(key)), "{found}");
     }
-    let other = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let other = Cluster::lockstep(1, &[]);
     let plan = Ctl::of(&other).ok(&format!("undo --prefix / --from {url} --to-time {then} --dry-run"));
     assert!(plan.contains("Warning: the old state is of cluster") && plan.contains(&then), "{plan}");
     ctl.fails(&format!("archive restore {url} --output old.db"), "old.db exists");

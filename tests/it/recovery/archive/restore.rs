@@ -27,7 +27,7 @@ fn state(archived: &Archived) -> Vec<String> {
 
 #[test]
 fn every_moment_is_restored_exactly() {
-    let mut archived = Archived::start(1, &["--enable-v2", "--archive-snapshot-interval=1s", "--bcrypt-cost=4"]);
+    let mut archived = Archived::start(1, &["--enable-v2", "--archive-snapshot-interval=1s"]);
     let ctl = archived.ctl.clone();
     let v2 = Ctl::within(archived.cluster.dir())
         .with("ETCDCTL_API", "2")
@@ -44,8 +44,11 @@ fn every_moment_is_restored_exactly() {
         ctl.ok(&format!("compaction {}", ctl.revision()));
         moments.push((format!("--to-time {}", now()), state(&archived)));
         ctl.ok(&format!("lease revoke {lease}"));
-        ctl.ok("put kept value");
-        std::thread::sleep(std::time::Duration::from_millis(550));
+        // Only an entry makes a snapshot due.
+        eventually("a second snapshot", || {
+            ctl.ok("put kept value");
+            round == 0 || archived.files("000001/snapshots").len() >= 2
+        });
     }
     archived.wait();
     moments.push((String::new(), state(&archived)));

@@ -8,8 +8,6 @@ use parking_lot::Mutex;
 
 use super::Archived;
 use crate::util::cluster::{Cluster, Kind};
-use crate::util::metrics::Page;
-use crate::util::process::until_ok;
 use crate::util::s3::S3;
 use crate::util::wait::eventually;
 
@@ -22,9 +20,7 @@ fn a_cluster_that_loses_all_disks_under_load_is_restored() {
     let cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("lockstepd is built");
     let mut archived = Archived::start_at(cluster, "s3://backups/some/prefix", &[], &s3.env());
     let (ctl, url) = (archived.ctl.clone(), archived.url.clone());
-    let leads =
-        |at: &usize| Page::of(&archived.cluster.members[*at].client_url()).value("etcd_server_is_leader") == 1.0;
-    let leader = until_ok(|| (0..3).find(leads).ok_or("no leader".to_owned()));
+    let leader = archived.cluster.leader();
     let (client, acknowledged) = (archived.cluster.client((leader + 1) % 3), Arc::new(Mutex::new(Vec::new())));
     let times = acknowledged.clone();
     // The values count up, so the restored one tells what is lost. The writer ends when the test drops `acknowledged`.

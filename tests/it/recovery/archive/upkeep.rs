@@ -4,8 +4,6 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use lockstep::proto::etcdserverpb::PutRequest;
-
 use super::Archived;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
@@ -24,7 +22,7 @@ fn an_idle_cluster_uploads_nothing_and_a_restart_loses_nothing() {
     assert_eq!(archived.ranges(), [[(1, 3)]], "a shutdown does not wait for the interval");
     archived.cluster.members[0].restart();
     (2..4).for_each(|value| drop(archived.ctl.ok(&format!("put a {value}"))));
-    archived.cluster.members[0].args_mut().push("--archive-interval=50ms".to_owned());
+    archived.cluster.members[0].add_flags(&["--archive-interval=50ms"]);
     archived.cluster.members[0].restart();
     archived.wait();
     assert_eq!(archived.ranges(), [[(1, 5)]]);
@@ -40,18 +38,17 @@ fn an_idle_cluster_uploads_nothing_and_a_restart_loses_nothing() {
 fn a_bucket_that_fails_delays_nothing_and_the_archive_catches_up_or_shows_a_gap() {
     for (kept, ranges) in [("--archive-log-bytes=1000000000", 1), ("--archive-log-bytes=0", 2)] {
         let archived = Archived::start(1, &[kept, "--snapshot-count=1", "--unsafe-no-fsync"]);
-        let (member, client) = (&archived.cluster.members[0], archived.cluster.client(0));
+        let member = &archived.cluster.members[0];
         // Objects are written in this folder first.
         let unfinished = archived.cluster.dir().join("archive/unfinished");
         eventually("a file is in its place", || {
             fs::remove_dir(&unfinished).and_then(|()| fs::write(&unfinished, "")).is_ok()
         });
         // More than a segment of the log. A busy machine's store may not take them all at once.
-        let put = PutRequest { key: "a".into(), value: vec![b'x'; 1 << 20].into(), ..Default::default() };
-        (0..72).for_each(|_| drop(process::until_ok(|| client.put(put.clone()).map_err(|why| why.to_string()))));
+        (0..72).for_each(|_| archived.cluster.set(0, "a", vec![b'x'; 1 << 20]));
         let page = || Page::of(&member.client_url());
         eventually("the lag shows", || page().value("lockstep_archive_lag_seconds") >= 2.0);
-        assert_eq!(page().value("lockstep_archive_failing"), 1.0);
+        eventually("the failure shows", || page().value("lockstep_archive_failing") == 1.0);
         assert!(
             http_get(&member.client_url(), "/status").expect("a page").1.contains("request to the archive has failed")
         );
@@ -110,7 +107,7 @@ fn retention_keeps_the_last_chain_and_shows_what_it_would_remove() {
     assert!(oldest > 1 && newest == revision);
     ctl.ok(&format!("archive verify {url}"));
 
-    archived.cluster.members[0].args_mut().push("--archive-retention=1ms".to_owned());
+    archived.cluster.members[0].add_flags(&["--archive-retention=1ms"]);
     archived.cluster.members[0].restart();
     write_until("the leader prunes", &|| archived.ranges().concat().first().is_some_and(|range| range.0 > oldest));
     archived.cluster.members[0].terminate();
