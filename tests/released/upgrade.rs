@@ -1,31 +1,22 @@
 //! A rolling upgrade from a released build under load. Until the last member is upgraded, any member can be
 //! downgraded again.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockstep::member::boot::STORE_PATH;
 use lockstep::proto::etcdserverpb::*;
 use tonic::Status;
 
 use crate::cluster::membership::{Writer, assert_all_there};
+use crate::migration::mixed::check_agreement;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle;
 use crate::util::wait::eventually;
 
-/// Checks that all members have the same history up to the newest revision.
-fn check_agreement(cluster: &Cluster, what: &str) {
-    let all = RangeRequest { key: "k".into(), ..Default::default() };
-    let newest = eventually(what, || cluster.client(0).range(all.clone())).header.expect("a header").revision;
-    // A member that is behind refuses a revision that it does not have yet, so the request is retried.
-    let hash = |i| eventually(what, || cluster.client(i).hash_kv(HashKvRequest { revision: newest })).hash;
-    let hashes: Vec<u32> = (0..cluster.members.len()).map(hash).collect();
-    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{what}: revision {newest}: {hashes:?}");
-}
-
 /// Puts a key with a txn that also contains other txns, nested deeper than the released builds can decode.
-fn put_new(cluster: &Cluster, i: usize) -> Result<(), Status> {
+fn send_deep_txn(cluster: &Cluster, i: usize) -> Result<(), Status> {
     let inner = |request| RequestOp { request: Some(request) };
     let mut txn = TxnRequest::default();
     for _ in 0..50 {
@@ -46,9 +37,8 @@ fn count_new(cluster: &Cluster, i: usize) -> i64 {
 }
 
 /// Puts a value that a store packs once all members are upgraded.
-fn put_large(cluster: &Cluster) {
-    let large = PutRequest { key: "large".into(), value: vec![b'v'; 5_000].into(), ..Default::default() };
-    eventually("a large value", || cluster.client(0).put(large.clone()));
+fn write_packable(cluster: &Cluster) {
+    cluster.set(0, "large", [b'v'; 5_000]);
 }
 
 #[test]
@@ -65,19 +55,19 @@ fn a_cluster_is_upgraded_member_by_member_and_goes_back_under_load() {
         let urls = cluster.members.iter().map(|member| member.client_url()).collect();
         let writer = Writer::start(Arc::new(parking_lot::Mutex::new(urls)));
         let exchange = |cluster: &mut Cluster, i: usize, program: &PathBuf| {
-            put_large(cluster);
-            std::thread::sleep(Duration::from_millis(500));
+            write_packable(cluster);
+            writer.progress();
             let status = cluster.members[i].terminate();
             cluster.members[i].run_as(program);
             cluster.members[i].restart();
-            check_agreement(cluster, &format!("{i} runs {} (before: {status})", shown(program)));
+            check_agreement(cluster, &format!("{i} runs {} (before: {status})", program.display()));
         };
         // Two members are upgraded and downgraded again. Then all three are upgraded.
         for (i, program) in [(0, &new), (1, &new), (0, &old), (1, &old), (1, &new), (2, &new)] {
             exchange(&mut cluster, i, program);
             // This release cannot apply all entries of today.
             if program == &new && *release == "a536095" {
-                let refused = put_new(&cluster, i).expect_err("a released member would skip it");
+                let refused = send_deep_txn(&cluster, i).expect_err("a released member would skip it");
                 assert_eq!(refused.message(), "etcdserver: too many operations in txn request", "member {i}");
                 let user = AuthUserAddRequest { name: "root".to_owned(), ..Default::default() };
                 let refused = cluster.client(i).user_add(user).expect_err("a released member would stop");
@@ -85,20 +75,16 @@ fn a_cluster_is_upgraded_member_by_member_and_goes_back_under_load() {
             }
         }
         exchange(&mut cluster, 0, &new);
-        // Each member announces in the log which entries it can apply. A member refuses the txn of `put_new` until
+        // Each member announces in the log which entries it can apply. A member refuses the deep txn until
         // it knows that all members can apply it. Member 0 ran the released build before, which does not store
         // announcements. So member 0 has to ask the other members for theirs again, and the txn is retried until
         // these have arrived.
         for i in 0..3 {
-            let deadline = Instant::now() + Duration::from_secs(10);
-            while let Err(refused) = put_new(&cluster, i) {
-                assert!(Instant::now() < deadline, "member {i}: {refused}");
-                std::thread::sleep(Duration::from_millis(50));
-            }
+            eventually("the deep txn is accepted", || send_deep_txn(&cluster, i));
         }
         for member in &cluster.members {
             eventually("the store is migrated", || {
-                put_large(&cluster);
+                write_packable(&cluster);
                 std::fs::read(member.data_dir.join(STORE_PATH)).expect("the store").starts_with(b"LSTPSTOR")
             });
         }
@@ -110,8 +96,4 @@ fn a_cluster_is_upgraded_member_by_member_and_goes_back_under_load() {
         }
         assert!(longest < Duration::from_secs(12), "no write for {longest:?}");
     }
-}
-
-fn shown(program: &Path) -> String {
-    program.display().to_string()
 }

@@ -5,12 +5,12 @@ mod by_url;
 pub mod network;
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockstep::net::srv::message::{Query, is_truncated};
 use lockstep::net::srv::resolv_conf::ResolvConf;
 use lockstep::net::srv::{Record, is_domain_name};
-use lockstep::proto::etcdserverpb::{PutRequest, RangeRequest};
+use lockstep::proto::etcdserverpb::RangeRequest;
 use lockstep_server::config;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -20,11 +20,10 @@ use crate::config::flags::complaint;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
-use crate::util::process::{Ended, Process, command, lockstepd, run_to_end, start};
+use crate::util::process::{Ended, Process, command, lockstepctl, lockstepd, run_to_end, start};
 use crate::util::soak;
 use crate::util::wait::eventually;
 
-const LOCKSTEPCTL: &str = env!("CARGO_BIN_EXE_lockstepctl");
 const V37: Kind = Kind::Etcd(Etcd::V37);
 
 /// Makes member `i` find the others with these flags, and not with `--initial-cluster`.
@@ -42,19 +41,9 @@ fn make_etcd(cluster: &mut Cluster, i: usize) {
     }
 }
 
-fn start_all(cluster: &mut Cluster) {
-    cluster.members.iter_mut().for_each(|member| member.spawn());
-    cluster.members.iter_mut().for_each(|member| member.wait_ready());
-}
-
-fn put(cluster: &Cluster, key: &str, value: &str) {
-    let put = PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
-    eventually(key, || cluster.client(0).put(put.clone()));
-}
-
 /// Checks that all members have the same keys, and so are in the same cluster.
 fn check_cluster(cluster: &Cluster) {
-    put(cluster, "a", "1");
+    cluster.set(0, "a", "1");
     for i in 0..cluster.members.len() {
         let found = eventually("a", || cluster.client(i).range(RangeRequest { key: "a".into(), ..Default::default() }));
         assert_eq!(found.count, 1, "member {i}");
@@ -63,11 +52,11 @@ fn check_cluster(cluster: &Cluster) {
 
 fn ctl(program: &Path, args: &[&str]) -> Ended {
     let dir = tempfile::tempdir().unwrap();
-    run_to_end(command(program, dir.path(), &[&["--command-timeout=2s"], args].concat(), &[]))
+    run_to_end(command(program, dir.path(), &[&["--command-timeout=30s", "--dial-timeout=30s"], args].concat(), &[]))
 }
 
 fn both_ctls() -> impl Iterator<Item = std::path::PathBuf> {
-    [Some(LOCKSTEPCTL.into()), Etcd::V37.program("etcdctl")].into_iter().flatten()
+    [Some(lockstepctl()), Etcd::V37.program("etcdctl")].into_iter().flatten()
 }
 
 fn both_servers() -> impl Iterator<Item = std::path::PathBuf> {
@@ -92,7 +81,7 @@ fn members_and_clients_use_dns() {
         }
         dns.set_zone(&format!("{hosts}{records}"));
         make_etcd(&mut cluster, 1);
-        start_all(&mut cluster);
+        cluster.start_all();
         check_cluster(&cluster);
 
         // The domain is found in the search list, too.
@@ -105,7 +94,7 @@ fn members_and_clients_use_dns() {
                 assert_eq!((got.code, got.stdout.as_str()), (Some(0), "a\n1\n"), "{domain}: {}", got.stderr);
             }
         }
-        let health = ctl(LOCKSTEPCTL.as_ref(), &["-d=example.test", "--discovery-srv-name=x", "endpoint", "health"]);
+        let health = ctl(&lockstepctl(), &["-d=example.test", "--discovery-srv-name=x", "endpoint", "health"]);
         assert_eq!(health.stdout.matches(" is healthy").count(), 3, "{}", health.stdout);
 
         // A member that knows its cluster does not look for the records again.
@@ -211,8 +200,8 @@ fn errors_of_dns_are_those_of_etcd() {
 #[test]
 fn long_responses_come_by_tcp_and_insecure_endpoints_can_be_ignored() {
     in_private_network(|dns| {
-        let Some(cluster) = Cluster::start(Kind::Lockstepd, 1) else { return };
-        put(&cluster, "a", "1");
+        let cluster = Cluster::lockstep(1, &[]);
+        cluster.set(0, "a", "1");
         let port = cluster.members[0].client_url().rsplit(':').next().unwrap().to_owned();
         dns.set_zone(&format!(
             "m0.test A 127.0.0.1\n_etcd-client._tcp.long.test TRUNCATED\n\
@@ -285,13 +274,13 @@ fn certificates_of_members_must_name_the_domain() {
 }
 
 fn write_size(service: &Cluster, token: &str, size: &str) {
-    put(service, &format!("/_etcd/registry/{token}/_config/size"), size);
+    service.set(0, format!("/_etcd/registry/{token}/_config/size"), size);
 }
 
 /// An etcd and two Lockstep members form a cluster. Another Lockstep cluster is their discovery service.
 #[test]
 fn members_find_each_other_through_another_cluster() {
-    let service = Cluster::start(Kind::Lockstepd, 1).expect("our program");
+    let service = Cluster::lockstep(1, &[]);
     write_size(&service, "t", "3");
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 4, &[]).expect("our program");
     for i in 0..4 {
@@ -308,7 +297,7 @@ fn members_find_each_other_through_another_cluster() {
     }
     make_etcd(&mut cluster, 1);
     let mut late = cluster.members.pop().expect("the fourth member");
-    start_all(&mut cluster);
+    cluster.start_all();
     check_cluster(&cluster);
 
     // There is no place for a fourth member, whichever program it runs.
@@ -331,12 +320,12 @@ fn members_find_each_other_through_another_cluster() {
 
 #[test]
 fn errors_of_the_registry_are_those_of_etcd() {
-    let Some(service) = Cluster::start(Kind::Lockstepd, 1) else { return };
+    let service = Cluster::lockstep(1, &[]);
     for (token, size) in [("text", "three"), ("zero", "0"), ("space", " 1"), ("url", "2"), ("name", "2")] {
         write_size(&service, token, size);
     }
-    put(&service, "/_etcd/registry/url/members/1", "b=nonsense");
-    put(&service, "/_etcd/registry/name/members/1", "m0=http://127.0.0.1:2");
+    service.set(0, "/_etcd/registry/url/members/1", "b=nonsense");
+    service.set(0, "/_etcd/registry/name/members/1", "m0=http://127.0.0.1:2");
     let endpoints = service.endpoints();
     let cases = [
         ("none", "discovery: size key not found"),
@@ -352,7 +341,7 @@ fn errors_of_the_registry_are_those_of_etcd() {
     let words = |flags: &str| {
         format!(
             "$FREE --name m0 --initial-advertise-peer-urls http://127.0.0.1:1 --discovery-endpoints {endpoints} \
-             --discovery-keepalive-time 10s --discovery-token {flags}"
+             --discovery-keepalive-time 10s --discovery-dial-timeout 30s --discovery-token {flags}"
         )
     };
     for (flags, expected) in cases {
@@ -518,7 +507,7 @@ fn the_service_may_need_certificates_and_a_user() {
 /// A member waits for a discovery service that does not answer, says why, and continues when it does.
 #[test]
 fn a_member_waits_for_the_discovery_service() {
-    let mut service = Cluster::start(Kind::Lockstepd, 1).expect("our program");
+    let mut service = Cluster::lockstep(1, &[]);
     write_size(&service, "t", "1");
     service.members[0].terminate();
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("our program");
@@ -526,16 +515,11 @@ fn a_member_waits_for_the_discovery_service() {
     let flags = [endpoints, "--discovery-token=t".to_owned(), "--discovery-request-timeout=1s".to_owned()];
     discover_with(&mut cluster, 0, &flags);
     cluster.members[0].spawn();
-    let deadline = Instant::now() + Duration::from_secs(30);
-    let says = "\"failed to get cluster size from discovery service\"";
-    while !cluster.members[0].log().contains(says) {
-        assert!(Instant::now() < deadline, "{}", cluster.members[0].log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    cluster.members[0].wait_for_log("\"failed to get cluster size from discovery service\"");
     let log = cluster.members[0].log();
     assert!(log.contains("\"error\":\"context deadline exceeded\""), "{log}");
     assert!(log.contains("connect: connection refused"), "{log}");
-    start_all(&mut service);
+    service.start_all();
     cluster.members[0].wait_ready();
     check_cluster(&cluster);
 }

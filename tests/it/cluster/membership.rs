@@ -13,7 +13,7 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::{Code, Status};
 
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
@@ -162,26 +162,13 @@ fn calls_are_answered_as_by_etcd() {
     }
 }
 
-fn member_id(cluster: &Cluster, i: usize) -> u64 {
-    let status = eventually("status", || cluster.client(i).status(StatusRequest {}));
-    status.header.expect("a header").member_id
-}
-
-fn leader(cluster: &Cluster, i: usize) -> u64 {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    loop {
-        match eventually("status", || cluster.client(i).status(StatusRequest {})).leader {
-            0 => assert!(Instant::now() < deadline, "there is no leader"),
-            leader => return leader,
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 /// Adds a member with a request to member `at`, and starts it. `of` has the indices of the existing members. Returns
 /// the index of the new member.
 pub fn add(cluster: &mut Cluster, at: usize, of: &[usize], is_learner: bool) -> usize {
     let i = cluster.newcomer(of, GROWING);
+    if cluster.members[at].args_mut().iter().any(|flag| flag == STEADY) {
+        cluster.members[i].add_flags(&[STEADY]);
+    }
     let peer_ur_ls = vec![cluster.members[i].peer_url()];
     eventually("add", || {
         cluster.client(at).member_add(MemberAddRequest { peer_ur_ls: peer_ur_ls.clone(), is_learner })
@@ -235,6 +222,12 @@ impl Writer {
         Writer { stop, written, thread }
     }
 
+    /// Waits until twenty more writes are acknowledged.
+    pub fn progress(&self) {
+        let before = self.written.load(Ordering::Relaxed);
+        eventually("writes are acknowledged", || self.written.load(Ordering::Relaxed) >= before + 20);
+    }
+
     /// Stops after at least `least` writes. Returns the keys, and the longest time without a write.
     pub fn finish(self, least: usize) -> (Vec<String>, Duration) {
         eventually(&format!("{least} writes"), || self.written.load(Ordering::Relaxed) >= least);
@@ -254,7 +247,7 @@ pub fn assert_all_there(cluster: &Cluster, i: usize, acknowledged: &[String]) {
 
 #[test]
 fn a_cluster_grows_and_shrinks_under_load() {
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, GROWING).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, GROWING);
     let urls = Arc::new(parking_lot::Mutex::new(vec![cluster.members[0].client_url()]));
     let writer = Writer::start(urls.clone());
     let mut alive = vec![0];
@@ -262,21 +255,19 @@ fn a_cluster_grows_and_shrinks_under_load() {
         let i = add(&mut cluster, 0, &alive.clone(), false);
         alive.push(i);
         urls.lock().push(cluster.members[i].client_url());
-        std::thread::sleep(Duration::from_millis(300));
+        writer.progress();
     }
-    let listed = cluster.client(3).member_list(MemberListRequest { linearizable: true }).expect("a list").members;
+    let listed =
+        eventually("a list", || cluster.client(3).member_list(MemberListRequest { linearizable: true })).members;
     assert!(listed.len() == 5 && listed.iter().all(|m| !m.name.is_empty()), "{listed:?}");
     // While there are five or four members, the leader is removed. Then followers are removed, the first of them
     // with a request to that follower itself.
     while alive.len() > 1 {
-        let leads = leader(&cluster, alive[0]);
-        let goes = match alive.len() {
-            5 | 4 => alive.iter().position(|i| member_id(&cluster, *i) == leads).expect("one of them leads"),
-            _ => alive.iter().position(|i| member_id(&cluster, *i) != leads).expect("one of them does not lead"),
-        };
+        let (leader, removes_leader) = (cluster.leader(), alive.len() >= 4);
+        let goes = alive.iter().position(|i| (*i == leader) == removes_leader).expect("a leader and a follower");
         let gone = alive.remove(goes);
         urls.lock().retain(|url| *url != cluster.members[gone].client_url());
-        let id = member_id(&cluster, gone);
+        let id = cluster.member_id(gone);
         let asked = if alive.len() == 2 { gone } else { alive[0] };
         match cluster.client(asked).member_remove(MemberRemoveRequest { id }) {
             Ok(answer) => assert_eq!(answer.members.len(), alive.len()),
@@ -290,7 +281,7 @@ fn a_cluster_grows_and_shrinks_under_load() {
         cluster.members[gone].spawn();
         let status = cluster.members[gone].wait_end();
         assert!(cluster.members[gone].log().contains("removed from the cluster"), "{status}");
-        std::thread::sleep(Duration::from_millis(300));
+        writer.progress();
     }
     let (acknowledged, longest) = writer.finish(200);
     assert_all_there(&cluster, alive[0], &acknowledged);
@@ -303,7 +294,7 @@ fn a_cluster_grows_and_shrinks_under_load() {
 /// lost.
 #[test]
 fn the_first_message_of_a_new_member_is_accepted() {
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, GROWING).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[GROWING, &[STEADY]].concat());
     let mut members = vec![0];
     for _ in 0..3 {
         let i = add(&mut cluster, 0, &members.clone(), false);
@@ -315,16 +306,12 @@ fn the_first_message_of_a_new_member_is_accepted() {
 
 #[test]
 fn a_dead_member_is_replaced_under_its_old_urls() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
-    let put = |cluster: &Cluster, key: &str| {
-        let request = PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-        eventually(key, || cluster.client(0).put(request.clone()));
-    };
-    put(&cluster, "ka");
-    let id = member_id(&cluster, 2);
+    let mut cluster = Cluster::lockstep(3, &[]);
+    cluster.set(0, "ka", "v");
+    let id = cluster.member_id(2);
     cluster.members[2].kill();
     std::fs::remove_dir_all(&cluster.members[2].data_dir).expect("the directory goes");
-    put(&cluster, "kb");
+    cluster.set(0, "kb", "v");
 
     // The member must not start with its old id, because it has lost its vote and its log.
     let args = cluster.members[2].args_mut();
@@ -342,14 +329,14 @@ fn a_dead_member_is_replaced_under_its_old_urls() {
     assert_ne!(added.member.expect("a member").id, id);
     cluster.members[2].spawn();
     cluster.members[2].wait_ready();
-    put(&cluster, "kc");
+    cluster.set(0, "kc", "v");
     cluster.members[1].kill();
     assert_all_there(&cluster, 2, &["ka", "kb", "kc"].map(str::to_owned));
 }
 
 #[test]
 fn a_learner_serves_little_and_is_promoted() {
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, GROWING).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[GROWING, &[STEADY]].concat());
     let put = PutRequest { key: "a".into(), value: "1".into(), ..Default::default() };
     cluster.client(0).put(put.clone()).expect("a put");
     let i = add(&mut cluster, 0, &[0], true);
@@ -380,7 +367,7 @@ fn a_learner_serves_little_and_is_promoted() {
     assert_eq!(Page::of(&cluster.members[i].client_url()).value("etcd_server_is_learner"), 1.0);
 
     // A learner remains a learner when its URLs are updated.
-    let id = member_id(&cluster, i);
+    let id = cluster.member_id(i);
     let url = cluster.members[i].peer_url();
     let peer_ur_ls = vec![url.clone(), "http://127.0.0.1:1".to_owned()];
     let list = cluster.client(0).member_update(MemberUpdateRequest { id, peer_ur_ls }).expect("an update").members;
@@ -394,9 +381,9 @@ fn a_learner_serves_little_and_is_promoted() {
 
     // The next learner is promoted through a follower.
     let j = add(&mut cluster, 0, &[0, i], true);
-    let id = member_id(&cluster, j);
-    let leads = leader(&cluster, 0);
-    let follower = [0, i].into_iter().find(|i| member_id(&cluster, *i) != leads).expect("one of two follows");
+    let id = cluster.member_id(j);
+    let leads = cluster.leader_id(0);
+    let follower = [0, i].into_iter().find(|i| cluster.member_id(*i) != leads).expect("one of two follows");
     let promoted =
         eventually("promote", || cluster.client(follower).member_promote(MemberPromoteRequest { id })).members;
     assert!(promoted.len() == 3 && promoted.iter().all(|m| !m.is_learner), "{promoted:?}");
@@ -408,10 +395,9 @@ fn a_learner_serves_little_and_is_promoted() {
 
 #[test]
 fn learners_are_promoted_automatically_with_auto_promote() {
-    let flags = ["--auto-promote-learners", "--max-learners=2"];
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, &flags).expect("lockstepd is built");
-    let (i, j) = (cluster.newcomer(&[0], &["--heartbeat-interval=20", "--election-timeout=200"]), 1);
-    assert_eq!(i, j);
+    let flags = ["--auto-promote-learners", "--max-learners=2", "--heartbeat-interval=100", STEADY];
+    let mut cluster = Cluster::lockstep(1, &flags);
+    let i = cluster.newcomer(&[0], &[STEADY]);
     let learner = |url: String| MemberAddRequest { peer_ur_ls: vec![url], is_learner: true };
     let id =
         cluster.client(0).member_add(learner(cluster.members[i].peer_url())).expect("added").member.expect("it").id;
@@ -421,22 +407,17 @@ fn learners_are_promoted_automatically_with_auto_promote() {
     assert_eq!(full.message(), "etcdserver: too many learner members in cluster");
     cluster.client(0).member_remove(MemberRemoveRequest { id: never }).expect("removed");
     cluster.members[i].spawn();
-    let deadline = Instant::now() + Duration::from_secs(20);
-    loop {
-        let members = eventually("list", || cluster.client(0).member_list(MemberListRequest::default())).members;
-        if members.iter().any(|m| m.id == id && !m.is_learner) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{members:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    eventually("the learner is promoted", || {
+        let list = cluster.client(0).member_list(MemberListRequest::default());
+        list.is_ok_and(|list| list.members.iter().any(|m| m.id == id && !m.is_learner))
+    });
     cluster.members[i].wait_ready();
 }
 
 /// A member gets a new id each time that it is added, even with the same URL and within the same second.
 #[test]
 fn a_member_removed_and_added_again_has_another_id() {
-    let cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let cluster = Cluster::lockstep(1, &[]);
     let client = cluster.client(0);
     let mut ids = Vec::new();
     for _ in 0..5 {
@@ -453,11 +434,11 @@ fn a_member_removed_and_added_again_has_another_id() {
 /// knows the first member, of course. This is no sign of lost data, so the first member must accept its messages.
 #[test]
 fn an_initial_member_accepts_members_that_joined_under_another_leader() {
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, GROWING).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, GROWING);
     add(&mut cluster, 0, &[0], false);
-    let second = member_id(&cluster, 1);
+    let second = cluster.member_id(1);
     eventually("move", || cluster.client(0).move_leader(MoveLeaderRequest { target_id: second }));
-    assert_eq!(leader(&cluster, 0), second);
+    assert_eq!(cluster.leader_id(0), second);
     // The third member joins while the second one leads, so it has not sent anything to the first one yet.
     add(&mut cluster, 1, &[0, 1], false);
     cluster.members[1].kill();
@@ -469,26 +450,26 @@ fn an_initial_member_accepts_members_that_joined_under_another_leader() {
 
 #[test]
 fn leadership_is_moved_on_demand() {
-    let cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
-    let ids: Vec<u64> = (0..3).map(|i| member_id(&cluster, i)).collect();
-    let leads = leader(&cluster, 0);
+    let cluster = Cluster::lockstep(3, &[STEADY]);
+    let ids: Vec<u64> = (0..3).map(|i| cluster.member_id(i)).collect();
+    let leads = cluster.leader_id(0);
     let at = ids.iter().position(|id| *id == leads).expect("one leads");
     let to = ids[(at + 1) % 3];
     let refused = cluster.client((at + 1) % 3).move_leader(MoveLeaderRequest { target_id: to }).expect_err("no leader");
     assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, "etcdserver: not leader"));
     cluster.client(at).move_leader(MoveLeaderRequest { target_id: to }).expect("moved");
-    assert_eq!(leader(&cluster, (at + 1) % 3), to);
+    assert_eq!(cluster.leader_id((at + 1) % 3), to);
 }
 
 #[test]
 fn force_new_cluster_keeps_one_member_with_its_data() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &[]);
     let keys: Vec<String> = (0..50).map(|n| format!("k{n}")).collect();
     for key in &keys {
         let put = PutRequest { key: key.clone().into(), value: "v".into(), ..Default::default() };
         eventually(key, || cluster.client(0).put(put.clone()));
     }
-    let id = member_id(&cluster, 1);
+    let id = cluster.member_id(1);
     // A member that is forced into a new cluster keeps only its own data. So this member must have all keys before
     // the others are killed.
     assert_all_there(&cluster, 1, &keys);
@@ -496,7 +477,7 @@ fn force_new_cluster_keeps_one_member_with_its_data() {
         member.kill();
     }
     let plain = cluster.members[1].args_mut().len();
-    cluster.members[1].args_mut().push("--force-new-cluster".to_owned());
+    cluster.members[1].add_flags(&["--force-new-cluster"]);
     cluster.members[1].spawn();
     cluster.members[1].wait_ready();
     let list = cluster.client(1).member_list(MemberListRequest { linearizable: true }).expect("a list").members;
@@ -563,15 +544,16 @@ fn a_learner_is_added_while_a_quorum_is_connected() {
         let Some(mut cluster) = Cluster::start(kind, members) else { return };
         cluster.members[members - 1].kill();
         let request = MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()], is_learner: true };
-        let deadline = Instant::now() + Duration::from_secs(8);
-        let answer = loop {
-            // At first, the request may be refused: the members have not been connected for long enough, and
-            // the killed member may have been the leader.
+        let killed = Instant::now();
+        // At first, any request may be refused: the members have not been connected for five seconds, and the killed
+        // member may have been the leader.
+        let answer = eventually("a final answer", || {
+            let is_refusal_final = !is_added && killed.elapsed() > Duration::from_secs(8);
             match cluster.client(0).member_add(request.clone()) {
-                Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(200)),
-                answer => break answer,
+                Err(why) if !is_refusal_final => Err(why),
+                answer => Ok(answer),
             }
-        };
+        });
         match answer {
             Ok(answer) => assert!(is_added && answer.members.len() == members + 1, "{kind:?}, {members}"),
             Err(status) => {
@@ -587,15 +569,13 @@ fn a_learner_is_added_while_a_quorum_is_connected() {
 
 #[test]
 fn a_learner_that_reports_ready_is_promoted_at_the_first_try() {
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, GROWING).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[GROWING, &[STEADY]].concat());
     let mut members = vec![0];
     for _ in 0..4 {
         let i = add(&mut cluster, 0, &members.clone(), true);
         members.push(i);
-        while !cluster.members[i].log().contains("ready to serve client requests") {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        let id = member_id(&cluster, i);
+        cluster.members[i].catch_log("ready to serve client requests");
+        let id = cluster.member_id(i);
         // The request goes to the leader, or to a follower that forwards it to the leader.
         let promoted = cluster.client(i / 2).member_promote(MemberPromoteRequest { id }).expect("it is ready");
         assert!(promoted.members.iter().all(|m| !m.is_learner), "{promoted:?}");
@@ -639,7 +619,7 @@ fn a_new_cluster_is_bootstrapped_beside_members_of_an_old_one() {
             if i == 1 {
                 wipe(&mut cluster.members[1]);
             }
-            cluster.members[i].args_mut().push("--initial-cluster-token=new".to_owned());
+            cluster.members[i].add_flags(&["--initial-cluster-token=new"]);
             cluster.members[i].spawn();
             std::thread::sleep(Duration::from_millis(500));
         }

@@ -1,17 +1,16 @@
 //! A member of another cluster answers at the peer URL of a member. What it says is not taken for this member's answer.
 
-use std::path::Path;
-
 use lockstep_proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberUpdateRequest,
-    PutRequest, StatusRequest,
+    PutRequest,
 };
 
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
+use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
-use crate::util::process::{command, lockstepd, run_to_end, start, until_ok};
+use crate::util::process::{command, lockstepd, start};
 use crate::util::wait::eventually;
 
 /// Writes the same number of revisions, with other values, and compacts them.
@@ -27,20 +26,24 @@ fn set_urls(cluster: &Cluster, i: usize, urls: Vec<String>) {
     let client = cluster.client(0);
     let members = client.member_list(MemberListRequest { linearizable: true }).expect("the members").members;
     let id = members.iter().find(|member| member.name == format!("m{i}")).expect("a member").id;
-    until_ok(|| client.member_update(MemberUpdateRequest { id, peer_ur_ls: urls.clone() }).map_err(|e| e.to_string()));
+    eventually("the URLs are updated", || client.member_update(MemberUpdateRequest { id, peer_ur_ls: urls.clone() }));
 }
 
 /// Each URL of the member leads to another cluster. The etcds answer whatever cluster a question names.
 #[test]
 fn its_hash_and_its_version_do_not_count() {
-    let flags =
-        ["--corrupt-check-time=100ms", "--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=100ms"];
+    let flags = [
+        "--corrupt-check-time=100ms",
+        "--feature-gates=CompactHashCheck=true",
+        "--compact-hash-check-time=100ms",
+        STEADY,
+    ];
     let kinds = [Kind::Lockstepd, Kind::Etcd(Etcd::V35), Kind::Etcd(Etcd::V34)];
     let others: Vec<Cluster> = kinds.into_iter().filter_map(|kind| Cluster::start(kind, 1)).collect();
     others.iter().for_each(|other| fill(other, "theirs"));
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &flags);
     cluster.members[2].terminate();
-    until_ok(|| cluster.client(0).alarm(AlarmRequest::default()).map_err(|error| error.to_string()));
+    eventually("a quorum", || cluster.client(0).alarm(AlarmRequest::default()));
     set_urls(&cluster, 2, others.iter().map(|other| other.members[0].peer_url()).collect());
     fill(&cluster, "ours");
     let count = |text: &str| cluster.members[..2].iter().map(|m| m.log().matches(text).count()).sum::<usize>();
@@ -51,25 +54,20 @@ fn its_hash_and_its_version_do_not_count() {
     let is_told = |line: &str| line.contains("failed to get the version") && line.contains("cluster ID mismatch");
     eventually("a question for the version", || cluster.members.iter().any(|m| m.log().lines().any(is_told)));
     assert_eq!(cluster.client(0).alarm(AlarmRequest::default()).expect("the alarms").alarms, []);
-    cluster.members[1].args_mut().push("--initial-corrupt-check".to_owned());
+    cluster.members[1].add_flags(&["--initial-corrupt-check"]);
     cluster.members[1].restart();
 }
 
 /// The other leader does not know the lease. A client that is told so gives up its session.
 #[test]
 fn it_is_not_asked_about_leases() {
-    let other = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
-    let cluster = Cluster::start(Kind::Lockstepd, 2).expect("lockstepd is built");
-    for i in 0..2 {
-        // Members sort these URLs, and then ask the other cluster first.
-        let own = cluster.members[i].peer_url().replace("127.0.0.1", "localhost");
-        let status = cluster.client(i).status(StatusRequest {}).expect("a status");
-        if status.leader == status.header.expect("a header").member_id {
-            set_urls(&cluster, i, vec![other.members[0].peer_url(), own]);
-            break;
-        }
-    }
-    until_ok(|| cluster.client(0).lease_grant(LeaseGrantRequest { id: 7, ttl: 200 }).map_err(|e| e.to_string()));
+    let other = Cluster::lockstep(1, &[]);
+    let cluster = Cluster::lockstep(2, &[STEADY]);
+    let leader = cluster.leader();
+    // Members sort these URLs, and then ask the other cluster first.
+    let own = cluster.members[leader].peer_url().replace("127.0.0.1", "localhost");
+    set_urls(&cluster, leader, vec![other.members[0].peer_url(), own]);
+    eventually("a lease", || cluster.client(0).lease_grant(LeaseGrantRequest { id: 7, ttl: 200 }));
     for client in [cluster.client(0), cluster.client(1)] {
         assert_eq!(client.keep_alive(&[7]).expect("a renewal")[0].ttl, 200);
         let left = client.lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: false }).expect("a time");
@@ -80,7 +78,7 @@ fn it_is_not_asked_about_leases() {
 /// With the same token and URL, the other member even has the same ID.
 #[test]
 fn the_v2_proxy_and_the_check_of_an_import_notice_it() {
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 3, &["--enable-v2"]).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &["--enable-v2"]);
     // The proxy asks the URLs in this order.
     cluster.members.sort_by_key(|member| member.peer_url());
     let initial: Vec<String> = cluster.members.iter().map(|m| format!("{}={}", m.name, m.peer_url())).collect();
@@ -97,9 +95,8 @@ fn the_v2_proxy_and_the_check_of_an_import_notice_it() {
     other.switch_to(Kind::Lockstepd, &data_dir);
     other.args_mut().extend([format!("--initial-cluster={}", initial[0]), "--election-timeout=500".to_owned()]);
     other.restart();
-    let endpoint = format!("--endpoints={}", cluster.members[1].client_url());
-    let ctl = Path::new(env!("CARGO_BIN_EXE_lockstepctl"));
-    let said = run_to_end(command(ctl, cluster.dir(), &[&endpoint, "import", "--check"], &[])).stdout;
+    let ctl = Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &cluster.members[1].client_url());
+    let said = ctl.run("import --check").stdout;
     assert!(said.contains("another cluster"), "{said}");
     // The proxy updates its list every second. Without the other member, it needs one of its own cluster.
     std::thread::sleep(std::time::Duration::from_millis(2500));

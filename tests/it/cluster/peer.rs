@@ -22,14 +22,17 @@ use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::time::{sleep, timeout};
 
 use crate::util::port::Port;
+use crate::util::wait::{PATIENCE, eventually_async};
 
 const CLUSTER: u64 = 0xc1c1;
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The context of the messages of [`Node::reaches`]. They are only counted, so a late one disturbs no test.
+const PROBE: &[u8] = b"probe";
 
 /// A handler that records its calls.
 #[derive(Default)]
 struct Recorder {
     messages: Mutex<Vec<Message>>,
+    probes: AtomicUsize,
     unreachable: AtomicUsize,
     parts: AtomicUsize,
     /// For each sent snapshot, whether the transport has reported success.
@@ -44,7 +47,11 @@ struct Recorder {
 
 impl Handler for Recorder {
     fn message(&self, message: Message) {
-        self.messages.lock().push(message);
+        if message.context() == PROBE {
+            self.probes.fetch_add(1, Ordering::SeqCst);
+        } else {
+            self.messages.lock().push(message);
+        }
     }
     fn part_arrived(&self, _: u64) {
         self.parts.fetch_add(1, Ordering::SeqCst);
@@ -103,7 +110,7 @@ impl Node {
     }
 
     async fn start_at(id: u64, address: &str) -> Node {
-        let listener = TcpListener::bind(address).await.expect("bind");
+        let listener = eventually_async("the address is free", async || TcpListener::bind(address).await).await;
         let url = format!("http://{}", listener.local_addr().expect("address"));
         Node::serve(id, CLUSTER, url, Listener::exclusive(listener))
     }
@@ -149,36 +156,35 @@ impl Node {
 
     /// Sends probes until one arrives, and waits for a stable connection.
     async fn reaches(&self, other: &Node) {
-        let probe = message(MessageType::MsgHeartbeat, self.id, other.id);
-        let before = other.count();
-        until("a first message", || {
+        let probe = Message { context: Some(PROBE.into()), ..message(MessageType::MsgHeartbeat, self.id, other.id) };
+        let arrived = || other.recorder.probes.load(Ordering::SeqCst);
+        let before = arrived();
+        eventually_async("a first message", async || {
             self.transport.send(vec![probe.clone()]);
-            other.count() > before
+            arrived() > before
         })
         .await;
         // Waits until both streams to the peer are connected. Before that, messages may be sent by POST, and may
         // overtake each other.
-        until("an active peer", || self.transport.active_since(other.id).is_some()).await;
-        sleep(Duration::from_millis(300)).await;
+        eventually_async("an active peer", async || self.transport.active_since(other.id).is_some()).await;
+        // The transport does not report its streams. A pause of the process uses up only one of these steps.
+        for _ in 0..30 {
+            sleep(Duration::from_millis(10)).await;
+        }
         other.recorder.messages.lock().clear();
     }
 }
 
 async fn pair() -> (Node, Node) {
-    let (a, b) = (Node::start(1).await, Node::start(2).await);
+    connect(Node::start(1).await, Node::start(2).await).await
+}
+
+async fn connect(a: Node, b: Node) -> (Node, Node) {
     a.knows(&b);
     b.knows(&a);
     a.reaches(&b).await;
     b.reaches(&a).await;
     (a, b)
-}
-
-async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < PATIENCE, "waited too long for {what}");
-        sleep(Duration::from_millis(10)).await;
-    }
 }
 
 fn message(kind: MessageType, from: u64, to: u64) -> Message {
@@ -234,7 +240,7 @@ async fn every_kind_of_message_arrives_over_streams() {
     for to in &nodes {
         let expected: Vec<_> =
             nodes.iter().filter(|from| from.id != to.id).flat_map(|from| every_kind(from.id, to.id)).collect();
-        until("all kinds", || to.count() >= expected.len()).await;
+        eventually_async("all kinds", async || to.count() >= expected.len()).await;
         let key = |m: &Message| m.from();
         let (mut got, mut expected) = (to.received(), expected);
         got.sort_by_key(key);
@@ -255,10 +261,10 @@ async fn every_kind_of_message_arrives_by_post() {
     // Nobody has told `b` about `a`, as if `b` had not yet applied the entry that adds `a` to the cluster. `b`
     // learns the URL of `a` from the headers of the requests.
     a.transport.send(every_kind(a.id, b.id));
-    until("all kinds", || b.count() >= every_kind(1, 2).len()).await;
+    eventually_async("all kinds", async || b.count() >= every_kind(1, 2).len()).await;
     assert_eq!(sorted(b.received()), sorted(every_kind(a.id, b.id)));
     b.transport.send(vec![message(MessageType::MsgAppResp, b.id, a.id)]);
-    until("the answer", || a.count() == 1).await;
+    eventually_async("the answer", async || a.count() == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -269,31 +275,32 @@ async fn messages_on_a_stream_keep_their_order() {
         let messages =
             chunk.iter().map(|n| Message { commit: Some(*n), ..message(MessageType::MsgHeartbeat, a.id, b.id) });
         a.transport.send(messages.collect());
-        until("room", || chunk[0] < b.count() as u64 + 2000).await;
+        eventually_async("room", async || chunk[0] < b.count() as u64 + 2000).await;
     }
-    until("all", || b.count() == numbers.end as usize).await;
+    eventually_async("all", async || b.count() == numbers.end as usize).await;
     assert!(b.received().iter().map(|m| m.commit()).eq(numbers));
     assert_eq!(a.unreachable(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_dies_is_reported_and_found_again() {
-    let (a, b) = pair().await;
+    let port = Port::reserve();
+    let address = port.address();
+    let (a, b) = connect(Node::start(1).await, Node::start_at(2, &address).await).await;
     b.transport.stop();
-    until("an inactive peer", || a.transport.active_since(b.id).is_none()).await;
-    until("an unreachable report", || {
+    eventually_async("an inactive peer", async || a.transport.active_since(b.id).is_none()).await;
+    eventually_async("an unreachable report", async || {
         a.transport.send(vec![message(MessageType::MsgHeartbeat, a.id, b.id)]);
         a.unreachable() > 0
     })
     .await;
-    let address = b.url.trim_start_matches("http://").to_owned();
     drop(b);
     let b = Node::start_at(2, &address).await;
     b.knows(&a);
     a.reaches(&b).await;
     b.reaches(&a).await;
     a.transport.send(every_kind(a.id, b.id));
-    until("all kinds", || b.count() >= every_kind(1, 2).len()).await;
+    eventually_async("all kinds", async || b.count() >= every_kind(1, 2).len()).await;
     assert_eq!(sorted(b.received()), sorted(every_kind(a.id, b.id)));
 }
 
@@ -312,7 +319,7 @@ async fn a_peer_that_moves_is_followed_and_one_that_is_removed_is_forgotten() {
     assert_eq!(a.transport.active_since(2), None);
     // Heartbeats from before can still be on their way.
     a.transport.send(vec![message(MessageType::MsgVote, 1, 2)]);
-    until("the other side to be notified", || {
+    eventually_async("the other side to be notified", async || {
         moved.transport.send(vec![message(MessageType::MsgHeartbeat, 2, 1)]);
         moved.recorder.was_removed.load(Ordering::SeqCst)
     })
@@ -330,12 +337,12 @@ async fn a_member_that_passes_on_a_proposal_of_a_removed_one_stays() {
     // Without streams, messages go by POST.
     a.transport.add_remote(2, vec![b.url.clone()]);
     a.transport.send(vec![message(MessageType::MsgProp, 9, 2)]);
-    until("the refusal", || a.unreachable() > 0).await;
+    eventually_async("the refusal", async || a.unreachable() > 0).await;
     assert!(!a.recorder.was_removed.load(Ordering::SeqCst));
 
     b.recorder.removed.lock().insert(1);
     a.transport.send(vec![message(MessageType::MsgProp, 1, 2)]);
-    until("its own removal", || a.recorder.was_removed.load(Ordering::SeqCst)).await;
+    eventually_async("its own removal", async || a.recorder.was_removed.load(Ordering::SeqCst)).await;
 }
 
 /// The host of a peer vanishes without closing its connections, and the peer returns elsewhere under the same name, as
@@ -359,9 +366,12 @@ async fn a_peer_that_returns_at_another_address_stays_active() {
 
     let b = Node::start_at(2, &address).await;
     b.knows(&a);
-    until("an active peer", || a.transport.active_since(2).is_some()).await;
-    until("the failure of the message", || a.transport.stats(2).is_some_and(|stats| stats.sent_failures > 0)).await;
-    until("a peer that is still active", || a.transport.active_since(2).is_some()).await;
+    eventually_async("an active peer", async || a.transport.active_since(2).is_some()).await;
+    eventually_async("the failure of the message", async || {
+        a.transport.stats(2).is_some_and(|stats| stats.sent_failures > 0)
+    })
+    .await;
+    eventually_async("a peer that is still active", async || a.transport.active_since(2).is_some()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -385,7 +395,7 @@ async fn snapshots_arrive_completely_or_not_at_all() {
     for (nth, body) in bodies.into_iter().enumerate() {
         *a.recorder.body.lock() = body.clone();
         a.transport.send(vec![snapshot.clone()]);
-        until("the end of a snapshot", || a.recorder.snapshots.lock().len() > nth).await;
+        eventually_async("the end of a snapshot", async || a.recorder.snapshots.lock().len() > nth).await;
         assert!(a.recorder.snapshots.lock()[nth]);
         let (message, came) = b.recorder.bodies.lock()[nth].clone();
         assert_eq!(message, snapshot);
@@ -397,16 +407,17 @@ async fn snapshots_arrive_completely_or_not_at_all() {
     // Three snapshots fail: first the sender aborts, then the receiver is paused, and then the receiver is stopped.
     *a.recorder.body.lock() = vec![chunk(1, 1 << 20), None];
     a.transport.send(vec![snapshot.clone()]);
-    until("the end of a broken snapshot", || a.recorder.snapshots.lock().len() == 1).await;
+    eventually_async("the end of a broken snapshot", async || a.recorder.snapshots.lock().len() == 1).await;
     b.transport.pause();
     a.transport.send(vec![snapshot.clone()]);
-    until("the end of a refused snapshot", || a.recorder.snapshots.lock().len() == 2).await;
+    eventually_async("the end of a refused snapshot", async || a.recorder.snapshots.lock().len() == 2).await;
     b.transport.stop();
     a.transport.send(vec![snapshot]);
-    until("the end of a snapshot to a stopped member", || a.recorder.snapshots.lock().len() == 3).await;
+    eventually_async("the end of a snapshot to a stopped member", async || a.recorder.snapshots.lock().len() == 3)
+        .await;
     assert_eq!(*a.recorder.snapshots.lock(), [false; 3]);
     assert!(b.recorder.bodies.lock().is_empty());
-    assert!(a.unreachable() >= 3);
+    eventually_async("three unreachable reports", async || a.unreachable() >= 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -475,16 +486,31 @@ fn peer_urls_are_accepted_as_by_etcd() {
     }
 }
 
-/// Sends raw bytes. Then reads until the connection closes, or until no data comes for 300 ms.
+/// Sends raw bytes, and waits for the response.
 pub async fn raw(address: &str, request: &[u8]) -> String {
+    exchange(address, request, PATIENCE).await
+}
+
+/// Sends raw bytes. Then reads until the response or the connection ends, or no data comes for the time `silence`.
+async fn exchange(address: &str, request: &[u8], silence: Duration) -> String {
     let mut stream = TcpStream::connect(address).await.expect("connect");
     let _ = stream.write_all(request).await;
     let mut answer = Vec::new();
     let mut chunk = [0; 4096];
-    while let Ok(Ok(n @ 1..)) = timeout(Duration::from_millis(300), stream.read(&mut chunk)).await {
+    while let Ok(Ok(n @ 1..)) = timeout(silence, stream.read(&mut chunk)).await {
         answer.extend_from_slice(&chunk[..n]);
+        // An etcd may close the connection only seconds after its response.
+        if is_complete(&answer) {
+            break;
+        }
     }
     String::from_utf8_lossy(&answer).into_owned()
+}
+
+fn is_complete(response: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(response).to_lowercase();
+    let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
+    head.lines().any(|line| line == format!("content-length: {}", body.len()))
 }
 
 /// Builds a request with the headers of a cluster member. `but` replaces headers. An empty value in `but` removes
@@ -607,7 +633,7 @@ async fn peer_requests_are_answered_as_by_etcd() {
     let probe = raw(address, &request("GET /raft/probing", "c1c1", "1", &[], b"")).await;
     assert!(probe.contains(r#"{"OK":true,"Now":"20"#), "{probe}");
     let valid = cases.iter().filter(|case| case.3 == "204 ").count();
-    until("the good ones", || node.count() + node.recorder.bodies.lock().len() == valid).await;
+    eventually_async("the good ones", async || node.count() + node.recorder.bodies.lock().len() == valid).await;
 }
 
 /// Clients send invalid requests, or leave requests unfinished. The messages of a correct peer still arrive.
@@ -644,7 +670,8 @@ async fn hostile_clients_do_not_disturb_the_others() {
     ];
     let mut open = Vec::new();
     for (what, bytes, expected) in &cases {
-        let answer = raw(&address, bytes).await;
+        let silence = if expected.is_empty() { Duration::from_millis(300) } else { PATIENCE };
+        let answer = exchange(&address, bytes, silence).await;
         let status = answer.split_once(' ').map_or("", |(_, rest)| rest);
         assert!(status.starts_with(expected), "{what}: {answer:?}");
         // A second connection stays open with an unfinished request.
@@ -653,7 +680,7 @@ async fn hostile_clients_do_not_disturb_the_others() {
         open.push(stuck);
         b.transport.send(vec![message(MessageType::MsgVote, b.id, a.id)]);
     }
-    until("the messages of the good peer", || a.count() == cases.len()).await;
+    eventually_async("the messages of the good peer", async || a.count() == cases.len()).await;
     assert!(a.transport.active_since(b.id).is_some());
 }
 
@@ -712,7 +739,7 @@ async fn hostile_streams_are_closed_and_dialled_again() {
         a.transport.add_peer(6, vec![url]);
         // The transport opens two streams to a peer. So after five connections, at least one stream was dialled
         // again.
-        until(what, || dials.load(Ordering::SeqCst) >= 5).await;
+        eventually_async(what, async || dials.load(Ordering::SeqCst) >= 5).await;
         a.transport.remove_peer(6);
         hostile.abort();
     }
@@ -735,7 +762,7 @@ async fn a_peer_that_does_not_read_is_reported() {
     for _ in 0..3000 {
         node.transport.send(vec![Message { entries: vec![data.clone()], ..message(MessageType::MsgProp, 1, 2) }]);
     }
-    assert!(started.elapsed() < PATIENCE, "sending waited");
+    assert!(started.elapsed() < Duration::from_secs(20), "sending waited");
     assert!(node.unreachable() > 0);
     assert!(node.transport.stats(2).is_some_and(|stats| stats.sent_failures > 0));
 }
@@ -787,7 +814,7 @@ async fn a_second_stream_replaces_the_first() {
     let n = timeout(PATIENCE, second.read(&mut chunk)).await.expect("in time").expect("a message");
     assert_eq!(chunk[..n], *b"10\r\n\0\0\0\0\0\0\0\x08\x08\x05\x10\x02\x18\x01\x20\x03\r\n");
     drop(second);
-    until("an inactive peer", || node.transport.active_since(2).is_none()).await;
+    eventually_async("an inactive peer", async || node.transport.active_since(2).is_none()).await;
 }
 
 /// Prints the throughput without checking it.
@@ -806,7 +833,7 @@ async fn throughput_of_small_messages() {
             tokio::task::yield_now().await;
         }
     }
-    until("all", || b.count() == count).await;
+    eventually_async("all", async || b.count() == count).await;
     let rate = count as f64 / started.elapsed().as_secs_f64();
     println!("{rate:.0} messages/s over one stream on loopback, one runtime of two threads for both sides");
     assert_eq!(a.unreachable(), 0);

@@ -2,11 +2,9 @@
 //! members. It responds to etcd's vote requests and appends, then takes over the leadership and writes to etcd's
 //! log. This shows that the transport speaks etcd's protocol.
 
-use std::io::Read;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use lockstep::net::dialer::Dialer;
@@ -22,11 +20,11 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::timeout;
 
 use crate::cluster::peer::{raw, request};
+use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-use crate::util::port::Port;
+use crate::util::wait::PATIENCE;
 
 const TOKEN: &str = "etcd-cluster";
-const PATIENCE: Duration = Duration::from_secs(30);
 
 struct Inbox(UnboundedSender<Message>);
 
@@ -51,38 +49,6 @@ impl Handler for Inbox {
     fn is_removed(&self, _: u64) -> bool {
         false
     }
-}
-
-/// Kills the program when dropped.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn start_etcd(program: &Path, dir: &Path, client: &str, peer: &str, initial_cluster: &str) -> Running {
-    let log = std::fs::File::create(dir.join("log")).expect("a log");
-    let child = Command::new(program)
-        .args(["--name", "real", "--heartbeat-interval", "50", "--election-timeout", "500"])
-        .args(["--listen-client-urls", client, "--advertise-client-urls", client])
-        .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
-        .args(["--initial-cluster", initial_cluster, "--initial-cluster-token", TOKEN])
-        .args(["--pre-vote", "--logger", "zap", "--data-dir"])
-        .arg(dir.join("data"))
-        .stdout(Stdio::null())
-        .stderr(log)
-        .spawn()
-        .expect("etcd starts");
-    Running(child)
-}
-
-fn read_log(dir: &Path) -> String {
-    let mut text = String::new();
-    let _ = std::fs::File::open(dir.join("log")).and_then(|mut file| file.read_to_string(&mut text));
-    text
 }
 
 fn first_eight(bytes: &[u8]) -> u64 {
@@ -172,12 +138,13 @@ async fn a_real_etcd_3_4_accepts_us_as_a_member() {
 }
 
 async fn check(release: Etcd, version: &str) {
-    let (Some(etcd), Some(etcdctl)) = (release.program("etcd"), release.program("etcdctl")) else { return };
-    let dir = tempfile::tempdir().expect("a folder");
+    let Some(etcdctl) = release.program("etcdctl") else { return };
+    let flags = ["--name=real", "--heartbeat-interval=50", "--election-timeout=3000", "--pre-vote", "--logger=zap"];
+    let Some(mut launcher) = Cluster::prepare(Kind::Etcd(release), 1, &flags) else { return };
+    let etcd = &mut launcher.members[0];
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let our_url = format!("http://{}", listener.local_addr().expect("address"));
-    let ports = [Port::reserve(), Port::reserve()];
-    let [client, peer] = ports.each_ref().map(Port::url);
+    let (client, peer) = (etcd.client_url(), etcd.peer_url());
     let etcd_id = first_eight(format!("{peer}{TOKEN}").as_bytes());
     let our_id = first_eight(format!("{our_url}{TOKEN}").as_bytes());
     let mut ids = [etcd_id, our_id];
@@ -200,7 +167,8 @@ async fn check(release: Etcd, version: &str) {
     transport.add_peer(etcd_id, vec![peer.clone()]);
     let serving = transport.clone();
     tokio::spawn(async move { serving.serve(listener.into(), std::future::pending()).await });
-    let running = start_etcd(&etcd, dir.path(), &client, &peer, &format!("real={peer},ours={our_url}"));
+    etcd.add_flags(&["--initial-cluster", &format!("real={peer},ours={our_url}"), "--initial-cluster-token", TOKEN]);
+    etcd.spawn();
 
     // The log of a new cluster begins with an entry for each member. Every member creates these entries itself.
     let bootstrap = |index| Entry { term: Some(1), index: Some(index), ..Entry::default() };
@@ -216,6 +184,7 @@ async fn check(release: Etcd, version: &str) {
     let mut puts = Vec::new();
     for n in 0..20 {
         let mut put = Command::new(&etcdctl);
+        put.args(["--dial-timeout=30s", "--command-timeout=30s"]);
         put.env("ETCDCTL_API", "3").args(["--endpoints", &client, "put", "key", &format!("value-{n}")]);
         let put = tokio::task::spawn_blocking(move || put.output().expect("etcdctl runs"));
         let value = format!("value-{n}");
@@ -237,7 +206,7 @@ async fn check(release: Etcd, version: &str) {
     assert!(fake.log.iter().enumerate().all(|(i, e)| e.index() == i as u64 + 1), "the log has no gaps");
 
     // According to etcd's log, the streams in both directions are connected.
-    let log = read_log(dir.path());
+    let log = etcd.log();
     for stream in ["stream-writer-type\":\"stream Message", "stream-writer-type\":\"stream MsgApp v2"]
         .into_iter()
         .chain(["stream-reader-type\":\"stream Message", "stream-reader-type\":\"stream MsgApp v2"])
@@ -286,7 +255,6 @@ async fn check(release: Etcd, version: &str) {
 
     check_same_answers(&peer, etcd_id, &our_url, our_id, cluster_id).await;
     transport.stop();
-    drop(running);
 }
 
 fn put_value(entry: &Entry) -> String {

@@ -5,38 +5,19 @@ use std::time::{Duration, Instant};
 
 use lockstep::proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, HashKvRequest, HashKvResponse, LeaseGrantRequest, LeaseTimeToLiveRequest,
-    PutRequest, RangeRequest, StatusRequest, WatchCreateRequest,
+    RangeRequest, StatusRequest, WatchCreateRequest,
 };
 
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, STEADY};
 use crate::util::metrics::Page;
 use crate::util::release::{LOG_RELEASES, write_until_released};
 use crate::util::skip::soak_only;
+use crate::util::wait::{PATIENCE, eventually};
 use crate::util::watch::Watch;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const LEASE: i64 = 7;
-
-fn start() -> Cluster {
-    Cluster::start_with(Kind::Lockstepd, 3, &["--snapshot-count=100", LOG_RELEASES]).expect("lockstepd is built")
-}
-
-/// Puts a key through member `i`. Retries during elections.
-fn put(cluster: &Cluster, i: usize, key: String, value: String, lease: i64) {
-    let deadline = Instant::now() + PATIENCE;
-    let request = PutRequest { key: key.clone().into(), value: value.into(), lease, ..Default::default() };
-    while let Err(why) = cluster.client(i).put(request.clone()) {
-        assert!(Instant::now() < deadline, "{key} is not accepted: {why}");
-    }
-}
-
-fn until(what: &str, cluster: &Cluster, i: usize, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !condition() {
-        assert!(Instant::now() < deadline, "waited too long for {what}:\n{}", cluster.members[i].log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
+/// The tests with these flags make hundreds of writes, and only kill processes, which loses no unsynced data.
+const FLAGS: [&str; 3] = ["--snapshot-count=100", "--unsafe-no-fsync", LOG_RELEASES];
 
 fn hash(cluster: &Cluster, i: usize) -> (u32, i64, i64) {
     let HashKvResponse { header, hash, compact_revision, .. } =
@@ -46,7 +27,7 @@ fn hash(cluster: &Cluster, i: usize) -> (u32, i64, i64) {
 
 /// Waits until all three members have the same hash.
 fn agree(cluster: &Cluster) {
-    until("the same hash everywhere", cluster, 2, || {
+    eventually("the same hash everywhere", || {
         let hashes: Vec<_> = (0..3).map(|i| hash(cluster, i)).collect();
         hashes[0] == hashes[1] && hashes[1] == hashes[2]
     });
@@ -54,9 +35,9 @@ fn agree(cluster: &Cluster) {
 
 #[test]
 fn a_member_that_was_down_receives_a_snapshot_and_continues() {
-    let mut cluster = start();
+    let mut cluster = Cluster::lockstep(3, &FLAGS);
     let value = |n: usize| format!("{n}{}", "v".repeat(1_000));
-    (0..20).for_each(|n| put(&cluster, 0, format!("early{n:03}"), value(n), 0));
+    (0..20).for_each(|n| cluster.set(0, format!("early{n:03}"), value(n)));
     agree(&cluster);
     cluster.members[2].kill();
 
@@ -65,33 +46,33 @@ fn a_member_that_was_down_receives_a_snapshot_and_continues() {
     let client = cluster.client(0);
     // The killed member may have been the leader, so this request is repeated.
     let grant = LeaseGrantRequest { ttl: 600, id: LEASE };
-    until("a lease", &cluster, 0, || client.lease_grant(grant).is_ok());
+    eventually("a lease", || client.lease_grant(grant).is_ok());
     for n in 0..600 {
-        put(&cluster, n % 2, format!("late{:03}", n % 300), value(n), if n % 10 == 0 { LEASE } else { 0 });
+        cluster.set_leased(n % 2, format!("late{:03}", n % 300), value(n), if n % 10 == 0 { LEASE } else { 0 });
     }
     let gone = DeleteRangeRequest { key: "early".into(), range_end: "earlz".into(), ..Default::default() };
-    let deleted = client.delete_range(gone).expect("a deletion");
+    let deleted = eventually("a deletion", || client.delete_range(gone.clone()));
     let revision = deleted.header.expect("a header").revision;
     client.compact(CompactionRequest { revision: revision - 100, physical: true }).expect("a compaction");
-    write_until_released(&cluster, &[0, 1], || put(&cluster, 0, "last".into(), "1".into(), 0));
+    write_until_released(&cluster, &[0, 1], || cluster.set(0, "last", "1"));
 
     cluster.members[2].restart();
     agree(&cluster);
     let log = cluster.members[2].log();
     assert!(log.contains("applied snapshot of the leader"), "{log}");
-    let pages: Vec<Page> = cluster.members.iter().map(|member| Page::of(&member.client_url())).collect();
-    let sum = |name: &str| pages.iter().map(|page| page.sum(name)).sum::<f64>();
+    let page = |i: usize| Page::of(&cluster.members[i].client_url());
+    let sum = |name: &str| (0..3).map(|i| page(i).sum(name)).sum::<f64>();
     for name in [
         "etcd_network_snapshot_send_success",
         "etcd_network_snapshot_send_total_duration_seconds_count",
         "etcd_network_snapshot_receive_success",
         "etcd_disk_backend_snapshot_duration_seconds_count",
     ] {
-        assert!(sum(name) >= 1.0, "{name}: {}", sum(name));
+        eventually(name, || sum(name) >= 1.0);
     }
-    assert!(pages[2].value("etcd_snap_db_save_total_duration_seconds_count") >= 1.0);
+    assert!(page(2).value("etcd_snap_db_save_total_duration_seconds_count") >= 1.0);
     for name in ["etcd_network_snapshot_send_inflights_total", "etcd_server_snapshot_apply_in_progress_total"] {
-        assert_eq!(sum(name), 0.0, "{name}");
+        eventually(name, || sum(name) == 0.0);
     }
     let third = cluster.client(2);
     let everything = RangeRequest {
@@ -107,7 +88,7 @@ fn a_member_that_was_down_receives_a_snapshot_and_continues() {
 
     // The member takes part in consensus: with one of the others it forms a quorum, and it may lead.
     cluster.members[0].kill();
-    (0..50).for_each(|n| put(&cluster, 1 + n % 2, format!("after{n:03}"), value(n), 0));
+    (0..50).for_each(|n| cluster.set(1 + n % 2, format!("after{n:03}"), value(n)));
     cluster.members[2].restart();
     cluster.members[0].restart();
     agree(&cluster);
@@ -118,21 +99,17 @@ fn a_member_that_was_down_receives_a_snapshot_and_continues() {
 #[test]
 fn a_snapshot_whose_sender_stops_during_the_conversion_blocks_no_later_one() {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1", LOG_RELEASES];
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &flags);
     cluster.members[2].kill();
-    (0..40).for_each(|n| put(&cluster, 0, format!("large{n}"), "v".repeat(500_000), 0));
-    write_until_released(&cluster, &[0, 1], || put(&cluster, 0, "last".into(), "1".into(), 0));
+    (0..40).for_each(|n| cluster.set(0, format!("large{n}"), "v".repeat(500_000)));
+    write_until_released(&cluster, &[0, 1], || cluster.set(0, "last", "1"));
 
     cluster.members[2].spawn();
-    let deadline = Instant::now() + PATIENCE;
-    while !cluster.members[2].log().contains("received and saved database snapshot") {
-        assert!(Instant::now() < deadline, "no snapshot is sent:\n{}", cluster.members[2].log());
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    cluster.members[2].catch_log("received and saved database snapshot");
     let sender = usize::from(!cluster.members[0].log().contains("sending database snapshot"));
     cluster.members[sender].kill();
-    put(&cluster, 1 - sender, "after".into(), "1".into(), 0);
-    until("the same hash", &cluster, 2, || {
+    cluster.set(1 - sender, "after", "1");
+    eventually("the same hash", || {
         cluster.client(2).hash_kv(HashKvRequest { revision: 0 }).is_ok()
             && hash(&cluster, 2) == hash(&cluster, 1 - sender)
     });
@@ -142,16 +119,11 @@ fn a_snapshot_whose_sender_stops_during_the_conversion_blocks_no_later_one() {
 /// while.
 #[test]
 fn a_paused_member_installs_a_snapshot_while_it_serves() {
-    let cluster = start();
-    put(&cluster, 0, "a".into(), "1".into(), 0);
+    let cluster = Cluster::lockstep(3, &[&FLAGS[..], &[STEADY]].concat());
+    cluster.set(0, "a", "1");
     agree(&cluster);
-    let third = cluster.client(2);
-    let leader = third.status(StatusRequest {}).expect("a status").leader;
-    let is =
-        |i: usize| cluster.client(i).status(StatusRequest {}).expect("a status").header.expect("a header").member_id;
-    // The paused member must be a follower.
-    let away = (0..3).find(|i| is(*i) != leader).expect("two of three follow");
-    let there = (0..3).find(|i| *i != away).expect("there are three");
+    let there = cluster.leader();
+    let away = (there + 1) % 3;
     let mut watch = Watch::open(&cluster.members[away].client_url());
     let everything = WatchCreateRequest { key: "n".into(), range_end: "o".into(), ..Default::default() };
     watch.create(everything);
@@ -160,13 +132,10 @@ fn a_paused_member_installs_a_snapshot_while_it_serves() {
     // More than the 512 appends that a leader sends without an answer. Those may all wait in the socket.
     let count = 700;
     for n in 0..count {
-        put(&cluster, there, format!("n{n:03}"), "v".repeat(500), 0);
-        if n == 300 {
-            std::thread::sleep(Duration::from_secs(4));
-        }
+        cluster.set(there, format!("n{n:03}"), "v".repeat(500));
     }
     let running: Vec<usize> = (0..3).filter(|i| *i != away).collect();
-    write_until_released(&cluster, &running, || put(&cluster, there, "last".into(), "1".into(), 0));
+    write_until_released(&cluster, &running, || cluster.set(there, "last", "1"));
     cluster.members[away].signal(libc::SIGCONT);
     let mut events = Vec::new();
     while events.len() < count {
@@ -188,22 +157,22 @@ fn a_paused_member_installs_a_snapshot_while_it_serves() {
 fn a_member_killed_while_its_snapshot_arrives_is_ready_soon_after_its_restart() {
     let Some(()) = soak_only() else { return };
     let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=0", "--election-timeout=5000"];
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &flags);
     let status = |cluster: &Cluster, i: usize| cluster.client(i).status(StatusRequest {}).expect("a status");
     let leader = status(&cluster, 0).leader;
     let leads = |i: &usize| status(&cluster, *i).header.expect("a header").member_id == leader;
     let there = (0..3).find(leads).expect("one of three leads");
     let away = (there + 1) % 3;
     cluster.members[away].kill();
-    (0..300).for_each(|n| put(&cluster, there, format!("n{n:03}"), "v".repeat(64 << 10), 0));
+    (0..300).for_each(|n| cluster.set(there, format!("n{n:03}"), "v".repeat(64 << 10)));
     // A member that has not responded for an election timeout counts as unreachable. The log is then released
     // without waiting for this member.
     std::thread::sleep(Duration::from_secs(6));
-    (0..50).for_each(|n| put(&cluster, there, format!("n{n:03}"), n.to_string(), 0));
+    (0..50).for_each(|n| cluster.set(there, format!("n{n:03}"), n.to_string()));
     // Writes some values, and compacts at the newest revision. A snapshot that was taken before can then no longer
     // be sent.
     let compact = |cluster: &Cluster, n: usize| {
-        (0..5).for_each(|_| put(cluster, there, format!("n{n:03}"), n.to_string(), 0));
+        (0..5).for_each(|_| cluster.set(there, format!("n{n:03}"), n.to_string()));
         let revision = status(cluster, there).header.expect("a header").revision;
         cluster.client(there).compact(CompactionRequest { revision, physical: true }).expect("a compaction");
     };
@@ -211,11 +180,7 @@ fn a_member_killed_while_its_snapshot_arrives_is_ready_soon_after_its_restart() 
     std::thread::sleep(Duration::from_millis(500));
 
     cluster.members[away].spawn();
-    let deadline = Instant::now() + PATIENCE;
-    while !cluster.members[away].log().contains("receiving snapshot") {
-        assert!(Instant::now() < deadline, "no snapshot is sent:\n{}", cluster.members[there].log());
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    cluster.members[away].catch_log("receiving snapshot");
     cluster.members[away].kill();
     let killed = Instant::now();
     (1..3).for_each(|n| compact(&cluster, n));

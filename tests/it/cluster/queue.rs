@@ -50,7 +50,8 @@ fn a_message_for_later_does_not_wake_the_thread() {
 fn without_messages_the_time_limit_ends_the_sleep() {
     let (sender, receiver) = queue();
     let mut taken = vec![0];
-    assert!(receiver.take(&mut taken, Some(Instant::now() + Duration::from_millis(5))).is_ok());
+    let start = Instant::now();
+    assert!(receiver.take(&mut taken, Some(start + Duration::from_millis(5))).is_ok());
     sender.send(1);
     receiver.take_arrived(&mut taken);
     assert_eq!(taken, [0, 1]);
@@ -61,7 +62,8 @@ fn without_messages_the_time_limit_ends_the_sleep() {
 #[test]
 fn a_thread_waits_while_others_take_the_messages_until_the_queue_is_closed() {
     let (sender, receiver) = queue();
-    let never = Instant::now() + Duration::from_secs(3_600);
+    let start = Instant::now();
+    let never = start + Duration::from_secs(3_600);
     let mut taken = Vec::new();
     thread::scope(|scope| {
         let waiting = scope.spawn(|| receiver.wait(never));

@@ -15,8 +15,7 @@ use crate::util::cluster::{Cluster, Kind};
 use crate::util::disks::Disks;
 use crate::util::http::http_get;
 use crate::util::metrics::Page;
-use crate::util::process::until_ok;
-use crate::util::wait::eventually;
+use crate::util::wait::{PATIENCE, eventually};
 use crate::util::watch::Watch;
 
 const LOG: &str = "/member/wal";
@@ -24,7 +23,6 @@ const STORE: &str = "/member/snap";
 const EVERYTHING: &str = "/member";
 /// The TTL of the lease that a client renews. Each fault lasts longer.
 const TTL: Duration = Duration::from_secs(10);
-const LIMIT: Duration = Duration::from_secs(60);
 
 struct Stalling {
     cluster: Cluster,
@@ -54,39 +52,26 @@ impl Stalling {
         status.leader == status.header.expect("a header").member_id
     }
 
-    fn leader(&self) -> usize {
-        until_ok(|| (0..self.disks.len()).find(|at| self.leads(*at)).ok_or("no leader".to_owned()))
-    }
-
     fn get(&self, at: usize, path: &str) -> (u16, String) {
         http_get(&self.cluster.members[at].client_url(), path).unwrap_or_else(|| panic!("{path} hangs"))
     }
 
-    /// Repeats a put until it is acknowledged.
-    fn put(&self, at: usize, key: &str, lease: i64) {
-        let client = self.cluster.client(at);
-        let put = PutRequest { key: key.to_owned().into(), lease, ..Default::default() };
-        until_ok(|| client.put(put.clone()).map_err(|status| status.to_string()));
-    }
-
     fn has(&self, at: usize, key: &str) -> bool {
-        let client = self.cluster.client(at);
-        let range = RangeRequest { key: key.to_owned().into(), ..Default::default() };
-        until_ok(|| client.range(range.clone()).map_err(|status| status.to_string())).count == 1
+        self.cluster.value(at, key).is_some()
     }
 
     /// Puts a key with a new lease, and returns the lease.
-    fn put_leased(&self, at: usize, key: &str, ttl: Duration) -> i64 {
+    fn lease_key(&self, at: usize, key: &str, ttl: Duration) -> i64 {
         let client = self.cluster.client(at);
         let grant = LeaseGrantRequest { ttl: ttl.as_secs() as i64, id: 0 };
-        let lease = until_ok(|| client.lease_grant(grant).map_err(|status| status.to_string())).id;
-        self.put(at, key, lease);
+        let lease = eventually("a lease", || client.lease_grant(grant)).id;
+        self.cluster.set_leased(at, key, "", lease);
         lease
     }
 
     /// Runs `fault` while a client renews a lease at this member, and checks that the lease survives.
     fn with_renewed_lease(&self, at: usize, fault: impl FnOnce(&Renewals)) {
-        let (lease, url) = (self.put_leased(at, "renewed", TTL), self.cluster.members[at].client_url());
+        let (lease, url) = (self.lease_key(at, "renewed", TTL), self.cluster.members[at].client_url());
         let renewals = Renewals { began: Instant::now(), count: AtomicU32::new(0), is_over: AtomicBool::new(false) };
         std::thread::scope(|scope| {
             scope.spawn(|| renewals.run(&Client::connect(&url), lease));
@@ -168,13 +153,13 @@ impl Drop for Ends<'_> {
 
 fn check_hung_leader(part: &str, lag: Lag) {
     let stalling = Stalling::start(&[&[], &[], &[]]);
-    let leader = stalling.leader();
+    let leader = stalling.cluster.leader();
     let other = (leader + 1) % 3;
     stalling.with_renewed_lease(other, |renewals| {
         stalling.disks[leader].hang(part);
-        stalling.put_leased(other, "abandoned", Duration::from_secs(5));
-        eventually("another member leads", || !stalling.leads(leader) && stalling.leader() != leader);
-        stalling.put(other, "during", 0);
+        stalling.lease_key(other, "abandoned", Duration::from_secs(5));
+        eventually("another member leads", || !stalling.leads(leader) && stalling.cluster.leader() != leader);
+        stalling.cluster.set(other, "during", "");
         eventually("an abandoned lease expires", || !stalling.has(other, "abandoned"));
         stalling.wait_for_lag(leader, lag);
         renewals.outlast_ttl();
@@ -196,12 +181,12 @@ fn a_leader_whose_store_hangs_is_replaced() {
 #[test]
 fn slow_disks_everywhere_cause_no_storm_of_elections() {
     let stalling = Stalling::start(&[&[], &[], &[]]);
-    let follower = (stalling.leader() + 1) % 3;
+    let follower = (stalling.cluster.leader() + 1) % 3;
     stalling.with_renewed_lease(follower, |renewals| {
         let term = stalling.status(follower).raft_term;
         stalling.disks.iter().for_each(|disks| disks.slow_down(EVERYTHING, Duration::from_secs(2)));
         while renewals.began.elapsed() < TTL {
-            stalling.put(follower, "slowly", 0);
+            stalling.cluster.set(follower, "slowly", "");
         }
         renewals.outlast_ttl();
         // A busy machine may cause an election by itself. A leader that yields at each write would cause more.
@@ -228,7 +213,7 @@ fn a_single_member_keeps_its_leadership_and_its_leases() {
 
 #[test]
 fn reads_that_wait_for_the_disk_delay_neither_pages_nor_keep_alives() {
-    let mut stalling = Stalling::start(&[&[]]);
+    let mut stalling = Stalling::start(&[&["--unsafe-no-fsync"]]);
     // More than the store's own cache takes.
     let keys = (0..400).map(|number| format!("k{number}"));
     let client = stalling.cluster.client(0);
@@ -258,13 +243,13 @@ fn reads_that_wait_for_the_disk_delay_neither_pages_nor_keep_alives() {
 fn a_follower_whose_disk_hangs_says_so_and_does_not_grow() {
     let quick: &[&str] = &["--unsafe-no-fsync"];
     let stalling = Stalling::start(&[quick; 3]);
-    let leader = stalling.leader();
+    let leader = stalling.cluster.leader();
     let follower = (leader + 1) % 3;
     let member = &stalling.cluster.members[follower];
     let [mut wants_leader, mut patient] = [true, false].map(|wants_leader| {
         let mut watch = Watch::open_with(&member.client_url(), wants_leader);
         watch.create(WatchCreateRequest { key: "last".into(), ..Default::default() });
-        assert!(watch.next(LIMIT).expect("a response").expect("a watch").created);
+        assert!(watch.next(PATIENCE).expect("a response").expect("a watch").created);
         watch
     });
     let before = member.resident_bytes();
@@ -272,20 +257,20 @@ fn a_follower_whose_disk_hangs_says_so_and_does_not_grow() {
     let client = stalling.cluster.client(leader);
     let put = PutRequest { key: "large".into(), value: vec![b'x'; 1 << 20].into(), ..Default::default() };
     for _ in 0..160 {
-        until_ok(|| client.put(put.clone()).map_err(|status| status.to_string()));
+        eventually("a put", || client.put(put.clone()));
     }
-    stalling.put(leader, "last", 0);
+    stalling.cluster.set(leader, "last", "");
     stalling.wait_for_lag(follower, Lag::Log);
     let report: Value = serde_json::from_str(&stalling.get(follower, "/status.json").1).expect("JSON");
     let lags = report["members"].as_array().expect("members").iter().filter_map(|one| one["lag_entries"].as_u64());
     assert!(lags.max() > Some(50), "{report}");
-    let ended = wants_leader.next(LIMIT).expect("an end").expect_err("an error");
+    let ended = wants_leader.next(PATIENCE).expect("an end").expect_err("an error");
     assert_eq!(ended.message(), "etcdserver: no leader");
     let grown = member.peak_resident_bytes().saturating_sub(before);
     assert!(grown <= 128 << 20, "the follower has grown by {} MiB", grown >> 20);
 
     stalling.repair(follower);
-    assert_eq!(patient.next(LIMIT).expect("a response").expect("an event").events.len(), 1);
+    assert_eq!(patient.next(PATIENCE).expect("a response").expect("an event").events.len(), 1);
 }
 
 #[test]
@@ -293,7 +278,7 @@ fn a_preferred_member_leads_while_it_is_healthy() {
     let stalling = Stalling::start(&[&[], &["--leader-priority=1"], &["--leader-priority=2"]]);
     eventually("the highest priority leads", || stalling.leads(2));
     stalling.disks[2].hang(LOG);
-    stalling.put(0, "during", 0);
+    stalling.cluster.set(0, "during", "");
     eventually("the next priority leads", || stalling.leads(1));
     stalling.wait_for_lag(2, Lag::Log);
     assert!(!stalling.leads(2));

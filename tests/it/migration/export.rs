@@ -10,28 +10,21 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use lockstep::proto::etcdserverpb::{CompactionRequest, MemberListRequest, PutRequest, StatusRequest, StatusResponse};
+use lockstep::proto::etcdserverpb::{CompactionRequest, MemberListRequest, PutRequest, StatusResponse};
 
 use crate::migration::mixed::start::{clients, lead};
 use crate::recovery::snapshot::{State, fill};
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
+use crate::util::ctl::Ctl;
 use crate::util::oracle::Etcd;
+use crate::util::process;
 use crate::util::soak;
 use crate::util::volume::Volume;
 use crate::util::wait::eventually;
 
-fn status(cluster: &Cluster, i: usize) -> StatusResponse {
-    eventually("status", || cluster.client(i).status(StatusRequest {}))
-}
-
-fn put(cluster: &Cluster, i: usize, key: &str) {
-    let put = PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-    eventually(key, || cluster.client(i).put(put.clone()));
-}
-
 /// Stops a member, converts its data directory with `words`, and starts the other program with the result.
 fn convert(cluster: &mut Cluster, i: usize, to: Kind, words: [&str; 3]) {
-    let before = status(cluster, i);
+    let before = cluster.status(i);
     cluster.members[i].kill();
     let from = cluster.members[i].data_dir.clone();
     let made = from.with_extension(words[0]);
@@ -41,7 +34,7 @@ fn convert(cluster: &mut Cluster, i: usize, to: Kind, words: [&str; 3]) {
     lockstepctl(&[command, flag, from.as_os_str(), to_flag, made.as_os_str()]).expect("it is converted");
     cluster.members[i].switch_to(to, &made);
     cluster.members[i].restart();
-    let after = status(cluster, i);
+    let after = cluster.status(i);
     let ids = |status: &StatusResponse| status.header.map(|header| (header.cluster_id, header.member_id));
     assert_eq!(ids(&after), ids(&before), "{to:?}");
     assert!(after.raft_term >= before.raft_term && after.raft_index >= before.raft_index, "{before:?}, {after:?}");
@@ -49,7 +42,7 @@ fn convert(cluster: &mut Cluster, i: usize, to: Kind, words: [&str; 3]) {
 
 /// Waits until all members have the same data, and returns it.
 fn agreed(cluster: &Cluster, what: &str) -> State {
-    put(cluster, 0, what);
+    cluster.set(0, what, "v");
     let states = || -> Vec<State> {
         // A linearizable read waits until the member has applied everything.
         (0..cluster.members.len()).map(|i| State::of(&cluster.client(i))).collect()
@@ -82,12 +75,12 @@ fn members_of_a_cluster_go_to_lockstep_and_back() {
         fill(&cluster.client(0), 1_000);
         for i in [1, 2] {
             convert(&mut cluster, i, Kind::Lockstepd, IMPORT);
-            (0..50).for_each(|n| put(&cluster, i, &format!("{i}/{n}")));
+            (0..50).for_each(|n| cluster.set(i, format!("{i}/{n}"), "v"));
         }
         agreed(&cluster, "with two members of Lockstep");
         for i in [1, 2] {
             convert(&mut cluster, i, Kind::Etcd(release), EXPORT);
-            (0..50).for_each(|n| put(&cluster, i, &format!("{i}/{n} again")));
+            (0..50).for_each(|n| cluster.set(i, format!("{i}/{n} again"), "v"));
         }
         agreed(&cluster, "back");
         cluster.members.iter_mut().for_each(|member| member.restart());
@@ -103,11 +96,11 @@ fn a_member_can_go_to_lockstep_twice() {
         convert(&mut cluster, i, Kind::Lockstepd, IMPORT);
     }
     lead(&clients(&cluster), 2);
-    (0..50).for_each(|n| put(&cluster, 1, &format!("first {n}")));
+    (0..50).for_each(|n| cluster.set(1, format!("first {n}"), "v"));
     convert(&mut cluster, 1, Kind::Etcd(Etcd::V37), EXPORT);
     lead(&clients(&cluster), 2);
     convert(&mut cluster, 1, Kind::Lockstepd, IMPORT);
-    (0..50).for_each(|n| put(&cluster, 1, &format!("second {n}")));
+    (0..50).for_each(|n| cluster.set(1, format!("second {n}"), "v"));
     agreed(&cluster, "twice");
 }
 
@@ -117,14 +110,13 @@ fn a_killed_cluster_continues_with_etcd() {
     if Etcd::V37.program("etcd").is_none() {
         return;
     }
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(3, &[STEADY]);
     fill(&cluster.client(0), 1_000);
     // Hashes are comparable only if every store has committed the compaction, which a stop does.
     agreed(&cluster, "before");
     cluster.members.iter_mut().for_each(|member| _ = member.terminate());
-    cluster.members.iter_mut().for_each(|member| member.spawn());
-    cluster.members.iter_mut().for_each(|member| member.wait_ready());
-    (0..20).for_each(|_| put(&cluster, 0, "before"));
+    cluster.start_all();
+    (0..20).for_each(|_| cluster.set(0, "before", "v"));
     let before = agreed(&cluster, "before");
     cluster.members.iter_mut().for_each(|member| member.kill());
     for member in &mut cluster.members {
@@ -157,7 +149,7 @@ fn a_killed_cluster_continues_with_etcd() {
 
 #[test]
 fn what_etcd_could_not_continue_is_refused() {
-    let mut cluster = Cluster::start_with(Kind::Lockstepd, 1, &["--enable-v2"]).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &["--enable-v2"]);
     fill(&cluster.client(0), 200);
     let dir = cluster.members[0].data_dir.clone();
     let made = cluster.dir().join("made");
@@ -204,7 +196,7 @@ fn what_etcd_could_not_continue_is_refused() {
 
 #[test]
 fn an_export_needs_enough_space() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     for n in 0..16 {
         let put = PutRequest { key: format!("{n}").into(), value: vec![b'v'; 1 << 20].into(), ..Default::default() };
         cluster.client(0).put(put).expect("a put");
@@ -214,7 +206,7 @@ fn an_export_needs_enough_space() {
     cluster.members[0].terminate();
     let Some(volume) = Volume::tmpfs(&cluster.dir().join("small"), 8) else { return };
     let (from, made) = (&cluster.members[0].data_dir, volume.dir.join("made"));
-    let program = env!("CARGO_BIN_EXE_lockstepctl").to_owned();
+    let program = text(&process::lockstepctl()).to_owned();
     let words =
         [program, "export".into(), "--data-dir".into(), text(from).into(), "--to-etcd".into(), text(&made).into()];
     let words = [volume.prefix(), words.to_vec()].concat();
@@ -226,15 +218,14 @@ fn an_export_needs_enough_space() {
 
 #[test]
 fn an_export_tells_the_size_that_counts_for_the_quota_of_etcd() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let put = PutRequest { key: "k".into(), value: vec![b'v'; 1 << 20].into(), ..Default::default() };
     cluster.client(0).put(put).expect("a put");
     cluster.members[0].terminate();
     let made = cluster.dir().join("made");
-    let words = ["export", "--data-dir", text(&cluster.members[0].data_dir), "--to-etcd", text(&made)];
-    let done = Command::new(env!("CARGO_BIN_EXE_lockstepctl")).args(words).output().expect("the program runs");
+    let done = Ctl::within(cluster.dir()).run("export --data-dir m0.etcd --to-etcd made");
     let bytes = made.join("member/snap/db").metadata().expect("a database").len();
-    assert!(String::from_utf8_lossy(&done.stderr).contains(&format!("({bytes} bytes) against its quota")), "{done:?}");
+    assert!(done.stderr.contains(&format!("({bytes} bytes) against its quota")), "{}", done.stderr);
 }
 
 fn text(path: &Path) -> &str {
@@ -248,7 +239,7 @@ fn run(from: &Path, made: &Path, more: &[&str]) -> Result<String, String> {
 
 /// Runs `lockstepctl`. Returns standard output, or standard error if the program failed.
 fn lockstepctl(words: &[&OsStr]) -> Result<String, String> {
-    let done = Command::new(env!("CARGO_BIN_EXE_lockstepctl")).args(words).output().expect("the program runs");
+    let done = Command::new(process::lockstepctl()).args(words).output().expect("the program runs");
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     if done.status.success() { Ok(text(&done.stdout)) } else { Err(text(&done.stderr)) }
 }

@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use lockstep::member::auth::Auth;
 use lockstep::member::boot::STORE_PATH;
@@ -23,15 +22,19 @@ use lockstep::offline::directory::Unfinished;
 use lockstep::os::disk::{DirLock, RealDisk};
 use lockstep::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, Member, MemberAddRequest, MemberListRequest, MemberRemoveRequest,
-    PutRequest, StatusRequest,
+    StatusRequest,
 };
 
 use crate::cluster::membership::settle;
+use crate::migration::mixed::with_users;
 use crate::recovery::snapshot::{State, fill};
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
+use crate::util::ctl::Ctl;
 use crate::util::oracle::Etcd;
+use crate::util::request::put;
 use crate::util::soak;
+use crate::util::wait::eventually;
 
 /// An etcd is killed under load, and its data directory is imported. The cases differ in whether the write-ahead
 /// log refers to a snapshot, and in whether its last record is torn.
@@ -94,7 +97,9 @@ fn a_killed_etcd_is_imported_with_its_data() {
 #[test]
 fn a_cluster_is_imported_member_by_member() {
     for release in soak::cases([Etcd::V35Newest], [Etcd::V34]) {
-        let Some(mut cluster) = Cluster::start_with(Kind::Etcd(release), 3, &["--snapshot-count=500"]) else { return };
+        let Some(mut cluster) = Cluster::start_with(Kind::Etcd(release), 3, &["--snapshot-count=500", STEADY]) else {
+            return;
+        };
         let acknowledged = work_and_die(&mut cluster);
         let before: Vec<PathBuf> = (0..3).map(|i| copied(&cluster, i)).collect();
         for kind in [cluster.kind, Kind::Lockstepd] {
@@ -106,8 +111,7 @@ fn a_cluster_is_imported_member_by_member() {
                     member.switch_to(kind, &made);
                 }
             }
-            cluster.members.iter_mut().for_each(|member| member.spawn());
-            cluster.members.iter_mut().for_each(|member| member.wait_ready());
+            cluster.start_all();
             let states: Vec<State> = (0..3).map(|i| State::of(&cluster.client(i))).collect();
             assert!(states.iter().all(|state| *state == states[0]), "{release:?}, {kind:?}");
             check_acknowledged(&states[0], &acknowledged);
@@ -132,7 +136,7 @@ fn data_that_cannot_be_imported_is_refused() {
     refused(&dir, &made, &[], "is in use by a running etcd: stop it");
     let hash = lockstepctl(&["hashkv".as_ref(), dir.join("member/snap/db").as_os_str()]).expect_err("it runs");
     assert!(hash.contains("member/snap/db is in use by a running etcd"), "{hash}");
-    let mut ours = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut ours = Cluster::lockstep(1, &[]);
     ours.members[0].terminate();
     let data_dir = &ours.members[0].data_dir;
     refused(data_dir, &made, &[], "holds a log of lockstepd");
@@ -170,14 +174,8 @@ fn data_that_cannot_be_imported_is_refused() {
         refused(&broken(name, change), &made, &[], expected);
     }
 
-    let Some(auth) = Cluster::start(Kind::Etcd(Etcd::V35Newest), 1) else { return };
-    let etcdctl = Etcd::V35Newest.program("etcdctl").expect("its server is installed");
-    for words in [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
-        let endpoint = format!("--endpoints={}", auth.members[0].client_url());
-        let done = Command::new(&etcdctl).arg(endpoint).args(words).output().expect("etcdctl");
-        assert!(done.status.success(), "{words:?}: {done:?}");
-    }
-    let mut auth = auth;
+    let Some(mut auth) = Cluster::start(Kind::Etcd(Etcd::V35Newest), 1) else { return };
+    with_users(&auth, 0);
     auth.members[0].kill();
     let users = |made: &Path| {
         let disk = Arc::new(RealDisk::new(made).expect("a directory"));
@@ -198,8 +196,9 @@ fn data_that_cannot_be_imported_is_refused() {
     assert_eq!(users(&restored), revision);
 }
 
-const WRITERS: usize = 4;
-const KEYS: i64 = 500;
+/// Concurrent writes share an fsync.
+const WRITERS: usize = 20;
+const KEYS: i64 = 100;
 
 /// Writes keys and leases, compacts the store, and kills the cluster while several clients write. Returns, for each
 /// client, the number of its last acknowledged write. Writes are counted from 0.
@@ -208,7 +207,7 @@ fn work_and_die(cluster: &mut Cluster) -> Vec<i64> {
     fill(&client, 2_000);
     for at in 0..20 {
         let id = client.lease_grant(LeaseGrantRequest { id: 1_000 + at, ttl: 9_000 }).expect("a lease").id;
-        client.put(put(&format!("leased{at}"), "v", id)).expect("a put");
+        client.set_leased(format!("leased{at}"), "v", id);
         if at % 3 == 0 {
             client.lease_revoke(LeaseRevokeRequest { id }).expect("a revocation");
         }
@@ -221,7 +220,7 @@ fn work_and_die(cluster: &mut Cluster) -> Vec<i64> {
             scope.spawn(move || {
                 for at in 0.. {
                     let key = format!("writer{writer}/{}", at % KEYS);
-                    if client.put(put(&key, &at.to_string(), 0)).is_err() {
+                    if client.put(put(&key, at.to_string())).is_err() {
                         return;
                     }
                     last.store(at, Ordering::Relaxed);
@@ -229,8 +228,8 @@ fn work_and_die(cluster: &mut Cluster) -> Vec<i64> {
                 }
             });
         }
-        while written.load(Ordering::Relaxed) < 5_000 {
-            std::thread::sleep(Duration::from_millis(5));
+        for count in (500..=5_000).step_by(500) {
+            eventually("writes are acknowledged", || written.load(Ordering::Relaxed) >= count);
         }
         for i in (0..cluster.members.len()).rev() {
             cluster.members[i].kill();
@@ -246,10 +245,6 @@ fn check_acknowledged(state: &State, acknowledged: &[i64]) {
         let value: i64 = std::str::from_utf8(&found.value).expect("text").parse().expect("a number");
         assert!(value >= *last, "{key} is {value}, and {last} was acknowledged");
     }
-}
-
-fn put(key: &str, value: &str, lease: i64) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), lease, ..Default::default() }
 }
 
 fn members(client: &Client) -> Vec<Member> {
@@ -270,7 +265,7 @@ fn run(from: &Path, made: &Path, more: &[&str]) -> Result<String, String> {
 
 /// Runs `lockstepctl`. Returns standard output and standard error together, as an error if the program failed.
 fn lockstepctl(words: &[&OsStr]) -> Result<String, String> {
-    let done = Command::new(env!("CARGO_BIN_EXE_lockstepctl")).args(words).output().expect("the program runs");
+    let done = Ctl::within(&std::env::temp_dir()).command("").args(words).output().expect("the program runs");
     let said = [done.stdout, done.stderr].concat();
     let said = String::from_utf8_lossy(&said).into_owned();
     if done.status.success() { Ok(said) } else { Err(said) }
@@ -284,7 +279,7 @@ fn copied(cluster: &Cluster, i: usize) -> PathBuf {
 }
 
 fn copy_dir(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp");
+    let copied = Command::new("cp").args(["-a", "--sparse=always"]).arg(from).arg(to).status().expect("cp");
     assert!(copied.success(), "{} to {}", from.display(), to.display());
 }
 

@@ -7,12 +7,12 @@ use lockstep_server::config::proxy::Mode;
 
 use super::{check_cluster, discover_with};
 use crate::config::flags::complaint;
-use crate::proxy::v2::until;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
 use crate::util::process::lockstepd;
+use crate::util::wait::eventually;
 use crate::v2::client::ask;
 
 /// Starts a discovery service. Returns it with the URL of the directory of its tokens.
@@ -42,7 +42,7 @@ fn three_members_form_a_cluster_and_the_fourth_becomes_a_proxy() {
         cluster.members[0].kill();
         cluster.members[0].spawn();
         let count = || cluster.members[0].log().matches("waiting for peers").count();
-        until("the member waits", || (count() > waits).then_some(()));
+        eventually("the member waits", || count() > waits);
         waits = count();
     }
     let mut fourth = cluster.members.pop().expect("the fourth member");
@@ -62,13 +62,13 @@ fn three_members_form_a_cluster_and_the_fourth_becomes_a_proxy() {
 
     let data_dir = fourth.data_dir.with_file_name("late.etcd");
     fourth.switch_to(Kind::Lockstepd, &data_dir);
-    fourth.args_mut().push("--discovery-fallback=exit".to_owned());
+    fourth.add_flags(&["--discovery-fallback=exit"]);
     fourth.spawn();
     assert!(!fourth.wait_end().success());
     assert!(fourth.log().contains("failed to join discovery cluster (discovery: cluster is full)"), "{}", fourth.log());
 
     // A proxy can find its cluster in the same way. Then the members do not need the service any more.
-    fourth.args_mut().push("--proxy=readonly".to_owned());
+    fourth.add_flags(&["--proxy=readonly"]);
     fourth.restart();
     assert_eq!(ask(&own, "PUT", "/v2/keys/a", "value=1").status, 501);
     drop(service);

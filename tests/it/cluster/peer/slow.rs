@@ -11,7 +11,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use super::{Node, PATIENCE, message, until};
+use super::{Node, message};
+use crate::util::wait::{PATIENCE, eventually_async};
 
 /// The message takes more than six seconds, which is longer than the time limits of the transport.
 #[tokio::test]
@@ -26,7 +27,7 @@ async fn a_large_message_arrives_in_parts_by_stream_and_by_post() {
         let entries = vec![Entry { data: Some(vec![1; 1_000_000].into()), ..Entry::default() }];
         let (large, failures) = (Message { entries, ..message(MessageType::MsgProp, 1, 2) }, a.unreachable());
         a.transport.send(vec![large.clone()]);
-        until("the large message", || b.received().contains(&large)).await;
+        eventually_async("the large message", async || b.received().contains(&large)).await;
         assert!(b.recorder.parts.load(Ordering::SeqCst) > 10, "streams: {has_streams}");
         assert_eq!(a.unreachable(), failures, "streams: {has_streams}");
     };

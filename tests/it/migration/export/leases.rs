@@ -11,7 +11,7 @@ use lockstep::proto::etcdserverpb::*;
 use lockstep::proto::leasepb::Lease;
 use prost::Message;
 
-use super::{convert, put};
+use super::convert;
 use crate::recovery::snapshot::{restore, save};
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
@@ -24,8 +24,8 @@ const REMAINING_S: i64 = 1_000;
 
 /// A member with a lease that has a checkpoint. A leader would write that only after five minutes.
 fn with_checkpoint() -> Cluster {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("our program");
-    put(&cluster, 0, "k");
+    let mut cluster = Cluster::lockstep(1, &[]);
+    cluster.set(0, "k", "v");
     let member = &mut cluster.members[0];
     member.terminate();
     {

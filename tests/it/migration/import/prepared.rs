@@ -13,7 +13,7 @@ use lockstep::proto::etcdserverpb::{
 };
 use serde_json::{Value, json};
 
-use super::{copied, copy_dir, lockstepctl, put, run};
+use super::{copied, copy_dir, lockstepctl, run};
 use crate::auth::users::with_alice;
 use crate::cluster::membership::settle;
 use crate::recovery::snapshot::{State, fill};
@@ -49,7 +49,7 @@ fn a_prepared_import_has_the_same_result() {
         v2(2);
         change(&client, 2);
         for value in 0..100 {
-            client.put(put("often", &value.to_string(), 0)).expect("a put");
+            client.set("often", value.to_string());
         }
         fill(&client, 300);
         cluster.members[0].kill();
@@ -84,7 +84,7 @@ fn change(client: &Client, round: u16) {
     let [_, gone] = [1, 2].map(|id| {
         let id =
             client.lease_grant(LeaseGrantRequest { id: i64::from(round) * 10 + id, ttl: 9_000 }).expect("a lease").id;
-        client.put(put(&format!("held{id}"), "v", id)).expect("a put");
+        client.set_leased(format!("held{id}"), "v", id);
         id
     });
     client.lease_revoke(LeaseRevokeRequest { id: gone }).expect("a revocation");
@@ -117,7 +117,7 @@ impl Contents {
 /// The log of an exported member begins after its last entry, so it lacks all entries after the preparation.
 #[test]
 fn a_preparation_that_does_not_fit_is_not_used() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let (url, dir) = (cluster.members[0].client_url(), cluster.dir().to_owned());
     fill(&cluster.client(0), 200);
     let prepared = dir.join("prepared");
@@ -180,7 +180,7 @@ fn a_preparation_that_does_not_fit_is_not_used() {
 
 #[test]
 fn a_prepared_directory_is_no_member() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("lockstepd is built");
+    let mut cluster = Cluster::lockstep(1, &[]);
     let (url, dir) = (cluster.members[0].client_url(), cluster.dir().to_owned());
     fill(&cluster.client(0), 100);
     let made = dir.join("made");

@@ -106,7 +106,7 @@ fn both_ways(release: oracle::Etcd) {
     let mut compacted = 0;
     for round in 0..3 {
         for key in 0..10 {
-            put_many(&client, &format!("later{key}/{round}"), 100);
+            write_batch(&client, &format!("later{key}/{round}"), 100);
         }
         let everything = DeleteRangeRequest { key: "a".into(), range_end: "k".into(), ..Default::default() };
         client.delete_range(everything).expect("a deletion");
@@ -125,24 +125,24 @@ fn both_ways(release: oracle::Etcd) {
 /// Returns the compaction revision, and all keys at this revision and at two later ones.
 fn fill(client: &Client) -> (i64, Vec<(i64, Vec<KeyValue>)>) {
     for batch in 0..40 {
-        put_many(client, &format!("key{batch:03}"), 100);
+        write_batch(client, &format!("key{batch:03}"), 100);
     }
     for (key, len) in [("big", 700 << 10), ("big", 1 << 20), ("page", 4_096), ("empty", 0)] {
-        put(client, key, len, 0);
+        client.set(key, "v".repeat(len));
     }
     for id in [7, 1 << 40, i64::MAX - 1] {
         let granted = client.lease_grant(LeaseGrantRequest { id, ttl: 3_600 }).expect("a lease").id;
-        put(client, &format!("leased{id}"), 10, granted);
+        client.set_leased(format!("leased{id}"), "v".repeat(10), granted);
     }
     delete(client, "key010", "key012");
-    put_many(client, "key011", 50);
+    write_batch(client, "key011", 50);
     let compacted = compact(client);
-    put_many(client, "key020", 100);
+    write_batch(client, "key020", 100);
     delete(client, "key030", "key031");
     let between = range(client, 0);
     let revision = client.range(all(0)).expect("a range").header.expect("a header").revision;
     delete(client, "big", "");
-    put(client, "empty", 3, 0);
+    client.set("empty", "v".repeat(3));
     let newest = client.range(all(0)).expect("a range").header.expect("a header").revision;
     (compacted, vec![(compacted, range(client, compacted)), (revision, between), (newest, range(client, 0))])
 }
@@ -153,22 +153,17 @@ fn compact(client: &Client) -> i64 {
     let newest = client.range(all(0)).expect("a range").header.expect("a header").revision;
     // etcd releases differ in whether they keep a deletion at the compaction revision. This put ensures that there
     // is none at that revision.
-    put(client, "before", 1, 0);
+    client.set("before", "v");
     client.compact(CompactionRequest { revision: newest + 1, physical: true }).expect("a compaction");
     newest + 1
 }
 
-fn put_many(client: &Client, prefix: &str, count: usize) {
+fn write_batch(client: &Client, prefix: &str, count: usize) {
     let put = |at: usize| {
         let (key, value) = (format!("{prefix}/{at}").into(), "v".repeat(at * 5).into());
         RequestOp { request: Some(Request::RequestPut(PutRequest { key, value, ..Default::default() })) }
     };
     client.txn(TxnRequest { success: (0..count).map(put).collect(), ..Default::default() }).expect("a txn");
-}
-
-fn put(client: &Client, key: &str, len: usize, lease: i64) {
-    let (key, value) = (key.to_owned().into(), "v".repeat(len).into());
-    client.put(PutRequest { key, value, lease, ..Default::default() }).expect("a put");
 }
 
 fn delete(client: &Client, key: &str, range_end: &str) {
@@ -263,7 +258,7 @@ fn restore(release: oracle::Etcd, path: &Path) -> Option<Cluster> {
 
 fn etcdctl(release: oracle::Etcd) -> Option<Command> {
     let mut command = Command::new(release.program("etcdctl")?);
-    command.env("ETCDCTL_API", "3");
+    command.env("ETCDCTL_API", "3").args(["--dial-timeout=30s", "--command-timeout=30s"]);
     Some(command)
 }
 

@@ -66,8 +66,8 @@ fn either_meta_page_is_sufficient() {
         assert!(read(file).expect("the other one") == buckets, "meta page {broken}");
     }
     let mut newer = file.clone();
-    put_u64(&mut newer, SIZE + 16 + 48, 9);
-    put_u64(&mut newer, SIZE + 16 + 16, 77);
+    write_u64(&mut newer, SIZE + 16 + 48, 9);
+    write_u64(&mut newer, SIZE + 16 + 16, 77);
     seal(&mut newer, 1);
     assert!(read(newer).expect_err("the newer one").to_string().contains("it refers to page 77"));
 }
@@ -226,14 +226,14 @@ fn file(root: Vec<u8>, pages: &[Vec<u8>]) -> Bytes {
     file.extend(pages.iter().flatten());
     let count = (file.len() / SIZE) as u64;
     for meta in [0, 1] {
-        put_u64(&mut file, meta * SIZE + 16 + 16, 3);
-        put_u64(&mut file, meta * SIZE + 16 + 40, count);
+        write_u64(&mut file, meta * SIZE + 16 + 16, 3);
+        write_u64(&mut file, meta * SIZE + 16 + 40, count);
         seal(&mut file, meta);
     }
     file.into()
 }
 
-fn put_u64(file: &mut [u8], at: usize, number: u64) {
+fn write_u64(file: &mut [u8], at: usize, number: u64) {
     file[at..at + 8].copy_from_slice(&number.to_le_bytes());
 }
 
@@ -243,5 +243,5 @@ fn seal(file: &mut [u8], meta: usize) {
     let checksum = file[at..at + 56]
         .iter()
         .fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
-    put_u64(file, at + 56, checksum);
+    write_u64(file, at + 56, checksum);
 }

@@ -3,17 +3,19 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep::proto::etcdserverpb::*;
 use serde_json::Value;
 
-use super::{import, put, with_users};
-use crate::util::cluster::{Cluster, Kind};
+use super::{import, with_users};
+use crate::util::cluster::{Cluster, Kind, STEADY};
+use crate::util::ctl::Ctl;
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
 use crate::util::port::Port;
+use crate::util::process::lockstepctl;
+use crate::util::search::positions;
 use crate::util::wait::eventually;
 
 /// A cluster, and what the check says about it.
@@ -37,7 +39,7 @@ pub(super) fn check(cluster: &Cluster, with: &[&str]) -> (Option<i32>, String) {
 }
 
 fn run(endpoints: &str, with: &[&str]) -> (Option<i32>, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
+    let mut command = Command::new(lockstepctl());
     command.arg("--endpoints").arg(endpoints).args(["import", "--check"]).args(with);
     let done = command.output().expect("the program runs");
     (done.status.code(), String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned())
@@ -45,19 +47,14 @@ fn run(endpoints: &str, with: &[&str]) -> (Option<i32>, String) {
 
 fn play(case: &Case) {
     let Some(mut cluster) = Cluster::start_with(Kind::Etcd(case.release), case.members, case.flags) else { return };
-    put(&cluster, 0, "before");
+    cluster.set(0, "before", "v");
     (case.arrange)(&mut cluster);
     // Followers learn about some changes a moment later.
-    let deadline = Instant::now() + Duration::from_secs(30);
-    loop {
+    eventually(case.name, || {
         let (code, said) = check(&cluster, case.with);
         let missing = case.says.iter().find(|part| !said.contains(**part));
-        if code == Some(case.code) && missing.is_none() {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{}: exit code {code:?}, no {missing:?} in\n{said}", case.name);
-        std::thread::sleep(Duration::from_millis(200));
-    }
+        if code == Some(case.code) && missing.is_none() { Ok(()) } else { Err((code, missing, said)) }
+    });
 }
 
 fn raise(cluster: &mut Cluster, alarm: AlarmType) {
@@ -78,9 +75,8 @@ fn fill(cluster: &mut Cluster, bytes: i64) {
     while client.status(StatusRequest {}).expect("a status").db_size < bytes {
         let request = PutRequest { key: format!("{len}").into(), value: "v".repeat(len).into(), ..Default::default() };
         client.put(request).expect("a put");
-        // The next ones are small, so that the size does not jump over the quota. etcd updates it every 100 ms.
+        // The next ones are small, so that the size does not jump over the quota. etcd updates it at each commit.
         len = if len > 20_000 { 20_000 } else { len - 1 };
-        std::thread::sleep(Duration::from_millis(120));
     }
 }
 
@@ -99,8 +95,7 @@ fn falsify(cluster: &mut Cluster) {
     cluster.members[1].terminate();
     let path = cluster.members[1].data_dir.join("member/snap/db");
     let mut database = std::fs::read(&path).expect("the database");
-    let places: Vec<usize> =
-        (0..database.len() - value.len()).filter(|at| database[*at..].starts_with(value)).collect();
+    let places = positions(&database, value);
     assert!(!places.is_empty(), "the value is not in the database yet");
     places.into_iter().for_each(|at| database[at] = b'T');
     std::fs::write(path, database).expect("the database can be written");
@@ -164,7 +159,7 @@ fn the_check_finds_what_stands_in_the_way() {
         },
         Case {
             name: "little quota is left",
-            flags: &["--quota-backend-bytes=2000000"],
+            flags: &["--quota-backend-bytes=2000000", "--backend-batch-limit=1", STEADY],
             arrange: |cluster| fill(cluster, 1_850_000),
             says: &[" of the quota of 2.0 MB are used: compact"],
             ..FINE
@@ -273,21 +268,15 @@ fn the_check_knows_users() {
             ..FINE
         },
     ];
-    if Etcd::V37.program("etcdctl").is_some() {
-        at_once(&cases, play);
-    }
+    at_once(&cases, play);
 }
 
 /// Follows the check's instructions from the first member to the last.
 #[test]
 fn the_check_leads_through_a_migration() {
-    let Some(mut cluster) = Cluster::start(Kind::Etcd(Etcd::V35), 3) else { return };
-    let ctl = |words: &[&str]| {
-        let done = Command::new(env!("CARGO_BIN_EXE_lockstepctl")).args(words).output().expect("the program runs");
-        assert!(done.status.success(), "{words:?}: {}", String::from_utf8_lossy(&done.stderr));
-    };
+    let Some(mut cluster) = Cluster::start_with(Kind::Etcd(Etcd::V35), 3, &[STEADY]) else { return };
     for exchanged in 0..3 {
-        put(&cluster, exchanged, &format!("{exchanged}"));
+        cluster.set(exchanged, format!("{exchanged}"), "v");
         let found = ready(&cluster);
         let lockstepds =
             found["members"].as_array().expect("members").iter().filter(|one| one["program"] == "lockstepd");
@@ -297,7 +286,7 @@ fn the_check_leads_through_a_migration() {
             assert_eq!(exchanged, 2, "the leader comes last: {found}");
             let (_, said) = check(&cluster, &["--user=it's:secret"]);
             assert!(said.contains(r"--user='it'\''s' move-leader "), "{said}");
-            ctl(&["--endpoints", &cluster.endpoints(), "move-leader", successor]);
+            Ctl::of(&cluster).ok(&format!("move-leader {successor}"));
         }
         let name = found["next"]["member"].as_str().expect("a member");
         let i = cluster.members.iter().position(|member| member.name == name).expect("its name");
@@ -316,17 +305,12 @@ fn the_check_leads_through_a_migration() {
 
 /// Waits until nothing stands in the way of the next step, as a script would.
 fn ready(cluster: &Cluster) -> Value {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
+    eventually("the check passes", || {
         let (code, said) = check(cluster, &["--write-out=json"]);
         let found: Value = serde_json::from_str(&said).unwrap_or_else(|why| panic!("{why}: {said}"));
         assert_eq!(found["ready"].as_bool(), Some(code == Some(0)), "{said}");
-        if code == Some(0) {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "{said}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
+        if code == Some(0) { Ok(found) } else { Err(said) }
+    })
 }
 
 #[test]

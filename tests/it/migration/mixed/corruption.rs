@@ -9,9 +9,10 @@ use tonic::Status;
 
 use super::start::{agree, clients, lead, member_id, mixed, replace, restart};
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Member};
+use crate::util::cluster::{Cluster, Member, STEADY};
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
+use crate::util::search::positions;
 use crate::util::soak;
 use crate::util::wait::eventually;
 
@@ -53,7 +54,7 @@ impl Check {
 fn tamper(data_dir: &Path) {
     let path = data_dir.join("member/snap/db");
     let mut bytes = std::fs::read(&path).expect("a database");
-    let places: Vec<usize> = (0..bytes.len() - VALUE.len()).filter(|at| bytes[*at..].starts_with(VALUE)).collect();
+    let places = positions(&bytes, VALUE);
     assert!(!places.is_empty(), "the database has the value");
     for at in places {
         bytes[at..at + VALUE.len()].copy_from_slice(OTHER);
@@ -89,9 +90,8 @@ fn finds(clients: &[Client], victim: usize, what: &str) {
 }
 
 /// Puts the value, and waits until every member has it.
-fn put_value(cluster: &Cluster) {
-    let put = PutRequest { key: "key".into(), value: VALUE.into(), ..Default::default() };
-    cluster.client(0).put(put).expect("a put");
+fn replicate_value(cluster: &Cluster) {
+    cluster.set(0, "key", VALUE);
     for i in 0..cluster.members.len() {
         let get = RangeRequest { key: "key".into(), ..Default::default() };
         eventually("a member has the value", || {
@@ -110,8 +110,10 @@ fn cases() -> Vec<(Etcd, Check)> {
 #[test]
 fn checks_pass_with_either_kind_leading_and_a_lockstepd_finds_a_corrupt_etcd() {
     at_once(cases(), |(release, check)| {
-        let Some(mut cluster) = mixed(release, &[2], check.flags(release), |_| ()) else { return };
-        put_value(&cluster);
+        let Some(mut cluster) = mixed(release, &[2], &[check.flags(release), &[STEADY]].concat(), |_| ()) else {
+            return;
+        };
+        replicate_value(&cluster);
         let clients = clients(&cluster);
         for leader in [0, 2] {
             let what = format!("{release:?}, {check:?}, {leader} leads");
@@ -134,8 +136,10 @@ fn checks_pass_with_either_kind_leading_and_a_lockstepd_finds_a_corrupt_etcd() {
 #[test]
 fn an_etcd_finds_a_corrupt_lockstepd() {
     at_once(cases(), |(release, check)| {
-        let Some(mut cluster) = mixed(release, &[1], check.flags(release), |_| ()) else { return };
-        put_value(&cluster);
+        let Some(mut cluster) = mixed(release, &[1], &[check.flags(release), &[STEADY]].concat(), |_| ()) else {
+            return;
+        };
+        replicate_value(&cluster);
         replace(&mut cluster, 2, tamper);
         let clients = clients(&cluster);
         lead(&clients, 0);
@@ -150,9 +154,9 @@ fn a_corrupt_member_does_not_start_beside_the_other_kind() {
     // Most starting etcds of 3.5 compare their data with nobody, because they do not know the members yet.
     for release in soak::cases([Etcd::V37], [Etcd::V36]) {
         let Some(mut cluster) = mixed(release, &[2], &[], |_| ()) else { continue };
-        put_value(&cluster);
+        replicate_value(&cluster);
         for i in 0..3 {
-            cluster.members[i].args_mut().push("--feature-gates=InitialCorruptCheck=true".to_owned());
+            cluster.members[i].add_flags(&["--feature-gates=InitialCorruptCheck=true"]);
             cluster.members[i].terminate();
             cluster.members[i].spawn();
             cluster.members[i].wait_ready();
@@ -172,7 +176,7 @@ fn a_corrupt_member_does_not_start_beside_the_other_kind() {
 /// `lockstepd` once refused logins and changes of users during this alarm, which the etcds carried out.
 #[test]
 fn users_log_in_and_are_changed_while_the_alarm_is_raised() {
-    let Some(cluster) = mixed(Etcd::V37, &[2], &["--bcrypt-cost=4"], |_| ()) else { return };
+    let Some(cluster) = mixed(Etcd::V37, &[2], &[STEADY], |_| ()) else { return };
     let mut clients = clients(&cluster);
     lead(&clients, 0);
     super::with_users(&cluster, 0);

@@ -4,8 +4,8 @@ use lockstep::proto::etcdserverpb::*;
 use lockstep_core::member::ops::op;
 
 use super::start::{agree, clients, mixed, replace};
-use super::{nested, put, with_users};
-use crate::util::cluster::{Cluster, Kind};
+use super::{nested, with_users};
+use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::ctl::Ctl;
 use crate::util::oracle::{self, Etcd};
 use crate::util::process;
@@ -14,8 +14,8 @@ use crate::util::wait::eventually;
 #[test]
 fn a_nested_put_of_an_etcd_does_under_the_alarm_what_that_release_does() {
     for (release, is_applied) in [(Etcd::V35, true), (Etcd::V35Newest, false)] {
-        let Some(cluster) = mixed(release, &[2], &[], |_| ()) else { continue };
-        put(&cluster, 2, "before");
+        let Some(cluster) = mixed(release, &[2], &[STEADY], |_| ()) else { continue };
+        cluster.set(2, "before", "v");
         let (clients, action) = (clients(&cluster), alarm_request::AlarmAction::Activate.into());
         clients[2].alarm(AlarmRequest { action, member_id: 1, alarm: AlarmType::Nospace.into() }).expect("an alarm");
         let txn = TxnRequest { success: vec![op(request_op::Request::RequestTxn(nested(0)))], ..Default::default() };
@@ -39,7 +39,7 @@ fn a_member_that_joins_reads_the_log_as_its_etcd_did() {
         eventually("add", || etcd.member_add(add.clone()));
         cluster.members[i].run_as(&process::lockstepd());
         cluster.members[i].restart();
-        put(&cluster, 0, "last");
+        cluster.set(0, "last", "v");
         agree(&clients(&cluster), &format!("{release:?}"));
     }
 }
@@ -76,18 +76,18 @@ fn an_etcd_joins_after_entries_that_it_cannot_apply() {
         if is_added {
             ctl.ok(command);
         }
-        put(&cluster, 0, "last");
+        cluster.set(0, "last", "v");
         cluster.members[i].run_as(&etcd);
         cluster.members[i].spawn();
         let last = RangeRequest { key: "last".into(), serializable: true, ..Default::default() };
-        assert_eq!(eventually(command, || cluster.client(i).range(last.clone())).count, 1, "{command}");
+        eventually(command, || cluster.client(i).range(last.clone()).is_ok_and(|found| found.count == 1));
     }
 }
 
 #[test]
 fn a_password_that_is_only_in_the_log_of_an_etcd_3_4_is_imported() {
     let Some(mut cluster) = Cluster::start(Kind::Etcd(Etcd::V34), 1) else { return };
-    put(&cluster, 0, "before");
+    cluster.set(0, "before", "v");
     cluster.members[0].terminate();
     let path = cluster.members[0].data_dir.join("member/snap/db");
     let database = std::fs::read(&path).expect("a database");

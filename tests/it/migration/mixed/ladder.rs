@@ -1,7 +1,6 @@
 //! Moves a live cluster from etcd to Lockstep and back, one member at a time. Clients write, watch and hold a lease all
 //! the time. They lose no acknowledged write and no event, and only the streams of the exchanged member end.
 
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,11 +20,12 @@ use tonic::{Status, Streaming};
 
 use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::ctl::Ctl;
 use crate::util::load::{Load, client};
 use crate::util::oracle::Etcd;
 use crate::util::skip::soak_only;
 use crate::util::soak;
-use crate::util::wait::eventually;
+use crate::util::wait::{PATIENCE, eventually, eventually_async};
 
 /// The TTL of the lease that is held during the whole move.
 const TTL_S: i64 = 15;
@@ -64,7 +64,7 @@ impl Move {
     /// Starts three etcds with their clients; `None` if this release is not installed. With `is_secured`, they have
     /// TLS between all parties, and users.
     fn start(release: Etcd, is_secured: bool) -> Option<Move> {
-        let mut cluster = Cluster::prepare(Kind::Etcd(release), 3, &["--bcrypt-cost=4"])?;
+        let mut cluster = Cluster::prepare(Kind::Etcd(release), 3, &[])?;
         let authority = is_secured.then(Authority::new);
         let tls = authority.as_ref().map(|authority| {
             let hosts = ["localhost", "127.0.0.1"];
@@ -73,8 +73,7 @@ impl Move {
             let common = authority.issue("client", &[]);
             Arc::new(tls::Client::new(tls::ClientSettings { common, ..Default::default() }).expect("certificates"))
         });
-        cluster.members.iter_mut().for_each(|member| member.spawn());
-        cluster.members.iter_mut().for_each(|member| member.wait_ready());
+        cluster.start_all();
         let mut client = client(cluster.members.iter().map(|member| member.client_url()).collect(), tls);
         let mut load = Load::new();
         if is_secured {
@@ -118,7 +117,7 @@ impl Move {
             };
             if is_expected.load(Ordering::Relaxed) { Ok(()) } else { Err(format!("a watch of member {i}: {why}")) }
         });
-        if has_begun.recv_timeout(Duration::from_secs(60)).is_err() {
+        if has_begun.recv_timeout(PATIENCE).is_err() {
             panic!("no watch on member {i}: {:?}", self.load.runtime.block_on(task));
         }
         Stream { may_end, task }
@@ -145,7 +144,7 @@ impl Move {
             let [ca, cert, key] = [file("ca.pem"), file("client.pem"), file("client-key.pem")];
             let url = self.cluster.members[i].client_url();
             let words = ["--endpoints", &url, "--cacert", &ca, "--cert", &cert, "--key", &key, "--user", "root:secret"];
-            let mut program = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
+            let mut program = Ctl::within(self.cluster.dir()).command("");
             program.args(words).args(["import", "--prepare", "--data-dir"]).arg(&new);
             let done = program.output().expect("the program runs");
             assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
@@ -174,12 +173,8 @@ impl Move {
     }
 
     fn leader(&self) -> usize {
-        let mut found = None;
-        eventually("a member leads", || {
-            found = (0..3).find(|i| self.status(*i).is_some_and(|status| status.leader == own_id(&status)));
-            found.is_some()
-        });
-        found.expect("a member leads")
+        let leads = |i: &usize| self.status(*i).is_some_and(|status| status.leader == own_id(&status));
+        eventually("a member leads", || (0..3).find(leads))
     }
 
     fn status(&self, i: usize) -> Option<StatusResponse> {
@@ -196,7 +191,8 @@ impl Move {
             let mut revision = i64::MAX;
             for client in clients() {
                 // A linearizable read waits until the member has applied all that is committed.
-                let found = client.range_until(client.deadline(), newest.clone()).await.expect(when);
+                let found =
+                    eventually_async(when, async || client.range_until(client.deadline(), newest.clone()).await).await;
                 revision = revision.min(found.header.unwrap_or_default().revision);
             }
             let mut first = None;

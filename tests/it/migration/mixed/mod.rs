@@ -15,18 +15,13 @@ mod versions;
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use lockstep::proto::etcdserverpb::*;
 
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
+use crate::util::process::lockstepctl;
 use crate::util::wait::eventually;
-
-fn put(cluster: &Cluster, i: usize, key: &str) {
-    let put = PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-    eventually(key, || cluster.client(i).put(put.clone()));
-}
 
 /// Adds a `lockstepd` to a cluster of etcds, without starting it.
 fn newcomer(cluster: &mut Cluster, of: &[usize], is_learner: bool) -> usize {
@@ -50,17 +45,17 @@ fn refuses(cluster: &mut Cluster, i: usize, says: &str) {
 /// Checks that these etcds accept writes, before and after a restart.
 fn are_unharmed(cluster: &mut Cluster, etcds: &[usize]) {
     for i in etcds {
-        put(cluster, *i, "after");
+        cluster.set(*i, "after", "v");
         assert!(!cluster.members[*i].log().contains("panic"), "{}", cluster.members[*i].log());
         cluster.members[*i].restart();
-        put(cluster, *i, "after a restart");
+        cluster.set(*i, "after a restart", "v");
     }
 }
 
 #[test]
 fn a_cluster_with_an_etcd_below_3_5_is_not_joined() {
     let Some(mut cluster) = Cluster::start(Kind::Etcd(Etcd::V34), 1) else { return };
-    put(&cluster, 0, "before");
+    cluster.set(0, "before", "v");
     let i = newcomer(&mut cluster, &[0], true);
     for _ in 0..2 {
         refuses(&mut cluster, i, "runs etcd 3.4.23");
@@ -77,7 +72,7 @@ fn export(from: &Path, to: &Path) {
 }
 
 fn convert(command: &[&str], from: &Path, flag: &str, to: &Path) {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
+    let mut program = Command::new(lockstepctl());
     let done = program.args(command).arg(from).arg(flag).arg(to).output().expect("the program runs");
     assert!(done.status.success(), "{command:?}: {}", String::from_utf8_lossy(&done.stderr));
 }
@@ -85,7 +80,7 @@ fn convert(command: &[&str], from: &Path, flag: &str, to: &Path) {
 #[test]
 fn an_imported_member_does_not_start_while_etcds_below_3_5_run() {
     let Some(mut cluster) = Cluster::start(Kind::Etcd(Etcd::V34), 3) else { return };
-    put(&cluster, 0, "before");
+    cluster.set(0, "before", "v");
     cluster.members[2].terminate();
     let (old, made) = (cluster.members[2].data_dir.clone(), cluster.dir().join("made"));
     import(&old, &made);
@@ -104,7 +99,7 @@ fn an_imported_member_does_not_start_while_etcds_below_3_5_run() {
 #[test]
 fn an_etcd_below_3_5_that_starts_later_is_refused_unharmed() {
     let Some(mut cluster) = Cluster::start(Kind::Etcd(Etcd::V34), 3) else { return };
-    put(&cluster, 0, "before");
+    cluster.set(0, "before", "v");
     let old: Vec<_> = cluster.members.iter().map(|member| member.data_dir.clone()).collect();
     cluster.members.iter_mut().for_each(|member| assert!(!member.terminate().success()));
     for (i, old) in old[..2].iter().enumerate() {
@@ -115,12 +110,8 @@ fn an_etcd_below_3_5_that_starts_later_is_refused_unharmed() {
     }
     (0..2).for_each(|i| cluster.members[i].wait_ready());
     cluster.members[2].spawn();
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !cluster.members[0].log().contains("\"error\":\"incompatible version\"") {
-        assert!(Instant::now() < deadline, "{}", cluster.members[0].log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    put(&cluster, 0, "meanwhile");
+    cluster.members[0].wait_for_log("\"error\":\"incompatible version\"");
+    cluster.set(0, "meanwhile", "v");
     let etcd = cluster.members[2].log();
     assert!(cluster.members[2].pid().is_some() && !etcd.contains("panic"), "{etcd}");
     cluster.members[2].kill();
@@ -136,12 +127,14 @@ fn an_etcd_below_3_5_that_starts_later_is_refused_unharmed() {
 fn etcdctl(cluster: &Cluster, i: usize, words: &[&str]) -> Result<String, String> {
     let program = Etcd::V37.program("etcdctl").expect("its server is installed");
     let endpoint = format!("--endpoints={}", cluster.members[i].client_url());
-    let done = Command::new(program).arg(endpoint).args(words).output().expect("etcdctl runs");
+    let done =
+        Command::new(program).args([&endpoint, "--dial-timeout=30s"]).args(words).output().expect("etcdctl runs");
     let said = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
     if done.status.success() { Ok(said) } else { Err(said) }
 }
 
-fn check_agreement(cluster: &Cluster, what: &str) {
+/// Checks that all members have the same history up to the newest revision.
+pub fn check_agreement(cluster: &Cluster, what: &str) {
     let all = RangeRequest { key: "k".into(), ..Default::default() };
     let newest = eventually(what, || cluster.client(0).range(all.clone())).header.expect("a header").revision;
     let hash = |i| eventually(what, || cluster.client(i).hash_kv(HashKvRequest { revision: newest })).hash;
@@ -165,7 +158,7 @@ fn nested(levels: usize) -> TxnRequest {
 #[test]
 fn a_member_agrees_with_etcd_3_7() {
     let Some(mut cluster) = Cluster::start(Kind::Etcd(Etcd::V37), 2) else { return };
-    put(&cluster, 0, "before");
+    cluster.set(0, "before", "v");
     let i = newcomer(&mut cluster, &[0, 1], false);
     cluster.members[i].spawn();
     cluster.members[i].wait_ready();
@@ -180,7 +173,7 @@ fn a_member_agrees_with_etcd_3_7() {
     for words in [&["downgrade", "enable", "3.6"][..], &["downgrade", "cancel"], &["auth", "status"], &["user", "list"]]
     {
         let said = etcdctl(&cluster, 0, words);
-        put(&cluster, i, &words.concat());
+        cluster.set(i, words.concat(), "v");
         check_agreement(&cluster, &format!("{words:?}: {said:?}"));
     }
     with_users(&cluster, 0);
@@ -188,10 +181,12 @@ fn a_member_agrees_with_etcd_3_7() {
 }
 
 /// Enables authentication.
-fn with_users(cluster: &Cluster, i: usize) {
-    for words in [&["user", "add", "root:secret"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
-        etcdctl(cluster, i, words).expect("a change");
-    }
+pub fn with_users(cluster: &Cluster, i: usize) {
+    let (client, root) = (cluster.client(i), || "root".to_owned());
+    let (password, options) = ("secret".to_owned(), Some(Default::default()));
+    client.user_add(AuthUserAddRequest { name: root(), password, options, ..Default::default() }).expect("a user");
+    client.user_grant_role(AuthUserGrantRoleRequest { user: root(), role: root() }).expect("a role");
+    client.auth_enable(AuthEnableRequest {}).expect("authentication is enabled");
 }
 
 /// Every member knows the user, lets nobody else in, and has the same data.

@@ -18,7 +18,7 @@ use crate::util::target::{LEASE_TTL_S, Request, Response, send};
 
 /// Requests in each half of a round: without authentication, and with users.
 const STEPS: u64 = 120;
-const FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
+const FLAGS: [&str; 1] = ["--unsafe-no-fsync"];
 
 #[test]
 fn etcd_3_7_and_lockstepd_agree_after_random_requests() {

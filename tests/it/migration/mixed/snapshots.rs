@@ -2,11 +2,10 @@
 //! reaches back, receives a snapshot from a leading `lockstepd`. It must work, also after a restart, and must be able
 //! to lead and to send a snapshot itself.
 
-use std::time::{Duration, Instant};
-
 use lockstep::proto::etcdserverpb::*;
 
-use super::{check_agreement, put};
+use super::check_agreement;
+use super::start::{clients, lead};
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
@@ -16,7 +15,6 @@ use crate::util::soak;
 use crate::util::wait::eventually;
 use crate::v2::client::ask;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 /// A release of etcd with its flags beside those that every member gets: the v2 API, which only 3.5 has.
 type Release = (Etcd, &'static [&'static str]);
 const FIXED_RELEASES: [Release; 2] = [(Etcd::V37, &[]), (Etcd::V35Newest, &["--enable-v2=true"])];
@@ -25,14 +23,6 @@ const TIMES: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"]
 /// Makes a `lockstepd` release log entries early.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
 const V2_KEY: &str = "/v2/keys/a/b";
-
-fn until(what: &str, cluster: &Cluster, i: usize, mut is_true: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_true() {
-        assert!(Instant::now() < deadline, "waited too long for {what}:\n{}", cluster.members[i].log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
 
 /// Adds a member to the cluster and starts it. The members `of` already run.
 fn join(cluster: &mut Cluster, kind: Kind, of: &[usize], flags: &[&str]) -> usize {
@@ -45,21 +35,6 @@ fn join(cluster: &mut Cluster, kind: Kind, of: &[usize], flags: &[&str]) -> usiz
     cluster.members[i].spawn();
     cluster.members[i].wait_ready();
     i
-}
-
-fn status(cluster: &Cluster, i: usize) -> StatusResponse {
-    eventually("status", || cluster.client(i).status(StatusRequest {}))
-}
-
-/// Moves the leadership to a member, from whichever has it.
-fn lead(cluster: &Cluster, to: usize, all: &[usize]) {
-    let target_id = status(cluster, to).header.expect("a header").member_id;
-    until("the new leader", cluster, to, || {
-        for i in all {
-            let _ = cluster.client(*i).move_leader(MoveLeaderRequest { target_id });
-        }
-        status(cluster, to).leader == target_id
-    });
 }
 
 /// Whether the member has received a snapshot from a leader.
@@ -77,14 +52,12 @@ fn members(cluster: &Cluster, i: usize) -> Vec<Member> {
 
 /// All members have the same data and the same list of members, and nothing has panicked.
 fn agree(cluster: &Cluster, all: &[usize], what: &str) {
-    put(cluster, all[0], what);
+    cluster.set(all[0], what, "v");
     for i in all {
         let log = cluster.members[*i].log();
         assert!(!log.contains("panic"), "{what}: member {i}:\n{log}");
         let listed = || members(cluster, *i);
-        until(what, cluster, *i, || {
-            listed() == members(cluster, all[0]) && listed().iter().all(|m| !m.name.is_empty())
-        });
+        eventually(what, || listed() == members(cluster, all[0]) && listed().iter().all(|m| !m.name.is_empty()));
     }
     check_agreement(cluster, what);
 }
@@ -93,7 +66,7 @@ fn agree(cluster: &Cluster, all: &[usize], what: &str) {
 fn has_v2_value(cluster: &Cluster, i: usize, value: &str) {
     let expected = format!("\"value\":\"{value}\"");
     let ask = || ask(&cluster.members[i].client_url(), "GET", V2_KEY, "").body;
-    until(&expected, cluster, i, || ask().contains(&expected));
+    eventually(&expected, || ask().contains(&expected));
 }
 
 #[test]
@@ -103,17 +76,18 @@ fn an_etcd_works_with_the_snapshot_of_a_lockstep_member() {
             return;
         };
         let has_v2 = !flags.is_empty();
-        (0..20).for_each(|n| put(&cluster, 0, &format!("k{n}")));
+        (0..20).for_each(|n| cluster.set(0, format!("k{n}"), "v"));
         let lockstepd = [&SHORT_LOG[..], &[LOG_RELEASES], if has_v2 { &["--enable-v2"] } else { &[] }].concat();
         let first = join(&mut cluster, Kind::Lockstepd, &[0], &lockstepd);
-        lead(&cluster, first, &[0, 1]);
+        lead(&clients(&cluster), first);
         if has_v2 {
             let answer = ask(&cluster.members[0].client_url(), "PUT", V2_KEY, "value=old");
             assert_eq!(answer.status, 201, "{release:?}: {answer:?}");
         }
-        (0..50).for_each(|n| put(&cluster, first, &format!("k{n}")));
+        (0..50).for_each(|n| cluster.set(first, format!("k{n}"), "v"));
 
         // An etcd joins.
+        write_until_released(&cluster, &[first], || cluster.set(first, "the last", "v"));
         let new = join(&mut cluster, Kind::Etcd(release), &[0, first], flags);
         assert!(has_received(&cluster, new), "{release:?}:\n{}", cluster.members[new].log());
         agree(&cluster, &[0, first, new], &format!("{release:?}: joined"));
@@ -122,21 +96,21 @@ fn an_etcd_works_with_the_snapshot_of_a_lockstep_member() {
 
         // Another one was away.
         cluster.members[0].kill();
-        lead(&cluster, first, &[first, new]);
+        lead(&clients(&cluster), first);
         if has_v2 {
             let answer = ask(&cluster.members[new].client_url(), "PUT", V2_KEY, "value=new");
             assert_eq!(answer.status, 200, "{release:?}: {answer:?}");
         }
-        (0..100).for_each(|n| put(&cluster, first, &format!("k{n}")));
-        write_until_released(&cluster, &[first], || put(&cluster, first, "the last"));
+        (0..100).for_each(|n| cluster.set(first, format!("k{n}"), "v"));
+        write_until_released(&cluster, &[first], || cluster.set(first, "the last", "v"));
         cluster.members[0].restart();
-        until("a snapshot", &cluster, 0, || has_received(&cluster, 0));
+        eventually("a snapshot", || has_received(&cluster, 0));
         agree(&cluster, &[0, first, new], &format!("{release:?}: back"));
         cluster.members[0].restart();
         agree(&cluster, &[0, first, new], &format!("{release:?}: back, and restarted"));
 
         // It takes over, and its log begins with the snapshot. So it sends snapshots, too.
-        lead(&cluster, 0, &[0, first, new]);
+        lead(&clients(&cluster), 0);
         let after = join(&mut cluster, Kind::Etcd(release), &[0, first, new], flags);
         let last = join(&mut cluster, Kind::Lockstepd, &[0, first, new, after], &lockstepd);
         let all = [0, first, new, after, last];

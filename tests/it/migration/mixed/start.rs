@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use lockstep::proto::authpb::Permission;
 use lockstep::proto::etcdserverpb::*;
@@ -54,20 +53,18 @@ pub fn member_id(client: &Client) -> Result<u64, Status> {
 
 /// Transfers the leadership to member `i`.
 pub fn lead(clients: &[Client], i: usize) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
+    eventually(&format!("member {i} leads"), || {
         let ids: Vec<u64> = clients.iter().map(|client| member_id(client).unwrap_or_default()).collect();
         let leader = clients[i].status(StatusRequest {}).map_or(0, |status| status.leader);
         if leader != 0 && leader == ids[i] {
-            return;
+            return Ok(());
         }
         // A transfer fails while the members are not connected, or if another election comes first.
         if let Some(from) = ids.iter().position(|id| leader != 0 && *id == leader) {
             let _ = clients[from].move_leader(MoveLeaderRequest { target_id: ids[i] });
         }
-        assert!(Instant::now() < deadline, "{leader:x} leads, and not {i} of {ids:x?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        Err(format!("{leader:x} of {ids:x?} leads"))
+    });
 }
 
 /// Everything that the members of a cluster must have in common.
@@ -121,16 +118,14 @@ fn state(client: &Client) -> Result<State, Status> {
 /// Waits until all members have applied the same entries, and have the same state. Panics with the differences if they
 /// do not get there.
 pub fn agree(clients: &[Client], what: &str) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    loop {
+    eventually(&format!("{what}: the members agree"), || {
         let states: Result<Vec<State>, Status> = clients.iter().map(state).collect();
         match states {
-            Ok(states) if states.iter().all(|state| *state == states[0]) => return,
+            Ok(states) if states.iter().all(|state| *state == states[0]) => Ok(()),
             // A lease has expired between two answers, a compaction is not complete, or a member is behind.
-            found => assert!(Instant::now() < deadline, "{what}: the members differ: {}", differences(&found)),
+            found => Err(differences(&found)),
         }
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    });
 }
 
 fn differences(found: &Result<Vec<State>, Status>) -> String {

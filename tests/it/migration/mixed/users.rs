@@ -10,29 +10,26 @@ use super::start::{agree, clients, mixed, replace};
 use super::{newcomer, refuses, with_users};
 use crate::auth::users::{add_user, allow, grant, with_alice};
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::oracle::{self, Etcd};
+use crate::util::request::put;
 use crate::util::soak;
 use crate::util::wait::eventually;
 
-const FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
-
-fn put(key: &str) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() }
-}
+const FLAGS: [&str; 2] = ["--unsafe-no-fsync", STEADY];
 
 /// What a member answers to requests for which a user may or may not have the permission.
 fn decisions(client: &Client) -> BTreeMap<String, String> {
     let mut answers = BTreeMap::new();
     for key in ["a", "b", "c", "d"] {
         let get = RangeRequest { key: key.into(), ..Default::default() };
-        let previous = PutRequest { prev_kv: true, ..put(key) };
+        let previous = PutRequest { prev_kv: true, ..put(key, "v") };
         let inside = RequestOp { request: Some(request_op::Request::RequestPut(previous)) };
         let txn = TxnRequest { success: vec![inside], ..Default::default() };
         let delete = DeleteRangeRequest { key: key.into(), range_end: "e".into(), prev_kv: false };
         let say = |answer: Result<(), Status>| answer.err().map_or("yes".to_owned(), |no| no.message().to_owned());
         answers.insert(format!("get {key}"), say(client.range(get).map(drop)));
-        answers.insert(format!("put {key}"), say(client.put(put(key)).map(drop)));
+        answers.insert(format!("put {key}"), say(client.put(put(key, "v")).map(drop)));
         answers.insert(format!("txn {key}"), say(client.txn(txn).map(drop)));
         answers.insert(format!("delete {key}"), say(client.delete_range(delete).map(drop)));
     }

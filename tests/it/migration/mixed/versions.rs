@@ -1,8 +1,6 @@
 //! The cluster version while a cluster is moved between etcd and Lockstep, and downgrades.
 
-use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use lockstep::member::membership::Membership;
 use lockstep::member::membership::version::{Decision, Report, Version};
@@ -12,9 +10,11 @@ use lockstep::proto::etcdserverpb::*;
 use lockstep_sim::disk::MemDisk;
 
 use super::check::check;
-use super::{check_agreement, export, import, newcomer, put, refuses, with_users};
+use super::start::{clients, lead};
+use super::{check_agreement, export, import, newcomer, refuses, with_users};
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
+use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
 use crate::util::parallel::side_by_side;
@@ -28,19 +28,10 @@ fn versions(cluster: &Cluster, i: usize) -> String {
 /// Waits until a member reports this cluster version, and the storage version that belongs to it.
 fn wait_for_version(cluster: &Cluster, i: usize, version: &str) {
     let expected = format!(r#""etcdcluster":"{version}","storage":"{version}""#);
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !versions(cluster, i).contains(&expected) {
-        assert!(Instant::now() < deadline, "{expected}: {}\n{}", versions(cluster, i), cluster.members[i].log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
-fn wait_for_log(cluster: &Cluster, i: usize, text: &str, times: usize) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while cluster.members[i].log().matches(text).count() < times {
-        assert!(Instant::now() < deadline, "{text:?} is not in the log:\n{}", cluster.members[i].log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    eventually(&expected, || {
+        let found = versions(cluster, i);
+        found.contains(&expected).then_some(()).ok_or(found)
+    });
 }
 
 /// The answer to a request, without what differs between clusters.
@@ -157,23 +148,6 @@ fn exchange(cluster: &mut Cluster, i: usize) {
     cluster.members[i].restart();
 }
 
-fn make_leader(cluster: &Cluster, i: usize) {
-    let target_id =
-        eventually("status", || cluster.client(i).status(StatusRequest {})).header.expect("a header").member_id;
-    eventually("a new leader", || {
-        let leader = cluster.client(i).status(StatusRequest {})?.leader;
-        let mut running = (0..cluster.members.len()).filter(|member| cluster.members[*member].pid().is_some());
-        let status = |member: &usize| cluster.client(*member).status(StatusRequest {});
-        let leads = |member: &usize| status(member).is_ok_and(|s| s.header.is_some_and(|h| h.member_id == leader));
-        let at = running.find(leads).ok_or(tonic::Status::unavailable("no leader"))?;
-        if leader == target_id {
-            Ok(())
-        } else {
-            cluster.client(at).move_leader(MoveLeaderRequest { target_id }).map(drop)
-        }
-    });
-}
-
 const KEEPS: &str = "keeping the cluster version";
 
 #[test]
@@ -184,10 +158,9 @@ fn the_version_stays_that_of_the_etcds_until_the_operator_ends_the_move() {
             assert!(versions(cluster, i).contains(r#""etcdcluster":"3.5.0""#), "{i}: {}", versions(cluster, i));
         }
     };
-    eventually("a version", || match versions(&cluster, 0).contains(r#""etcdcluster":"3.5.0""#) {
-        true => Ok(()),
-        false => Err(tonic::Status::unavailable("the etcds have not decided yet")),
-    });
+    for i in 0..3 {
+        eventually("the etcds decide", || versions(&cluster, i).contains(r#""etcdcluster":"3.5.0""#));
+    }
     let old = cluster.members[2].data_dir.clone();
     exchange(&mut cluster, 0);
     is_kept(&cluster, 0..3);
@@ -196,21 +169,19 @@ fn the_version_stays_that_of_the_etcds_until_the_operator_ends_the_move() {
     assert!(answer.ends_with("no inflight downgrade job"), "{answer}");
     // A lockstepd takes the lead while an etcd is down, and decides at least twice.
     cluster.members[2].terminate();
-    make_leader(&cluster, 0);
-    wait_for_log(&cluster, 0, "failed to get the version", 3);
+    lead(&clients(&cluster), 0);
+    eventually("three attempts", || cluster.members[0].log().matches("failed to get the version").count() >= 3);
     is_kept(&cluster, 0..2);
     cluster.members[2].restart();
     exchange(&mut cluster, 1);
     exchange(&mut cluster, 2);
-    make_leader(&cluster, 1);
-    wait_for_log(&cluster, 1, KEEPS, 1);
+    lead(&clients(&cluster), 1);
+    cluster.members[1].wait_for_log(KEEPS);
     is_kept(&cluster, 0..3);
     // A stopped member may be on its way back to etcd. Then the version would rise with its next exchange.
     cluster.members[2].terminate();
-    let endpoint = format!("--endpoints={}", cluster.members[0].client_url());
-    let mut cancel = Command::new(env!("CARGO_BIN_EXE_lockstepctl"));
-    let done = cancel.args([&endpoint, "--command-timeout=30s", "downgrade", "cancel"]).output().expect("it runs");
-    assert!(!done.status.success() && String::from_utf8_lossy(&done.stderr).contains("unhealthy cluster"), "{done:?}");
+    let ctl = Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &cluster.members[0].client_url());
+    ctl.fails("downgrade cancel", "unhealthy cluster");
     cluster.members[2].restart();
 
     let cancel = || DowngradeRequest { action: DowngradeAction::Cancel as i32, version: String::new() };
@@ -222,8 +193,8 @@ fn the_version_stays_that_of_the_etcds_until_the_operator_ends_the_move() {
     let made = cluster.members[2].data_dir.clone();
     cluster.members[2].switch_to(Kind::Etcd(Etcd::V35), &old);
     cluster.members[2].spawn();
-    wait_for_log(&cluster, 2, "incompatible version", 3);
-    put(&cluster, 0, "meanwhile");
+    eventually("three attempts", || cluster.members[2].log().matches("incompatible version").count() >= 3);
+    cluster.set(0, "meanwhile", "v");
     let log = cluster.members[2].log();
     assert!(cluster.members[2].pid().is_some() && !log.contains("invalid downgrade"), "{log}");
     cluster.members[2].kill();
@@ -235,9 +206,9 @@ fn the_version_stays_that_of_the_etcds_until_the_operator_ends_the_move() {
 #[test]
 fn members_return_to_etcd_3_6_during_a_downgrade() {
     let Some(program) = Etcd::V36.program("etcd") else { return };
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("it is there");
+    let mut cluster = Cluster::lockstep(3, &[STEADY]);
     (0..3).for_each(|i| wait_for_version(&cluster, i, "3.7.0"));
-    put(&cluster, 0, "before");
+    cluster.set(0, "before", "v");
     let answer = ask(&cluster.client(0), DowngradeAction::Enable as i32, "3.6");
     assert!(answer.starts_with("3.7 at"), "{answer}");
     (0..3).for_each(|i| wait_for_version(&cluster, i, "3.6.0"));
@@ -249,7 +220,7 @@ fn members_return_to_etcd_3_6_during_a_downgrade() {
     for when in ["returned", "restarted"] {
         cluster.members[2].restart();
         wait_for_version(&cluster, 2, "3.6.0");
-        put(&cluster, 2, when);
+        cluster.set(2, when, "v");
         check_agreement(&cluster, when);
     }
     // As among etcds, a new etcd does not join before the downgrade has ended.
@@ -267,7 +238,7 @@ fn a_cancelled_downgrade_does_not_end_the_move() {
     wait_for_version(&cluster, 0, "3.5.0");
     let kept = cluster.members[0].log().matches(KEEPS).count();
     ask(&cluster.client(0), DowngradeAction::Cancel as i32, "");
-    wait_for_log(&cluster, 0, KEEPS, kept + 1);
+    eventually(KEEPS, || cluster.members[0].log().matches(KEEPS).count() > kept);
     wait_for_version(&cluster, 0, "3.6.0");
     ask(&cluster.client(0), DowngradeAction::Cancel as i32, "");
     wait_for_version(&cluster, 0, "3.7.0");
@@ -275,11 +246,11 @@ fn a_cancelled_downgrade_does_not_end_the_move() {
 
 #[test]
 fn a_downgrade_that_is_cancelled_beside_a_stopped_member_keeps_the_version() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 3).expect("it is there");
+    let mut cluster = Cluster::lockstep(3, &[STEADY]);
     (0..3).for_each(|i| wait_for_version(&cluster, i, "3.7.0"));
     ask(&cluster.client(0), DowngradeAction::Enable as i32, "3.6");
     (0..3).for_each(|i| wait_for_version(&cluster, i, "3.6.0"));
-    make_leader(&cluster, 0);
+    lead(&clients(&cluster), 0);
     cluster.members[2].terminate();
     let answer = ask(&cluster.client(0), DowngradeAction::Cancel as i32, "");
     assert!(answer.starts_with("3.6 at"), "{answer}");
@@ -292,7 +263,7 @@ fn a_downgrade_that_is_cancelled_beside_a_stopped_member_keeps_the_version() {
 /// member receives it any more, also after a restart.
 #[test]
 fn a_member_that_joins_after_a_downgrade_is_sent_a_snapshot() {
-    let mut cluster = Cluster::start(Kind::Lockstepd, 1).expect("it is there");
+    let mut cluster = Cluster::lockstep(1, &[]);
     wait_for_version(&cluster, 0, "3.7.0");
     let answer = ask(&cluster.client(0), DowngradeAction::Enable as i32, "3.6");
     assert!(answer.starts_with("3.7 at"), "{answer}");
