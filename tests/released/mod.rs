@@ -18,15 +18,29 @@ use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
+use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
 use crate::util::oracle::missing;
 use crate::util::port::Port;
+use crate::util::preload;
 
 /// The commits of the released builds that are tested.
 const RELEASES: &[&str] = &["a536095", "6714f38", "00751aa"];
-/// The peer ports of the three members whose data directories are in `three/` of the archive.
-const PEER_PORTS: [u16; 3] = [45301, 45302, 45303];
+/// The members in `three/` of the archive know each other at the ports 45301 to 45303. These are ephemeral ports, which
+/// any client on the machine may hold. So this library redirects connections to the three reserved `PORTS`.
+const REDIRECT: &str = "
+#include <netinet/in.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int connect(int fd, const struct sockaddr *address, socklen_t length) {
+    static const int ports[] = { PORTS };
+    if (address->sa_family != AF_INET) return syscall(SYS_connect, fd, address, length);
+    struct sockaddr_in target = *(const struct sockaddr_in *) address;
+    unsigned member = ntohs(target.sin_port) - 45301;
+    if (member < 3) target.sin_port = htons(ports[member]);
+    return syscall(SYS_connect, fd, &target, sizeof target);
+}";
 
 fn folder(release: &str) -> std::path::PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(release)
@@ -36,10 +50,10 @@ fn new_dir() -> TempDir {
     tempfile::Builder::new().prefix("lockstep-released-").tempdir().expect("a temporary folder")
 }
 
-/// Returns a copy of these files and directories of the release's archive, or `None` if xz is missing.
+/// Returns a copy of these files and directories of the release's archive, or `None` if tar or xz is missing.
 fn unpack(release: &str, names: &[&str]) -> Option<TempDir> {
-    if Command::new("xz").arg("--version").output().is_err() {
-        missing("xz");
+    if ["tar", "xz"].iter().any(|program| Command::new(program).arg("--version").output().is_err()) {
+        missing("tar or xz");
         return None;
     }
     let (all, dir) = (new_dir(), new_dir());
@@ -108,9 +122,7 @@ fn lines(text: &str) -> Vec<String> {
 }
 
 fn lockstepctl(words: &[&str]) -> String {
-    let limits = ["--dial-timeout=30s", "--command-timeout=30s"];
-    let done =
-        Command::new(env!("CARGO_BIN_EXE_lockstepctl")).args(limits).args(words).output().expect("the program runs");
+    let done = Ctl::within(&std::env::temp_dir()).command("").args(words).output().expect("the program runs");
     let said = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
     assert!(done.status.success(), "{words:?}: {said}");
     said
@@ -181,14 +193,17 @@ fn a_released_packed_store_and_its_archive_give_the_same_answers() {
 
 #[test]
 fn a_released_cluster_gives_the_same_answers_at_every_member() {
-    let _ports = PEER_PORTS.map(Port::wait_for);
+    let (dir, ports) = (new_dir(), [(); 3].map(|()| Port::reserve()));
+    let numbers = ports.each_ref().map(|port| port.number().to_string()).join(", ");
+    let redirect = preload::library(dir.path(), &REDIRECT.replace("PORTS", &numbers));
     for release in RELEASES {
         let Some(data) = unpack(release, &["three", "three.answers"]) else { return };
         let expected = std::fs::read_to_string(data.path().join("three.answers")).expect("its answers");
         let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("lockstepd is built");
-        for ((member, port), name) in cluster.members.iter_mut().zip(PEER_PORTS).zip(["m1", "m2", "m3"]) {
+        for ((member, port), name) in cluster.members.iter_mut().zip(&ports).zip(["m1", "m2", "m3"]) {
             member.switch_to(Kind::Lockstepd, &data.path().join("three").join(name));
-            member.args_mut().push(format!("--listen-peer-urls=http://127.0.0.1:{port}"));
+            member.add_flags(&["--listen-peer-urls", &port.url(), STEADY]);
+            member.set_env("LD_PRELOAD", &redirect);
             member.spawn();
         }
         for i in 0..3 {
