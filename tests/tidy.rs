@@ -28,6 +28,8 @@ const RULES: &[Rule] = &[
     ("a crate is named in one place", owners),
     ("the deterministic modules are closed", closed_modules),
     ("manifests keep the core closed", closed_crates),
+    ("a member owns its state", no_shared_state),
+    ("tests use the harness", one_harness),
     ("files are short", short_files),
     ("files say why they exist", heads),
     ("lines fit", narrow_lines),
@@ -147,6 +149,19 @@ const ASYNCHRONOUS: &[&str] = &[
     "tracing_subscriber",
 ];
 
+/// The statics of the server. None of them holds the state of an embedded member.
+#[rustfmt::skip]
+const STATICS: &[&str] = &[
+    // Constants.
+    "METHODS", "POLICY",
+    // Of a thread or a task.
+    "CALL", "HERE", "READS", "SHARD", "START", "THREADS",
+    // The log and the profiler of the process.
+    "IN_HANDLER", "IS_ON", "ONE_AT_A_TIME", "OUTPUTS", "RECORDING", "STATE", "SWITCH",
+    // Of the program `lockstepd`, and of released functions that take no member.
+    "FLUSHED_AT_EXIT", "LIMITS", "METRICS", "TRACER",
+];
+
 const MAX_LINES: usize = 1_000;
 const MAX_COLUMNS: usize = 120;
 /// Files that may have lines of any width, because they are generated or because their line breaks matter.
@@ -195,6 +210,9 @@ fn every_rule_can_fail() {
         ("folders", "src/server/loose.rs", "//! x", 1),
         ("folders", "sim/src/network.rs", "use crate::fault::Kind;\nuse crate::links::Links;", 1),
         ("folders", "sim/src/fault/a.rs", "use crate::world::World;", 0),
+        ("a member owns", "src/server/api/a.rs", "static A: AtomicU64 = x;\nstatic B: HeaderName = y;", 1),
+        ("tests use", "tests/it/api/a.rs", "fn put() {}\nlet deadline = Instant::now() + LIMIT;", 2),
+        ("tests use", "tests/it/util/a.rs", "fn put() {}", 0),
         ("only node/", "src/server/api/a.rs", "impl Node {}\nimpl Health for Node {}", 1),
         ("services read", "src/server/api/a.rs", "a.local_view();\na.newest(Clearance::MEMBER);\na.newest(b);", 2),
         ("only node/", "src/server/node/a.rs", "impl Node {}", 0),
@@ -354,6 +372,28 @@ fn node_methods(tree: &Tree) -> Vec<String> {
 fn cleared_views(tree: &Tree) -> Vec<String> {
     let services = tree.rust().filter(|f| ["src/server/api/", "src/server/v2/"].iter().any(|s| f.path.starts_with(s)));
     services.flat_map(|file| file.code_with(&["Clearance::MEMBER", "local_view(", "node.view("])).collect()
+}
+
+/// Reports statics of the server that could hold state, which the members of one process would share.
+fn no_shared_state(tree: &Tree) -> Vec<String> {
+    let mut found = Vec::new();
+    for file in tree.rust().filter(|f| f.path.starts_with("src/server/")) {
+        for (line, code) in (1..).zip(file.code.lines()) {
+            let mut words = code.split_whitespace().skip_while(|word| *word != "static").skip(1);
+            if let (Some(name), Some(kind)) = (words.next(), words.next())
+                && kind != "HeaderName"
+                && !STATICS.contains(&name.trim_end_matches(':'))
+            {
+                found.push(format!("{}:{line} has a static: give the value to the member", file.path));
+            }
+        }
+    }
+    found
+}
+
+fn one_harness(tree: &Tree) -> Vec<String> {
+    let tests = tree.rust().filter(|f| f.path.starts_with("tests/it/") && !f.path.starts_with("tests/it/util/"));
+    tests.flat_map(|file| file.code_with(&["fn put(", "fn until", "fn wait_until", "Instant::now() +"])).collect()
 }
 
 fn owners(tree: &Tree) -> Vec<String> {

@@ -3,8 +3,8 @@
 
 use bytes::{Bytes, BytesMut};
 use lockstep::proto::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
-use lockstep::server::peer::codec::{DecodeError, Decoder, Encoder, MessageDecoder, MsgAppV2Decoder, MsgAppV2Encoder};
-use lockstep::server::peer::codec::{decode_message, link_heartbeat};
+use lockstep_host::net::peer_codec::{DecodeError, Decoder, Encoder, MessageDecoder, MsgAppV2Decoder, MsgAppV2Encoder};
+use lockstep_host::net::peer_codec::{decode_message, link_heartbeat};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;

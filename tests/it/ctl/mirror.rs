@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
-pub use crate::util::process::lockstepctl;
+use crate::util::process::lockstepctl;
 use crate::util::process::{self, Process};
 use crate::util::request::put;
 use crate::util::skip::soak_only;

@@ -8,7 +8,7 @@ use std::path::Path;
 use sessions::{CLUSTER, SESSIONS};
 
 use crate::ctl::conformance::{Said, Server, Talk, client, our_etcdctl, speak};
-use crate::util::STEADY;
+use crate::util::STEADY_WITHOUT_FSYNC;
 use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
@@ -46,7 +46,7 @@ fn lockstepctl_prints_what_etcdctl_prints_for_the_v2_api() {
 #[test]
 fn lockstepctl_manages_a_cluster_with_the_v2_api() {
     let Some(etcdctl) = Etcd::V34.program("etcdctl") else { return };
-    let flags = [&STEADY[..], &["--enable-v2"]].concat();
+    let flags = [&STEADY_WITHOUT_FSYNC[..], &["--enable-v2"]].concat();
     let Some(mut cluster) = Cluster::start_with(Kind::Etcd(Etcd::V34), 3, &flags) else { return };
     let links = tempfile::tempdir().unwrap();
     let ours = our_etcdctl(links.path());

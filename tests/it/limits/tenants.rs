@@ -1,7 +1,7 @@
 //! `lockstepctl tenant` and `du`, and what the clients of tenants get.
 
-use lockstep::os::amount;
 use lockstep::proto::etcdserverpb::WatchCreateRequest;
+use lockstep_host::text::amount;
 use proptest::prelude::*;
 use serde_json::json;
 use tonic::Code;

@@ -34,7 +34,7 @@ use proptest::prelude::*;
 use serde_json::Value;
 use tonic::transport::Endpoint;
 
-use crate::util::STEADY;
+use crate::util::STEADY_WITHOUT_FSYNC;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind, Member};
 use crate::util::metrics::Page;
@@ -338,7 +338,7 @@ fn timeouts_between_members_have_a_minimum() {
 fn a_compaction_reveals_a_corrupt_member() {
     let flags = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=200ms"];
     for kind in BOTH {
-        let Some(mut cluster) = Cluster::start_with(kind, 3, &[STEADY, flags].concat()) else { continue };
+        let Some(mut cluster) = Cluster::start_with(kind, 3, &[STEADY_WITHOUT_FSYNC, flags].concat()) else { continue };
         let client = cluster.client(0);
         client.set("key", b"1");
         let revision = client.set("key", b"2");

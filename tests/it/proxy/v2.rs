@@ -44,8 +44,6 @@ fn server(program: &Path, dir: &Path, port: &Port, flags: &[&str]) -> Process {
     start(command(program, dir, &args, &[]))
 }
 
-pub use crate::util::wait::eventually as until;
-
 fn modified(event: &str) -> (u64, String) {
     let event: Value = serde_json::from_str(event).unwrap_or_else(|error| panic!("{error}: {event:?}"));
     (event["node"]["modifiedIndex"].as_u64().expect("an index"), event["node"]["value"].to_string())

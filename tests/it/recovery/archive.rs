@@ -8,7 +8,7 @@ mod upkeep;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use lockstep::os::time;
+use lockstep_host::text::time;
 
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;

@@ -13,7 +13,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request};
 
 use crate::api::gateway::{Pair, ask};
-use crate::util::STEADY;
+use crate::util::STEADY_WITHOUT_FSYNC;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
 use crate::util::wait::{PATIENCE, eventually};
@@ -254,8 +254,8 @@ fn health(url: &str, service: &str, wants_leader: bool) -> [Said; 2] {
 
 #[test]
 fn the_health_service_answers_as_etcd_does() {
-    let Some(etcd) = Cluster::start_with(Kind::Etcd(Etcd::V37), 3, &STEADY) else { return };
-    let ours = Cluster::lockstep(3, &STEADY);
+    let Some(etcd) = Cluster::start_with(Kind::Etcd(Etcd::V37), 3, &STEADY_WITHOUT_FSYNC) else { return };
+    let ours = Cluster::lockstep(3, &STEADY_WITHOUT_FSYNC);
     let mut clusters = [etcd, ours];
     let services = ["", "etcdserverpb.KV", "grpc.health.v1.Health", "nothing"];
     for has_quorum in [true, false] {

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use lockstep_proto::etcdserverpb as pb;
 
-use crate::util::STEADY;
+use crate::util::STEADY_WITHOUT_FSYNC;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
@@ -59,7 +59,7 @@ const DASHBOARDS: &[&str] = &[
 /// some metrics only after a failure.
 #[test]
 fn a_cluster_exports_what_etcd_does() {
-    let flags = [&STEADY[..], &["--metrics=extensive"]].concat();
+    let flags = [&STEADY_WITHOUT_FSYNC[..], &["--metrics=extensive"]].concat();
     let Some(etcd) = Cluster::start_with(Kind::Etcd(Etcd::V37), 3, &flags) else { return };
     let ours = Cluster::lockstep(3, &flags);
     let pages = [etcd, ours].map(|mut cluster| {

@@ -7,7 +7,7 @@ use std::path::Path;
 use lockstep_proto::etcdserverpb as pb;
 use serde_json::Value;
 
-use crate::util::STEADY;
+use crate::util::STEADY_WITHOUT_FSYNC;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::metrics::Page;
 use crate::util::yaml::{self, list, text};
@@ -142,7 +142,7 @@ fn page_of_a_member() -> Page {
     for member in &mut cluster.members {
         let of_peers = |arg: &&mut String| arg.contains("peer-urls=") || arg.starts_with("--initial-cluster=");
         member.args_mut().iter_mut().filter(of_peers).for_each(|arg| *arg = arg.replace("http://", "https://"));
-        member.add_flags(&STEADY);
+        member.add_flags(&STEADY_WITHOUT_FSYNC);
         member.spawn();
     }
     cluster.members.iter_mut().for_each(|member| member.wait_ready());

@@ -13,7 +13,7 @@ use lockstep::proto::etcdserverpb::*;
 use serde_json::Value;
 
 use crate::auth::users::with_alice;
-use crate::util::STEADY;
+use crate::util::STEADY_WITHOUT_FSYNC;
 use crate::util::cluster::{Cluster, Kind, Member};
 use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
@@ -242,7 +242,7 @@ fn a_member_that_waits_for_a_quorum_has_a_page() {
 
 #[test]
 fn top_shows_a_cluster_of_three_with_one_member_stopped() {
-    let mut cluster = Cluster::lockstep(3, &STEADY);
+    let mut cluster = Cluster::lockstep(3, &STEADY_WITHOUT_FSYNC);
     let lost = cluster.members[2].client_url();
     cluster.members[2].kill();
     let is_settled = |status: &Value| {
@@ -276,7 +276,7 @@ fn top_shows_a_cluster_of_three_with_one_member_stopped() {
 
 #[test]
 fn requests_whose_client_gives_up_are_among_the_slow_ones() {
-    let mut cluster = Cluster::lockstep(2, &STEADY);
+    let mut cluster = Cluster::lockstep(2, &STEADY_WITHOUT_FSYNC);
     cluster.members[1].kill();
     let member = &cluster.members[0];
     let ctl = Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &member.client_url());

@@ -20,7 +20,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-use crate::util::STEADY;
+use crate::util::STEADY_WITHOUT_FSYNC;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::collector::{Collector, Mood, Received, attributes};
 use crate::util::metrics::Page;
@@ -296,7 +296,8 @@ fn check_order(spans: &BTreeMap<String, SpanRecord>, parent: &str, names: &[&str
 fn spans_show_where_the_time_went() {
     let collector = Collector::start(&Port::reserve(), Mood::Accepts);
     let rate = "--distributed-tracing-sampling-rate=1000000";
-    let cluster = start(Kind::Lockstepd, 3, &collector.address, &[&STEADY[..], &[rate]].concat()).expect("this build");
+    let cluster = start(Kind::Lockstepd, 3, &collector.address, &[&STEADY_WITHOUT_FSYNC[..], &[rate]].concat())
+        .expect("this build");
     for member in 0..3 {
         let caller = Caller::of(&cluster, member);
         let (written, read, read_locally) = (format!("w{member}"), format!("r{member}"), format!("l{member}"));
@@ -328,8 +329,8 @@ fn a_proposal_without_quorum_shows_where_it_waits() {
     const PATH: &str = "/etcdserverpb.KV/Put";
     let collector = Collector::start(&Port::reserve(), Mood::Accepts);
     let rate = "--distributed-tracing-sampling-rate=1000000";
-    let mut cluster =
-        start(Kind::Lockstepd, 2, &collector.address, &[&STEADY[..], &[rate]].concat()).expect("this build");
+    let mut cluster = start(Kind::Lockstepd, 2, &collector.address, &[&STEADY_WITHOUT_FSYNC[..], &[rate]].concat())
+        .expect("this build");
     let caller = Caller::of(&cluster, 0);
     // Of two members, each is part of every majority.
     caller.write(put("synced", "v")).expect("a put");

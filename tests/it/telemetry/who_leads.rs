@@ -4,7 +4,7 @@
 use lockstep::proto::etcdserverpb::StatusRequest;
 use serde_json::Value;
 
-use crate::util::STEADY;
+use crate::util::STEADY_WITHOUT_FSYNC;
 use crate::util::cluster::Cluster;
 use crate::util::wait::eventually;
 
@@ -19,7 +19,7 @@ fn said(cluster: &Cluster, i: usize) -> Vec<String> {
 
 #[test]
 fn every_member_logs_a_change_of_leader() {
-    let mut cluster = Cluster::lockstep(3, &STEADY);
+    let mut cluster = Cluster::lockstep(3, &STEADY_WITHOUT_FSYNC);
     let ids = [0, 1, 2].map(|i| cluster.member_id(i));
     let leader = eventually("all members have logged the same leader", || {
         let status = cluster.client(0).status(StatusRequest {}).expect("a status");

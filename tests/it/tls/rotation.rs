@@ -11,7 +11,7 @@ use lockstep::net::dialer::{Address, Dialer};
 use lockstep::net::tls::{Client, ClientSettings, Protocol, Reload, Settings};
 use rcgen::date_time_ymd;
 
-use crate::util::STEADY;
+use crate::util::STEADY_WITHOUT_FSYNC;
 use crate::util::certificates::{Authority, named_ca};
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::http::http_get;
@@ -132,7 +132,7 @@ impl Folder {
 
 impl Secured {
     fn start(generation: &Generation) -> Secured {
-        let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &STEADY).expect("lockstepd is built");
+        let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &STEADY_WITHOUT_FSYNC).expect("lockstepd is built");
         let ways = [Way::Overwrite, Way::Rename, Way::Link];
         let mut folders: Vec<Folder> = (0..).zip(ways).map(|(i, way)| folder(cluster.dir(), i, way)).collect();
         let metrics: Vec<Port> = folders.iter().map(|_| Port::reserve()).collect();

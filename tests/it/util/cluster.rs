@@ -15,7 +15,7 @@ use super::client::Client;
 use super::http::http_get;
 use super::oracle::Etcd;
 use super::port::Port;
-use super::process::{Process, lockstepd, read_log};
+use super::process::{Process, lockstepd, read_log, wait_all_idle};
 use super::request::{get, put};
 use super::wait::eventually;
 
@@ -247,18 +247,7 @@ impl Member {
     /// Waits until the member has done all that it can with the input that it was sent: five times in a row, none of
     /// its threads runs or waits for a processor or a disk. A slow machine makes this wait longer.
     pub fn wait_idle(&self) {
-        let tasks = format!("/proc/{}/task", self.pid().expect("it runs"));
-        let is_busy = |task: std::fs::DirEntry| {
-            let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-            stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['R', 'D']))
-        };
-        let mut idle_times = 0;
-        eventually("the member is idle", || {
-            let is_idle = !std::fs::read_dir(&tasks).expect("the process is there").flatten().any(is_busy);
-            idle_times = if is_idle { idle_times + 1 } else { 0 };
-            std::thread::sleep(Duration::from_millis(10));
-            idle_times >= 5
-        });
+        wait_all_idle(&[self.pid().expect("it runs")]);
     }
 
     /// The member's command line flags; a test may change them before a restart.

@@ -1,5 +1,4 @@
 //! Helpers that several test modules share.
-#![allow(dead_code)]
 
 pub mod certificates;
 pub mod client;
@@ -38,7 +37,7 @@ use rand_core::{RngCore, SeedableRng};
 
 /// Flags for several members whose test is about neither elections nor durability: a slow disk or a pause of a few
 /// seconds causes no election.
-pub const STEADY: [&str; 2] = ["--election-timeout=5000", "--unsafe-no-fsync"];
+pub const STEADY_WITHOUT_FSYNC: [&str; 2] = [cluster::STEADY, "--unsafe-no-fsync"];
 
 /// A value that the store cannot compress, also not with the help of other such values.
 pub fn noise(bytes: usize) -> Vec<u8> {

@@ -11,8 +11,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::net::TcpSocket;
 
-use super::wait::eventually;
-
 /// Below the kernel's ephemeral ports, which clients get.
 const NUMBERS: Range<u16> = 12_000..30_000;
 
@@ -20,7 +18,6 @@ const NUMBERS: Range<u16> = 12_000..30_000;
 pub struct Port {
     number: u16,
     _reservation: UnixDatagram,
-    _bound: Option<TcpSocket>,
 }
 
 impl Port {
@@ -28,14 +25,7 @@ impl Port {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let first = std::process::id() as usize * 97;
         let next = || NUMBERS.start + ((first + NEXT.fetch_add(1, Ordering::Relaxed)) % NUMBERS.len()) as u16;
-        let port = NUMBERS.into_iter().find_map(|_| Port::bind(next()).ok()).expect("a free port");
-        Port { _bound: None, ..port }
-    }
-
-    /// Waits until the port `number` is free, and reserves it. A socket stays bound to the port, so that the kernel
-    /// gives it to no client.
-    pub fn wait_for(number: u16) -> Port {
-        eventually(&format!("port {number} is free"), || Port::bind(number))
+        NUMBERS.into_iter().find_map(|_| Port::bind(next()).ok()).expect("a free port")
     }
 
     pub fn number(&self) -> u16 {
@@ -50,12 +40,12 @@ impl Port {
         format!("http://{}", self.address())
     }
 
-    /// The socket does not listen, so a server can still bind the port.
+    /// The probe does not listen: a child that another thread is just starting would keep the port in use.
     fn bind(number: u16) -> io::Result<Port> {
         let reservation = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("lockstep-port-{number}"))?)?;
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
         socket.bind(([127, 0, 0, 1], number).into())?;
-        Ok(Port { number, _reservation: reservation, _bound: Some(socket) })
+        Ok(Port { number, _reservation: reservation })
     }
 }

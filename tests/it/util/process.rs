@@ -64,7 +64,7 @@ pub fn run_for(mut command: Command, limit: Duration) -> Ended {
 }
 
 /// Waits until the process exits. Returns `None` if it still runs after `limit`.
-pub fn wait(child: &mut Child, limit: Duration) -> Option<ExitStatus> {
+fn wait(child: &mut Child, limit: Duration) -> Option<ExitStatus> {
     let deadline = Instant::now() + limit;
     loop {
         if let Some(status) = child.try_wait().expect("child can be waited for") {
@@ -74,18 +74,6 @@ pub fn wait(child: &mut Child, limit: Duration) -> Option<ExitStatus> {
             return None;
         }
         std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
-/// Repeats `attempt` until it succeeds. Fails with its error after a minute.
-pub fn until_ok<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        match attempt() {
-            Ok(result) => return result,
-            Err(why) => assert!(Instant::now() < deadline, "{why}"),
-        }
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -195,12 +183,6 @@ impl Process {
         self.wait_end()
     }
 
-    /// Sends SIGTERM and waits until the process exits. Returns `None` if it still runs after `limit`.
-    pub fn terminate(&mut self, limit: Duration) -> Option<ExitStatus> {
-        self.signal(libc::SIGTERM);
-        wait(&mut self.child, limit)
-    }
-
     pub fn signal(&self, signal: i32) {
         assert!(send_signal(self.pid(), signal), "signal {signal}: {}", std::io::Error::last_os_error());
     }
@@ -257,7 +239,7 @@ pub fn wait_for_log(pid: u32) {
     }
 }
 
-/// Waits until these processes have done all that they can with each other's messages: three times in a row, none of
+/// Waits until these processes have done all that they can with each other's messages: five times in a row, none of
 /// their threads runs or waits for a processor or a disk.
 pub fn wait_all_idle(pids: &[u32]) {
     let is_busy = |task: std::fs::DirEntry| {
@@ -268,7 +250,8 @@ pub fn wait_all_idle(pids: &[u32]) {
     let mut idle_times = 0;
     eventually("the processes are idle", || {
         idle_times = if tasks().any(is_busy) { 0 } else { idle_times + 1 };
-        idle_times >= 3
+        std::thread::sleep(Duration::from_millis(10));
+        idle_times >= 5
     });
 }
 

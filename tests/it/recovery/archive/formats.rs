@@ -3,13 +3,13 @@
 use std::fs;
 
 use bytes::Bytes;
-use lockstep::os::time;
 use lockstep_core::calendar::Civil;
 use lockstep_core::member::archive::format::{self, End, Header, Kind, Segment, Snapshot};
 use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_host::archive::credentials::{Prepared, Variables, profile};
 use lockstep_host::archive::keys::{Identity, Recipient};
 use lockstep_host::archive::{Options, Place, Service, envelope};
+use lockstep_host::text::time;
 use lockstep_proto::raftpb::Entry;
 use proptest::collection::vec;
 use proptest::prelude::*;
