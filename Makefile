@@ -10,8 +10,6 @@ ARGS ?=
 FUZZ_SECONDS ?= 60
 # The seeds of `make chaos`, both ends included.
 SEEDS ?= 1..500
-# Most tests wait for servers, so more of them run at a time than there are processors.
-export RUST_TEST_THREADS ?= $(shell echo $$((3 * $$(getconf _NPROCESSORS_ONLN))))
 
 # Where cargo leaves the programs.
 BUILT = $(or $(CARGO_TARGET_DIR),target)
@@ -24,13 +22,11 @@ SIM = $(SIM_TARGET)/release/lockstep-sim
 LAB = target/lab
 # The etcd of `make gallery`; .ci/oracles builds this one.
 ETCD ?= $(or $(LOCKSTEP_ORACLES),$(HOME)/.cache/lockstep-oracles)/3.7.5/etcd
-# Records when `make test` has last seen the simulator pass.
-SIM_PASSED = target/sim/passed
 # The commit is printed with every run, if this is a git repository.
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive lab gallery all-programs sim-build sim-path sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -42,26 +38,36 @@ run: build ## build the release server and start a single member on 127.0.0.1:23
 build: ## build lockstepd and lockstepctl (release)
 	$(CARGO) build --release --bin lockstepd --bin lockstepctl
 
-quick: ## formatting, clippy, and the tests without processes
+# Builds the tests that cargo's options $(1) select, and runs those that the runner's options $(2) select.
+# Always with --workspace: cargo would build the dependencies of a single package again, with other features.
+define run_tests
+	@mkdir -p "$(BUILT)" && : >"$(LOCKSTEP_SKIPS)"
+	$(CARGO) test --workspace $(1) --no-run --message-format json-render-diagnostics >"$(BUILT)/tests.json"
+	"$(BUILT)/debug/test-runner" --built "$(BUILT)/tests.json" --times "$(BUILT)/test-times.tsv" $(2)
+	@$(MAKE) --no-print-directory skips
+endef
+
+quick: lint ## formatting, clippy, and the tests of core and simulator
+	$(CARGO) build --workspace --bin test-runner
+	$(call run_tests,--test tidy --test core-tests,$(ARGS))
+
+lint: ## formatting and clippy
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	@mkdir -p "$(BUILT)" && : >"$(LOCKSTEP_SKIPS)"
-	$(CARGO) test --workspace --test tidy --test core-tests
 
-# The same clippy as in `make quick`, so after that nothing is compiled.
+# The same clippy as in `make lint`, so after that nothing is compiled.
 api: ## compare the libraries' public paths with those of the releases (ARGS=--update: list the new ones)
 	$(CARGO) clippy --workspace --all-targets --message-format json-render-diagnostics -- -D warnings \
 		| python3 tests/released/api.py $(filter --update,$(ARGS))
 
-# Always with --workspace: cargo would build the dependencies of a single package again, with other features.
-test: quick api ## all tests, with fixed cases and seeds
-	$(MAKE) "$(SIM_PASSED)"
-	$(CARGO) test --workspace --test hand-offs
-	$(CARGO) test --workspace --exclude lockstep-testing
-	@$(MAKE) --no-print-directory skips
+test sim-test: export LOCKSTEP_INSTRUMENTED_SIM = $(SIM_TARGET)/sim-test/lockstep-sim
+
+test: sim-for-tests ## all tests, with fixed cases and seeds (ARGS=api::lock: those with this text in their names)
+	$(call run_tests,,$(ARGS))
 
 soak: ## all that is long or random, for some hours: all cases, fresh seeds, all mutants, h2spec, etcd's suite, Kubernetes
-	LOCKSTEP_SOAK=1 $(MAKE) test
+	$(MAKE) lint api
+	LOCKSTEP_SOAK=1 $(MAKE) test ARGS=--time-limit=3600
 	$(CARGO) test --workspace --features simulation -- scenarios_end_as_expected a_failure_is_saved_and_shrunk
 	for features in '' server ctl; do $(CARGO) clippy --no-default-features --features "$$features" -- -D warnings || exit; done
 	first=$$(date +%s) && $(MAKE) chaos SEEDS=$$first..$$((first + 499))
@@ -74,9 +80,10 @@ soak: ## all that is long or random, for some hours: all cases, fresh seeds, all
 	$(MAKE) conformance ARGS="--proxies --kill-members"
 	$(MAKE) conformance-full conformance-kubernetes skips
 
-skips: ## count the tests that have not run since the last `make quick` began, by their reason
-	@echo "$$(wc -l <"$(LOCKSTEP_SKIPS)") tests have not run; $(LOCKSTEP_SKIPS) names them"
-	@cut -f 2 "$(LOCKSTEP_SKIPS)" | sort | uniq -c | sed 's/ soak$$/ only in make soak/'
+skips: ## count what has been skipped since the last run of tests began, by reason
+	@echo "skipped, by reason ($(LOCKSTEP_SKIPS) names the tests):"
+	@cut -f 2 "$(LOCKSTEP_SKIPS)" | sort | uniq -c
+	@echo 'To run these, too: `.ci/oracles` installs the missing programs, and `make soak` runs the long tests.'
 
 # Uses the same build as `make test`. tests/clients/run.py installs the libraries; their tool chains must exist.
 conformance: ## compare lockstepd with etcd 3.7.5 through client libraries, and as Kubernetes uses it (ARGS="--only aetcd")
@@ -136,10 +143,14 @@ bench-archive: programs ## the archive's lost time, restore, undo and cost, abou
 	$(BUILT)/release/lockstep-bench archive $(ARGS)
 
 # --config adds to the rustflags of the user's cargo configuration. RUSTFLAGS, if set, would replace both.
+build_sim = $${RUSTFLAGS:+env "RUSTFLAGS=$$RUSTFLAGS --cfg madsim"} $(CARGO) --config 'build.rustflags=["--cfg","madsim"]' \
+	build -p lockstep-sim --bin lockstep-sim --features simulation --target-dir "$(SIM_TARGET)"
+
 sim-build: ## build the simulator (release, with madsim; includes deliberate bugs, switched off)
-	$${RUSTFLAGS:+env "RUSTFLAGS=$$RUSTFLAGS --cfg madsim"} env LOCKSTEP_COMMIT="$(SIM_COMMIT)" \
-		$(CARGO) --config 'build.rustflags=["--cfg","madsim"]' \
-		build --release -p lockstep-sim --bin lockstep-sim --features simulation --target-dir "$(SIM_TARGET)"
+	LOCKSTEP_COMMIT="$(SIM_COMMIT)" $(build_sim) --release
+
+sim-for-tests:
+	$(build_sim) --profile sim-test
 
 lab: sim-build ## put lockstep-sim, its part for real members, and lockstepd into target/lab
 	$(CARGO) build --release -p lockstepd -p lockstep-lab --bin lockstepd --bin lockstep-lab
@@ -154,34 +165,9 @@ gallery: lab ## play docs/gallery on the simulator, on lockstepd and on ETCD, an
 sim-path: ## print where sim-build puts the simulator
 	@echo "$(SIM)"
 
-# Replays a shipped scenario with a deliberate bug, and expects a verdict. Checkers that the bug does not name take part.
-fails_with = $(call mutated,$(1),$(2)) | $(SIM) replay /dev/stdin | grep '^verdict *fail: $(3)'
-mutated = sed 's/^until .*/&\nmutation $(2)/' sim/scenarios/$(1).scenario
-
-sim-test: sim-build ## the simulator's part of `make test`: fixed seeds, determinism, some deliberate bugs
-	$(CARGO) build --workspace --bin lockstep-sim
-	$(SIM) check --seeds 1..6 --until 30s --other $(BUILT)/debug/lockstep-sim
-	$(SIM) swarm --seeds 1..60
-	python3 tests/porcupine.py $(SIM)
-	$(SIM) replay sim/scenarios/etcd-20418.scenario | grep 'expected .*: it does$$'
-	$(call fails_with,cloudflare-2020,no-pre-vote,availability: needless elections)
-	$(call mutated,cloudflare-2020,no-pre-vote) | $(SIM) explain /dev/stdin --text | grep 'at 3: put .*timed out'
-	$(call fails_with,crash-between-append-and-fsync,ack-before-fsync,state-machine-safety)
-	$(call fails_with,figure-8,commit-of-old-term,leader-completeness)
-	$(call mutated,figure-8,commit-of-old-term) | $(SIM) explain /dev/stdin --pictures "$(SIM_TARGET)/pictures"
-	grep -c '3-&gt;1 MsgAppResp Term:4' "$(SIM_TARGET)/pictures/cause.svg"
-	$(call fails_with,appends-lost-heartbeats-pass,idle-leader-stays,availability)
-	$(call fails_with,hung-leader-disk,stalled-leader-stays,availability)
-	$(call fails_with,hung-leader-disk-loses-leases,stalled-leader-stays,availability)
-	$(call fails_with,hung-leader-disk-stops-writes,stalled-leader-stays,availability)
-	$(SIM) mutants --id ack-before-fsync,lease-reads,torn-tail-refused,epoch-reused,nonce-ignored --budget 90s
-	$(SIM) hunt --id txn-event-twice --starts 2
-	$(SIM) mutants --id first-come-first-served,quota-without-reservation --budget 90s
-
-# The simulator is deterministic, so its verdict stands until one of these changes.
-$(SIM_PASSED): $(shell find src/core sim proto/src tests/porcupine.py) Cargo.toml Cargo.lock Makefile rust-toolchain.toml
-	$(MAKE) sim-test
-	touch "$@"
+sim-test: sim-for-tests ## the simulator's part of `make test`: fixed seeds, determinism, some deliberate bugs
+	$(CARGO) build --workspace --bin test-runner
+	$(call run_tests,--test instrumented,$(ARGS))
 
 chaos: sim-build ## simulate many seeds: make chaos SEEDS=1..500 (ARGS="--save failures")
 	$(SIM) swarm --seeds $(SEEDS) $(ARGS)
@@ -227,8 +213,8 @@ fuzz: ## run every fuzz target for FUZZ_SECONDS each (needs cargo-fuzz and a nig
 	done
 
 # `--config` takes the profiles from there. So the dependencies that clippy has checked need not be checked again.
-fuzz-check: ## check that the fuzz targets compile (needs a C++ compiler)
-	$(CARGO) check --config Cargo.toml --manifest-path fuzz/Cargo.toml --target-dir target
+fuzz-check: ## check that the fuzz targets compile
+	$(CARGO) check --config Cargo.toml --manifest-path fuzz/Cargo.toml --no-default-features --target-dir "$(BUILT)"
 
 audit: ## look the dependencies up in the RustSec advisory database (needs cargo-deny; ARGS=--offline: in its last copy)
 	@$(CARGO) deny --version >/dev/null 2>&1 || { echo "cargo-deny is missing: cargo install cargo-deny" >&2; exit 1; }

@@ -1,0 +1,109 @@
+//! The simulator as the Makefile builds it, with madsim and the deliberate bugs: fixed seeds pass, runs are
+//! deterministic, and the checkers find bugs.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use lockstep_testing::skip::skip;
+
+struct Sim {
+    program: PathBuf,
+    dir: tempfile::TempDir,
+}
+
+impl Sim {
+    fn find() -> Option<Sim> {
+        let Some(program) = std::env::var_os("LOCKSTEP_INSTRUMENTED_SIM") else {
+            skip("the simulator with deliberate bugs is not built (run make sim-test)");
+            return None;
+        };
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_lockstep-sim"), dir.path().join("plain")).unwrap();
+        Some(Sim { program: program.into(), dir })
+    }
+
+    /// Returns whether the command has succeeded, and its output.
+    fn run(&self, line: &str) -> (bool, String) {
+        let ended = Command::new(&self.program).args(line.split(' ')).current_dir(&self.dir).output().unwrap();
+        eprint!("{}", String::from_utf8_lossy(&ended.stderr));
+        (ended.status.success(), String::from_utf8(ended.stdout).unwrap())
+    }
+
+    #[track_caller]
+    fn prints(&self, line: &str, is_expected: impl Fn(&str) -> bool) {
+        let (_, output) = self.run(line);
+        assert!(output.lines().any(is_expected), "{line}: {output}");
+    }
+
+    /// Copies a shipped scenario to `file`. The checkers that the mutation does not name take part, too.
+    fn load(&self, scenario: &str, mutation: Option<&str>) {
+        let text = fs::read_to_string(format!("scenarios/{scenario}.scenario")).unwrap();
+        let setting = mutation.map(|mutation| format!("\nmutation {mutation}")).unwrap_or_default();
+        fs::write(self.dir.path().join("file"), text.replace("\nuntil ", &format!("{setting}\nuntil "))).unwrap();
+    }
+}
+
+#[track_caller]
+fn succeeds(line: &str) {
+    let Some(sim) = Sim::find() else { return };
+    let (is_success, output) = sim.run(line);
+    assert!(is_success, "{line}: {output}");
+}
+
+#[test]
+fn a_seed_gives_one_trace_in_both_builds() {
+    succeeds("check --seeds 1..6 --until 30s --other ./plain");
+}
+
+#[test]
+fn fixed_seeds_pass() {
+    succeeds("swarm --seeds 1..60");
+}
+
+#[test]
+fn mutants_are_found() {
+    succeeds("mutants --id ack-before-fsync,lease-reads,torn-tail-refused,epoch-reused,nonce-ignored --seeds 1..100");
+    succeeds("mutants --id first-come-first-served,quota-without-reservation --seeds 1..100");
+    succeeds("hunt --id txn-event-twice --starts 2");
+}
+
+#[test]
+fn scenarios_fail_with_the_bugs_that_they_are_about() {
+    let Some(sim) = Sim::find() else { return };
+    for (scenario, mutation, checker) in [
+        ("cloudflare-2020", "no-pre-vote", "availability: needless elections"),
+        ("crash-between-append-and-fsync", "ack-before-fsync", "state-machine-safety"),
+        ("figure-8", "commit-of-old-term", "leader-completeness"),
+        ("appends-lost-heartbeats-pass", "idle-leader-stays", "availability"),
+        ("hung-leader-disk", "stalled-leader-stays", "availability"),
+        ("hung-leader-disk-loses-leases", "stalled-leader-stays", "availability"),
+        ("hung-leader-disk-stops-writes", "stalled-leader-stays", "availability"),
+    ] {
+        sim.load(scenario, Some(mutation));
+        sim.prints("replay file", |line| line.starts_with("verdict") && line.contains(&format!(" fail: {checker}")));
+    }
+    sim.load("etcd-20418", None);
+    sim.prints("replay file", |line| line.contains("expected ") && line.ends_with(": it does"));
+}
+
+#[test]
+fn an_explanation_shows_the_cause() {
+    let Some(sim) = Sim::find() else { return };
+    sim.load("cloudflare-2020", Some("no-pre-vote"));
+    sim.prints("explain file --text", |line| line.contains("at 3: put ") && line.contains("timed out"));
+    sim.load("figure-8", Some("commit-of-old-term"));
+    let (is_success, output) = sim.run("explain file --pictures pictures");
+    assert!(is_success, "{output}");
+    let picture = fs::read_to_string(sim.dir.path().join("pictures/cause.svg")).unwrap();
+    assert!(picture.contains("3-&gt;1 MsgAppResp Term:4"));
+}
+
+#[test]
+fn porcupine_agrees_with_the_checkers() {
+    let Some(sim) = Sim::find() else { return };
+    match Command::new("python3").arg("../tests/porcupine.py").arg(&sim.program).status() {
+        Ok(status) => assert!(status.success()),
+        Err(_) => skip("python3 is missing (run .ci/oracles)"),
+    }
+}
