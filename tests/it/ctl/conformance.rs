@@ -482,7 +482,9 @@ impl<'a> Talk<'a> {
                 if printed >= lines || running.process.exit_status().is_some() { Ok(()) } else { Err(printed) }
             });
         } else if let Some(signal) = rest.strip_prefix('!') {
-            running.process.signal(if signal == "INT" { libc::SIGINT } else { libc::SIGTERM });
+            if running.process.exit_status().is_none() {
+                running.process.signal(if signal == "INT" { libc::SIGINT } else { libc::SIGTERM });
+            }
         } else {
             let said = self.running.remove(name).unwrap().end();
             return Some(said);
