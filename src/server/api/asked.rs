@@ -188,7 +188,7 @@ impl<'a> Asked<'a> {
         self.end();
         node.users
             .denials
-            .report_write(&self.caller, self.account.as_ref(), self.method, error, command, || shown(command));
+            .report_write(&self.caller, self.account.as_ref(), self.method, error, command, &|| shown(command));
         Err(alarm.unwrap_or(error))
     }
 
@@ -280,12 +280,16 @@ impl<'a> Asked<'a> {
         is_audited: bool,
         refusal: Status,
     ) -> Status {
-        let shown =
-            || encoded.map(|entry| text(&schema::ETCDSERVERPB_INTERNALRAFTREQUEST, &entry.data)).unwrap_or_default();
+        let shown = || {
+            encoded
+                .as_ref()
+                .map(|entry| text(&schema::ETCDSERVERPB_INTERNALRAFTREQUEST, &entry.data))
+                .unwrap_or_default()
+        };
         match EtcdError::from_message(refusal.message()) {
             Some(error @ (EtcdError::PermissionDenied | EtcdError::UserEmpty | EtcdError::UserNotFound)) => {
                 let report = if is_audited { Denials::report_audited } else { Denials::report };
-                report(&node.users.denials, &self.caller, self.account.as_ref(), self.method, error, shown);
+                report(&node.users.denials, &self.caller, self.account.as_ref(), self.method, error, &shown);
                 refusal
             }
             Some(error @ EtcdError::AnswerLost) => {

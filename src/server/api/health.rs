@@ -24,12 +24,12 @@ impl health_server::Health for Health {
         if !request.into_inner().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(status(*self.node.is_serving.borrow())))
+        Ok(Response::new(status(self.node.lifecycle.is_serving())))
     }
 
     async fn list(&self, request: Request<HealthListRequest>) -> Result<Response<HealthListResponse>, Status> {
         self.node.admit(&request).await?;
-        let all = status(*self.node.is_serving.borrow());
+        let all = status(self.node.lifecycle.is_serving());
         Ok(Response::new(HealthListResponse { statuses: [(String::new(), all)].into() }))
     }
 
@@ -42,7 +42,7 @@ impl health_server::Health for Health {
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown as i32 };
             return Ok(Response::new(Box::pin(stream::iter([Ok(unknown)]).chain(stream::pending()))));
         }
-        let mut serving = self.node.is_serving.subscribe();
+        let mut serving = self.node.lifecycle.watch_serving();
         serving.mark_changed();
         let statuses = stream::unfold(serving, async |mut serving| {
             serving.changed().await.ok()?;

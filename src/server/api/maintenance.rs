@@ -18,7 +18,6 @@ use super::kv::unexpected;
 use super::snapshot::{SnapshotStream, Snapshots};
 use super::{damage, status, store_status};
 use crate::cluster::reconfigure::Reconfigure;
-use crate::node::space::reported_quota;
 use crate::node::{Clearance, Node};
 use crate::pool::blocking::run_blocking;
 
@@ -82,7 +81,7 @@ impl maintenance_server::Maintenance for Maintenance {
             errors,
             is_learner,
             storage_version: membership.storage_version().to_string(),
-            db_size_quota: reported_quota(self.node.quota),
+            db_size_quota: self.node.space.reported_quota(),
             downgrade_info: Some(pb::DowngradeInfo {
                 enabled: downgrade.enabled,
                 target_version: downgrade.target.clone(),
@@ -107,7 +106,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let clearance = self.node.admit_root(&request).await?;
         let at = request.into_inner().revision;
         let started = Instant::now();
-        let hashes = self.node.compaction_hashes.clone();
+        let hashes = self.node.views.compaction_hashes().clone();
         let hash = move |view: &View| hashes.at(at).map_or_else(|| view.hash_kv(at), Ok);
         let (revision, hash) = self.read_blocking(clearance, move |view| Ok((view.rev(), hash(view)?))).await?;
         self.node.telemetry.metrics.hash_kv_seconds.observe(started.elapsed().as_secs_f64());

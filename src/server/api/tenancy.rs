@@ -32,7 +32,7 @@ impl tenancy_server::Tenancy for Tenancy {
         let work = async |caller| {
             node.confirm().await?;
             // Even a refused entry would close the way back to an earlier release.
-            let (name, _) = node.tenants().after(change).map_err(Status::failed_precondition)?;
+            let (name, _) = node.fairness.tenants().after(change).map_err(Status::failed_precondition)?;
             let old = Vec::from_iter(node.membership().running_without(Generation::Tenants).map(|m| m.shown()));
             let old = old.join(", ");
             if !old.is_empty() {
@@ -45,7 +45,7 @@ impl tenancy_server::Tenancy for Tenancy {
                 Applied::TenantChanged(result) => result.map_err(Status::failed_precondition)?,
                 other => return Err(unexpected(other)),
             }
-            let tenants = Vec::from_iter(node.tenants().named(name).map(|tenant| tenant.status()));
+            let tenants = Vec::from_iter(node.fairness.tenants().named(name).map(|tenant| tenant.status()));
             Ok(Response::new(pb::TenantList { tenants }))
         };
         node.administrate(&request, work).await
@@ -54,7 +54,7 @@ impl tenancy_server::Tenancy for Tenancy {
     async fn list(&self, request: Request<pb::TenantListRequest>) -> Answer<pb::TenantList> {
         self.0.admit_root(&request).await?;
         self.0.confirm().await?;
-        let tenants = match (self.0.tenants(), request.get_ref().name.as_str()) {
+        let tenants = match (self.0.fairness.tenants(), request.get_ref().name.as_str()) {
             (tenants, "") => tenants.all().map(|tenant| tenant.status()).collect(),
             (tenants, name) => vec![tenants.named(name).map_err(Status::not_found)?.status()],
         };

@@ -55,7 +55,7 @@ impl Denials {
 
     /// Like [`Self::deny`], for a request that has its own line in the audit log.
     pub(crate) fn deny_audited<T: Method + Message>(&self, caller: &Caller, request: &Request<T>, error: EtcdError) {
-        self.report_audited(caller, request.extensions().get(), T::PATH, error, || of_request(request.get_ref()));
+        self.report_audited(caller, request.extensions().get(), T::PATH, error, &|| of_request(request.get_ref()));
     }
 
     /// Like [`Self::deny`]. `account` is that of the client's connection, if there is one.
@@ -66,7 +66,7 @@ impl Denials {
         request: &T,
         error: EtcdError,
     ) -> EtcdError {
-        self.report(caller, account, T::PATH, error, || of_request(request));
+        self.report(caller, account, T::PATH, error, &|| of_request(request));
         error
     }
 
@@ -78,13 +78,13 @@ impl Denials {
         account: Option<&Account>,
         method: &str,
         error: EtcdError,
-        request: impl FnOnce() -> String,
+        request: &dyn Fn() -> String,
     ) {
         let request = LazyCell::new(request);
         if error != EtcdError::AuthOldRevision {
             self.telemetry.audit.denial(caller.who(account), method, || request.clone(), error.message());
         }
-        self.report_audited(caller, account, method, error, || request.clone());
+        self.report_audited(caller, account, method, error, &|| request.clone());
     }
 
     /// Like [`Self::report`], for a write. The audit log gets its keys.
@@ -95,7 +95,7 @@ impl Denials {
         method: &str,
         error: EtcdError,
         command: Command<'_>,
-        request: impl FnOnce() -> String,
+        request: &dyn Fn() -> String,
     ) {
         if error != EtcdError::AuthOldRevision {
             self.telemetry.audit.denied_write(caller.who(account), method, command, error.message());
@@ -107,7 +107,7 @@ impl Denials {
     pub(crate) fn deny_token(&self, account: Option<&Account>, method: &str) -> EtcdError {
         let error = EtcdError::InvalidAuthToken;
         self.telemetry.audit.denial(Caller::Client.who(account), method, String::new, error.message());
-        self.report_audited(&Caller::Client, account, "", error, String::new);
+        self.report_audited(&Caller::Client, account, "", error, &String::new);
         error
     }
 
@@ -118,7 +118,7 @@ impl Denials {
         account: Option<&Account>,
         method: &str,
         error: EtcdError,
-        request: impl FnOnce() -> String,
+        request: &dyn Fn() -> String,
     ) {
         // Users have changed since the client has logged in. It gets a new token, and repeats the request.
         if error == EtcdError::AuthOldRevision {

@@ -101,7 +101,7 @@ pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
     Some(token.strip_prefix("Bearer ").unwrap_or(token))
 }
 
-pub(crate) fn name_in_certificate(source: &impl Source) -> Option<&Arc<str>> {
+pub(crate) fn name_in_certificate(source: &dyn Source) -> Option<&Arc<str>> {
     // The certificate of a gateway is not that of its clients.
     let is_gateway = || source.headers().contains_key(&FROM_GATEWAY);
     source.account().and_then(Account::user).filter(|_| !is_gateway())

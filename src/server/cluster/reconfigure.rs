@@ -132,7 +132,7 @@ impl Reconfigure {
         let headers = HeaderMap::from_iter(token.map(|token| (header::AUTHORIZATION, token)));
         let caller = self.node.identify(&ClientAt(&headers, None, "/members/promote")).await?;
         let report =
-            |error: &EtcdError| self.node.users.denials.report(&caller, None, "/members/promote", *error, String::new);
+            |error: &EtcdError| self.node.users.denials.report(&caller, None, "/members/promote", *error, &String::new);
         self.node.require_root(&caller).inspect_err(report)
     }
 
@@ -146,7 +146,7 @@ impl Reconfigure {
         let started = Instant::now();
         loop {
             let waited_ticks = started.elapsed().div_duration_f64(self.tick) as u64;
-            match self.check(|checks| checks.readiness(id, self.node.progress(id), waited_ticks)) {
+            match self.check(|checks| checks.readiness(id, self.node.cluster.progress(id), waited_ticks)) {
                 Readiness::Ready => return Some(true),
                 Readiness::Behind => return Some(false),
                 Readiness::NotLeader => return None,
@@ -165,7 +165,7 @@ impl Reconfigure {
         let local = self.node.member_id;
         self.check(|checks| checks.transfer(to))?;
         let (from, hex_to) = (format!("{local:x}"), format!("{to:x}"));
-        if self.node.damaged_followers.read().contains(&to) && self.node.newest(Clearance::MEMBER).known_damage() == 0 {
+        if self.node.cluster.is_damaged(to) && self.node.newest(Clearance::MEMBER).known_damage() == 0 {
             tracing::warn!("transferee-member-id" = %hex_to, "refused a leadership transfer to a damaged member");
             return Err(EtcdError::BadLeaderTransferee);
         }

@@ -198,7 +198,7 @@ pub(crate) async fn root_only(State(node): State<Arc<Node>>, request: Request, n
     let identifying = node.identify(&ClientAt(request.headers(), account.as_ref(), uri.path()));
     let permitted = identifying.await.and_then(|caller| {
         let report =
-            |error: &EtcdError| node.users.denials.report(&caller, account.as_ref(), uri.path(), *error, String::new);
+            |error: &EtcdError| node.users.denials.report(&caller, account.as_ref(), uri.path(), *error, &String::new);
         node.require_root(&caller).inspect_err(report).map(|()| caller)
     });
     let caller = match permitted {

@@ -31,11 +31,11 @@ async fn page(State(node): State<Arc<Node>>, RawQuery(query): RawQuery) -> Respo
 fn answer(node: &Node, query: &str) -> Option<Value> {
     match query.split_once('=')? {
         ("time", unix_ms) => {
-            let moment = node.moments.lock().at(unix_ms.parse().ok()?);
+            let moment = node.views.moments().at(unix_ms.parse().ok()?);
             Some(json!({ "revision": moment.map(|moment| moment.revision) }))
         }
         ("revisions", list) if list.split(',').count() <= MOST_REVISIONS => {
-            let time = |revision: &str| Some(node.moments.lock().time_of(revision.parse().ok()?));
+            let time = |revision: &str| Some(node.views.moments().time_of(revision.parse().ok()?));
             Some(json!({ "times": list.split(',').map(time).collect::<Option<Vec<_>>>()? }))
         }
         _ => None,

@@ -21,7 +21,7 @@ impl Health for Node {
     }
 
     fn full_disk(&self) -> Option<String> {
-        self.disk_space.lacking().map(|(_, place)| place)
+        self.space.disk().lacking().map(|(_, place)| place)
     }
 
     fn lag(&self) -> Option<Lag> {

@@ -35,7 +35,7 @@ async fn describe(State((node, log)): State<(Arc<Node>, wal::Reader)>) -> Respon
     });
     // After a snapshot, the log is empty.
     let (last_term, last_index) = last.await.ok().flatten().unwrap_or((view.term(), view.applied_index()));
-    let applied_ms = node.moments.lock().after(0).last().map(|moment| moment.unix_ms);
+    let applied_ms = node.views.moments().after(0).last().map(|moment| moment.unix_ms);
     let member = |member: &Member| {
         let (id, name) = (format!("{:x}", member.id), member.shown());
         json!({ "id": id, "name": name, "is_learner": member.is_learner, "client_urls": member.client_urls })
@@ -69,7 +69,7 @@ async fn order(State((node, _)): State<(Arc<Node>, wal::Reader)>, RawQuery(query
     {
         Some(amount) => {
             warn!("bump-amount" = amount, "restarting as a cluster of its own, as `cluster recover` has asked");
-            node.recovery.send_replace(Some(amount));
+            node.lifecycle.request_recovery(amount);
         }
         None if order == "leave" => {
             warn!("stopping, because `cluster recover` has made a new cluster without this member");

@@ -135,7 +135,7 @@ impl Archiving {
         loop {
             let (status, view, unix_ms) = (node.status(), node.newest(Clearance::MEMBER), time::unix_ms());
             let leads = (status.leader == node.member_id).then_some(status.term);
-            let moments = node.moments.lock();
+            let moments = node.views.moments();
             let jobs = archiver.poll(&Facts { now: node.now(), unix_ms, leads, view: &view, moments: &moments });
             let state = archiver.state(unix_ms, &moments);
             drop((moments, view));

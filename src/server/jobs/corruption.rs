@@ -35,7 +35,7 @@ struct PeerAnswer {
 pub(crate) async fn hash_kv(node: &Arc<Node>, revision: i64) -> Result<(HashKv, i64), StoreError> {
     let node = node.clone();
     run_blocking(move || {
-        let hash = |view: &Arc<View>| Ok((node.compaction_hashes.hash_kv(view, revision)?, view.rev()));
+        let hash = |view: &Arc<View>| Ok((node.views.compaction_hashes().hash_kv(view, revision)?, view.rev()));
         read_newest(|| node.newest(Clearance::MEMBER), hash)
     })
     .await
@@ -208,7 +208,7 @@ pub(crate) async fn check_compactions(node: Arc<Node>, interval: Duration) {
         }
         let id = format!("{:x}", node.member_id);
         info!("local-member-id" = %id, timeout = ?node.request_timeout, "starting compact hash check");
-        let (mut count, mut next) = (0, check.begin(node.compaction_hashes.comparable()));
+        let (mut count, mut next) = (0, check.begin(node.views.compaction_hashes().comparable()));
         while let Some(question) = next {
             tokio::time::sleep(Duration::from_millis(question.pause_ms)).await;
             let revision = question.ours.hash_revision;

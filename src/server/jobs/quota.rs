@@ -23,7 +23,7 @@ pub(crate) async fn look_after(node: Arc<Node>, heals: bool) {
         }
         let alarms = node.raised_alarms();
         let usage = Usage::of(&node.newest(Clearance::MEMBER));
-        if history::is_pressing(&node.tenants(), Space { quota_bytes, size_bytes: usage.size_bytes }) {
+        if history::is_pressing(&node.fairness.tenants(), Space { quota_bytes, size_bytes: usage.size_bytes }) {
             quota.hurry();
         }
         for effect in quota.check(usage, node.status().leader == node.member_id, &alarms) {

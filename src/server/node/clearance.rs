@@ -43,24 +43,24 @@ impl Node {
 
     /// The newest view of this member, which may be behind the rest of the cluster.
     pub(crate) fn newest(&self, _: Clearance) -> Arc<View> {
-        self.published.view()
+        self.views.newest()
     }
 
     /// A view that is as recent as `consistency` requires.
     pub(crate) async fn sealed_view(&self, consistency: Consistency) -> Result<Sealed, EtcdError> {
         Ok(Sealed(match consistency {
-            Consistency::Serializable => self.published.view(),
+            Consistency::Serializable => self.views.newest(),
             Consistency::Linearizable => self.confirm().await?.view,
         }))
     }
 
     /// The revision of the newest compaction. It belongs to no key, so it needs no right.
     pub(crate) fn compact_revision(&self) -> i64 {
-        self.published.peek(View::compact_rev)
+        self.views.peek(View::compact_rev)
     }
 
     /// The revision of the newest view. Each answer's header shows it.
     pub(crate) fn revision(&self) -> i64 {
-        self.published.peek(View::rev)
+        self.views.peek(View::rev)
     }
 }

@@ -30,7 +30,7 @@ const INLINE_COST: u64 = 64 << 10;
 
 type Gates = Proposals<oneshot::Sender<Passed>>;
 
-pub(super) struct Fairness {
+pub(crate) struct Fairness {
     /// For the bytes of [`Node::rewrite`].
     rewriting: Turns,
     gates: Mutex<Gates>,
@@ -53,16 +53,28 @@ impl Default for Fairness {
     }
 }
 
-impl Node {
+impl Fairness {
     pub(crate) fn tenants(&self) -> Arc<Tenants> {
-        self.fairness.tenants.read().clone()
+        self.tenants.read().clone()
     }
 
     pub(crate) fn set_tenants(&self, tenants: Arc<Tenants>) {
-        self.fairness.has_tenants.store(!tenants.is_empty(), Ordering::Relaxed);
-        let _former = std::mem::replace(&mut *self.fairness.tenants.write(), tenants);
+        self.has_tenants.store(!tenants.is_empty(), Ordering::Relaxed);
+        let _former = std::mem::replace(&mut *self.tenants.write(), tenants);
     }
 
+    fn with_gates<T>(&self, now: Instant, change: impl FnOnce(&mut Gates) -> T) -> T {
+        let mut gates = self.gates.lock();
+        let result = change(&mut gates);
+        while let Some((passed, waiter)) = gates.admit(now) {
+            // A receiver withdraws before it is dropped.
+            let _ = waiter.send(passed);
+        }
+        result
+    }
+}
+
+impl Node {
     /// Finds as whom a request takes turns, and passes its tenant to `limit`. That is the tenant of its user, or else
     /// of the first key that has one. A user without a right to that key cannot use up the tenant's limits.
     pub(crate) fn flow<T>(
@@ -105,7 +117,7 @@ impl Node {
         let tenants = self.fairness.tenants.read();
         let reserved = tenants.reserve(command, &|_| Ok(()), &size_of)?.map_err(|why| refuse(why.to_string()))?;
         let quota_bytes = self.quota_bytes().unwrap_or(u64::MAX);
-        let space = Space { quota_bytes, size_bytes: self.published.peek(View::size_bytes) };
+        let space = Space { quota_bytes, size_bytes: self.views.peek(View::size_bytes) };
         let writing = history::reserve(&tenants, command, space, &size_of).map_err(|why| refuse(why.to_string()))?;
         Ok(Holds { tenants: Some((reserved, writing)), rewriting: None })
     }
@@ -118,7 +130,7 @@ impl Node {
             admitted = Some(receiver);
             sender
         };
-        match self.with_gates(now, |gates| gates.enter(now, flow, cost, waiter)) {
+        match self.fairness.with_gates(now, |gates| gates.enter(now, flow, cost, waiter)) {
             Ok(passed) => Ok(passed),
             Err(ticket) => {
                 self.telemetry.metrics.writes_queued.inc();
@@ -130,7 +142,7 @@ impl Node {
 
     pub(super) fn end_turn(&self, passed: Passed, is_applied: bool) {
         let now = self.now();
-        self.with_gates(now, |gates| gates.leave(now, passed, is_applied));
+        self.fairness.with_gates(now, |gates| gates.leave(now, passed, is_applied));
     }
 
     /// Waits until the store can take `bytes` of values that are written again, and checks them against the quota.
@@ -176,9 +188,8 @@ impl Node {
             tokio::select! {
                 _ = periods.tick() => self.telemetry.load.begin_period(),
                 () = tokio::time::sleep(TICK) => {
-                    self.with_gates(self.now(), |gates| gates.tick(self.now()));
-                    // The shared registry has no task that removes the proposals for which nobody waits.
-                    self.registries[0].expire();
+                    self.fairness.with_gates(self.now(), |gates| gates.tick(self.now()));
+                    self.registries.expire_shared();
                 }
             }
         }
@@ -187,16 +198,6 @@ impl Node {
     fn may_use(&self, caller: &Caller, key: &[u8], writes: bool) -> bool {
         self.permit(caller, |auth, by| if writes { auth.may_write(by, key, b"") } else { auth.may_read(by, key, b"") })
             .is_ok()
-    }
-
-    fn with_gates<T>(&self, now: Instant, change: impl FnOnce(&mut Gates) -> T) -> T {
-        let mut gates = self.fairness.gates.lock();
-        let result = change(&mut gates);
-        while let Some((passed, waiter)) = gates.admit(now) {
-            // A receiver withdraws before it is dropped.
-            let _ = waiter.send(passed);
-        }
-        result
     }
 }
 
@@ -211,7 +212,7 @@ impl Queued<'_> {
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
         let now = self.node.now();
-        self.node.with_gates(now, |gates| {
+        self.node.fairness.with_gates(now, |gates| {
             gates.withdraw(self.cost, self.ticket);
             self.admitted.try_recv().into_iter().for_each(|passed| gates.leave(now, passed, false));
         });

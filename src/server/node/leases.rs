@@ -36,6 +36,7 @@ pub(crate) struct Leases {
     news: watch::Sender<u64>,
     /// Wakes the keeper's thread.
     woken: Notify,
+    listing_keys: tokio::sync::Mutex<()>,
 }
 
 /// The keeper's thread checks at least this often whether the member's role has changed.
@@ -50,6 +51,7 @@ impl Leases {
             keeper: Mutex::new(Keeper::new(Settings::new(election_ms))),
             news: watch::Sender::new(0),
             woken: Notify::new(),
+            listing_keys: tokio::sync::Mutex::default(),
         }
     }
 
@@ -77,6 +79,11 @@ impl Leases {
         (keeper.len(), keeper.counts())
     }
 
+    /// Waits until no other request asks the apply thread for all keys of a lease.
+    pub(super) async fn listing_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.listing_keys.lock().await
+    }
+
     pub(crate) fn granted_ttl_s(&self, id: i64) -> Option<i64> {
         self.keeper.lock().granted_ttl_s(id)
     }
@@ -102,7 +109,7 @@ impl Node {
     /// An id for a new lease. These ids can be predicted, so another client may have granted itself the next ones.
     pub(crate) fn unused_lease_id(&self) -> i64 {
         loop {
-            let id = ids::lease_id(self.next_id());
+            let id = ids::lease_id(self.registries.next_id());
             if id != 0 && !self.leases.keeper.lock().exists(id) {
                 return id;
             }

@@ -8,7 +8,6 @@
 //! tasks run on one thread, so other threads do not contend for the registry's locks.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
@@ -26,7 +25,6 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::batch::Batch;
 use super::threads::{Mailbox, RealClock};
-use crate::pool::workers::Workers;
 
 /// The number of a registry is the lane of its request ids.
 pub(crate) const MAX_REGISTRIES: usize = ids::LANES;
@@ -41,6 +39,8 @@ thread_local! {
 /// The requests of one thread that wait for an answer from the member.
 pub(crate) struct Registry {
     number: u64,
+    /// The ids of requests count up from this number, which differs for each member and each boot.
+    first_id: u64,
     next: AtomicU64,
     requests: Waiting<Response>,
     reads: Waiting<Granted>,
@@ -84,25 +84,32 @@ pub(crate) struct Inbox(mpsc::UnboundedReceiver<Answers>);
 
 impl Registry {
     /// Creates the registry that is shared by all threads without a registry of their own.
-    pub(crate) fn outside(mailbox: Mailbox, clock: RealClock) -> Arc<Registry> {
-        Arc::new(Registry::new(0, mailbox, clock, None))
+    pub(crate) fn outside(mailbox: Mailbox, clock: RealClock, first_id: u64) -> Arc<Registry> {
+        Arc::new(Registry::new(0, mailbox, clock, first_id, None))
     }
 
     /// Creates the registry of a thread that serves clients. The numbers of these registries start at 1.
-    pub(crate) fn of_worker(number: usize, mailbox: Mailbox, clock: RealClock) -> (Arc<Registry>, Inbox) {
+    pub(crate) fn of_worker(
+        number: usize,
+        mailbox: Mailbox,
+        clock: RealClock,
+        first_id: u64,
+    ) -> (Arc<Registry>, Inbox) {
         assert!((1..MAX_REGISTRIES).contains(&number), "a registry's number fits its bits");
         let (answers, inbox) = mpsc::unbounded_channel();
-        (Arc::new(Registry::new(number as u64, mailbox, clock, Some(answers))), Inbox(inbox))
+        (Arc::new(Registry::new(number as u64, mailbox, clock, first_id, Some(answers))), Inbox(inbox))
     }
 
     fn new(
         number: u64,
         mailbox: Mailbox,
         clock: RealClock,
+        first_id: u64,
         answers: Option<mpsc::UnboundedSender<Answers>>,
     ) -> Registry {
         Registry {
             number,
+            first_id,
             next: AtomicU64::new(1),
             requests: Mutex::default(),
             reads: Mutex::default(),
@@ -137,9 +144,9 @@ impl Registry {
         }
     }
 
-    /// Returns a new request id. `first` is different for each member and each boot.
-    pub(crate) fn next_id(&self, first: u64) -> u64 {
-        ids::request_id(first, self.number, self.next.fetch_add(1, Ordering::Relaxed))
+    /// Returns a new request id.
+    pub(crate) fn next_id(&self) -> u64 {
+        ids::request_id(self.first_id, self.number, self.next.fetch_add(1, Ordering::Relaxed))
     }
 
     pub(crate) fn number(&self) -> usize {
@@ -293,25 +300,6 @@ impl<T> Drop for Wait<'_, T> {
     }
 }
 
-/// Groups answers by the number of the registry whose requests wait for them.
-pub(crate) struct Sorted<T>(BTreeMap<usize, Vec<T>>);
-
-impl<T> Default for Sorted<T> {
-    fn default() -> Sorted<T> {
-        Sorted(BTreeMap::new())
-    }
-}
-
-impl<T> Sorted<T> {
-    pub(crate) fn push(&mut self, registry: usize, item: T) {
-        self.0.entry(registry).or_default().push(item);
-    }
-
-    pub(crate) fn drain(&mut self) -> impl Iterator<Item = (usize, Vec<T>)> + use<T> {
-        std::mem::take(&mut self.0).into_iter()
-    }
-}
-
 /// Hashes a request id: multiplies it by an odd constant, and exchanges the halves of the product. All ids of a
 /// registry have the same low bits, and so have their products. But a hash map needs hashes that differ at both
 /// ends: it chooses the bucket by the lowest bits, and compares the seven highest bits before it compares the keys.
@@ -331,16 +319,4 @@ impl Hasher for IdHasher {
     fn write_u64(&mut self, id: u64) {
         self.0 = id.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32);
     }
-}
-
-/// Creates a registry for each of the first `MAX_REGISTRIES - 1` of the threads that serve clients, and one
-/// that all other threads share. The registries are ordered by number; the shared one is the first.
-pub(crate) fn open_registries(workers: &Workers, mailbox: &Mailbox, clock: RealClock) -> Vec<Arc<Registry>> {
-    let mut registries = vec![Registry::outside(mailbox.clone(), clock)];
-    for handle in workers.handles().iter().take(MAX_REGISTRIES - 1) {
-        let (registry, inbox) = Registry::of_worker(registries.len(), mailbox.clone(), clock);
-        handle.spawn(registry.clone().run(inbox));
-        registries.push(registry);
-    }
-    registries
 }

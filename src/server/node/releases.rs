@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::interop::release::Release;
-use lockstep_core::member::apply::alarm;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::auth::Auth;
 use lockstep_core::member::boot::Booted;
@@ -44,7 +43,7 @@ pub(crate) struct Programs(Mutex<BTreeMap<u64, Program>>);
 
 impl Proposer for Node {
     fn alarm_refusal(&self, command: Command<'_>) -> Option<EtcdError> {
-        alarm::refusal(&self.alarms.read(), command)
+        self.space.alarm_refusal(command)
     }
 
     fn members(&self) -> Arc<Membership> {

@@ -5,6 +5,7 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::{Input as ApplyInput, Response, alarm};
@@ -12,8 +13,10 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::alarm_request;
 use lockstep_core::ports::clock::Instant;
 use lockstep_host::golang::human_bytes;
+use lockstep_host::os::disk_space::DiskSpace;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
+use parking_lot::RwLock;
 use tracing::{info, warn};
 
 use super::{Clearance, Node};
@@ -26,18 +29,20 @@ const MAX_QUOTA_BYTES: i64 = 8 << 30;
 /// A defragmented file takes up to this much of the size of its data, because its pages are not full.
 const DEFRAGMENTED_PERCENT: u64 = 160;
 
+/// What decides whether the store has room for a write.
+pub(crate) struct Space {
+    /// The value of `--quota-backend-bytes`.
+    quota: i64,
+    alarms: RwLock<Arc<[AlarmMember]>>,
+    disk: Arc<DiskSpace>,
+}
+
 /// The quota in effect for a value of `--quota-backend-bytes`. A negative value means no quota.
 pub(crate) fn quota(flag: i64) -> Option<u64> {
     match flag {
         0 => Some(DEFAULT_QUOTA_BYTES as u64),
         flag => u64::try_from(flag).ok(),
     }
-}
-
-/// The quota as `Status` and the metric `etcd_server_quota_backend_bytes` report it. Without a quota, they report
-/// the flag's negative value.
-pub(crate) fn reported_quota(flag: i64) -> i64 {
-    if flag == 0 { DEFAULT_QUOTA_BYTES } else { flag }
 }
 
 pub(crate) fn log_quota(flag: i64) {
@@ -71,22 +76,46 @@ pub(crate) fn log_quota(flag: i64) {
     }
 }
 
-/// While this value exists, the gRPC health service reports that the member does not serve. The client that has asked
-/// for a defragmentation may go away before it ends.
-struct NotServing<'a>(&'a Node);
-
-impl NotServing<'_> {
-    fn begin(node: &Node) -> NotServing<'_> {
-        node.is_serving.send_replace(false);
-        warn!(service = "", status = "NOT_SERVING", reason = "defrag is active", "grpc service status changed");
-        NotServing(node)
+impl Space {
+    pub(crate) fn new(quota: i64) -> Space {
+        Space { quota, alarms: RwLock::default(), disk: Arc::default() }
     }
-}
 
-impl Drop for NotServing<'_> {
-    fn drop(&mut self) {
-        self.0.is_serving.send_replace(true);
-        info!(service = "", status = "SERVING", "grpc service status changed");
+    pub(crate) fn disk(&self) -> &Arc<DiskSpace> {
+        &self.disk
+    }
+
+    pub(super) fn alarm_refusal(&self, command: Command<'_>) -> Option<EtcdError> {
+        alarm::refusal(&self.alarms.read(), command)
+    }
+
+    pub(super) fn raised_alarms(&self) -> Arc<[AlarmMember]> {
+        self.alarms.read().clone()
+    }
+
+    pub(super) fn quota_bytes(&self) -> Option<u64> {
+        quota(self.quota)
+    }
+
+    pub(super) fn set_alarms(&self, now: Vec<AlarmMember>) {
+        let before = std::mem::replace(&mut *self.alarms.write(), now.as_slice().into());
+        // As in etcd, a line is logged only when the first alarm of a kind is raised, and when the last one is
+        // disarmed.
+        for kind in [AlarmType::Nospace, AlarmType::Corrupt] {
+            let first = |list: &[AlarmMember]| list.iter().find(|a| a.alarm == kind as i32).map(|a| a.member_id);
+            let name = kind.as_str_name();
+            match (first(&before), first(&now)) {
+                (None, Some(from)) => warn!(alarm = name, from = %format_args!("{from:x}"), "alarm raised"),
+                (Some(from), None) => warn!(alarm = name, from = %format_args!("{from:x}"), "alarm disarmed"),
+                _ => {}
+            }
+        }
+    }
+
+    /// The quota as `Status` and the metric `etcd_server_quota_backend_bytes` report it. Without a quota, they report
+    /// the flag's negative value.
+    pub(crate) fn reported_quota(&self) -> i64 {
+        if self.quota == 0 { DEFAULT_QUOTA_BYTES } else { self.quota }
     }
 }
 
@@ -96,8 +125,7 @@ impl Node {
         &self,
         request: &InternalRaftRequest,
     ) -> impl Future<Output = Result<(), EtcdError>> + Send + use<'_> {
-        let fits =
-            |command| alarm::fits_quota(self.quota_bytes(), self.published.peek(|view| view.size_bytes()), command);
+        let fits = |command| alarm::fits_quota(self.quota_bytes(), self.views.peek(|view| view.size_bytes()), command);
         let fits = Command::of(request).is_none_or(fits);
         async move {
             if fits {
@@ -113,8 +141,8 @@ impl Node {
     /// just applied exceeded the quota.
     pub(crate) fn ask_for_alarm(&self) {
         warn!(
-            "quota-size-bytes" = self.quota,
-            "quota-size" = %human_bytes(self.quota.max(0) as u64),
+            "quota-size-bytes" = self.space.quota,
+            "quota-size" = %human_bytes(self.space.quota.max(0) as u64),
             error = %EtcdError::NoSpace,
             "message exceeded backend quota; raising alarm"
         );
@@ -122,15 +150,15 @@ impl Node {
     }
 
     pub fn quota_bytes(&self) -> Option<u64> {
-        quota(self.quota)
+        self.space.quota_bytes()
     }
 
     /// Releases the disk space that the store's file no longer needs. Reads and writes continue during this time.
     pub async fn defragment(&self) -> Result<(), String> {
         info!("starting defragment");
-        let _not_serving = self.stops_on_defrag.then(|| NotServing::begin(self));
-        let id = self.next_id();
-        let answer = self.registry().ask(id, ApplyInput::Defragment { id }, Instant(u64::MAX)).await;
+        let _not_serving = self.lifecycle.defragmenting();
+        let id = self.registries.next_id();
+        let answer = self.registries.current().ask(id, ApplyInput::Defragment { id }, Instant(u64::MAX)).await;
         let done = match answer {
             Ok(Response::Defragmented(done)) => done,
             Ok(other) => unreachable!("the apply machine was asked to defragment and says {other:?}"),
@@ -163,21 +191,6 @@ impl Node {
             "bootstrap-defrag-threshold" = %human_bytes(threshold_bytes),
             "Skipping defragmentation"
         );
-    }
-
-    pub(crate) fn set_alarms(&self, now: Vec<AlarmMember>) {
-        let before = self.replace_alarms(now.clone());
-        // As in etcd, a line is logged only when the first alarm of a kind is raised, and when the last one is
-        // disarmed.
-        for kind in [AlarmType::Nospace, AlarmType::Corrupt] {
-            let first = |list: &[AlarmMember]| list.iter().find(|a| a.alarm == kind as i32).map(|a| a.member_id);
-            let name = kind.as_str_name();
-            match (first(&before), first(&now)) {
-                (None, Some(from)) => warn!(alarm = name, from = %format_args!("{from:x}"), "alarm raised"),
-                (Some(from), None) => warn!(alarm = name, from = %format_args!("{from:x}"), "alarm disarmed"),
-                _ => {}
-            }
-        }
     }
 
     fn no_space(&self) -> InternalRaftRequest {

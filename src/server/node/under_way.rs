@@ -45,7 +45,7 @@ impl Node {
         let now = self.clock.at(encoded.began);
         let passed = self.turn(now, share.flow, share.cost + encoded.data.len() as u64).await?;
         let mut write = UnderWay { node: self, encoded, held: Some((passed, holds)) };
-        self.check_running()?;
+        self.lifecycle.check_running()?;
         let answer = self.propose_until(write.encoded, Instant(now.0 + self.request_timeout.as_millis() as u64)).await;
         if let Some(held) = write.held.take() {
             self.release(held, answer.as_ref().err().copied());
@@ -73,7 +73,7 @@ impl Drop for UnderWay<'_> {
     fn drop(&mut self) {
         let Some(held) = self.held.take() else { return };
         let (node, id) = (self.node.clone(), self.encoded.id);
-        match (node.registry().resume(id), Handle::try_current()) {
+        match (node.registries.current().resume(id), Handle::try_current()) {
             (Some(answer), Ok(runtime)) => drop(runtime.spawn(async move { node.release(held, answer.await.err()) })),
             _ => node.end_turn(held.0, false),
         }

@@ -26,7 +26,7 @@ impl Node {
     pub(crate) fn set_auth(&self, auth: Arc<Auth>) {
         self.users.set_auth(auth);
         // Each watch stream checks whether its user still has the right to watch.
-        self.watching.iter().for_each(|watching| watching.wake_all());
+        self.views.watching().iter().for_each(|watching| watching.wake_all());
     }
 
     /// Counts the changes of users and roles that this member knows.
@@ -122,6 +122,11 @@ impl Node {
 
     /// Finds the user of a request: by its token, or by the client's certificate.
     pub fn identify(&self, source: &impl Source) -> Identifying<'_> {
+        self.identify_any(source)
+    }
+
+    /// Not generic, so that it is not compiled again for each type of request.
+    fn identify_any(&self, source: &dyn Source) -> Identifying<'_> {
         let known = |caller| Either::Left(ready(Ok(caller)));
         // A service that calls another one in process adds its own caller to the request.
         if let Some(caller) = source.caller() {

@@ -181,7 +181,7 @@ impl Node {
 
     /// Asks this member's tree.
     pub async fn v2_ask(&self, question: Question) -> Result<Answer, Error> {
-        self.v2_ask_as(self.next_id(), question).await
+        self.v2_ask_as(self.registries.next_id(), question).await
     }
 
     /// Asks this member's tree as soon as it has all changes that were complete before. etcd writes an entry to the log
@@ -198,7 +198,7 @@ impl Node {
         account: Option<Account>,
     ) -> Result<(u64, Option<Arc<Event>>, Events), Error> {
         let Wanted { key, is_recursive, is_stream, since } = wanted;
-        let (id, (sender, events)) = (self.next_id(), mpsc::channel(if is_stream { QUEUE } else { 1 }));
+        let (id, (sender, events)) = (self.registries.next_id(), mpsc::channel(if is_stream { QUEUE } else { 1 }));
         // The first event may come before the answer.
         self.v2.queues.lock().insert(id, Queue { key: key.clone(), events: sender, account });
         let events = Events { node: self.clone(), id, key: key.clone(), events };
@@ -236,7 +236,7 @@ impl Node {
         if self.is_stopping() {
             return Err(cluster_error(EtcdError::Stopped));
         }
-        answer(self.registry().ask(id, Input::V2 { id, question: Box::new(question) }, self.expires()).await)
+        answer(self.registries.current().ask(id, Input::V2 { id, question: Box::new(question) }, self.expires()).await)
     }
 
     /// Refuses a write that does not fit the quota. etcd has no quota for the v2 API, so the tree itself never refuses

@@ -183,7 +183,7 @@ impl Watching {
         }
         let now = self.clock.now();
         if state.outboxes.is_empty() {
-            let view = node.subscribe(self);
+            let view = node.views.subscribe(self);
             state.leaderless_since = None;
             state.step(self, now, Input::Published { view, changes: Arc::default() });
             // This wakes `run`, which ticks only while there are streams.
@@ -323,7 +323,7 @@ impl Watching {
         let is_leaderless =
             state.leaderless_since.is_some_and(|since| now.saturating_since(since) >= self.leaderless_ms);
         // A client that requires a leader must not miss changes in silence.
-        if is_leaderless || node.standing().is_behind {
+        if is_leaderless || node.cluster.standing().is_behind {
             for outbox in state.outboxes.values_mut().filter(|outbox| outbox.wants_leader) {
                 outbox.end(EtcdError::NoLeader);
             }
@@ -377,12 +377,12 @@ impl Node {
     /// The [`Watching`] for a stream that is opened on the calling thread.
     pub fn watching(&self) -> &Arc<Watching> {
         let here = Registry::here().map_or(0, |registry| registry.number());
-        self.watching.get(here.saturating_sub(1)).unwrap_or(&self.watching[0])
+        self.views.watching().get(here.saturating_sub(1)).unwrap_or(&self.views.watching()[0])
     }
 
     /// The sum of the counters of all threads.
     pub fn watch_totals(&self) -> Served {
-        self.watching.iter().map(|watching| watching.served()).fold(Served::default(), |a, b| Served {
+        self.views.watching().iter().map(|watching| watching.served()).fold(Served::default(), |a, b| Served {
             totals: Totals {
                 streams: a.totals.streams + b.totals.streams,
                 watchers: a.totals.watchers + b.totals.watchers,
@@ -402,7 +402,7 @@ pub(crate) fn open_watching(workers: &Workers, setup: Setup, clock: RealClock) -
 
 /// Starts the tasks that serve the watch streams, one for each [`Watching`].
 pub(crate) fn serve_watching(workers: &Workers, node: &Arc<Node>, inboxes: Vec<Inbox>) {
-    for ((handle, watching), inbox) in workers.handles().iter().zip(&node.watching).zip(inboxes) {
+    for ((handle, watching), inbox) in workers.handles().iter().zip(node.views.watching()).zip(inboxes) {
         handle.spawn(watching.clone().run(node.clone(), inbox));
     }
 }

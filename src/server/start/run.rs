@@ -169,7 +169,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
 
     let (leaver, transport) = (node.clone(), member.transport.clone());
     let removed = async move {
-        let mut recovery = leaver.recovery.subscribe();
+        let mut recovery = leaver.lifecycle.watch_recovery();
         let stopped = tokio::select! {
             () = leaver.removed() => Stopped::Removed,
             Ok(amount) = recovery.wait_for(Option::is_some) => Stopped::Recovery(amount.unwrap_or_default()),

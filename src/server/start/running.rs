@@ -34,10 +34,15 @@ use crate::config::Config;
 use crate::jobs::archive::{self, Archiving};
 use crate::jobs::backups::Backups;
 use crate::jobs::{cluster_version, compactor, corruption, defrag, first_election, quota, scrub, v2_expiry, versions};
+use crate::node::cluster_state::ClusterState;
 use crate::node::leases::Leases;
+use crate::node::lifecycle::Lifecycle;
+use crate::node::registries::Registries;
 use crate::node::snapshots::Snapshots;
+use crate::node::space::Space;
 use crate::node::threads::{self, Inbox, Mailbox, MemberThreads, Pace, RealClock};
-use crate::node::{self, Node, registry, releases, space, watching};
+use crate::node::views::Views;
+use crate::node::{self, Node, releases, space, watching};
 use crate::peer::{self, RemoteMember};
 use crate::pool::workers::Workers;
 use crate::telemetry::Telemetry;
@@ -107,25 +112,22 @@ impl Running {
         stages.log.append(config.archive.iter().map(archive::Setup::keep_all), &mut stages.first);
         let log = stages.log.wal().reader();
         let (applier, status) = (stages.apply.applier(), stages.consensus.consensus().status());
+        let leaderless = Duration::from_millis(LEADERLESS_ELECTIONS * config.election_ms);
         let node = Arc::new(Node::new(node::Parts {
             member_id,
             cluster_id,
-            first_request_id: nonce.first_request_id(member_id, epoch),
             max_request_bytes: config.max_request_bytes as usize,
             request_timeout: request_timeout(config),
-            leaderless: Duration::from_millis(LEADERLESS_ELECTIONS * config.election_ms),
             telemetry: telemetry.clone(),
             dialer: dialer.clone(),
             mailbox: mailbox.clone(),
             leases: Leases::new(config.election_ms, config.heartbeat_ms),
-            quota: config.quota_backend_bytes,
+            space: Space::new(config.quota_backend_bytes),
             clock,
-            registries: registry::open_registries(&workers, &mailbox, clock),
-            watching,
-            view: applier.view(),
-            membership: applier.membership().clone(),
-            status,
-            stops_on_defrag: config.stops_on_defrag,
+            registries: Registries::open(&workers, &mailbox, clock, nonce.first_request_id(member_id, epoch)),
+            views: Views::new(applier.view(), watching),
+            cluster: ClusterState::new(status, applier.membership().clone(), leaderless, &telemetry.metrics),
+            lifecycle: Lifecycle::new(config.stops_on_defrag),
             users: Users::new(
                 applier.auth().clone(),
                 Tokens::new(config.auth_token.clone(), config.auth_token_ttl),
@@ -219,7 +221,7 @@ impl Running {
             tokio::spawn(defrag::run(node.clone(), config.db_path()));
         }
         if let Some(interval) = config.early_progress {
-            node.watching.iter().for_each(|watching| _ = watching.early_progress.set(interval));
+            node.views.watching().iter().for_each(|watching| _ = watching.early_progress.set(interval));
         }
         tokio::spawn(node.clone().keep_turns());
         tokio::spawn(scrub::run(node.clone()));
@@ -282,8 +284,7 @@ impl Running {
 fn transferee(node: &Node, transport: &peer::Transport) -> Option<u64> {
     let membership = node.membership();
     let voters = membership.members().filter(|m| m.id != node.member_id && !m.is_learner);
-    let damaged = node.damaged_followers.read().clone();
-    let ranked = voters.filter_map(|m| Some((damaged.contains(&m.id), transport.active_since(m.id)?, m.id)));
+    let ranked = voters.filter_map(|m| Some((node.cluster.is_damaged(m.id), transport.active_since(m.id)?, m.id)));
     ranked.min().map(|(.., id)| id)
 }
 

@@ -52,7 +52,7 @@ impl Status {
                 caller.inspect_err(|error| {
                     // It counts as a failed login, wherever the password was sent.
                     let (method, request) = ("/etcdserverpb.Auth/Authenticate", || format!("name:{name:?}"));
-                    self.node.users.denials.report(&Caller::Client, account, method, *error, request);
+                    self.node.users.denials.report(&Caller::Client, account, method, *error, &request);
                 })?
             }
             None => {
@@ -64,7 +64,7 @@ impl Status {
             }
         };
         let report =
-            |error: &EtcdError| self.node.users.denials.report(&caller, account, head.uri.path(), *error, String::new);
+            |error: &EtcdError| self.node.users.denials.report(&caller, account, head.uri.path(), *error, &String::new);
         self.node.require_root(&caller).inspect_err(report)
     }
 

@@ -104,7 +104,7 @@ impl CallersReport {
             bytes,
         };
         let largest = largest.found.lock().0.iter().map(size).collect();
-        let mut tenants: Vec<_> = node.tenants().all().cloned().collect();
+        let mut tenants: Vec<_> = node.fairness.tenants().all().cloned().collect();
         tenants.sort_by_cached_key(|tenant| {
             Reverse(((tenant.fill() * 10.0) as u64, tenant.refused(), tenant.used().bytes))
         });

@@ -138,7 +138,7 @@ impl Report {
             db_size_bytes: view.size_bytes(),
             db_in_use_bytes: view.size_in_use_bytes(),
             quota_bytes: node.quota_bytes(),
-            full_disk: node.disk_space.lacking().map(|(_, place)| place),
+            full_disk: node.space.disk().lacking().map(|(_, place)| place),
             damaged_rows: node.newest(Clearance::MEMBER).known_damage(),
             lag_reason: node.lag(),
             alarms: alarms.collect(),
@@ -178,8 +178,8 @@ impl Status {
             };
             // Only the leader knows how far the others are. Any other member knows how far the leader was at its last
             // heartbeat.
-            let newest = raft.commit.max(node.standing().leader_applied);
-            let lag_entries = match node.progress(member.id).filter(|_| leads) {
+            let newest = raft.commit.max(node.cluster.standing().leader_applied);
+            let lag_entries = match node.cluster.progress(member.id).filter(|_| leads) {
                 // It was away before this leader was elected.
                 Some((0, _)) if !is_reachable => None,
                 Some((matched, last)) => Some(last.saturating_sub(matched)),

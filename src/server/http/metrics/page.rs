@@ -7,7 +7,6 @@ use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, IntCounterVec, IntGaugeVec, Opts};
 
-use crate::node::space::reported_quota;
 use crate::node::{Clearance, Node};
 use crate::peer::{PeerReport, TransferReport};
 use crate::telemetry::metrics::process::{Families, counter, gauge};
@@ -47,7 +46,7 @@ pub(super) fn member(node: &Node) -> Families {
         (
             "etcd_server_quota_backend_bytes",
             "Current backend storage quota size in bytes.",
-            reported_quota(node.quota) as f64,
+            node.space.reported_quota() as f64,
         ),
         (
             "lockstep_quota_used_ratio",
@@ -72,7 +71,7 @@ pub(super) fn member(node: &Node) -> Families {
         (
             "lockstep_tenant_quota_used_ratio",
             "The fraction of its quota that the fullest tenant uses.",
-            node.tenants().all().map(|tenant| tenant.fill()).fold(0.0, f64::max),
+            node.fairness.tenants().all().map(|tenant| tenant.fill()).fold(0.0, f64::max),
         ),
         (
             "lockstep_store_packed_bytes",
@@ -90,13 +89,13 @@ pub(super) fn member(node: &Node) -> Families {
         (
             "etcd_mvcc_db_open_read_transactions",
             "The number of currently open read transactions",
-            node.open_views() as f64,
+            node.views.open_views() as f64,
         ),
         ("lockstep_raft_term", "The current raft term.", status.term as f64),
         (
             "lockstep_disk_full",
             "Whether writes are blocked because the disk is full. 1 means blocked, 0 means not.",
-            flag(node.disk_space.is_lacking()),
+            flag(node.space.disk().is_lacking()),
         ),
     ];
     let served = node.watch_totals();

@@ -65,7 +65,7 @@ impl BackendThread {
             for message in waiting.drain(..) {
                 self.announce(&message);
                 let began = StdInstant::now();
-                let done = self.stage.take(node.now(), message, &WaitForSpace(&node.disk_space), &mut self.out);
+                let done = self.stage.take(node.now(), message, &WaitForSpace(node.space.disk()), &mut self.out);
                 if !self.report(done, began) {
                     return;
                 }

@@ -52,11 +52,10 @@ impl steps::Machine for Machine {
         self.stage.step(node.now(), inputs.drain(..), &mut self.out);
         self.out.drain(..).for_each(|output| self.wires.deliver(output));
         let consensus = self.stage.consensus();
-        node.set_status(consensus.status());
+        node.cluster.set_status(consensus.status());
         if shows_progress {
-            node.set_progress(consensus.progress());
-            *node.damaged_followers.write() = consensus.damaged_followers();
-            node.set_standing(consensus.standing());
+            node.cluster.set_followers(consensus.progress(), consensus.damaged_followers());
+            node.cluster.set_standing(consensus.standing());
         }
     }
 

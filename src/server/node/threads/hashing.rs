@@ -7,7 +7,7 @@ use tracing::{info, warn};
 use crate::node::Node;
 
 pub(super) fn start(job: HashJob, node: &Node) {
-    let (pass, hashes, apply) = (job.pass, node.compaction_hashes.clone(), node.mailbox.apply.clone());
+    let (pass, hashes, apply) = (job.pass, node.views.compaction_hashes().clone(), node.mailbox.apply.clone());
     let failed = move |error: &dyn std::fmt::Display| {
         warn!(revision = pass.revision, %error, "cannot hash the history before its compaction");
     };

@@ -51,7 +51,7 @@ impl LogThread {
                 return;
             }
             self.gather(&inbox, &mut waiting);
-            node.disk_space.insist(Work::Log, || self.round(&inbox, &mut waiting));
+            node.space.disk().insist(Work::Log, || self.round(&inbox, &mut waiting));
         }
     }
 

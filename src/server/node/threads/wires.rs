@@ -65,18 +65,18 @@ impl Wires {
                 node.telemetry.metrics.applied(&changes);
                 node.publish(view, changes);
             }
-            Notice::Membership(membership) => node.set_membership(membership),
-            Notice::Alarms(alarms) => node.set_alarms(alarms),
+            Notice::Membership(membership) => node.cluster.set_membership(membership),
+            Notice::Alarms(alarms) => node.space.set_alarms(alarms),
             Notice::Auth(auth) => node.set_auth(auth),
             Notice::LoggedOut(Some(user)) => node.users.tokens.forget(&user),
             Notice::LoggedOut(None) => node.users.tokens.clear(),
             // Without a prefix, the member that the user has logged in at signs a token.
             Notice::LoggedIn { prefix, .. } if prefix.is_empty() => {}
             Notice::LoggedIn { user, prefix, index } => drop(node.users.tokens.assign(&user, &prefix, index, 0)),
-            Notice::Tenants(tenants) => node.set_tenants(tenants),
+            Notice::Tenants(tenants) => node.fairness.set_tenants(tenants),
             Notice::NoSpace => node.ask_for_alarm(),
             Notice::V2(news) => node.v2_changed(news),
-            Notice::Replies(replies) => node.replies(replies),
+            Notice::Replies(replies) => node.registries.replies(replies),
             Notice::Yielded(Yielded { to, reason }) => {
                 warn!("transferee-member-id" = %format_args!("{to:x}"), %reason, "giving up the leadership");
             }

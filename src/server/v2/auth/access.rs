@@ -175,7 +175,7 @@ impl Client<'_> {
     fn deny(&self, user: &str, error: EtcdError, key: &str) {
         let caller = if user.is_empty() { Caller::Client } else { Caller::User(user.into(), 0) };
         let request = format!("{} {}", self.head.method, self.head.uri.path());
-        self.api.node.users.denials.report(&caller, self.account(), &request, error, || key.to_owned());
+        self.api.node.users.denials.report(&caller, self.account(), &request, error, &|| key.to_owned());
     }
 
     /// That of the client's connection.

@@ -1,0 +1,92 @@
+//! Whether the member serves requests, and the events that end it.
+
+use lockstep_core::member::error::EtcdError;
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+pub(crate) struct Lifecycle {
+    stopping: watch::Sender<bool>,
+    /// Whether a peer has reported that this member was removed from the cluster.
+    removal_reported: watch::Sender<bool>,
+    /// The amount by which `cluster recover` wants the revision raised, once it has chosen this member.
+    recovery: watch::Sender<Option<u64>>,
+    /// Whether gRPC's health service reports that this member serves requests.
+    is_serving: watch::Sender<bool>,
+    /// `StopGRPCServiceOnDefrag`: whether it reports the contrary during a defragmentation.
+    stops_on_defrag: bool,
+}
+
+/// While this value exists, the gRPC health service reports that the member does not serve. The client that has asked
+/// for a defragmentation may go away before it ends.
+pub(super) struct NotServing<'a>(&'a Lifecycle);
+
+impl Lifecycle {
+    pub(crate) fn new(stops_on_defrag: bool) -> Lifecycle {
+        Lifecycle {
+            stopping: watch::Sender::new(false),
+            removal_reported: watch::Sender::new(false),
+            recovery: watch::Sender::new(None),
+            is_serving: watch::Sender::new(true),
+            stops_on_defrag,
+        }
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        *self.is_serving.borrow()
+    }
+
+    pub(crate) fn watch_serving(&self) -> watch::Receiver<bool> {
+        self.is_serving.subscribe()
+    }
+
+    pub(crate) fn request_recovery(&self, bump_amount: u64) {
+        self.recovery.send_replace(Some(bump_amount));
+    }
+
+    pub(crate) fn watch_recovery(&self) -> watch::Receiver<Option<u64>> {
+        self.recovery.subscribe()
+    }
+
+    /// The caller keeps the result until the defragmentation ends.
+    pub(super) fn defragmenting(&self) -> Option<NotServing<'_>> {
+        if !self.stops_on_defrag {
+            return None;
+        }
+        self.is_serving.send_replace(false);
+        warn!(service = "", status = "NOT_SERVING", reason = "defrag is active", "grpc service status changed");
+        Some(NotServing(self))
+    }
+
+    /// Waits for [`Lifecycle::leave`].
+    pub(super) async fn removal_reported(&self) {
+        // Waiting fails only when the sender has been dropped, and this value owns the sender.
+        let _ = self.removal_reported.subscribe().wait_for(|reported| *reported).await;
+    }
+
+    pub(super) fn leave(&self) {
+        self.removal_reported.send_replace(true);
+    }
+
+    pub(super) fn watch_stopping(&self) -> watch::Receiver<bool> {
+        self.stopping.subscribe()
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
+    pub(super) fn check_running(&self) -> Result<(), EtcdError> {
+        if self.is_stopping() { Err(EtcdError::Stopped) } else { Ok(()) }
+    }
+
+    pub(super) fn stop(&self) {
+        self.stopping.send_replace(true);
+    }
+}
+
+impl Drop for NotServing<'_> {
+    fn drop(&mut self) {
+        self.0.is_serving.send_replace(true);
+        info!(service = "", status = "SERVING", "grpc service status changed");
+    }
+}

@@ -1,0 +1,97 @@
+//! The requests that wait for the member, on all threads. Passes each answer to the [`Registry`] that has its request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockstep_core::member::apply::Reply;
+use lockstep_core::member::raft::ReadRequest;
+
+use super::registry::{Answers, Granted, MAX_REGISTRIES, Registry};
+use super::threads::{Mailbox, RealClock};
+use crate::pool::workers::Workers;
+
+pub(crate) struct Registries {
+    all: Vec<Arc<Registry>>,
+}
+
+impl Registries {
+    /// Creates a registry for each of the first `MAX_REGISTRIES - 1` of the threads that serve clients, and one
+    /// that all other threads share. The registries are ordered by number; the shared one is the first.
+    pub(crate) fn open(workers: &Workers, mailbox: &Mailbox, clock: RealClock, first_id: u64) -> Registries {
+        let mut registries = vec![Registry::outside(mailbox.clone(), clock, first_id)];
+        for handle in workers.handles().iter().take(MAX_REGISTRIES - 1) {
+            let (registry, inbox) = Registry::of_worker(registries.len(), mailbox.clone(), clock, first_id);
+            handle.spawn(registry.clone().run(inbox));
+            registries.push(registry);
+        }
+        Registries { all: registries }
+    }
+
+    pub(super) async fn answered(&self) {
+        while !self.all.iter().all(|registry| registry.is_idle()) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// An id that is unique among the requests of all members.
+    pub(super) fn next_id(&self) -> u64 {
+        self.current().next_id()
+    }
+
+    pub(super) fn current(&self) -> Arc<Registry> {
+        Registry::here().unwrap_or_else(|| self.all[0].clone())
+    }
+
+    pub(super) fn replies(&self, replies: impl IntoIterator<Item = Reply>) {
+        let mut sorted = Sorted::default();
+        for reply in replies {
+            sorted.push(Registry::of_id(reply.id), reply);
+        }
+        for (registry, replies) in sorted.drain() {
+            // This member also applies requests of other members, which need no answer here. The id of such a
+            // request may contain the number of a registry that does not exist in this process.
+            if let Some(registry) = self.all.get(registry) {
+                registry.answer(Answers::Replies(replies));
+            }
+        }
+    }
+
+    pub(super) fn give_view(&self, reads: Vec<ReadRequest>, granted: Granted) {
+        let mut sorted = Sorted::default();
+        for read in reads {
+            sorted.push(Registry::of_id(read.id), read.id);
+        }
+        for (registry, ids) in sorted.drain() {
+            self.all[registry].answer(Answers::Reads { ids, granted: granted.clone() });
+        }
+    }
+
+    /// The shared registry has no task that removes the proposals for which nobody waits.
+    pub(super) fn expire_shared(&self) {
+        self.all[0].expire();
+    }
+
+    pub(super) fn cancel_all(&self) {
+        self.all.iter().for_each(|registry| registry.cancel_all());
+    }
+}
+
+/// Groups answers by the number of the registry whose requests wait for them.
+struct Sorted<T>(BTreeMap<usize, Vec<T>>);
+
+impl<T> Default for Sorted<T> {
+    fn default() -> Sorted<T> {
+        Sorted(BTreeMap::new())
+    }
+}
+
+impl<T> Sorted<T> {
+    fn push(&mut self, registry: usize, item: T) {
+        self.0.entry(registry).or_default().push(item);
+    }
+
+    fn drain(&mut self) -> impl Iterator<Item = (usize, Vec<T>)> + use<T> {
+        std::mem::take(&mut self.0).into_iter()
+    }
+}

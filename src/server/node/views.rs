@@ -1,0 +1,114 @@
+//! The views of the store, and all that follows their publication: waiting reads, watch streams, and what is
+//! remembered about past revisions. Outside of `node`, a view needs a [`Clearance`](super::Clearance).
+
+use std::sync::Arc;
+
+use lockstep_core::member::apply::Change;
+use lockstep_core::member::driver::Confirmed;
+use lockstep_core::member::jobs::hashes::CompactionHashes;
+use lockstep_core::member::moments::{Moment, Moments};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Read;
+use lockstep_core::ports::clock::Instant;
+use lockstep_host::text::time;
+use parking_lot::{Mutex, MutexGuard};
+
+use super::attachments::Attachments;
+use super::published::Published;
+use super::watching::Watching;
+
+pub(crate) struct Views {
+    published: Published<View>,
+    watching: Vec<Arc<Watching>>,
+    attachments: Attachments,
+    moments: Mutex<Moments>,
+    compaction_hashes: CompactionHashes,
+}
+
+impl Views {
+    pub(crate) fn new(view: Arc<View>, watching: Vec<Arc<Watching>>) -> Views {
+        let applied = view.applied_index();
+        Views {
+            published: Published::new(view, applied),
+            watching,
+            attachments: Attachments::default(),
+            moments: Mutex::default(),
+            compaction_hashes: CompactionHashes::default(),
+        }
+    }
+
+    /// The watch streams: one [`Watching`] for each thread that serves clients.
+    pub(crate) fn watching(&self) -> &[Arc<Watching>] {
+        &self.watching
+    }
+
+    /// When recent revisions were published. No view is published while the guard exists.
+    pub(crate) fn moments(&self) -> MutexGuard<'_, Moments> {
+        self.moments.lock()
+    }
+
+    pub(crate) fn compaction_hashes(&self) -> &CompactionHashes {
+        &self.compaction_hashes
+    }
+
+    /// Subscribes the watch streams of one thread. They receive every view that is published after the returned
+    /// one.
+    pub(super) fn subscribe(&self, watching: &Watching) -> Arc<View> {
+        self.published.subscribe(|| watching.subscribe())
+    }
+
+    /// The number of views in memory: the newest one, and the older ones that readers still hold.
+    pub(crate) fn open_views(&self) -> usize {
+        self.published.open_views()
+    }
+
+    pub(super) fn newest(&self) -> Arc<View> {
+        self.published.view()
+    }
+
+    /// Reads something small from the newest view.
+    pub(super) fn peek<T>(&self, read: impl FnOnce(&View) -> T) -> T {
+        self.published.peek(read)
+    }
+
+    /// A number that is different if a key was attached to this lease since the last call.
+    pub(super) fn attachments_of(&self, lease: i64) -> u64 {
+        self.attachments.count(lease)
+    }
+
+    /// Returns the reads with a view that is new enough for them, or keeps them for [`Views::publish`].
+    pub(super) fn confirmed(&self, now: Instant, reads: Confirmed) -> Option<(Confirmed, Arc<View>)> {
+        self.published.confirmed(now, reads)
+    }
+
+    /// Makes `view` the newest one, and returns the reads that have waited for it.
+    pub(super) fn publish(&self, view: &Arc<View>, changes: &Arc<[Change]>) -> impl Iterator<Item = Confirmed> {
+        self.moments.lock().record(Moment {
+            index: view.applied_index(),
+            revision: view.rev(),
+            unix_ms: time::unix_ms(),
+        });
+        self.attachments.follow(changes);
+        let (ready, subscribed) = self.published.publish(view.clone(), view.applied_index(), move |before| {
+            // Watchers are notified if the revision has changed, even if `changes` is empty. It is empty after a
+            // snapshot was installed, and the watchers then read the events that they lack from the view.
+            if changes.is_empty() && before.rev() != view.rev() {
+                self.attachments.replace();
+            }
+            match before.rev() == view.rev() {
+                true => Vec::new(),
+                false => self.watching.iter().filter(|watching| watching.is_subscribed()).collect(),
+            }
+        });
+        for watching in subscribed {
+            watching.publish(view.clone(), changes.clone());
+        }
+        ready
+    }
+
+    /// Ends all watch streams and waiting reads.
+    pub(super) fn stop(&self) {
+        self.watching.iter().for_each(|watching| watching.stop());
+        self.published.drop_reads();
+    }
+}
