@@ -452,14 +452,14 @@ member add x --peer-urls http://::1:2
 member add x --peer-urls http://a:b
 member add x --peer-urls http://a:1,http://b
 member add x --peer-urls http://10.0.0.1:2380
-member add x --learner=x --peer-urls http://10.0.0.2:2380
-member add learner --learner --peer-urls http://10.0.0.2:2380,http://host-2:2381
+member add x --learner=x --peer-urls http://127.0.0.2:2380
+member add learner --learner --peer-urls http://127.0.0.2:2380,http://localhost:2381
 member list
 member list -w json
 member list -w table
 endpoint status
-member add x --learner --peer-urls http://10.0.0.2:2380
-member add x --learner --peer-urls http://10.0.0.3:2380
+member add x --learner --peer-urls http://127.0.0.2:2380
+member add x --learner --peer-urls http://127.0.0.3:2380
 member promote
 member promote x
 member promote 5
@@ -470,7 +470,7 @@ member update x
 member update 5
 member update 5 --peer-urls
 member update 5 --peer-urls http://a
-member update 5 --peer-urls http://10.0.0.4:2380
+member update 5 --peer-urls http://127.0.0.4:2380
 member update @M --bogus
 move-leader
 move-leader 1 2
@@ -486,12 +486,12 @@ member remove -1
 member remove 10000000000000000
 member remove 5
 --endpoints @X --command-timeout 3s member remove 5
---endpoints @X --command-timeout 3s member add x --peer-urls http://10.0.0.2:2380
+--endpoints @X --command-timeout 3s member add x --peer-urls http://127.0.0.2:2380
 member remove @M
 member remove @M
-member add "a\"\u00e9 b" --learner --peer-urls http://10.0.0.5:2380
+member add "a\"\u00e9 b" --learner --peer-urls http://127.0.0.5:2380
 member remove @M -w json
-member add json --learner --peer-urls http://10.0.0.6:2380 -w json
+member add json --learner --peer-urls http://127.0.0.6:2380 -w json
 member add --help
 "#,
     },
@@ -499,11 +499,11 @@ member add --help
         name: "a member's new address",
         flags: &["--initial-cluster-token=token-23601"],
         lines: r#"
-member add learner --learner --peer-urls http://10.0.0.2:2380
-member update @M --peer-urls http://10.0.0.4:2380
-member update @M --peer-urls http://10.0.0.4:2380 -w fields
-member update @M --peer-urls http://10.0.0.4:2380 -w table
-member update @M --peer-urls http://10.0.0.4:2380 -w yaml
+member add learner --learner --peer-urls http://127.0.0.2:2380
+member update @M --peer-urls http://127.0.0.4:2380
+member update @M --peer-urls http://127.0.0.4:2380 -w fields
+member update @M --peer-urls http://127.0.0.4:2380 -w table
+member update @M --peer-urls http://127.0.0.4:2380 -w yaml
 member remove @M
 "#,
     },
@@ -512,8 +512,8 @@ member remove @M
         name: "a learner's new address, of etcd 3.5",
         flags: &["--initial-cluster-token=token-23601"],
         lines: r#"
-member add learner --learner --peer-urls http://10.0.0.2:2380
-member update @M --peer-urls=http://10.0.0.4:2380 -w json
+member add learner --learner --peer-urls http://127.0.0.2:2380
+member update @M --peer-urls=http://127.0.0.4:2380 -w json
 member list
 member remove 5
 member remove @M

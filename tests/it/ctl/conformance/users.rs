@@ -325,7 +325,7 @@ ETCDCTL_USER=root ETCDCTL_PASSWORD=secret user list
 --user ann:annie lease grant 100
 --user ann:annie lease list -w table
 --user ann:annie member list
---user ann:annie member add x --peer-urls http://10.0.0.2:2380
+--user ann:annie member add x --peer-urls http://127.0.0.2:2380
 --user ann:annie endpoint health
 --user ann:annie endpoint status
 --user ann:annie endpoint hashkv
