@@ -1,5 +1,6 @@
 //! The simulator as the Makefile builds it, with madsim and the deliberate bugs: fixed seeds pass, runs are
 //! deterministic, and the checkers find bugs.
+#![expect(clippy::disallowed_methods, reason = "the program reads real files")]
 
 use std::fs;
 use std::path::PathBuf;

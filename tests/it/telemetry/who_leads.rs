@@ -26,7 +26,7 @@ fn every_member_logs_a_change_of_leader() {
         let (leader, term) = (status.leader, status.raft_term);
         let expected = ids.map(|id| Some(format!("raft.node: {id:x} elected leader {leader:x} at term {term}")));
         let found = [0, 1, 2].map(|i| said(&cluster, i).pop());
-        if found == expected { Ok(leader) } else { Err((found, expected)) }
+        if found == expected { Ok(leader) } else { Err(format!("{found:?}, not {expected:?}")) }
     });
     let leads = ids.iter().position(|id| *id == leader).expect("it is one of them");
     let others: Vec<usize> = (0..3).filter(|i| *i != leads).collect();

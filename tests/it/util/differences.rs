@@ -16,6 +16,7 @@ use super::target::{Release, Reply, Request, Response, refused};
 
 pub struct Difference {
     pub what: &'static str,
+    #[expect(dead_code, reason = "for the reader of the table")]
     pub reason: &'static str,
     applies: fn(older: Release, newer: Release) -> bool,
     reconcile: fn(&Request, older: &mut Reply, newer: &mut Reply),

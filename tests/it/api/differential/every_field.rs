@@ -66,7 +66,7 @@ fn lockstepd_answers_as_etcd() {
                 // A hash includes the rows that a compaction has not removed yet.
                 "HashKV" => eventually(&format!("equal hashes in {round:?}"), || {
                     let answers = ask();
-                    if answers[0] == answers[1] { Ok(answers) } else { Err(answers) }
+                    if answers[0] == answers[1] { Ok(answers) } else { Err(Box::new(answers)) }
                 }),
                 _ => ask(),
             };
