@@ -254,7 +254,6 @@ pub mod login_limits {
 pub mod metrics {
     pub use lockstep_server::telemetry::metrics::Metrics;
     pub use lockstep_server::telemetry::metrics::calls::MethodMetrics;
-    pub use lockstep_server::telemetry::process::METRICS;
 
     pub mod calls {
         pub use lockstep_server::telemetry::metrics::calls::{Calls, MethodMetrics};
@@ -263,6 +262,9 @@ pub mod metrics {
     pub mod requests {
         pub use lockstep_server::telemetry::metrics::requests::{Op, Requests};
     }
+
+    pub static METRICS: std::sync::LazyLock<Metrics> =
+        std::sync::LazyLock::new(|| Metrics::clone(&lockstep_server::telemetry::process::METRICS));
 }
 
 #[doc(hidden)]

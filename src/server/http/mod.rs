@@ -71,7 +71,7 @@ pub fn router(member: Arc<dyn Health>, request_limit: Duration) -> Router {
     router_with(member, request_limit, METRICS.clone())
 }
 
-/// Like [`router`], which counts in the metrics of the process.
+/// Like [`router`], but counts in `metrics`.
 pub(crate) fn router_with(member: Arc<dyn Health>, request_limit: Duration, metrics: Arc<Metrics>) -> Router {
     health::router(member.clone(), request_limit, metrics).merge(version::router(member))
 }

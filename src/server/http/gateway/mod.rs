@@ -66,7 +66,7 @@ pub fn router(services: Router, max_message_bytes: usize) -> Router {
     router_with(services, max_message_bytes, METRICS.clone())
 }
 
-/// Like [`router`], which counts in the metrics of the process.
+/// Like [`router`], but counts in `metrics`.
 pub(crate) fn router_with(services: Router, max_message_bytes: usize, metrics: Arc<Metrics>) -> Router {
     let max_value_bytes = max_message_bytes.saturating_mul(JSON_FACTOR);
     let gateway = Gateway { metrics, services, max_value_bytes, bodies: Budget::new(body::ALL_BODIES_BYTES) };

@@ -1,5 +1,6 @@
 //! Metrics of gRPC calls: counters and latencies by method, and the number of requests by the client's version.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use lockstep_proto::schema::METHODS;
@@ -8,14 +9,15 @@ use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterV
 
 use super::maker::Maker;
 
+#[derive(Clone)]
 pub struct Calls {
     methods: Vec<MethodMetrics>,
     handling: HistogramVec,
     /// Whether the latency histograms are exported. Otherwise nothing is added to them.
-    has_handling: AtomicBool,
+    has_handling: Arc<AtomicBool>,
     client_requests: IntCounterVec,
     /// One entry for each value of the label `client_api_version` that has been used so far.
-    clients: RwLock<Vec<ClientMetrics>>,
+    clients: Arc<RwLock<Vec<ClientMetrics>>>,
 }
 
 /// Names a method without borrowing its metrics.
@@ -36,6 +38,7 @@ const MAX_CLIENT_VERSIONS: usize = 32;
 const MAX_CLIENT_VERSION_BYTES: usize = 16;
 
 /// The metrics of one gRPC method.
+#[derive(Clone)]
 pub struct MethodMetrics {
     pub path: &'static str,
     /// The values of the labels `grpc_type`, `grpc_service` and `grpc_method`.
@@ -103,7 +106,7 @@ impl Calls {
             }
         });
         let methods = methods.collect();
-        Calls { methods, handling, has_handling: AtomicBool::new(false), client_requests, clients: RwLock::default() }
+        Calls { methods, handling, has_handling: Arc::default(), client_requests, clients: Arc::default() }
     }
 
     /// Adds the latency histograms of all methods to `registry`.

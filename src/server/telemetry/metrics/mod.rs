@@ -52,6 +52,8 @@ macro_rules! metric_type {
 /// [`Maker`] that creates it, the metric's name and help text, and its labels or buckets if it has any.
 macro_rules! metrics {
     ($($(#[$doc:meta])* $vis:vis $field:ident: $kind:ident($($argument:expr),+ $(,)?);)+) => {
+        /// A clone counts in the same series.
+        #[derive(Clone)]
         pub struct Metrics {
             registry: Registry,
             pub requests: Requests,

@@ -40,6 +40,7 @@ const OPS: usize = Op::Unknown as usize + 1;
 /// The histograms of one type of request: the first one for failed requests, the second one for successful ones.
 type Series = [OnceLock<Histogram>; 2];
 
+#[derive(Clone)]
 pub struct Requests {
     whole: HistogramVec,
     whole_by_op: [Series; OPS],
