@@ -38,7 +38,7 @@ struct Options {
     /// Lists the tests that are heavy, or that run alone
     #[arg(long, value_name = "FILE", default_value = "tests/weights.toml")]
     weights: PathBuf,
-    /// How many ordinary tests run at a time
+    /// How many ordinary tests run at a time; RUST_TEST_THREADS sets it, too
     #[arg(long, default_value_t = weights::default_permits(), value_parser = clap::value_parser!(u32).range(1..))]
     permits: u32,
     /// A test fails after this time
@@ -47,14 +47,6 @@ struct Options {
     /// Write each test's wall time and CPU time to this file
     #[arg(long, value_name = "FILE")]
     times: Option<PathBuf>,
-}
-
-impl Options {
-    fn chooses(&self, test: &Test) -> bool {
-        let by_program = self.programs.is_empty() || self.programs.contains(&test.program.name);
-        let by_name = self.filters.is_empty() || self.filters.iter().any(|filter| test.name.contains(filter));
-        by_program && by_name
-    }
 }
 
 fn main() -> ExitCode {
@@ -66,10 +58,7 @@ fn main() -> ExitCode {
 
 fn run(options: &Options) -> Result<ExitCode, String> {
     let all = suite::list(&options.built, &Weights::read(&options.weights)?)?;
-    let chosen: Vec<&Test> = all.iter().filter(|test| options.chooses(test)).collect();
-    if chosen.is_empty() {
-        return Err(format!("none of the {} tests matches the filters", all.len()));
-    }
+    let chosen = choose(&all, options)?;
     let mut report = Report::new(chosen.len(), all.len() - chosen.len());
     catch_signals();
     run_all(chosen, options, &mut report)?;
@@ -78,6 +67,24 @@ fn run(options: &Options) -> Result<ExitCode, String> {
         std::fs::write(file, report.times()).map_err(|error| format!("cannot write {}: {error}", file.display()))?;
     }
     Ok(code)
+}
+
+/// Refuses a filter that matches nothing, so that a mistyped name does not pass for a green test.
+fn choose<'a>(all: &'a [Test], options: &Options) -> Result<Vec<&'a Test>, String> {
+    let mut chosen: Vec<&Test> = all.iter().collect();
+    let mut narrow = |filters: &[String], matches: fn(&Test, &str) -> bool| {
+        if let Some(unmatched) = filters.iter().find(|filter| !chosen.iter().any(|test| matches(test, filter))) {
+            return Err(format!("no test matches {unmatched:?}"));
+        }
+        chosen.retain(|test| filters.is_empty() || filters.iter().any(|filter| matches(test, filter)));
+        Ok(())
+    };
+    narrow(&options.programs, |test, name| test.program.name == name)?;
+    narrow(&options.filters, |test, text| test.name.contains(text))?;
+    if chosen.is_empty() {
+        return Err(format!("{} names no test", options.built.display()));
+    }
+    Ok(chosen)
 }
 
 /// Starts the heaviest tests first: they take longest, and lighter ones fill the permits that they leave.

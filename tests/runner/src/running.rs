@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
@@ -34,8 +34,12 @@ pub(crate) struct Outcome<'a> {
     pub(crate) cpu_time: Duration,
 }
 
-/// The leader of a process group. Dropping it kills the group.
-struct Group(Child);
+/// The process group of a test. Dropping it kills the group.
+struct Group {
+    test: Child,
+    /// Leads the group, and kills it when its standard input ends. So no server survives a runner that is killed.
+    watchdog: Child,
+}
 
 impl<'a> Running<'a> {
     pub(crate) fn start(test: &'a Test) -> io::Result<Running<'a>> {
@@ -45,9 +49,9 @@ impl<'a> Running<'a> {
         fs::set_permissions(&dir, Permissions::from_mode(0o755))?;
         let output = File::options().create(true).append(true).open(dir.path().join(OUTPUT_FILE))?;
         let mut command = test.command();
-        command.env("TMPDIR", dir.path()).process_group(0);
-        let child = command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?;
-        Ok(Running { test, group: Group(child), dir, started: Instant::now(), cpu_time: Duration::ZERO })
+        command.env("TMPDIR", dir.path());
+        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        Ok(Running { test, group: Group::start(command)?, dir, started: Instant::now(), cpu_time: Duration::ZERO })
     }
 
     pub(crate) fn elapsed(&self) -> Duration {
@@ -63,7 +67,7 @@ impl<'a> Running<'a> {
 
     /// Judges a test that has ended.
     pub(crate) fn finish(mut self) -> Outcome<'a> {
-        let status = self.group.0.wait().expect("the test is a child");
+        let status = self.group.test.wait().expect("the test is a child");
         let lacks_verdict = self.test.program.has_harness && !self.output().contains("test result: ok. 1 passed");
         let failure = if status.success() {
             lacks_verdict.then(|| "has ended without a verdict".to_owned())
@@ -95,21 +99,29 @@ impl<'a> Running<'a> {
 }
 
 impl Group {
+    fn start(mut command: Command) -> io::Result<Group> {
+        let mut shell = Command::new("/bin/sh");
+        let watchdog = shell.args(["-c", "read line; kill -KILL 0"]).stdin(Stdio::piped()).process_group(0).spawn()?;
+        let test = command.process_group(watchdog.id() as libc::pid_t).spawn()?;
+        Ok(Group { test, watchdog })
+    }
+
     fn is_over(&mut self) -> bool {
-        self.0.try_wait().expect("the test is a child").is_some()
+        self.test.try_wait().expect("the test is a child").is_some()
     }
 }
 
 impl Drop for Group {
     fn drop(&mut self) {
-        let leader = self.0.id() as libc::pid_t;
+        let leader = self.watchdog.id() as libc::pid_t;
         // A descendant may have left the group.
-        let descendants = if self.is_over() { Vec::new() } else { descendants(leader) };
+        let descendants = if self.is_over() { Vec::new() } else { descendants(self.test.id() as libc::pid_t) };
         for target in [-leader].into_iter().chain(descendants) {
             // SAFETY: kill(2) accesses no memory of this process.
             unsafe { libc::kill(target, libc::SIGKILL) };
         }
-        let _ = self.0.wait();
+        let _ = self.test.wait();
+        let _ = self.watchdog.wait();
     }
 }
 

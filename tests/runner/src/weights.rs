@@ -31,6 +31,9 @@ struct Prefixes {
 }
 
 pub(crate) fn default_permits() -> u32 {
+    if let Some(threads) = std::env::var("RUST_TEST_THREADS").ok().and_then(|text| text.parse().ok()) {
+        return threads;
+    }
     PERMITS_PER_CORE * std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_CORES) as u32)
 }
 

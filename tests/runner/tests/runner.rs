@@ -120,19 +120,21 @@ fn no_server_outlives_its_test() {
 
 #[test]
 fn an_interrupted_run_fails_and_ends_its_tests() {
-    let mut suite = Suite::new("hangs", "");
-    let mut runner = suite.runner.stdout(Stdio::null()).spawn().unwrap();
-    eventually("the server runs", || !suite.file("server").is_empty());
-    // SAFETY: kill(2) accesses no memory of this process.
-    unsafe { libc::kill(runner.id() as libc::pid_t, libc::SIGTERM) };
-    assert_eq!(runner.wait().unwrap().code(), Some(1));
-    suite.assert_server_ends();
+    for (signal, code) in [(libc::SIGTERM, Some(1)), (libc::SIGKILL, None)] {
+        let mut suite = Suite::new("hangs", "");
+        let mut runner = suite.runner.stdout(Stdio::null()).spawn().unwrap();
+        eventually("the server runs", || !suite.file("server").is_empty());
+        // SAFETY: kill(2) accesses no memory of this process.
+        unsafe { libc::kill(runner.id() as libc::pid_t, signal) };
+        assert_eq!(runner.wait().unwrap().code(), code);
+        suite.assert_server_ends();
+    }
 }
 
 #[test]
 fn weights_and_filters_must_match_a_test() {
     Suite::new("a", "fake.alone = ['renamed']").run(&[], 2, &["fake has no test renamed"]);
     Suite::new("a", "fake.lonely = ['a']").run(&[], 2, &["unknown field `lonely`"]);
-    Suite::new("a", "").run(&["b"], 2, &["none of the 1 tests matches"]);
+    Suite::new("a", "").run(&["a", "b"], 2, &["no test matches \"b\""]);
     Suite::new("a b", "").run(&["b"], 0, &["test b ... ok", "1 filtered out"]);
 }
