@@ -147,10 +147,8 @@ fn members_own_their_telemetry_and_limits(folder: &Path) {
     for (name, member, count) in &members {
         next_revision(member).unwrap();
         member.stop().unwrap();
-        let lines = eventually("the audit log is complete", || {
-            let lines = std::fs::read_to_string(audit_log(name)).unwrap();
-            if lines.matches('\n').count() as u64 == count + 1 { Ok(lines) } else { Err(lines) }
-        });
+        let lines = std::fs::read_to_string(audit_log(name)).unwrap();
+        assert_eq!(lines.matches('\n').count() as u64, count + 1, "{name}: {lines}");
         assert!(lines.lines().all(|line| line.contains(&member.client_urls()[0])), "{name}: {lines}");
     }
     assert_eq!(metric(&ready(&first), calls), 0);
