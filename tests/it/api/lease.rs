@@ -413,7 +413,19 @@ fn grant(client: &Client, id: i64, ttl: i64) -> LeaseGrantResponse {
 }
 
 fn exists(client: &Client, key: &str) -> bool {
-    eventually("a read", || client.range(get(key))).count == 1
+    client.value(key).is_some()
+}
+
+/// Checks that the key is gone within `limit_s`. Only the pauses between acknowledged writes count, so a slow machine
+/// or disk extends the limit.
+#[track_caller]
+fn check_expiry(client: &Client, key: &str, limit_s: u32) {
+    let is_gone = (0..10 * limit_s).any(|_| {
+        std::thread::sleep(Duration::from_millis(100));
+        eventually("a put", || client.put(put("step", "")));
+        eventually("a read", || client.range(get(key))).count == 0
+    });
+    assert!(is_gone, "{key} has not expired within {limit_s} s");
 }
 
 /// Renews lease 1 until another lease of `span_s` has expired. Each renewal must return `ttl_s`.
@@ -510,13 +522,18 @@ fn a_single_member_answers_as_etcd() {
         // A lease with the shortest possible TTL expires, and its keys are deleted.
         let (began, lease) = eventually("three puts within the TTL", || {
             let (began, lease) = (StdInstant::now(), grant(&client, 0, 1).id);
+            let write = |request: PutRequest| {
+                let answer = client.put(request);
+                assert!(answer.is_ok() || began.elapsed() >= Duration::from_millis(990), "{kind:?}: {answer:?}");
+                answer
+            };
             for key in ["short", "kept"] {
-                client.put(PutRequest { lease, ..put(key, "v") })?;
+                write(PutRequest { lease, ..put(key, "v") })?;
             }
             // This put fails if the key has already expired.
-            client.put(PutRequest { ignore_value: true, ..put("kept", "") }).map(|_| (began, lease))
+            write(PutRequest { ignore_value: true, ..put("kept", "") }).map(|_| (began, lease))
         });
-        eventually("expiry", || !exists(&client, "short"));
+        check_expiry(&client, "short", 10);
         assert!(began.elapsed() >= Duration::from_millis(990), "{kind:?}: gone after {:?}", began.elapsed());
         assert!(exists(&client, "kept"), "{kind:?}: it had no lease any more");
         assert_eq!(client.keep_alive(&[lease]).expect("a keep-alive")[0].ttl, 0, "{kind:?}");
@@ -531,7 +548,7 @@ fn a_lease_that_is_kept_alive_stays() {
     client.set_leased("k", "v", 1);
     keep_alive_for(&client, 4, 9);
     assert!(exists(&client, "k"));
-    eventually("expiry", || !exists(&client, "k"));
+    check_expiry(&client, "k", 13);
 }
 
 #[test]
@@ -549,7 +566,7 @@ fn leases_and_their_keys_survive_a_kill() {
     let (left, granted, keys) = ttl(&client, 1);
     assert_eq!((granted, keys), (500, vec!["a".to_owned(), "c".to_owned()]));
     assert!((499 - killed.elapsed().as_secs() as i64..=500).contains(&left), "{left} s left");
-    eventually("expiry after the restart", || !exists(&client, "b"));
+    check_expiry(&client, "b", 20);
     assert!(exists(&client, "c"));
 }
 
@@ -579,7 +596,7 @@ fn followers_forward_to_the_leader_and_a_new_leader_takes_over() {
     let (left, granted, keys) = ttl(&client, 1);
     let least = 59 - killed.elapsed().as_secs() as i64;
     assert!((least..=61).contains(&left) && granted == 60 && keys == ["long"], "{left} of {granted}, {keys:?}");
-    eventually("expiry under the new leader", || !exists(&client, "short"));
+    check_expiry(&client, "short", 23);
     assert_eq!(client.keep_alive(&[1]).expect("a keep-alive")[0].ttl, 60);
     assert!(exists(&client, "long"));
 }
@@ -654,7 +671,7 @@ fn a_paused_leader_revokes_no_renewed_lease() {
     cluster.members[first].signal(libc::SIGSTOP);
     leader(&cluster, &others);
     // The grant below must not be forwarded to the paused leader.
-    assert!(exists(&client, "k"));
+    assert_eq!(eventually("a read", || client.range(get("k"))).count, 1);
     keep_alive_for(&client, 5, 6);
     cluster.members[first].signal(libc::SIGCONT);
     keep_alive_for(&client, 5, 3);
