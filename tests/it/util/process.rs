@@ -242,17 +242,21 @@ pub fn wait_for_log(pid: u32) {
 /// Waits until these processes have done all that they can with each other's messages: five times in a row, none of
 /// their threads runs or waits for a processor or a disk.
 pub fn wait_all_idle(pids: &[u32]) {
+    let mut idle_times = 0;
+    eventually("the processes are idle", || {
+        idle_times = if pids.iter().copied().all(is_idle) { idle_times + 1 } else { 0 };
+        std::thread::sleep(Duration::from_millis(10));
+        idle_times >= 5
+    });
+}
+
+/// Whether no thread of the process runs, or waits for a processor or a disk, at this moment.
+pub fn is_idle(pid: u32) -> bool {
     let is_busy = |task: std::fs::DirEntry| {
         let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
         stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['R', 'D']))
     };
-    let tasks = || pids.iter().flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/task"))).flatten().flatten();
-    let mut idle_times = 0;
-    eventually("the processes are idle", || {
-        idle_times = if tasks().any(is_busy) { 0 } else { idle_times + 1 };
-        std::thread::sleep(Duration::from_millis(10));
-        idle_times >= 5
-    });
+    !std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().any(is_busy)
 }
 
 pub fn read_log(file: &Path) -> String {
