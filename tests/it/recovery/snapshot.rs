@@ -21,6 +21,7 @@ use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
+use crate::util::http2::{Frames, grpc_call, grpc_head};
 use crate::util::oracle::Etcd;
 use crate::util::process::{Ended, lockstepctl};
 use crate::util::request::put;
@@ -235,6 +236,21 @@ fn writes_continue_while_a_snapshot_is_taken() {
         };
         assert_eq!(range("one"), range("other"), "snapshot {at}");
     }
+}
+
+/// The client grants no flow-control window, so the snapshot cannot end before the writes.
+#[test]
+fn an_unfinished_snapshot_blocks_no_write() {
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync", STEADY]);
+    let client = cluster.client(0);
+    // More than the buffers of a snapshot hold.
+    (0..10).for_each(|nth| _ = client.set(format!("k{nth}"), vec![b'v'; 500_000]));
+    let mut reader = Frames::connect(&cluster.members[0].client_url(), 0);
+    reader.send(&grpc_call(1, &grpc_head("/etcdserverpb.Maintenance/Snapshot", &[]), b""));
+    assert!(reader.wait(|state| state.heads.contains_key(&1)), "the snapshot begins");
+    cluster.members[0].wait_idle();
+    (0..50).for_each(|_| _ = client.set("k0", "new"));
+    assert!(reader.inspect(|state| state.resets.is_empty() && state.count_heads("grpc-message") == 0));
 }
 
 #[test]
