@@ -15,6 +15,7 @@ use tonic::{Code, Status};
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::http::http_get;
+use crate::util::leadership::Leadership;
 use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
@@ -257,8 +258,11 @@ fn a_cluster_grows_and_shrinks_under_load() {
         urls.lock().push(cluster.members[i].client_url());
         writer.progress();
     }
-    let listed =
-        eventually("a list", || cluster.client(3).member_list(MemberListRequest { linearizable: true })).members;
+    let listed = eventually("a list", || {
+        let before = Leadership::at(&cluster.members[3].client_url());
+        before.check(cluster.client(3).member_list(MemberListRequest { linearizable: true }))
+    })
+    .members;
     assert!(listed.len() == 5 && listed.iter().all(|m| !m.name.is_empty()), "{listed:?}");
     // While there are five or four members, the leader is removed. Then followers are removed, the first of them
     // with a request to that follower itself.

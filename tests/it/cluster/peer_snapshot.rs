@@ -9,6 +9,7 @@ use lockstep::proto::etcdserverpb::{
 };
 
 use crate::util::cluster::{Cluster, STEADY};
+use crate::util::leadership::Leadership;
 use crate::util::metrics::Page;
 use crate::util::release::{LOG_RELEASES, write_until_released};
 use crate::util::skip::soak_only;
@@ -51,7 +52,10 @@ fn a_member_that_was_down_receives_a_snapshot_and_continues() {
         cluster.set_leased(n % 2, format!("late{:03}", n % 300), value(n), if n % 10 == 0 { LEASE } else { 0 });
     }
     let gone = DeleteRangeRequest { key: "early".into(), range_end: "earlz".into(), ..Default::default() };
-    let deleted = eventually("a deletion", || client.delete_range(gone.clone()));
+    let deleted = eventually("a deletion", || {
+        let before = Leadership::at(&cluster.members[0].client_url());
+        before.check(client.delete_range(gone.clone()))
+    });
     let revision = deleted.header.expect("a header").revision;
     client.compact(CompactionRequest { revision: revision - 100, physical: true }).expect("a compaction");
     write_until_released(&cluster, &[0, 1], || cluster.set(0, "last", "1"));

@@ -34,6 +34,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::util::cluster::{Cluster, Kind, Member, STEADY};
+use crate::util::leadership::Leadership;
 use crate::util::request::{get, put};
 use crate::util::skip::skip;
 use crate::util::soak;
@@ -387,11 +388,21 @@ async fn check_cluster(members: &[Member], ledger: &Ledger) -> usize {
     eventually_async("the writers pause", async || ledger.idle.iter().all(|idle| idle.load(Ordering::SeqCst))).await;
     let acknowledged = ledger.acknowledged.lock().expect("the ledger").clone();
     let mut mark = KvClient::new(channel(&members[0].client_url(), PATIENCE));
-    let revision = revision_of(eventually_async("a write", async || mark.put(put("mark", "v")).await).await);
+    let revision = revision_of(
+        eventually_async("a write", async || {
+            let before = Leadership::at(&members[0].client_url());
+            before.check(mark.put(put("mark", "v")).await)
+        })
+        .await,
+    );
     let mut hashes = Vec::new();
     for member in members {
         let mut kv = KvClient::new(channel(&member.client_url(), PATIENCE));
-        let found = eventually_async("a linearizable read", async || read_all(&mut kv, "w/").await).await;
+        let found = eventually_async("a linearizable read", async || {
+            let before = Leadership::at(&member.client_url());
+            before.check(read_all(&mut kv, "w/").await)
+        })
+        .await;
         for (key, revision) in &acknowledged {
             let expected = (key.as_bytes().to_vec(), *revision);
             assert_eq!(found.get(key), Some(&expected), "{key} was acknowledged; {}", member.name);

@@ -10,6 +10,7 @@ pub mod disks;
 pub mod generator;
 pub mod http;
 pub mod http2;
+pub mod leadership;
 pub mod load;
 pub mod metrics;
 pub mod model;

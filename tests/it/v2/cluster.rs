@@ -6,6 +6,7 @@ use super::client::{ask, ask_until};
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
 use crate::util::http::{Connection, Response};
+use crate::util::leadership::Leadership;
 use crate::util::oracle;
 use crate::util::release::{LOG_RELEASES, write_until_released};
 use crate::util::wait::eventually;
@@ -26,8 +27,12 @@ fn is_released(flag: &str) -> bool {
 }
 
 fn all(cluster: &Cluster, i: usize) -> (u64, String) {
-    let read = ("GET", "/v2/keys?recursive=true&quorum=true", "");
-    let all = ask_until(&cluster.members[i].client_url(), read, |r| r.status == 200);
+    let url = cluster.members[i].client_url();
+    let all = eventually("a quorum read", || {
+        let before = Leadership::at(&url);
+        let answer = ask(&url, "GET", "/v2/keys?recursive=true&quorum=true", "");
+        before.check(if answer.status == 200 { Ok(answer) } else { Err(answer) })
+    });
     (all.index(), all.body)
 }
 
