@@ -6,6 +6,7 @@ use tempfile::TempDir;
 
 use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
+use crate::util::leadership::across_elections;
 use crate::util::port::Port;
 use crate::util::process::{self, Process, lockstepd};
 use crate::util::wait::eventually;
@@ -78,18 +79,20 @@ impl Deployment {
         Ctl::within(self.dir.path()).with("ETCDCTL_ENDPOINTS", &self.members[i].ports[0].url())
     }
 
-    fn wait_all_started(&self) {
-        let has_all = |list: String| list.matches(", started, ").count() == self.members.len();
-        eventually("all members have started", || self.ctl(0).attempt("member list").is_ok_and(has_all));
+    /// The output of a command in container `i` that only an election may fail.
+    fn ok(&self, i: usize, line: &str) -> String {
+        across_elections(&self.members[i].ports[0].url(), || self.ctl(i).attempt(line))
+    }
+
+    fn count_started(&self) -> usize {
+        self.ok(0, "member list").matches(", started, ").count()
     }
 
     /// Checks that the last member has a value that was written through the first, and that every member has known all
     /// of its variables.
     fn check(&mut self) {
-        // Requests fail during an election.
-        eventually("a put", || self.ctl(0).attempt("put greeting hello"));
-        let last = self.ctl(self.members.len() - 1);
-        assert_eq!(eventually("a read", || last.attempt("get greeting")), "greeting\nhello\n");
+        self.ok(0, "put greeting hello");
+        assert_eq!(self.ok(self.members.len() - 1, "get greeting"), "greeting\nhello\n");
         for member in &mut self.members {
             let mut server = member.server.take().expect("a running member");
             server.stop();
@@ -158,7 +161,8 @@ fn the_stateful_set_forms_a_cluster_and_grows() {
             eventually(probe, || is_ok(&deployment, i, probe));
         }
     }
-    deployment.wait_all_started();
+    // The probes use the metrics port, which may report ready before the member has published its name.
+    eventually("all members have started", || deployment.count_started() == replicas);
 
     // One more member, as `docs/operating/containers.md` adds it. It is ready once it votes.
     deployment.add(host(replicas));
@@ -196,6 +200,6 @@ fn the_compose_file_forms_a_cluster() {
         assert_eq!(test[..2], ["CMD", "lockstepctl"]);
         eventually("the health check passes", || deployment.ctl(i).attempt(&test[2..].join(" ")));
     }
-    deployment.wait_all_started();
+    assert_eq!(deployment.count_started(), services.len());
     deployment.check();
 }

@@ -2,6 +2,7 @@
 //! installed, its proxy must give the same.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use lockstep::proto::etcdserverpb::*;
 
@@ -135,8 +136,13 @@ fn nobody_gets_what_belongs_to_another_user() {
     ctl_ok(&at, &["--user=root:r", "put", "a", "new"]);
     let event = watching.next().expect("an event");
     assert_eq!(event.events[0].kv.as_ref().expect("a key").value, "new");
-    // The proxy gives the member only a second for this check.
-    eventually("the proxy is healthy", || http_get(&proxy.port.url(), "/health").expect("a page").0 == 200);
+    // The proxy gives the member only a second for this check. Only that timeout may fail it.
+    eventually("the proxy is healthy", || {
+        let began = Instant::now();
+        let (status, page) = http_get(&proxy.port.url(), "/health").expect("a page");
+        assert!(status == 200 || began.elapsed() >= Duration::from_secs(1), "{status}: {page}");
+        status == 200
+    });
 }
 
 #[test]

@@ -114,15 +114,27 @@ fn the_leader_takes_verified_backups_that_restore_the_same_state() {
 
     let endpoints = format!("--endpoints={}", cluster.endpoints());
     // The backup expires after two seconds, which may be before the test has copied it.
+    let mut has_expired = false;
     let (taken, kept) = eventually("a copy of a requested backup", || {
         let output = ctl(&[&endpoints, "-w=json", "backups", "now"]);
-        if String::from_utf8_lossy(&output.stderr).contains("the last backup was requested") {
+        if has_expired && String::from_utf8_lossy(&output.stderr).contains("the last backup was requested") {
             return None;
         }
         let taken: Value = serde_json::from_str(&ok(output)).expect("JSON");
         let name = taken["name"].as_str().expect("a name");
         let kept = folder.path().join(name);
-        fs::copy(dir.join(name), &kept).ok().map(|_| (taken, kept))
+        if let Err(error) = fs::copy(dir.join(name), &kept) {
+            // Only a newer backup makes this one expire.
+            let is_superseded = ours(&dir, &others).last().is_some_and(|newest| *newest > dir.join(name));
+            assert!(is_superseded, "{name}: {error}");
+            let is_removal = |line: &str| line.contains("older than --backup-retention") && line.contains(name);
+            eventually("the missing backup has expired", || {
+                cluster.members.iter().any(|member| member.log().lines().any(is_removal))
+            });
+            has_expired = true;
+            return None;
+        }
+        Some((taken, kept))
     });
     let revision = taken["revision"].as_i64().expect("a revision");
     let hash = client.hash_kv(HashKvRequest { revision }).expect("a hash").hash;

@@ -8,7 +8,9 @@ use lockstep::proto::etcdserverpb::PutRequest;
 use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
+use crate::util::leadership::across_elections;
 use crate::util::noise;
+use crate::util::request::put;
 use crate::util::wait::eventually;
 
 fn at(cluster: &Cluster, at: usize) -> Ctl {
@@ -140,7 +142,7 @@ fn members_return_their_space_one_at_a_time() {
         cluster.members[at].data_dir.join("member/snap/db").metadata().map_or(0, |file| file.blocks() * 512)
     };
     eventually("the files have grown", || used(0).min(used(1)) > 80 << 20);
-    cluster.set(0, "kept", noise(10));
+    across_elections(&cluster.members[0].client_url(), || cluster.client(0).put(put("kept", noise(10))));
     ctl.ok("del --prefix large");
     let revision = ctl.revision();
     ctl.ok(&format!("compaction --physical {revision}"));

@@ -18,6 +18,7 @@ use tonic::Status;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::http::http_get;
+use crate::util::leadership::across_elections;
 use crate::util::oracle::Etcd;
 use crate::util::request::put;
 use crate::util::small_disk::SmallDisk;
@@ -385,15 +386,20 @@ fn the_leader_compacts_history_periodically() {
         let client = cluster.client(0);
         let term = || client.status(StatusRequest {}).expect("a status").raft_term;
         let first_term = term();
+        let url = cluster.members[0].client_url();
         for n in 0..50 {
-            cluster.set(0, "key", [n]);
+            across_elections(&url, || client.put(put("key", [n])));
         }
         let old = RangeRequest { key: "key".into(), revision: 10, ..Default::default() };
         let refused = eventually("revision 10 is compacted", || {
-            client.range(old.clone()).err().filter(|why| why.code() != tonic::Code::Unavailable)
+            across_elections(&url, || match client.range(old.clone()) {
+                Err(why) if why.code() == tonic::Code::Unavailable => Err(why),
+                answer => Ok(answer.err()),
+            })
         });
         assert_eq!(refused.message(), "etcdserver: mvcc: required revision has been compacted", "{kind:?}");
         let has_compacted = |i: &usize| cluster.members[*i].log().contains("completed auto periodic compaction");
+        // The leader logs a compaction after it has taken effect.
         eventually("a member logs the compaction", || (0..3).any(|i| has_compacted(&i)));
         let done = (0..3).filter(has_compacted).count();
         // On a busy machine, there may have been another leader, which compacts too.

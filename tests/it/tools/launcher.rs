@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use lockstep::proto::etcdserverpb::MemberListRequest;
 
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::leadership::across_elections;
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
 use crate::util::request::{get_all, put};
@@ -17,8 +18,8 @@ fn a_cluster_survives_kill_pause_and_restart_of_its_members() {
     assert_eq!(cluster.endpoints().split(',').count(), 3);
     let client = cluster.client(0);
     assert_eq!(client.member_list(MemberListRequest::default()).expect("members").members.len(), 3);
-    // Puts fail during an election.
-    let write = |key: &str| eventually(key, || client.put(put(key, "v")));
+    let url = cluster.members[0].client_url();
+    let write = |key: &str| across_elections(&url, || client.put(put(key, "v")));
     write("before");
 
     // A killed follower misses a write, and has it after its restart.
@@ -32,7 +33,7 @@ fn a_cluster_survives_kill_pause_and_restart_of_its_members() {
     cluster.members[follower].restart();
     assert_ne!(cluster.members[follower].pid(), old_pid);
     assert_eq!(cluster.endpoints(), urls);
-    let found = eventually("a linearizable read", || cluster.client(follower).range(get_all()));
+    let found = across_elections(&cluster.members[follower].client_url(), || cluster.client(follower).range(get_all()));
     assert_eq!(found.count, 2);
 
     // The follower is paused, resumed and terminated. Its log file has the output of both of its starts.
@@ -68,7 +69,8 @@ fn a_wiped_member_does_not_rejoin() {
     eventually("the wiped member is refused", || cluster.members[2].log().contains("has already been bootstrapped"));
     cluster.members[1].spawn();
     cluster.members[0].wait_ready();
-    assert_eq!(eventually("a linearizable read", || cluster.client(0).range(get_all())).count, 2);
+    let found = across_elections(&cluster.members[0].client_url(), || cluster.client(0).range(get_all()));
+    assert_eq!(found.count, 2);
 }
 
 #[test]

@@ -214,6 +214,11 @@ impl Member {
         self.with_scheme(&self.client)
     }
 
+    /// Serves metrics and health without TLS.
+    pub fn metrics_url(&self) -> String {
+        self.health.as_ref().map_or_else(|| self.client_url(), Port::url)
+    }
+
     pub fn peer_url(&self) -> String {
         self.with_scheme(&self.peer)
     }
@@ -331,7 +336,7 @@ impl Member {
     /// Waits until the member reports that it is healthy. Panics if the process exits before that.
     #[track_caller]
     pub fn wait_ready(&mut self) {
-        let url = self.health.as_ref().map_or_else(|| self.client_url(), Port::url);
+        let url = self.metrics_url();
         eventually(&format!("{} is ready", self.name), || {
             if let Some(status) = self.process().exit_status() {
                 panic!("{} ended with {status} before it was ready", self.name);

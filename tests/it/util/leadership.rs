@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 
 use super::metrics::Page;
+use super::wait::eventually;
 
 /// What a member knew about its leader before a request.
 pub struct Leadership {
@@ -26,6 +27,15 @@ impl Leadership {
         }
         result
     }
+}
+
+/// Sends a request to the member whose metrics are at `url`, and repeats it only if an election has failed it.
+#[track_caller]
+pub fn across_elections<T, E: Debug>(url: &str, mut request: impl FnMut() -> Result<T, E>) -> T {
+    eventually("a request succeeds between elections", || {
+        let before = Leadership::at(url);
+        before.check(request())
+    })
 }
 
 /// `None` while the member has no leader.

@@ -10,6 +10,7 @@ use tonic::Status;
 use super::start::{agree, clients, lead, member_id, mixed, replace, restart};
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Member, STEADY};
+use crate::util::leadership::across_elections;
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
 use crate::util::search::positions;
@@ -91,7 +92,8 @@ fn finds(clients: &[Client], victim: usize, what: &str) {
 
 /// Puts the value, and waits until every member has it.
 fn replicate_value(cluster: &Cluster) {
-    cluster.set(0, "key", VALUE);
+    let put = PutRequest { key: "key".into(), value: VALUE.into(), ..Default::default() };
+    across_elections(&cluster.members[0].client_url(), || cluster.client(0).put(put.clone()));
     for i in 0..cluster.members.len() {
         let get = RangeRequest { key: "key".into(), ..Default::default() };
         eventually("a member has the value", || {

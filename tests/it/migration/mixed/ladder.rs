@@ -21,6 +21,7 @@ use tonic::{Status, Streaming};
 use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
+use crate::util::leadership::Leadership;
 use crate::util::load::{Load, client};
 use crate::util::oracle::Etcd;
 use crate::util::skip::soak_only;
@@ -189,10 +190,13 @@ impl Move {
         let clients = || self.cluster.members.iter().map(|member| self.client.at(&member.client_url()));
         self.load.runtime.block_on(async {
             let mut revision = i64::MAX;
-            for client in clients() {
+            for (member, client) in self.cluster.members.iter().zip(clients()) {
                 // A linearizable read waits until the member has applied all that is committed.
-                let found =
-                    eventually_async(when, async || client.range_until(client.deadline(), newest.clone()).await).await;
+                let found = eventually_async(when, async || {
+                    let before = Leadership::at(&member.metrics_url());
+                    before.check(client.range_until(client.deadline(), newest.clone()).await)
+                })
+                .await;
                 revision = revision.min(found.header.unwrap_or_default().revision);
             }
             let mut first = None;

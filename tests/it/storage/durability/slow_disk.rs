@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use super::{prepare, strace, strace_works};
 use crate::migration::mixed::start::{clients, lead};
 use crate::util::cluster::STEADY;
-use crate::util::request::get_all;
+use crate::util::leadership::across_elections;
+use crate::util::request::{get, get_all};
 use crate::util::wait::eventually;
 
 const DELAY: Duration = Duration::from_millis(500);
@@ -43,6 +44,7 @@ fn writes_wait_for_a_majority_of_disks_and_not_for_the_leaders() {
     cluster.members[0].kill();
     cluster.members[0].run_under(&[]);
     cluster.members[0].spawn();
-    let found = eventually("a linearizable read", || cluster.client(0).range(get_all()));
+    eventually("the member answers a read", || cluster.client(0).range(get("up")));
+    let found = across_elections(&cluster.members[0].client_url(), || cluster.client(0).range(get_all()));
     assert_eq!(found.count, i64::from(PUTS) + 1);
 }
