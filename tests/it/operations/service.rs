@@ -299,7 +299,7 @@ fn a_deep_txn_has_a_short_text() {
 #[test]
 fn the_first_election_comes_early() {
     for kind in BOTH {
-        let Some(mut cluster) = Cluster::prepare(kind, 3, &["--unsafe-no-fsync"]) else { continue };
+        let Some(mut cluster) = Cluster::prepare(kind, 3, &STEADY_WITHOUT_FSYNC) else { continue };
         cluster.members[2].args_mut().push("--initial-election-tick-advance=false".to_owned());
         cluster.members.iter_mut().for_each(Member::spawn);
         cluster.members.iter_mut().for_each(Member::wait_ready);
@@ -307,7 +307,7 @@ fn the_first_election_comes_early() {
         let advanced: Vec<Value> = cluster.members.iter().flat_map(forward).collect();
         // A member that has heard of a leader before its connections are complete has no reason to advance.
         assert!(advanced.len() <= 2 && (kind != Kind::Lockstepd || !advanced.is_empty()), "{kind:?}: {advanced:?}");
-        assert!(advanced.iter().all(|line| line["forward-ticks"] == 8 && line["forward-duration"] == "800ms"));
+        assert!(advanced.iter().all(|line| line["forward-ticks"] == 48 && line["forward-duration"] == "4.8s"));
         let skipped = "skipping initial election tick advance";
         // The member that starts last may serve before it has looked at its connections.
         eventually(skipped, || !lines(&cluster.members[2], skipped).is_empty());

@@ -1,4 +1,4 @@
-//! Vulnerabilities that etcd had in its use of TLS. `tests/it/tls/handshakes.rs` tests the same handshakes without a server.
+//! Vulnerabilities that etcd had in its use of TLS. `tests/it/tls/handshakes.rs` tests them without a server.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
