@@ -516,7 +516,7 @@ fn no_orphans(tree: &Tree) -> Vec<String> {
         let parents = ["/main.rs", "/lib.rs", "/mod.rs", ".rs"].map(|end| format!("{folder}{end}"));
         let by_path = format!("{}\"", file.path.trim_start_matches("tests/"));
         let is_declared = ["lib", "main"].contains(&name)
-            || ["/bin", "/examples"].iter().any(|end| folder.ends_with(end))
+            || ["/bin", "/examples", "/tests"].iter().any(|end| folder.ends_with(end))
             || tree.rust().any(|f| parents.contains(&f.path) && f.code.contains(&declared))
             || roots.iter().any(|root| root.contains(&by_path))
             || manifests().any(|f| f.text.contains(&by_path));

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 /// An ordinary test mostly waits for its servers.
-const PERMITS_PER_CORE: u32 = 4;
+const PERMITS_PER_CORE: u32 = 6;
+const HEAVY_PERMITS: u32 = 3;
 /// More cores bring no further disk.
 const MAX_CORES: usize = 8;
 
@@ -41,7 +42,7 @@ impl Weight {
     pub(crate) fn permits(self, all: u32) -> u32 {
         match self {
             Weight::Alone => all,
-            Weight::Heavy => all.min(PERMITS_PER_CORE - 1),
+            Weight::Heavy => all.min(HEAVY_PERMITS),
             Weight::Ordinary => 1,
         }
     }
