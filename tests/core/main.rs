@@ -32,6 +32,7 @@ mod scenarios;
 mod scripts;
 mod simulation;
 mod stalls;
+mod stopping;
 mod v2_checker;
 mod v2_tree;
 mod waiting;

@@ -111,7 +111,8 @@ impl Setup {
         }
     }
 
-    pub(crate) fn boot_config(&self, id: u64) -> boot::Config {
+    #[doc(hidden)]
+    pub fn boot_config(&self, id: u64) -> boot::Config {
         let initial_member = |id| Member {
             id,
             name: format!("m{id}"),

@@ -113,11 +113,6 @@ fn only_a_store_with_keys_is_closed_to_earlier_releases() {
     member.restart();
     set_v2_key(&one, 0, "a", "the-first-value");
     let member = &mut one.members[0];
-    // A member that stops during a commit leaves later writes in its log only.
-    eventually("the store has the key", || {
-        let store = std::fs::read(member.data_dir.join("member/snap/db")).expect("a store");
-        String::from_utf8_lossy(&store).contains("the-first-value")
-    });
     member.terminate();
     member.args_mut().retain(|flag| is_released(flag));
     member.run_as(&released);

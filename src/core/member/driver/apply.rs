@@ -29,6 +29,9 @@ pub struct ApplyStage {
     hashing: Option<(Pass, bool)>,
     /// The size of the entries since the last commit began.
     batch_bytes: usize,
+    /// The backend has a batch, and has not reported its commit yet.
+    is_committing: bool,
+    is_stopping: bool,
     is_stopped: bool,
 }
 
@@ -58,6 +61,8 @@ impl ApplyStage {
             compacts: false,
             hashing: None,
             batch_bytes: 0,
+            is_committing: false,
+            is_stopping: false,
             is_stopped: false,
         };
         stage.address(effects, out);
@@ -75,7 +80,7 @@ impl ApplyStage {
 
     /// Whether the caller must send [`ToApply::CompactionDue`] after a pause.
     pub fn compacts(&self) -> bool {
-        self.compacts && self.parked.is_none()
+        self.compacts && self.parked.is_none() && !self.is_stopping
     }
 
     pub fn is_stopped(&self) -> bool {
@@ -118,22 +123,29 @@ impl ApplyStage {
                         return out.push(Output::Fatal(format!("installing a received snapshot: {error}")));
                     }
                 }
-                ToApply::Stop => {
-                    // What this last commit does not cover is recovered from the log at the next start.
-                    self.sort(Input::Commit, &mut inputs);
-                    self.apply(inputs, timing, out);
-                    self.is_stopped = true;
-                    return out.push(Output::Backend(ToBackend::Stop));
-                }
+                ToApply::Stop if self.is_stopping => return self.stop(inputs, timing, out),
+                ToApply::Stop => self.is_stopping = true,
             }
         }
         self.apply(inputs, timing, out);
+        if self.is_stopping && !self.is_committing && !self.is_stopped {
+            self.stop(Vec::new(), timing, out);
+        }
+    }
+
+    /// What this last commit does not cover is recovered from the log at the next start.
+    fn stop(&mut self, mut inputs: Vec<Input>, timing: &mut impl Timing, out: &mut Vec<Output>) {
+        self.sort(Input::Commit, &mut inputs);
+        self.apply(inputs, timing, out);
+        self.is_stopped = true;
+        out.push(Output::Backend(ToBackend::Stop));
     }
 
     /// Adds an input to `inputs`, or parks it while a snapshot is being installed. Commits and reports about the old
     /// store's file are dropped then: they could seal another batch of the old store, which the backend would write
     /// into the new one.
     fn sort(&mut self, input: Input, inputs: &mut Vec<Input>) {
+        self.is_committing &= !matches!(input, Input::Committed(_));
         match (&mut self.parked, &input) {
             (None, _) => inputs.push(input),
             (Some(_), Input::Commit) => {}
@@ -213,7 +225,7 @@ impl ApplyStage {
                     to_consensus(Report::Snapshot(meta))
                 }
                 Effect::Commit(batch) => {
-                    self.batch_bytes = 0;
+                    (self.batch_bytes, self.is_committing) = (0, true);
                     out.push(Output::ConsensusLater(ToConsensus::StoreCommits));
                     Output::Backend(ToBackend::Commit(batch))
                 }

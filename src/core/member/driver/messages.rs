@@ -65,6 +65,7 @@ pub enum ToApply {
     Install(u64),
     /// The backend has installed the snapshot, and this is the new store.
     Installed(Box<Store>),
+    /// Commit the store and stop. This waits for a commit that is under way, until a second `Stop` comes.
     Stop,
 }
 

@@ -166,11 +166,15 @@ impl MemberThreads {
         let backend = BackendThread::new(backend, wires.clone());
         mailbox.steps.start(Machine::new(consensus, wires, pace.tick));
         let steps = mailbox.steps.clone();
+        let ends_apply = StopOnDrop(mailbox.apply.clone());
         let apply = spawn("apply", &fatal, move || apply.run(inbox.0, first));
         let threads = vec![
             spawn("consensus", &fatal, move || steps.run(pace.tick)),
             spawn("log", &fatal, move || log.run(log_inbox)),
-            spawn("backend", &fatal, move || backend.run(backend_inbox)),
+            spawn("backend", &fatal, move || {
+                let _ends_apply = ends_apply;
+                backend.run(backend_inbox)
+            }),
             spawn("leases", &fatal, move || leases::run(node)),
             spawn("spares", &fatal, move || spares_inbox.iter().for_each(|spare| drop(spare.prepare()))),
         ];
@@ -192,6 +196,15 @@ impl MemberThreads {
         for thread in self.threads {
             let _ = thread.join();
         }
+    }
+}
+
+/// Keeps the apply stage from waiting for the commit of a backend that has failed.
+struct StopOnDrop(Sender<ToApply>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.send(ToApply::Stop);
     }
 }
 

@@ -21,7 +21,7 @@ use crate::util::port::Port;
 use crate::util::process::{Process, command, lockstepd, start};
 use crate::util::request::put;
 use crate::util::soak;
-use crate::util::wait::{PATIENCE, eventually};
+use crate::util::wait::PATIENCE;
 
 /// The beginning of every HTTP/2 connection, with the client's settings.
 const HTTP2_CLIENT: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -180,11 +180,6 @@ fn a_unit_is_started_reloaded_and_restarted() {
     let since = reloading.strip_prefix("RELOADING=1\nMONOTONIC_USEC=").expect("the time of the message");
     assert!(since.parse::<u64>().unwrap() > 0);
     assert_eq!(manager.next(), "READY=1");
-    // A member knows that it returns by the client URL in its store, which is committed a little later.
-    eventually("the store has the client URL", || {
-        let store = std::fs::read(dir.path().join("m0/member/snap/db")).expect("a store");
-        String::from_utf8_lossy(&store).contains(&ports[0].0.url())
-    });
     running.stop();
     manager.wait("STOPPING=1");
 
