@@ -59,7 +59,7 @@ rows! {
     /// knowing that it is committed. If this follower needs the old leader's vote for a majority, it is never elected.
     LeaderLeavesAtOnce "leader-leaves-at-once" {
         about: "a removed leader stops before another member can lead",
-        source: "etcd #12359; thesis 4.2.2",
+        source: "thesis 4.2.2",
         checkers: &["progress"],
         trigger: CHANGES,
         members: 2,
@@ -133,6 +133,17 @@ rows! {
         source: "Cloudflare 2020-11-02; thesis 9.6",
         checkers: &["availability"],
         trigger: &[],
+        knobs: [],
+    }
+
+    /// A pre-vote with an old term gets no answer, so its sender does not learn the newer term. If the member with that
+    /// term has the shorter log, neither of the two is elected. Terms drift so far apart while pre-vote is still off.
+    OldPreVoteIgnored "old-pre-vote-ignored" {
+        about: "a pre-vote with an old term is dropped instead of rejected",
+        source: "etcd #8501",
+        checkers: &["expect"],
+        trigger: &["isolate"],
+        members: 3,
         knobs: [],
     }
 

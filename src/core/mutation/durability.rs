@@ -7,7 +7,7 @@ rows! {
     /// no checker here: it compares commits with synced entries, and would report the bug without any fault.)
     AckBeforeFsync "ack-before-fsync" {
         about: "entries are acknowledged before the log's fsync has completed",
-        source: "etcd #14370; Jepsen with LazyFS",
+        source: "Raft figure 2: the log is on stable storage before a member responds",
         checkers: FORGOTTEN,
         trigger: RESTARTS,
         knobs: [("fsync_us", 8_000), ("slow_fsync_permille", 100), ("slow_fsync_most_us", 50_000),
@@ -49,7 +49,7 @@ rows! {
     /// crash, acknowledged entries are missing, possibly in the middle of the log, which then looks corrupt.
     FsyncErrorIgnored "fsync-error-ignored" {
         about: "an fsync error of the log is ignored",
-        source: "fsyncgate, PostgreSQL 2018; etcd #2819",
+        source: "fsyncgate, PostgreSQL 2018",
         checkers: LOST,
         trigger: &["fsync-error", "error-once"],
         knobs: [],
@@ -61,7 +61,7 @@ rows! {
     /// missing after a restart, or when a lagging follower needs it, and the records after it look corrupt.
     DiskFullIgnored "disk-full-ignored" {
         about: "a write error on a full disk is ignored by the log",
-        source: "etcd #2819",
+        source: "an unchecked error of a write",
         checkers: LOST,
         trigger: &["full"],
         knobs: [("segment_bytes", 4_096)],
@@ -80,7 +80,7 @@ rows! {
     /// A torn record at the end of the log is taken for corruption, so a member may refuse to start after a power cut.
     TornTailRefused "torn-tail-refused" {
         about: "a torn tail of the log is refused as corruption",
-        source: "etcd #5230, #14098",
+        source: "etcd #5230",
         checkers: &["process"],
         trigger: POWER,
         knobs: [("fsync_us", 8_000), ("slow_fsync_permille", 100), ("slow_fsync_most_us", 50_000), ("clients", 8),
@@ -92,7 +92,7 @@ rows! {
     /// taken for a torn tail, and truncated with every acknowledged entry after it.
     CorruptionCutOff "rot-cut-off" {
         about: "corruption in the middle of the log is truncated as a torn tail",
-        source: "Protocol-Aware Recovery, FAST '18, section 3.4; etcd #2736",
+        source: "Protocol-Aware Recovery, FAST '18, section 3.4",
         checkers: LOST,
         trigger: &["rot-wal", "corrupt", "misdirect"],
         knobs: [("store_commit_ms", 5_000), ("fault_every_ms", 500)],

@@ -4,7 +4,7 @@ rows! {
     /// Writes wait in one line. No fault is needed: a client's write waits behind all those of a flooding neighbour.
     FirstComeFirstServed "first-come-first-served" {
         about: "writes do not take turns by caller",
-        source: "etcd #7381",
+        source: "one queue for all callers",
         checkers: &["fairness"],
         trigger: &[],
         knobs: [("gate_bytes", 3_000), ("flood_writes", 40), ("fsync_us", 8_000), ("users", 0), ("quota_bytes", 0)],

@@ -5,7 +5,7 @@ rows! {
     /// After a stall, a deposed leader forwards it to its successor, where clients have renewed the lease.
     RevokedAfterStall "revoked-after-stall" {
         about: "a deposed leader revokes leases after a stall",
-        source: "etcd #15247, #12528",
+        source: "etcd #15247",
         checkers: &["leases"],
         trigger: ABSENCES,
         knobs: [("fault_every_ms", 1_000), ("fault_most_ms", 6_000), ("clients", 8), ("think_most_ms", 50)],
@@ -28,7 +28,7 @@ rows! {
     /// service had it, too. No fault is needed: some clients stop keeping their lease alive.
     LockNotRechecked "lock-not-rechecked" {
         about: "a client that waited for a lock takes it without checking that its own key still exists",
-        source: "Jepsen etcd 3.4.3; etcd #11456",
+        source: "etcd #11456; Jepsen etcd 3.4.3",
         checkers: &["locks"],
         trigger: &[],
         knobs: [],

@@ -142,7 +142,8 @@ impl Mutation {
         self.row().about
     }
 
-    /// Where the bug is described, or how etcd prevents it.
+    /// Where the bug is described, or how etcd prevents it. The text begins with the number of an etcd issue or CVE
+    /// only if the mutation has the cause of that bug. A similar symptom is not enough.
     pub fn source(self) -> &'static str {
         self.row().source
     }

@@ -85,7 +85,7 @@ rows! {
     /// A read-index round that raft-rs has silently dropped is never issued again, so its reads wait forever.
     ReadNeverRetried "read-never-retried" {
         about: "a lost read index round is not issued again",
-        source: "etcd #9566: read index requests are dropped silently while the leader changes",
+        source: "raft-rs drops read index requests silently while the leader changes",
         checkers: &["progress"],
         trigger: ABSENCES,
         knobs: [("clients", 8), ("think_most_ms", 20), ("delay_us", 5_000), ("request_timeout_ms", 500),
@@ -127,7 +127,7 @@ rows! {
     /// compaction, and then their hashes differ. No fault is needed: members never run at the same speed.
     CompactionByMember "compaction-by-member" {
         about: "whether a compaction is refused depends on the member's own progress",
-        source: "etcd #18667, replicas that apply the same entry differently",
+        source: "Raft section 2: state machines are deterministic",
         checkers: DIVERGED,
         trigger: &[],
         knobs: [],

@@ -30,7 +30,7 @@ rows! {
     /// only from the remaining rows. If that tombstone was the newest row, the revision is then lower than before.
     RevisionOfRowsAlone "revision-of-rows-alone" {
         about: "a compaction removes the newest tombstone, and boot derives the revision from the remaining rows",
-        source: "etcd #17780",
+        source: "etcd prevents it by raising its revision to that of the last compaction",
         checkers: DIVERGED,
         trigger: RESTARTS,
         knobs: [("quota_bytes", 20_000), ("store_commit_ms", 100), ("fault_every_ms", 500)],
@@ -57,7 +57,7 @@ rows! {
     /// A starting member reads a consistent index that is one too low, and applies the last entry a second time.
     AppliedAgainAfterRestart "applied-again-after-restart" {
         about: "the entry at the consistent index is applied again after a restart",
-        source: "the inverse of etcd #13766",
+        source: "an off-by-one in the consistent index",
         checkers: DIVERGED,
         trigger: BOOTS,
         knobs: [],
@@ -97,7 +97,7 @@ rows! {
     /// crash, the entries in between are lost, and the member does not start.
     LogReleasedTooFar "log-released-too-far" {
         about: "the log is released beyond what the store holds durably",
-        source: "related to etcd #14685",
+        source: "Raft section 7: only a complete snapshot replaces entries",
         checkers: &["process", "durability"],
         trigger: RESTARTS,
         knobs: [("log_slack_entries", 0), ("segment_bytes", 4_096), ("store_commit_ms", 5_000)],
@@ -117,7 +117,7 @@ rows! {
     /// snapshot. After a crash in between, the log ends before the store's applied index.
     InstalledBeforeLog "installed-before-log" {
         about: "a received snapshot is installed before the log has recorded it durably",
-        source: "etcd's failpoints between the WAL's snapshot record and the snapshot file; etcd #18055",
+        source: "etcd's failpoints between the WAL's snapshot record and the snapshot file",
         checkers: &["process", "durability"],
         trigger: ABSENCES,
         knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_commit_ms", 100), ("fsync_us", 8_000),
@@ -141,7 +141,7 @@ rows! {
     /// needs the entries between the applied index and the snapshot, and panics because the log lacks them.
     CampaignsWhileInstalling "campaigns-while-installing" {
         about: "a member campaigns while it installs a snapshot",
-        source: "raft-rs 0.7; etcd #9079",
+        source: "raft-rs 0.7",
         checkers: &["panic"],
         trigger: ABSENCES,
         knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_commit_ms", 100),
@@ -153,7 +153,7 @@ rows! {
     /// covers parts of two stores. No fault is needed: members also receive snapshots in the liveness phase.
     StoreReplacedInPlace "store-replaced-in-place" {
         about: "the store is hashed while a snapshot replaces it",
-        source: "etcd before 3.7.3: Hash races with a snapshot being installed",
+        source: "etcd prevents it by renaming the received file",
         checkers: &["hash-kv"],
         trigger: &[],
         knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_cache_bytes", 4_096),

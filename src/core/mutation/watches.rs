@@ -1,9 +1,9 @@
 //! Bugs in watches.
 
 rows! {
-    /// A manual progress request is answered although watchers of the stream are still catching up. These watchers
-    /// also receive progress notifications as if they were synced. So a client resumes after events that it never
-    /// received. No fault is needed: watchers that start in the past, and slow readers, are enough.
+    /// A manual progress request is answered although watchers of the stream are still catching up. So a client
+    /// resumes after events that it never received. No fault is needed: watchers that start in the past, and slow
+    /// readers, are enough.
     ProgressAhead "progress-ahead" {
         about: "watchers that are still catching up receive progress notifications",
         source: "etcd #15220",
@@ -16,7 +16,7 @@ rows! {
     /// receives old revisions again. No fault is needed: watchers that are behind by different amounts are enough.
     WatchGoesBack "watch-goes-back" {
         about: "a watcher that catches up with others receives events from before its own position",
-        source: "etcd #15271",
+        source: "etcd promises that events are ordered",
         checkers: &["watches"],
         trigger: &[],
         knobs: [],
@@ -25,7 +25,7 @@ rows! {
     /// Events for a stream with a full buffer are dropped, but its watcher counts as synced. A slow reader is enough.
     SlowStreamLosesEvents "slow-stream-loses-events" {
         about: "events for a stream whose buffer is full are dropped",
-        source: "etcd #17529",
+        source: "etcd promises that a watch drops no event",
         checkers: &["watches"],
         trigger: &[],
         knobs: [("watch_stream_bytes", 256)],
@@ -35,7 +35,7 @@ rows! {
     /// misses events. No fault is needed: a client that compacts is enough.
     CompactionLosesEvents "compaction-loses-events" {
         about: "a watcher continues after a compaction that removed events it had not received",
-        source: "etcd #18089, #19179",
+        source: "etcd promises to cancel a compacted watcher",
         checkers: &["watches"],
         trigger: &[],
         knobs: [("watch_stream_bytes", 256), ("watch_catch_up_rows", 1)],
@@ -44,7 +44,7 @@ rows! {
     /// A watcher that is to start at a future revision receives all events from now on. No fault is needed.
     FutureWatchBeginsNow "future-watch-begins-now" {
         about: "a watch from a future revision receives earlier events",
-        source: "etcd #20221",
+        source: "etcd promises that a watch begins at its start revision",
         checkers: &["watches"],
         trigger: &[],
         knobs: [],
@@ -53,7 +53,7 @@ rows! {
     /// The last event of a txn with several changes is published twice. No fault is needed.
     TxnEventTwice "txn-event-twice" {
         about: "the last event of a txn is published twice",
-        source: "etcd #17247",
+        source: "etcd promises that events are unique",
         checkers: &["watches"],
         trigger: &[],
         knobs: [],

@@ -608,8 +608,7 @@ impl Watchers {
         let watchers: Vec<usize> = self.streams[stream].watchers.values().copied().collect();
         for watcher in watchers {
             let w = &mut self.watchers[watcher];
-            let is_synced =
-                matches!(w.state, State::Synced(_)) && w.progress_from <= self.revision || mutation!(ProgressAhead);
+            let is_synced = matches!(w.state, State::Synced(_)) && w.progress_from <= self.revision;
             let id = w.id;
             if is_due(w) && w.progress_notify && is_synced && self.has_capacity(stream) {
                 self.send(stream, id, self.revision, What::Progress);

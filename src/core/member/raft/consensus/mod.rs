@@ -438,6 +438,9 @@ impl Consensus {
             {
                 return;
             }
+            MessageType::MsgRequestPreVote if mutation!(OldPreVoteIgnored) && inbound.term < self.node.raft.term => {
+                return;
+            }
             MessageType::MsgPropose if !mutation!(ProposalTwice) && !self.accept_stamp(&inbound.context) => {
                 sometimes!("proposal dropped as a repeat");
                 return;
