@@ -86,8 +86,8 @@ const ORDERS: &[(&str, &[&str])] = &[
     ]),
     ("sim", &[
         "program", "runner", "shrink", "explain", "export",
-        // A fault acts on the world, and a scenario lists the faults of a world.
-        "world fault scenario director report", "figures",
+        // The director's lines contain lines of a scenario.
+        "world", "report", "scenario director", "fault", "machine", "figures",
         "check", "requests", "restored", "scripted_cluster", "quiet_cluster", "member", "watch_driver", "lease_driver",
         "bucket", "network", "choices", "knobs", "workload", "timeline", "history ops", "links", "words", "notation", "disk",
         "clock", "health", "trace", "profiler", "random", "marks",
@@ -340,7 +340,8 @@ fn orders(tree: &Tree) -> Vec<String> {
         let module = file.module();
         let [root, own, ..] = module.as_slice() else { continue };
         // `released` has earlier names for all modules, which re-export them.
-        let is_ordered = own != "bin" && own != "released";
+        // The released methods of `Fault` name the world and the director's `Step`.
+        let is_ordered = own != "bin" && own != "released" && file.path != "sim/src/fault/mod.rs";
         let Some((_, order)) = ORDERS.iter().find(|(name, _)| name == root && is_ordered) else { continue };
         let rank = |name: &str| order.iter().position(|names| names.split(' ').any(|known| known == name));
         let Some(own_rank) = rank(own) else {

@@ -2,7 +2,7 @@
 //! scenario file determines it completely.
 //!
 //! ```text
-//! world     the simulated cluster: members, network, clients  world/ knobs.rs random.rs network.rs choices.rs …
+//! world     the simulated cluster: members, network, clients  world/ machine.rs knobs.rs network.rs choices.rs …
 //! fault     the faults of a run, one file per kind            fault/ links.rs
 //! workload  the requests that simulated clients draw          workload/
 //! ops       watches, leases, locks and the v2 API             ops/
@@ -42,6 +42,7 @@ pub mod history;
 pub mod knobs;
 pub mod lease_driver;
 mod links;
+mod machine;
 pub mod marks;
 pub mod member;
 pub mod network;

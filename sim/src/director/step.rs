@@ -20,10 +20,9 @@ use super::expectation::Expectation;
 use super::load::Load;
 use super::roles::{self, Cast};
 use crate::fault::links::{lasting, time, time_after};
-use crate::fault::{Fault, rules};
+use crate::fault::{Fault, Target, rules};
 use crate::scenario::{Grammar, What};
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 const MOST_FLAPS: u64 = 10_000;
 
@@ -127,7 +126,7 @@ impl Fault for Step {
         Some(self)
     }
 
-    fn strike(&self, _: &mut World) -> Result<(), String> {
+    fn inject(&self, _: &mut dyn Target) -> Result<(), String> {
         Err("only a scenario can have this line".to_owned())
     }
 }

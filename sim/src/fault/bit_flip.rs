@@ -17,10 +17,9 @@ use std::fmt;
 
 use super::crash::down_us;
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const WAL: Kind = Kind {
     name: "rot-wal",
@@ -130,7 +129,7 @@ impl Effect for BitFlips {
         self.kind
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let machine = world.machine(member);
         let disk = machine.member.disk().clone();
         let mut hit = Ok(());
@@ -147,7 +146,7 @@ impl Effect for BitFlips {
         hit
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         // The process is stopped before the disk is repaired, because the files of a running process must not
         // change.
         if world.is_up(member) {

@@ -13,15 +13,14 @@ use std::fmt;
 
 use super::timed::{Effect, Timed};
 use crate::fault::links::{self, lasting, time_after};
-use crate::fault::{DrawContext, Fault, Kind};
+use crate::fault::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub(crate) const KIND: Kind = Kind { name: "bucket", draw, parse };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub enum Trouble {
     Fails,
     Loses,
     Delays(u64),
@@ -54,12 +53,12 @@ impl Effect for Trouble {
         KIND.name
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         world.bucket_troubles().push((member, *self));
         Ok(())
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         let troubles = world.bucket_troubles();
         if let Some(at) = troubles.iter().position(|trouble| *trouble == (member, *self)) {
             troubles.remove(at);

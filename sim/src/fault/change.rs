@@ -30,11 +30,10 @@ use lockstep_core::member::raft::Input;
 use lockstep_proto::raftpb::ConfChange;
 
 use super::crash::running;
-use super::links::{self, present};
-use super::{DrawContext, Fault, Kind};
+use super::links::{self, exists};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const ADD: Kind = Kind { name: "add", draw: draw_add, parse: |words| parse("add", words) };
 pub const LEARNER: Kind = Kind { name: "learner", draw: draw_learner, parse: |words| parse("learner", words) };
@@ -175,7 +174,7 @@ impl Fault for Ask {
         vec![self.change]
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         running(world, self.by)?;
         world.change_membership(self.by, self.change);
         Ok(())
@@ -243,8 +242,8 @@ impl Fault for Replace {
         Some(self.lost)
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
-        present(world, self.lost)?;
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+        exists(world, self.lost)?;
         running(world, self.by)?;
         if self.by == self.lost {
             return Err(format!("member {} is to be lost itself", self.by));
@@ -292,7 +291,7 @@ impl Fault for MoveLeader {
         vec![self.to]
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         let leader = *world.leaders().last().ok_or("nobody leads")?;
         world.machine(leader).member.input(Input::Transfer(self.to));
         world.wake(leader);

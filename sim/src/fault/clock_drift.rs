@@ -14,10 +14,9 @@ use std::fmt;
 
 use crate::fault::links::{self, lasting, permille};
 use crate::fault::timed::{Effect, Timed};
-use crate::fault::{DrawContext, Fault, Kind};
+use crate::fault::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "clock-drift", draw, parse };
 
@@ -61,13 +60,13 @@ impl Effect for ClockDrift {
         KIND.name
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let now_us = world.now_us();
         world.machine(member).clock.drift(now_us, self.drift_permille());
         Ok(())
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         let now_us = world.now_us();
         world.machine(member).clock.drift(now_us, -self.drift_permille());
     }

@@ -11,11 +11,10 @@
 
 use std::fmt;
 
-use crate::fault::links::{self, present, time_after};
-use crate::fault::{DrawContext, Fault, Kind};
+use crate::fault::links::{self, exists, time_after};
+use crate::fault::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "clock-jump", draw, parse };
 
@@ -45,8 +44,8 @@ impl Fault for ClockJump {
         vec![self.member]
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
-        present(world, self.member)?;
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+        exists(world, self.member)?;
         let now_us = world.now_us();
         world.machine(self.member).clock.jump(now_us, self.by_us);
         Ok(())

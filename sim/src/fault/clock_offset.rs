@@ -16,10 +16,9 @@ use std::fmt;
 
 use crate::fault::links::{self, lasting, time_after};
 use crate::fault::timed::{Effect, Timed};
-use crate::fault::{DrawContext, Fault, Kind};
+use crate::fault::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "clock-offset", draw, parse };
 
@@ -57,13 +56,13 @@ impl Effect for ClockOffset {
         KIND.name
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let now_us = world.now_us();
         world.machine(member).clock.shift(now_us, self.shift_us());
         Ok(())
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         let now_us = world.now_us();
         world.machine(member).clock.shift(now_us, -self.shift_us());
     }

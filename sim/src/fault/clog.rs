@@ -10,11 +10,10 @@
 //! were held.
 
 use crate::fault::timed_links::{self, LinkEffect};
-use crate::fault::{DrawContext, Fault, Kind};
+use crate::fault::{DrawContext, Fault, Kind, Target};
 use crate::network::Effect;
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "clog", draw, parse };
 
@@ -38,7 +37,7 @@ impl LinkEffect for Clog {
         Effect::Clog
     }
 
-    fn ended(&self, world: &mut World) {
+    fn ended(&self, world: &mut dyn Target) {
         world.release_held();
     }
 }

@@ -21,10 +21,9 @@ use std::fmt;
 use super::bit_flip::{REPAIR_US, used_place};
 use super::crash::{down_us, for_us};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "corrupt", draw, parse };
 
@@ -82,7 +81,7 @@ impl Effect for Corrupt {
         KIND.name
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let machine = world.machine(member);
         for (number, (offset, mask)) in self.bytes().enumerate() {
             // The file may have been truncated since the fault was drawn, so that some or all of the bytes no
@@ -96,7 +95,7 @@ impl Effect for Corrupt {
         Ok(())
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         // Stop the process before the repair: while a process runs, nobody else may change its files.
         if world.is_up(member) {
             world.stop(member, REPAIR_US);

@@ -21,12 +21,11 @@
 use std::fmt;
 
 use super::crash_inside::{CrashInside, Place};
-use super::links::present;
-use super::{DrawContext, Fault, Kind};
+use super::links::exists;
+use super::{DrawContext, Fault, Kind, Target};
 use crate::disk::Loss;
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub const CRASH: Kind =
     Kind { name: "crash", draw: |random, sight| draw("crash", random, sight), parse: |words| parse("crash", words) };
@@ -92,7 +91,7 @@ impl Fault for Crash {
         vec![self.member]
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         running(world, self.member)?;
         world.crash(self.member, loss(self.kind), self.down_us);
         Ok(())
@@ -101,8 +100,8 @@ impl Fault for Crash {
 
 // Helpers for faults of members and disks.
 
-pub(super) fn running(world: &World, member: u64) -> Result<(), String> {
-    present(world, member)?;
+pub(super) fn running(world: &dyn Target, member: u64) -> Result<(), String> {
+    exists(world, member)?;
     if world.is_up(member) { Ok(()) } else { Err(format!("member {member} is down")) }
 }
 

@@ -14,11 +14,10 @@
 use std::fmt;
 
 use super::crash::{down_us, for_us};
-use super::{DrawContext, Fault, Kind};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::disk::Loss;
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "crash-all", draw, parse };
 
@@ -59,7 +58,7 @@ impl Fault for CrashAll {
         (1..=self.losses.len() as u64).collect()
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         let up: Vec<(u64, Loss)> =
             world.ids().into_iter().zip(self.losses.iter().copied()).filter(|(id, _)| world.is_up(*id)).collect();
         if up.is_empty() {

@@ -26,11 +26,11 @@
 use std::fmt;
 
 use super::crash::{down_us, for_us, parse_loss, pick_up, running};
-use super::{DrawContext, Fault, Kind};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::disk::Loss;
+use crate::machine::PowerCut;
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::{PowerCut, World};
 
 pub const OPERATION: Kind = Kind {
     name: "crash-in-operation",
@@ -155,7 +155,7 @@ impl Fault for CrashInside {
         vec![self.member]
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         running(world, self.member)?;
         let machine = world.machine(self.member);
         let disk = machine.member.disk().clone();

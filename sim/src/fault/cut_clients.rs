@@ -8,9 +8,8 @@
 use std::fmt;
 
 use super::links::lasting;
-use super::{Fault, Kind};
+use super::{Fault, Kind, Target};
 use crate::words::{Words, print_members, print_time};
-use crate::world::World;
 
 pub(super) const KIND: Kind = Kind { name: "cut-clients", draw: |_, _| None, parse };
 
@@ -37,7 +36,7 @@ impl Fault for CutClients {
         Some(self.lasts_us)
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         for member in &self.members {
             world.machine(*member).client_cuts += 1;
             world.drop_client_connections(*member);
@@ -45,7 +44,7 @@ impl Fault for CutClients {
         Ok(())
     }
 
-    fn end(&self, world: &mut World) {
+    fn heal(&self, world: &mut dyn Target) {
         self.members.iter().for_each(|member| world.machine(*member).client_cuts -= 1);
     }
 }

@@ -9,12 +9,11 @@
 use std::fmt;
 
 use super::links::{self, lasting_or_endless, print_lasting};
-use super::{DrawContext, Fault, Kind};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::links::Links;
 use crate::network::{Act, Impairment, Rule};
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub(super) const KIND: Kind = Kind { name: "drop-large", draw, parse };
 
@@ -65,7 +64,7 @@ impl Fault for DropLarge {
         Some(vec![Impairment::Rule(self.rule())])
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         if self.links.pairs(&world.ids()).is_empty() {
             return Err(format!("no link of this cluster is one of {}", self.links));
         }
@@ -73,7 +72,7 @@ impl Fault for DropLarge {
         Ok(())
     }
 
-    fn end(&self, world: &mut World) {
+    fn heal(&self, world: &mut dyn Target) {
         world.network().remove_rule(&self.rule());
     }
 }

@@ -25,11 +25,10 @@ use std::fmt;
 use super::crash::{down_us, for_us, pick_up};
 use super::fsync_error::{Place, WHERE, parse_place};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::disk::Once;
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "error-once", draw, parse };
 
@@ -66,7 +65,7 @@ impl Effect for ErrorOnce {
         KIND.name
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let machine = world.machine(member);
         let disk = machine.member.disk();
         if disk.fails_once() {
@@ -76,7 +75,7 @@ impl Effect for ErrorOnce {
         Ok(())
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         let machine = world.machine(member);
         if machine.member.disk().stop_failing_once() {
             machine.excuse();

@@ -9,12 +9,11 @@
 
 use std::fmt;
 
-use super::links::present;
-use super::{DrawContext, Fault, Kind};
+use super::links::exists;
+use super::{DrawContext, Fault, Kind, Target};
 use crate::fault::links;
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "force-new-cluster", draw, parse };
 
@@ -42,8 +41,8 @@ impl Fault for ForceNewCluster {
         vec![self.member]
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
-        present(world, self.member)?;
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+        exists(world, self.member)?;
         world.force_new_cluster(self.member)
     }
 }

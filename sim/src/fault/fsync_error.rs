@@ -17,11 +17,10 @@ use std::fmt;
 
 use super::crash::{down_us, for_us, pick_up};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::disk::FailedSync;
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "fsync-error", draw, parse };
 
@@ -68,7 +67,7 @@ impl Effect for FsyncError {
         "fsync-error"
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let machine = world.machine(member);
         let disk = machine.member.disk();
         if disk.fails_sync() {
@@ -79,7 +78,7 @@ impl Effect for FsyncError {
         Ok(())
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         let machine = world.machine(member);
         machine.member.disk().fail_sync("", 0);
     }

@@ -13,10 +13,9 @@ use std::fmt;
 
 use super::crash::{down_us, for_us, pick_up};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "full", draw, parse };
 
@@ -49,7 +48,7 @@ impl Effect for Full {
         "full"
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let machine = world.machine(member);
         let disk = machine.member.disk();
         if disk.is_limited() {
@@ -59,7 +58,7 @@ impl Effect for Full {
         Ok(())
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         let machine = world.machine(member);
         machine.member.disk().full_after(None);
     }

@@ -13,11 +13,10 @@
 use lockstep_core::member::raft::Input;
 
 use crate::fault::timed_links::{self, LinkEffect};
-use crate::fault::{DrawContext, Fault, Kind};
+use crate::fault::{DrawContext, Fault, Kind, Target};
 use crate::network::Effect;
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "half-open", draw, parse };
 
@@ -41,7 +40,7 @@ impl LinkEffect for HalfOpen {
         Effect::HalfOpen
     }
 
-    fn undo(&self, world: &mut World, from: u64, to: u64) {
+    fn undo(&self, world: &mut dyn Target, from: u64, to: u64) {
         if world.network().half_closed(from, to) && world.is_up(from) {
             world.machine(from).member.input(Input::Unreachable(to));
         }

@@ -16,11 +16,11 @@
 
 use std::fmt;
 
-use super::links::{ENDLESS_US, present};
-use super::{DrawContext, Fault, Kind};
+use super::links::{ENDLESS_US, exists};
+use super::{DrawContext, Fault, Kind, Target};
+use crate::machine::Files;
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::{Files, World};
 
 pub const KIND: Kind = Kind { name: "out", draw: |_, _| None, parse: |words| Ok(Box::new(LeftOut::parse(words)?)) };
 
@@ -113,8 +113,8 @@ impl Fault for LeftOut {
         Some(ENDLESS_US)
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
-        present(world, self.member)?;
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+        exists(world, self.member)?;
         for (from, to) in self.links(&world.ids()) {
             world.network().cut(from, to);
         }
@@ -125,7 +125,7 @@ impl Fault for LeftOut {
         Ok(())
     }
 
-    fn end(&self, world: &mut World) {
+    fn heal(&self, world: &mut dyn Target) {
         for (from, to) in self.links(&world.ids()) {
             world.network().uncut(from, to);
         }

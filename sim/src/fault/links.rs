@@ -5,12 +5,12 @@
 //! least half of the cases. Durations range over several orders of magnitude. They are whole milliseconds, so that
 //! scenario lines are easy to read.
 
-use crate::fault::DrawContext;
+use crate::fault::{DrawContext, Target};
 #[doc(hidden)]
 pub use crate::links::Links;
 use crate::random::Random;
+pub use crate::released::methods::present;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 /// The longest time that a scenario line may state. A longer time is probably a typing error, and simulating it
 /// would take hours.
@@ -121,7 +121,7 @@ pub fn permille(words: &mut Words) -> Result<u64, String> {
 }
 
 /// Fails if the machine with this number is not a member of the cluster.
-pub fn present(world: &World, member: u64) -> Result<(), String> {
+pub(crate) fn exists(world: &dyn Target, member: u64) -> Result<(), String> {
     if world.takes_part(member) { Ok(()) } else { Err(format!("there is no member {member}")) }
 }
 

@@ -23,11 +23,10 @@ use super::bit_flip::REPAIR_US;
 use super::crash::{down_us, for_us, pick_up};
 use super::fsync_error::{self, Place, parse_place};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::disk::SECTOR_BYTES;
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "misdirect", draw, parse };
 
@@ -77,7 +76,7 @@ impl Effect for Misdirect {
         KIND.name
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let machine = world.machine(member);
         if machine.member.disk().misdirects() {
             return Err(format!("a write of member {} is misdirected already", member));
@@ -86,7 +85,7 @@ impl Effect for Misdirect {
         Ok(())
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         // Stop the process before the repair: while a process runs, nobody else may change its files.
         if world.is_up(member) {
             world.stop(member, REPAIR_US);

@@ -14,6 +14,7 @@ use std::fmt;
 
 use change::Change;
 
+pub(crate) use self::target::Target;
 use crate::director::Step;
 use crate::disk::MemDisk;
 use crate::knobs::Knobs;
@@ -61,6 +62,7 @@ pub mod rules;
 pub mod slow_disk;
 pub mod slow_start;
 mod stall;
+mod target;
 mod timed;
 mod timed_links;
 pub mod wipe;
@@ -102,11 +104,25 @@ pub trait Fault: fmt::Display + fmt::Debug {
 
     /// Injects the fault, without any random decision. `Err` says why the fault had no effect, for example because
     /// the member is down. Such a fault appears in the trace, but is not counted.
-    fn strike(&self, world: &mut World) -> Result<(), String>;
+    fn strike(&self, world: &mut World) -> Result<(), String> {
+        self.inject(world)
+    }
 
     /// Undoes the fault. This is called when the time of the fault has passed, or earlier, when the safety phase or
     /// the liveness phase of the run ends.
-    fn end(&self, _world: &mut World) {}
+    fn end(&self, world: &mut World) {
+        self.heal(world);
+    }
+
+    /// [`Fault::strike`] of the built-in faults, which do not know the world.
+    #[doc(hidden)]
+    fn inject(&self, _target: &mut dyn Target) -> Result<(), String> {
+        Err(format!("{} does not implement `Fault::strike`", self.kind()))
+    }
+
+    /// [`Fault::end`] of the built-in faults.
+    #[doc(hidden)]
+    fn heal(&self, _target: &mut dyn Target) {}
 }
 
 /// The state of the cluster, on which the drawing of a fault may depend.

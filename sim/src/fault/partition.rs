@@ -20,12 +20,11 @@
 use std::fmt;
 
 use crate::fault::links::{self, lasting, shuffled};
-use crate::fault::{DrawContext, Fault, Kind};
+use crate::fault::{DrawContext, Fault, Kind, Target};
 use crate::links::Links;
 use crate::network::{Effect, Impairment};
 use crate::random::Random;
 use crate::words::{Words, print_members, print_time};
-use crate::world::World;
 
 pub const ONE_WAY: Kind = Kind { name: "one-way", draw: draw_one_way, parse: parse_one_way };
 pub const ISOLATE: Kind = Kind { name: "isolate", draw: draw_isolate, parse: parse_isolate };
@@ -99,7 +98,7 @@ impl Fault for Partition {
         Some(self.shape.cuts(ids).into_iter().map(|(from, to)| Impairment::Link(from, to, Effect::Cut)).collect())
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         let cuts = self.shape.cuts(&world.ids());
         if cuts.is_empty() {
             return Err(format!("no link of this cluster is cut by {}", self.shape));
@@ -110,7 +109,7 @@ impl Fault for Partition {
         Ok(())
     }
 
-    fn end(&self, world: &mut World) {
+    fn heal(&self, world: &mut dyn Target) {
         for (from, to) in self.shape.cuts(&world.ids()) {
             world.network().uncut(from, to);
         }

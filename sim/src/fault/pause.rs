@@ -11,11 +11,10 @@
 
 use std::fmt;
 
-use crate::fault::links::{self, lasting, present};
-use crate::fault::{DrawContext, Fault, Kind};
+use crate::fault::links::{self, exists, lasting};
+use crate::fault::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "pause", draw, parse };
 
@@ -47,8 +46,8 @@ impl Fault for Pause {
         Some(self.lasts_us)
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
-        present(world, self.member)?;
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+        exists(world, self.member)?;
         if !world.is_up(self.member) {
             return Err(format!("member {} is down", self.member));
         }

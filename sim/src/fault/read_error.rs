@@ -12,10 +12,9 @@ use std::fmt;
 
 use super::crash::{down_us, for_us, pick_up};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::Words;
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "read-error", draw, parse };
 
@@ -50,14 +49,14 @@ impl Effect for ReadError {
         "read-error"
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let machine = world.machine(member);
         let hit = machine.member.disk().read_error(&self.path, true);
         hit.map_err(|error| format!("{}: {error}", self.path))?;
         Ok(())
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         let machine = world.machine(member);
         machine.member.disk().read_error(&self.path, false).expect("clearing a read error cannot fail");
     }

@@ -9,11 +9,10 @@
 
 use std::fmt;
 
-use crate::fault::links::{self, lasting, present};
-use crate::fault::{DrawContext, Fault, Kind};
+use crate::fault::links::{self, exists, lasting};
+use crate::fault::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "restart", draw, parse };
 
@@ -41,8 +40,8 @@ impl Fault for Restart {
         vec![self.member]
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
-        present(world, self.member)?;
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+        exists(world, self.member)?;
         if !world.is_up(self.member) {
             return Err(format!("member {} is down", self.member));
         }

@@ -22,12 +22,11 @@ use std::fmt;
 use lockstep_proto::raftpb::MessageType;
 
 use crate::fault::links::{self, lasting, time_after};
-use crate::fault::{DrawContext, Fault, Kind};
+use crate::fault::{DrawContext, Fault, Kind, Target};
 use crate::links::Links;
 use crate::network::{Act, Impairment, Rule};
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub const DROP: Kind = Kind { name: "drop", draw: |_, _| None, parse: parse_drop };
 pub const HOLD: Kind = Kind { name: "hold", draw: |_, _| None, parse: parse_hold };
@@ -60,7 +59,7 @@ impl Fault for Ruled {
         Some(vec![Impairment::Rule(self.rule.clone())])
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         if self.rule.links.pairs(&world.ids()).is_empty() {
             return Err(format!("no link of this cluster is one of {}", self.rule.links));
         }
@@ -68,7 +67,7 @@ impl Fault for Ruled {
         Ok(())
     }
 
-    fn end(&self, world: &mut World) {
+    fn heal(&self, world: &mut dyn Target) {
         world.network().remove_rule(&self.rule);
         world.release_held();
     }

@@ -11,10 +11,9 @@ use std::fmt;
 
 use super::crash::{down_us, for_us, pick_up};
 use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "slow-disk", draw, parse };
 
@@ -49,14 +48,14 @@ impl Effect for SlowDisk {
         "slow-disk"
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let machine = world.machine(member);
         let sum = machine.extra_fsync_us.checked_add(self.by_us);
         machine.extra_fsync_us = sum.ok_or("it is slow enough")?;
         Ok(())
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         world.machine(member).extra_fsync_us -= self.by_us;
     }
 }

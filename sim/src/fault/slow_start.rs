@@ -13,10 +13,9 @@ use std::fmt;
 
 use crate::fault::links::{self, lasting, time_after};
 use crate::fault::timed::{Effect, Timed};
-use crate::fault::{DrawContext, Fault, Kind};
+use crate::fault::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "slow-start", draw, parse };
 
@@ -47,12 +46,12 @@ impl Effect for SlowStart {
         KIND.name
     }
 
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String> {
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         world.machine(member).slow_start_us += self.longer_us;
         Ok(())
     }
 
-    fn undo(&self, world: &mut World, member: u64) {
+    fn undo(&self, world: &mut dyn Target, member: u64) {
         world.machine(member).slow_start_us -= self.longer_us;
     }
 }

@@ -17,11 +17,11 @@
 
 use std::fmt;
 
-use super::links::{self, lasting, lasting_or_endless, present, print_lasting, time_after};
-use super::{DrawContext, Fault, Kind};
+use super::links::{self, exists, lasting, lasting_or_endless, print_lasting, time_after};
+use super::{DrawContext, Fault, Kind, Target};
+use crate::machine::Files;
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::{Files, World};
 
 pub(super) const KIND: Kind = Kind { name: "stall", draw, parse };
 pub(super) const SLOW_DISKS: Kind = Kind { name: "slow-disks", draw: draw_slow, parse: parse_slow };
@@ -80,13 +80,13 @@ impl Fault for Stall {
         Some(self.lasts_us)
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
-        present(world, self.member)?;
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+        exists(world, self.member)?;
         world.stall(self.member, self.files);
         Ok(())
     }
 
-    fn end(&self, world: &mut World) {
+    fn heal(&self, world: &mut dyn Target) {
         world.end_stall(self.member, self.files);
     }
 }
@@ -110,12 +110,12 @@ impl Fault for SlowDisks {
         Some(self.lasts_us)
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         world.slow_disks(self.by_us);
         Ok(())
     }
 
-    fn end(&self, world: &mut World) {
+    fn heal(&self, world: &mut dyn Target) {
         world.end_slow_disks(self.by_us);
     }
 }

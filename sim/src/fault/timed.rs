@@ -3,10 +3,9 @@
 
 use std::fmt;
 
-use super::Fault;
-use super::links::present;
+use super::links::exists;
+use super::{Fault, Target};
 use crate::words::print_time;
-use crate::world::World;
 
 /// The effect of a fault on its member, and how the effect is undone.
 pub(super) trait Effect: fmt::Display + fmt::Debug + 'static {
@@ -17,9 +16,9 @@ pub(super) trait Effect: fmt::Display + fmt::Debug + 'static {
     fn kind(&self) -> &'static str;
 
     /// Begins the effect. `Err` says why this is not possible; [`Effect::undo`] is then not called.
-    fn begin(&self, world: &mut World, member: u64) -> Result<(), String>;
+    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String>;
 
-    fn undo(&self, world: &mut World, member: u64);
+    fn undo(&self, world: &mut dyn Target, member: u64);
 }
 
 #[derive(Debug)]
@@ -54,14 +53,14 @@ impl<E: Effect> Fault for Timed<E> {
         Some(self.for_us)
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
-        present(world, self.member)?;
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+        exists(world, self.member)?;
         self.effect.begin(world, self.member)?;
         world.machine(self.member).damaged += u64::from(E::DAMAGES_DISK);
         Ok(())
     }
 
-    fn end(&self, world: &mut World) {
+    fn heal(&self, world: &mut dyn Target) {
         self.effect.undo(world, self.member);
         world.machine(self.member).damaged -= u64::from(E::DAMAGES_DISK);
     }

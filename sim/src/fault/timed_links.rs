@@ -4,12 +4,11 @@
 use std::fmt;
 
 use crate::fault::links::{duration_us, lasting};
-use crate::fault::{DrawContext, Fault, duplicate, message_loss, reorder};
+use crate::fault::{DrawContext, Fault, Target, duplicate, message_loss, reorder};
 use crate::links::Links;
 use crate::network::{Effect, Impairment, Window};
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 /// The effect of a fault on each of its links, and how the effect is undone.
 pub(super) trait LinkEffect: fmt::Debug + 'static {
@@ -22,12 +21,12 @@ pub(super) trait LinkEffect: fmt::Debug + 'static {
 
     fn effect(&self) -> Effect;
 
-    fn undo(&self, world: &mut World, from: u64, to: u64) {
+    fn undo(&self, world: &mut dyn Target, from: u64, to: u64) {
         world.network().mend(&Impairment::Link(from, to, self.effect()));
     }
 
     /// Called once, after the effect has been undone on all links.
-    fn ended(&self, _: &mut World) {}
+    fn ended(&self, _: &mut dyn Target) {}
 }
 
 #[derive(Debug)]
@@ -79,7 +78,7 @@ impl<E: LinkEffect> Fault for TimedLinks<E> {
         )
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         let pairs = self.links.pairs(&world.ids());
         if pairs.is_empty() {
             return Err(format!("no link of this cluster is one of {}", self.links));
@@ -90,7 +89,7 @@ impl<E: LinkEffect> Fault for TimedLinks<E> {
         Ok(())
     }
 
-    fn end(&self, world: &mut World) {
+    fn heal(&self, world: &mut dyn Target) {
         for (from, to) in self.links.pairs(&world.ids()) {
             self.effect.undo(world, from, to);
         }

@@ -14,11 +14,10 @@
 
 use std::fmt;
 
-use super::links::{self, present};
-use super::{DrawContext, Fault, Kind};
+use super::links::{self, exists};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
-use crate::world::World;
 
 pub const KIND: Kind = Kind { name: "wipe", draw, parse };
 
@@ -58,8 +57,8 @@ impl Fault for Wipe {
         Some(self.member)
     }
 
-    fn strike(&self, world: &mut World) -> Result<(), String> {
-        present(world, self.member)?;
+    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+        exists(world, self.member)?;
         if world.machine(self.member).damaged > 0 {
             return Err(format!("the disk of member {} has another fault", self.member));
         }

@@ -70,3 +70,8 @@ impl World {
         self.plan_power_cut(id, loss, down_us);
     }
 }
+
+/// Fails if the world has no such member.
+pub fn present(world: &World, member: u64) -> Result<(), String> {
+    crate::fault::links::exists(world, member)
+}

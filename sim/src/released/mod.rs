@@ -1,6 +1,6 @@
 //! The names of earlier releases, as aliases and wrappers. No code of the simulator itself uses them.
 
-mod methods;
+pub(crate) mod methods;
 pub mod watching;
 
 pub mod asks {

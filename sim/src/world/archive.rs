@@ -9,7 +9,8 @@ use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::bucket::Error;
 
-use super::{Failure, What, World};
+use super::events::What;
+use super::site::{Failure, Site};
 use crate::bucket::{Answer, MemBucket, Request, Transcript};
 use crate::check::Seen;
 use crate::fault::bucket::Trouble;
@@ -49,52 +50,50 @@ pub(super) struct Arrival {
     request: Request,
 }
 
-impl World {
-    pub(crate) fn bucket_troubles(&mut self) -> &mut Vec<(u64, Trouble)> {
-        &mut self.archives.troubles
+impl Archives {
+    pub(super) fn bucket_troubles(&mut self) -> &mut Vec<(u64, Trouble)> {
+        &mut self.troubles
     }
 
     /// Starts the archiver, when a member has booted.
-    pub(super) fn start_archiver(&mut self, id: u64) {
-        if self.knobs.archive_ms == 0 {
+    pub(super) fn start_archiver(&mut self, site: &mut Site, id: u64) {
+        if site.knobs.archive_ms == 0 {
             return;
         }
         let settings = Settings {
             cluster_id: 1,
-            interval_ms: self.knobs.archive_ms,
-            snapshot_interval_ms: self.knobs.archive_snapshot_ms,
-            retention_ms: self.knobs.archive_retention_ms,
+            interval_ms: site.knobs.archive_ms,
+            snapshot_interval_ms: site.knobs.archive_snapshot_ms,
+            retention_ms: site.knobs.archive_retention_ms,
             object_bytes: 64 << 10,
             least_log_bytes: 256 << 10,
             survey_ms: 2_000,
             doubt_ms: 3_000,
         };
-        let archiver = Archiver::new(settings, id << 32 | self.boot_of(id));
-        self.archives
-            .of
-            .insert(id, Archiving { archiver, moments: Moments::default(), jobs: [None, None], kept_from: 0 });
-        self.keep_log(id, 0);
-        self.after(0, id, self.boot_of(id), What::Archive(Step::Poll));
+        let archiver = Archiver::new(settings, id << 32 | site.boot_of(id));
+        self.of.insert(id, Archiving { archiver, moments: Moments::default(), jobs: [None, None], kept_from: 0 });
+        keep_log(site, id, 0);
+        site.after(0, id, site.boot_of(id), What::Archive(Step::Poll));
     }
 
-    pub(super) fn archive_published(&mut self, id: u64, view: &View) {
-        if let Some(archiving) = self.archives.of.get_mut(&id) {
-            let unix_ms = self.now_us / 1_000;
+    pub(super) fn archive_published(&mut self, site: &mut Site, id: u64, view: &View) {
+        if let Some(archiving) = self.of.get_mut(&id) {
+            let unix_ms = site.now_us / 1_000;
             archiving.moments.record(Moment { index: view.applied_index(), revision: view.rev(), unix_ms });
         }
     }
 
-    pub(super) fn archive_step(&mut self, id: u64, step: Step) {
+    pub(super) fn archive_step(&mut self, site: &mut Site, id: u64, step: Step) {
         match step {
-            Step::Poll => self.after(self.knobs.archive_ms * 500, id, self.boot_of(id), What::Archive(Step::Poll)),
+            Step::Poll => site.after(site.knobs.archive_ms * 500, id, site.boot_of(id), What::Archive(Step::Poll)),
             Step::Answered(lane, answer) => {
                 self.archiving(id).jobs[lane as usize].iter().for_each(|job| job.answered(answer.clone()));
-                if !self.run_archive_job(id, lane) {
+                if !self.run_archive_job(site, id, lane) {
                     return;
                 }
             }
         }
-        let (now, unix_ms, member) = (self.clock_of(id), self.now_us / 1_000, &self.machines[&id].member);
+        let (now, unix_ms, member) = (site.clock_of(id), site.now_us / 1_000, &site.machines[&id].member);
         let (Some(view), Some(status), Some(log)) = (member.view(), member.status(), member.log_reader()) else {
             return;
         };
@@ -102,61 +101,65 @@ impl World {
         let jobs = archiving.archiver.poll(&Facts { now, unix_ms, leads, view: &view, moments: &archiving.moments });
         let index = archiving.archiver.needs_log_from();
         if std::mem::replace(&mut archiving.kept_from, index) != index {
-            self.keep_log(id, index);
+            keep_log(site, id, index);
         }
         for job in jobs {
             let lane = job.lane();
             self.archiving(id).jobs[lane as usize] = Some(Transcript::new(job, log.clone()));
-            self.run_archive_job(id, lane);
+            self.run_archive_job(site, id, lane);
         }
     }
 
-    pub(super) fn bucket_arrival(&mut self, Arrival { member, boot, lane, request }: Arrival) -> Result<(), Failure> {
-        let answer = self.archives.bucket.answer(&request);
+    pub(super) fn bucket_arrival(
+        &mut self,
+        site: &mut Site,
+        Arrival { member, boot, lane, request }: Arrival,
+    ) -> Result<(), Failure> {
+        let answer = self.bucket.answer(&request);
         let result = answer.as_ref().map_or_else(ToString::to_string, |_| "ok".to_owned());
-        self.say(&format!("{member:x} bucket: {request}: {result}"));
+        site.say(&format!("{member:x} bucket: {request}: {result}"));
         if let (Request::Create { name, header, body }, Ok(_)) = (&request, &answer) {
-            self.show(&Seen::Archived { name, header, body })?;
+            site.show(&Seen::Archived { name, header, body })?;
         }
         if let Some(lane) = lane {
-            self.after(SLOWER * self.knobs.delay_us, member, boot, What::Archive(Step::Answered(lane, answer)));
+            site.after(SLOWER * site.knobs.delay_us, member, boot, What::Archive(Step::Answered(lane, answer)));
         }
         Ok(())
     }
 
     /// Shows the bucket to the checkers, and schedules the next time.
-    pub(super) fn show_bucket(&mut self) -> Result<(), Failure> {
-        if self.knobs.archive_ms == 0 {
+    pub(super) fn show_bucket(&mut self, site: &mut Site) -> Result<(), Failure> {
+        if site.knobs.archive_ms == 0 {
             return Ok(());
         }
-        self.after(CHECK_US, 0, 0, What::ShowBucket);
-        let bucket = std::mem::take(&mut self.archives.bucket);
-        let shown = self.show(&Seen::Bucket { bucket: &bucket, is_end: self.now_us == self.end_us });
-        self.archives.bucket = bucket;
+        site.after(CHECK_US, 0, 0, What::ShowBucket);
+        let bucket = std::mem::take(&mut self.bucket);
+        let shown = site.show(&Seen::Bucket { bucket: &bucket, is_end: site.now_us == site.end_us });
+        self.bucket = bucket;
         shown
     }
 
     /// Returns whether the job has ended.
-    fn run_archive_job(&mut self, id: u64, lane: Lane) -> bool {
-        let (now, archiving) = (self.clock_of(id), self.archiving(id));
+    fn run_archive_job(&mut self, site: &mut Site, id: u64, lane: Lane) -> bool {
+        let (now, archiving) = (site.clock_of(id), self.archiving(id));
         match archiving.jobs[lane as usize].as_ref().expect("the lane has a job").run() {
             Ok(done) => {
                 archiving.jobs[lane as usize] = None;
                 if let Some(news) = archiving.archiver.finished(now, done) {
-                    self.say(&format!("{id:x} archive: {news:?}"));
+                    site.say(&format!("{id:x} archive: {news:?}"));
                 }
                 true
             }
             Err(request) => {
-                self.send_to_bucket(id, lane, request);
+                self.send_to_bucket(site, id, lane, request);
                 false
             }
         }
     }
 
-    fn send_to_bucket(&mut self, member: u64, lane: Lane, request: Request) {
-        let (boot, way_us) = (self.boot_of(member), SLOWER * self.knobs.delay_us);
-        let trouble = self.archives.troubles.iter().rfind(|(id, _)| *id == member).map(|(_, trouble)| *trouble);
+    fn send_to_bucket(&mut self, site: &mut Site, member: u64, lane: Lane, request: Request) {
+        let (boot, way_us) = (site.boot_of(member), SLOWER * site.knobs.delay_us);
+        let trouble = self.troubles.iter().rfind(|(id, _)| *id == member).map(|(_, trouble)| *trouble);
         let (late_us, is_answered) = match trouble {
             None => (Some(0), true),
             Some(Trouble::Fails) => (None, false),
@@ -165,24 +168,24 @@ impl World {
             Some(Trouble::Lingers(by_us)) => (Some(by_us), false),
         };
         // No request outlasts the phases with faults, because the archive must be complete at the end.
-        let calm_us = (self.knobs.safety_ms + self.knobs.core_ms) * 1_000;
-        if let Some(late_us) = late_us.map(|late_us| late_us.min(calm_us.saturating_sub(self.now_us))) {
+        let calm_us = (site.knobs.safety_ms + site.knobs.core_ms) * 1_000;
+        if let Some(late_us) = late_us.map(|late_us| late_us.min(calm_us.saturating_sub(site.now_us))) {
             let arrival = Arrival { member, boot, lane: is_answered.then_some(lane), request };
-            self.after(way_us + late_us, 0, 0, What::BucketArrival(Box::new(arrival)));
+            site.after(way_us + late_us, 0, 0, What::BucketArrival(Box::new(arrival)));
         }
         if !is_answered {
             let failed = Step::Answered(lane, Err(Error::Failed("no answer".to_owned())));
-            self.after(2 * way_us, member, boot, What::Archive(failed));
+            site.after(2 * way_us, member, boot, What::Archive(failed));
         }
     }
 
-    fn keep_log(&mut self, id: u64, index: u64) {
-        let most_bytes = self.knobs.archive_log_bytes;
-        self.machine(id).member.tell_log(ToLog::Keep { index, most_bytes });
-        self.wake(id);
-    }
-
     fn archiving(&mut self, id: u64) -> &mut Archiving {
-        self.archives.of.get_mut(&id).expect("the member has booted")
+        self.of.get_mut(&id).expect("the member has booted")
     }
+}
+
+fn keep_log(site: &mut Site, id: u64, index: u64) {
+    let most_bytes = site.knobs.archive_log_bytes;
+    site.machine(id).member.tell_log(ToLog::Keep { index, most_bytes });
+    site.wake(id);
 }

@@ -16,10 +16,13 @@ use lockstep_core::member::membership::Membership;
 use lockstep_proto::raftpb::{ConfChange, Entry, EntryType};
 use prost::Message;
 
-use super::{Failure, What, World};
+use super::World;
+use super::events::What;
+use super::site::{Failure, Site};
 use crate::check::Seen;
 use crate::fault::budget::Standing;
 use crate::fault::change::{self, Change};
+use crate::machine::Place;
 
 /// The delay before the machine of an added member starts, counted from the first report of the addition.
 const JOIN_US: u64 = 100_000;
@@ -50,20 +53,6 @@ struct Open {
     change: Change,
     /// The log index of the committed change; `None` until the change is committed.
     index: Option<u64>,
-}
-
-/// The role of a machine in the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
-    /// The machine has no member yet.
-    Spare,
-    Member,
-    /// The member of this machine was removed.
-    Gone,
-    /// The machine is lost permanently, with its disk.
-    Lost,
-    /// The member has lost its data directory. Its process may run, but does not count as a member.
-    Wiped,
 }
 
 impl Cluster {
@@ -109,53 +98,11 @@ impl Cluster {
     }
 }
 
-impl World {
-    // Functions that faults call.
-
+impl Site {
     /// Whether this machine is used by a member that was neither removed nor lost. The member may be down.
-    pub fn takes_part(&self, id: u64) -> bool {
+    pub(super) fn takes_part(&self, id: u64) -> bool {
         self.machines.get(&id).is_some_and(|machine| machine.place == Place::Member)
     }
-
-    /// Proposes a membership change at the member `by`. A proposal that fails is not repeated.
-    pub fn change_membership(&mut self, by: u64, change: Change) {
-        if let Err(error) = self.check_change(by, &change.request()) {
-            self.note_refusal(by, change, &error);
-            return self.say(&format!("{by:x} refuses the change: {}", error.message()));
-        }
-        let (now_us, patience_ms) = (self.now_us, self.knobs.request_timeout_ms);
-        let machine = self.machine(by);
-        let mut expires = machine.clock.now(now_us);
-        expires.0 += patience_ms;
-        if let Some(id) = machine.member.propose_conf_change(change.to_conf_change(), expires) {
-            self.cluster.open.push(Open { id, change, index: None });
-            self.cluster.asked.insert((by, id), change);
-        }
-        self.wake(by);
-    }
-
-    /// The request may be a change that was refused when it was applied.
-    pub(super) fn request_failed(&mut self, by: u64, request: u64, error: &EtcdError) {
-        if let Some(change) = self.cluster.asked.remove(&(by, request)) {
-            self.note_refusal(by, change, error);
-        }
-    }
-
-    fn note_refusal(&mut self, by: u64, change: Change, error: &EtcdError) {
-        if !self.schedule.is_drawn() {
-            self.director.note(self.now_us, &change::line(change, by), error.message());
-        }
-    }
-
-    /// Removes a machine permanently, together with its disk.
-    pub fn lose(&mut self, id: u64) {
-        self.say(&format!("{id:x} is lost, and its disk with it"));
-        self.retire(id, Place::Lost, "lost");
-        let shown = self.show(&Seen::Lost { member: id });
-        self.note(shown);
-    }
-
-    // Functions that the world calls.
 
     pub(super) fn standing(&self) -> Standing {
         let newest = self.cluster.newest();
@@ -199,57 +146,6 @@ impl World {
         self.ids().into_iter().filter(|id| self.cluster.belongs(*id) && self.takes_part(*id)).collect()
     }
 
-    /// A member reports the membership as of `index`.
-    pub(super) fn members_shown(&mut self, id: u64, index: u64, membership: &Arc<Membership>) -> Result<(), Failure> {
-        self.show(&Seen::Members { member: id, index, membership })?;
-        self.wiped.members_shown(index, membership);
-        if membership.is_removed(id) {
-            let boot = self.boot_of(id);
-            self.after(LEAVE_US, id, boot, What::Leave);
-        }
-        let newest = self.cluster.newest();
-        let voters: BTreeSet<u64> = membership.voters().map(|member| member.id).collect();
-        let learners: BTreeSet<u64> = membership.learners().map(|member| member.id).collect();
-        // An initial member first reports an empty membership, because it has not applied the bootstrap entries
-        // yet.
-        if index <= newest.index || voters.is_empty() || (&voters, &learners) == (&newest.voters, &newest.learners) {
-            return Ok(());
-        }
-        let coming: Vec<u64> = voters.union(&learners).copied().collect();
-        self.cluster.history.push(Config { index, voters, learners });
-        for id in coming {
-            if let Some(machine) = self.machines.get_mut(&id).filter(|machine| machine.place == Place::Spare) {
-                machine.place = Place::Member;
-                self.start_after(id, JOIN_US);
-            }
-        }
-        Ok(())
-    }
-
-    /// Stops a machine for good. `place` says whether its member was removed or the machine was lost.
-    pub(super) fn retire(&mut self, id: u64, place: Place, why: &str) {
-        let machine = self.machine(id);
-        machine.place = place;
-        machine.member.disk().crash_after(u64::MAX);
-        if machine.member.is_up() {
-            machine.member.kill();
-            self.ended(id, why);
-        }
-    }
-
-    /// Stops removed members that do not know of their removal, and wiped members, as an operator would. Called when
-    /// the rest phase begins.
-    pub(super) fn retire_removed(&mut self) {
-        for id in self.ids() {
-            if self.takes_part(id) && !self.cluster.belongs(id) {
-                self.say(&format!("{id:x} was removed, and is taken out"));
-                self.retire(id, Place::Gone, "removed");
-            } else if self.machines[&id].place == Place::Wiped {
-                self.retire(id, Place::Lost, "wiped");
-            }
-        }
-    }
-
     /// The member that a client tries after the member `after`: the voter with the next higher id, or else the
     /// first voter.
     pub(super) fn next_voter(&self, after: u64) -> u64 {
@@ -261,5 +157,96 @@ impl World {
     pub(super) fn has_quorum_of(&self, members: &[u64]) -> bool {
         let voters = &self.cluster.newest().voters;
         2 * members.iter().filter(|id| voters.contains(id)).count() > voters.len()
+    }
+}
+
+impl World {
+    /// Proposes a membership change at the member `by`. A proposal that fails is not repeated.
+    pub fn change_membership(&mut self, by: u64, change: Change) {
+        if let Err(error) = self.connections.check_change(&mut self.site, by, &change.request()) {
+            self.note_refusal(by, change, &error);
+            return self.site.say(&format!("{by:x} refuses the change: {}", error.message()));
+        }
+        let (now_us, patience_ms) = (self.site.now_us, self.site.knobs.request_timeout_ms);
+        let machine = self.site.machine(by);
+        let mut expires = machine.clock.now(now_us);
+        expires.0 += patience_ms;
+        if let Some(id) = machine.member.propose_conf_change(change.to_conf_change(), expires) {
+            self.site.cluster.open.push(Open { id, change, index: None });
+            self.site.cluster.asked.insert((by, id), change);
+        }
+        self.site.wake(by);
+    }
+
+    /// The request may be a change that was refused when it was applied.
+    pub(super) fn request_failed(&mut self, by: u64, request: u64, error: &EtcdError) {
+        if let Some(change) = self.site.cluster.asked.remove(&(by, request)) {
+            self.note_refusal(by, change, error);
+        }
+    }
+
+    fn note_refusal(&mut self, by: u64, change: Change, error: &EtcdError) {
+        if !self.schedule.is_drawn() {
+            self.site.director.note(self.site.now_us, &change::line(change, by), error.message());
+        }
+    }
+
+    /// Removes a machine permanently, together with its disk.
+    pub fn lose(&mut self, id: u64) {
+        self.site.say(&format!("{id:x} is lost, and its disk with it"));
+        self.retire(id, Place::Lost, "lost");
+        let shown = self.site.show(&Seen::Lost { member: id });
+        self.site.note(shown);
+    }
+
+    /// A member reports the membership as of `index`.
+    pub(super) fn members_shown(&mut self, id: u64, index: u64, membership: &Arc<Membership>) -> Result<(), Failure> {
+        self.site.show(&Seen::Members { member: id, index, membership })?;
+        self.site.wiped.members_shown(index, membership);
+        if membership.is_removed(id) {
+            let boot = self.site.boot_of(id);
+            self.site.after(LEAVE_US, id, boot, What::Leave);
+        }
+        let newest = self.site.cluster.newest();
+        let voters: BTreeSet<u64> = membership.voters().map(|member| member.id).collect();
+        let learners: BTreeSet<u64> = membership.learners().map(|member| member.id).collect();
+        // An initial member first reports an empty membership, because it has not applied the bootstrap entries
+        // yet.
+        if index <= newest.index || voters.is_empty() || (&voters, &learners) == (&newest.voters, &newest.learners) {
+            return Ok(());
+        }
+        let coming: Vec<u64> = voters.union(&learners).copied().collect();
+        self.site.cluster.history.push(Config { index, voters, learners });
+        for id in coming {
+            if let Some(machine) = self.site.machines.get_mut(&id).filter(|machine| machine.place == Place::Spare) {
+                machine.place = Place::Member;
+                self.site.start_after(id, JOIN_US);
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops a machine for good. `place` says whether its member was removed or the machine was lost.
+    pub(super) fn retire(&mut self, id: u64, place: Place, why: &str) {
+        let machine = self.site.machine(id);
+        machine.place = place;
+        machine.member.disk().crash_after(u64::MAX);
+        if machine.member.is_up() {
+            machine.member.kill();
+            self.ended(id, why);
+        }
+    }
+
+    /// Stops removed members that do not know of their removal, and wiped members, as an operator would. Called when
+    /// the rest phase begins.
+    pub(super) fn retire_removed(&mut self) {
+        for id in self.site.ids() {
+            if self.site.takes_part(id) && !self.site.cluster.belongs(id) {
+                self.site.say(&format!("{id:x} was removed, and is taken out"));
+                self.retire(id, Place::Gone, "removed");
+            } else if self.site.machines[&id].place == Place::Wiped {
+                self.retire(id, Place::Lost, "wiped");
+            }
+        }
     }
 }

@@ -11,7 +11,7 @@ use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType, EntryType};
 use prost::Message;
 
-use super::{Failure, World};
+use super::site::{Failure, Site};
 use crate::member::SimMember;
 use crate::quiet_cluster::QuietCluster;
 use crate::scripted_cluster::put;
@@ -19,25 +19,23 @@ use crate::scripted_cluster::put;
 /// The member on the copied disk must become the leader within this number of ticks.
 const PATIENCE_TICKS: usize = 40;
 
-impl World {
-    /// Runs the drill with a copy of this member's disk. Returns an error if the member's current state does not
-    /// allow a drill. If the drill itself goes wrong, the simulated run fails.
-    pub fn force_new_cluster(&mut self, id: u64) -> Result<(), String> {
-        let machine = self.machine(id);
-        let disk = machine.member.disk();
-        if machine.may_fail() || disk.crashed() || disk.is_fused() {
-            return Err(format!("the disk of member {id} fails"));
-        }
-        let view = machine.member.view().ok_or_else(|| format!("member {id} is down"))?;
-        if view.applied_index() == 0 || leaves(&machine.member) {
-            return Err(format!("member {id} is not one yet, or not for long"));
-        }
-        if let Err((place, story)) = forced(&machine.member, &view) {
-            let story = format!("a copy of member {id}'s disk, started with --force-new-cluster: {story}");
-            self.note(Err(Failure { checker: "process", place, story }));
-        }
-        Ok(())
+/// Runs the drill with a copy of this member's disk. Returns an error if the member's current state does not
+/// allow a drill. If the drill itself goes wrong, the simulated run fails.
+pub(super) fn force_new_cluster(site: &mut Site, id: u64) -> Result<(), String> {
+    let machine = site.machine(id);
+    let disk = machine.member.disk();
+    if machine.may_fail() || disk.crashed() || disk.is_fused() {
+        return Err(format!("the disk of member {id} fails"));
     }
+    let view = machine.member.view().ok_or_else(|| format!("member {id} is down"))?;
+    if view.applied_index() == 0 || leaves(&machine.member) {
+        return Err(format!("member {id} is not one yet, or not for long"));
+    }
+    if let Err((place, story)) = forced(&machine.member, &view) {
+        let story = format!("a copy of member {id}'s disk, started with --force-new-cluster: {story}");
+        site.note(Err(Failure { checker: "process", place, story }));
+    }
+    Ok(())
 }
 
 /// Whether the member's log contains the removal of this member. `--force-new-cluster` refuses such a log.

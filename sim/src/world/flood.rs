@@ -5,7 +5,8 @@ use lockstep_core::mvcc::read::prefix_end;
 use lockstep_proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest};
 use lockstep_proto::locksteppb::{Tenant, TenantChange};
 
-use super::{What, World};
+use super::events::What;
+use super::site::Site;
 use crate::check::fairness::FLOOD_PREFIX as PREFIX;
 use crate::member;
 use crate::scripted_cluster::put;
@@ -15,39 +16,35 @@ const DELETES_EVERY: u64 = 4;
 /// No other client has this number.
 const CLIENT: u64 = u64::MAX;
 
-impl World {
-    pub(super) fn plan_flood(&mut self, round: u64) {
-        if self.knobs.flood_writes > 0 {
-            self.after(ROUND_US, 0, 0, What::Flood { round });
-        }
+pub(super) fn plan_flood(site: &mut Site, round: u64) {
+    if site.knobs.flood_writes > 0 {
+        site.after(ROUND_US, 0, 0, What::Flood { round });
     }
+}
 
-    pub(super) fn flood(&mut self, round: u64) {
-        if self.clients_rest() {
-            return;
-        }
-        self.plan_flood(round + 1);
-        let among: Vec<u64> = self.voters().into_iter().filter(|id| self.is_up(*id)).collect();
-        let Some(&id) = among.iter().cycle().nth(round as usize) else { return };
-        let requests = if self.knobs.tenant_keys > 0 && !self.machines[&id].member.has_tenants() {
-            let (name, prefixes) = ("neighbour".to_owned(), vec![PREFIX.into()]);
-            let tenant =
-                Some(Tenant { name, prefixes, max_keys: self.knobs.tenant_keys, weight: 2, ..Tenant::default() });
-            let tenant_change = Some(Box::new(TenantChange { tenant, ..Default::default() }));
-            vec![InternalRaftRequest { tenant_change, ..Default::default() }]
-        } else if (round + 1).is_multiple_of(DELETES_EVERY) {
-            let delete =
-                DeleteRangeRequest { key: PREFIX.into(), range_end: prefix_end(PREFIX.as_bytes()), prev_kv: true };
-            vec![InternalRaftRequest { delete_range: Some(delete), ..Default::default() }]
-        } else {
-            (0..self.knobs.flood_writes).map(|nth| put(&format!("{PREFIX}{round}.{nth}"), "1")).collect()
-        };
-        self.say(&format!("the neighbour sends {} writes to {id:x}", requests.len()));
-        let (now, expires) = (self.clock_of(id), self.expires_at(id));
-        for request in requests {
-            let request = InternalRaftRequest { header: Some(member::header(0, Identity::MEMBER)), ..request };
-            self.machine(id).member.propose_in_turn(CLIENT, request, now, expires);
-        }
-        self.wake(id);
+pub(super) fn flood(site: &mut Site, round: u64) {
+    if site.clients_rest() {
+        return;
     }
+    plan_flood(site, round + 1);
+    let among: Vec<u64> = site.voters().into_iter().filter(|id| site.is_up(*id)).collect();
+    let Some(&id) = among.iter().cycle().nth(round as usize) else { return };
+    let requests = if site.knobs.tenant_keys > 0 && !site.machines[&id].member.has_tenants() {
+        let (name, prefixes) = ("neighbour".to_owned(), vec![PREFIX.into()]);
+        let tenant = Some(Tenant { name, prefixes, max_keys: site.knobs.tenant_keys, weight: 2, ..Tenant::default() });
+        let tenant_change = Some(Box::new(TenantChange { tenant, ..Default::default() }));
+        vec![InternalRaftRequest { tenant_change, ..Default::default() }]
+    } else if (round + 1).is_multiple_of(DELETES_EVERY) {
+        let delete = DeleteRangeRequest { key: PREFIX.into(), range_end: prefix_end(PREFIX.as_bytes()), prev_kv: true };
+        vec![InternalRaftRequest { delete_range: Some(delete), ..Default::default() }]
+    } else {
+        (0..site.knobs.flood_writes).map(|nth| put(&format!("{PREFIX}{round}.{nth}"), "1")).collect()
+    };
+    site.say(&format!("the neighbour sends {} writes to {id:x}", requests.len()));
+    let (now, expires) = (site.clock_of(id), site.expires_at(id));
+    for request in requests {
+        let request = InternalRaftRequest { header: Some(member::header(0, Identity::MEMBER)), ..request };
+        site.machine(id).member.propose_in_turn(CLIENT, request, now, expires);
+    }
+    site.wake(id);
 }

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Failure, What, World};
+use super::events::What;
+use super::site::{Failure, Site};
 use crate::check::Seen;
 use crate::choices::Stage;
 use crate::fault::Fault;
@@ -43,60 +44,58 @@ impl Monitor {
     }
 }
 
-impl World {
-    /// A fault has begun or ended. One that has no duration, like a jump of a clock, counts for a moment. A command
-    /// of the operator also counts for the leader, which carries it out.
-    pub(super) fn health_changes(&mut self, fault: &dyn Fault) {
-        self.monitor.due_us = 0;
-        if fault.lasts_us().is_some() {
-            return;
+/// A fault has begun or ended. One that has no duration, like a jump of a clock, counts for a moment. A command
+/// of the operator also counts for the leader, which carries it out.
+pub(super) fn health_changes(site: &mut Site, fault: &dyn Fault) {
+    site.monitor.due_us = 0;
+    if fault.lasts_us().is_some() {
+        return;
+    }
+    let leaders = if crate::fault::change::is_one(fault.kind()) { site.leaders() } else { Vec::new() };
+    for member in fault.members().into_iter().chain(leaders) {
+        site.monitor.keep(member, Condition::Faulty, site.now_us + 1);
+    }
+}
+
+/// Shows the health to the checkers, if it is due and has changed, and the lengths of the queues.
+pub(super) fn show_health(site: &mut Site) -> Result<(), Failure> {
+    if site.now_us < site.monitor.due_us {
+        return Ok(());
+    }
+    site.monitor.due_us = site.now_us + POLL_US;
+    let (ids, mut health) = (site.ids(), Health::default());
+    for id in ids.iter().copied() {
+        if site.is_up(id) {
+            let queues = site.machines[&id].member.queues();
+            site.show(&Seen::Queued { member: id, messages: queues.log + queues.apply + queues.batches })?;
         }
-        let leaders = if crate::fault::change::is_one(fault.kind()) { self.leaders() } else { Vec::new() };
-        for member in fault.members().into_iter().chain(leaders) {
-            self.monitor.keep(member, Condition::Faulty, self.now_us + 1);
+        let condition = condition(site, id);
+        if condition != Condition::Healthy {
+            health.members.insert(id, condition);
+        }
+        for to in ids.iter().copied().filter(|to| *to != id) {
+            let state = site.network.take_state(id, to);
+            if state != LinkState::Healthy {
+                health.links.insert((id, to), state);
+            }
         }
     }
-
-    /// Shows the health to the checkers, if it is due and has changed, and the lengths of the queues.
-    pub(super) fn show_health(&mut self) -> Result<(), Failure> {
-        if self.now_us < self.monitor.due_us {
-            return Ok(());
-        }
-        self.monitor.due_us = self.now_us + POLL_US;
-        let (ids, mut health) = (self.ids(), Health::default());
-        for id in ids.iter().copied() {
-            if self.is_up(id) {
-                let queues = self.machines[&id].member.queues();
-                self.show(&Seen::Queued { member: id, messages: queues.log + queues.apply + queues.batches })?;
-            }
-            let condition = self.condition(id);
-            if condition != Condition::Healthy {
-                health.members.insert(id, condition);
-            }
-            for to in ids.iter().copied().filter(|to| *to != id) {
-                let state = self.network.take_state(id, to);
-                if state != LinkState::Healthy {
-                    health.links.insert((id, to), state);
-                }
-            }
-        }
-        if health != self.monitor.shown {
-            self.show(&Seen::Health(&health))?;
-            self.monitor.shown = health;
-        }
-        Ok(())
+    if health != site.monitor.shown {
+        site.show(&Seen::Health(&health))?;
+        site.monitor.shown = health;
     }
+    Ok(())
+}
 
-    fn condition(&self, id: u64) -> Condition {
-        let (machine, now_us) = (&self.machines[&id], self.now_us);
-        let is_kept = |condition| self.monitor.until_us.get(&(id, condition)).is_some_and(|until| *until > now_us);
-        let runs = machine.member.is_up() && machine.paused_until_us <= now_us && machine.client_cuts == 0;
-        if !runs || machine.damaged > 0 || !machine.clock.is_steady(now_us) || is_kept(Condition::Faulty) {
-            Condition::Faulty
-        } else if self.stalls.affects(id) || machine.extra_fsync_us > 0 || is_kept(Condition::Stalled) {
-            Condition::Stalled
-        } else {
-            Condition::Healthy
-        }
+fn condition(site: &Site, id: u64) -> Condition {
+    let (machine, now_us) = (&site.machines[&id], site.now_us);
+    let is_kept = |condition| site.monitor.until_us.get(&(id, condition)).is_some_and(|until| *until > now_us);
+    let runs = machine.member.is_up() && machine.paused_until_us <= now_us && machine.client_cuts == 0;
+    if !runs || machine.damaged > 0 || !machine.clock.is_steady(now_us) || is_kept(Condition::Faulty) {
+        Condition::Faulty
+    } else if site.stalls.affects(id) || machine.extra_fsync_us > 0 || is_kept(Condition::Stalled) {
+        Condition::Stalled
+    } else {
+        Condition::Healthy
     }
 }

@@ -17,11 +17,17 @@ use lockstep_core::member::jobs::quota::{self, Quota, Usage};
 use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 
-use super::{Phase, What, World};
+use super::events::What;
+use super::site::{Phase, Site};
 use crate::member;
 
-/// The jobs of one process.
+#[derive(Default)]
 pub(super) struct Jobs {
+    /// Of each member's newest process.
+    of: BTreeMap<u64, OfProcess>,
+}
+
+struct OfProcess {
     quota: Option<Quota>,
     compactor: Option<Compactor>,
     compactions: CompactionCheck,
@@ -81,18 +87,18 @@ pub(super) enum Step {
     },
 }
 
-impl World {
+impl Jobs {
     /// Starts the jobs that the knobs enable, when a member has booted.
-    pub(super) fn start_jobs(&mut self, id: u64) {
-        let (now, member) = (self.clock_of(id), &self.machines[&id].member);
+    pub(super) fn start_jobs(&mut self, site: &mut Site, id: u64) {
+        let (now, member) = (site.clock_of(id), &site.machines[&id].member);
         let revision = member.view().map_or(0, |view| view.rev());
-        let compactor = match (self.knobs.auto_compaction_ms, self.knobs.auto_compaction_revisions) {
+        let compactor = match (site.knobs.auto_compaction_ms, site.knobs.auto_compaction_revisions) {
             (0, _) => None,
             (period_ms, 0) => Some(Compactor::periodic(now, period_ms, revision)),
             (interval_ms, kept) => Some(Compactor::revisions(kept.try_into().unwrap_or(i64::MAX), interval_ms)),
         };
-        let quota_bytes = member.setup().quota_bytes.filter(|_| self.knobs.quota_auto_heal > 0);
-        let jobs = Jobs {
+        let quota_bytes = member.setup().quota_bytes.filter(|_| site.knobs.quota_auto_heal > 0);
+        let jobs = OfProcess {
             quota: quota_bytes.map(|bytes| Quota::new(bytes, true)),
             compactor,
             compactions: CompactionCheck::new(id),
@@ -100,23 +106,23 @@ impl World {
             waited: 0,
             requests: BTreeMap::new(),
         };
-        self.jobs.insert(id, jobs);
+        self.of.insert(id, jobs);
         for job in [Job::Quota, Job::Compactor, Job::PeriodicCheck, Job::CompactionCheck] {
-            self.rest(id, job);
+            self.rest(site, id, job);
         }
     }
 
-    pub(super) fn job_step(&mut self, id: u64, step: Step) {
+    pub(super) fn job_step(&mut self, site: &mut Site, id: u64, step: Step) {
         match step {
             // The cluster becomes quiet before the end of the run.
-            Step::Due(_) if self.clients_rest() => {}
-            Step::Due(job) => self.run_job(id, job),
-            Step::Ended { wait, result } => self.wait_ended(id, wait, result),
-            Step::Ask { revision } => self.ask_peers(id, None, revision),
+            Step::Due(_) if site.clients_rest() => {}
+            Step::Due(job) => self.run_job(site, id, job),
+            Step::Ended { wait, result } => self.wait_ended(site, id, wait, result),
+            Step::Ask { revision } => self.ask_peers(site, id, None, revision),
             Step::HashAsked { by, boot, wait, revision } => {
-                let step = Step::HashAnswered { wait, peer: id, hash: self.hash_of(id, revision) };
-                if let Some(way_us) = self.way_us(id, by) {
-                    self.after(way_us, by, boot, What::Job(step));
+                let step = Step::HashAnswered { wait, peer: id, hash: hash_of(site, id, revision) };
+                if let Some(way_us) = site.way_us(id, by) {
+                    site.after(way_us, by, boot, What::Job(step));
                 }
             }
             Step::HashAnswered { wait, peer, hash } => {
@@ -124,51 +130,51 @@ impl World {
                 answers.iter_mut().filter(|answer| answer.0 == peer).for_each(|answer| answer.1 = hash);
                 *open -= 1;
                 if *open == 0 {
-                    self.wait_ended(id, wait, Ok(()));
+                    self.wait_ended(site, id, wait, Ok(()));
                 }
             }
         }
     }
 
     /// A member has answered a proposal or a read, which may be that of a job.
-    pub(super) fn job_answered(&mut self, id: u64, request: u64, result: Result<(), EtcdError>) {
-        if let Some(wait) = self.jobs.get_mut(&id).and_then(|jobs| jobs.requests.remove(&request)) {
-            self.at_job(id, 1, Step::Ended { wait, result });
+    pub(super) fn job_answered(&mut self, site: &mut Site, id: u64, request: u64, result: Result<(), EtcdError>) {
+        if let Some(wait) = self.of.get_mut(&id).and_then(|jobs| jobs.requests.remove(&request)) {
+            at_job(site, id, 1, Step::Ended { wait, result });
         }
     }
 
-    fn run_job(&mut self, id: u64, job: Job) {
-        let (now, member) = (self.clock_of(id), &self.machines[&id].member);
+    fn run_job(&mut self, site: &mut Site, id: u64, job: Job) {
+        let (now, member) = (site.clock_of(id), &site.machines[&id].member);
         let (Some(view), Some(status)) = (member.view(), member.status()) else { return };
-        let (jobs, leads) = (self.jobs.get_mut(&id).expect("the member has booted"), status.leader == id);
+        let (jobs, leads) = (self.of.get_mut(&id).expect("the member has booted"), status.leader == id);
         match job {
             // The quota ends with the safety phase.
-            Job::Quota if self.phase != Phase::Safety => {}
+            Job::Quota if site.phase != Phase::Safety => {}
             Job::Quota => {
                 let effects = jobs.quota.as_mut().map(|quota| quota.check(Usage::of(&view), leads, member.alarms()));
-                self.heal(id, effects.unwrap_or_default());
+                self.heal(site, id, effects.unwrap_or_default());
             }
             Job::Compactor => match jobs.compactor.as_mut().and_then(|it| it.check(now, view.rev(), leads)) {
                 Some(revision) => {
-                    self.say(&format!("{id:x} compacts at {revision} automatically"));
-                    self.propose_for(id, compaction_request(revision, false), Wait::Compaction(revision));
+                    site.say(&format!("{id:x} compacts at {revision} automatically"));
+                    self.propose_for(site, id, compaction_request(revision, false), Wait::Compaction(revision));
                 }
-                None => self.rest(id, job),
+                None => self.rest(site, id, job),
             },
-            Job::PeriodicCheck | Job::CompactionCheck if !leads => self.rest(id, job),
+            Job::PeriodicCheck | Job::CompactionCheck if !leads => self.rest(site, id, job),
             Job::PeriodicCheck => {
                 let (check, step) = PeriodicCheck::begin(id);
-                self.check_periodically(id, check, step);
+                self.check_periodically(site, id, check, step);
             }
             Job::CompactionCheck => {
                 let question = jobs.compactions.begin(member.compaction_hashes().comparable());
-                self.check_compaction(id, question);
+                self.check_compaction(site, id, question);
             }
         }
     }
 
-    fn wait_ended(&mut self, id: u64, wait: u64, result: Result<(), EtcdError>) {
-        let (now, jobs) = (self.clock_of(id), self.jobs_of(id));
+    fn wait_ended(&mut self, site: &mut Site, id: u64, wait: u64, result: Result<(), EtcdError>) {
+        let (now, jobs) = (site.clock_of(id), self.jobs_of(id));
         match jobs.waits.remove(&wait) {
             None => {}
             Some(Wait::Heal(mut effects)) => {
@@ -176,139 +182,139 @@ impl World {
                 if let (Some(quota), Err(_)) = (&mut jobs.quota, result) {
                     quota.failed(effect);
                 }
-                self.heal(id, effects);
+                self.heal(site, id, effects);
             }
             Some(Wait::Compaction(revision)) => {
                 // The server only logs a failure.
                 let _ = jobs.compactor.as_mut().map(|compactor| compactor.finished(now, revision, result));
-                self.rest(id, Job::Compactor);
+                self.rest(site, id, Job::Compactor);
             }
-            Some(Wait::Read(_)) if result.is_err() => self.rest(id, Job::PeriodicCheck),
+            Some(Wait::Read(_)) if result.is_err() => self.rest(site, id, Job::PeriodicCheck),
             Some(Wait::Read(mut check)) => {
                 let step = check.step(Input::CaughtUp);
-                self.check_periodically(id, check, step);
+                self.check_periodically(site, id, check, step);
             }
             Some(Wait::Peers { check: Some(mut check), answers, .. }) => {
                 let step = check.step(Input::Peers(answers));
-                self.check_periodically(id, check, step);
+                self.check_periodically(site, id, check, step);
             }
             Some(Wait::Peers { check: None, answers, .. }) => {
                 let (verdict, question) = jobs.compactions.answered(&answers);
                 if let Verdict::Corrupt(members) = verdict {
-                    self.raise(id, members, &format!("{answers:?}"));
+                    raise(site, id, members, &format!("{answers:?}"));
                 }
-                self.check_compaction(id, question);
+                self.check_compaction(site, id, question);
             }
         }
     }
 
-    fn heal(&mut self, id: u64, mut effects: Vec<quota::Effect>) {
+    fn heal(&mut self, site: &mut Site, id: u64, mut effects: Vec<quota::Effect>) {
         effects.retain(|effect| effect.request().is_some());
         let Some(request) = effects.first().and_then(|effect| effect.request()) else {
-            return self.rest(id, Job::Quota);
+            return self.rest(site, id, Job::Quota);
         };
-        self.say(&format!("{id:x} heals its quota: {:?}", effects[0]));
-        self.propose_for(id, request, Wait::Heal(effects));
+        site.say(&format!("{id:x} heals its quota: {:?}", effects[0]));
+        self.propose_for(site, id, request, Wait::Heal(effects));
     }
 
-    fn check_periodically(&mut self, id: u64, mut check: PeriodicCheck, step: corruption::Step) {
+    fn check_periodically(&mut self, site: &mut Site, id: u64, mut check: PeriodicCheck, step: corruption::Step) {
         match step {
             corruption::Step::Hash => {
-                let view = self.machines[&id].member.view();
+                let view = site.machines[&id].member.view();
                 let is_comparable = |ours: &Hashed| view.is_some_and(|view| corruption::is_comparable(&view, ours.kv));
-                let Some(hashed) = self.hash_of(id, 0).filter(is_comparable) else {
-                    return self.rest(id, Job::PeriodicCheck);
+                let Some(hashed) = hash_of(site, id, 0).filter(is_comparable) else {
+                    return self.rest(site, id, Job::PeriodicCheck);
                 };
                 let step = check.step(Input::Hashed(hashed));
-                self.check_periodically(id, check, step);
+                self.check_periodically(site, id, check, step);
             }
-            corruption::Step::AskPeers { revision } => self.ask_peers(id, Some(check), revision),
+            corruption::Step::AskPeers { revision } => self.ask_peers(site, id, Some(check), revision),
             corruption::Step::CatchUp => {
-                let expires = self.expires_at(id);
-                let read = self.machine(id).member.read(expires);
-                self.begin_wait(id, read, Wait::Read(check));
+                let expires = site.expires_at(id);
+                let read = site.machine(id).member.read(expires);
+                self.begin_wait(site, id, read, Wait::Read(check));
             }
             corruption::Step::Done(findings) => {
-                self.raise(id, findings.corrupt(), &format!("{:?}", findings.mismatches));
-                self.rest(id, Job::PeriodicCheck);
+                raise(site, id, findings.corrupt(), &format!("{:?}", findings.mismatches));
+                self.rest(site, id, Job::PeriodicCheck);
             }
         }
     }
 
-    fn check_compaction(&mut self, id: u64, question: Option<Question>) {
-        let Some(Question { ours, pause_ms }) = question else { return self.rest(id, Job::CompactionCheck) };
-        self.at_job(id, pause_ms * 1_000, Step::Ask { revision: ours.hash_revision });
+    fn check_compaction(&mut self, site: &mut Site, id: u64, question: Option<Question>) {
+        let Some(Question { ours, pause_ms }) = question else { return self.rest(site, id, Job::CompactionCheck) };
+        at_job(site, id, pause_ms * 1_000, Step::Ask { revision: ours.hash_revision });
     }
 
-    fn ask_peers(&mut self, id: u64, check: Option<PeriodicCheck>, revision: i64) {
-        let answers: Answers = self.members().into_iter().filter(|peer| *peer != id).map(|peer| (peer, None)).collect();
+    fn ask_peers(&mut self, site: &mut Site, id: u64, check: Option<PeriodicCheck>, revision: i64) {
+        let answers: Answers = site.members().into_iter().filter(|peer| *peer != id).map(|peer| (peer, None)).collect();
         // A connection to any other peer is refused at once.
         let peers = answers.iter().map(|(peer, _)| *peer);
-        let peers: Vec<u64> = peers.filter(|peer| self.is_up(*peer) && !self.network.is_cut(id, *peer)).collect();
-        let wait = self.begin_wait(id, None, Wait::Peers { check, answers, open: peers.len() });
+        let peers: Vec<u64> = peers.filter(|peer| site.is_up(*peer) && !site.network.is_cut(id, *peer)).collect();
+        let wait = self.begin_wait(site, id, None, Wait::Peers { check, answers, open: peers.len() });
         if peers.is_empty() {
-            self.wait_ended(id, wait, Ok(()));
+            self.wait_ended(site, id, wait, Ok(()));
         }
         for peer in peers {
-            if let Some(way_us) = self.way_us(id, peer) {
-                self.at_job(peer, way_us, Step::HashAsked { by: id, boot: self.boot_of(id), wait, revision });
+            if let Some(way_us) = site.way_us(id, peer) {
+                at_job(site, peer, way_us, Step::HashAsked { by: id, boot: site.boot_of(id), wait, revision });
             }
         }
     }
 
-    /// A member with a faulty disk returns no hash, so no alarm of a run is justified.
-    fn hash_of(&self, id: u64, revision: i64) -> Option<Hashed> {
-        let member = &Some(&self.machines[&id]).filter(|machine| !machine.may_fail())?.member;
-        let view = member.view()?;
-        Some(Hashed { kv: member.compaction_hashes().hash_kv(&view, revision).ok()?, revision: view.rev() })
-    }
-
-    fn raise(&mut self, id: u64, corrupt: impl IntoIterator<Item = u64>, evidence: &str) {
-        for member in corrupt {
-            self.say(&format!("{id:x} takes {member:x} for corrupt: {evidence}"));
-            let expires = self.expires_at(id);
-            self.machine(id).member.propose_and_forget(corruption::alarm(member), expires);
-            self.wake(id);
-        }
-    }
-
-    fn propose_for(&mut self, id: u64, request: InternalRaftRequest, wait: Wait) {
+    fn propose_for(&mut self, site: &mut Site, id: u64, request: InternalRaftRequest, wait: Wait) {
         let request = InternalRaftRequest { header: Some(member::header(0, Identity::MEMBER)), ..request };
-        let expires = self.expires_at(id);
-        let proposed = self.machine(id).member.propose(request, expires);
-        self.begin_wait(id, proposed, wait);
+        let expires = site.expires_at(id);
+        let proposed = site.machine(id).member.propose(request, expires);
+        self.begin_wait(site, id, proposed, wait);
     }
 
     /// Returns the number of the wait. `request` is the id of its proposal or read.
-    fn begin_wait(&mut self, id: u64, request: Option<u64>, what: Wait) -> u64 {
+    fn begin_wait(&mut self, site: &mut Site, id: u64, request: Option<u64>, what: Wait) -> u64 {
         let jobs = self.jobs_of(id);
         jobs.waited += 1;
         let wait = jobs.waited;
         jobs.waits.insert(wait, what);
         jobs.requests.extend(request.map(|request| (request, wait)));
-        self.at_job(id, self.knobs.request_timeout_ms * 1_000, Step::Ended { wait, result: Err(EtcdError::Timeout) });
-        self.wake(id);
+        at_job(site, id, site.knobs.request_timeout_ms * 1_000, Step::Ended { wait, result: Err(EtcdError::Timeout) });
+        site.wake(id);
         wait
     }
 
     /// Schedules the next run of a job, if it is enabled.
-    fn rest(&mut self, id: u64, job: Job) {
-        let jobs = &self.jobs[&id];
+    fn rest(&mut self, site: &mut Site, id: u64, job: Job) {
+        let jobs = &self.of[&id];
         let interval_ms = match job {
             Job::Quota => jobs.quota.as_ref().map_or(0, |_| quota::INTERVAL_MS),
             Job::Compactor => jobs.compactor.as_ref().map_or(0, Compactor::interval_ms),
-            Job::PeriodicCheck | Job::CompactionCheck => self.knobs.corrupt_check_ms,
+            Job::PeriodicCheck | Job::CompactionCheck => site.knobs.corrupt_check_ms,
         };
         if interval_ms > 0 {
-            self.at_job(id, interval_ms * 1_000, Step::Due(job));
+            at_job(site, id, interval_ms * 1_000, Step::Due(job));
         }
     }
 
-    fn jobs_of(&mut self, id: u64) -> &mut Jobs {
-        self.jobs.get_mut(&id).expect("the member has booted")
+    fn jobs_of(&mut self, id: u64) -> &mut OfProcess {
+        self.of.get_mut(&id).expect("the member has booted")
     }
+}
 
-    fn at_job(&mut self, id: u64, wait_us: u64, step: Step) {
-        self.after(wait_us, id, self.boot_of(id), What::Job(step));
+/// A member with a faulty disk returns no hash, so no alarm of a run is justified.
+fn hash_of(site: &Site, id: u64, revision: i64) -> Option<Hashed> {
+    let member = &Some(&site.machines[&id]).filter(|machine| !machine.may_fail())?.member;
+    let view = member.view()?;
+    Some(Hashed { kv: member.compaction_hashes().hash_kv(&view, revision).ok()?, revision: view.rev() })
+}
+
+fn raise(site: &mut Site, id: u64, corrupt: impl IntoIterator<Item = u64>, evidence: &str) {
+    for member in corrupt {
+        site.say(&format!("{id:x} takes {member:x} for corrupt: {evidence}"));
+        let expires = site.expires_at(id);
+        site.machine(id).member.propose_and_forget(corruption::alarm(member), expires);
+        site.wake(id);
     }
+}
+
+fn at_job(site: &mut Site, id: u64, wait_us: u64, step: Step) {
+    site.after(wait_us, id, site.boot_of(id), What::Job(step));
 }

@@ -10,9 +10,10 @@ use lockstep_core::member::lease::route::{self, Input, Route};
 use lockstep_core::member::lease::serve::{Renewals, Unable};
 use lockstep_core::sometimes;
 
-use super::{Failure, Happening, What, World};
+use super::clients::Clients;
+use super::events::What;
+use super::site::{Failure, Site};
 use crate::check::Seen;
-use crate::choices::Point;
 use crate::history::Outcome;
 use crate::ops::{LeaseOp, OpAnswer};
 
@@ -22,7 +23,6 @@ const TURN_US: u64 = 20_000;
 #[derive(Default)]
 pub(super) struct LeaseCalls {
     opened: u64,
-    forwarded: u64,
     open: BTreeMap<u64, LeaseCall>,
     /// The leases that clients keep alive, by lease ID.
     kept: BTreeMap<i64, Kept>,
@@ -87,119 +87,140 @@ pub(super) enum Answer {
     Left(i64),
 }
 
-impl World {
+impl LeaseCalls {
     /// Executes the lease requests that do not go through the log.
-    pub(super) fn ask_lease(&mut self, client: u64, number: u64, member: u64, ask: &LeaseOp) -> Result<(), Failure> {
+    pub(super) fn ask_lease(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        client: u64,
+        number: u64,
+        member: u64,
+        ask: &LeaseOp,
+    ) -> Result<(), Failure> {
         match *ask {
-            LeaseOp::Left { lease } => return self.new_call(lease, member, Some((client, number))),
+            LeaseOp::Left { lease } => return self.new_call(site, lease, member, Some((client, number))),
             LeaseOp::Keep { lease, every_us } => {
-                let turn = self.lease_calls.kept.get(&lease).map_or(0, |kept| kept.turn) + 1;
-                self.lease_calls.kept.insert(lease, Kept { client, member, every_us, turn });
-                self.after(1, 0, 0, What::Renew { lease, turn });
+                let turn = self.kept.get(&lease).map_or(0, |kept| kept.turn) + 1;
+                self.kept.insert(lease, Kept { client, member, every_us, turn });
+                site.after(1, 0, 0, What::Renew { lease, turn });
             }
-            LeaseOp::Leave { lease } => drop(self.lease_calls.kept.remove(&lease)),
+            LeaseOp::Leave { lease } => drop(self.kept.remove(&lease)),
             LeaseOp::Grant { .. } | LeaseOp::Revoke { .. } | LeaseOp::Attach { .. } | LeaseOp::Keys { .. } => {
                 unreachable!("{ask} does not concern the keeper")
             }
         }
-        self.answered(client, Outcome::Answer { revision: 0, answer: OpAnswer::Sent })
+        clients.answered(site, client, Outcome::Answer { revision: 0, answer: OpAnswer::Sent })
     }
 
     /// Sends a keep-alive that is due, to [`Kept::member`]. If that member is down or left out of the liveness phase,
     /// the next running member that is not left out takes its place.
-    pub(super) fn renew_due(&mut self, lease: i64, turn: u64) -> Result<(), Failure> {
-        if self.clients_rest() {
+    pub(super) fn renew_due(&mut self, site: &mut Site, lease: i64, turn: u64) -> Result<(), Failure> {
+        if site.clients_rest() {
             return Ok(());
         }
-        let Some(kept) = self.lease_calls.kept.get(&lease).filter(|kept| kept.turn == turn) else { return Ok(()) };
+        let Some(kept) = self.kept.get(&lease).filter(|kept| kept.turn == turn) else { return Ok(()) };
         let (before, every_us) = (kept.member, kept.every_us);
-        let ids = self.ids();
+        let ids = site.ids();
         let from = ids.iter().position(|id| *id == before).unwrap_or(0);
         let around = (0..ids.len()).map(|step| ids[(from + step) % ids.len()]);
-        let found = around
-            .filter(|id| self.machines[id].client_cuts == 0)
-            .find(|id| self.is_up(*id) && !self.schedule.is_out(*id));
+        let found =
+            around.filter(|id| site.machines[id].client_cuts == 0).find(|id| site.is_up(*id) && !site.is_out(*id));
         let Some(member) = found else {
-            self.after(every_us, 0, 0, What::Renew { lease, turn });
+            site.after(every_us, 0, 0, What::Renew { lease, turn });
             return Ok(());
         };
-        if let Some(kept) = self.lease_calls.kept.get_mut(&lease) {
+        if let Some(kept) = self.kept.get_mut(&lease) {
             kept.member = member;
         }
-        self.new_call(lease, member, None)
+        self.new_call(site, lease, member, None)
     }
 
-    pub(super) fn new_call(&mut self, lease: i64, member: u64, operation: Option<(u64, u64)>) -> Result<(), Failure> {
-        self.lease_calls.opened += 1;
-        let number = self.lease_calls.opened;
-        let boot = self.boot_of(member);
-        let (sent_us, attempt) = (self.now_us, 0);
+    pub(super) fn new_call(
+        &mut self,
+        site: &mut Site,
+        lease: i64,
+        member: u64,
+        operation: Option<(u64, u64)>,
+    ) -> Result<(), Failure> {
+        self.opened += 1;
+        let number = self.opened;
+        let boot = site.boot_of(member);
+        let (sent_us, attempt) = (site.now_us, 0);
         let call =
             LeaseCall { lease, member, boot, operation, sent_us, route: None, attempt, at: None, renewals: None };
-        self.lease_calls.open.insert(number, call);
+        self.open.insert(number, call);
         if operation.is_none() {
-            self.trace.line(self.now_us, format_args!("keep-alive {number} of lease {lease} at {member:x}"));
-            self.show_clocks()?;
-            self.show(&Seen::Renews { number, lease })?;
-            self.show(&Seen::RenewsAt { number, lease, member })?;
+            site.trace.line(site.now_us, format_args!("keep-alive {number} of lease {lease} at {member:x}"));
+            site.show_clocks()?;
+            site.show(&Seen::Renews { number, lease })?;
+            site.show(&Seen::RenewsAt { number, lease, member })?;
         }
-        let patience_us = self.knobs.request_timeout_ms * 1_000;
-        self.after(patience_us, 0, 0, What::LeaseCall { call: number, step: Step::GiveUp });
-        self.at_call(number, 1, Step::Begin);
+        let patience_us = site.knobs.request_timeout_ms * 1_000;
+        site.after(patience_us, 0, 0, What::LeaseCall { call: number, step: Step::GiveUp });
+        self.at_call(site, number, 1, Step::Begin);
         Ok(())
     }
 
     /// Schedules a step of a call at the member that received the request.
-    fn at_call(&mut self, number: u64, wait_us: u64, step: Step) {
-        if let Some(&LeaseCall { member, boot, .. }) = self.lease_calls.open.get(&number) {
-            self.after(wait_us, member, boot, What::LeaseCall { call: number, step });
+    fn at_call(&mut self, site: &mut Site, number: u64, wait_us: u64, step: Step) {
+        if let Some(&LeaseCall { member, boot, .. }) = self.open.get(&number) {
+            site.after(wait_us, member, boot, What::LeaseCall { call: number, step });
         }
     }
 
-    pub(super) fn call_step(&mut self, number: u64, step: Step) -> Result<(), Failure> {
-        let Some(&LeaseCall { member, attempt: current, .. }) = self.lease_calls.open.get(&number) else {
+    pub(super) fn call_step(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        number: u64,
+        step: Step,
+    ) -> Result<(), Failure> {
+        let Some(&LeaseCall { member, attempt: current, .. }) = self.open.get(&number) else {
             return Ok(());
         };
         match step {
             Step::Begin => {
-                let leader = self.machines[&member].member.status().map_or(0, |status| status.leader);
-                let (route, first) = Route::begin(self.clock_of(member), member, leader, self.knobs.request_timeout_ms);
-                self.lease_calls.open.entry(number).and_modify(|call| call.route = Some(route));
-                self.take_step(number, first);
+                let leader = site.machines[&member].member.status().map_or(0, |status| status.leader);
+                let (route, first) = Route::begin(site.clock_of(member), member, leader, site.knobs.request_timeout_ms);
+                self.open.entry(number).and_modify(|call| call.route = Some(route));
+                self.take_step(site, number, first);
             }
-            Step::Arrive { attempt } if attempt == current => self.ask_leader(number),
-            Step::Answered { attempt, answer } if attempt == current => return self.call_answered(number, answer),
-            Step::Route { attempt, input } if attempt == current => self.route(number, input),
+            Step::Arrive { attempt } if attempt == current => self.ask_leader(site, number),
+            Step::Answered { attempt, answer } if attempt == current => {
+                return self.call_answered(site, clients, number, answer);
+            }
+            Step::Route { attempt, input } if attempt == current => self.route(site, number, input),
             Step::Arrive { .. } | Step::Answered { .. } | Step::Route { .. } => {}
-            Step::GiveUp => self.give_up(number),
+            Step::GiveUp => self.give_up(site, number),
         }
         Ok(())
     }
 
     /// Tells the calls of a member which leader it knows after a step of consensus.
-    pub(super) fn leader_known(&mut self, member: u64, leader: u64) {
-        let here = self.lease_calls.open.iter().filter(|(_, call)| call.member == member);
+    pub(super) fn leader_known(&mut self, site: &mut Site, member: u64, leader: u64) {
+        let here = self.open.iter().filter(|(_, call)| call.member == member);
         for number in here.map(|(number, _)| *number).collect::<Vec<_>>() {
-            self.route(number, Input::Leader(leader));
+            self.route(site, number, Input::Leader(leader));
         }
     }
 
-    fn route(&mut self, number: u64, input: Input) {
-        let now = self.clock_of(self.lease_calls.open[&number].member);
-        let Some(LeaseCall { route: Some(route), at, .. }) = self.lease_calls.open.get_mut(&number) else { return };
+    fn route(&mut self, site: &mut Site, number: u64, input: Input) {
+        let now = site.clock_of(self.open[&number].member);
+        let Some(LeaseCall { route: Some(route), at, .. }) = self.open.get_mut(&number) else { return };
         match route.step(now, input) {
             Some(step) => {
                 sometimes!(at.is_some() && matches!(input, Input::Leader(_)), "lease request left a former leader");
-                self.take_step(number, step);
+                self.take_step(site, number, step);
             }
             // The member's clock is slow.
-            None if input == Input::Timer => self.set_timer(number),
+            None if input == Input::Timer => self.set_timer(site, number),
             None => {}
         }
     }
 
-    fn take_step(&mut self, number: u64, step: route::Step) {
-        let Some(call) = self.lease_calls.open.get_mut(&number) else { return };
+    fn take_step(&mut self, site: &mut Site, number: u64, step: route::Step) {
+        let Some(call) = self.open.get_mut(&number) else { return };
         call.attempt += 1;
         let (member, attempt) = (call.member, call.attempt);
         call.renewals = None;
@@ -207,120 +228,121 @@ impl World {
             route::Step::Serve => Some(member),
             route::Step::Forward { leader } => Some(leader),
             route::Step::Pause => None,
-            route::Step::Fail(_) => return self.give_up(number),
+            route::Step::Fail(_) => return self.give_up(site, number),
         };
-        self.set_timer(number);
+        self.set_timer(site, number);
         match step {
-            route::Step::Serve => self.ask_leader(number),
-            route::Step::Forward { leader } if self.network.is_cut(member, leader) || !self.is_up(leader) => {
-                self.at_call(number, 1, Step::Route { attempt, input: Input::Unanswered });
+            route::Step::Serve => self.ask_leader(site, number),
+            route::Step::Forward { leader } if site.network.is_cut(member, leader) || !site.is_up(leader) => {
+                self.at_call(site, number, 1, Step::Route { attempt, input: Input::Unanswered });
             }
             route::Step::Forward { leader } => {
                 sometimes!("question about a lease passed on to the leader");
-                if let Some(way_us) = self.way_us(member, leader) {
+                if let Some(way_us) = site.way_us(member, leader) {
                     let step = Step::Arrive { attempt };
-                    self.after(way_us, leader, self.boot_of(leader), What::LeaseCall { call: number, step });
+                    site.after(way_us, leader, site.boot_of(leader), What::LeaseCall { call: number, step });
                 }
             }
             route::Step::Pause | route::Step::Fail(_) => {}
         }
     }
 
-    fn set_timer(&mut self, number: u64) {
-        let Some(&LeaseCall { member, attempt, route: Some(route), .. }) = self.lease_calls.open.get(&number) else {
+    fn set_timer(&mut self, site: &mut Site, number: u64) {
+        let Some(&LeaseCall { member, attempt, route: Some(route), .. }) = self.open.get(&number) else {
             return;
         };
-        let wait_ms = route.wake_at().saturating_since(self.clock_of(member));
-        self.at_call(number, wait_ms * 1_000, Step::Route { attempt, input: Input::Timer });
-    }
-
-    /// The network delay of a forwarded request or its answer; `None` if the message is lost and no member notices.
-    pub(super) fn way_us(&mut self, from: u64, to: u64) -> Option<u64> {
-        self.lease_calls.forwarded += 1;
-        let point = Point::Forward { number: self.lease_calls.forwarded };
-        let (permille, most_us) = (self.knobs.late_permille, self.knobs.late_most_us);
-        let late_us = self.choices.choose(point, |random| random.delay_us(permille, most_us));
-        self.network.is_open(from, to).then_some(self.knobs.delay_us + late_us)
+        let wait_ms = route.wake_at().saturating_since(site.clock_of(member));
+        self.at_call(site, number, wait_ms * 1_000, Step::Route { attempt, input: Input::Timer });
     }
 
     /// The request has arrived at the presumed leader. Before the leader answers, it confirms its leadership with a
     /// read index round, which begins here.
-    fn ask_leader(&mut self, number: u64) {
-        let Some(&LeaseCall { at: Some(leader), attempt, .. }) = self.lease_calls.open.get(&number) else { return };
-        let expires = self.expires_at(leader);
-        if let Some(read) = self.machine(leader).member.read(expires) {
-            self.lease_calls.reads.insert((leader, read), (number, attempt));
+    fn ask_leader(&mut self, site: &mut Site, number: u64) {
+        let Some(&LeaseCall { at: Some(leader), attempt, .. }) = self.open.get(&number) else { return };
+        let expires = site.expires_at(leader);
+        if let Some(read) = site.machine(leader).member.read(expires) {
+            self.reads.insert((leader, read), (number, attempt));
         }
-        self.wake(leader);
+        site.wake(leader);
     }
 
     /// A read index round of this member is complete. Returns whether the round was for a lease call, which then
     /// continues.
-    pub(super) fn confirmed_for(&mut self, member: u64, read: u64, led: Option<u64>) -> bool {
-        let Some((number, attempt)) = self.lease_calls.reads.remove(&(member, read)) else { return false };
-        let Some(call) = self.lease_calls.open.get(&number).filter(|call| call.attempt == attempt) else { return true };
-        let (lease, is_renewal, now) = (call.lease, call.operation.is_none(), self.clock_of(member));
+    pub(super) fn confirmed_for(&mut self, site: &mut Site, member: u64, read: u64, led: Option<u64>) -> bool {
+        let Some((number, attempt)) = self.reads.remove(&(member, read)) else { return false };
+        let Some(call) = self.open.get(&number).filter(|call| call.attempt == attempt) else { return true };
+        let (lease, is_renewal, now) = (call.lease, call.operation.is_none(), site.clock_of(member));
         if is_renewal {
-            match Renewals::confirmed(led, 1, self.expires_at(member)) {
-                Ok(renewals) => self.renew(number, member, renewals),
-                Err(unable) => self.answer(number, member, Err(unable)),
+            match Renewals::confirmed(led, 1, site.expires_at(member)) {
+                Ok(renewals) => self.renew(site, number, member, renewals),
+                Err(unable) => self.answer(site, number, member, Err(unable)),
             }
         } else {
-            let found = self.machine(member).member.serve_time_to_live(now, led, lease);
-            self.answer(number, member, found.map(|found| Answer::Left(found.map_or(-1, |found| found.ttl))));
+            let found = site.machine(member).member.serve_time_to_live(now, led, lease);
+            self.answer(site, number, member, found.map(|found| Answer::Left(found.map_or(-1, |found| found.ttl))));
         }
         true
     }
 
     /// The state of a member's lease keeper has changed. Calls that the lease keeper has postponed are tried again.
-    pub(super) fn lease_news(&mut self, member: u64) {
-        let here = self.lease_calls.open.iter_mut().filter(|(_, call)| call.at == Some(member));
+    pub(super) fn lease_news(&mut self, site: &mut Site, member: u64) {
+        let here = self.open.iter_mut().filter(|(_, call)| call.at == Some(member));
         let waiting: Vec<_> = here.filter_map(|(number, call)| Some((*number, call.renewals.take()?))).collect();
         for (number, renewals) in waiting {
-            self.renew(number, member, renewals);
+            self.renew(site, number, member, renewals);
         }
     }
 
-    fn renew(&mut self, number: u64, member: u64, mut renewals: Renewals) {
-        let (lease, now) = (self.lease_calls.open[&number].lease, self.clock_of(member));
-        match self.machine(member).member.serve_renewals(now, &mut renewals, &[lease]).transpose() {
-            Some(ttls) => self.answer(number, member, ttls.map(|ttls| Answer::Renewed(ttls[0]))),
+    fn renew(&mut self, site: &mut Site, number: u64, member: u64, mut renewals: Renewals) {
+        let (lease, now) = (self.open[&number].lease, site.clock_of(member));
+        match site.machine(member).member.serve_renewals(now, &mut renewals, &[lease]).transpose() {
+            Some(ttls) => self.answer(site, number, member, ttls.map(|ttls| Answer::Renewed(ttls[0]))),
             None => {
-                self.lease_calls.open.entry(number).and_modify(|call| call.renewals = Some(renewals));
-                self.wake(member);
+                self.open.entry(number).and_modify(|call| call.renewals = Some(renewals));
+                site.wake(member);
             }
         }
     }
 
-    fn answer(&mut self, number: u64, member: u64, answer: Result<Answer, Unable>) {
-        let LeaseCall { member: asker, attempt, .. } = self.lease_calls.open[&number];
+    fn answer(&mut self, site: &mut Site, number: u64, member: u64, answer: Result<Answer, Unable>) {
+        let LeaseCall { member: asker, attempt, .. } = self.open[&number];
         let step = match answer {
             Ok(answer) => Step::Answered { attempt, answer },
             Err(unable) if asker == member => Step::Route { attempt, input: Input::Unable(unable) },
             Err(_) => Step::Route { attempt, input: Input::Unanswered },
         };
-        if let Some(way_us) = if asker == member { Some(1) } else { self.way_us(member, asker) } {
-            self.at_call(number, way_us, step);
+        if let Some(way_us) = if asker == member { Some(1) } else { site.way_us(member, asker) } {
+            self.at_call(site, number, way_us, step);
         }
     }
 
-    fn call_answered(&mut self, number: u64, answer: Answer) -> Result<(), Failure> {
-        let Some(call) = self.lease_calls.open.remove(&number) else { return Ok(()) };
+    fn call_answered(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        number: u64,
+        answer: Answer,
+    ) -> Result<(), Failure> {
+        let Some(call) = self.open.remove(&number) else { return Ok(()) };
         let lease = call.lease;
         match (answer, call.operation) {
             (Answer::Left(ttl_s), Some((client, operation))) => {
-                if self.waits_for(client, operation) {
-                    self.answered(client, Outcome::Answer { revision: 0, answer: OpAnswer::Left { ttl_s } })?;
+                if clients.waits_for(client, operation) {
+                    clients.answered(
+                        site,
+                        client,
+                        Outcome::Answer { revision: 0, answer: OpAnswer::Left { ttl_s } },
+                    )?;
                 }
             }
             (Answer::Renewed(ttl_s), None) => {
-                self.trace.line(self.now_us, format_args!("keep-alive {number} of lease {lease}: {ttl_s} s"));
-                self.show(&Seen::Renewed { number, lease, ttl_s })?;
+                site.trace.line(site.now_us, format_args!("keep-alive {number} of lease {lease}: {ttl_s} s"));
+                site.show(&Seen::Renewed { number, lease, ttl_s })?;
                 if ttl_s > 0 {
-                    self.counted.acknowledged += 1;
-                    self.next_turn(lease, call.sent_us, None);
-                } else if let Some(kept) = self.lease_calls.kept.remove(&lease) {
-                    self.lease_lost(kept.client, lease);
+                    site.counted.acknowledged += 1;
+                    self.next_turn(site, lease, call.sent_us, None);
+                } else if let Some(kept) = self.kept.remove(&lease) {
+                    clients.lease_lost(site, kept.client, lease);
                 }
             }
             _ => unreachable!("the answer has the kind of its request"),
@@ -329,58 +351,45 @@ impl World {
     }
 
     /// A client that has asked for the time to live waits for its own timeout.
-    fn give_up(&mut self, number: u64) {
-        if let Some(call) = self.lease_calls.open.remove(&number).filter(|call| call.operation.is_none()) {
+    fn give_up(&mut self, site: &mut Site, number: u64) {
+        if let Some(call) = self.open.remove(&number).filter(|call| call.operation.is_none()) {
             sometimes!("keep-alive not answered in time");
-            self.next_turn(call.lease, self.now_us, Some(call.member));
+            self.next_turn(site, call.lease, site.now_us, Some(call.member));
         }
     }
 
     /// Schedules the next keep-alive of a lease. If the last keep-alive failed at the member `failed`, the next
     /// keep-alive goes to another member.
-    fn next_turn(&mut self, lease: i64, sent_us: u64, failed: Option<u64>) {
-        let other = failed.map(|member| self.next_voter(member));
-        let Some(kept) = self.lease_calls.kept.get_mut(&lease) else { return };
+    fn next_turn(&mut self, site: &mut Site, lease: i64, sent_us: u64, failed: Option<u64>) {
+        let other = failed.map(|member| site.next_voter(member));
+        let Some(kept) = self.kept.get_mut(&lease) else { return };
         kept.turn += 1;
         let due_us = match other {
             Some(other) => {
                 kept.member = other;
-                self.now_us + TURN_US
+                site.now_us + TURN_US
             }
-            None => (sent_us + kept.every_us).max(self.now_us + 1),
+            None => (sent_us + kept.every_us).max(site.now_us + 1),
         };
         let turn = kept.turn;
-        self.after(due_us - self.now_us, 0, 0, What::Renew { lease, turn });
+        site.after(due_us - site.now_us, 0, 0, What::Renew { lease, turn });
     }
 
     /// The process of this member has ended. Keep-alives that the member had received are sent to another member,
     /// and calls that had been forwarded to this member are tried again.
-    pub(super) fn drop_lease_calls(&mut self, member: u64) {
-        self.lease_calls.reads.retain(|(at, _), _| *at != member);
-        let asked = self.lease_calls.open.iter().filter(|(_, call)| call.member == member);
+    pub(super) fn drop_lease_calls(&mut self, site: &mut Site, member: u64) {
+        self.reads.retain(|(at, _), _| *at != member);
+        let asked = self.open.iter().filter(|(_, call)| call.member == member);
         for number in asked.map(|(number, _)| *number).collect::<Vec<_>>() {
-            let Some(call) = self.lease_calls.open.remove(&number) else { continue };
+            let Some(call) = self.open.remove(&number) else { continue };
             if call.operation.is_none() {
-                self.next_turn(call.lease, self.now_us, Some(member));
+                self.next_turn(site, call.lease, site.now_us, Some(member));
             }
         }
-        let passed_on = self.lease_calls.open.iter().filter(|(_, call)| call.at == Some(member));
+        let passed_on = self.open.iter().filter(|(_, call)| call.at == Some(member));
         for (number, attempt) in passed_on.map(|(number, call)| (*number, call.attempt)).collect::<Vec<_>>() {
-            self.lease_calls.open.entry(number).and_modify(|call| call.renewals = None);
-            self.at_call(number, 1, Step::Route { attempt, input: Input::Unanswered });
+            self.open.entry(number).and_modify(|call| call.renewals = None);
+            self.at_call(site, number, 1, Step::Route { attempt, input: Input::Unanswered });
         }
-    }
-
-    /// Shows the readings of all clocks to the checkers.
-    pub(super) fn show_clocks(&mut self) -> Result<(), Failure> {
-        let now_us = self.now_us;
-        let clocks: Vec<_> = self.machines.iter().map(|(id, machine)| (*id, machine.clock.now(now_us))).collect();
-        self.show(&Seen::Clocks(&clocks))
-    }
-
-    /// Schedules an event of a member at an absolute time. The event is dropped if the member restarts before that
-    /// time.
-    pub(super) fn at_boot(&mut self, at_us: u64, member: u64, boot: u64, what: What) {
-        self.at(at_us, super::Class::World, Happening { member, boot, what });
     }
 }

@@ -14,7 +14,10 @@ use lockstep_core::mvcc::View;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, WatchCreateRequest, WatchRequest};
 
-use super::{Failure, What, World};
+use super::clients::Clients;
+use super::events::What;
+use super::site::{Failure, Site};
+use super::watches::Watches;
 use crate::check::Seen;
 use crate::history::{Operation, Outcome};
 use crate::member;
@@ -62,60 +65,85 @@ pub(super) enum Step {
     },
 }
 
-impl World {
+impl LockCalls {
     /// Executes `contend` and `abandon`.
-    pub(super) fn ask_lock(&mut self, client: u64, number: u64, member: u64, ask: &LockOp) -> Result<(), Failure> {
-        self.answered(client, Outcome::Answer { revision: 0, answer: OpAnswer::Sent })?;
+    pub(super) fn ask_lock(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        watches: &mut Watches,
+        client: u64,
+        number: u64,
+        member: u64,
+        ask: &LockOp,
+    ) -> Result<(), Failure> {
+        clients.answered(site, client, Outcome::Answer { revision: 0, answer: OpAnswer::Sent })?;
         if let Some((place, goal)) = ask.call() {
             let (contender, request) = Contender::begin(place, goal);
-            return self.send_for(LockCall { client, number, ask: ask.clone(), member, contender, request, id: None });
+            self.send_for(
+                site,
+                clients,
+                watches,
+                LockCall { client, number, ask: ask.clone(), member, contender, request, id: None },
+            );
+            return Ok(());
         }
-        let own = self.lock_calls.open.values().filter(|call| call.client == client && call.ask.key() == ask.key());
+        let own = self.open.values().filter(|call| call.client == client && call.ask.key() == ask.key());
         for (member, number) in own.map(|call| (call.member, call.number)).collect::<Vec<_>>() {
-            self.at_lock_call(member, 1, Step::Canceled { number });
+            at_lock_call(site, member, 1, Step::Canceled { number });
         }
         Ok(())
     }
 
-    pub(super) fn lock_step(&mut self, member: u64, step: Step) -> Result<(), Failure> {
+    pub(super) fn lock_step(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        watches: &mut Watches,
+        member: u64,
+        step: Step,
+    ) -> Result<(), Failure> {
         let (request, input) = match step {
             Step::Response { request, input } => (request, *input),
             Step::Failed { request, message } => {
-                let has_leader = self.machines[&member].member.status().is_some_and(|status| status.leader != 0);
+                let has_leader = site.machines[&member].member.status().is_some_and(|status| status.leader != 0);
                 (request, Input::Failed { message, has_leader })
             }
-            Step::Heard { request, response } if self.lock_calls.open.contains_key(&request) => {
-                self.at_member(member, |at| at.watch_taken(request, response.charge))?;
+            Step::Heard { request, response } if self.open.contains_key(&request) => {
+                watches.at_member(site, member, |at| at.watch_taken(request, response.charge));
                 (request, Input::Watched(response.to_message(Default::default())))
             }
             Step::Heard { .. } => return Ok(()),
-            Step::Canceled { number } => match self.lock_calls.open.iter().find(|(_, call)| call.number == number) {
+            Step::Canceled { number } => match self.open.iter().find(|(_, call)| call.number == number) {
                 Some((request, _)) => (*request, Input::Canceled),
                 None => return Ok(()),
             },
         };
-        let Some(mut call) = self.lock_calls.open.remove(&request) else { return Ok(()) };
+        let Some(mut call) = self.open.remove(&request) else { return Ok(()) };
         let effects = call.contender.step(input);
         if let Some(answer) = effects.answer {
-            self.lock_answered(&call, answer)?;
+            self.lock_answered(site, clients, &call, answer)?;
         }
         if effects.request.is_none() && !call.contender.is_done() {
-            self.lock_calls.open.insert(request, call);
+            self.open.insert(request, call);
             return Ok(());
         }
         if let Request::Watch { .. } = call.request {
-            self.at_member(member, |at| at.close_watch(request))?;
+            watches.at_member(site, member, |at| at.close_watch(request));
         }
-        effects.request.map_or(Ok(()), |request| self.send_for(LockCall { request, id: None, ..call }))
+        if let Some(request) = effects.request {
+            self.send_for(site, clients, watches, LockCall { request, id: None, ..call });
+        }
+        Ok(())
     }
 
     /// Makes the request of a call.
-    fn send_for(&mut self, mut call: LockCall) -> Result<(), Failure> {
-        self.lock_calls.requests += 1;
-        let (request, member) = (FIRST_REQUEST + self.lock_calls.requests, call.member);
-        let (by, expires) = (self.identify(call.client, member), self.expires_at(member));
-        let mut failure = (self.knobs.request_timeout_ms * 1_000, EtcdError::Timeout);
-        let at = &mut self.machine(member).member;
+    fn send_for(&mut self, site: &mut Site, clients: &mut Clients, watches: &mut Watches, mut call: LockCall) {
+        self.requests += 1;
+        let (request, member) = (FIRST_REQUEST + self.requests, call.member);
+        let (by, expires) = (clients.identify(site, call.client, member), site.expires_at(member));
+        let mut failure = (site.knobs.request_timeout_ms * 1_000, EtcdError::Timeout);
+        let at = &mut site.machine(member).member;
         match &call.request {
             Request::Txn(txn) => {
                 let header = Some(member::header(0, by));
@@ -130,76 +158,81 @@ impl World {
                 let create =
                     WatchCreateRequest { key: key.to_vec(), start_revision: *start_revision, ..Default::default() };
                 let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-                self.lock_calls.open.insert(request, call);
-                self.at_member(member, |at| at.open_watch(request))?;
-                return self.at_member(member, |at| at.watch_request(request, create));
+                self.open.insert(request, call);
+                watches.at_member(site, member, |at| at.open_watch(request));
+                return watches.at_member(site, member, |at| at.watch_request(request, create));
             }
         }
-        self.lock_calls.open.insert(request, call);
-        self.at_lock_call(member, failure.0, Step::Failed { request, message: failure.1.message().to_owned() });
-        self.wake(member);
-        Ok(())
+        self.open.insert(request, call);
+        at_lock_call(site, member, failure.0, Step::Failed { request, message: failure.1.message().to_owned() });
+        site.wake(member);
     }
 
     /// A member has answered a proposal, which may be that of a call.
-    pub(super) fn lock_reply(&mut self, member: u64, id: u64, result: &Result<Response, EtcdError>) {
-        let Some((request, _)) = self.lock_calls.find(member, id) else { return };
+    pub(super) fn lock_reply(&mut self, site: &mut Site, member: u64, id: u64, result: &Result<Response, EtcdError>) {
+        let Some((request, _)) = self.find(member, id) else { return };
         let step = match result {
             Ok(Response::Txn(txn)) => Step::Response { request, input: Box::new(Input::Txn(txn.clone())) },
             Ok(other) => unreachable!("a txn is answered with {other:?}"),
             Err(error) => Step::Failed { request, message: error.message().to_owned() },
         };
-        self.at_lock_call(member, 1, step);
+        at_lock_call(site, member, 1, step);
     }
 
     /// A member has a view for a linearizable read, which may be that of a call.
-    pub(super) fn lock_view(&mut self, member: u64, id: u64, view: &View) {
-        let Some((request, call)) = self.lock_calls.find(member, id) else { return };
+    pub(super) fn lock_view(&mut self, site: &mut Site, clients: &mut Clients, member: u64, id: u64, view: &View) {
+        let Some((request, call)) = self.find(member, id) else { return };
         let Request::Range(asked) = &call.request else { unreachable!("only a range reads") };
-        let by = self.identify(call.client, member);
-        let allowed = self.machines[&member].member.auth().may_read(by, &asked.key, &asked.range_end);
+        let by = clients.identify(site, call.client, member);
+        let allowed = site.machines[&member].member.auth().may_read(by, &asked.key, &asked.range_end);
         let allowed = allowed.map_err(|error| error.message().to_owned());
         let step = match allowed.and_then(|()| range::range(view, asked).map_err(|error| error.to_string())) {
             Ok(found) => Step::Response { request, input: Box::new(Input::Range(found)) },
             Err(message) => Step::Failed { request, message },
         };
-        self.at_lock_call(member, 1, step);
-    }
-
-    /// A member sends a response on a watch stream that belongs to no client, but perhaps to a call.
-    pub(super) fn lock_heard(&mut self, stream: u64, response: watch::Response) {
-        if let Some(call) = self.lock_calls.open.get(&stream) {
-            self.at_lock_call(call.member, 1, Step::Heard { request: stream, response });
-        }
+        at_lock_call(site, member, 1, step);
     }
 
     /// The process of this member has ended, and its calls with it.
-    pub(super) fn drop_lock_calls(&mut self, member: u64) {
-        let ended: Vec<_> = self.lock_calls.open.extract_if(.., |_, call| call.member == member).collect();
+    pub(super) fn drop_lock_calls(&mut self, site: &mut Site, clients: &mut Clients, member: u64) {
+        let ended: Vec<_> = self.open.extract_if(.., |_, call| call.member == member).collect();
         for (_, call) in ended {
-            let told = self.lock_answered(&call, Err("connection lost".to_owned()));
-            self.note(told);
+            let told = self.lock_answered(site, clients, &call, Err("connection lost".to_owned()));
+            site.note(told);
         }
     }
 
-    fn lock_answered(&mut self, call: &LockCall, answer: Result<Won, String>) -> Result<(), Failure> {
+    fn lock_answered(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        call: &LockCall,
+        answer: Result<Won, String>,
+    ) -> Result<(), Failure> {
         let LockCall { client, number, ref ask, .. } = *call;
         let won = answer.map(|won| (won.header.unwrap_or_default().revision, won.revision));
         let outcome = match won.clone() {
             Ok((revision, _)) => Outcome::Answer { revision, answer: OpAnswer::Owns },
             Err(why) => Outcome::Unknown { why },
         };
-        self.trace.line(self.now_us, format_args!("client {client} hears of #{number}: {outcome}"));
-        self.call_ended(client, &Operation::Lock(ask.clone()), &outcome);
+        site.trace.line(site.now_us, format_args!("client {client} hears of #{number}: {outcome}"));
+        clients.call_ended(site, client, &Operation::Lock(ask.clone()), &outcome);
         let Ok((revision, create_revision)) = won else { return Ok(()) };
-        self.counted.acknowledged += 1;
-        self.entered(ask, create_revision);
-        self.show(&Seen::Won { number, ask, revision, create_revision })
+        site.counted.acknowledged += 1;
+        clients.entered(ask, create_revision);
+        site.show(&Seen::Won { number, ask, revision, create_revision })
     }
+}
 
-    fn at_lock_call(&mut self, member: u64, wait_us: u64, step: Step) {
-        self.after(wait_us, member, self.boot_of(member), What::LockCall(step));
+/// A member sends a response on a watch stream that belongs to no client, but perhaps to a call.
+pub(super) fn lock_heard(site: &mut Site, member: u64, stream: u64, response: watch::Response) {
+    if stream >= FIRST_REQUEST {
+        at_lock_call(site, member, 1, Step::Heard { request: stream, response });
     }
+}
+
+fn at_lock_call(site: &mut Site, member: u64, wait_us: u64, step: Step) {
+    site.after(wait_us, member, site.boot_of(member), What::LockCall(step));
 }
 
 impl LockCalls {

@@ -12,59 +12,56 @@ use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb::AlarmMember;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 
-use super::{Failure, Phase, What, World};
+use super::events::What;
+use super::site::{Failure, Phase, Site};
 
 /// The interval between two polls. An alarm is disarmed two to three intervals after it was raised.
 const POLL_US: u64 = 400_000;
 
-impl World {
-    pub(super) fn operator_begins(&mut self) {
-        if self.knobs.quota_bytes > 0 {
-            self.after(POLL_US, 0, 0, What::OperatorPoll);
-        }
+pub(super) fn operator_begins(site: &mut Site) {
+    if site.knobs.quota_bytes > 0 {
+        site.after(POLL_US, 0, 0, What::OperatorPoll);
     }
+}
 
-    pub(super) fn operator_poll(&mut self) -> Result<(), Failure> {
-        let patience_ms = self.knobs.request_timeout_ms;
-        let is_on_duty = self.knobs.quota_auto_heal == 0 || self.phase != Phase::Safety;
-        for id in self.ids().into_iter().filter(|_| is_on_duty) {
-            let now_us = self.now_us;
-            let machine = self.machine(id);
-            let alarms: Vec<AlarmMember> = machine.member.alarms().to_vec();
-            if alarms != machine.alarms_seen {
-                (machine.alarms_seen, machine.has_compacted) = (alarms, false);
-                continue;
-            }
-            let Some(view) = machine.member.view().filter(|_| !alarms.is_empty() && machine.paused_until_us <= now_us)
-            else {
-                continue;
-            };
-            let mut expires = machine.clock.now(now_us);
-            expires.0 += patience_ms;
-            machine.has_compacted = !machine.has_compacted;
-            if machine.has_compacted {
-                machine.member.propose(compaction_request(view.rev(), false), expires);
-                if alarms.iter().any(|alarm| alarm.member_id == id) {
-                    machine.member.defragment();
-                }
-                self.say(&format!("the operator of {id:x} compacts at {}", view.rev()));
-            } else {
-                for alarm in &alarms {
-                    machine
-                        .member
-                        .propose(alarm_request(AlarmAction::Deactivate, alarm.member_id, alarm.alarm()), expires);
-                }
-                self.say(&format!("the operator of {id:x} disarms {} alarms", alarms.len()));
-            }
-            self.wake(id);
+pub(super) fn operator_poll(site: &mut Site) -> Result<(), Failure> {
+    let patience_ms = site.knobs.request_timeout_ms;
+    let is_on_duty = site.knobs.quota_auto_heal == 0 || site.phase != Phase::Safety;
+    for id in site.ids().into_iter().filter(|_| is_on_duty) {
+        let now_us = site.now_us;
+        let machine = site.machine(id);
+        let alarms: Vec<AlarmMember> = machine.member.alarms().to_vec();
+        if alarms != machine.alarms_seen {
+            (machine.alarms_seen, machine.has_compacted) = (alarms, false);
+            continue;
         }
-        self.after(POLL_US, 0, 0, What::OperatorPoll);
-        Ok(())
+        let Some(view) = machine.member.view().filter(|_| !alarms.is_empty() && machine.paused_until_us <= now_us)
+        else {
+            continue;
+        };
+        let mut expires = machine.clock.now(now_us);
+        expires.0 += patience_ms;
+        machine.has_compacted = !machine.has_compacted;
+        if machine.has_compacted {
+            machine.member.propose(compaction_request(view.rev(), false), expires);
+            if alarms.iter().any(|alarm| alarm.member_id == id) {
+                machine.member.defragment();
+            }
+            site.say(&format!("the operator of {id:x} compacts at {}", view.rev()));
+        } else {
+            for alarm in &alarms {
+                machine.member.propose(alarm_request(AlarmAction::Deactivate, alarm.member_id, alarm.alarm()), expires);
+            }
+            site.say(&format!("the operator of {id:x} disarms {} alarms", alarms.len()));
+        }
+        site.wake(id);
     }
+    site.after(POLL_US, 0, 0, What::OperatorPoll);
+    Ok(())
+}
 
-    pub(super) fn lift_quotas(&mut self) {
-        for id in self.ids() {
-            self.machine(id).member.lift_quota();
-        }
+pub(super) fn lift_quotas(site: &mut Site) {
+    for id in site.ids() {
+        site.machine(id).member.lift_quota();
     }
 }

@@ -7,34 +7,38 @@ use std::collections::BTreeMap;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::reconfigure::{Change, Checks, Readiness};
 
-use super::{What, World};
+use super::events::What;
+use super::site::Site;
 
 const POLL_US: u64 = 100_000;
 
 /// For each ordered pair of connected members: the boots that are connected, and since when they are.
-pub(super) type Connections = BTreeMap<(u64, u64), ((u64, u64), u64)>;
+#[derive(Default)]
+pub(super) struct Connections {
+    pairs: BTreeMap<(u64, u64), ((u64, u64), u64)>,
+}
 
-impl World {
-    pub(super) fn poll_connections(&mut self) {
-        if self.knobs.strict_reconfig > 0 {
-            self.note_connections();
-            self.after(POLL_US, 0, 0, What::PollConnections);
+impl Connections {
+    pub(super) fn poll_connections(&mut self, site: &mut Site) {
+        if site.knobs.strict_reconfig > 0 {
+            self.note_connections(site);
+            site.after(POLL_US, 0, 0, What::PollConnections);
         }
     }
 
     /// Whether the member `by` proposes this change.
-    pub(super) fn check_change(&mut self, by: u64, change: &Change) -> Result<(), EtcdError> {
-        if self.knobs.strict_reconfig == 0 {
+    pub(super) fn check_change(&mut self, site: &mut Site, by: u64, change: &Change) -> Result<(), EtcdError> {
+        if site.knobs.strict_reconfig == 0 {
             return Ok(());
         }
-        self.note_connections();
-        let Some(checks) = self.checks(by) else { return Ok(()) };
+        self.note_connections(site);
+        let Some(checks) = self.checks(site, by) else { return Ok(()) };
         let change = match *change {
             Change::Promote { id, .. } => {
-                let leader = Some(checks.leader).filter(|leader| *leader == by || self.can_ask(by, *leader));
-                let leader = leader.and_then(|leader| self.checks(leader)).ok_or(EtcdError::Timeout)?;
+                let leader = Some(checks.leader).filter(|leader| *leader == by || site.can_ask(by, *leader));
+                let leader = leader.and_then(|leader| self.checks(site, leader)).ok_or(EtcdError::Timeout)?;
                 // The simulated progress is never outdated, so there is no reason to wait.
-                match leader.readiness(id, self.machines[&leader.local].member.progress(id), u64::MAX) {
+                match leader.readiness(id, site.machines[&leader.local].member.progress(id), u64::MAX) {
                     Readiness::NotLeader => return Err(EtcdError::Timeout),
                     readiness => &Change::Promote { id, is_ready: readiness == Readiness::Ready },
                 }
@@ -45,28 +49,28 @@ impl World {
     }
 
     /// What a member knows; `None` if it is down.
-    fn checks(&self, id: u64) -> Option<Checks<'_>> {
-        let member = &self.machines.get(&id)?.member;
-        let peers = self.connections.range((id, 0)..=(id, u64::MAX));
+    fn checks<'a>(&self, site: &'a Site, id: u64) -> Option<Checks<'a>> {
+        let member = &site.machines.get(&id)?.member;
+        let peers = self.pairs.range((id, 0)..=(id, u64::MAX));
         Some(Checks {
             local: id,
             leader: member.status()?.leader,
             membership: member.membership()?,
-            connected_ms: peers.map(|((_, peer), (_, since_us))| (*peer, (self.now_us - since_us) / 1_000)).collect(),
-            strict: self.knobs.strict_reconfig > 0,
+            connected_ms: peers.map(|((_, peer), (_, since_us))| (*peer, (site.now_us - since_us) / 1_000)).collect(),
+            strict: site.knobs.strict_reconfig > 0,
         })
     }
 
-    fn note_connections(&mut self) {
-        let before = std::mem::take(&mut self.connections);
-        let running: Vec<u64> = self.ids().into_iter().filter(|id| self.is_running(*id)).collect();
+    fn note_connections(&mut self, site: &mut Site) {
+        let before = std::mem::take(&mut self.pairs);
+        let running: Vec<u64> = site.ids().into_iter().filter(|id| site.is_running(*id)).collect();
         for (one, other) in running.iter().flat_map(|one| running.iter().map(move |other| (*one, *other))) {
-            if one == other || self.network.is_cut(one, other) || self.network.is_cut(other, one) {
+            if one == other || site.network.is_cut(one, other) || site.network.is_cut(other, one) {
                 continue;
             }
-            let boots = (self.boot_of(one), self.boot_of(other));
+            let boots = (site.boot_of(one), site.boot_of(other));
             let lasting = before.get(&(one, other)).filter(|(connected, _)| *connected == boots);
-            self.connections.insert((one, other), lasting.copied().unwrap_or((boots, self.now_us)));
+            self.pairs.insert((one, other), lasting.copied().unwrap_or((boots, site.now_us)));
         }
     }
 }

@@ -3,16 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Failure, What, World};
+use super::World;
+use super::events::What;
+use super::site::{Failure, Site};
 use crate::choices::Stage;
-
-/// The files of a member that a stall affects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Files {
-    Log,
-    Store,
-    Both,
-}
+use crate::machine::Files;
 
 #[derive(Default)]
 pub(super) struct Stalls {
@@ -31,18 +26,6 @@ struct Held {
     since_us: u64,
 }
 
-impl Files {
-    pub(crate) const ALL: [Files; 3] = [Files::Log, Files::Store, Files::Both];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Files::Log => "log",
-            Files::Store => "store",
-            Files::Both => "disk",
-        }
-    }
-}
-
 impl Stalls {
     pub(super) fn affects(&self, id: u64) -> bool {
         self.slow_by_us > 0 || self.hung.iter().any(|(member, _)| *member == id)
@@ -54,34 +37,9 @@ impl Stalls {
 }
 
 impl World {
-    // Functions that faults call.
-
-    pub(crate) fn stall(&mut self, id: u64, files: Files) {
-        self.stalls.hung.push((id, files));
-    }
-
-    pub(crate) fn end_stall(&mut self, id: u64, files: Files) {
-        let place = self.stalls.hung.iter().position(|hung| *hung == (id, files));
-        self.stalls.hung.remove(place.expect("a fault ends the stall that it began"));
-        self.after(0, 0, 0, What::DiskReturns { member: id });
-    }
-
-    pub(crate) fn slow_disks(&mut self, by_us: u64) {
-        self.stalls.slow_by_us += by_us;
-    }
-
-    pub(crate) fn end_slow_disks(&mut self, by_us: u64) {
-        self.stalls.slow_by_us -= by_us;
-        for member in self.ids() {
-            self.after(0, 0, 0, What::DiskReturns { member });
-        }
-    }
-
-    // The execution of events.
-
     /// Executes an event of a member, unless it has to wait for a stalled disk.
     pub(super) fn happen_unless_stalled(&mut self, id: u64, boot: u64, what: What) -> Result<(), Failure> {
-        if !self.stalls.affects(id) {
+        if !self.site.stalls.affects(id) {
             return self.happen_to(id, boot, what);
         }
         let files = match what {
@@ -89,23 +47,44 @@ impl World {
             What::Stage(Stage::Backend) => Files::Store,
             _ => return self.happen_to(id, boot, what),
         };
-        self.stalls.held.entry(id).or_default().push(Held { boot, what, files, since_us: self.now_us });
+        self.site.stalls.held.entry(id).or_default().push(Held { boot, what, files, since_us: self.site.now_us });
         self.disk_returns(id)
     }
 
     /// Completes the operations of this member that no fault holds any more.
     pub(super) fn disk_returns(&mut self, id: u64) -> Result<(), Failure> {
-        for held in self.stalls.held.remove(&id).unwrap_or_default() {
-            if !self.stalls.hangs(id, held.files) {
-                let wait_us = (held.since_us + self.stalls.slow_by_us).saturating_sub(self.now_us);
+        for held in self.site.stalls.held.remove(&id).unwrap_or_default() {
+            if !self.site.stalls.hangs(id, held.files) {
+                let wait_us = (held.since_us + self.site.stalls.slow_by_us).saturating_sub(self.site.now_us);
                 if wait_us == 0 {
                     self.happen_to(id, held.boot, held.what)?;
                     continue;
                 }
-                self.after(wait_us, 0, 0, What::DiskReturns { member: id });
+                self.site.after(wait_us, 0, 0, What::DiskReturns { member: id });
             }
-            self.stalls.held.entry(id).or_default().push(held);
+            self.site.stalls.held.entry(id).or_default().push(held);
         }
         Ok(())
+    }
+}
+
+pub(super) fn stall(site: &mut Site, id: u64, files: Files) {
+    site.stalls.hung.push((id, files));
+}
+
+pub(super) fn end_stall(site: &mut Site, id: u64, files: Files) {
+    let place = site.stalls.hung.iter().position(|hung| *hung == (id, files));
+    site.stalls.hung.remove(place.expect("a fault ends the stall that it began"));
+    site.after(0, 0, 0, What::DiskReturns { member: id });
+}
+
+pub(super) fn slow_disks(site: &mut Site, by_us: u64) {
+    site.stalls.slow_by_us += by_us;
+}
+
+pub(super) fn end_slow_disks(site: &mut Site, by_us: u64) {
+    site.stalls.slow_by_us -= by_us;
+    for member in site.ids() {
+        site.after(0, 0, 0, What::DiskReturns { member });
     }
 }

@@ -13,7 +13,10 @@ use lockstep_core::mvcc::read::Read;
 use lockstep_core::sometimes;
 use lockstep_proto::mvccpb::Event;
 
-use super::{Failure, What, World};
+use super::clients::Clients;
+use super::events::What;
+use super::locks;
+use super::site::{Failure, Site};
 use crate::check::{Seen, WatchEvent};
 use crate::choices::Point;
 use crate::history::Outcome;
@@ -72,24 +75,38 @@ struct Watcher {
     fragments: Vec<Event>,
 }
 
-impl World {
+impl Watches {
     /// Sends a request on a watch stream; the answer arrives on the stream.
-    pub(super) fn ask_watch(&mut self, client: u64, member: u64, ask: &WatchOp) -> Result<(), Failure> {
-        let outcome = match self.try_watch(client, member, ask)? {
+    pub(super) fn ask_watch(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        client: u64,
+        member: u64,
+        ask: &WatchOp,
+    ) -> Result<(), Failure> {
+        let outcome = match self.try_watch(site, clients, client, member, ask)? {
             Ok(()) => Outcome::Answer { revision: 0, answer: OpAnswer::Sent },
             Err(error) => Outcome::Refused { error: error.to_owned() },
         };
-        self.answered(client, outcome)
+        clients.answered(site, client, outcome)
     }
 
-    fn try_watch(&mut self, client: u64, member: u64, ask: &WatchOp) -> Result<Result<(), &'static str>, Failure> {
+    fn try_watch(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        client: u64,
+        member: u64,
+        ask: &WatchOp,
+    ) -> Result<Result<(), &'static str>, Failure> {
         let name = ask.watcher();
         if let WatchOp::Create { watcher, spec, beside, slow_us } = ask {
-            if self.watches.watchers.contains_key(watcher) {
+            if self.watchers.contains_key(watcher) {
                 return Ok(Err("there is such a watcher"));
             }
             let (spec, next) = (spec.clone(), spec.from);
-            let beside = beside.and_then(|beside| self.watches.watchers.get(&beside)?.stream);
+            let beside = beside.and_then(|beside| self.watchers.get(&beside)?.stream);
             let known = Watcher {
                 client,
                 spec,
@@ -101,42 +118,42 @@ impl World {
                 is_created: false,
                 fragments: Vec::new(),
             };
-            self.watches.watchers.insert(*watcher, known);
-            let stream = match beside.filter(|stream| self.watches.streams[stream].client == client) {
+            self.watchers.insert(*watcher, known);
+            let stream = match beside.filter(|stream| self.streams[stream].client == client) {
                 Some(stream) => stream,
-                None => self.open_stream(client, member)?,
+                None => self.open_stream(site, clients, client, member),
             };
-            self.create_on(stream, *watcher)?;
-            self.close_unused(stream)?;
+            self.create_on(site, clients, stream, *watcher)?;
+            self.close_unused(site, stream)?;
             return Ok(Ok(()));
         }
-        let Some(watcher) = self.watches.watchers.get(&name).filter(|watcher| watcher.client == client) else {
+        let Some(watcher) = self.watchers.get(&name).filter(|watcher| watcher.client == client) else {
             return Ok(Err("there is no such watcher"));
         };
         let stream = watcher.stream;
         match (ask, stream) {
             (WatchOp::Resume { .. }, stream) => {
                 let together = match stream {
-                    Some(stream) => self.close_stream(stream)?,
+                    Some(stream) => self.close_stream(site, stream)?,
                     None => BTreeSet::from([name]),
                 };
-                let stream = self.open_stream(client, member)?;
+                let stream = self.open_stream(site, clients, client, member);
                 for watcher in together {
-                    self.create_on(stream, watcher)?;
+                    self.create_on(site, clients, stream, watcher)?;
                 }
-                self.close_unused(stream)?;
+                self.close_unused(site, stream)?;
             }
-            (WatchOp::Cancel { .. }, Some(stream)) => self.request_on(stream, cancel(name))?,
+            (WatchOp::Cancel { .. }, Some(stream)) => self.request_on(site, stream, cancel(name)),
             (WatchOp::Progress { .. }, Some(stream)) => {
-                let member = self.watches.streams[&stream].member;
-                let newest = self.machines[&member].member.view().map_or(0, |view| view.rev());
+                let member = self.streams[&stream].member;
+                let newest = site.machines[&member].member.view().map_or(0, |view| view.rev());
                 // A progress response covers all watchers of the stream.
-                let known = self.watches.streams.get_mut(&stream).expect("it has a watcher");
+                let known = self.streams.get_mut(&stream).expect("it has a watcher");
                 known.wants.push(newest);
                 for watcher in known.watchers.clone() {
-                    self.show(&Seen::Watch { watcher, member, event: WatchEvent::Wants { newest } })?;
+                    site.show(&Seen::Watch { watcher, member, event: WatchEvent::Wants { newest } })?;
                 }
-                self.request_on(stream, progress())?;
+                self.request_on(site, stream, progress());
             }
             (_, None) => return Ok(Err("it has no stream")),
             (WatchOp::Create { .. }, _) => unreachable!("done above"),
@@ -144,42 +161,42 @@ impl World {
         Ok(Ok(()))
     }
 
-    fn open_stream(&mut self, client: u64, member: u64) -> Result<u64, Failure> {
-        self.watches.opened += 1;
-        let (stream, boot) = (self.watches.opened, self.boot_of(member));
+    fn open_stream(&mut self, site: &mut Site, clients: &mut Clients, client: u64, member: u64) -> u64 {
+        self.opened += 1;
+        let (stream, boot) = (self.opened, site.boot_of(member));
         let known = Stream {
             client,
-            by: self.identify(client, member),
+            by: clients.identify(site, client, member),
             rights: WatchedKeys::default(),
             member,
             boot,
             watchers: BTreeSet::new(),
             slow_us: 0,
             sent: 0,
-            arrives_us: self.now_us,
-            taken_us: self.now_us,
+            arrives_us: site.now_us,
+            taken_us: site.now_us,
             untaken: 0,
             wants: Vec::new(),
         };
-        self.watches.streams.insert(stream, known);
-        self.trace.line(self.now_us, format_args!("client {client} opens stream {stream} at {member:x}"));
-        self.at_member(member, |at| at.open_watch(stream))?;
-        Ok(stream)
+        self.streams.insert(stream, known);
+        site.trace.line(site.now_us, format_args!("client {client} opens stream {stream} at {member:x}"));
+        self.at_member(site, member, |at| at.open_watch(stream));
+        stream
     }
 
     /// Creates a watcher on a stream. If its user may not watch the keys, the watcher is removed instead.
-    fn create_on(&mut self, stream: u64, name: u64) -> Result<(), Failure> {
-        let Some(watcher) = self.watches.watchers.get_mut(&name) else { return Ok(()) };
-        let known = self.watches.streams.get_mut(&stream).expect("it was just found");
-        let auth = self.machines[&known.member].member.auth();
+    fn create_on(&mut self, site: &mut Site, clients: &mut Clients, stream: u64, name: u64) -> Result<(), Failure> {
+        let Some(watcher) = self.watchers.get_mut(&name) else { return Ok(()) };
+        let known = self.streams.get_mut(&stream).expect("it was just found");
+        let auth = site.machines[&known.member].member.auth();
         let request = watcher.spec.request(name, watcher.next);
         // A real member refuses the watcher in an answer of its own, which the stream's rights would have to wait for.
         if let Err(error) = WatchedKeys::default().permit(&auth, known.by, &request) {
             let client = known.client;
-            self.trace
-                .line(self.now_us, format_args!("stream {stream} watcher {name} is refused: {}", error.message()));
-            self.watches.watchers.remove(&name);
-            self.watcher_denied(client, name);
+            site.trace
+                .line(site.now_us, format_args!("stream {stream} watcher {name} is refused: {}", error.message()));
+            self.watchers.remove(&name);
+            clients.watcher_denied(site, client, name);
             return Ok(());
         }
         known.rights.permit(&auth, known.by, &request).expect("it was just permitted");
@@ -192,69 +209,82 @@ impl World {
         watcher.fragments.clear();
         watcher.is_created = false;
         let (spec, from, member, wants) = (watcher.spec.clone(), watcher.next, known.member, known.wants.clone());
-        self.trace.line(self.now_us, format_args!("stream {stream} watcher {name} from:{from} {spec}"));
-        self.show(&Seen::Watch { watcher: name, member, event: WatchEvent::Asked { spec: &spec, from } })?;
+        site.trace.line(site.now_us, format_args!("stream {stream} watcher {name} from:{from} {spec}"));
+        site.show(&Seen::Watch { watcher: name, member, event: WatchEvent::Asked { spec: &spec, from } })?;
         for newest in wants {
-            self.show(&Seen::Watch { watcher: name, member, event: WatchEvent::Wants { newest } })?;
+            site.show(&Seen::Watch { watcher: name, member, event: WatchEvent::Wants { newest } })?;
         }
-        self.request_on(stream, spec.request(name, from))
+        self.request_on(site, stream, spec.request(name, from));
+        Ok(())
     }
 
-    fn request_on(&mut self, stream: u64, request: lockstep_proto::etcdserverpb::WatchRequest) -> Result<(), Failure> {
-        let member = self.watches.streams[&stream].member;
-        self.at_member(member, |at| at.watch_request(stream, request))
+    fn request_on(&mut self, site: &mut Site, stream: u64, request: lockstep_proto::etcdserverpb::WatchRequest) {
+        let member = self.streams[&stream].member;
+        self.at_member(site, member, |at| at.watch_request(stream, request))
     }
 
     /// Users or roles have changed at this member. A stream ends if its user may no longer watch all of its keys.
-    pub(super) fn check_watch_rights(&mut self, member: u64) -> Result<(), Failure> {
-        let auth = self.machines[&member].member.auth();
-        let here = self.watches.streams.iter().filter(|(_, stream)| stream.member == member);
+    pub(super) fn check_watch_rights(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        member: u64,
+    ) -> Result<(), Failure> {
+        let auth = site.machines[&member].member.auth();
+        let here = self.streams.iter().filter(|(_, stream)| stream.member == member);
         let denied = here.filter(|(_, stream)| stream.rights.check(&auth, stream.by).is_err());
         for (stream, client) in denied.map(|(id, stream)| (*id, stream.client)).collect::<Vec<_>>() {
             sometimes!("watch stream ended because its user lost a right");
-            for watcher in self.close_stream(stream)? {
-                self.watcher_broke(client, watcher);
+            for watcher in self.close_stream(site, stream)? {
+                clients.watcher_broke(site, client, watcher);
             }
         }
         Ok(())
     }
 
-    fn close_unused(&mut self, stream: u64) -> Result<(), Failure> {
-        if self.watches.streams.get(&stream).is_some_and(|stream| stream.watchers.is_empty()) {
-            self.close_stream(stream)?;
+    fn close_unused(&mut self, site: &mut Site, stream: u64) -> Result<(), Failure> {
+        if self.streams.get(&stream).is_some_and(|stream| stream.watchers.is_empty()) {
+            self.close_stream(site, stream)?;
         }
         Ok(())
     }
 
     /// Closes a stream for its client. Returns the stream's watchers, which can be resumed on another stream.
-    fn close_stream(&mut self, stream: u64) -> Result<BTreeSet<u64>, Failure> {
-        let watchers = self.drop_stream(stream, "left")?;
+    fn close_stream(&mut self, site: &mut Site, stream: u64) -> Result<BTreeSet<u64>, Failure> {
+        let watchers = self.drop_stream(site, stream, "left")?;
         let Some((member, watchers)) = watchers else { return Ok(BTreeSet::new()) };
-        self.at_member(member, |at| at.close_watch(stream))?;
+        self.at_member(site, member, |at| at.close_watch(stream));
         Ok(watchers)
     }
 
-    fn drop_stream(&mut self, stream: u64, why: &str) -> Result<Option<(u64, BTreeSet<u64>)>, Failure> {
-        let Some(Stream { member, watchers, .. }) = self.watches.streams.remove(&stream) else { return Ok(None) };
-        self.trace.line(self.now_us, format_args!("stream {stream} ends: {why}"));
+    fn drop_stream(
+        &mut self,
+        site: &mut Site,
+        stream: u64,
+        why: &str,
+    ) -> Result<Option<(u64, BTreeSet<u64>)>, Failure> {
+        let Some(Stream { member, watchers, .. }) = self.streams.remove(&stream) else { return Ok(None) };
+        site.trace.line(site.now_us, format_args!("stream {stream} ends: {why}"));
         for name in &watchers {
-            if let Some(watcher) = self.watches.watchers.get_mut(name) {
+            if let Some(watcher) = self.watchers.get_mut(name) {
                 watcher.stream = None;
             }
-            self.show(&Seen::Watch { watcher: *name, member, event: WatchEvent::Broken })?;
+            site.show(&Seen::Watch { watcher: *name, member, event: WatchEvent::Broken })?;
         }
         Ok(Some((member, watchers)))
     }
 
     /// The process of this member has ended, so its watch streams end too.
-    pub(super) fn drop_watch_streams(&mut self, member: u64) {
-        let here = self.watches.streams.iter().filter(|(_, stream)| stream.member == member);
+    pub(super) fn drop_watch_streams(&mut self, site: &mut Site, clients: &mut Clients, member: u64) {
+        let here = self.streams.iter().filter(|(_, stream)| stream.member == member);
         for stream in here.map(|(stream, _)| *stream).collect::<Vec<_>>() {
-            let client = self.watches.streams[&stream].client;
-            match self.drop_stream(stream, "its member is gone") {
-                Ok(Some((_, watchers))) => watchers.into_iter().for_each(|name| self.watcher_broke(client, name)),
+            let client = self.streams[&stream].client;
+            match self.drop_stream(site, stream, "its member is gone") {
+                Ok(Some((_, watchers))) => {
+                    watchers.into_iter().for_each(|name| clients.watcher_broke(site, client, name))
+                }
                 Ok(None) => {}
-                failed => self.note(failed.map(drop)),
+                failed => site.note(failed.map(drop)),
             }
         }
     }
@@ -262,25 +292,35 @@ impl World {
     /// A member sends a response on a watch stream.
     pub(super) fn watch_told(
         &mut self,
+        site: &mut Site,
+        member: u64,
         watch_driver::StreamResponse { stream, response }: watch_driver::StreamResponse,
     ) {
-        let Some(known) = self.watches.streams.get_mut(&stream) else { return self.lock_heard(stream, response) };
+        let Some(known) = self.streams.get_mut(&stream) else {
+            return locks::lock_heard(site, member, stream, response);
+        };
         known.rights.follow(&response);
         known.sent += 1;
         let point = Point::Hear { stream, number: known.sent };
-        let late_us = self
+        let late_us = site
             .choices
             .choose(point, |random| if random.permille(LATE_PERMILLE) { random.below(LATE_MOST_US) } else { 0 });
-        known.arrives_us = known.arrives_us.max(self.now_us + self.knobs.delay_us + late_us);
-        let wait_us = known.arrives_us - self.now_us;
-        self.after(wait_us, 0, 0, What::Hear { stream, response });
+        known.arrives_us = known.arrives_us.max(site.now_us + site.knobs.delay_us + late_us);
+        let wait_us = known.arrives_us - site.now_us;
+        site.after(wait_us, 0, 0, What::Hear { stream, response });
     }
 
     /// A response has arrived at the client. The member is notified later, when the client has read the response.
-    pub(super) fn hear(&mut self, stream: u64, response: Response) -> Result<(), Failure> {
-        let now_us = self.now_us;
-        let is_quick = self.watches.all_are_quick;
-        let Some(known) = self.watches.streams.get_mut(&stream) else { return Ok(()) };
+    pub(super) fn hear(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        stream: u64,
+        response: Response,
+    ) -> Result<(), Failure> {
+        let now_us = site.now_us;
+        let is_quick = self.all_are_quick;
+        let Some(known) = self.streams.get_mut(&stream) else { return Ok(()) };
         let slow_us = if is_quick { 0 } else { known.slow_us };
         known.taken_us = known.taken_us.max(now_us) + slow_us;
         if is_quick {
@@ -295,33 +335,35 @@ impl World {
             -1 => known.watchers.iter().copied().collect(),
             id => vec![id as u64],
         };
-        self.at_boot(taken_us, member, boot, What::WatchTaken { stream, charge: response.charge });
+        site.at_boot(taken_us, member, boot, What::WatchTaken { stream, charge: response.charge });
         for name in names {
-            self.received(client, member, stream, name, &response)?;
+            self.received(site, clients, client, member, stream, name, &response)?;
         }
         Ok(())
     }
 
-    /// The client has read responses of this size. Returns `false` if [`World::readers_hurry`] has already counted
+    /// The client has read responses of this size. Returns `false` if [`Watches::readers_hurry`] has already counted
     /// these responses as read, or if the stream has ended.
     pub(super) fn takes(&mut self, stream: u64, charge: usize) -> bool {
-        let Some(known) = self.watches.streams.get_mut(&stream) else { return false };
+        let Some(known) = self.streams.get_mut(&stream) else { return false };
         let left = known.untaken.checked_sub(charge);
         known.untaken = left.unwrap_or(known.untaken);
         left.is_some()
     }
 
     /// From now on clients read responses as soon as they arrive. Responses that have arrived already are read now.
-    pub(super) fn readers_hurry(&mut self) {
-        self.watches.all_are_quick = true;
-        let all: Vec<_> = self.watches.streams.iter().map(|(id, s)| (*id, s.member, s.boot, s.untaken)).collect();
+    pub(super) fn readers_hurry(&mut self, site: &mut Site) {
+        self.all_are_quick = true;
+        let all: Vec<_> = self.streams.iter().map(|(id, s)| (*id, s.member, s.boot, s.untaken)).collect();
         for (stream, member, boot, charge) in all {
-            self.at_boot(self.now_us, member, boot, What::WatchTaken { stream, charge });
+            site.at_boot(site.now_us, member, boot, What::WatchTaken { stream, charge });
         }
     }
 
     fn received(
         &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
         client: u64,
         member: u64,
         stream: u64,
@@ -329,8 +371,7 @@ impl World {
         response: &Response,
     ) -> Result<(), Failure> {
         let revision = response.revision;
-        let Some(watcher) = self.watches.watchers.get_mut(&name).filter(|watcher| watcher.stream == Some(stream))
-        else {
+        let Some(watcher) = self.watchers.get_mut(&name).filter(|watcher| watcher.stream == Some(stream)) else {
             return Ok(());
         };
         let mut events = Vec::new();
@@ -367,56 +408,61 @@ impl World {
             Sent::Canceled => WatchEvent::Canceled,
             Sent::Refused(error) => WatchEvent::Refused { error: error.message() },
             Sent::Lost(why) => {
-                self.trace.line(self.now_us, format_args!("client {client} loses watcher {name}: {why}"));
-                self.show(&Seen::Watch { watcher: name, member, event: WatchEvent::Broken })?;
+                site.trace.line(site.now_us, format_args!("client {client} loses watcher {name}: {why}"));
+                site.show(&Seen::Watch { watcher: name, member, event: WatchEvent::Broken })?;
                 // The client resumes this watcher at another member, from the same revision.
-                self.leave_stream(stream, name)?;
-                self.watcher_broke(client, name);
+                self.leave_stream(site, stream, name)?;
+                clients.watcher_broke(site, client, name);
                 return Ok(());
             }
         };
-        self.trace.line(self.now_us, format_args!("client {client} hears of watcher {name}: {event}"));
-        self.show(&Seen::Watch { watcher: name, member, event })?;
+        site.trace.line(site.now_us, format_args!("client {client} hears of watcher {name}: {event}"));
+        site.show(&Seen::Watch { watcher: name, member, event })?;
         let is_over = matches!(response.what, Sent::Canceled | Sent::Refused(_));
         if is_over || matches!(response.what, Sent::Compacted(_)) {
-            self.leave_stream(stream, name)?;
+            self.leave_stream(site, stream, name)?;
             if is_over {
-                self.watches.watchers.remove(&name);
+                self.watchers.remove(&name);
             } else {
-                self.watcher_broke(client, name);
+                clients.watcher_broke(site, client, name);
             }
         }
         Ok(())
     }
 
-    fn leave_stream(&mut self, stream: u64, name: u64) -> Result<(), Failure> {
+    fn leave_stream(&mut self, site: &mut Site, stream: u64, name: u64) -> Result<(), Failure> {
         let mut is_last = false;
-        if let Some(stream) = self.watches.streams.get_mut(&stream) {
+        if let Some(stream) = self.streams.get_mut(&stream) {
             stream.watchers.remove(&name);
             is_last = stream.watchers.is_empty();
         }
         if is_last {
-            self.close_stream(stream)?;
+            self.close_stream(site, stream)?;
         }
-        if let Some(watcher) = self.watches.watchers.get_mut(&name) {
+        if let Some(watcher) = self.watchers.get_mut(&name) {
             watcher.stream = None;
         }
         Ok(())
     }
 
-    /// Calls `what` with a member, and processes the resulting events.
+    /// Calls `what` with a member, and sends the resulting responses.
     pub(super) fn at_member(
         &mut self,
+        site: &mut Site,
         id: u64,
         what: impl FnOnce(&mut member::SimMember) -> Vec<member::Event>,
-    ) -> Result<(), Failure> {
-        let now_us = self.now_us;
-        let machine = self.machine(id);
+    ) {
+        let now_us = site.now_us;
+        let machine = site.machine(id);
         let now = machine.clock.now(now_us);
         machine.member.set_clock(now);
         let events = what(&mut machine.member);
-        self.happened(id, events)?;
-        self.wake(id);
-        Ok(())
+        for event in events {
+            match event {
+                member::Event::Watch(told) => self.watch_told(site, id, told),
+                other => site.unhandled.push((id, other)),
+            }
+        }
+        site.wake(id);
     }
 }

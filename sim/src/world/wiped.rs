@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_core::member::membership::Membership;
 
-use super::cluster::Place;
-use super::{Phase, What, World};
+use super::World;
+use super::events::What;
+use super::site::{Phase, Site};
 use crate::check::Seen;
 use crate::disk::MemDisk;
 use crate::fault::change::{self, Change, MOST_MEMBERS};
 use crate::fault::{Fault, wipe};
+use crate::machine::Place;
 
 /// The interval at which the operator asks for the next change, or repeats it.
 const REPLACE_US: u64 = 1_000_000;
@@ -66,18 +68,7 @@ impl Wiped {
     }
 }
 
-impl World {
-    /// Replaces a member's disk by an empty one, and starts the member after `down_us`.
-    pub(crate) fn wipe(&mut self, id: u64, down_us: u64) {
-        self.say(&format!("{id:x} loses its data directory"));
-        self.retire(id, Place::Wiped, "wiped");
-        let shown = self.show(&Seen::Lost { member: id });
-        self.note(shown);
-        self.wiped.members.insert(id);
-        self.machine(id).member.replace_disk(MemDisk::new());
-        self.start_after(id, down_us);
-    }
-
+impl Site {
     pub(super) fn was_wiped(&self, id: u64) -> bool {
         self.wiped.members.contains(&id)
     }
@@ -86,48 +77,61 @@ impl World {
     pub(super) fn is_in_flags(&self, peer: u64, id: u64) -> bool {
         self.cluster.since(peer) <= self.cluster.since(id)
     }
+}
 
-    /// The part of the fault budget that needs the members' stores: refuses a drawn `wipe` while a peer that the member
-    /// would ask may not know that it has started.
-    pub(super) fn admit_wipe(&self, fault: &dyn Fault) -> Result<(), String> {
-        let Some(id) = fault.loses().filter(|_| fault.kind() == wipe::KIND.name) else { return Ok(()) };
-        let published = self.wiped.published.get(&id).copied().unwrap_or(u64::MAX);
-        let is_asked = |peer: &u64| *peer != id && self.takes_part(*peer) && self.is_in_flags(*peer, id);
-        match self.ids().into_iter().filter(is_asked).find(|peer| self.machines[peer].stored < published) {
-            Some(peer) => Err(format!("the store of member {peer} does not record that member {id} has started")),
-            None => Ok(()),
-        }
+impl World {
+    /// Replaces a member's disk by an empty one, and starts the member after `down_us`.
+    pub(super) fn wipe(&mut self, id: u64, down_us: u64) {
+        self.site.say(&format!("{id:x} loses its data directory"));
+        self.retire(id, Place::Wiped, "wiped");
+        let shown = self.site.show(&Seen::Lost { member: id });
+        self.site.note(shown);
+        self.site.wiped.members.insert(id);
+        self.site.machine(id).member.replace_disk(MemDisk::new());
+        self.site.start_after(id, down_us);
     }
 
     /// The process of a wiped member has ended by its own decision. The operator takes the machine out.
     pub(super) fn take_out(&mut self, id: u64) {
         self.retire(id, Place::Lost, "wiped");
-        self.after(REPLACE_US, 0, 0, What::Replace(Replacement { wiped: id, spare: None, by: id }));
+        self.site.after(REPLACE_US, 0, 0, What::Replace(Replacement { wiped: id, spare: None, by: id }));
     }
 
     /// Asks for the removal of the wiped member, and when that is applied, for the addition of a spare. Changes of the
     /// membership end with the safety phase.
     pub(super) fn replace(&mut self, mut work: Replacement) {
-        if self.phase != Phase::Safety {
+        if self.site.phase != Phase::Safety {
             return;
         }
-        let change = if self.cluster.belongs(work.wiped) {
+        let change = if self.site.cluster.belongs(work.wiped) {
             Change { what: change::What::Remove, member: work.wiped }
         } else {
-            let spares = self.spares();
+            let spares = self.site.spares();
             let Some(spare) = work.spare.or(spares.first().copied()) else { return };
-            if !spares.contains(&spare) || self.members().len() >= MOST_MEMBERS {
+            if !spares.contains(&spare) || self.site.members().len() >= MOST_MEMBERS {
                 return;
             }
             work.spare = Some(spare);
             Change { what: change::What::Add, member: spare }
         };
-        work.by = self.next_voter(work.by);
-        if self.is_up(work.by) {
+        work.by = self.site.next_voter(work.by);
+        if self.site.is_up(work.by) {
             let verb = if work.spare.is_some() { "add" } else { "remove" };
-            self.say(&format!("the operator asks {:x} to {verb} {:x}", work.by, change.member));
+            self.site.say(&format!("the operator asks {:x} to {verb} {:x}", work.by, change.member));
             self.change_membership(work.by, change);
         }
-        self.after(REPLACE_US, 0, 0, What::Replace(work));
+        self.site.after(REPLACE_US, 0, 0, What::Replace(work));
+    }
+}
+
+/// The part of the fault budget that needs the members' stores: refuses a drawn `wipe` while a peer that the member
+/// would ask may not know that it has started.
+pub(super) fn admit_wipe(site: &Site, fault: &dyn Fault) -> Result<(), String> {
+    let Some(id) = fault.loses().filter(|_| fault.kind() == wipe::KIND.name) else { return Ok(()) };
+    let published = site.wiped.published.get(&id).copied().unwrap_or(u64::MAX);
+    let is_asked = |peer: &u64| *peer != id && site.takes_part(*peer) && site.is_in_flags(*peer, id);
+    match site.ids().into_iter().filter(is_asked).find(|peer| site.machines[peer].stored < published) {
+        Some(peer) => Err(format!("the store of member {peer} does not record that member {id} has started")),
+        None => Ok(()),
     }
 }

@@ -1,0 +1,45 @@
+//! What a fault acts on.
+
+use super::bucket::Trouble;
+use super::change::Change;
+use crate::disk::Loss;
+use crate::machine::{Files, Machine};
+use crate::network::Network;
+
+/// The cluster as a fault sees it: without clients, checkers or the queue of events. The world's functions of the same
+/// names say what each does.
+pub trait Target {
+    fn now_us(&self) -> u64;
+    fn ids(&self) -> Vec<u64>;
+    fn leaders(&self) -> Vec<u64>;
+    fn is_up(&self, id: u64) -> bool;
+    fn takes_part(&self, id: u64) -> bool;
+
+    // Machines and their processes.
+    fn machine(&mut self, id: u64) -> &mut Machine;
+    fn wake(&mut self, id: u64);
+    fn crash(&mut self, id: u64, loss: Loss, down_us: u64);
+    fn crash_after(&mut self, id: u64, operations: u64, loss: Loss, down_us: u64);
+    fn plan_power_cut(&mut self, id: u64, loss: Loss, down_us: u64);
+    fn stop(&mut self, id: u64, down_us: u64);
+    fn wipe(&mut self, id: u64, down_us: u64);
+    fn lose(&mut self, id: u64);
+    fn put_out(&mut self, id: u64, dead: bool);
+    fn put_in(&mut self, id: u64);
+
+    // Disks that hang.
+    fn stall(&mut self, id: u64, files: Files);
+    fn end_stall(&mut self, id: u64, files: Files);
+    fn slow_disks(&mut self, by_us: u64);
+    fn end_slow_disks(&mut self, by_us: u64);
+
+    // Connections.
+    fn network(&mut self) -> &mut Network;
+    fn release_held(&mut self);
+    fn drop_client_connections(&mut self, id: u64);
+    fn bucket_troubles(&mut self) -> &mut Vec<(u64, Trouble)>;
+
+    // The operator.
+    fn change_membership(&mut self, by: u64, change: Change);
+    fn force_new_cluster(&mut self, id: u64) -> Result<(), String>;
+}

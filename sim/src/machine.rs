@@ -1,0 +1,186 @@
+//! A machine of the simulated cluster: a member with its disk and clock, and what faults have done to them.
+
+use std::sync::Arc;
+
+use lockstep_core::member::boot::RaftConfig;
+use lockstep_core::member::nonce::Nonce;
+use lockstep_core::member::raft::Role;
+use lockstep_core::member::{lease, watch};
+use lockstep_proto::etcdserverpb::AlarmMember;
+
+use crate::choices::{ElectionDice, Stage};
+use crate::clock::Clock;
+use crate::disk::Loss;
+use crate::knobs::Knobs;
+use crate::member::{Setup, SimMember};
+use crate::restored;
+
+/// A machine: a member with its disk and clock.
+pub struct Machine {
+    pub member: SimMember,
+    pub clock: Clock,
+    /// The process is paused until this time.
+    pub paused_until_us: u64,
+    /// Additional duration of every fsync.
+    pub extra_fsync_us: u64,
+    /// Additional duration of every start.
+    pub slow_start_us: u64,
+    /// If set, the power fails during the next commit of the store.
+    pub crash_in_commit: Option<PowerCut>,
+    /// If set, the power fails after the next defragmentation of the store.
+    pub crash_after_defragment: Option<PowerCut>,
+    /// The alarms that this member knew at the operator's last poll.
+    pub(crate) alarms_seen: Vec<AlarmMember>,
+    /// The operator has compacted because of `alarms_seen`, and disarms these alarms at the next poll.
+    pub(crate) has_compacted: bool,
+    /// The number of faults that cut the clients from this member.
+    pub(crate) client_cuts: u64,
+    pub(crate) place: Place,
+    /// The log index up to which the store is durable.
+    pub(crate) stored: u64,
+    /// The number of active disk faults that allow this member to stop, or to refuse to start.
+    pub damaged: u64,
+    /// The number of a boot in which the process met a disk error. The fault that caused the error is over, but
+    /// until the next boot, the member may still stop because of the error. 0: there is no such boot.
+    pub(crate) excused: u64,
+    pub(crate) ended_by: String,
+    /// Counts the boots. Events that belong to an earlier boot are dropped.
+    pub(crate) boot: u64,
+    pub(crate) starting: bool,
+    /// The member is installing a received snapshot, for a random time (`Point::Install`).
+    pub(crate) installing: bool,
+    /// A power cut that is planned for a future disk operation: which unsynced data it loses, and how many
+    /// microseconds the machine is down afterwards.
+    pub(crate) fuse: Option<(Loss, u64)>,
+    /// For each stage: whether an event is scheduled for it.
+    pub(crate) due: [bool; Stage::ALL.len()],
+    /// `works`, `fsyncs`, `crashes` and `installs` are counters. They number the points at which choices are made
+    /// (`Point`). `works` has one counter for each stage.
+    pub(crate) works: [u64; Stage::ALL.len()],
+    pub(crate) fsyncs: u64,
+    pub(crate) crashes: u64,
+    pub(crate) installs: u64,
+    /// The role, term and commit index that the timeline recorded last.
+    pub(crate) shown: Option<(Role, u64, u64)>,
+}
+
+/// A power cut after `after_operations` more disk operations that change data. They are counted from the start of
+/// the next commit, or from the end of the next defragmentation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PowerCut {
+    pub after_operations: u64,
+    pub loss: Loss,
+    pub down_us: u64,
+}
+
+impl Machine {
+    pub(crate) fn new(id: u64, knobs: &Knobs, dice: &ElectionDice) -> Machine {
+        let setup = Setup {
+            joins: id > knobs.members,
+            forces_new_cluster: false,
+            nonce: if knobs.restored_puts > 0 && knobs.former_clients > 0 { restored::NONCE } else { Nonce(0) },
+            members: knobs.members,
+            raft: RaftConfig {
+                election_ticks: knobs.election_ticks(),
+                heartbeat_ticks: 1,
+                pre_vote: knobs.pre_vote > 0,
+                check_quorum: knobs.check_quorum > 0,
+                log_cache_bytes: knobs.log_cache_bytes,
+                log_slack_entries: knobs.log_slack_entries,
+                log_catch_up_entries: knobs.log_catch_up_entries,
+                dice: Arc::new(dice.clone()),
+            },
+            // This is less than in production, because simulated logs are short.
+            log_slack_bytes: Some(8 * knobs.segment_bytes),
+            backlog_bytes: (knobs.backlog_bytes > 0).then_some(knobs.backlog_bytes),
+            priority: knobs.priority(id),
+            segment_bytes: knobs.segment_bytes,
+            store_cache_bytes: knobs.store_cache_bytes as usize,
+            copy_step_bytes: 4 << 10,
+            // No compaction removes the last 1,000 changes of the v2 API.
+            quota_bytes: (knobs.quota_bytes > 0).then_some(knobs.quota_bytes * if knobs.v2 > 0 { 2 } else { 1 }),
+            watch: watch::Options {
+                progress_interval_ms: knobs.watch_progress_ms,
+                fragment_bytes: knobs.watch_fragment_bytes as usize,
+                stream_bytes: knobs.watch_stream_bytes as usize,
+                catch_up_rows: knobs.watch_catch_up_rows as usize,
+                ..watch::Options::default()
+            },
+            lease: lease::Settings {
+                checkpoint_ms: knobs.lease_checkpoint_ms,
+                ..lease::Settings::new(knobs.election_ms)
+            },
+        };
+        Machine {
+            member: SimMember::new(id, setup).with_limits(knobs),
+            clock: Clock::default(),
+            paused_until_us: 0,
+            extra_fsync_us: 0,
+            slow_start_us: 0,
+            crash_in_commit: None,
+            crash_after_defragment: None,
+            alarms_seen: Vec::new(),
+            has_compacted: false,
+            place: if id > knobs.members { Place::Spare } else { Place::Member },
+            client_cuts: 0,
+            stored: 0,
+            damaged: 0,
+            excused: 0,
+            ended_by: "never started".into(),
+            boot: 0,
+            starting: id <= knobs.members,
+            installing: false,
+            fuse: None,
+            due: Default::default(),
+            works: Default::default(),
+            fsyncs: 0,
+            crashes: 0,
+            installs: 0,
+            shown: None,
+        }
+    }
+
+    /// The process has met a disk error, and may stop because of this error at any time.
+    pub fn excuse(&mut self) {
+        self.excused = self.boot;
+    }
+
+    /// Whether a disk fault allows this member to fail.
+    pub(crate) fn may_fail(&self) -> bool {
+        self.damaged > 0 || (self.excused == self.boot && self.boot > 0)
+    }
+}
+
+/// The role of a machine in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    /// The machine has no member yet.
+    Spare,
+    Member,
+    /// The member of this machine was removed.
+    Gone,
+    /// The machine is lost permanently, with its disk.
+    Lost,
+    /// The member has lost its data directory. Its process may run, but does not count as a member.
+    Wiped,
+}
+
+/// The files of a member that a stall affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Files {
+    Log,
+    Store,
+    Both,
+}
+
+impl Files {
+    pub(crate) const ALL: [Files; 3] = [Files::Log, Files::Store, Files::Both];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Files::Log => "log",
+            Files::Store => "store",
+            Files::Both => "disk",
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The events in the queue of a run.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use lockstep_core::member::v2::Notice;
+use lockstep_core::member::watch::Response;
+use lockstep_core::mvcc::View;
+use lockstep_proto::raftpb::Message;
+
+use super::{archive, guard, jobs, leases, locks, wiped};
+use crate::choices::Stage;
+use crate::fault::Fault;
+use crate::history::Operation;
+use crate::profiler::Part;
+
+/// Client operations and faults belong to `Script`. Of several events at the same time, these come first, so that a
+/// recorded run replays in the same order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Class {
+    Script,
+    World,
+}
+
+/// An event, and the member to which it belongs; `member` is 0 if the event belongs to no member.
+pub(super) struct Happening {
+    pub member: u64,
+    /// The number of the member's boot. The event is dropped if the member has restarted since this boot. 0: any
+    /// boot.
+    pub boot: u64,
+    pub what: What,
+}
+
+pub(super) enum What {
+    // Events of a running member.
+    Tick,
+    Arrive(Box<Message>, u64),
+    /// The beginning of a snapshot arrives, whose rest is lost.
+    PartOfSnapshot(Box<Message>),
+    /// The sender's transport learns whether a snapshot was accepted.
+    SnapshotSent {
+        to: u64,
+        ok: bool,
+    },
+    Stage(Stage),
+    Fsync,
+    /// The log does what it has put off until its fsync was reported.
+    FinishLog,
+    StoreCommitDue,
+    /// The periodic tick of the watch machine and the lease keeper, every 100 ms.
+    Beat,
+    WatchTaken {
+        stream: u64,
+        charge: usize,
+    },
+    Guard(guard::Step),
+    LockCall(locks::Step),
+    Job(jobs::Step),
+    Archive(archive::Step),
+    /// The member stops, because it has applied its own removal.
+    Leave,
+    /// A pause of the member's process is over.
+    Resume,
+    /// A planned power cut happens now if the disk operation for which it was planned has not happened.
+    Fuse,
+    // Events of a member that may be down.
+    Start,
+    // Events of clients.
+    Ask {
+        client: u64,
+    },
+    Play {
+        client: u64,
+        member: u64,
+        operation: Operation,
+    },
+    TimeOut {
+        client: u64,
+        number: u64,
+    },
+    Look {
+        client: u64,
+        number: u64,
+        view: Arc<View>,
+    },
+    /// A response arrives on a watch stream.
+    Hear {
+        stream: u64,
+        response: Response,
+    },
+    /// An event of a watch of the v2 API arrives.
+    V2Hear {
+        member: u64,
+        notice: Notice,
+    },
+    /// It is time to renew a lease.
+    Renew {
+        lease: i64,
+        turn: u64,
+    },
+    /// A lease request is tried, answered or given up.
+    LeaseCall {
+        call: u64,
+        step: leases::Step,
+    },
+    /// The turn of a client that holds a lease from before the restore.
+    FormerClient {
+        turn: u64,
+        lease: i64,
+    },
+    // Events of the whole simulation.
+    BucketArrival(Box<archive::Arrival>),
+    ShowBucket,
+    OperatorPoll,
+    Flood {
+        round: u64,
+    },
+    Replace(wiped::Replacement),
+    PollConnections,
+    Direct,
+    FirstElection,
+    DrawFault,
+    Strike(Rc<dyn Fault>),
+    FaultOver(u64),
+    /// A stalled disk operation of this member may complete.
+    DiskReturns {
+        member: u64,
+    },
+    CoreBegins,
+    DrawOut,
+    CoreStands,
+    RestBegins,
+}
+
+impl What {
+    /// The part of the simulator to which the profiler attributes the CPU time of this event. Nested calls of
+    /// `profiler::inside` may name a more specific part.
+    pub(super) fn part(&self) -> Part {
+        match self {
+            What::Tick | What::Stage(Stage::Consensus) => Part::Consensus,
+            What::Stage(Stage::Log) | What::Fsync | What::FinishLog => Part::Log,
+            What::Stage(Stage::Apply) => Part::Apply,
+            What::Stage(Stage::Backend | Stage::Compaction) | What::StoreCommitDue | What::Job(_) => Part::Store,
+            What::Stage(Stage::Watch | Stage::Lease) | What::Beat | What::WatchTaken { .. } => Part::Watch,
+            What::Hear { .. } | What::V2Hear { .. } | What::Renew { .. } => Part::Watch,
+            What::LeaseCall { .. } | What::LockCall(_) => Part::Watch,
+            What::Arrive(..) | What::PartOfSnapshot(_) | What::SnapshotSent { .. } => Part::Network,
+            What::Ask { .. } | What::Play { .. } | What::TimeOut { .. } | What::Look { .. } => Part::Clients,
+            _ => Part::Faults,
+        }
+    }
+}

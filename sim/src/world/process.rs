@@ -1,0 +1,225 @@
+//! The life of a member's process: its starts, its ends, and the power cuts that are planned for it.
+
+use lockstep_core::member::raft::Input;
+
+use super::events::{Class, Happening, What};
+use super::machines::BEAT_US;
+use super::site::{Failure, Site};
+use super::{World, drawing, guard, v2};
+use crate::check::Seen;
+use crate::choices::Point;
+use crate::disk::Loss;
+use crate::machine::Place;
+use crate::words::print_time;
+
+/// A power cut can be planned for a future disk operation. If that operation has not happened after this time, the
+/// power fails anyway.
+const FUSE_US: u64 = 300_000;
+/// The delay before a stopped process is started again, once no fault keeps it down any more.
+pub(super) const OPERATOR_US: u64 = 100_000;
+
+impl World {
+    /// The power fails now, and is back after `down_us`.
+    pub fn crash(&mut self, id: u64, loss: Loss, down_us: u64) {
+        self.site.say(&format!("{id:x} crashes, {}, back in {}", loss_name(loss), print_time(down_us)));
+        let machine = self.site.machines.get_mut(&id).expect("a member of this world");
+        machine.crashes += 1;
+        machine.fuse = None;
+        let (crash, choices) = (machine.crashes, &mut self.site.choices);
+        let mut nth = 0;
+        machine.member.crash(loss, &mut |bound| {
+            nth += 1;
+            let point = Point::Kept { member: id, crash, nth };
+            let value = choices.choose(point, |random| random.below(bound as u64));
+            value.min(bound as u64 - 1) as usize
+        });
+        self.ended(id, "crash");
+        self.site.start_after(id, down_us);
+    }
+
+    /// SIGTERM: the process ends, and no written data is lost.
+    pub fn stop(&mut self, id: u64, down_us: u64) {
+        self.site.say(&format!("{id:x} stops, back in {}", print_time(down_us)));
+        self.site.machine(id).member.kill();
+        self.ended(id, "stop");
+        // The others notice the end of their connections. After a power cut there is no such sign.
+        for machine in self.site.machines.values_mut() {
+            machine.member.input(Input::Disconnected(id));
+        }
+        self.site.start_after(id, down_us);
+    }
+
+    pub(super) fn start(&mut self, id: u64) -> Result<(), Failure> {
+        let now_us = self.site.now_us;
+        if self.site.must_stay_down(id) || !matches!(self.site.machines[&id].place, Place::Member | Place::Wiped) {
+            self.site.machine(id).starting = false;
+            return Ok(());
+        }
+        let machine = self.site.machines.get_mut(&id).expect("a member of this world");
+        machine.starting = false;
+        if machine.member.is_up() {
+            return Ok(());
+        }
+        machine.member.set_clock(machine.clock.now(now_us));
+        match machine.member.boot() {
+            Ok(events) => {
+                match self.guards.guard_boot(&mut self.site, id) {
+                    Ok(true) => {}
+                    Ok(false) => return Ok(()),
+                    Err(stop) => return self.guard_stops(id, stop),
+                }
+                let machine = self.site.machine(id);
+                machine.boot += 1;
+                machine.due = Default::default();
+                machine.installing = false;
+                machine.paused_until_us = 0;
+                machine.shown = None;
+                let boot = machine.boot;
+                let line = self.site.trace.line(now_us, format_args!("{id:x} starts, life {boot}"));
+                drawing::draw_life(&mut self.site, id, line);
+                let member = &self.site.machines[&id].member;
+                let log = match member.log_entries() {
+                    Ok(log) => log,
+                    Err(error) => {
+                        self.site.machine(id).member.kill();
+                        return self.ends_itself(
+                            id,
+                            format!("cannot read its log back: {error}"),
+                            "a log is unreadable",
+                        );
+                    }
+                };
+                let (view, hard_state) = (member.view().expect("it runs"), member.log_hard_state().unwrap_or_default());
+                let first = member.log_first();
+                self.site.machine(id).stored = view.applied_index();
+                self.site.show(&Seen::Booted { member: id, first, log: &log, hard_state, view: &view })?;
+                v2::show_v2_tree(&mut self.site, id)?;
+                self.jobs.start_jobs(&mut self.site, id);
+                self.archives.start_archiver(&mut self.site, id);
+                self.happened(id, events)?;
+                let point = Point::FirstTick { member: id, boot };
+                let tick_us =
+                    self.site.choices.choose(point, |random| random.below(self.site.knobs.heartbeat_ms * 1_000));
+                self.site.after(tick_us, id, boot, What::Tick);
+                self.site.after(tick_us + BEAT_US / 2, id, boot, What::Beat);
+                self.site.after(self.site.knobs.store_commit_ms * 1_000, id, boot, What::StoreCommitDue);
+                self.site.wake(id);
+                Ok(())
+            }
+            Err(_) if machine.member.disk().crashed() => {
+                self.site.trace.line(now_us, format_args!("{id:x} dies starting"));
+                let (loss, down_us) = machine.fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
+                self.crash(id, loss, down_us);
+                Ok(())
+            }
+            Err(reason) if !self.site.cluster.belongs(id) => {
+                self.site.say(&format!("{id:x} does not start: {reason}"));
+                self.retire(id, Place::Gone, "removed");
+                Ok(())
+            }
+            Err(reason) => self.ends_itself(id, format!("does not start: {reason}"), "a member does not start"),
+        }
+    }
+
+    pub(super) fn guard_stops(&mut self, id: u64, guard::Stop(reason): guard::Stop) -> Result<(), Failure> {
+        self.site.machine(id).member.kill();
+        self.ends_itself(id, reason, "a member that has its data is refused")
+    }
+
+    pub(super) fn ends_itself(&mut self, id: u64, reason: String, place: &'static str) -> Result<(), Failure> {
+        self.site.say(&format!("{id:x} {reason}"));
+        let machine = &self.site.machines[&id];
+        let (may_fail, is_mended) = (machine.may_fail(), machine.damaged == 0);
+        self.ended(id, &reason);
+        if self.site.was_wiped(id) {
+            self.take_out(id);
+            return Ok(());
+        }
+        if !may_fail {
+            return Err(Failure { checker: "process", place, story: format!("member {id} {reason}") });
+        }
+        if is_mended {
+            self.site.start_after(id, OPERATOR_US);
+        }
+        Ok(())
+    }
+
+    pub(super) fn ended(&mut self, id: u64, why: &str) {
+        why.clone_into(&mut self.site.machine(id).ended_by);
+        drawing::draw_death(&mut self.site, id, why);
+        let shown = self.site.show(&Seen::Ended { member: id });
+        self.site.note(shown);
+        self.clients.drop_client_connections(&mut self.site, id);
+        self.watches.drop_watch_streams(&mut self.site, &mut self.clients, id);
+        self.lease_calls.drop_lease_calls(&mut self.site, id);
+        self.lock_calls.drop_lock_calls(&mut self.site, &mut self.clients, id);
+        self.v2_watches.drop_v2_watches(id);
+    }
+}
+
+/// Plans a power cut: `operations` more disk operations that change data succeed, and the power fails during the
+/// one after them. If there are too few operations, the power fails after [`FUSE_US`].
+pub(super) fn crash_after(site: &mut Site, id: u64, operations: u64, loss: Loss, down_us: u64) {
+    plan_power_cut(site, id, loss, down_us);
+    site.machine(id).member.disk().crash_after(operations);
+}
+
+/// Sets what the next power cut loses, and how long the machine is down afterwards. The caller must also tell
+/// the machine's disk at which operation the power fails.
+pub(super) fn plan_power_cut(site: &mut Site, id: u64, loss: Loss, down_us: u64) {
+    let machine = site.machine(id);
+    machine.fuse = Some((loss, down_us));
+    let boot = machine.boot;
+    site.after(FUSE_US, id, boot, What::Fuse);
+}
+
+/// Restarts the members that are down and no longer affected by a fault.
+pub(super) fn restart_stopped(site: &mut Site) {
+    for id in site.ids() {
+        let machine = &site.machines[&id];
+        let is_wanted = machine.place == Place::Member && !site.must_stay_down(id);
+        if !machine.member.is_up() && machine.damaged == 0 && is_wanted {
+            site.start_after(id, OPERATOR_US);
+        }
+    }
+}
+
+/// Cancels a planned power cut.
+pub(super) fn put_out_fuse(site: &mut Site, id: u64) {
+    let machine = site.machine(id);
+    machine.fuse = None;
+    machine.member.disk().crash_after(u64::MAX);
+}
+
+/// If this member is down, starts it soon, even if its start was planned for later.
+pub(super) fn start_soon(site: &mut Site, id: u64) {
+    site.machine(id).starting = false;
+    if !site.is_up(id) && site.takes_part(id) {
+        site.start_after(id, OPERATOR_US);
+    }
+}
+
+/// Executes the events that a pause has deferred. If the process has been paused again, the events wait until
+/// the new pause is over.
+pub(super) fn resume(site: &mut Site, id: u64) {
+    let now_us = site.now_us;
+    let machine = &site.machines[&id];
+    if machine.paused_until_us > now_us && site.deferred.contains_key(&id) {
+        let until_us = machine.paused_until_us;
+        site.at(until_us, Class::World, Happening { member: id, boot: 0, what: What::Resume });
+        return;
+    }
+    for (boot, what) in site.deferred.remove(&id).unwrap_or_default() {
+        site.after(0, id, boot, what);
+    }
+}
+
+/// How the trace describes the effect of a crash on unsynced data.
+fn loss_name(loss: Loss) -> &'static str {
+    match loss {
+        Loss::Everything => "everything unsynced is lost",
+        Loss::Nothing => "nothing is lost",
+        Loss::Prefix => "the first unsynced changes survive",
+        Loss::Sectors => "some unsynced sectors survive",
+    }
+}

@@ -1,0 +1,297 @@
+//! The site of a run: the machines and their network, the queue of events, and those who watch.
+//!
+//! Each actor of the world, such as the clients or the archivers, owns its state, and acts on the [`Site`] alone or on
+//! the actors that it is handed. The site calls no actor: it only schedules their events.
+
+use std::collections::BTreeMap;
+
+use lockstep_core::member::raft::Role;
+use lockstep_core::ports::clock::Instant;
+
+use super::cluster::Cluster;
+use super::events::{Class, Happening, What};
+use super::health::Monitor;
+use super::stalls::Stalls;
+use super::wiped::Wiped;
+use crate::check::{Checker, Seen};
+use crate::choices::{Choices, Point, Stage};
+use crate::director::Director;
+use crate::knobs::Knobs;
+use crate::machine::{Machine, Place};
+use crate::member::Event;
+use crate::network::Network;
+use crate::profiler::{self, Part};
+use crate::report::Verdict;
+use crate::timeline::Timeline;
+use crate::trace::Trace;
+
+const COMPACT_PAUSE_US: u64 = 10_000;
+/// In the rest phase, clients send requests only during the first `1 / REST_PARTS` of the phase. Then the cluster
+/// becomes quiet.
+const REST_PARTS: u64 = 3;
+
+pub(super) struct Site {
+    pub knobs: Knobs,
+    pub now_us: u64,
+    pub end_us: u64,
+    pub phase: Phase,
+    pub sequence: u64,
+    pub events: BTreeMap<(u64, Class, u64), Happening>,
+    pub choices: Choices,
+    pub machines: BTreeMap<u64, Machine>,
+    pub cluster: Cluster,
+    pub wiped: Wiped,
+    pub network: Network,
+    pub stalls: Stalls,
+    pub monitor: Monitor,
+    pub checkers: Vec<Box<dyn Checker>>,
+    pub verdict: Option<Verdict>,
+    pub counted: Counted,
+    pub director: Director,
+    pub trace: Trace,
+    pub timeline: Option<Timeline>,
+    /// Members that are left out of the liveness phase. `true`: the member is down; `false`: it runs, but some or
+    /// all of its links are cut, or its disk hangs.
+    pub out: BTreeMap<u64, bool>,
+    /// (from, to, number) of a message -> the index of its arrow in the timeline.
+    pub arrows: BTreeMap<(u64, u64, u64), usize>,
+    /// For each paused member, the events that wait for it, with the boot that they belong to.
+    pub deferred: BTreeMap<u64, Vec<(u64, What)>>,
+    /// Events of members that an actor has met, but that are not for it. The world handles them after that actor.
+    pub unhandled: Vec<(u64, Event)>,
+    /// Counts the requests between members, and their answers.
+    pub forwarded: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    #[default]
+    Safety,
+    Core,
+    Rest,
+}
+
+#[derive(Default)]
+pub(super) struct Counted {
+    pub events: u64,
+    pub messages: u64,
+    pub faults: BTreeMap<&'static str, u64>,
+    pub refused: BTreeMap<&'static str, u64>,
+    pub work: BTreeMap<String, u64>,
+    pub acknowledged: u64,
+    pub notes: Vec<String>,
+}
+
+/// A failure, which ends the run. `checker` and `place` are its signature, by which failures are grouped.
+pub(super) struct Failure {
+    pub checker: &'static str,
+    pub place: &'static str,
+    pub story: String,
+}
+
+impl Site {
+    pub(super) fn has_failed(&self) -> bool {
+        matches!(self.verdict, Some(Verdict::Fail { .. }))
+    }
+
+    pub(super) fn ids(&self) -> Vec<u64> {
+        self.machines.keys().copied().collect()
+    }
+
+    pub(super) fn machine(&mut self, id: u64) -> &mut Machine {
+        self.machines.get_mut(&id).expect("a member of this world")
+    }
+
+    /// Whether this member runs, and serves clients.
+    pub(super) fn is_up(&self, id: u64) -> bool {
+        self.is_running(id) && self.machines[&id].place != Place::Wiped
+    }
+
+    /// Whether this machine has a process, even if that is a wiped member.
+    pub(super) fn is_running(&self, id: u64) -> bool {
+        self.machines.get(&id).is_some_and(|machine| machine.member.is_up())
+    }
+
+    /// Adds a line to the trace.
+    pub(super) fn say(&mut self, what: &str) {
+        self.trace.line(self.now_us, format_args!("{what}"));
+    }
+
+    /// Records a failure. Only the first failure of a run counts.
+    pub(super) fn note(&mut self, outcome: Result<(), Failure>) {
+        if let Err(Failure { checker, place, story }) = outcome
+            && !self.has_failed()
+        {
+            self.trace.line(self.now_us, format_args!("FAILURE {checker}: {place}"));
+            self.verdict = Some(Verdict::Fail { checker, place, story });
+        }
+    }
+
+    /// Shows an event to all checkers.
+    pub(super) fn show(&mut self, seen: &Seen) -> Result<(), Failure> {
+        if self.wiped.hides(seen) {
+            return Ok(());
+        }
+        self.director.see(self.now_us, seen);
+        show(&mut self.checkers, &mut self.verdict, self.now_us, seen)
+    }
+
+    pub(super) fn clock_of(&self, id: u64) -> Instant {
+        self.machines[&id].clock.now(self.now_us)
+    }
+
+    /// The time at which a request expires that this member makes now.
+    pub(super) fn expires_at(&self, id: u64) -> Instant {
+        Instant(self.clock_of(id).0 + self.knobs.request_timeout_ms)
+    }
+
+    pub(super) fn after(&mut self, wait_us: u64, member: u64, boot: u64, what: What) {
+        self.monitor.scheduled(self.now_us, wait_us, member, &what);
+        self.at(self.now_us + wait_us, Class::World, Happening { member, boot, what });
+    }
+
+    /// Schedules a client operation or a fault. It precedes all events of [`Class::World`] at the same time.
+    pub(super) fn script(&mut self, at_us: u64, what: What) {
+        self.at(at_us, Class::Script, Happening { member: 0, boot: 0, what });
+    }
+
+    pub(super) fn at(&mut self, at_us: u64, class: Class, happening: Happening) {
+        self.sequence += 1;
+        self.events.insert((at_us, class, self.sequence), happening);
+    }
+
+    /// Whether clients have stopped sending requests, so that the cluster becomes quiet before the end.
+    pub(super) fn clients_rest(&self) -> bool {
+        let rest_us = self.knobs.rest_ms * 1_000;
+        self.now_us > self.end_us - rest_us + rest_us / REST_PARTS
+    }
+
+    /// Whether the lease keepers of the members have stopped, which happens some time after the clients have
+    /// stopped. Otherwise the keepers could propose lease checkpoints until the end of the run.
+    pub(super) fn keepers_rest(&self) -> bool {
+        self.now_us > self.end_us - self.knobs.rest_ms * 1_000 / (2 * REST_PARTS)
+    }
+
+    /// Whether a request of the member `by` to `peer` gets a response now.
+    pub(super) fn can_ask(&self, by: u64, peer: u64) -> bool {
+        let is_awake = self.is_running(peer) && self.machines[&peer].paused_until_us <= self.now_us;
+        is_awake && self.network.is_open(by, peer) && self.network.is_open(peer, by)
+    }
+
+    /// The network delay of a forwarded request or its answer; `None` if the message is lost and no member notices.
+    pub(super) fn way_us(&mut self, from: u64, to: u64) -> Option<u64> {
+        self.forwarded += 1;
+        let point = Point::Forward { number: self.forwarded };
+        let (permille, most_us) = (self.knobs.late_permille, self.knobs.late_most_us);
+        let late_us = self.choices.choose(point, |random| random.delay_us(permille, most_us));
+        self.network.is_open(from, to).then_some(self.knobs.delay_us + late_us)
+    }
+
+    /// Shows the readings of all clocks to the checkers.
+    pub(super) fn show_clocks(&mut self) -> Result<(), Failure> {
+        let now_us = self.now_us;
+        let clocks: Vec<_> = self.machines.iter().map(|(id, machine)| (*id, machine.clock.now(now_us))).collect();
+        self.show(&Seen::Clocks(&clocks))
+    }
+
+    /// Schedules an event of a member at an absolute time. The event is dropped if the member restarts before that
+    /// time.
+    pub(super) fn at_boot(&mut self, at_us: u64, member: u64, boot: u64, what: What) {
+        self.at(at_us, Class::World, Happening { member, boot, what });
+    }
+
+    pub(super) fn start_after(&mut self, id: u64, wait_us: u64) {
+        let machine = self.machine(id);
+        if !machine.starting {
+            machine.starting = true;
+            let wait_us = wait_us + machine.slow_start_us;
+            self.after(wait_us, id, 0, What::Start);
+        }
+    }
+
+    /// All members that believe they are the leader, ordered by term; the newest term is last.
+    pub(super) fn leaders(&self) -> Vec<u64> {
+        let statuses = self.machines.values().filter_map(|machine| machine.member.status());
+        let mut leaders: Vec<_> = statuses.filter(|s| s.role == Role::Leader).map(|s| (s.term, s.id)).collect();
+        leaders.sort_unstable();
+        leaders.into_iter().map(|(_, id)| id).collect()
+    }
+
+    pub(super) fn boot_of(&self, id: u64) -> u64 {
+        self.machines.get(&id).map_or(0, |machine| machine.boot)
+    }
+
+    /// Schedules an event for every stage that has work and no event yet.
+    pub(super) fn wake(&mut self, id: u64) {
+        let machine = self.machines.get_mut(&id).expect("a member of this world");
+        if !machine.member.is_up() {
+            return;
+        }
+        let queues = machine.member.queues();
+        let boot = machine.boot;
+        let keepers_rest = self.keepers_rest();
+        for (stage, has_work) in [
+            (Stage::Consensus, queues.inputs > 0),
+            (Stage::Log, queues.log > 0),
+            (Stage::Apply, queues.apply > 0),
+            (Stage::Backend, queues.batches > 0 || queues.defragments),
+            (Stage::Compaction, queues.compaction || queues.jobs > 0),
+            (Stage::Watch, queues.watch),
+            (Stage::Lease, queues.lease && !keepers_rest),
+        ] {
+            let machine = self.machines.get_mut(&id).expect("a member of this world");
+            if !has_work || machine.due[stage as usize] {
+                continue;
+            }
+            machine.due[stage as usize] = true;
+            machine.works[stage as usize] += 1;
+            let point = Point::Stage { member: id, stage, number: machine.works[stage as usize] };
+            let (permille, most_us) = (self.knobs.late_stage_permille, self.knobs.late_stage_most_us);
+            let late_us = self.choices.choose(point, |random| random.delay_us(permille, most_us));
+            let constant_us = self.knobs.stage_us
+                + match stage {
+                    Stage::Backend => 2 * (self.knobs.fsync_us + self.machines[&id].extra_fsync_us),
+                    Stage::Compaction => COMPACT_PAUSE_US,
+                    _ => 0,
+                };
+            self.after(constant_us + late_us, id, boot, What::Stage(stage));
+        }
+    }
+
+    pub(super) fn must_stay_down(&self, id: u64) -> bool {
+        self.out.get(&id).copied().unwrap_or(false)
+    }
+
+    /// Whether this member is left out of the liveness phase.
+    pub(super) fn is_out(&self, id: u64) -> bool {
+        self.out.contains_key(&id)
+    }
+
+    pub(super) fn wake_all(&mut self) {
+        for id in self.ids() {
+            self.wake(id);
+        }
+    }
+}
+
+fn show(
+    checkers: &mut [Box<dyn Checker>],
+    verdict: &mut Option<Verdict>,
+    now_us: u64,
+    seen: &Seen,
+) -> Result<(), Failure> {
+    let _inside = profiler::inside(Part::Checkers);
+    for checker in checkers {
+        match checker.see(now_us, seen) {
+            Ok(()) => {}
+            Err(objection) if objection.undecided => {
+                verdict.get_or_insert(Verdict::Unknown { checker: checker.name(), story: objection.story });
+            }
+            Err(objection) => {
+                let (checker, place) = (checker.name(), objection.place);
+                return Err(Failure { checker, place, story: objection.story });
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,76 @@
+//! Sends the messages of members over the network, and tells a sender what its transport would notice.
+
+use lockstep_core::member::raft::Input;
+use lockstep_proto::raftpb::{Message, MessageType};
+
+use super::drawing;
+use super::events::What;
+use super::site::Site;
+use crate::check::Seen;
+use crate::network::{Arrival, Fate, Released};
+use crate::notation;
+
+/// The sender of a snapshot considers the transfer failed if no result has arrived after this time.
+const SNAPSHOT_PATIENCE_US: u64 = 3_000_000;
+
+/// Delivers messages that the network no longer holds back.
+pub(super) fn release_held(site: &mut Site) {
+    for Released { message, number, arrivals } in site.network.take_released() {
+        on_its_way(site, &message, number, &arrivals);
+    }
+}
+
+pub(super) fn send(site: &mut Site, message: Box<Message>) {
+    let (now_us, link) = (site.now_us, (message.from(), message.to()));
+    site.counted.messages += 1;
+    let fate = site.network.fate(&mut site.choices, &site.knobs, &message);
+    let number = site.network.number(link);
+    let text = notation::message(&message);
+    let usual = Arrival { after_us: site.knobs.delay_us, outlives: false };
+    let in_time = matches!(&fate, Fate::Arrives(arrivals) if *arrivals == [usual]);
+    let shown = site.show(&Seen::Sent { message: &message, in_time });
+    site.note(shown);
+    let is_up = site.is_running(link.1);
+    let (copies, noticed) = match fate {
+        Fate::Lost { noticed } => (Vec::new(), noticed),
+        Fate::Held => {
+            let line = site.trace.line(now_us, format_args!("{text} #{number} (held)"));
+            drawing::draw_message(site, &message, number, text, line);
+            return;
+        }
+        Fate::Arrives(copies) => (copies, false),
+    };
+    let note = match copies.len() {
+        0 => " (lost)",
+        1 => "",
+        _ => " (twice)",
+    };
+    let line = site.trace.line(now_us, format_args!("{text} #{number}{note}"));
+    drawing::draw_message(site, &message, number, text, line);
+    on_its_way(site, &message, number, &copies);
+    let is_noticed = noticed || !is_up;
+    if is_noticed {
+        site.machine(link.0).member.input(Input::Unreachable(link.1));
+    }
+    if message.r#type() == MessageType::MsgSnap {
+        if copies.is_empty() && is_up {
+            site.after(0, link.1, site.boot_of(link.1), What::PartOfSnapshot(message.clone()));
+        }
+        let wait_us = if is_noticed { site.knobs.delay_us } else { SNAPSHOT_PATIENCE_US };
+        let boot = site.boot_of(link.0);
+        site.after(wait_us, link.0, boot, What::SnapshotSent { to: link.1, ok: false });
+    }
+}
+
+fn on_its_way(site: &mut Site, message: &Message, number: u64, arrivals: &[Arrival]) {
+    let to = message.to();
+    let (is_up, boot) = (site.is_running(to), site.boot_of(to));
+    for arrival in arrivals {
+        // A connection ends with the receiving process. Only messages that outlive their connection may reach
+        // the receiver's next process.
+        if is_up || arrival.outlives {
+            let boot = if arrival.outlives { 0 } else { boot };
+            site.after(arrival.after_us, to, boot, What::Arrive(Box::new(message.clone()), number));
+        }
+    }
+}
