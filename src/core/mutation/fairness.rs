@@ -28,4 +28,22 @@ rows! {
         trigger: &[],
         knobs: [("flood_writes", 40), ("tenant_keys", 10), ("users", 0), ("quota_bytes", 0)],
     }
+
+    /// A client that gives up frees its room in the quota, although its write is still applied. No fault is needed.
+    TimeoutFreesQuota "timeout-frees-quota" {
+        about: "a client's timeout frees its room in the quota of a tenant",
+        source: "an earlier version of Lockstep",
+        checkers: &["fairness", "model"],
+        trigger: &[],
+        knobs: [],
+    }
+
+    /// The room of a refused write is never given back, so later writes that fit are refused. No fault is needed.
+    RefusedWriteKeepsQuota "refused-write-keeps-quota" {
+        about: "a refused write keeps its room in the quota of a tenant",
+        source: "a reservation that an early return leaks",
+        checkers: &["model"],
+        trigger: &[],
+        knobs: [],
+    }
 }

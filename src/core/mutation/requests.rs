@@ -144,4 +144,33 @@ rows! {
         knobs: [("corrupt_check_ms", 100), ("delay_us", 200), ("late_stage_permille", 100),
             ("late_stage_most_us", 50_000)],
     }
+
+    /// A member at which no client waits for a txn leaves out its ranges. So it misses that one of them reads a
+    /// compacted revision, and applies the writes that the proposer refuses. No fault is needed.
+    RangesOnlyAtProposer "ranges-only-at-proposer" {
+        about: "only the proposer refuses a txn that reads a compacted revision",
+        source: "etcd #18667",
+        checkers: &["model", "applied-hash"],
+        trigger: &[],
+        knobs: [],
+    }
+
+    /// A compare of `mod_revision` reads `create_revision`. All members agree, so only a model shows it. No fault is
+    /// needed.
+    ModCompareReadsCreate "mod-compare-reads-create" {
+        about: "a compare of the mod revision reads the create revision",
+        source: "every update of Kubernetes depends on this compare",
+        checkers: &["model"],
+        trigger: &[],
+        knobs: [],
+    }
+
+    /// A compaction removes the rows that a deferred answer has yet to read. No fault is needed: answers take time.
+    CompactionIgnoresAnswers "compaction-ignores-answers" {
+        about: "a compaction does not wait for the answers to earlier writes",
+        source: "etcd reads these rows while it applies the entry",
+        checkers: &["model"],
+        trigger: &[],
+        knobs: [],
+    }
 }

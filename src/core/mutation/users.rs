@@ -48,4 +48,14 @@ rows! {
         trigger: &[],
         knobs: USERS,
     }
+
+    /// A member keeps a user's tokens although its snapshot has another password. No fault is needed: the members that
+    /// stay out in the liveness phase get snapshots.
+    LoginOutlivesSnapshot "login-outlives-snapshot" {
+        about: "a token survives a change of the password that arrives in a snapshot",
+        source: "tokens are kept in memory, beside the store",
+        checkers: &["model"],
+        trigger: &[],
+        knobs: [("users", 1), ("log_slack_entries", 0), ("log_catch_up_entries", 0)],
+    }
 }

@@ -118,7 +118,7 @@ impl Store {
     /// 32 times as many keys.
     pub fn compact_step(&mut self, budget_revisions: usize) -> CompactProgress {
         let (shown, is_sweeping) = (self.view().stamp().rev, self.sweeps() > 0);
-        self.compaction.pins.retain(|(_, pin)| pin.strong_count() > 0);
+        self.compaction.pins.retain(|(_, pin)| pin.strong_count() > 0 && !mutation!(CompactionIgnoresAnswers));
         let Some(Running { pass, from, superseded }) = &mut self.compaction.running else {
             return CompactProgress::Idle;
         };

@@ -180,6 +180,7 @@ fn field(target: CompareTarget, kv: &KeyValue) -> Term<'_> {
     match target {
         CompareTarget::Version => Term::Number(kv.version),
         CompareTarget::Create => Term::Number(kv.create_revision),
+        CompareTarget::Mod if mutation!(ModCompareReadsCreate) => Term::Number(kv.create_revision),
         CompareTarget::Mod => Term::Number(kv.mod_revision),
         CompareTarget::Lease => Term::Number(kv.lease),
         CompareTarget::Value => Term::Value(&kv.value),

@@ -19,7 +19,7 @@ impl Auth {
         for (name, since) in &earlier.logins_since {
             // Each hash has its own salt. So it differs even if the same password was set again.
             let [before, now] = [earlier, &*self].map(|auth| auth.user(name).map(|user| &user.password));
-            if self.is_enabled && before == now {
+            if self.is_enabled && (before == now || mutation!(LoginOutlivesSnapshot)) {
                 self.logins_since.insert(name.clone(), *since);
             } else {
                 ended.push(name.clone());

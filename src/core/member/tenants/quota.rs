@@ -57,6 +57,9 @@ impl Tenants {
             if has_too_many_keys || bytes && more.bytes > 0 {
                 sometimes!("write exceeded the quota of a tenant");
                 tenant.count_refusal();
+                if mutation!(RefusedWriteKeepsQuota) {
+                    reserved.first = None;
+                }
                 return Ok(Err(Exceeded { tenant: tenant.clone(), more, has_too_many_keys }));
             }
         }
