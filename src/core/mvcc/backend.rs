@@ -62,6 +62,8 @@ const LEFT_AROUND: usize = 64;
 const APPENDED_BYTES: usize = 32 << 10;
 /// The size of redb's cache while an empty store is created.
 const NEW_CACHE_BYTES: usize = 1 << 20;
+/// Stands in the text of an assertion that [`guarded`] may catch, so that the error does not blame the file.
+pub(super) const BUG: &str = "internal error";
 
 pub(super) const fn table(bucket: Bucket) -> BucketTable {
     TableDefinition::new(bucket.name())
@@ -382,6 +384,7 @@ impl Backend {
         packed: &Packed<'_>,
         deletes: &[Revision],
     ) -> Result<Result<Live, (usize, io::Error)>, redb::Error> {
+        assert!(self.values.is_durable(), "{BUG}: stubs are committed before their values are durable");
         let mut live = self.live;
         let mut txn = self.db().begin_write()?;
         txn.set_durability(Durability::Immediate)?;
@@ -519,6 +522,7 @@ pub(super) fn guarded<T>(f: impl FnOnce() -> Result<T, Trouble>) -> Result<T, Er
         Ok(Err(Trouble::Redb(error))) => Err(Error::Storage(error.to_string())),
         Ok(Err(Trouble::Shape(what))) => Err(Error::Storage(what.to_string())),
         Ok(Err(Trouble::Ours(error))) => Err(error),
+        Err(panic) if panic_text(&*panic).contains(BUG) => Err(Error::Storage(panic_text(&*panic))),
         Err(panic) => {
             sometimes!("corruption noticed in a running store");
             Err(Error::Storage(match damage::error_in(&*panic) {

@@ -138,7 +138,8 @@ impl Store {
         let due = if from.is_none() { budget_revisions.max(1) } else { 0 };
         let rows: Vec<Revision> = std::iter::from_fn(|| Some(superseded.pop()?.0)).take(due).collect();
         let goes_on = from.is_some() || !superseded.is_empty();
-        if !rows.is_empty() {
+        if let Some(newest) = rows.last() {
+            assert!(newest.main <= rev, "the compaction at {rev} leaves all later rows");
             self.drop_rows(&rows);
         }
         if goes_on {

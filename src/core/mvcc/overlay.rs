@@ -106,15 +106,16 @@ type Chain = Vec<(Seq, Option<Bytes>)>;
 impl Overlay {
     pub(super) fn push_row(&self, row: Row) {
         let mut rows = self.rows.write();
-        debug_assert!(rows.last().is_none_or(|last| last.revision < row.revision), "rows of a batch ascend");
+        assert!(rows.last().is_none_or(|last| last.revision < row.revision), "rows of a batch ascend");
         rows.push(row);
     }
 
     /// Adds consecutive rows of a sweep, before those of later transactions.
     pub(super) fn insert_rows(&self, new: &[Row]) {
-        let Some(first) = new.first() else { return };
+        let (Some(first), Some(last)) = (new.first(), new.last()) else { return };
         let mut rows = self.rows.write();
         let at = rows.partition_point(|row| row.revision < first.revision);
+        assert!(rows.get(at).is_none_or(|next| last.revision < next.revision), "a sweep has revisions of its own");
         rows.splice(at..at, new.iter().cloned());
     }
 

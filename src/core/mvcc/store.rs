@@ -308,6 +308,9 @@ impl Store {
         if self.committing.is_some() || self.sweeps() > 0 || (self.pending.ops == 0 && !moved) {
             return None;
         }
+        assert!(self.index.is_swept(), "a batch has all tombstones of its deletions");
+        let newest = self.pending.overlay.with_rows(|rows| rows.last().map(|row| row.revision.main));
+        assert!(newest <= Some(self.stamp.rev), "a batch has only whole transactions");
         let sealed = std::mem::take(&mut self.pending);
         let batch = Arc::new(Batch {
             overlay: sealed.overlay,
@@ -396,10 +399,12 @@ impl Store {
     }
 
     pub(super) fn set_compact_revision(&mut self, rev: i64) {
+        assert!(self.stamp.compact_rev < rev && rev <= self.stamp.rev, "compactions ascend within the history");
         self.stamp.compact_rev = rev;
     }
 
     pub(super) fn push_row(&mut self, revision: Revision, value: Bytes) {
+        assert_eq!(revision.main, self.stamp.rev + 1, "a new row has the next revision");
         self.pending.added.add(ROW_KEY_LEN, value.len());
         self.stamp.seq += 1;
         self.pending.ops += 1;
@@ -419,6 +424,8 @@ impl Store {
     }
 
     fn show(&mut self, stamp: Stamp) {
+        assert!(stamp.seq >= self.durable_seq, "a view is not older than the file that it reads");
+        assert!(stamp.rev >= self.view.stamp().rev, "the revision of views never goes back");
         self.view = Arc::new(View::new(self.base.clone(), self.index.clone(), stamp));
     }
 

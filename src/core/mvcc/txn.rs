@@ -138,7 +138,7 @@ impl Write for WriteTxn<'_> {
         for key in &keys {
             let revision = self.next();
             let deleted = self.store.index.tombstone(key, revision);
-            debug_assert!(deleted, "the key was just found");
+            assert!(deleted, "the key was just found");
             let mut kv = KeyValue { key: key.clone(), ..KeyValue::default() };
             self.store.push_row(revision, encode(&kv));
             kv.mod_revision = self.main;

@@ -55,6 +55,7 @@ impl Index {
     pub(super) fn push(&mut self, index: u64, sequence: u64, offset: u64) {
         assert!(index <= self.last + 1, "a log has no gaps");
         self.truncate_from(index);
+        assert!(self.runs.back().is_none_or(|run| run.last + 1 == index), "the runs end just before entry {index}");
         self.first = self.first.min(index);
         self.last = index;
         match self.runs.back_mut() {
@@ -176,6 +177,8 @@ impl Reader {
                 }
             }
         }
+        let end = out.entries.last().map(|last| last.index() + 1);
+        assert_eq!(end, Some(low + out.entries.len() as u64), "the runs have each entry from {low} on once");
         Ok(out.entries)
     }
 

@@ -9,8 +9,8 @@ use prost::Message;
 
 use super::error::Error;
 use super::format::{
-    HEADER_BYTES, Header, Kind, MAX_RECORD_BYTES, Position, RESERVE_BYTES, SnapshotMark, State, encode_mark,
-    encode_record, encode_words, record_bytes, u32_at,
+    HEADER_BYTES, Header, Kind, MARK_RECORD_BYTES, MAX_RECORD_BYTES, Position, RESERVE_BYTES, SnapshotMark, State,
+    encode_mark, encode_record, encode_words, record_bytes, u32_at,
 };
 use super::index::{Index, Reader, Segment};
 use super::sectors::{Sectors, file_bytes};
@@ -272,6 +272,7 @@ impl Wal {
     /// deleted. The caller ensures that no member needs these entries.
     pub fn release_below(&mut self, index: u64) -> Result<(), Error> {
         self.check_usable()?;
+        let needed = index.max(self.first_index());
         loop {
             let sequence = {
                 let log = self.index.read();
@@ -281,7 +282,7 @@ impl Wal {
                 }
                 *oldest
             };
-            let result = self.release(sequence);
+            let result = self.release(sequence, needed);
             self.keep(result)?;
         }
     }
@@ -372,6 +373,7 @@ impl Wal {
             self.builder().sync_file(&self.file, &self.path)?;
             self.synced = self.at.offset;
         }
+        assert_eq!(self.synced, self.at.offset, "only the last segment can have a torn tail");
         let header = Header {
             sequence: self.at.sequence + 1,
             member_id: self.metadata.member_id,
@@ -414,9 +416,10 @@ impl Wal {
 
     /// Recycles or deletes the file of the oldest segment. The removal of the file's old name is made durable before
     /// the file is written to again. Otherwise, the new contents could appear under the old name after a power
-    /// failure.
-    fn release(&mut self, sequence: u64) -> Result<(), Error> {
+    /// failure. The entries from `needed` on must stay.
+    fn release(&mut self, sequence: u64, needed: u64) -> Result<(), Error> {
         let Some(segment) = self.index.write().release(sequence) else { return Ok(()) };
+        assert!(self.first_index() <= needed, "a released segment has no entry from {needed} on");
         let reusable = segment.file.len().is_ok_and(|len| len <= 2 * self.options.segment_bytes);
         if reusable && self.spares.len() < SPARES {
             sometimes!("released segment kept as a spare");
@@ -437,6 +440,9 @@ impl Wal {
 
     /// Writes the buffer at the end of the log. The log then ends at `end`.
     fn write(&mut self, end: Position) -> Result<(), Error> {
+        assert_eq!(self.at.offset + self.buffer.len() as u64, end.offset, "records follow each other without gaps");
+        let fits = end.offset + MARK_RECORD_BYTES <= self.size;
+        assert!(fits || mutation!(DiskFullIgnored), "a segment keeps room for the record that names the next one");
         let result = self.file.append_at(self.at.offset, &self.buffer, self.size);
         let result = result.map_err(Error::io("write", &self.path));
         self.keep(result)?;

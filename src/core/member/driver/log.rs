@@ -137,6 +137,7 @@ impl LogStage {
     /// Marks the end of the last sync in the log, before anything follows it. Returns false after an error.
     fn mark(&mut self, out: &mut Vec<Output>) -> bool {
         if std::mem::take(&mut self.is_unmarked) {
+            assert!(self.appended.is_none(), "a mark follows only what is durable");
             if let Err(error) = self.wal.mark_durable() {
                 self.fail(&error, out);
                 return false;

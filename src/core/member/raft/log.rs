@@ -131,6 +131,10 @@ impl Log {
             }
             self.sizes.truncate_from(first.index);
         }
+        let continues = self.cache.back().is_none_or(|last| last.index + 1 == first.index)
+            && self.runs.back().is_none_or(|run| run.0 < first.index);
+        assert!(continues || mutation!(BatchAppend), "cache and terms end just before entry {}", first.index);
+        assert_eq!(self.cache.is_empty(), self.cache_bytes == 0, "the cache's size counts only its entries");
         for entry in entries {
             if self.runs.back().is_none_or(|run| run.1 != entry.term) {
                 self.runs.push_back((entry.index, entry.term));

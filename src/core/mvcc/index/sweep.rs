@@ -153,6 +153,10 @@ impl Index {
         is_due
     }
 
+    pub(in crate::mvcc) fn is_swept(&self) -> bool {
+        self.inner.read().sweeps.running.is_empty()
+    }
+
     pub(in crate::mvcc) fn sweep_up_to(&self, upto: i64) {
         while self.sweep_step(upto) {}
     }

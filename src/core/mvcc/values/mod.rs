@@ -28,7 +28,7 @@ use self::hot::Hot;
 pub(super) use self::source::Source;
 use self::space::Space;
 pub(super) use self::stub::{Stored, Stub};
-use super::backend::{Trouble, append_rows};
+use super::backend::{BUG, Trouble, append_rows};
 use super::blocks::BLOCK_BYTES;
 use super::layout::StoreFile;
 use super::read::Revision;
@@ -172,6 +172,8 @@ impl Values {
         self.make_room(packed.len() as u64)?;
         let run = self.run.as_mut().expect("there is room");
         stub.offset = run.offset + run.unwritten.len() as u64;
+        let fits = run.end.is_none_or(|end| stub.offset + packed.len() as u64 <= end);
+        assert!(fits, "{BUG}: a value ends behind its free blocks");
         run.unwritten.extend_from_slice(packed);
         if run.unwritten.len() >= WRITE_BYTES {
             let whole = run.unwritten.len() / BLOCK_BYTES as usize * BLOCK_BYTES as usize;
@@ -254,11 +256,17 @@ impl Values {
         if std::mem::take(&mut self.is_unsynced) { self.file.blocks.sync_data() } else { Ok(()) }
     }
 
+    pub(super) fn is_durable(&self) -> bool {
+        self.run.is_none() && !self.is_unsynced
+    }
+
     /// Frees the blocks and the dictionaries that nobody needs any more.
     pub(super) fn reclaim(&mut self) {
         self.dictionaries.drop_unused(self.compressor.dictionary());
         while self.commits.len() > 2 && Arc::get_mut(&mut self.commits[0].pin).is_some() {
             let oldest = self.commits.pop_front().expect("there are several");
+            let is_needed = Arc::strong_count(&oldest.pin) > 1 || self.commits.len() < 2;
+            assert!(!is_needed, "{BUG}: blocks are freed that a reader or a recovery needs");
             oldest.emptied.into_iter().for_each(|run| self.space.free(run));
         }
     }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use crate::mvcc::backend::BUG;
 use crate::mvcc::blocks::BLOCK_BYTES;
 
 /// So many unused bytes in used blocks are not worth moving anything.
@@ -66,7 +67,10 @@ impl Space {
         if run.is_empty() {
             return;
         }
-        if let Some((&before, _)) = self.free.range(..run.start).next_back().filter(|(_, end)| **end == run.start) {
+        self.assert_unused(&run);
+        let previous = self.free.range(..run.end).next_back();
+        assert!(previous.is_none_or(|(_, end)| *end <= run.start), "{BUG}: blocks of {run:?} are freed twice");
+        if let Some((&before, _)) = previous.filter(|(_, end)| **end == run.start) {
             run.start = self.take_at(before).expect("it was just found").start;
         }
         if let Some(after) = self.take_at(run.end) {
@@ -74,6 +78,7 @@ impl Space {
         }
         self.free.insert(run.start, run.end);
         self.by_length.insert((run.end - run.start, run.start));
+        assert_eq!(self.free.len(), self.by_length.len(), "{BUG}: the lists of free blocks differ");
     }
 
     /// Takes a run of free blocks for a value of this length. Prefers the shortest run that has room for a few such
@@ -81,7 +86,7 @@ impl Space {
     pub(super) fn take(&mut self, bytes: u64) -> Option<Range<u64>> {
         let shortest = |least| self.by_length.range((least, 0)..).next();
         let &(_, start) = shortest(bytes.max(4 * bytes.min(BLOCK_BYTES))).or_else(|| shortest(bytes))?;
-        self.take_at(start)
+        self.take_at(start).inspect(|run| self.assert_unused(run))
     }
 
     /// Whether the used blocks are less than half full.
@@ -93,6 +98,13 @@ impl Space {
     pub(super) fn is_sparse(&self, place: Range<u64>) -> bool {
         let filled: u64 = shares(place.clone()).map(|(block, _)| u64::from(self.filled[block])).sum();
         5 * filled < 3 * shares(place).count() as u64 * BLOCK_BYTES
+    }
+
+    /// Looks only at the first and the last block, which a run could share with its neighbours.
+    fn assert_unused(&self, run: &Range<u64>) {
+        let is_whole = run.start.is_multiple_of(BLOCK_BYTES) && run.end.is_multiple_of(BLOCK_BYTES);
+        let is_empty = |offset: u64| self.filled.get((offset / BLOCK_BYTES) as usize).is_none_or(|bytes| *bytes == 0);
+        assert!(is_whole && is_empty(run.start) && is_empty(run.end - 1), "{BUG}: blocks of {run:?} are in use");
     }
 
     fn take_at(&mut self, start: u64) -> Option<Range<u64>> {

@@ -729,6 +729,9 @@ impl Consensus {
             if let Some(state) = ready.hs()
                 && self.latest_vote != (state.term, state.vote)
             {
+                let (term, vote) = self.latest_vote;
+                let advances = state.term > term || (state.term == term && vote == INVALID_ID);
+                assert!(advances || mutation!(VoteForgotten), "terms ascend, and each has one vote");
                 self.latest_vote = (state.term, state.vote);
                 self.latest_vote_persist = number;
             }
@@ -767,6 +770,8 @@ impl Consensus {
                     self.node.mut_store().restart_after(mark);
                 }
                 let entries = ready.entries();
+                let are_new = entries.first().is_none_or(|first| first.index > self.early.passed());
+                assert!(are_new || mutation!(ReplyBeforeCommit), "an applied entry is never overwritten");
                 self.node.mut_store().append(entries);
                 let hard_state = tr::hard_state_out(&self.node.raft.hard_state());
                 let entries = entries.iter().map(tr::entry_out).collect();

@@ -31,9 +31,8 @@ impl Consensus {
         let step = (self.config.log_slack_entries / 4).max(1);
         let is_step = index >= log.released() + step || log.step_back(index, self.log_slack_bytes / 4) > log.released();
         if is_step && index > log.released() && index <= log.last() {
-            log.release(index);
             sometimes!("log released that nobody needs");
-            effects.push(Effect::Release { index });
+            self.release_up_to(index, effects);
         }
     }
 
@@ -44,6 +43,11 @@ impl Consensus {
             return;
         }
         sometimes!("log released that is obsolete");
+        self.release_up_to(index, effects);
+    }
+
+    fn release_up_to(&mut self, index: u64, effects: &mut Vec<Effect>) {
+        assert!(index < self.store_durable || mutation!(LogReleasedTooFar), "a restart needs entry {index}");
         self.node.mut_store().release(index);
         effects.push(Effect::Release { index });
     }
