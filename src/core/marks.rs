@@ -7,55 +7,51 @@
 //! `sim/src/marks.rs` lists the names of all marks, and says which marks are required. `tests/tidy.rs` checks that
 //! every mark in the code is in this list, and the other way round.
 //!
-//! Without the feature `simulation` a mark does nothing: its condition is compiled, but never evaluated.
+//! Marks set off faults, so they count in every build of the simulator. In a server, a mark only reads a flag of its
+//! thread, and does not evaluate its condition.
 
-#[cfg(feature = "simulation")]
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-#[cfg(feature = "simulation")]
 #[macro_export]
 macro_rules! sometimes {
     ($name:literal) => {
-        $crate::marks::hit($name)
+        if $crate::marks::are_counted() {
+            $crate::marks::hit($name);
+        }
     };
     ($condition:expr, $name:literal) => {
-        if $condition {
+        if $crate::marks::are_counted() && $condition {
             $crate::marks::hit($name);
         }
     };
 }
 
-#[cfg(not(feature = "simulation"))]
-#[macro_export]
-macro_rules! sometimes {
-    ($name:literal) => {{}};
-    ($condition:expr, $name:literal) => {
-        if false {
-            let _: bool = $condition;
-        }
-    };
-}
-
-#[cfg(feature = "simulation")]
 thread_local! {
+    static ARE_COUNTED: Cell<bool> = const { Cell::new(false) };
     static COUNTS: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
 }
 
+/// Switches the counting on this thread on or off. With the feature `simulation`, it is always on.
+#[doc(hidden)]
+pub fn count(is_on: bool) {
+    ARE_COUNTED.set(is_on);
+}
+
+#[doc(hidden)]
+#[inline]
+pub fn are_counted() -> bool {
+    cfg!(feature = "simulation") || ARE_COUNTED.get()
+}
+
 /// Increments the count of a mark on this thread.
-#[cfg(feature = "simulation")]
+#[doc(hidden)]
+#[cold]
 pub fn hit(name: &'static str) {
     COUNTS.with_borrow_mut(|counts| *counts.entry(name).or_default() += 1);
 }
 
 /// Returns how often each mark was hit on this thread since the last call, and resets the counts.
-#[cfg(feature = "simulation")]
 pub fn take() -> BTreeMap<&'static str, u64> {
     COUNTS.take()
-}
-
-/// Returns an empty map: without the feature `simulation`, hits are not counted.
-#[cfg(not(feature = "simulation"))]
-pub fn take() -> BTreeMap<&'static str, u64> {
-    BTreeMap::new()
 }
