@@ -15,9 +15,8 @@
 //! ports     Clock, Network, Disk, Dice, Bucket: a member's interfaces to its environment
 //! ```
 //!
-//! Every module may use [`calendar`] for dates, [`base64`], and [`mod@mutation`] and [`marks`], with which the
-//! simulator checks how thorough its tests are. Without the feature `simulation`, the last two add nothing to the
-//! program.
+//! Every module may use [`calendar`] for dates, [`base64`], and three modules for the simulator:
+//! [`mod@mutation`], [`marks`] and `tunable`. Without the feature `simulation`, no mutation is compiled in.
 #![forbid(unsafe_code)]
 
 #[macro_use]
@@ -32,6 +31,8 @@ pub mod member;
 pub mod mvcc;
 pub mod ports;
 mod released;
+#[doc(hidden)]
+pub mod tunable;
 pub mod wal;
 
 /// The etcd release whose API, errors and defaults this build implements.

@@ -30,6 +30,7 @@ use super::row::{ROW_KEY_LEN, Row, RowKey, is_tombstone, row_key};
 use super::store::Options;
 use super::values::{Stored, Values};
 use crate::ports::disk::{Disk, Open};
+use crate::tunable::Tunable;
 
 /// The newest version of the store's format. Files with a newer version are refused. Version 3 has packed rows.
 /// A store keeps an older version as long as its contents allow, so that older releases can open it.
@@ -59,7 +60,7 @@ const ABOUT_FORMAT: &[u8] = b"format";
 const LEFT_AROUND: usize = 64;
 /// Rows are added to the tree in runs of this size. redb's cursor would collect a megabyte in buffers that grow, and
 /// the allocator would keep 10 MiB for them.
-const APPENDED_BYTES: usize = 32 << 10;
+const APPENDED_BYTES: Tunable = Tunable::new(32 << 10, 256);
 /// The size of redb's cache while an empty store is created.
 const NEW_CACHE_BYTES: usize = 1 << 20;
 /// Stands in the text of an assertion that [`guarded`] may catch, so that the error does not blame the file.
@@ -617,7 +618,7 @@ pub(super) fn append_rows<'a>(
     let (mut rows, mut table) = (rows.peekable(), txn.open_table(ROWS)?);
     while rows.peek().is_some() {
         let (mut end, mut bytes) = (table.upper_bound_mut(Bound::<&RowKey>::Unbounded)?, 0);
-        while bytes < APPENDED_BYTES
+        while bytes < APPENDED_BYTES.get()
             && let Some((key, value)) = rows.next()
         {
             end.insert_before(&key, value)?;

@@ -39,6 +39,7 @@ use parking_lot::{Mutex, RwLock};
 use super::ahead::Ahead;
 use super::damage;
 use crate::ports::disk::{Disk, DiskFile, Open, read_with_retry};
+use crate::tunable::Tunable;
 
 pub(super) const BLOCK_BYTES: u64 = 4096;
 /// A disk writes this many bytes completely or not at all.
@@ -46,10 +47,10 @@ pub(super) const SECTOR_BYTES: usize = 512;
 /// Takes the place of a block's checksum while the checksum is not known, for example because the block was not
 /// read yet. The function `checksum` never returns this value.
 const UNKNOWN: u32 = 0;
-const COPY_BYTES: u64 = 256 << 10;
+const COPY_BYTES: Tunable = Tunable::new(256 << 10, 16 << 10);
 /// Write-back starts each time so many bytes were written without a sync. The number is small, because an fsync of the
 /// write-ahead log waits for what the disk is writing.
-const STREAM_BYTES: usize = 512 << 10;
+const STREAM_BYTES: Tunable = Tunable::new(512 << 10, 16 << 10);
 /// The free space is checked each time so many bytes of a copy were written.
 const GROWTH_BYTES: u64 = 8 << 20;
 
@@ -429,7 +430,7 @@ impl Shared {
             }
             None => self.file.write_at(offset, data)?,
         }
-        if self.dirty_bytes.fetch_add(data.len(), Ordering::Relaxed) + data.len() >= STREAM_BYTES {
+        if self.dirty_bytes.fetch_add(data.len(), Ordering::Relaxed) + data.len() >= STREAM_BYTES.get() {
             self.dirty_bytes.store(0, Ordering::Relaxed);
             self.mark_if_failed(self.file.write_back())?;
         }
@@ -464,7 +465,7 @@ impl Shared {
         let len = self.file.len()?;
         let mut offset = 0;
         while offset < len {
-            let mut bytes = vec![0; COPY_BYTES.min(len - offset) as usize];
+            let mut bytes = vec![0; COPY_BYTES.get_u64().min(len - offset) as usize];
             self.read(offset, &mut bytes)?;
             self.file.write_at(offset, &bytes)?;
             offset += bytes.len() as u64;

@@ -17,13 +17,14 @@ use super::read::{Error, Revision};
 use super::row::row_key;
 use super::values::Values;
 use crate::ports::disk::{Disk, Open};
+use crate::tunable::Tunable;
 
 /// The size of redb's cache while the store is loaded.
 const CACHE_BYTES: usize = 64 << 20;
 /// The loader commits after this many bytes, which limits its memory use, and how long others wait for the same disk.
 /// The number is far smaller than the cache, so that the cache still has all new pages when redb commits. redb computes
 /// their checksums only then, and has to read and write a page again if the cache has evicted it.
-const COMMIT_BYTES: usize = 4 << 20;
+const COMMIT_BYTES: Tunable = Tunable::new(4 << 20, 8 << 10);
 
 /// Writes a new store. Dropping a loader before [`Loader::finish`] removes the unfinished file.
 pub struct Loader {
@@ -88,7 +89,7 @@ impl Loader {
         self.guarded(|loader| {
             let changed = change(loader.txn.as_ref().expect("it is open"), &mut loader.values)?;
             loader.uncommitted_bytes += bytes;
-            if loader.uncommitted_bytes >= COMMIT_BYTES {
+            if loader.uncommitted_bytes >= COMMIT_BYTES.get() {
                 // This commit is durable, because redb computes checksums only in durable commits. If only the last
                 // commit were durable, that commit would have to read and write all pages again.
                 loader.commit(Durability::Immediate)?;

@@ -41,20 +41,21 @@ use super::row::{ROW_KEY_LEN, parse_row_key, row_key};
 use super::values::{Source, Stored, Values};
 use super::view::after;
 use crate::ports::disk::Disk;
+use crate::tunable::Tunable;
 
 /// The maximum number of entries that one step copies. [`Options::copy_step_bytes`](super::Options) limits the
 /// total size of these entries.
-const STEP_ENTRIES: usize = 10_000;
+const STEP_ENTRIES: Tunable = Tunable::new(10_000, 32);
 /// How many steps are done at once if nobody waits for the disk.
-const STRIDE: usize = 32;
+const STRIDE: Tunable = Tunable::new(32, 2);
 /// A step of a compressed store is up to this many times as large.
 const MOST_GAIN: u64 = 8;
 /// The copy of the store is synced each time this many bytes have been copied. The number is small, because the
 /// next sync of the write-ahead log has to wait until the disk has written these bytes.
-const SYNC_BYTES: usize = 512 << 10;
+const SYNC_BYTES: Tunable = Tunable::new(512 << 10, 4 << 10);
 /// While the store is in use, redb compacts a finished copy only up to this size. Compacting a larger one would
 /// block commits for too long.
-const SMALL_BYTES: u64 = 16 << 20;
+const SMALL_BYTES: Tunable = Tunable::new(16 << 20, 0);
 
 /// The result of a defragmentation. The caller passes it to `Store::reopened`.
 #[derive(Debug)]
@@ -214,7 +215,7 @@ impl Backend {
     /// Like [`Backend::defragment_step`], but copies much more at once. This is for a store that nobody writes to at
     /// the moment.
     pub fn defragment_stride(&mut self) -> Result<Option<Reopened>, Error> {
-        self.step_of_defragmentation(STRIDE, false)
+        self.step_of_defragmentation(STRIDE.get(), false)
     }
 
     /// Copies the next entries, `times` as many as usual. If the copy is then complete, the store switches to it. If
@@ -231,7 +232,7 @@ impl Backend {
             if !copy.step(self.db(), &self.values.source(), times.max(gain) * self.options.copy_step_bytes)? {
                 return Ok(None);
             }
-            if tight || copy.file.len().map_err(redb::Error::Io)? <= SMALL_BYTES {
+            if tight || copy.file.len().map_err(redb::Error::Io)? <= SMALL_BYTES.get_u64() {
                 // This moves pages to the front of the file, and truncates it unless values follow.
                 copy.db.compact()?;
             }
@@ -291,7 +292,7 @@ impl Backend {
     pub fn defragment(&mut self) -> Result<Reopened, Error> {
         self.defragment_begin()?;
         loop {
-            if let Some(done) = self.step_of_defragmentation(STRIDE, true)? {
+            if let Some(done) = self.step_of_defragmentation(STRIDE.get(), true)? {
                 return Ok(done);
             }
         }
@@ -374,7 +375,7 @@ impl Copy {
     fn step(&mut self, from: &Database, values: &Source, bytes: usize) -> Result<bool, Trouble> {
         let mut txn = self.db.begin_write()?;
         self.values.reclaim();
-        let mut budget = Budget { bytes, entries: STEP_ENTRIES };
+        let mut budget = Budget { bytes, entries: STEP_ENTRIES.get() };
         while self.progress.table < Bucket::EVERY.len() && budget.is_left() {
             let bucket = Bucket::EVERY[self.progress.table];
             let start = self.progress.key.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -415,7 +416,7 @@ impl Copy {
             is_done = budget.is_left();
         }
         self.unsynced_bytes += bytes.saturating_sub(budget.bytes);
-        let durability = match is_done || self.unsynced_bytes >= SYNC_BYTES {
+        let durability = match is_done || self.unsynced_bytes >= SYNC_BYTES.get() {
             true => {
                 self.unsynced_bytes = 0;
                 Durability::Immediate

@@ -21,6 +21,7 @@ use super::read::{Error, Revision};
 use super::row::{Rows, is_tombstone, row_key};
 use super::values::Stored;
 use super::view::{View, after};
+use crate::tunable::Tunable;
 
 /// The name of etcd's bucket of rows. The hash starts with these bytes.
 const ROWS_NAME: &[u8] = b"key";
@@ -28,7 +29,7 @@ const ROWS_NAME: &[u8] = b"key";
 const TOMBSTONE_MARK: &[u8] = b"t";
 /// Rows that redb does not have yet are read from memory, from an overlay. This is the maximum number of rows that
 /// are read while the overlay is locked.
-const CHUNK: usize = 1_000;
+const CHUNK: Tunable = Tunable::new(1_000, 17);
 
 /// The response of `Maintenance.HashKV`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -250,7 +251,7 @@ impl View {
         for overlay in &self.base().overlays {
             let mut from = Revision::default();
             loop {
-                let mut chunk = Rows::at_most(CHUNK, usize::MAX);
+                let mut chunk = Rows::at_most(CHUNK.get(), usize::MAX);
                 overlay.rows_from(from, upto, &mut chunk);
                 for row in &chunk.rows {
                     take(row.revision, &row.value)?;

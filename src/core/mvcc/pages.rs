@@ -10,11 +10,12 @@ use parking_lot::Mutex;
 
 use super::index::{Index, KeyRange, Pruned};
 use super::read::Revision;
+use crate::tunable::Tunable;
 
 /// So many lists can be under way without counting again.
-const LISTS: usize = 64;
+const LISTS: Tunable = Tunable::new(64, 2);
 /// Fewer keys are counted as fast as they are looked up here.
-const LEAST_KEYS: usize = 1_000;
+const LEAST_KEYS: Tunable = Tunable::new(1_000, 1);
 
 /// The oldest comes first.
 #[derive(Debug, Default)]
@@ -49,9 +50,9 @@ impl Pages {
             Some(rest) => index.revisions(KeyRange::Between(key, &rest.key), at, 0)?.1 + rest.count,
             None => index.revisions(range, at, 0)?.1,
         };
-        if count - found >= LEAST_KEYS {
+        if count - found >= LEAST_KEYS.get() {
             let mut rests = self.0.lock();
-            if rests.len() == LISTS {
+            if rests.len() == LISTS.get() {
                 rests.pop_front();
             }
             rests.push_back(Rest { key: last, end: end.into(), at, count: count - found + 1 });

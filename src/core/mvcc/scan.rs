@@ -26,7 +26,7 @@ impl Base {
         let (mut from, mut kv) = (key.to_vec(), KeyValue::default());
         loop {
             let show = |key: &KeyIndex, revision| (revision, key.origin(revision));
-            let page = index.first(KeyRange::new(&from, end), at, CHUNK, show);
+            let page = index.first(KeyRange::new(&from, end), at, CHUNK.get(), show);
             let (page, last) = page.map_err(|Pruned| Error::Overtaken)?;
             for (revision, origin) in page {
                 match origin.filter(|_| detail == Detail::Index) {

@@ -15,10 +15,11 @@ use prost::encoding::{decode_varint, encode_varint};
 use super::index::{head, shared_len};
 use super::read::Revision;
 use super::row::Header;
+use crate::tunable::Tunable;
 
-const RUN_ROWS: usize = 64 << 10;
+const RUN_ROWS: Tunable = Tunable::new(64 << 10, 32);
 const RUN_KEY_BYTES: usize = 8 << 20;
-const PIECE_BYTES: usize = 64 << 10;
+const PIECE_BYTES: Tunable = Tunable::new(64 << 10, 128);
 /// Keys are compared by this many bytes at a time.
 const DIGIT_BYTES: usize = 7;
 
@@ -41,7 +42,7 @@ impl Sorter {
             [revision.main, revision.sub, tombstone.into(), create_revision, version, lease, row_bytes as i64];
         self.rows.push((self.keys.len()..self.keys.len() + row.key.len(), numbers));
         self.keys.extend_from_slice(row.key);
-        if self.rows.len() == RUN_ROWS || self.keys.len() >= RUN_KEY_BYTES {
+        if self.rows.len() == RUN_ROWS.get() || self.keys.len() >= RUN_KEY_BYTES {
             self.end_run();
         }
     }
@@ -77,7 +78,7 @@ impl Sorter {
             piece.extend_from_slice(&key[shared..]);
             self.rows[row].1.iter().for_each(|number| encode_varint(*number as u64, &mut piece));
             previous = key;
-            if piece.len() >= PIECE_BYTES || nth + 1 == self.rows.len() {
+            if piece.len() >= PIECE_BYTES.get() || nth + 1 == self.rows.len() {
                 run.push_back(Bytes::copy_from_slice(&piece));
                 piece.clear();
             }

@@ -26,6 +26,7 @@ use super::row::{ROW_KEY_LEN, Row};
 use super::txn::WriteTxn;
 use super::view::{Base, Buckets, Stamp, View};
 use crate::ports::disk::Disk;
+use crate::tunable::Tunable;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
@@ -79,7 +80,7 @@ pub struct Store {
 }
 
 /// Further deletions are done at once, because a read asks every sweep about each key, and no batch is sealed.
-pub(super) const MOST_SWEEPS: usize = 256;
+pub(super) const MOST_SWEEPS: Tunable = Tunable::new(256, 2);
 /// A step of a sweep takes this part of the time of the largest deletion that is done at once.
 const SWEEP_PART: usize = 8;
 
@@ -356,7 +357,7 @@ impl Store {
     }
 
     pub(super) fn sweep_keys(&self) -> Option<usize> {
-        self.sweep_keys.filter(|_| self.sweeps() < MOST_SWEEPS)
+        self.sweep_keys.filter(|_| self.sweeps() < MOST_SWEEPS.get())
     }
 
     pub(super) fn doom(&mut self, doomed: Doomed, first: Revision) {

@@ -56,7 +56,7 @@ impl<'a> WriteTxn<'a> {
     /// Whether the deletion of so many more keys is left to a sweep.
     pub(crate) fn is_large(&self, keys: usize) -> bool {
         // Small deletions must not use up the sweeps that a large one needs.
-        let earlier = if self.store.sweeps() < MOST_SWEEPS / 2 { self.changes.len() } else { 0 };
+        let earlier = if self.store.sweeps() < MOST_SWEEPS.get() / 2 { self.changes.len() } else { 0 };
         keys > 0 && self.store.sweep_keys().is_some_and(|least| earlier + keys >= least)
     }
 

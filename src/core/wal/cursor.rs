@@ -6,8 +6,9 @@
 use super::error::Error;
 use super::format::{HEADER_BYTES, Header, HeaderError, Kind, PREFIX_BYTES, Position, Prefix, VERSION, verify_record};
 use super::sectors::Sectors;
+use crate::tunable::Tunable;
 
-const READ_AHEAD_BYTES: u64 = 256 << 10;
+const READ_AHEAD_BYTES: Tunable = Tunable::new(256 << 10, 4 << 10);
 
 /// One verified record. The payload is borrowed from the cursor's buffer.
 pub(super) struct Record<'a> {
@@ -30,12 +31,19 @@ pub(super) struct Cursor {
 impl Cursor {
     pub(super) fn new(file: Sectors, path: &str) -> Result<Cursor, Error> {
         let len = file.len().map_err(Error::io("get the length of", path))?;
-        Ok(Cursor { file, path: path.to_owned(), len, buffer: Vec::new(), start: 0, read_ahead: READ_AHEAD_BYTES })
+        Ok(Cursor {
+            file,
+            path: path.to_owned(),
+            len,
+            buffer: Vec::new(),
+            start: 0,
+            read_ahead: READ_AHEAD_BYTES.get_u64(),
+        })
     }
 
     /// Limits how many bytes are read in advance, for callers that need only a few records.
     pub(super) fn with_read_ahead(mut self, bytes: u64) -> Cursor {
-        self.read_ahead = bytes.clamp(4096, READ_AHEAD_BYTES);
+        self.read_ahead = bytes.clamp(4096, READ_AHEAD_BYTES.get_u64());
         self
     }
 

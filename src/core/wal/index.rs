@@ -15,8 +15,9 @@ use super::cursor::Cursor;
 use super::error::Error;
 use super::format::{Kind, Position, u32_at};
 use super::sectors::Sectors;
+use crate::tunable::Tunable;
 
-const RUN_BYTES: u64 = 64 << 10;
+const RUN_BYTES: Tunable = Tunable::new(64 << 10, 1 << 10);
 
 /// The entries `first..=last`, which are in ascending order in the segment `sequence`, without overwritten entries
 /// in between. The first entry is at `offset`.
@@ -59,7 +60,9 @@ impl Index {
         self.first = self.first.min(index);
         self.last = index;
         match self.runs.back_mut() {
-            Some(run) if run.sequence == sequence && !run.closed && offset - run.offset < RUN_BYTES => run.last = index,
+            Some(run) if run.sequence == sequence && !run.closed && offset - run.offset < RUN_BYTES.get_u64() => {
+                run.last = index
+            }
             _ => self.runs.push_back(Run { first: index, last: index, sequence, offset, closed: false }),
         }
     }
@@ -91,7 +94,7 @@ impl Index {
         let sizes = self.runs.iter().zip(next).map(|(run, next)| {
             // The size of the last run in a segment is not known, so `RUN_BYTES` is used.
             let next = next.filter(|next| next.sequence == run.sequence);
-            (run.last, next.map_or(RUN_BYTES, |next| next.offset - run.offset))
+            (run.last, next.map_or(RUN_BYTES.get_u64(), |next| next.offset - run.offset))
         });
         sizes.collect()
     }
@@ -198,7 +201,7 @@ struct Output {
 
 /// Adds the entries of one run to `out`. Returns `false` if no further run is needed.
 fn read_run(run: &Run, segment: &Segment, out: &mut Output) -> Result<bool, Error> {
-    let mut cursor = Cursor::new(segment.file.clone(), &segment.path)?.with_read_ahead(RUN_BYTES);
+    let mut cursor = Cursor::new(segment.file.clone(), &segment.path)?.with_read_ahead(RUN_BYTES.get_u64());
     let damaged = |offset| Error::corrupt(&segment.path, offset, "a record that was read before no longer verifies");
     let chain = cursor.bytes(run.offset - 4, 4)?.map(|bytes| u32_at(bytes, 0));
     let chain = chain.ok_or_else(|| damaged(run.offset))?;

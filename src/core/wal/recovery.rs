@@ -19,8 +19,9 @@ use super::sectors::{Sectors, whole_sectors};
 use super::segment::{Builder, Listing, SPARES, join, segment_name};
 use super::writer::{Metadata, Options, Wal, first_position};
 use crate::ports::disk::{Disk, Open};
+use crate::tunable::Tunable;
 
-const COPY_BYTES: u64 = 256 << 10;
+const COPY_BYTES: Tunable = Tunable::new(256 << 10, 4 << 10);
 const SCAN_BYTES: u64 = 16 << 10;
 static ZEROS: [u8; SCAN_BYTES as usize] = [0; SCAN_BYTES as usize];
 
@@ -331,7 +332,7 @@ fn fill(
         buffer.clear();
         // A write fills the rest of its last sector with zeros. So only the last chunk may end within a sector: any
         // other chunk would erase data that `source` has not read yet.
-        let end = to.min(whole_sectors(offset + COPY_BYTES));
+        let end = to.min(whole_sectors(offset + COPY_BYTES.get_u64()));
         buffer.resize((end - offset) as usize, 0);
         source(offset, &mut buffer)?;
         file.write_at(offset, &buffer).map_err(Error::io("write", path))?;

@@ -6,8 +6,11 @@
 
 use lockstep_proto::raftpb::Entry;
 
-const COMMIT_BYTES: usize = 16 << 20;
-const PAUSE_BYTES: usize = 128 << 20;
+use crate::tunable::Tunable;
+
+const COMMIT_BYTES: Tunable = Tunable::new(16 << 20, 256);
+/// Entries wait while so many times `COMMIT_BYTES` are not committed.
+const PAUSE_COMMITS: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Rewrites {
@@ -35,10 +38,10 @@ impl Rewrites {
     }
 
     pub(super) fn wants_commit(&self) -> bool {
-        self.open_bytes >= COMMIT_BYTES
+        self.open_bytes >= COMMIT_BYTES.get()
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.open_bytes + self.sealed_bytes >= PAUSE_BYTES
+        self.open_bytes + self.sealed_bytes >= PAUSE_COMMITS * COMMIT_BYTES.get()
     }
 }

@@ -10,10 +10,11 @@ use crate::member::jobs::hashes::CompactionHashes;
 use crate::member::raft::Input as Report;
 use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{HashKv, Pass, Store, View};
+use crate::tunable::Tunable;
 
 /// Entries of this size are committed without waiting for the interval, which operators can make long. It is well below
 /// the backlog at which consensus holds entries back.
-const BATCH_BYTES: usize = 16 << 20;
+const BATCH_BYTES: Tunable = Tunable::new(16 << 20, 4 << 10);
 /// What an entry costs in memory beside its data.
 const ENTRY_BYTES: usize = 128;
 
@@ -168,7 +169,7 @@ impl ApplyStage {
                 self.batch_bytes += entries.iter().map(|entry| entry.data().len() + ENTRY_BYTES).sum::<usize>();
             }
         }
-        if self.batch_bytes >= BATCH_BYTES {
+        if self.batch_bytes >= BATCH_BYTES.get() {
             self.sort(Input::Commit, &mut inputs);
         }
         let effects = self.applier.step_timed(inputs, timing);

@@ -15,6 +15,7 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use super::prepared::Prepared;
 use super::sizes::Sizes;
+use crate::tunable::Tunable;
 use crate::wal::{self, SnapshotMark, Wal};
 
 /// A request to the caller of consensus: read the entries `[low, high)` from the write-ahead log, and return them
@@ -66,10 +67,10 @@ pub(super) struct Log {
 
 /// So many bytes of entries that all followers have stay in memory. If another member begins to lead, or a connection
 /// breaks, a follower can need the newest of them again.
-const RECENT_BYTES: u64 = 256 << 10;
+const RECENT_BYTES: Tunable = Tunable::new(256 << 10, 512);
 
 /// When a chunk of [`Sizes`] has reached this size, the next entry begins a new chunk.
-const CHUNK_BYTES: u64 = 16 << 10;
+const CHUNK_BYTES: Tunable = Tunable::new(16 << 10, 256);
 
 #[derive(Default)]
 struct Fetching {
@@ -101,7 +102,7 @@ impl Log {
             cache: VecDeque::new(),
             cache_bytes: 0,
             cache_limit_bytes,
-            sizes: Sizes::new(CHUNK_BYTES),
+            sizes: Sizes::new(CHUNK_BYTES.get_u64()),
             fetching: RefCell::default(),
             prepared: Prepared::default(),
             obsolete: 0,
@@ -152,7 +153,8 @@ impl Log {
     pub(super) fn evict(&mut self, applied: u64, received: u64) {
         while let Some(oldest) = self.cache.front().filter(|e| e.index <= applied) {
             let is_needed = oldest.index > received;
-            let limit = if is_needed { self.cache_limit_bytes } else { self.cache_limit_bytes.min(RECENT_BYTES) };
+            let limit =
+                if is_needed { self.cache_limit_bytes } else { self.cache_limit_bytes.min(RECENT_BYTES.get_u64()) };
             if self.cache_bytes <= limit {
                 break;
             }
@@ -187,7 +189,7 @@ impl Log {
         self.runs.clear();
         self.cache.clear();
         self.cache_bytes = 0;
-        self.sizes = Sizes::new(CHUNK_BYTES);
+        self.sizes = Sizes::new(CHUNK_BYTES.get_u64());
     }
 
     /// Keeps a snapshot for followers, if the log still has every entry after the snapshot. Returns whether the
@@ -204,7 +206,7 @@ impl Log {
     /// chunk, in ascending order: the index of its last entry, and its size in bytes. Without this call,
     /// [`Log::step_back`] knows only the entries that were loaded into memory or appended since boot.
     pub(super) fn learn_sizes(&mut self, chunks: impl IntoIterator<Item = (u64, u64)>) {
-        self.sizes = Sizes::new(CHUNK_BYTES);
+        self.sizes = Sizes::new(CHUNK_BYTES.get_u64());
         chunks.into_iter().for_each(|(last, bytes)| self.sizes.push(last, bytes));
     }
 

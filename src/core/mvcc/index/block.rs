@@ -44,7 +44,7 @@ impl Entry {
 
 impl Block {
     pub(super) fn with_room() -> Block {
-        Block { entries: Vec::with_capacity(BLOCK_MAX), ..Block::default() }
+        Block { entries: Vec::with_capacity(BLOCK_MAX.get()), ..Block::default() }
     }
 
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
@@ -102,7 +102,7 @@ impl Block {
         let live = entries.iter().map(Entry::size).sum();
         self.live -= live;
         if at < inserted {
-            self.entries.shrink_to(BLOCK_MAX * 3 / 4);
+            self.entries.shrink_to(BLOCK_MAX.get() * 3 / 4);
         }
         self.measure();
         let mut right =

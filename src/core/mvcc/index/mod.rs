@@ -35,13 +35,14 @@ use self::sweep::{Sight, Sweeps};
 use super::key_index::{Compacted, KeyIndex, Mark};
 use super::pages::Pages;
 use super::read::Revision;
+use crate::tunable::Tunable;
 
 /// The approximate number of keys that a walk over the index visits before it releases the lock for a moment.
-pub(super) const CHUNK: usize = 1_000;
-const BLOCK_MAX: usize = 128;
+pub(super) const CHUNK: Tunable = Tunable::new(1_000, 3);
+const BLOCK_MAX: Tunable = Tunable::new(128, 6);
 /// A start leaves some room in each block, so that not every new key splits one.
-const BLOCK_BUILT: usize = 116;
-const BLOCK_MERGE: usize = 48;
+const BUILT_PERCENT: usize = 91;
+const MERGE_PERCENT: usize = 38;
 /// Comes after every change.
 const NEWEST: Revision = Revision { main: i64::MAX, sub: 0 };
 
@@ -134,7 +135,7 @@ impl Builder {
         match self.open.entries.last_mut() {
             Some(last) if *last.key == *key => last.index.restore(mark, created, version),
             _ => {
-                if self.open.entries.len() == BLOCK_BUILT {
+                if self.open.entries.len() == BLOCK_MAX.get() * BUILT_PERCENT / 100 {
                     self.close();
                 }
                 self.open.entries.push(Entry { key: key.into(), index: KeyIndex::new(mark, created, version) });
@@ -341,7 +342,7 @@ impl Index {
     /// most `budget` marks. Reads below `at` fail from the first call on.
     pub(super) fn prune(&self, at: i64, from: &[u8], budget: usize) -> PruneStep {
         let budget = budget.max(1);
-        let examine = budget.saturating_mul(8).max(BLOCK_MAX);
+        let examine = budget.saturating_mul(8).max(BLOCK_MAX.get());
         let mut dropped = Vec::new();
         let mut cursor: Box<[u8]> = from.into();
         let mut examined = 0;
@@ -349,7 +350,7 @@ impl Index {
             let mut inner = self.inner.write();
             inner.pruned = inner.pruned.max(at);
             let mut held = 0;
-            while held < CHUNK && dropped.len() < budget {
+            while held < CHUNK.get() && dropped.len() < budget {
                 let (looked, next) = inner.prune_block(&cursor, at, budget, &mut dropped);
                 held += looked;
                 match next {
@@ -396,7 +397,7 @@ impl Index {
                 if range.is_past(least) {
                     return Ok(());
                 }
-                if held >= CHUNK {
+                if held >= CHUNK.get() {
                     break Some(least.clone());
                 }
                 let start = if &**least < from { block.find(from).unwrap_or_else(|at| at) } else { 0 };
@@ -442,7 +443,7 @@ impl Blocks {
             Err(at) => {
                 block.insert(at, Entry { key: key.into(), index: KeyIndex::new(mark, mark.main, 1) });
                 self.totals.changed(block, at, Size::default(), mark.main);
-                if block.entries.len() > BLOCK_MAX {
+                if block.entries.len() > BLOCK_MAX.get() {
                     let right = block.split(at);
                     self.blocks.insert(right.entries[0].key.clone(), right);
                 }
@@ -507,13 +508,14 @@ impl Blocks {
     /// Merges a block that has few keys left into the previous block, unless that would make the previous block too
     /// full. `least` is the lower bound of the small block, and `left` is the number of its keys.
     fn merge(&mut self, least: &[u8], left: usize) {
-        if least.is_empty() || left > BLOCK_MERGE {
+        let small = BLOCK_MAX.get() * MERGE_PERCENT / 100;
+        if least.is_empty() || left > small {
             return;
         }
         let (previous, fits) = {
             let mut before = self.blocks.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(least)));
             let (key, block) = before.next_back().expect("the first block starts at the empty key");
-            (key.clone(), block.entries.len() + left <= BLOCK_MAX - BLOCK_MERGE)
+            (key.clone(), block.entries.len() + left <= BLOCK_MAX.get() - small)
         };
         if !fits && left > 0 {
             return;

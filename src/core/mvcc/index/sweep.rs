@@ -147,7 +147,7 @@ impl Index {
         let is_due = self.inner.read().sweeps.running.front().is_some_and(|oldest| oldest.first.main <= upto);
         if is_due {
             let mut inner = self.inner.write();
-            inner.sweep(CHUNK);
+            inner.sweep(CHUNK.get());
             RwLockWriteGuard::unlock_fair(inner);
         }
         is_due

@@ -8,10 +8,11 @@ use super::{Dictionary, Entry, Frame, MAGIC, Row};
 use crate::mvcc::read::{Error, Read, Revision};
 use crate::mvcc::values::Stored;
 use crate::mvcc::view::View;
+use crate::tunable::Tunable;
 
 /// The first frames are shorter, so that even a link that breaks early makes progress.
 const FIRST_FRAME_BYTES: usize = 1 << 10;
-const FRAME_BYTES: usize = 256 << 10;
+const FRAME_BYTES: Tunable = Tunable::new(256 << 10, 512);
 
 struct Frames<'a> {
     out: &'a mut dyn Write,
@@ -66,7 +67,7 @@ impl Frames<'_> {
     fn flush(&mut self) -> io::Result<()> {
         let encoded = self.frame.encode_to_vec();
         self.frame = Frame { packs: self.frame.packs, ..Frame::default() };
-        (self.bytes, self.limit_bytes) = (0, (2 * self.limit_bytes).min(FRAME_BYTES));
+        (self.bytes, self.limit_bytes) = (0, (2 * self.limit_bytes).min(FRAME_BYTES.get()));
         self.out.write_all([encoded.len() as u32, crc32fast::hash(&encoded)].map(u32::to_le_bytes).as_flattened())?;
         self.out.write_all(&encoded)
     }

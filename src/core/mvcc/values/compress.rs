@@ -6,11 +6,12 @@
 use zstd::zstd_safe::{CCtx, CDict, compress_bound};
 
 use super::dictionary::{Dictionaries, NO_DICTIONARY, UNCOMPRESSED};
+use crate::tunable::Tunable;
 
 /// The fastest level with entropy coding, which halves IDs and hashes.
 const LEVEL: i32 = 1;
 const DICTIONARY_BYTES: usize = 32 << 10;
-const FIRST_INTERVAL_BYTES: usize = 32 << 10;
+const FIRST_INTERVAL_BYTES: Tunable = Tunable::new(32 << 10, 8 << 10);
 /// A training takes about as long as compressing 20 MiB.
 const LONGEST_INTERVAL_BYTES: usize = 512 << 20;
 const LEAST_SAMPLES: usize = 16;
@@ -48,7 +49,7 @@ impl Compressor {
             dictionary: newest.and_then(|(number, newest)| Some((*number, CDict::try_create(&newest.bytes, LEVEL)?))),
             backoffs: [Backoff::default(); RESOURCES],
             samples: Vec::new(),
-            interval_bytes: FIRST_INTERVAL_BYTES,
+            interval_bytes: FIRST_INTERVAL_BYTES.get(),
             seen_bytes: 0,
         }
     }

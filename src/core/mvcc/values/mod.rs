@@ -34,13 +34,14 @@ use super::layout::StoreFile;
 use super::read::Revision;
 use super::reader::Reader;
 use super::row::{RowKey, header};
+use crate::tunable::Tunable;
 
 /// A row is packed if it has this many bytes beside its key. For less, a stub and a second read gain little.
 const LARGE_BYTES: usize = 384;
 /// Values are written in pieces of about this size.
-const WRITE_BYTES: usize = 128 << 10;
+const WRITE_BYTES: Tunable = Tunable::new(128 << 10, 4 << 10);
 /// While blocks are sparse, a commit reads about this many bytes of stubs and values to move some.
-const TIDIED_BYTES: usize = 256 << 10;
+const TIDIED_BYTES: Tunable = Tunable::new(256 << 10, 2 << 10);
 
 /// The writer of one file's values.
 pub(super) struct Values {
@@ -175,7 +176,7 @@ impl Values {
         let fits = run.end.is_none_or(|end| stub.offset + packed.len() as u64 <= end);
         assert!(fits, "{BUG}: a value ends behind its free blocks");
         run.unwritten.extend_from_slice(packed);
-        if run.unwritten.len() >= WRITE_BYTES {
+        if run.unwritten.len() >= WRITE_BYTES.get() {
             let whole = run.unwritten.len() / BLOCK_BYTES as usize * BLOCK_BYTES as usize;
             self.file.blocks.write(run.offset, run.unwritten.drain(..whole).as_slice())?;
             run.offset += whole as u64;
@@ -219,7 +220,7 @@ impl Values {
         let (mut sparse, mut bytes) = (Vec::new(), 0);
         // What is unreadable stays where it is. Those who need it report the error.
         let _ = reader.for_each_stored(std::mem::take(&mut self.tidy_from), i64::MAX, |revision, stored| {
-            if bytes >= TIDIED_BYTES {
+            if bytes >= TIDIED_BYTES.get() {
                 self.tidy_from = revision;
                 return Ok(false);
             }

@@ -8,9 +8,10 @@ use std::ops::Range;
 
 use crate::mvcc::backend::BUG;
 use crate::mvcc::blocks::BLOCK_BYTES;
+use crate::tunable::Tunable;
 
 /// So many unused bytes in used blocks are not worth moving anything.
-const TOLERATED_BYTES: u64 = 128 << 10;
+const TOLERATED_BYTES: Tunable = Tunable::new(128 << 10, 8 << 10);
 
 /// All ranges are in bytes.
 #[derive(Debug, Default)]
@@ -91,7 +92,7 @@ impl Space {
 
     /// Whether the used blocks are less than half full.
     pub(super) fn is_wasteful(&self) -> bool {
-        self.used_blocks * BLOCK_BYTES > 2 * self.filled_bytes + TOLERATED_BYTES
+        self.used_blocks * BLOCK_BYTES > 2 * self.filled_bytes + TOLERATED_BYTES.get_u64()
     }
 
     /// Whether the blocks of a value are less than three fifths full.

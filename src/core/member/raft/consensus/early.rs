@@ -18,10 +18,11 @@ use raft::eraftpb::{Entry, EntryType};
 use super::super::log::cost;
 use super::super::translate as tr;
 use super::{Consensus, Effect};
+use crate::tunable::Tunable;
 
 /// At most about this many bytes of entries are applied and not durable here. They and their changes stay in memory, so
 /// if the disk is slower than that, clients wait for it.
-const EARLY_BYTES: u64 = 16 << 20;
+const EARLY_BYTES: Tunable = Tunable::new(16 << 20, 128);
 
 /// How far the apply machine is ahead of the write-ahead log.
 pub(super) struct Early {
@@ -76,7 +77,7 @@ impl Consensus {
         }
         let mut entries = Vec::new();
         for entry in self.node.store().in_memory(early.passed + 1, committed + 1) {
-            if entry.get_entry_type() != EntryType::EntryNormal || early.bytes >= EARLY_BYTES {
+            if entry.get_entry_type() != EntryType::EntryNormal || early.bytes >= EARLY_BYTES.get_u64() {
                 break;
             }
             early.bytes += cost(entry);

@@ -49,14 +49,15 @@ use super::wrong;
 use crate::member::fair::SMALL_BYTES;
 use crate::member::nonce::Nonce;
 use crate::ports::clock::Instant;
+use crate::tunable::Tunable;
 use crate::wal::SnapshotMark;
 
 /// The maximal total size of the proposals in one message. A larger proposal is sent in a message of its own.
-const PROPOSE_BYTES: usize = 4 << 20;
+const PROPOSE_BYTES: Tunable = Tunable::new(4 << 20, 128);
 /// A forwarded proposal that this member cannot append at once is dropped after this time.
 const PASS_ON_MS: u64 = 30_000;
-const MAX_MESSAGE_BYTES: u64 = 1 << 20;
-const MAX_INFLIGHT_MESSAGES: usize = 512;
+const MAX_MESSAGE_BYTES: Tunable = Tunable::new(1 << 20, 4 << 10);
+const MAX_INFLIGHT_MESSAGES: Tunable = Tunable::new(512, 32);
 
 /// The consensus state machine of one member.
 pub struct Consensus {
@@ -150,8 +151,8 @@ impl Consensus {
             applied: recovered.applied,
             // The mutation `CommitOfOldTerm` needs messages with only one entry. With larger messages, a new
             // leader's own entry always arrives together with the older entries before it.
-            max_size_per_msg: if mutation!(CommitOfOldTerm) { 0 } else { MAX_MESSAGE_BYTES },
-            max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
+            max_size_per_msg: if mutation!(CommitOfOldTerm) { 0 } else { MAX_MESSAGE_BYTES.get_u64() },
+            max_inflight_msgs: MAX_INFLIGHT_MESSAGES.get(),
             check_quorum: config.check_quorum && !mutation!(NoCheckQuorum),
             pre_vote: config.pre_vote && !mutation!(NoPreVote),
             read_only_option: if mutation!(LeaseReads) { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe },
@@ -614,7 +615,7 @@ impl Consensus {
             let mut message = eraftpb::Message::default();
             for proposal in &self.proposals {
                 bytes += proposal.data.len();
-                if count > 0 && bytes > PROPOSE_BYTES {
+                if count > 0 && bytes > PROPOSE_BYTES.get() {
                     break;
                 }
                 count += 1;

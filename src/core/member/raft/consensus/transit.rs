@@ -13,6 +13,7 @@ use raft::{ProgressState, StateRole};
 
 use super::super::report::Report;
 use super::Consensus;
+use crate::tunable::Tunable;
 
 /// A message counts as lost after this many election time-outs, even if its bytes still arrive. Its client has long
 /// given up, and another leader may have better links.
@@ -20,7 +21,7 @@ const LONGEST_ELECTIONS: u64 = 30;
 /// The bandwidth that is assumed for a follower that does not report what it receives.
 const BYTES_PER_ELECTION: u64 = 64 << 10;
 /// A probe of this size is not repeated before the follower can have reported it, which takes `REPORT_TICKS`.
-const LARGE_PROBE_BYTES: u64 = 256 << 10;
+const LARGE_PROBE_BYTES: Tunable = Tunable::new(256 << 10, 2 << 10);
 const REPORT_TICKS: u64 = 3;
 
 /// All times are ticks since boot.
@@ -93,7 +94,7 @@ impl Consensus {
         if is_in_transit {
             progress.pause();
             raft.msgs.extract_if(queued.., |message| message.get_msg_type() == MessageType::MsgAppend).for_each(drop);
-        } else if self.bytes_missing_at(from) >= LARGE_PROBE_BYTES {
+        } else if self.bytes_missing_at(from) >= LARGE_PROBE_BYTES.get_u64() {
             self.transit.probed.insert(from, self.transit.now);
         }
     }
