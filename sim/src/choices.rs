@@ -43,8 +43,8 @@ pub enum Point {
     LeaveWatch { member: u64, number: u64 },
     /// How much later than usual the nth response on this watch stream arrives.
     Hear { stream: u64, number: u64 },
-    /// The additional delay of a lease request that one member forwards to another, or of the response. `number`
-    /// counts all these requests and responses of the run.
+    /// The additional delay of a lease request that one member forwards to another, or of the response; or the time
+    /// that a snapshot or the end of a connection takes. `number` counts all of these in the run.
     Forward { number: u64 },
     /// How long the nth operation of the run, a read, waits between receiving its view and reading from this view.
     Look { number: u64 },

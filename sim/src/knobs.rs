@@ -163,6 +163,18 @@ knobs! {
     /// The longest duration of a fault.
     fault_most_ms,
 
+    /// This many in a thousand marks set off a fault.
+    trap_permille,
+    /// From each of these times on, a run from a seed draws other faults; 0: never. `swarm --vary` sets them.
+    fork1_us,
+    fork2_us,
+    fork3_us,
+    /// Draws which steps and buffers of the members are small; 0: all are as in the server.
+    sizes_seed,
+    /// The longest time that the transfer of a snapshot may take. With 0, a snapshot is a message like any other.
+    transfer_most_ms,
+    /// The longest time until a member notices that the process of a peer has ended.
+    hangup_most_us,
     /// The seed of what a replay draws because no line says it: election timeouts, and the messages that `loss`,
     /// `duplicate` and `reorder` affect.
     replay_seed,
@@ -298,6 +310,13 @@ impl Knobs {
             strict_reconfig: 0,
             fault_every_ms: 0,
             fault_most_ms: 5_000,
+            trap_permille: 0,
+            fork1_us: 0,
+            fork2_us: 0,
+            fork3_us: 0,
+            sizes_seed: 0,
+            transfer_most_ms: 0,
+            hangup_most_us: 0,
             replay_seed: PLAIN_REPLAY_SEED,
             draw_seed: 0,
             named_checkers_only: 0,

@@ -6,6 +6,11 @@
 //! counted and shown, but may stay at zero: they need a workload, a size or a coincidence that random runs do not
 //! produce reliably. `tests/tidy.rs` checks that the two lists contain exactly the marks of the source.
 
+use std::collections::BTreeMap;
+
+/// Pairs of marks of which a run has hit the second soon after the first, each with the time of that second hit.
+pub(crate) type Pairs = BTreeMap<(&'static str, &'static str), u64>;
+
 /// Events that reports count in addition to faults. Most are operator commands or their effects. Each has a name
 /// for the report, and the mark that counts it.
 pub const OPERATIONS: &[(&str, &str)] = &[

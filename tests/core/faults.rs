@@ -94,6 +94,8 @@ fn lines_are_read() {
         "ring 1,3,5,2,4 for 2s",
         "clog 2->1 for 2s",
         "half-open 1->2,3 for 90s",
+        "disconnect 1->2 for 20ms",
+        "compact 3",
         "drop-large 1->* above 64 bytes for 3s",
         "drop-large *->2 above 1400 bytes",
         "stall 2 log for 8s",

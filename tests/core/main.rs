@@ -30,6 +30,7 @@ mod read_errors;
 mod replays;
 mod scenarios;
 mod scripts;
+mod search;
 mod simulation;
 mod stalls;
 mod stopping;

@@ -3,7 +3,8 @@
 //! Model: the process dies between two of its steps, and its memory is lost. The kind of crash decides what happens
 //! to data that the process has written but not synced:
 //!
-//! * `kill` keeps all of it, as after SIGKILL, because the page cache outlives the process;
+//! * `kill` keeps all of it, as after SIGKILL, because the page cache outlives the process. Only then do the peers
+//!   notice that their connections have ended;
 //! * `crash` loses all of it;
 //! * `crash-prefix` keeps the first few unsynced changes of each file and of each directory, and loses the later
 //!   ones, like a disk that writes in order;

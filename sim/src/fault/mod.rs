@@ -35,12 +35,14 @@ pub mod clock_drift;
 pub mod clock_jump;
 pub mod clock_offset;
 pub mod clog;
+mod compact;
 pub mod corrupt;
 pub mod crash;
 pub mod crash_all;
 pub mod crash_inside;
 mod cut_clients;
 pub mod defragment;
+mod disconnect;
 mod drop_large;
 pub mod duplicate;
 pub mod error_once;
@@ -169,6 +171,7 @@ pub const KINDS: &[Kind] = &[
     partition::RING,
     clog::KIND,
     half_open::KIND,
+    disconnect::KIND,
     drop_large::KIND,
     rules::DROP,
     rules::HOLD,
@@ -178,6 +181,7 @@ pub const KINDS: &[Kind] = &[
     pause::KIND,
     slow_start::KIND,
     defragment::KIND,
+    compact::KIND,
     force_new_cluster::KIND,
     // Faults of the clock.
     clock_offset::KIND,

@@ -53,6 +53,8 @@ pub struct Leadership {
 /// What pictures need besides the timeline.
 #[derive(Clone, Debug, Default)]
 pub struct Details {
+    /// Filled in every simulated run.
+    pub(crate) pairs: crate::marks::Pairs,
     pub(crate) health: Vec<(u64, Health)>,
     pub(crate) logs: Logs,
     /// Second arrivals of messages.

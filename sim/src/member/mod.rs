@@ -5,7 +5,7 @@
 //! [`SimMember::crash`] drops unsynced data, and [`SimMember::boot`] starts again from the disk with the same steps
 //! as a real member. The caller decides about order, delays and faults.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use lockstep_core::member::apply::{self, Response};
@@ -29,6 +29,7 @@ use lockstep_core::mvcc::{self, View};
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::ports::dice::SeededDice;
 use lockstep_core::sometimes;
+use lockstep_core::tunable::Tunable;
 use lockstep_core::wal;
 use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest, RequestHeader};
 use lockstep_proto::raftpb;
@@ -41,9 +42,13 @@ use crate::watch_driver::{StreamResponse, Watching};
 
 mod sessions;
 mod steps;
+mod transfers;
 mod turns;
 mod v2;
 mod wires;
+
+const COMPACT_REVISIONS: Tunable = Tunable::new(1_000, 4);
+const BATCH_OPERATIONS: Tunable = Tunable::new(10_000, 24);
 
 /// The configuration of the members of a simulated cluster.
 #[derive(Clone, Debug)]
@@ -211,6 +216,7 @@ pub struct SimMember {
     id: u64,
     setup: Setup,
     limits: turns::Limits,
+    has_slow_transfers: bool,
     disk: MemDisk,
     process: Option<Process>,
     events: Vec<Event>,
@@ -225,8 +231,7 @@ struct Process {
     apply: ApplyStage,
     backend: BackendStage,
     snapshots: Arc<Snapshots>,
-    /// From which revision on a peer wants rows, after a transfer to it broke off.
-    wanted_by: BTreeMap<u64, mvcc::read::Revision>,
+    transfers: transfers::Transfers,
     epoch: u64,
     nonce: Nonce,
     to_consensus: Inbox<ToConsensus>,
@@ -290,6 +295,7 @@ impl SimMember {
             setup,
             disk: MemDisk::new(),
             limits: Default::default(),
+            has_slow_transfers: false,
             process: None,
             events: Vec::new(),
             now: Instant(0),
@@ -316,6 +322,7 @@ impl SimMember {
             setup,
             disk,
             limits: Default::default(),
+            has_slow_transfers: false,
             process: None,
             events: Vec::new(),
             now: Instant(0),
@@ -365,6 +372,10 @@ impl SimMember {
         }
         booted.consensus.set_priority(self.setup.priority);
         booted.consensus.set_nonce(self.setup.nonce);
+        booted.applier.set_portions(apply::Portions {
+            compact_revisions: COMPACT_REVISIONS.get(),
+            batch_operations: BATCH_OPERATIONS.get(),
+        });
         booted.applier.set_quota(self.setup.quota_bytes);
         booted.applier.set_deferring(Some(if self.limits.sweep_keys == 0 {
             fair::SWEEP_KEYS
@@ -380,7 +391,7 @@ impl SimMember {
             apply,
             backend,
             snapshots,
-            wanted_by: BTreeMap::new(),
+            transfers: Default::default(),
             epoch,
             nonce: self.setup.nonce,
             to_consensus: Inbox::new(),

@@ -3,12 +3,8 @@
 use std::mem::discriminant;
 
 use lockstep_core::member::apply;
-use lockstep_core::member::driver::{Job, NeverFull, Output, ToApply, ToBackend, ToConsensus};
-use lockstep_core::mvcc::read::Revision;
-use lockstep_core::mvcc::transfer;
+use lockstep_core::member::driver::{Job, NeverFull, Output, ToApply, ToBackend};
 use lockstep_core::ports::clock::Instant;
-use lockstep_core::sometimes;
-use lockstep_proto::raftpb::Message;
 
 use super::{Event, Process, SimMember};
 
@@ -120,42 +116,7 @@ impl SimMember {
         });
     }
 
-    /// A snapshot begins to arrive, and breaks off after two thirds. Returns from where the next one has to send rows.
-    pub fn receive_part_of_snapshot(&mut self, message: &Message) -> Option<Revision> {
-        let snapshots = self.process.as_ref()?.snapshots.clone();
-        let (turn, body) = (snapshots.take_turn()?, message.snapshot.as_ref()?.data());
-        sometimes!("transfer of a snapshot broke off");
-        let error = turn.transfer(Box::new(message.clone()), &mut &body[..body.len() * 2 / 3]).err()?;
-        if self.disk.crashed() {
-            self.die(error.to_string());
-        }
-        snapshots.wanted()
-    }
-
-    /// The next snapshot for `to` leaves out the rows below `from`.
-    pub fn resume_snapshot(&mut self, to: u64, from: Revision) {
-        self.run(|process, _| _ = process.wanted_by.insert(to, from));
-    }
-
-    /// Receives a snapshot. It is written to the disk, in Lockstep's format, before consensus gets the message.
-    pub(super) fn receive_snapshot(&mut self, mut message: Box<Message>) {
-        let Some(process) = &mut self.process else { return };
-        let sender = message.from();
-        let body = message.snapshot.as_mut().and_then(|snapshot| snapshot.data.take()).unwrap_or_default();
-        let received = process.snapshots.take_turn().map(|turn| match body.starts_with(&transfer::MAGIC) {
-            true => turn.transfer(message, &mut &body[..]),
-            false => turn.store(message, &body, body.len() as u64, None),
-        });
-        let ok = matches!(received, Some(Ok(_)));
-        match received {
-            Some(Ok(received)) => process.to_consensus.push(ToConsensus::Snapshot(received)),
-            Some(Err(error)) if self.disk.crashed() => return self.die(error.to_string()),
-            Some(Err(_)) | None => sometimes!("received snapshot could not be taken"),
-        }
-        self.events.push(Event::SnapshotEnded { sender, ok });
-    }
-
-    fn run(&mut self, step: impl FnOnce(&mut Process, &mut Vec<Output>)) {
+    pub(super) fn run(&mut self, step: impl FnOnce(&mut Process, &mut Vec<Output>)) {
         let Some(process) = &mut self.process else { return };
         let mut out = Vec::new();
         step(process, &mut out);

@@ -2,12 +2,10 @@
 
 use lockstep_core::member::apply;
 use lockstep_core::member::driver::{Confirmed, Notice, Output, ToApply, ToBackend, ToConsensus, ToLog};
-use lockstep_core::member::raft::{Input, Proposal, SnapshotMeta};
-use lockstep_core::member::snapshot;
+use lockstep_core::member::raft::{Input, Proposal};
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader};
-use lockstep_proto::raftpb;
 use prost::Message;
 
 use super::{Event, Process, SimMember};
@@ -36,7 +34,8 @@ impl SimMember {
                 }
                 Output::Backend(message) => process.to_backend.push_back(message),
                 Output::Peers(messages) => {
-                    let sent = messages.into_iter().filter_map(|message| process.with_body(message));
+                    let sent =
+                        messages.into_iter().filter_map(|message| process.prepare(message, self.has_slow_transfers));
                     self.events.extend(sent.map(Box::new).map(Event::Send));
                 }
                 Output::Clients(notice) => {
@@ -139,24 +138,6 @@ impl Process {
                 events.push(Event::Installed(index));
             }
         }
-    }
-
-    /// Adds the snapshot's data to a `MsgSnap`. Drops the message if that snapshot is no longer kept.
-    fn with_body(&mut self, mut message: raftpb::Message) -> Option<raftpb::Message> {
-        let Some(meta) = SnapshotMeta::of(&message) else { return Some(message) };
-        let mut body = Vec::new();
-        let from = self.wanted_by.remove(&message.to()).unwrap_or_default();
-        // One snapshot of four is an etcd database, as between different releases.
-        let write = |view| match meta.index % 4 {
-            0 => snapshot::write(&view, &mut body).is_ok(),
-            _ => snapshot::write_store(&view, from, &mut body).is_ok(),
-        };
-        if !self.snapshots.view(meta.index).is_some_and(write) {
-            self.input(Input::SnapshotSent { to: message.to(), ok: false });
-            return None;
-        }
-        message.snapshot.get_or_insert_default().data = Some(body.into());
-        Some(message)
     }
 
     fn serve_reads(&mut self, ready: impl IntoIterator<Item = Confirmed>, events: &mut Vec<Event>) {

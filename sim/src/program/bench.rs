@@ -81,7 +81,7 @@ fn measure(console: &mut Console, args: &Args, jobs: usize, bare: bool) -> Resul
     let work = |seed| play_seed(&world, seed, Keep::default());
     each(args.seeds, jobs, None, work, |update| {
         if let Update::Done(seed, row) = update {
-            tally.add(seed, &row);
+            tally.add(seed, &row, &world.repro(seed));
         }
         progress.show(console.err, tally.runs, "");
         Ok(ControlFlow::Continue(()))

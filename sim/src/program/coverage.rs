@@ -7,15 +7,13 @@ use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
 use std::time::Instant;
 
-use lockstep_core::mutation;
-
 use super::options::{Seeds, WorldArgs, jobs, parse_jobs, parse_seeds};
 use super::output::Keep;
 use super::pool::{Update, each};
 use super::progress_bar::Progress;
 use super::swarm::play_seed;
 use super::tally::{Hits, Tally};
-use super::{CommandError, Console, Outcome};
+use super::{Console, Outcome};
 
 /// Each required mark must be hit by at least this many seeds.
 const LEAST_SEEDS: u64 = 5;
@@ -34,17 +32,13 @@ pub(crate) struct Args {
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     args.world.check()?;
-    if !mutation::COMPILED_IN {
-        let message = "this build has no coverage marks: `make sim-build` makes one that has";
-        return Err(CommandError::Usage(message.to_owned()));
-    }
     let begun = Instant::now();
     let mut tally = Tally::default();
     let mut progress = Progress::new(console.terminal, args.seeds.count());
     let work = |seed| play_seed(&args.world, seed, Keep::default());
     each(args.seeds, jobs(args.jobs), None, work, |update| {
         if let Update::Done(seed, row) = update {
-            tally.add(seed, &row);
+            tally.add(seed, &row, &args.world.repro(seed));
         }
         progress.show(console.err, tally.runs, "");
         Ok(ControlFlow::Continue(()))

@@ -30,6 +30,8 @@ mod shrink;
 mod swarm;
 mod sweep;
 mod tally;
+mod unreached;
+mod vary;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};

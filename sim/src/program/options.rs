@@ -19,9 +19,9 @@ use crate::world::Options;
 /// The kind of cluster that each seed simulates.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct WorldArgs {
-    /// Number of cluster members
-    #[arg(long, value_name = "COUNT", default_value = "5", value_parser = clap::value_parser!(u64).range(1..=9))]
-    pub members: u64,
+    /// Number of cluster members; each seed draws it unless given, mostly 3
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=9))]
+    pub members: Option<u64>,
     /// Simulated duration of a run, at least 30s
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_until_ms)]
     pub until: u64,
@@ -45,11 +45,15 @@ pub(crate) struct WorldArgs {
 impl WorldArgs {
     /// The knobs of a seed.
     pub(super) fn draw(&self, seed: u64) -> Knobs {
-        let mut knobs = Knobs::draw(seed, self.members, self.until, self.profile);
+        let mut knobs = Knobs::draw(seed, self.members(seed), self.until, self.profile);
         for (name, value) in &self.knobs {
             knobs.set(name, *value).expect("the parser has checked the name");
         }
         knobs
+    }
+
+    fn members(&self, seed: u64) -> u64 {
+        self.members.unwrap_or_else(|| Knobs::draw_members(seed))
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
@@ -64,7 +68,8 @@ impl WorldArgs {
 
     /// The options that determine the run of a seed, as they are written on the command line.
     pub(super) fn line(&self) -> String {
-        let mut line = format!("--members {} --until {}", self.members, print_time(self.until * 1_000));
+        let members = self.members.map_or(String::new(), |members| format!("--members {members} "));
+        let mut line = format!("{members}--until {}", print_time(self.until * 1_000));
         if self.profile != Profile::default() {
             line += &format!(" --profile {}", self.profile.name());
         }
@@ -82,7 +87,10 @@ impl WorldArgs {
 
     /// The command line that reproduces the run.
     pub(super) fn repro(&self, seed: u64) -> String {
-        format!("lockstep-sim run --seed {seed} {}", self.line())
+        format!(
+            "lockstep-sim run --seed {seed} {}",
+            WorldArgs { members: Some(self.members(seed)), ..self.clone() }.line()
+        )
     }
 }
 

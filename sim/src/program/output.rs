@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::figures;
 use crate::figures::Figures;
 use crate::knobs::Knobs;
+use crate::marks::Pairs;
 use crate::profiler;
 use crate::report::{Run, Verdict};
 use crate::runner;
@@ -101,6 +102,7 @@ pub(crate) struct Row {
     pub work: BTreeMap<String, u64>,
     pub acknowledged: u64,
     pub marks: BTreeMap<&'static str, u64>,
+    pub pairs: Pairs,
     pub verdict: Verdict,
     pub tail: String,
     /// CPU time of the thread on which the simulation ran.
@@ -139,7 +141,7 @@ pub(crate) fn play_with<T: Send>(
         let run = if bare { runner::measure_bare(script, options) } else { runner::measure(script, options) };
         let cpu = cpu_time(libc::CLOCK_THREAD_CPUTIME_ID).saturating_sub(begin);
         let inspected = inspect(&run);
-        let Run { report, figures, .. } = run;
+        let Run { report, figures, details } = run;
         let record = keep.record.map(|head| {
             let mut scenario = report.scenario;
             scenario.head = head;
@@ -159,6 +161,7 @@ pub(crate) fn play_with<T: Send>(
             work: report.work,
             acknowledged: report.acknowledged,
             marks: report.marks,
+            pairs: details.pairs,
             verdict: report.verdict,
             tail: report.trace_tail,
             cpu,

@@ -39,12 +39,12 @@ pub(crate) struct Hits {
 
 struct Group {
     failures: u64,
-    /// The failure with the fewest events in this group: its number of events, and its seed.
-    cheapest: (u64, u64),
+    /// The failure with the fewest events in this group: its number of events, its seed, and its command.
+    cheapest: (u64, u64, String),
 }
 
 impl Tally {
-    pub(super) fn add(&mut self, seed: u64, row: &Row) {
+    pub(super) fn add(&mut self, seed: u64, row: &Row, repro: &str) {
         self.runs += 1;
         self.simulated_us += row.simulated_us;
         self.events += row.events;
@@ -65,9 +65,12 @@ impl Tally {
             Verdict::Fail { .. } => {
                 self.failed += 1;
                 let signature = row.verdict.signature().unwrap_or_default();
-                let group = self.groups.entry(signature).or_insert(Group { failures: 0, cheapest: (u64::MAX, 0) });
+                let group = self
+                    .groups
+                    .entry(signature)
+                    .or_insert(Group { failures: 0, cheapest: (u64::MAX, 0, String::new()) });
                 group.failures += 1;
-                group.cheapest = group.cheapest.min((row.events, seed));
+                group.cheapest = std::mem::take(&mut group.cheapest).min((row.events, seed, repro.to_owned()));
             }
         }
     }
@@ -88,7 +91,7 @@ impl Tally {
         sorted.get(sorted.len() / 2).copied().unwrap_or(0)
     }
 
-    pub(super) fn print(&self, out: &mut dyn Write, wall: Duration, repro: &dyn Fn(u64) -> String) -> io::Result<()> {
+    pub(super) fn print(&self, out: &mut dyn Write, wall: Duration) -> io::Result<()> {
         let Tally { runs, passed, failed, unknown, .. } = self;
         writeln!(out, "seeds       {runs}: {passed} passed, {failed} failed, {unknown} unknown")?;
         if self.too_many_unknown() {
@@ -131,9 +134,15 @@ impl Tally {
         }
         for (signature, Group { failures, cheapest }) in &self.groups {
             writeln!(out, "failure     {signature}: {failures} seeds, the shortest is seed {}", cheapest.1)?;
-            writeln!(out, "            {}", repro(cheapest.1))?;
+            writeln!(out, "            {}", cheapest.2)?;
         }
         Ok(())
+    }
+
+    /// The marks that no run has hit, and for which no reason is listed.
+    pub(super) fn unexcused_marks(&self) -> Vec<&'static str> {
+        let all = crate::marks::REQUIRED.iter().chain(crate::marks::OTHERS).copied();
+        all.filter(|mark| !self.marks.contains_key(mark) && !super::unreached::is_listed(mark)).collect()
     }
 
     /// The required marks that were hit in fewer than `seeds` seeds.

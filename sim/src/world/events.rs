@@ -37,6 +37,10 @@ pub(super) enum What {
     Arrive(Box<Message>, u64),
     /// The beginning of a snapshot arrives, whose rest is lost.
     PartOfSnapshot(Box<Message>),
+    /// The time for the transfer of a snapshot is over.
+    TransferEnds(Box<Message>),
+    /// The member notices that the process of this peer has ended.
+    Hangup(u64),
     /// The sender's transport learns whether a snapshot was accepted.
     SnapshotSent {
         to: u64,
@@ -120,6 +124,12 @@ pub(super) enum What {
     Direct,
     FirstElection,
     DrawFault,
+    /// This member has hit a mark that is a trap.
+    Trap {
+        member: u64,
+    },
+    /// The run leaves the faults of its seed.
+    Fork,
     Strike(Rc<dyn Fault>),
     FaultOver(u64),
     /// A stalled disk operation of this member may complete.
@@ -144,7 +154,9 @@ impl What {
             What::Stage(Stage::Watch | Stage::Lease) | What::Beat | What::WatchTaken { .. } => Part::Watch,
             What::Hear { .. } | What::V2Hear { .. } | What::Renew { .. } => Part::Watch,
             What::LeaseCall { .. } | What::LockCall(_) => Part::Watch,
-            What::Arrive(..) | What::PartOfSnapshot(_) | What::SnapshotSent { .. } => Part::Network,
+            What::Arrive(..) | What::TransferEnds(_) | What::PartOfSnapshot(_) | What::SnapshotSent { .. } => {
+                Part::Network
+            }
             What::Ask { .. } | What::Play { .. } | What::TimeOut { .. } | What::Look { .. } => Part::Clients,
             _ => Part::Faults,
         }

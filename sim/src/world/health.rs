@@ -31,6 +31,7 @@ impl Monitor {
         let condition = match what {
             _ if wait_us < LONG_STEP_US => return,
             What::Fsync | What::Stage(Stage::Log | Stage::Apply | Stage::Backend) => Condition::Stalled,
+            What::TransferEnds(_) => Condition::Stalled,
             What::Stage(_) => Condition::Faulty,
             _ => return,
         };

@@ -9,6 +9,7 @@ use lockstep_core::member::raft::{Input, Role, Yielded};
 use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::mvcc::{Row, View};
 use lockstep_core::ports::clock::Instant;
+use lockstep_proto::raftpb::MessageType;
 
 use super::events::{Class, Happening, What};
 use super::process::{self, OPERATOR_US};
@@ -68,12 +69,26 @@ impl World {
                 } else {
                     self.site.trace.line(now_us, format_args!("{from:x}->{to:x} #{number} arrives, {kind}"));
                     drawing::draw_arrival(&mut self.site, (from, to), number);
-                    self.guards.receive(&mut self.site, id, message).or_else(|stop| self.guard_stops(id, stop))?;
+                    if self.site.knobs.transfer_most_ms > 0 && message.r#type() == MessageType::MsgSnap {
+                        transport::begin_transfer(&mut self.site, message);
+                    } else {
+                        self.guards.receive(&mut self.site, id, message).or_else(|stop| self.guard_stops(id, stop))?;
+                    }
                 }
                 // A received snapshot is written to disk immediately. If the power fails during this write, the
                 // member's events report the end of its process.
                 let member = &mut self.site.machine(id).member;
                 if member.is_up() { Vec::new() } else { member.take_events() }
+            }
+            What::TransferEnds(message) => {
+                if let Some(message) = transport::end_transfer(&mut self.site, message) {
+                    self.guards.receive(&mut self.site, id, message).or_else(|stop| self.guard_stops(id, stop))?;
+                }
+                self.site.machine(id).member.take_events()
+            }
+            What::Hangup(peer) => {
+                machine.member.input(Input::Disconnected(peer));
+                Vec::new()
             }
             What::PartOfSnapshot(message) => {
                 let (wanted, events) =

@@ -44,6 +44,7 @@ mod stalls;
 mod swarm;
 mod target;
 mod transport;
+mod traps;
 mod v2;
 mod watches;
 mod wiped;
@@ -51,8 +52,8 @@ mod wiped;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use lockstep_core::marks;
 use lockstep_core::mutation::{self, Mutation};
+use lockstep_core::{marks, tunable};
 
 use self::archive::Archives;
 use self::clients::Clients;
@@ -67,6 +68,7 @@ use self::reconfigure::Connections;
 use self::schedule::FaultSchedule;
 use self::site::{Counted, Failure, Phase, Site};
 use self::stalls::Stalls;
+use self::traps::Traps;
 use self::v2::V2Watches;
 use self::watches::Watches;
 use self::wiped::Wiped;
@@ -147,6 +149,7 @@ pub struct World {
     /// The newest revision that was shown to the checkers.
     made: i64,
     schedule: FaultSchedule,
+    traps: Traps,
     record: Vec<scenario::Event>,
     /// The times for which a [`What::Direct`] is scheduled.
     director_turns_us: BTreeSet<u64>,
@@ -242,6 +245,7 @@ impl World {
             archives: Archives::default(),
             made: 1,
             schedule: FaultSchedule::new(seed),
+            traps: Traps::default(),
             record: Vec::new(),
             director_turns_us: BTreeSet::new(),
             directed: lines.iter().any(|line| line.what.step().is_some()).then(|| lines.clone()),
@@ -273,6 +277,7 @@ impl World {
         let Some(((time_us, ..), happening)) = self.site.events.pop_first() else { return };
         (self.site.now_us, self.site.network.now_us) = (time_us, time_us);
         self.site.counted.events += 1;
+        let member = happening.member;
         self.guarded(|world| {
             world.happen(happening)?;
             for (id, event) in std::mem::take(&mut world.site.unhandled) {
@@ -280,6 +285,7 @@ impl World {
             }
             health::show_health(&mut world.site)
         });
+        self.traps.collect(&mut self.site, member);
         self.wake_director();
     }
 
@@ -294,6 +300,7 @@ impl World {
             self.site.now_us = self.site.end_us;
             self.guarded(World::check_the_end);
         }
+        self.traps.collect(&mut self.site, 0);
         let figures = self.site.director.meter.figures();
         let judged = self.site.director.judge(&figures);
         self.site.note(judged.map_err(|unmet| Failure {
@@ -325,7 +332,7 @@ impl World {
             work: self.site.counted.work,
             acknowledged: self.site.counted.acknowledged,
             notes: self.site.counted.notes,
-            marks: marks::take(),
+            marks: self.traps.hits(),
             trace_tail: self.site.trace.tail(),
             scenario: Scenario {
                 head: self.head,
@@ -340,7 +347,9 @@ impl World {
             timeline,
             verdict,
         };
-        Run { report, figures, details: self.site.director.meter.details.unwrap_or_default() }
+        let mut details = self.site.director.meter.details.unwrap_or_default();
+        details.pairs = self.traps.pairs;
+        Run { report, figures, details }
     }
 
     fn begin(&mut self, lines: Vec<scenario::Event>) {
@@ -359,7 +368,12 @@ impl World {
         operator::operator_begins(&mut self.site);
         flood::plan_flood(&mut self.site, 0);
         self.connections.poll_connections(&mut self.site);
-        if self.seed.is_some() {
+        if let Some(seed) = self.seed {
+            self.traps.draw_from(seed);
+            let Knobs { fork1_us, fork2_us, fork3_us, .. } = self.site.knobs;
+            for at_us in [fork1_us, fork2_us, fork3_us].into_iter().filter(|at_us| *at_us > 0) {
+                self.site.script(at_us, What::Fork);
+            }
             for client in 1..=self.site.knobs.clients {
                 self.clients.think(&mut self.site, client);
             }
@@ -414,6 +428,8 @@ impl World {
                 Ok(())
             }
             What::DrawFault => self.draw_fault(),
+            What::Trap { member } => self.spring_trap(member),
+            What::Fork => self.fork(),
             What::Strike(fault) => self.strike(fault),
             What::FaultOver(number) => self.fault_over(number),
             What::DiskReturns { member } => self.disk_returns(member),
@@ -426,11 +442,15 @@ impl World {
     }
 
     fn guarded(&mut self, what: impl FnOnce(&mut World) -> Result<(), Failure>) {
+        marks::count(true);
+        tunable::draw(self.site.knobs.sizes_seed);
         let outcome = catch_unwind(AssertUnwindSafe(|| what(self))).unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned())).unwrap_or_default();
             Err(Failure { checker: "panic", place: "the product panics", story: text })
         });
+        tunable::draw(0);
+        marks::count(false);
         self.site.note(outcome);
     }
 

@@ -1,11 +1,9 @@
 //! The life of a member's process: its starts, its ends, and the power cuts that are planned for it.
 
-use lockstep_core::member::raft::Input;
-
 use super::events::{Class, Happening, What};
 use super::machines::BEAT_US;
 use super::site::{Failure, Site};
-use super::{World, drawing, guard, v2};
+use super::{World, drawing, guard, transport, v2};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::disk::Loss;
@@ -19,7 +17,7 @@ const FUSE_US: u64 = 300_000;
 pub(super) const OPERATOR_US: u64 = 100_000;
 
 impl World {
-    /// The power fails now, and is back after `down_us`.
+    /// The power fails now, and is back after `down_us`. If nothing is lost, only the process was killed.
     pub fn crash(&mut self, id: u64, loss: Loss, down_us: u64) {
         self.site.say(&format!("{id:x} crashes, {}, back in {}", loss_name(loss), print_time(down_us)));
         let machine = self.site.machines.get_mut(&id).expect("a member of this world");
@@ -34,6 +32,9 @@ impl World {
             value.min(bound as u64 - 1) as usize
         });
         self.ended(id, "crash");
+        if loss == Loss::Nothing {
+            transport::hang_up(&mut self.site, id);
+        }
         self.site.start_after(id, down_us);
     }
 
@@ -42,10 +43,7 @@ impl World {
         self.site.say(&format!("{id:x} stops, back in {}", print_time(down_us)));
         self.site.machine(id).member.kill();
         self.ended(id, "stop");
-        // The others notice the end of their connections. After a power cut there is no such sign.
-        for machine in self.site.machines.values_mut() {
-            machine.member.input(Input::Disconnected(id));
-        }
+        transport::hang_up(&mut self.site, id);
         self.site.start_after(id, down_us);
     }
 
@@ -131,6 +129,7 @@ impl World {
         let machine = &self.site.machines[&id];
         let (may_fail, is_mended) = (machine.may_fail(), machine.damaged == 0);
         self.ended(id, &reason);
+        transport::hang_up(&mut self.site, id);
         if self.site.was_wiped(id) {
             self.take_out(id);
             return Ok(());

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use super::events::What;
 use super::site::{Failure, Phase, Site};
+use super::traps::TRAP_KINDS;
 use super::{World, drawing, health, operator, process, wiped};
 use crate::check::Seen;
 use crate::fault::budget::{Budget, Standing};
@@ -17,6 +18,8 @@ use crate::{scenario, timeline};
 /// The number of attempts to draw a fault. An attempt fails if the drawn kind of fault is impossible in the current
 /// state of the cluster.
 const ATTEMPTS: usize = 4;
+/// The number of attempts to draw a fault of one kind that hits a certain member.
+const AIMS: usize = 16;
 
 pub(super) struct FaultSchedule {
     random: Option<Random>,
@@ -70,20 +73,45 @@ impl World {
     }
 
     pub(super) fn draw_fault(&mut self) -> Result<(), Failure> {
+        if self.site.phase == Phase::Safety {
+            self.next_fault();
+        }
+        self.draw_among(|_| true, 0)
+    }
+
+    /// Mostly, the fault hits the member that has hit the mark.
+    pub(super) fn spring_trap(&mut self, member: u64) -> Result<(), Failure> {
+        let is_aimed = self.schedule.random.as_mut().is_some_and(|random| random.permille(750));
+        self.draw_among(|kind| TRAP_KINDS.contains(&kind), if is_aimed { member } else { 0 })
+    }
+
+    /// From now on, the time of the fork decides about the faults, too. The first one comes at once.
+    pub(super) fn fork(&mut self) -> Result<(), Failure> {
+        let seed = self.seed.unwrap_or_default() ^ self.site.now_us.rotate_left(32);
+        self.schedule.random = Some(Random::new(seed, Purpose::Process));
+        self.traps.draw_from(seed);
+        self.spring_trap(0)
+    }
+
+    /// Draws a fault of one of the run's kinds, and injects it. Unless `member` is 0, the fault hits that member.
+    fn draw_among(&mut self, is_wanted: fn(&str) -> bool, member: u64) -> Result<(), Failure> {
         if self.site.phase != Phase::Safety {
             return Ok(());
         }
-        self.next_fault();
         let kinds: Vec<_> = fault::KINDS
             .iter()
             .filter(|kind| self.site.knobs.faults.contains(kind.name))
             .chain(self.own.faults)
-            .filter(|kind| !self.options.without.contains(kind.name))
+            .filter(|kind| is_wanted(kind.name) && !self.options.without.contains(kind.name))
             .collect();
         let knobs = self.site.knobs.clone();
         let sight = sight(&self.site, &knobs);
         let Some(random) = self.schedule.random.as_mut().filter(|_| !kinds.is_empty()) else { return Ok(()) };
-        let drawn = (0..ATTEMPTS).find_map(|_| (random.pick(&kinds).draw)(random, &sight));
+        let drawn = (0..ATTEMPTS).find_map(|_| {
+            let kind = random.pick(&kinds);
+            let mut faults = (0..AIMS).map_while(|_| (kind.draw)(random, &sight));
+            faults.find(|fault| member == 0 || fault.members().contains(&member))
+        });
         let Some(fault) = drawn else { return Ok(()) };
         let standing = self.site.standing();
         if let Err(why) =

@@ -40,10 +40,23 @@ const ARCHIVE_PERMILLE: u64 = 500;
 
 /// This many in a thousand runs have a neighbour that floods, unless their backlog is small.
 const FLOOD_PERMILLE: u64 = 300;
+/// This many in a thousand runs have small steps and buffers.
+const SIZES_PERMILLE: u64 = 800;
 
 impl Knobs {
     /// The longest interval between commits of the store with which a small backlog is drawn.
     pub(crate) const SMALL_BACKLOG_COMMIT_MS: u64 = 300;
+
+    /// The size of a seed's cluster, unless the user names one.
+    pub(crate) fn draw_members(seed: u64) -> u64 {
+        match Random::new(!seed, Purpose::Knobs).below(20) {
+            0 => 1,
+            1 => 2,
+            2 => 4,
+            3..7 => 5,
+            _ => 3,
+        }
+    }
 
     pub fn draw(seed: u64, members: u64, until_ms: u64, profile: Profile) -> Knobs {
         let mut random = Random::new(seed, Purpose::Knobs);
@@ -155,6 +168,10 @@ impl Knobs {
             drawn.gate_bytes = *r.pick(&[3_000, 10_000]);
             (drawn.flood_writes, drawn.tenant_keys) = *r.pick(&[(10, 0), (20, 15), (30, 50)]);
         }
+        drawn.trap_permille = *r.pick(&[30, 60, 120]);
+        drawn.sizes_seed = if r.permille(SIZES_PERMILLE) { r.between(1, 1_000_000) } else { 0 };
+        drawn.transfer_most_ms = *r.pick(&[0, 50, 500, 2_000]);
+        drawn.hangup_most_us = *r.pick(&[0, 5_000, 500_000]);
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },

@@ -5,8 +5,9 @@ use lockstep_proto::raftpb::{Message, MessageType};
 
 use super::drawing;
 use super::events::What;
-use super::site::Site;
+use super::site::{Phase, Site};
 use crate::check::Seen;
+use crate::choices::Point;
 use crate::network::{Arrival, Fate, Released};
 use crate::notation;
 
@@ -20,7 +21,7 @@ pub(super) fn release_held(site: &mut Site) {
     }
 }
 
-pub(super) fn send(site: &mut Site, message: Box<Message>) {
+pub(super) fn send(site: &mut Site, mut message: Box<Message>) {
     let (now_us, link) = (site.now_us, (message.from(), message.to()));
     site.counted.messages += 1;
     let fate = site.network.fate(&mut site.choices, &site.knobs, &message);
@@ -53,7 +54,7 @@ pub(super) fn send(site: &mut Site, message: Box<Message>) {
         site.machine(link.0).member.input(Input::Unreachable(link.1));
     }
     if message.r#type() == MessageType::MsgSnap {
-        if copies.is_empty() && is_up {
+        if copies.is_empty() && is_up && site.machine(link.0).member.add_snapshot(&mut message) {
             site.after(0, link.1, site.boot_of(link.1), What::PartOfSnapshot(message.clone()));
         }
         let wait_us = if is_noticed { site.knobs.delay_us } else { SNAPSHOT_PATIENCE_US };
@@ -73,4 +74,53 @@ fn on_its_way(site: &mut Site, message: &Message, number: u64, arrivals: &[Arriv
             site.after(arrival.after_us, to, boot, What::Arrive(Box::new(message.clone()), number));
         }
     }
+}
+
+/// The process of this member has ended, and its peers notice the end of their connections. A power cut gives no such
+/// sign.
+pub(super) fn hang_up(site: &mut Site, id: u64) {
+    for peer in site.ids() {
+        if peer == id || !site.is_running(peer) {
+            continue;
+        }
+        match duration_us(site, site.knobs.hangup_most_us) {
+            0 => site.machine(peer).member.input(Input::Disconnected(id)),
+            late_us => site.after(late_us, peer, site.boot_of(peer), What::Hangup(id)),
+        }
+    }
+}
+
+/// A snapshot begins to arrive. Until its end, its sender keeps a view, and its receiver refuses other snapshots.
+pub(super) fn begin_transfer(site: &mut Site, message: Box<Message>) {
+    let (from, to) = (message.from(), message.to());
+    if !site.machine(to).member.begin_transfer() {
+        return site.after(site.knobs.delay_us, from, site.boot_of(from), What::SnapshotSent { to, ok: false });
+    }
+    let takes_us = duration_us(site, site.knobs.transfer_most_ms * 1_000);
+    site.after(takes_us, to, site.boot_of(to), What::TransferEnds(message));
+}
+
+/// Returns the message with its snapshot, unless the sender or the link has failed since the transfer began.
+pub(super) fn end_transfer(site: &mut Site, mut message: Box<Message>) -> Option<Box<Message>> {
+    let (from, to) = (message.from(), message.to());
+    site.machine(to).member.end_transfer();
+    let is_read = site.machine(from).member.add_snapshot(&mut message);
+    if is_read && site.network.is_open(from, to) {
+        return Some(message);
+    }
+    site.say(&format!("{from:x}->{to:x} snapshot breaks off"));
+    if is_read {
+        site.after(0, to, site.boot_of(to), What::PartOfSnapshot(message));
+    }
+    site.after(site.knobs.delay_us, from, site.boot_of(from), What::SnapshotSent { to, ok: false });
+    None
+}
+
+/// After the safety phase nothing takes longer than it must.
+fn duration_us(site: &mut Site, most_us: u64) -> u64 {
+    if most_us == 0 || site.phase != Phase::Safety {
+        return 0;
+    }
+    site.forwarded += 1;
+    site.choices.choose(Point::Forward { number: site.forwarded }, |random| random.below(most_us))
 }

@@ -96,7 +96,7 @@ pub(crate) const RESTARTS: &[&str] = &joined::<{ POWER.len() + 12 }>(
 );
 
 /// Faults by which a member is down, slow or cut off for so long that another member may be elected.
-pub(crate) const ABSENCES: &[&str] = &joined::<{ RESTARTS.len() + 16 }>(
+pub(crate) const ABSENCES: &[&str] = &joined::<{ RESTARTS.len() + 17 }>(
     RESTARTS,
     &[
         "pause",
@@ -115,6 +115,7 @@ pub(crate) const ABSENCES: &[&str] = &joined::<{ RESTARTS.len() + 16 }>(
         "ring",
         "clog",
         "half-open",
+        "disconnect",
     ],
 );
 
