@@ -28,6 +28,7 @@ use crate::history::Operation;
 use crate::report::{Report, Verdict};
 use crate::timeline::{Span, Timeline};
 use crate::words::print_time;
+use crate::{director, figures};
 
 const STYLE: &str = include_str!("explain.css");
 /// The script of the page, in three files. They are joined and wrapped in one function, which keeps their names
@@ -117,11 +118,17 @@ pub fn html(scenario_name: &str, report: &Report) -> String {
 }
 
 /// The span of virtual time that shows the failure. It contains the operations that the verdict names. If the
-/// verdict names none, it is the last second of the run; if nothing failed, it is the whole run.
+/// verdict names none, it is the last second of the run; if nothing failed, it is the whole run. If an expected
+/// figure is not met, it is the longest gap.
 pub fn focus(report: &Report) -> (u64, u64) {
     let Some(timeline) = &report.timeline else { return (0, 0) };
     if matches!(report.verdict, Verdict::Ok) {
         return (0, timeline.end_us);
+    }
+    if matches!(report.verdict, Verdict::Fail { checker: director::CHECKER, .. }) {
+        let (from, to) = gap_us(timeline);
+        let margin = if from < to { ((to - from) / 8).max(20_000) } else { timeline.end_us };
+        return (from.saturating_sub(margin), (to + margin).min(timeline.end_us));
     }
     let named: Vec<&Span> = timeline.operations.iter().filter(|span| mark(report, span).is_some()).collect();
     let ends = data::ends(timeline);
@@ -132,6 +139,13 @@ pub fn focus(report: &Report) -> (u64, u64) {
     let recent = |at_us: &u64| *at_us <= from && from - *at_us <= ELECTION_WITHIN_US;
     let from = elections(timeline).into_iter().filter(recent).max().unwrap_or(from);
     (from.saturating_sub(margin), (to + margin).min(timeline.end_us.max(to)))
+}
+
+/// Begin and end of the longest gap: of the member that an unmet expectation names, or else of the cluster.
+fn gap_us(timeline: &Timeline) -> (u64, u64) {
+    let unmet = timeline.verdict.as_ref().filter(|verdict| verdict.checker == director::CHECKER);
+    let member = unmet.and_then(|verdict| verdict.story.split('`').nth(1)?.rsplit_once(" at ")?.1.parse::<u64>().ok());
+    figures::longest_gap_us(timeline.operations.iter().filter(|span| member.is_none_or(|id| id == span.member)))
 }
 
 /// The times at which a member became leader.

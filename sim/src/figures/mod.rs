@@ -14,7 +14,7 @@ pub(crate) use self::logs::Logs;
 use crate::check::Seen;
 use crate::health::Health;
 use crate::history::Outcome;
-use crate::timeline::Arrow;
+use crate::timeline::{Arrow, Span};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -108,15 +108,13 @@ impl Meter {
             Seen::Asked { number, member, operation, .. } if operation.shows_progress() => {
                 self.open.insert(*number, now_us);
                 for count in [&mut self.all, self.members.entry(*member).or_default()] {
-                    count.served.asked += 1;
-                    count.waiting_us[usize::from(operation.is_read())].get_or_insert(now_us);
+                    count.asked(now_us, operation.is_read());
                 }
             }
             Seen::Answered { number, member, operation, outcome, .. } => {
                 let Some(sent_us) = self.open.remove(number) else { return };
-                let is_answer = matches!(outcome, Outcome::Done { .. } | Outcome::Read { .. });
                 for count in [&mut self.all, self.members.entry(*member).or_default()] {
-                    count.ended(sent_us, now_us, operation.is_read(), is_answer);
+                    count.ended(sent_us, now_us, operation.is_read(), outcome);
                 }
             }
             Seen::Renewed { lease, ttl_s: ..=0, .. } => drop(self.lost.insert(*lease)),
@@ -166,12 +164,17 @@ impl Meter {
 }
 
 impl Count {
-    fn ended(&mut self, sent_us: u64, now_us: u64, is_read: bool, is_answer: bool) {
+    fn asked(&mut self, now_us: u64, is_read: bool) {
+        self.served.asked += 1;
+        self.waiting_us[usize::from(is_read)].get_or_insert(now_us);
+    }
+
+    fn ended(&mut self, sent_us: u64, now_us: u64, is_read: bool, outcome: &Outcome) {
         let waiting_us = &mut self.waiting_us[usize::from(is_read)];
         if let Some(from_us) = waiting_us.filter(|from_us| now_us - from_us > self.served.longest_gap_us()) {
             self.served.gap_us = (from_us, now_us);
         }
-        if is_answer {
+        if matches!(outcome, Outcome::Done { .. } | Outcome::Read { .. }) {
             *waiting_us = None;
             self.served.answered += 1;
             self.latencies_us.push(now_us - sent_us);
@@ -184,6 +187,24 @@ impl Count {
         let [p50_us, p99_us, max_us] = [50, 99, 100].map(|percent| percentile(&sorted, percent));
         Served { p50_us, p99_us, max_us, ..self.served.clone() }
     }
+}
+
+/// Begin and end of the longest gap of these operations.
+pub(crate) fn longest_gap_us<'a>(operations: impl Iterator<Item = &'a Span>) -> (u64, u64) {
+    let mut events = Vec::new();
+    for span in operations.filter(|span| span.operation.shows_progress()) {
+        events.push((span.from_us, span, None));
+        events.extend(span.told_us.zip(span.outcome.as_ref()).map(|(at_us, outcome)| (at_us, span, Some(outcome))));
+    }
+    events.sort_by_key(|(at_us, ..)| *at_us);
+    let mut count = Count::default();
+    for (at_us, span, outcome) in events {
+        match outcome {
+            Some(outcome) => count.ended(span.from_us, at_us, span.operation.is_read(), outcome),
+            None => count.asked(at_us, span.operation.is_read()),
+        }
+    }
+    count.served.gap_us
 }
 
 /// The nearest-rank percentile; 0 if there are no values.

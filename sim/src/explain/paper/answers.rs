@@ -1,10 +1,10 @@
 //! The curve of answered requests, with the faults above it, and a strip for each member below.
 
 use super::canvas::{BLUE, CHARACTER, Canvas, DIM, GREEN, GRID, INK, ORANGE, RED, WHITE, WIDTH, mark_step};
-use super::seconds;
+use super::{leaderships, seconds};
 use crate::history::Outcome;
 use crate::report::Run;
-use crate::timeline::{Bar, Span};
+use crate::timeline::{Bar, Span, Timeline};
 
 const LEFT: f64 = 80.0;
 const RIGHT: f64 = WIDTH - 24.0;
@@ -33,7 +33,7 @@ pub(super) fn draw(canvas: &mut Canvas, run: &Run, top: f64) -> f64 {
     let x = |us: u64| LEFT + (RIGHT - LEFT) * (us as f64 / (bins * bin_us) as f64).min(1.0);
     let is_answered = |span: &Span| matches!(span.outcome, Some(Outcome::Done { .. } | Outcome::Read { .. }));
 
-    let top = faults(canvas, &timeline.faults, &x, top + 30.0) + 10.0;
+    let top = faults(canvas, timeline, &x, top + 30.0) + 10.0;
     let mut counts = vec![0; bins as usize];
     for at_us in spans.iter().filter(|span| is_answered(span)).filter_map(|span| span.to_us) {
         counts.get_mut((at_us / bin_us) as usize).into_iter().for_each(|count| *count += 1);
@@ -51,12 +51,11 @@ pub(super) fn draw(canvas: &mut Canvas, run: &Run, top: f64) -> f64 {
 
     let mut top = top + HEIGHT + 10.0;
     canvas.ending((LEFT - 6.0, top + 11.0), INK, "leader");
-    for (nth, leader) in run.figures.leaders.iter().enumerate() {
-        let to_us = run.figures.leaders.get(nth + 1).map_or(u64::MAX, |next| next.from_us);
-        let width = (x(to_us) - x(leader.from_us) - 1.0).max(0.0);
-        canvas.rectangle((x(leader.from_us), top), (width, ROW - 3.0), BLUE);
+    for (leader, time) in leaderships(run) {
+        let width = (x(time.end) - x(time.start) - 1.0).max(0.0);
+        canvas.rectangle((x(time.start), top), (width, ROW - 3.0), BLUE);
         if width > 2.0 * CHARACTER {
-            canvas.text((x(leader.from_us) + 3.0, top + 11.0), WHITE, &leader.member.to_string());
+            canvas.text((x(time.start) + 3.0, top + 11.0), WHITE, &leader.to_string());
         }
     }
     for member in run.figures.members.keys() {
@@ -83,13 +82,13 @@ pub(super) fn draw(canvas: &mut Canvas, run: &Run, top: f64) -> f64 {
 }
 
 /// Draws a row for each fault, and the same row for its repetitions. Returns the lower edge.
-fn faults(canvas: &mut Canvas, bars: &[Bar], x: &dyn Fn(u64) -> f64, top: f64) -> f64 {
+fn faults(canvas: &mut Canvas, timeline: &Timeline, x: &dyn Fn(u64) -> f64, top: f64) -> f64 {
     let mut firsts: Vec<&Bar> = Vec::new();
-    for bar in bars {
+    for bar in &timeline.faults {
         let row = firsts.iter().position(|first| first.text == bar.text).unwrap_or(firsts.len());
         if row < FAULTS {
             firsts.extend((row == firsts.len()).then_some(bar));
-            let width = (x(bar.to_us) - x(bar.from_us)).max(2.0);
+            let width = (x(end_us(timeline, bar)) - x(bar.from_us)).max(2.0);
             canvas.rectangle((x(bar.from_us), top + row as f64 * ROW), (width, ROW - 2.0), "#ecd0e0");
         }
     }
@@ -99,6 +98,15 @@ fn faults(canvas: &mut Canvas, bars: &[Bar], x: &dyn Fn(u64) -> f64, top: f64) -
     }
     canvas.ending((LEFT - 6.0, top + 11.0), DIM, if firsts.len() == FAULTS { "first faults" } else { "" });
     top + firsts.len() as f64 * ROW
+}
+
+/// The end of a fault. One that ends a process lasts until the next start.
+fn end_us(timeline: &Timeline, bar: &Bar) -> u64 {
+    let own = || timeline.processes.iter().filter(|process| bar.members.contains(&process.member));
+    if bar.to_us > bar.from_us || own().all(|process| process.to_us != Some(bar.from_us)) {
+        return bar.to_us;
+    }
+    own().map(|process| process.from_us).filter(|from_us| *from_us >= bar.from_us).min().unwrap_or(timeline.end_us)
 }
 
 /// The stretches of equal values: first index, index behind the last, value.

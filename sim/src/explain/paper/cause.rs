@@ -5,8 +5,9 @@
 //! 1. appends and acknowledgements at the index of an entry that the verdict names;
 //! 2. messages that arrive much later than usual, or a second time;
 //! 3. the votes of the last election;
-//! 4. messages of a member while it serves an operation that the verdict names;
-//! 5. lost messages.
+//! 4. requests for votes and pre-votes that arrive and get no answer, and rejections of such requests;
+//! 5. messages of a member while it serves an operation that the verdict names;
+//! 6. lost messages, unless their receiver is down.
 //!
 //! Of those with the same rank, link and type, only the first is drawn. Lost ones, and those for a read, count as
 //! types of their own.
@@ -14,8 +15,8 @@
 use std::collections::BTreeSet;
 
 use super::canvas::{BLUE, Canvas, DIM, GRID, INK, ORANGE, RED, WHITE};
-use super::{members, seconds};
-use crate::explain::mark;
+use super::{members, runs, seconds};
+use crate::explain::{gap_us, mark};
 use crate::report::{Run, Verdict};
 use crate::timeline::{Arrow, Span, Timeline};
 
@@ -28,6 +29,7 @@ const LABELS: f64 = 370.0;
 enum Row<'a> {
     Sent(&'a Arrow),
     Late(&'a Arrow),
+    Unanswered(&'a Arrow),
     /// An event of a member, or of the cluster, with its colour.
     Note(Option<u64>, &'static str, String),
 }
@@ -61,6 +63,10 @@ pub fn cause(run: &Run) -> String {
                 canvas.arrow(here(arrow.from), here(arrow.to), INK);
                 (INK, arrow.text.clone())
             }
+            Row::Unanswered(arrow) => {
+                canvas.arrow(here(arrow.from), here(arrow.to), RED);
+                (RED, format!("arrives, but gets no answer: {}", arrow.text))
+            }
             Row::Late(arrow) => {
                 let sent = rows.iter().position(|row| matches!(row.1, Row::Sent(sent) if sent.line == arrow.line));
                 canvas.arrow((x(arrow.from), y(sent.unwrap_or(nth))), here(arrow.to), ORANGE);
@@ -75,8 +81,13 @@ pub fn cause(run: &Run) -> String {
         canvas.ending((70.0, y(nth) + 4.0), DIM, &format!("{:.3} s", *at_us as f64 / 1e6));
         canvas.text((LABELS, y(nth) + 4.0), colour, &label);
     }
-    let legend =
-        [(INK, "message"), (ORANGE, "late or repeated"), (RED, "lost"), (BLUE, "leader or client"), (DIM, "fault")];
+    let legend = [
+        (INK, "message"),
+        (ORANGE, "late or repeated"),
+        (RED, "lost or unanswered"),
+        (BLUE, "leader or client"),
+        (DIM, "fault"),
+    ];
     canvas.legend(y(rows.len()) + 20.0, &legend);
     canvas.finish(&title, y(rows.len()) + 32.0)
 }
@@ -100,6 +111,19 @@ fn is_about_entry(arrow: &Arrow, index: u64) -> bool {
     indexes(entries).any(|named| named == index)
 }
 
+/// The trace lines of the requests for a vote or pre-vote that have arrived, and got no answer within `within_us`.
+fn unanswered_votes(timeline: &Timeline, within_us: u64) -> BTreeSet<u64> {
+    let votes = || timeline.messages.iter().filter(|arrow| arrow.kind.contains("Vote"));
+    let answers = votes().filter_map(|it| Some((it.kind.strip_suffix("Resp")?, it.to, it.from, it.sent_us)));
+    let answers: BTreeSet<_> = answers.collect();
+    let is_unanswered = |arrow: &&Arrow| {
+        let answer_at = |at_us| (arrow.kind, arrow.from, arrow.to, at_us);
+        let due_us = arrow.arrived_us.map(|at_us| at_us + within_us).filter(|due_us| *due_us <= timeline.end_us);
+        due_us.is_some_and(|due_us| answers.range(answer_at(arrow.sent_us)..answer_at(due_us)).next().is_none())
+    };
+    votes().filter(|arrow| arrow.kind.ends_with("Vote")).filter(is_unanswered).map(|arrow| arrow.line).collect()
+}
+
 fn rows<'a>(run: &'a Run, timeline: &'a Timeline) -> Vec<(u64, Row<'a>)> {
     let report = &run.report;
     let named: Vec<&Span> =
@@ -114,23 +138,31 @@ fn rows<'a>(run: &'a Run, timeline: &'a Timeline) -> Vec<(u64, Row<'a>)> {
             let appended_us = timeline.messages.iter().find(|arrow| has_entry(arrow)).map_or(to_us, |it| it.sent_us);
             (from_us.saturating_sub(3_000 * report.knobs.election_ms).min(appended_us), to_us)
         }
-        _ => (run.figures.all.gap_us.0.saturating_sub(LATE_US), run.figures.all.gap_us.1),
+        _ => {
+            let (from_us, to_us) = gap_us(timeline);
+            (from_us.saturating_sub(LATE_US), to_us)
+        }
     };
     let is_inside = |at_us: u64| (from_us..=to_us).contains(&at_us);
     let leaders: Vec<_> = run.figures.leaders.iter().skip(1).filter(|leader| is_inside(leader.from_us)).collect();
     let term = leaders.last().map(|leader| format!("Term:{}", leader.term));
+    let election_us = 1_000 * report.knobs.election_ms;
+    let unanswered = unanswered_votes(timeline, election_us);
     let rank = |arrow: &Arrow| {
         let is_vote = arrow.kind.starts_with("MsgVote") && arrow.text.split(' ').nth(2) == term.as_deref();
         let serves = |span: &&Span| {
             [arrow.from, arrow.to].contains(&span.member) && (span.from_us..end_us(span)).contains(&arrow.sent_us)
         };
         let is_lost = arrow.arrived_us.is_none();
-        let rules = [has_entry(arrow), is_late(run, arrow), is_vote, named.iter().any(serves), is_lost];
+        let is_denied =
+            unanswered.contains(&arrow.line) || arrow.kind.ends_with("VoteResp") && arrow.text.contains("Rejected");
+        let rules = [has_entry(arrow), is_late(run, arrow), is_vote, is_denied, named.iter().any(serves), is_lost];
         let is_in_flight = is_lost && arrow.sent_us + report.knobs.delay_us >= timeline.end_us;
         rules.iter().position(|applies| *applies && !is_in_flight)
     };
     let arrows = timeline.messages.iter().chain(&run.details.copies);
     let arrows = arrows.filter(|arrow| is_inside(arrow.arrived_us.unwrap_or(arrow.sent_us)));
+    let arrows = arrows.filter(|arrow| runs(timeline, arrow.to, arrow.arrived_us.unwrap_or(arrow.sent_us)));
     let mut ranked: Vec<(usize, &Arrow)> = arrows.filter_map(|arrow| Some((rank(arrow)?, arrow))).collect();
     let mut known = BTreeSet::new();
     let kind = |arrow: &Arrow| (arrow.kind, arrow.arrived_us.is_none(), arrow.text.contains(" Ctx:"));
@@ -138,14 +170,15 @@ fn rows<'a>(run: &'a Run, timeline: &'a Timeline) -> Vec<(u64, Row<'a>)> {
     ranked.sort_by_key(|(rank, _)| *rank);
 
     let mut rows = Vec::new();
-    let faults = timeline.faults.iter().filter(|bar| bar.from_us <= to_us && bar.to_us >= from_us);
+    let faults = timeline.faults.iter().filter(|bar| bar.from_us <= to_us && bar.to_us + election_us >= from_us);
     rows.extend(faults.take(NOTES).map(|bar| (bar.from_us, Row::Note(None, DIM, bar.text.clone()))));
     for leader in leaders.iter().rev().take(NOTES) {
         let text = format!("{} leads term {}", leader.member, leader.term);
         rows.push((leader.from_us, Row::Note(Some(leader.member), BLUE, text)));
     }
     for (_, arrow) in ranked.into_iter().take(MESSAGES) {
-        rows.push((arrow.sent_us, Row::Sent(arrow)));
+        let is_unanswered = unanswered.contains(&arrow.line) && !is_late(run, arrow);
+        rows.push((arrow.sent_us, if is_unanswered { Row::Unanswered(arrow) } else { Row::Sent(arrow) }));
         rows.extend(arrow.arrived_us.filter(|_| is_late(run, arrow)).map(|at_us| (at_us, Row::Late(arrow))));
     }
     for span in named {
