@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use lockstep_proto::etcdserverpb::DefragmentRequest;
 use lockstep_sim::fault::Fault;
+use lockstep_sim::fault::knob::MemberKnob;
 use lockstep_sim::history::Operation;
 use lockstep_sim::knobs::Knobs;
 use lockstep_sim::network::Impairment;
@@ -39,6 +40,7 @@ enum Action {
     },
     MoveLeader,
     Defragment,
+    Knob(MemberKnob),
 }
 
 /// Refuses a scenario with a line that cannot be played. Returns whether it has faults of disks.
@@ -86,6 +88,11 @@ impl Action {
     fn of(fault: &dyn Fault, ids: &[u64]) -> Result<Action, &'static str> {
         if let Some(impairments) = fault.impairments(ids) {
             return Ok(Action::Network(impairments));
+        }
+        match fault.member_knob() {
+            Some(knob) if KNOBS.split(' ').any(|known| known == knob.name) => return Ok(Action::Knob(knob.clone())),
+            Some(_) => return Err("real members can differ in election_ms and pre_vote"),
+            None => {}
         }
         let time = |word: &str| parse_time_us(word).expect("a fault prints times");
         let id = |word: &str| word.parse().expect("a fault prints numbers");
@@ -174,6 +181,7 @@ async fn carry_out(lab: &Rc<Lab>, fault: &dyn Fault) -> Result<(), String> {
             members().for_each(|member| member.disk.speed_up(slowness));
         }
         Action::Change { change, member, by } => lab.change(change, member, by).await?,
+        Action::Knob(knob) => lab.set_knob(&knob),
         Action::MoveLeader => {
             let leader = lab.record().director.meter.leader();
             lab.move_leader(leader, named[0]).await?;

@@ -14,7 +14,9 @@ use lockstep_proto::etcdserverpb::{
     MoveLeaderRequest, StatusRequest, StatusResponse,
 };
 use lockstep_sim::check::Seen;
+use lockstep_sim::fault::knob::MemberKnob;
 use lockstep_sim::health::{Condition, Health, LinkState};
+use lockstep_sim::knobs::Knobs;
 use tokio::net::{TcpListener, TcpSocket};
 
 use crate::disk::Disk;
@@ -28,6 +30,8 @@ pub(crate) struct Member {
     /// The id that the cluster has given it.
     id: Cell<u64>,
     pub place: Cell<Place>,
+    /// For the flags of its next start.
+    knobs: RefCell<Knobs>,
     pub client_url: String,
     /// Where the member listens for peers.
     pub peer_url: String,
@@ -68,7 +72,8 @@ pub(crate) enum Change {
 }
 
 impl Member {
-    pub(crate) fn new(number: u64, is_spare: bool, is_tls: bool) -> io::Result<Member> {
+    pub(crate) fn new(number: u64, knobs: &Knobs, is_tls: bool) -> io::Result<Member> {
+        let is_spare = number > knobs.members;
         let scheme = if is_tls { "https" } else { "http" };
         let reserve = || port::reserve().map(|(address, socket)| (format!("{scheme}://{address}"), socket));
         let ((client_url, client), (peer_url, peer), (relay_url, relay)) = (reserve()?, reserve()?, reserve()?);
@@ -76,6 +81,7 @@ impl Member {
             number,
             id: Cell::new(0),
             place: Cell::new(if is_spare { Place::Spare } else { Place::Voter }),
+            knobs: RefCell::new(knobs.clone()),
             client_url,
             peer_url,
             relay_url,
@@ -114,6 +120,10 @@ impl Lab {
 
     pub(crate) fn program(&self, number: u64) -> &PathBuf {
         &self.setup.servers[(number as usize - 1) % self.setup.servers.len()]
+    }
+
+    pub(crate) fn set_knob(&self, knob: &MemberKnob) {
+        knob.members.iter().for_each(|number| knob.set(&mut self.member(*number).knobs.borrow_mut()));
     }
 
     pub(crate) fn log_path(&self, number: u64) -> PathBuf {
@@ -184,8 +194,8 @@ impl Lab {
             format!("--initial-cluster={}", cluster.join(",")),
             format!("--initial-cluster-state={}", if *number > self.knobs.members { "existing" } else { "new" }),
             format!("--heartbeat-interval={}", self.knobs.heartbeat_ms),
-            format!("--election-timeout={}", self.knobs.election_ms),
-            format!("--pre-vote={}", self.knobs.pre_vote > 0),
+            format!("--election-timeout={}", member.knobs.borrow().election_ms),
+            format!("--pre-vote={}", member.knobs.borrow().pre_vote > 0),
             format!("--strict-reconfig-check={}", self.knobs.strict_reconfig > 0),
             "--bcrypt-cost=4".to_owned(),
         ]);

@@ -15,7 +15,7 @@ use lockstep_sim::knobs::Knobs;
 use lockstep_sim::ops::OpAnswer;
 use lockstep_sim::program::{Artifacts, Progress};
 use lockstep_sim::report::{Report, Run, Verdict};
-use lockstep_sim::scenario::Scenario;
+use lockstep_sim::scenario::{Scenario, What};
 use lockstep_sim::timeline;
 use tempfile::TempDir;
 use tokio::sync::mpsc::UnboundedSender;
@@ -56,6 +56,7 @@ pub(crate) struct Lab {
     pub keepers: RefCell<BTreeMap<i64, JoinHandle<()>>>,
     pub watchers: RefCell<BTreeMap<u64, UnboundedSender<watch::Command>>>,
     record: RefCell<Record>,
+    patience: Duration,
 }
 
 pub(crate) struct Played {
@@ -74,7 +75,15 @@ pub(crate) fn play(scenario: &Scenario, setup: &Setup, shows_progress: bool) -> 
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
     let _inside = runtime.enter();
-    let lab = Rc::new(Lab::new(scenario.knobs.clone(), setup.clone(), folder.path(), slows_disks)?);
+    let lab = Rc::new(Lab::new(scenario, setup.clone(), folder.path(), slows_disks)?);
+    // Real members start before the time 0, so the knobs of their first start cannot wait for the director.
+    for event in scenario.events.iter().filter(|event| event.at_us == 0) {
+        if let What::Fault(fault) = &event.what
+            && let Some(knob) = fault.member_knob()
+        {
+            lab.set_knob(knob);
+        }
+    }
     let (programs, ends) = LocalSet::new().block_on(&runtime, async {
         let programs = lab.supervised(lab.start_cluster()).await??;
         let ends = lab.supervised(async {
@@ -97,8 +106,9 @@ pub(crate) fn play(scenario: &Scenario, setup: &Setup, shows_progress: bool) -> 
 }
 
 impl Lab {
-    fn new(knobs: Knobs, setup: Setup, folder: &Path, slows_disks: bool) -> Result<Lab, String> {
-        let members = (1..=knobs.machines()).map(|number| Member::new(number, number > knobs.members, setup.tls));
+    fn new(scenario: &Scenario, setup: Setup, folder: &Path, slows_disks: bool) -> Result<Lab, String> {
+        let knobs = scenario.knobs.clone();
+        let members = (1..=knobs.machines()).map(|number| Member::new(number, &knobs, setup.tls));
         let members =
             members.collect::<Result<_, _>>().map_err(|error| format!("cannot bind a port of 127.0.0.1: {error}"))?;
         let tls = setup.tls.then(|| Tls::make(folder)).transpose()?;
@@ -113,6 +123,7 @@ impl Lab {
         Ok(Lab {
             wire: Wire::new(knobs.scenario_seed()),
             record: RefCell::new(Record::new(&knobs)),
+            patience: PATIENCE + Duration::from_millis(10 * scenario.loosest_knobs().election_ms),
             folder: folder.to_owned(),
             has_users: Cell::new(false),
             has_changes: Cell::new(false),
@@ -147,7 +158,7 @@ impl Lab {
     }
 
     async fn patiently<T>(&self, mut attempt: impl AsyncFnMut() -> Result<T, String>) -> Result<T, String> {
-        let (began, limit) = (Instant::now(), PATIENCE + Duration::from_millis(10 * self.knobs.election_ms));
+        let (began, limit) = (Instant::now(), self.patience);
         loop {
             match attempt().await {
                 Err(_) if began.elapsed() < limit => sleep(POLL).await,

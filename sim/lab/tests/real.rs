@@ -83,6 +83,13 @@ fn a_mixed_cluster_replaces_an_isolated_leader() {
 }
 
 #[test]
+fn one_member_campaigns_without_pre_vote() {
+    let lines = "members 3; until 10s; knob pre_vote 0 at 3; load put every 100ms; 1s isolate 3 for 9s; \
+                 expect elections above 2";
+    Bench::new(lines).check(&[lockstepd()], "file", 0, "verdict     ok");
+}
+
+#[test]
 fn each_fault_of_a_process_stops_its_answers() {
     for fault in ["stall 1 log", "pause 1", "kill 1", "cut-clients 1"] {
         let lines = format!("members 1; until 4s; load put every 50ms; 0.5s {fault} for 3s; expect gap above 1.5s");

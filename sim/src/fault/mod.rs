@@ -50,6 +50,8 @@ pub mod force_new_cluster;
 pub mod fsync_error;
 pub mod full;
 pub mod half_open;
+#[doc(hidden)]
+pub mod knob;
 pub mod latency;
 pub mod left_out;
 pub mod links;
@@ -104,6 +106,12 @@ pub trait Fault: fmt::Display + fmt::Debug {
         None
     }
 
+    /// `Some` if this line sets a knob for some members.
+    #[doc(hidden)]
+    fn member_knob(&self) -> Option<&knob::MemberKnob> {
+        None
+    }
+
     /// Injects the fault, without any random decision. `Err` says why the fault had no effect, for example because
     /// the member is down. Such a fault appears in the trace, but is not counted.
     fn strike(&self, world: &mut World) -> Result<(), String> {
@@ -155,7 +163,7 @@ pub struct Kind {
 }
 
 /// Further kinds of fault, which no seed draws.
-pub const WRITTEN: &[Kind] = &[bandwidth::KIND, cut_clients::KIND];
+pub const WRITTEN: &[Kind] = &[bandwidth::KIND, cut_clients::KIND, knob::KIND];
 
 /// The kinds of fault, in the order in which reports and error messages list them.
 pub const KINDS: &[Kind] = &[

@@ -3,6 +3,7 @@
 use super::bucket::Trouble;
 use super::change::Change;
 use crate::disk::Loss;
+use crate::knobs::Knobs;
 use crate::machine::{Files, Machine};
 use crate::network::Network;
 
@@ -10,6 +11,7 @@ use crate::network::Network;
 /// names say what each does.
 pub trait Target {
     fn now_us(&self) -> u64;
+    fn knobs(&self) -> &Knobs;
     fn ids(&self) -> Vec<u64>;
     fn leaders(&self) -> Vec<u64>;
     fn is_up(&self, id: u64) -> bool;

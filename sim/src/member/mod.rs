@@ -310,6 +310,11 @@ impl SimMember {
         &self.setup
     }
 
+    /// A change takes effect at the next boot.
+    pub(crate) fn setup_mut(&mut self) -> &mut Setup {
+        &mut self.setup
+    }
+
     /// Copies the member as a power failure would leave it. The copy starts with `--force-new-cluster`.
     pub fn forced_copy(&self) -> SimMember {
         let raft = boot::RaftConfig { dice: Arc::new(SeededDice::new(1)), ..self.setup.raft.clone() };

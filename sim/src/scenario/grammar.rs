@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::{LONGEST_MS, What, check_member, clip, longest};
+use super::{LONGEST_MS, What, check_knob, check_member, clip, longest};
 use crate::director::Step;
 use crate::fault::{self, Fault};
 use crate::history::Operation;
@@ -57,6 +57,7 @@ impl Grammar {
         }
         let fault = (kind.parse)(&mut words)?;
         words.end()?;
+        fault.member_knob().map_or(Ok(()), |knob| check_knob(knob.name, knob.value))?;
         fault.members().into_iter().try_for_each(|member| check_member(member, self.machines))?;
         Ok(Rc::from(fault))
     }

@@ -8,6 +8,7 @@
 //! expect fail durability: acknowledged write lost
 //! trace 5feceb66...                        the trace hash, if the scenario was recorded
 //! knob delay_us 2000                       a knob whose value differs from Knobs::plain
+//! knob pre_vote 0 at 3                     a knob of some members, with or without a time (crate::fault::knob)
 //!
 //! 1.2s    client 1 at 2 put k 1.1          time, client, member, operation (crate::history)
 //! 1.25s   crash 2 for 500ms                time, fault (crate::fault)
@@ -21,6 +22,7 @@
 //! scenario, or with an error that names the line.
 
 mod grammar;
+mod member_knobs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -152,6 +154,7 @@ impl Scenario {
 
     fn complete(&mut self) -> Result<(), String> {
         self.knobs.check()?;
+        self.check_member_knobs()?;
         let (end_us, has_load) = (self.knobs.safety_ms * 1_000, self.has_load());
         let is_late = |event: &&Event| match event.what.step() {
             Some(_) => event.at_us > end_us,
@@ -167,7 +170,7 @@ impl Scenario {
         if !self.has_load() {
             return Ok(());
         }
-        self.knobs.rest_ms = self.knobs.rest_ms.max(10 * self.knobs.election_ms);
+        self.knobs.rest_ms = self.knobs.rest_ms.max(10 * self.loosest_knobs().election_ms);
         let Knobs { safety_ms, core_ms, .. } = self.knobs;
         let requests = self.events.iter().filter_map(|event| {
             let within_us = ((safety_ms + core_ms) * 1_000).saturating_sub(event.at_us);
@@ -255,7 +258,7 @@ pub fn parse_fault(line: &str, machines: u64) -> Result<Rc<dyn Fault>, String> {
 #[derive(Default)]
 struct Reader {
     own: Kinds,
-    /// Lines for the director that have no time, with their numbers. They may stand among the settings.
+    /// Events that need no time and have none, with their line numbers. They may stand among the settings.
     untimed: Vec<(usize, String)>,
     head: Vec<String>,
     /// Whether a line other than a comment has been read.
@@ -367,6 +370,9 @@ impl Reader {
             return Err(format!("{:?} is too late: no run takes more than {}", clip(time), longest()));
         }
         let what = Grammar { machines: scenario.knobs.machines(), clients: scenario.knobs.clients, own }.line(rest)?;
+        if at_us == 0 && what.step().is_some() && rest.trim_start().starts_with("knob") {
+            return Err("members have no roles before their first start: name them by number".into());
+        }
         scenario.events.push(Event { at_us, what });
         Ok(())
     }
@@ -425,6 +431,7 @@ fn is_untimed(line: &str) -> bool {
     let mut words = Words::new(line);
     match words.try_word() {
         Some("expect") => matches!(words.try_word(), Some("gap" | "p99" | "answered" | "elections")),
+        Some("knob") => line.split_ascii_whitespace().nth(3) == Some("at"),
         first => matches!(first, Some("load" | "when" | "after")),
     }
 }

@@ -79,7 +79,7 @@ fn restrict(scenario: &mut Scenario, stay: &[u64], keep_operations: bool) {
 }
 
 /// Renumbers the members in the line of a fault: in links like `1->2`, in the word after the fault's name, and in
-/// the words after `but`, `with` and `by`. Returns `None` if a list of members in the line would become empty.
+/// the words after `at`, `but`, `with` and `by`. Returns `None` if a list of members in the line would become empty.
 fn rename(line: &str, places: &Places) -> Option<String> {
     let words: Vec<&str> = line.split_ascii_whitespace().collect();
     let rename_word = |(at, word): (usize, &&str)| {
@@ -90,7 +90,7 @@ fn rename(line: &str, places: &Places) -> Option<String> {
         let names_members = match at {
             0 => false,
             1 => true,
-            _ => matches!(words[at - 1], "but" | "with") || words[at - 1] == "by" && words[0] != "corrupt",
+            _ => matches!(words[at - 1], "at" | "but" | "with") || words[at - 1] == "by" && words[0] != "corrupt",
         };
         if !names_members {
             return Some((*word).to_owned());

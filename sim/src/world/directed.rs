@@ -30,7 +30,7 @@ impl World {
 /// Lets the first election timeout of member 1 pass at once. So a load measures the faults of its scenario, and
 /// not the start of the cluster.
 pub(super) fn hasten_first_election(site: &mut Site) {
-    for _ in 0..site.knobs.election_ticks() {
+    for _ in 0..site.machine(1).member.setup().raft.election_ticks {
         site.machine(1).member.input(Input::Tick);
     }
     site.wake(1);

@@ -179,6 +179,7 @@ impl World {
         };
         let dice = ElectionDice::with_replay_seed(timeouts, knobs.scenario_seed());
         let has_load = scenario.as_ref().is_some_and(Scenario::has_load);
+        let loosest = scenario.as_ref().map_or_else(|| knobs.clone(), Scenario::loosest_knobs);
         let machine = |id| (id, Machine::new(id, &knobs, &dice));
         let machines = (1..=knobs.machines()).map(machine).collect();
         let (mutation, expect, head, lines) = match scenario {
@@ -188,11 +189,11 @@ impl World {
         // The marks and the mutation are thread-local. Marks of an earlier run on this thread are dropped.
         marks::take();
         mutation::set(mutation);
-        let mut checkers = check::all(&knobs);
+        let mut checkers = check::all(&loosest);
         if let Some(mutation) = mutation.filter(|_| knobs.named_checkers_only > 0) {
             checkers.retain(|checker| mutation.checkers().contains(&checker.name()));
         }
-        if knobs.pre_vote == 0 || knobs.check_quorum == 0 {
+        if loosest.pre_vote == 0 || loosest.check_quorum == 0 {
             // Raft needs both for the bound of that checker. The figures show what their lack costs.
             checkers.retain(|checker| checker.name() != "availability");
         }

@@ -83,6 +83,10 @@ impl World {
 }
 
 impl Target for World {
+    fn knobs(&self) -> &Knobs {
+        &self.site.knobs
+    }
+
     fn now_us(&self) -> u64 {
         self.site.now_us
     }
