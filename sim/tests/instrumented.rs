@@ -70,6 +70,28 @@ fn mutants_are_found() {
 }
 
 #[test]
+fn the_mutants_of_the_gallery_fail_as_its_page_says() {
+    let Some(sim) = Sim::find() else { return };
+    std::os::unix::fs::symlink(fs::canonicalize("../docs/gallery").unwrap(), sim.dir.path().join("gallery")).unwrap();
+    let (is_success, output) = sim.run("gallery gallery --check");
+    assert!(is_success && output.lines().count() >= 8, "{output}");
+}
+
+#[test]
+fn a_gallery_keeps_other_rows_and_objects_to_a_mutant_that_passes() {
+    let Some(sim) = Sim::find() else { return };
+    let page = sim.dir.path().join("README.md");
+    for (file, head) in [("a.scenario", "Mutant: `lease-reads`"), ("b.scenario", "Calm")] {
+        fs::write(sim.dir.path().join(file), format!("# {head}\nmembers 1\nuntil 2s\nload put every 1s")).unwrap();
+    }
+    assert!(!sim.run("gallery .").0 && !sim.run("gallery . --check").0);
+    let text = format!("Introduction\n{}| etcd | 1.0 | 99 | 0 | ok |\n", fs::read_to_string(&page).unwrap());
+    fs::write(&page, &text).unwrap();
+    assert!(sim.run("gallery . --only b").0);
+    assert_eq!((text.matches("| simulator").count(), fs::read_to_string(&page).unwrap()), (3, text));
+}
+
+#[test]
 fn scenarios_fail_with_the_bugs_that_they_are_about() {
     let Some(sim) = Sim::find() else { return };
     for (scenario, mutation, checker) in [

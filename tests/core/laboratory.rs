@@ -1,6 +1,6 @@
 //! Loads, roles, conditions and expectations in scenarios, with their figures, pictures and exports.
 
-use lockstep_sim::explain::paper;
+use lockstep_sim::explain::{focus, paper};
 use lockstep_sim::export;
 use lockstep_sim::program::main_with;
 use lockstep_sim::report::{Run, Verdict};
@@ -25,6 +25,10 @@ const PASSING: &[&str] = &[
     "knob election_ms 4000; load put every 100ms; 1s crash 1 for 9s; expect gap above 3.5s",
     "knob heartbeat_ms 10; knob election_ms 100; load put every 20ms; 1s crash 1 for 9s; expect gap below 600ms",
     "knob pre_vote 0; load put every 100ms; 1s isolate 3 for 7s; expect elections above 2",
+    "knob pre_vote 0 at 3; load put every 100ms; 1s isolate 3 for 7s; expect elections above 2",
+    "knob pre_vote 0 at 2; 1s knob pre_vote 0 at 3; load put every 100ms; 2s isolate 3 for 7s; expect elections below 1",
+    "1s knob pre_vote 0 at follower2; 1.5s restart 3 for 100ms; load put every 100ms; 2s isolate 3 for 7s; expect elections above 2",
+    "knob election_ms 4000 at 2,3; load put every 100ms; 1s isolate 1 for 9s; expect gap above 3.5s",
     "load kubernetes every 20ms failover; 1s kill leader for 1s; 5s isolate follower for 2s; expect answered above 80%",
 ];
 
@@ -47,6 +51,11 @@ const REFUSED: &[(&str, &str)] = &[
     ("load put every 1s at followers bytes x", "\"x\" is not a number"),
     ("1s add 4 by 1", "need `knob spares`"),
     ("1s kill 1 for 1s #now", "a comment needs a blank"),
+    ("knob election_ms 100 at 2", "`knob election_ms 100 at 2`: election_ms (100) must be at least"),
+    ("knob clients 2 at 1", "members cannot differ in \"clients\", only in: election_ms"),
+    ("knob pre_vote 2 at 1", "line 3: pre_vote is from 0 to 1"),
+    ("knob pre_vote 0 at 4", "4 is not from 1 to 3"),
+    ("knob pre_vote 0 at leader", "no roles before their first start"),
     ("knob election_ms 100", "must be at least 5 times heartbeat_ms"),
 ];
 
@@ -143,6 +152,22 @@ fn pictures_and_exports_show_the_run_and_keep_text_as_text() {
         assert!(text.contains(part), "{part} is not in {text:.9000}");
         assert!(!text.starts_with("<svg") || !text.contains("<\\\">"), "{text}");
     }
+}
+
+#[test]
+fn pictures_show_a_late_outage_with_its_cause() {
+    // Member 3 ignores pre-votes as long as its long timeout lets it believe in the dead leader.
+    let lines = "knob election_ms 4000 at 3; load put every 100ms; expect gap below 3s; \
+                 0.5s flap 2|3 down 200ms up 200ms for 3s; 5s crash 1 for 5s";
+    let run = play(parse(lines).unwrap());
+    let (reach, cause) = (paper::reach(&run), paper::cause(&run));
+    assert!(reach.contains(">5.00 s to "), "{reach}");
+    assert!(cause.contains("no answer: 2-&gt;3 MsgPreVote") && !cause.contains("lost: 2-&gt;1"), "{cause}");
+    let (from_us, to_us) = run.figures.all.gap_us;
+    assert_eq!(focus(&run.report), (from_us - (to_us - from_us) / 8, to_us + (to_us - from_us) / 8));
+
+    let reach = paper::reach(&play(parse("load put every 100ms; 1s move-leader 2").unwrap()));
+    assert!(reach.contains("0.00 s to 20.00 s"), "a transfer takes no member down: {reach}");
 }
 
 proptest! {

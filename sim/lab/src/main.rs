@@ -64,6 +64,12 @@ struct Args {
     /// Play each scenario of this folder on the simulator and on each server, and write README.md there
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["pictures", "export", "knobs", "save", "json", "csv"])]
     gallery: Option<PathBuf>,
+    /// With --gallery: play only these scenarios, and keep the rows of the others
+    #[arg(long, value_name = "NAME,NAME", value_delimiter = ',', conflicts_with_all = ["file", "seeds"])]
+    only: Vec<String>,
+    /// With --gallery: an etcd that must fail the scenarios whose head says `Old etcd:`
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["file", "seeds"])]
+    old_server: Option<PathBuf>,
     /// Number of clusters that run side by side
     #[arg(long, value_name = "COUNT", default_value = "1", value_parser = clap::value_parser!(u8).range(1..=32))]
     jobs: u8,
@@ -117,7 +123,7 @@ fn run(args: &Args) -> Result<bool, String> {
     match (&args.file, args.seeds, &args.gallery) {
         (Some(file), ..) => play_file(args, file),
         (_, Some(seeds), _) => chaos::run(args, seeds),
-        (.., folder) => gallery::write(args, folder.as_deref().expect("clap requires one of the three")).map(|()| true),
+        (.., folder) => gallery::write(args, folder.as_deref().expect("clap requires one of the three")),
     }
 }
 

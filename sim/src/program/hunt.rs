@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lockstep_core::mutation::Mutation;
 
-use super::mutants::guided_knobs;
+use super::mutants::{guided, scripted};
 use super::options::{Seeds, check_compiled_in, jobs, parse_budget, parse_jobs, parse_mutation};
 use super::output::{Keep, Source, play};
 use super::pool::{InOrder, Update, each};
@@ -20,19 +20,17 @@ use crate::report::Verdict;
 use crate::world::Options;
 
 const UNTIL_MS: u64 = 40_000;
-/// The mutants of the track record of etcd's robustness tests, and of the bugs in its releases of 2026.
-const OF_ETCD: &str = "consistent-index-apart,ack-before-fsync,defragmented-index-stale,progress-ahead,watch-goes-back,\
-    txn-event-twice,slow-stream-loses-events,revision-of-rows-alone,compaction-loses-events,installed-before-log,\
-    compaction-by-member,future-watch-begins-now,stock-read-index,received-name-not-synced,appends-reversed,\
-    store-replaced-in-place,forced-log-cut,watch-end-rewritten";
+const GUIDED: &str = "This search was **guided**: each bug ran with a cluster size, settings, faults and checkers \
+                      that were chosen for it.";
+const UNGUIDED: &str = "This search was **not guided**: the seeds drew all settings and faults. But the simulator was \
+                        written with these bugs known.";
 /// The time of a start that has reached its limit.
 const NOT_FOUND: u64 = u64::MAX;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
-    /// The deliberate bugs; etcd's historic ones unless given
+    /// The deliberate bugs; unless given, those that bear the number of an etcd bug
     #[arg(long, value_name = "NAME,NAME", value_delimiter = ',', value_parser = parse_mutation)]
-    #[arg(default_value = OF_ETCD, hide_default_value = true)]
     id: Vec<Mutation>,
     /// Number of searches for each bug
     #[arg(long, value_name = "COUNT", default_value = "20")]
@@ -48,8 +46,12 @@ pub(crate) struct Args {
     jobs: Option<NonZeroUsize>,
 }
 
-pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
+pub(crate) fn run(console: &mut Console, mut args: Args) -> Outcome {
+    if args.id.is_empty() {
+        args.id = Mutation::ALL.iter().copied().filter(|mutation| is_hunted(*mutation)).collect();
+    }
     check_compiled_in(args.id.first().copied())?;
+    writeln!(console.out, "{}\n", if args.blind { UNGUIDED } else { GUIDED })?;
     writeln!(console.out, "| mutant | source | median, CPU s | worst of {}, CPU s | median, seeds |", args.starts)?;
     writeln!(console.out, "| --- | --- | ---: | ---: | ---: |")?;
     let mut has_found_all = true;
@@ -69,15 +71,21 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     Ok(has_found_all)
 }
 
+/// Whether this is a bug of etcd that seeds search for. Playing a scenario is no search.
+fn is_hunted(mutation: Mutation) -> bool {
+    let is_numbered = ["etcd #", "etcd CVE-"].iter().any(|number| mutation.source().starts_with(number));
+    is_numbered && scripted(mutation, 0, &[]).is_none()
+}
+
 /// Returns the CPU time in milliseconds and the number of seeds of each start.
 fn search(console: &mut Console, args: &Args, mutation: Mutation) -> Result<Vec<(u64, u64)>, CommandError> {
     let work = |seed| {
-        let knobs = match args.blind {
-            true => Knobs::draw(seed, 5, UNTIL_MS, Profile::Swarm),
-            false => guided_knobs(UNTIL_MS, mutation, seed),
+        let source = match args.blind {
+            true => Source::seed(seed, Knobs::draw(seed, 5, UNTIL_MS, Profile::Swarm)),
+            false => guided(UNTIL_MS, mutation, seed),
         };
         let options = Options { mutation: Some(mutation), ..Options::default() };
-        let row = play(Source::seed(seed, knobs), options, Keep::default(), false);
+        let row = play(source, options, Keep::default(), false);
         let counts = |checker| args.blind || mutation.checkers().contains(&checker);
         (row.cpu, matches!(row.verdict, Verdict::Fail { checker, .. } if counts(checker)))
     };

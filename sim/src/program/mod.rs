@@ -14,6 +14,8 @@ mod coverage;
 mod explain;
 #[doc(hidden)]
 pub mod figures;
+#[doc(hidden)]
+pub mod gallery;
 mod hunt;
 mod mutants;
 mod options;
@@ -97,6 +99,8 @@ enum Command {
     Sweep(sweep::Args),
     /// Play a scenario on real processes of Lockstep or etcd
     Real(real::Args),
+    /// Write the pictures and the simulated rows of a gallery of scenarios, or check its mutants
+    Gallery(gallery::Args),
     /// Minimize a failing scenario
     Shrink(shrink::Args),
     /// Render a scenario's run as a page, as pictures or as text, or export it
@@ -186,6 +190,7 @@ impl Console<'_> {
             Command::Replay(args) => replay::run(self, args),
             Command::Sweep(args) => sweep::run(self, args),
             Command::Real(args) => real::run(self, args),
+            Command::Gallery(args) => gallery::run(self, args),
             Command::Shrink(args) => shrink::run(self, args),
             Command::Explain(args) => explain::run(self, args),
             Command::Mutants(args) => mutants::run(self, args),

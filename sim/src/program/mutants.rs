@@ -25,7 +25,7 @@ use super::shrink::{Small, smaller};
 use super::{CommandError, Console, Outcome, save};
 use crate::knobs::{Knobs, Profile};
 use crate::report::Verdict;
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, What};
 use crate::words::print_time;
 use crate::world::Options;
 
@@ -41,6 +41,9 @@ const HUNT_SHARE: f64 = 0.4;
 const TURNS: usize = 4;
 const LEAST_SHARE: Duration = Duration::from_secs(5);
 const SHRINK_AT_MOST: Duration = Duration::from_secs(20);
+/// Mutants that need a line which no seed draws. Each is tested with a scenario, whose timing the seeds vary.
+const SCRIPTED: [(Mutation, &str); 1] =
+    [(Mutation::OldPreVoteIgnored, include_str!("../../../docs/gallery/etcd-8501.scenario"))];
 const BEGIN: &str = "<!-- begin: lockstep-sim mutants --table -->";
 const END: &str = "<!-- end: lockstep-sim mutants --table -->";
 
@@ -248,8 +251,22 @@ fn hunt(
     Ok(kill)
 }
 
+/// The run in which this seed tests the mutant.
+pub(super) fn guided(until_ms: u64, mutation: Mutation, seed: u64) -> Source {
+    scripted(mutation, seed, &[]).unwrap_or_else(|| Source::seed(seed, guided_knobs(until_ms, mutation, seed)))
+}
+
+/// The scenario of a mutant in [`SCRIPTED`], without some kinds of fault.
+pub(super) fn scripted(mutation: Mutation, seed: u64, without: &[&str]) -> Option<Source> {
+    let (_, text) = SCRIPTED.iter().find(|(scripted, _)| *scripted == mutation)?;
+    let mut scenario = Scenario::parse(text).expect("a shipped scenario parses");
+    scenario.knobs.draw_seed = seed;
+    scenario.events.retain(|event| !matches!(&event.what, What::Fault(fault) if without.contains(&fault.kind())));
+    Some(Source::Text(scenario.to_string()))
+}
+
 /// The knobs of the cluster in which this seed tests the mutant.
-pub(super) fn guided_knobs(until_ms: u64, mutation: Mutation, seed: u64) -> Knobs {
+fn guided_knobs(until_ms: u64, mutation: Mutation, seed: u64) -> Knobs {
     let mut knobs = Knobs::draw(seed, mutation.members(), until_ms, Profile::Swarm);
     knobs.named_checkers_only = 1;
     if !mutation.trigger().is_empty() {
@@ -276,7 +293,7 @@ pub(super) fn guided_knobs(until_ms: u64, mutation: Mutation, seed: u64) -> Knob
 
 fn play_mutant(args: &Args, mutation: Mutation, seed: u64) -> Row {
     let options = Options { mutation: Some(mutation), ..Options::default() };
-    play(Source::seed(seed, guided_knobs(args.until, mutation, seed)), options, Keep::default(), false)
+    play(guided(args.until, mutation, seed), options, Keep::default(), false)
 }
 
 /// Returns the run's failure if one of the checkers that the mutation names reported it.
@@ -293,20 +310,21 @@ fn objection(mutation: Mutation, seed: u64, row: &Row) -> Option<Found> {
 fn doubt(console: &Console, args: &Args, mutation: Mutation, last: u64) -> Result<Option<String>, CommandError> {
     let seeds = Seeds { first: args.seeds.first, last };
     let without: BTreeSet<String> = mutation.trigger().iter().map(|kind| (*kind).to_owned()).collect();
-    let source = |seed| Source::seed(seed, guided_knobs(args.until, mutation, seed));
+    let source = |seed| guided(args.until, mutation, seed);
     let work = |seed| {
         let clean = play(source(seed), Options::default(), Keep::default(), false);
         if let Some(signature) = clean.verdict.signature() {
             let story = format!("seed {seed} fails without it too: {signature}");
-            return Some((seed, Options::default(), story));
+            return Some((source(seed), Options::default(), story));
         }
         if without.is_empty() {
             return None;
         }
         let options = Options { mutation: Some(mutation), without: without.clone(), ..Options::default() };
-        let untriggered = play(source(seed), options.clone(), Keep::default(), false);
+        let calm = scripted(mutation, seed, mutation.trigger()).unwrap_or_else(|| source(seed));
+        let untriggered = play(calm.clone(), options.clone(), Keep::default(), false);
         let found = objection(mutation, seed, &untriggered)?;
-        Some((seed, options, format!("seed {seed} fails without its triggers too: {}", found.signature)))
+        Some((calm, options, format!("seed {seed} fails without its triggers too: {}", found.signature)))
     };
     let mut doubt = None;
     let mut in_order = InOrder::new(seeds);
@@ -321,16 +339,16 @@ fn doubt(console: &Console, args: &Args, mutation: Mutation, last: u64) -> Resul
         }
         Ok(ControlFlow::Continue(()))
     })?;
-    let Some((seed, options, story)) = doubt else { return Ok(None) };
+    let Some((source, options, story)) = doubt else { return Ok(None) };
     if let Some(folder) = &args.save {
         let name = format!("{}-doubt", mutation.name());
-        save::save(console, folder, &name, source(seed), options, false, &story)?;
+        save::save(console, folder, &name, source, options, false, &story)?;
     }
     Ok(Some(story))
 }
 
 fn shrunk(args: &Args, mutation: Mutation, found: &Found, time: Duration) -> Small {
-    let source = Source::seed(found.seed, guided_knobs(args.until, mutation, found.seed));
+    let source = guided(args.until, mutation, found.seed);
     let options = Options { mutation: Some(mutation), ..Options::default() };
     let keep =
         Keep { record: Some(vec![mutation.about().to_owned(), mutation.source().to_owned()]), ..Keep::default() };
