@@ -26,7 +26,7 @@ ETCD ?= $(or $(LOCKSTEP_ORACLES),$(HOME)/.cache/lockstep-oracles)/3.7.5/etcd
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -174,6 +174,9 @@ chaos: sim-build ## simulate many seeds: make chaos SEEDS=1..500 (ARGS="--save f
 
 mutants: sim-build ## check that the simulator finds every deliberate bug, about 15 minutes (ARGS="--id ack-before-fsync")
 	$(SIM) mutants $(ARGS)
+
+blind: ## measure how many mechanical mutants the plain swarm finds, about 25 minutes (ARGS="--sample 2")
+	$(CARGO) run -p lockstep-blind -- --folder "$(BUILT)/blind" $(ARGS)
 
 install: all-programs ## install into PREFIX (/usr/local); ETCD_NAMES=1 also links etcd, etcdctl and etcdutl
 	dist/install $(BUILT)/dist "$(DESTDIR)$(PREFIX)" lockstep $(if $(filter 1,$(ETCD_NAMES)),etcd)
