@@ -93,7 +93,7 @@ pub fn shiviz(timeline: &Timeline) -> String {
 
 fn txns(timeline: &Timeline) -> Vec<Txn<'_>> {
     let operations = || timeline.operations.iter().map(|span| &span.operation);
-    let aside: BTreeSet<String> = operations().filter_map(writes::of_session).map(|(key, _)| key).collect();
+    let aside: BTreeSet<String> = operations().flat_map(writes::of_session).map(|(key, _)| key).collect();
     let written: BTreeSet<&str> = operations().flat_map(Operation::writes).map(|(key, _)| key).collect();
     let mut txns = Vec::new();
     for span in timeline.operations.iter().filter(|span| span.operation.shows_progress()) {

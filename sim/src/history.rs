@@ -10,7 +10,7 @@
 //! ```
 //!
 //! In `cas` and `transfer`, each key is followed by its old and its new value. [`crate::ops`] defines the
-//! operations for watches, leases, locks, elections, users and the v2 API.
+//! operations for watches, leases, locks, elections, users and the v2 API, and calls with all fields of the v3 API.
 //!
 //! Keys and values contain no blanks, and `-` stands for "no such key". Workloads write every value only once in a
 //! run, so the value that a read returns identifies the write that it saw. [`crate::requests`] translates
@@ -22,8 +22,9 @@ use std::fmt;
 use bytes::Bytes;
 use lockstep_core::member::fair::Flow;
 use lockstep_core::ports::clock::Instant;
+use lockstep_proto::etcdserverpb::InternalRaftRequest;
 
-use crate::ops::{LeaseOp, LockOp, OpAnswer, UserOp, V2Op, WatchOp};
+use crate::ops::{ApiOp, LeaseOp, LockOp, OpAnswer, UserOp, V2Op, WatchOp};
 use crate::words::Words;
 
 /// Stands for "no such key" in scenario files and traces. It is not allowed as a value.
@@ -76,6 +77,8 @@ pub enum Operation {
     Lock(LockOp),
     User(UserOp),
     V2(V2Op),
+    #[doc(hidden)]
+    Api(ApiOp),
 }
 
 /// The outcome of an operation, as far as the client knows.
@@ -106,12 +109,17 @@ impl Operation {
         matches!(self, Operation::Get { .. } | Operation::Range { .. })
     }
 
-    /// Whether the operation concerns watches, leases, locks, elections, users or the v2 API. The checkers of reads and
-    /// writes ignore such operations.
+    /// Whether the operation concerns watches, leases, locks, elections, users or the v2 API, or is a call. The
+    /// checkers of plain reads and writes ignore such operations.
     pub fn is_session(&self) -> bool {
         matches!(
             self,
-            Operation::Watch(_) | Operation::Lease(_) | Operation::Lock(_) | Operation::User(_) | Operation::V2(_)
+            Operation::Watch(_)
+                | Operation::Lease(_)
+                | Operation::Lock(_)
+                | Operation::User(_)
+                | Operation::V2(_)
+                | Operation::Api(_)
         )
     }
 
@@ -137,11 +145,12 @@ impl Operation {
             Operation::Delete { key } => vec![(key, None)],
             Operation::Get { .. } | Operation::Range { .. } | Operation::Compact { .. } => Vec::new(),
             Operation::Watch(_) | Operation::Lease(_) | Operation::Lock(_) => Vec::new(),
-            Operation::User(_) | Operation::V2(_) => Vec::new(),
+            Operation::User(_) | Operation::V2(_) | Operation::Api(_) => Vec::new(),
         }
     }
 
-    /// Parses an operation as `Display` prints it. Words after the operation are left for the caller.
+    /// Parses an operation as `Display` prints it. Words after the operation are left for the caller, but a call
+    /// takes all.
     pub fn parse(words: &mut Words) -> Result<Operation, String> {
         let verb = words.word("what the client asks for")?;
         if let Some(ask) = WatchOp::parse(verb, words)? {
@@ -160,6 +169,7 @@ impl Operation {
             return Ok(Operation::V2(ask));
         }
         Ok(match verb {
+            "call" => Operation::Api(ApiOp::parse(&words.rest())?),
             "put" => Operation::Put { key: key(words)?, value: value(words)? },
             "delete" => Operation::Delete { key: key(words)? },
             "get" => Operation::Get { key: key(words)?, serializable: words.take("serializable") },
@@ -176,7 +186,7 @@ impl Operation {
             _ => {
                 return Err(format!(
                     "clients cannot {:?}; they put, delete, get, range, cas, transfer, compact, watch, grant leases, \
-                     take locks, change users, use the v2 API",
+                     take locks, change users, use the v2 API, call",
                     clip(verb)
                 ));
             }
@@ -206,6 +216,7 @@ impl fmt::Display for Operation {
             Operation::Lease(ask) => write!(out, "{ask}"),
             Operation::Lock(ask) => write!(out, "{ask}"),
             Operation::User(ask) => write!(out, "{ask}"),
+            Operation::Api(ask) => write!(out, "{ask}"),
             Operation::V2(ask) => write!(out, "{ask}"),
         }
     }
@@ -316,4 +327,19 @@ pub enum Turn {
     },
     /// The member has looked at its gates, at this time of its clock.
     Tick(Instant),
+    #[doc(hidden)]
+    Weighed(Box<Weighed>),
+}
+
+/// A member has decided whether a write fits into the quotas of its tenants.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Weighed {
+    pub(crate) id: u64,
+    pub(crate) request: InternalRaftRequest,
+    /// What the member has applied.
+    pub(crate) index: u64,
+    pub(crate) fits: bool,
+    /// Whether all large deletions are certainly carried out.
+    pub(crate) is_swept: bool,
 }

@@ -144,6 +144,13 @@ knobs! {
     flood_writes,
     /// If this is not 0, the neighbour is a tenant with this `--max-keys`.
     tenant_keys,
+    /// The neighbour gives up at once on so many writes of each round.
+    flood_gives_up,
+
+    /// The weight of the workload `api`. The workloads of the line `work` have about 5 each.
+    api,
+    /// The weight of the workload `api-server`.
+    api_server,
 
     /// If this is not 0, clients create users and roles, turn authentication on, and change what they may do.
     users,
@@ -304,6 +311,9 @@ impl Knobs {
             sweep_keys: 0,
             flood_writes: 0,
             tenant_keys: 0,
+            flood_gives_up: 0,
+            api: 0,
+            api_server: 0,
             users: 0,
             v2: 0,
             publish: 0,

@@ -30,6 +30,11 @@ pub const OPERATIONS: &[(&str, &str)] = &[
 
 /// Marks that random runs must hit.
 pub const REQUIRED: &[&str] = &[
+    // Calls.
+    "token accepted",
+    "token refused",
+    "write proposed again after a change of users",
+    "read of an old revision overtaken by a compaction",
     // Fairness.
     "write waited for its turn",
     "gate opened because no write returned",

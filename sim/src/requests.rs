@@ -14,6 +14,7 @@ use lockstep_proto::etcdserverpb::{
 use lockstep_proto::mvccpb::KeyValue;
 
 use crate::history::{Operation, Outcome};
+use crate::ops::{ApiAnswer, OpAnswer};
 use crate::scripted_cluster;
 
 impl Operation {
@@ -23,6 +24,7 @@ impl Operation {
         match self {
             Operation::Get { .. } | Operation::Range { .. } => None,
             Operation::Lease(ask) => ask.request(),
+            Operation::Api(ask) => Some(ask.request().clone()).filter(|request| request.range.is_none()),
             Operation::User(ask) => Some(ask.request()),
             // These requests depend on what the client has learned from earlier responses, or on the member's clock.
             // `crate::world` keeps that knowledge, and builds them.
@@ -75,6 +77,10 @@ impl Operation {
             Operation::Lock(ask) => return ask.outcome(response),
             Operation::User(ask) => return ask.outcome(response),
             Operation::V2(ask) => return ask.outcome(response),
+            Operation::Api(_) => {
+                let answer = ApiAnswer(response.clone().into());
+                return Outcome::Answer { revision: answer.revision(), answer: OpAnswer::Api(answer) };
+            }
             _ => {}
         }
         let (header, succeeded, found) = match (self, response) {

@@ -12,6 +12,7 @@ use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Stamp;
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::wal::{Metadata, Wal};
+use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::{Entry, HardState};
 
 use crate::disk::MemDisk;
@@ -60,15 +61,22 @@ pub fn outlived(knobs: &Knobs) -> (Vec<u8>, Former) {
     (database, former)
 }
 
+/// The requests that have made the data of a snapshot.
+pub(crate) fn puts(count: u64) -> impl Iterator<Item = InternalRaftRequest> {
+    (0..count).map(|number| {
+        let key = if number % 5 == 4 { number / 5 } else { number };
+        put(&format!("{PREFIX}{key}"), &number.to_string())
+    })
+}
+
 /// Starts a cluster, and saves it after this number of puts. Their ids are added to `requests`.
 fn save(cluster: &mut QuietCluster, puts: u64, requests: &mut BTreeSet<u64>) -> Vec<u8> {
     for id in cluster.ids() {
         cluster.boot(id).expect("a new member starts");
     }
     cluster.elect().expect("no member stops");
-    for number in 0..puts {
-        let key = if number % 5 == 4 { number / 5 } else { number };
-        let proposed = cluster.propose(1, put(&format!("{PREFIX}{key}"), &number.to_string()));
+    for request in self::puts(puts) {
+        let proposed = cluster.propose(1, request);
         requests.extend(proposed.map(|(_, request)| request));
     }
     cluster.settle();

@@ -75,7 +75,7 @@ fn check_line(what: &What) -> Result<bool, &'static str> {
         (_, Some(step)) => step.example().map_or(Ok(false), |example| check_line(&example)),
         (What::Fault(fault), None) => Ok(matches!(Action::of(&**fault, &[])?, Action::Disk(_))),
         (What::Client { operation, .. }, None) => match operation {
-            Operation::Lock(_) | Operation::User(_) | Operation::V2(_) => Err(CLIENTS),
+            Operation::Lock(_) | Operation::User(_) | Operation::V2(_) | Operation::Api(_) => Err(CLIENTS),
             Operation::Lease(LeaseOp::Keys { .. }) | Operation::Watch(WatchOp::Create { beside: Some(_), .. }) => {
                 Err(CLIENTS)
             }

@@ -58,6 +58,7 @@ impl Fairness {
             Turn::Arrives { id, flow, cost, of_tenant } => {
                 let (flow, share) = ((*cost > SMALL_BYTES, flow.id), cost / flow.weight);
                 gates.waiting.push(Waiting { id: *id, flow, share, passed: BTreeMap::new() });
+                let of_tenant = of_tenant.clone().filter(|key| key.starts_with(FLOOD_PREFIX.as_bytes()));
                 gates.puts.extend(of_tenant.clone().map(|key| (*id, key)));
                 if let Some(keys) =
                     of_tenant.as_ref().and_then(|_| gates.keys()).filter(|keys| *keys > self.tenant_keys)
@@ -68,6 +69,7 @@ impl Fairness {
                     );
                 }
             }
+            Turn::Weighed(_) => {}
             Turn::Passes { id } => return gates.pass(member, *id),
             Turn::Leaves { id, is_applied } => {
                 gates.waiting.retain(|write| write.id != *id);

@@ -32,6 +32,7 @@
 //! no rejected appends on a healthy link      appends.rs              etcd 3.7.0 to 3.7.2
 //! every moment of the archive is restorable  archive.rs              gardener/etcd-backup-restore #583
 //! no caller starves, and quotas hold         fairness.rs             Golestani 1994; etcd #7381
+//! answers and rows are those of a model      model/                  etcd #18667
 //! the cluster makes progress                 liveness.rs             TigerBeetle's liveness mode
 //! a healthy majority serves within a bound   availability/           Cloudflare 2020-11-02, TiKV #19626
 //! ```
@@ -52,6 +53,8 @@ use lockstep_proto::etcdserverpb::AlarmMember;
 use lockstep_proto::mvccpb::{Event, KeyValue};
 use lockstep_proto::raftpb::{Entry, HardState, Message};
 
+#[doc(hidden)]
+pub use self::model::Served;
 use crate::health::Health;
 use crate::history::{Operation, Outcome, Turn};
 use crate::knobs::Knobs;
@@ -82,6 +85,7 @@ pub mod liveness;
 pub mod locks;
 pub mod log_matching;
 pub mod membership;
+mod model;
 pub mod nospace;
 pub mod revisions;
 pub mod rights;
@@ -170,6 +174,9 @@ pub enum Seen<'a> {
     Answered { number: u64, client: u64, member: u64, operation: &'a Operation, outcome: &'a Outcome },
     /// Something happens at the gates of this member.
     Turn { member: u64, turn: &'a Turn },
+    /// A member serves a request.
+    #[doc(hidden)]
+    Served { member: u64, served: &'a Served<'a> },
     /// The health of members or links has changed.
     Health(&'a Health),
     /// The liveness phase begins. During this phase these members are healthy and connected, and all others are

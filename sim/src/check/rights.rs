@@ -96,6 +96,9 @@ impl Rights {
                 None => drop(self.allowed.insert(value)),
             }
         }
+        if !Users::is_change(&request) {
+            return;
+        }
         let mut users = users.clone();
         if users.apply(&request) {
             self.history.push((entry.index(), users));
@@ -201,6 +204,8 @@ fn need_of_one_key(operation: &Operation) -> Option<Need> {
         Operation::User(UserOp::Swap { key: k, .. }) => key(&[Access::Read, Access::Write], k),
         Operation::User(_) | Operation::Compact { .. } => Some(Need::Root),
         Operation::Range { .. } | Operation::Transfer { .. } => None,
+        // The model judges these.
+        Operation::Api(_) => None,
         // The v2 API has users of its own.
         Operation::Watch(_) | Operation::Lease(_) | Operation::Lock(_) | Operation::V2(_) => None,
     }

@@ -73,7 +73,7 @@ impl StaleReads {
 
     fn asked(&mut self, number: u64, operation: &Operation) {
         self.floors.entry(number).or_insert(self.acknowledged);
-        if let Some((key, value)) = writes::of_session(operation) {
+        for (key, value) in writes::of_session(operation) {
             let asked = &mut self.keys.entry(key).or_default().asked;
             for value in [Some(value.to_owned()), None] {
                 asked.entry(value).or_default().push((NOBODY, Fate::Open));

@@ -1,30 +1,34 @@
 //! The users and roles that the log has created, for the checkers that judge rights. This model is written without the
-//! product's code, and looks at each key by itself. It knows what the simulated clients do: nobody deletes users or
-//! roles.
+//! product's code, and has etcd's errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use lockstep_core::member::auth::Auth;
+use lockstep_core::member::error::EtcdError;
+use lockstep_proto::authpb::Permission;
 use lockstep_proto::authpb::permission::Type;
-use lockstep_proto::etcdserverpb::request_op::Request;
-use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest};
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+
+use super::model::shape::{Part, contains, parts};
 
 const ROOT: &str = "root";
+
+type Decision = Result<(), EtcdError>;
 
 #[derive(Clone, Debug, Default)]
 pub struct Users {
     is_on: bool,
-    /// The number of changes. etcd begins with 1.
+    /// The number of changes, which is one less than the auth revision.
     changes: u64,
-    roles_of: BTreeMap<String, BTreeSet<String>>,
-    granted: BTreeMap<String, Vec<Granted>>,
+    users: BTreeMap<String, User>,
+    roles: BTreeMap<String, Vec<Permission>>,
 }
 
 #[derive(Clone, Debug)]
-struct Granted {
-    key: Vec<u8>,
-    end: Vec<u8>,
-    reads: bool,
-    writes: bool,
+struct User {
+    has_password: bool,
+    roles: BTreeSet<String>,
 }
 
 /// What a request does with a key.
@@ -38,150 +42,209 @@ impl Users {
     /// Applies a change of users, if this request is one. Returns whether something has changed.
     pub fn apply(&mut self, request: &InternalRaftRequest) -> bool {
         let by = request.header.as_ref().map_or("", |header| &header.username);
-        if !self.is_root(by) {
-            return false;
-        }
-        if request.auth_enable.is_some() {
-            let has_root = self.roles_of.get(ROOT).is_some_and(|roles| roles.contains(ROOT));
-            return has_root && !std::mem::replace(&mut self.is_on, true);
-        }
-        let changed = self.change(request).is_some();
-        self.changes += u64::from(changed);
-        changed
-    }
-
-    fn change(&mut self, request: &InternalRaftRequest) -> Option<()> {
-        let InternalRaftRequest {
-            auth_disable,
-            auth_user_add,
-            auth_role_add,
-            auth_user_grant_role,
-            auth_user_revoke_role,
-            auth_role_grant_permission,
-            auth_role_revoke_permission,
-            ..
-        } = request;
-        if auth_disable.is_some() {
-            return std::mem::take(&mut self.is_on).then_some(());
-        }
-        if let Some(add) = auth_user_add {
-            let is_known = self.roles_of.contains_key(&add.name);
-            self.roles_of.entry(add.name.clone()).or_default();
-            return (!is_known).then_some(());
-        }
-        if let Some(add) = auth_role_add {
-            let is_known = self.granted.contains_key(&add.name);
-            self.granted.entry(add.name.clone()).or_default();
-            return (!is_known).then_some(());
-        }
-        if let Some(grant) = auth_user_grant_role {
-            let is_role = grant.role == ROOT || self.granted.contains_key(&grant.role);
-            return (is_role && self.roles_of.get_mut(&grant.user)?.insert(grant.role.clone())).then_some(());
-        }
-        if let Some(revoke) = auth_user_revoke_role {
-            let is_fixed = self.is_on && revoke.name == ROOT && revoke.role == ROOT;
-            return (!is_fixed && self.roles_of.get_mut(&revoke.name)?.remove(&revoke.role)).then_some(());
-        }
-        if let Some(grant) = auth_role_grant_permission {
-            let perm = grant.perm.as_ref()?;
-            let (reads, writes) = (perm.perm_type() != Type::Write, perm.perm_type() != Type::Read);
-            let new = Granted { key: perm.key.clone(), end: perm.range_end.clone(), reads, writes };
-            let list = self.granted.get_mut(&grant.name)?;
-            // As in etcd, only the first permission that begins with this key can be replaced.
-            match list.iter_mut().find(|known| known.key == new.key).filter(|known| known.end == new.end) {
-                Some(known) => *known = new,
-                None => list.push(new),
-            }
-            return Some(());
-        }
-        let revoke = auth_role_revoke_permission.as_ref()?;
-        let list = self.granted.get_mut(&revoke.role)?;
-        let before = list.len();
-        list.retain(|known| known.key != revoke.key || known.end != revoke.range_end);
-        (list.len() < before).then_some(())
+        self.is_root(by) && self.change(request) == Ok(true)
     }
 
     /// Whether this user may do everything.
     pub fn is_root(&self, user: &str) -> bool {
-        !self.is_on || self.roles_of.get(user).is_some_and(|roles| roles.contains(ROOT))
+        !self.is_on || self.users.get(user).is_some_and(|user| user.roles.contains(ROOT))
     }
 
     pub fn may(&self, user: &str, access: Access, key: &[u8]) -> bool {
-        let roles = self.roles_of.get(user).into_iter().flatten();
-        let mut granted = roles.filter_map(|role| self.granted.get(role)).flatten();
-        let is_allowed = |granted: &Granted| match access {
-            Access::Read => granted.reads && granted.has(key),
-            Access::Write => granted.writes && granted.has(key),
-        };
-        self.is_root(user) || granted.any(is_allowed)
+        self.is_root(user) || self.granted(user, access).any(|given| contains(&given.key, &given.range_end, key))
     }
 
     /// Why members must refuse to apply this request, if its keys are reason enough.
     pub fn refusal(&self, request: &InternalRaftRequest) -> Option<String> {
-        let header = request.header.as_ref().filter(|_| self.is_on)?;
-        let user = header.username.as_str();
-        let mut needs = Vec::new();
-        if let Some(put) = &request.put {
-            needs_of_put(put, &mut needs);
-        }
-        if let Some(txn) = &request.txn {
-            needs_of_txn(txn, &mut needs);
-        }
-        if needs.is_empty() {
-            return None;
-        }
-        // etcd counts from 1.
-        if header.auth_revision < self.changes + 1 {
-            let known = header.auth_revision;
+        let by = request.header.as_ref()?;
+        let (user, known) = (&by.username, by.auth_revision);
+        let error = self.permit(by, request, &BTreeMap::new()).err()?;
+        if known <= self.changes {
             return Some(format!("{user:?} was identified at auth revision {known}, and it is {}", self.changes + 1));
         }
-        let (access, key) = needs.into_iter().find(|(access, key)| !self.may(user, *access, key))?;
-        Some(format!("{user:?} has no right to {access:?} {}", key.escape_ascii()))
+        let lacks = |(access, key, end): &(Access, &[u8], &[u8])| self.require_range(by, *access, key, end).is_err();
+        Some(match parts(request).into_iter().flat_map(needs).find(lacks) {
+            Some((access, key, _)) => format!("{user:?} has no right to {access:?} {}", key.escape_ascii()),
+            None => error.to_string(),
+        })
     }
-}
 
-impl Granted {
-    fn has(&self, key: &[u8]) -> bool {
-        match self.end.as_slice() {
-            [] => self.key == key,
-            [0] => *self.key <= *key,
-            end => *self.key <= *key && key < end,
-        }
+    pub(super) fn is_change(request: &InternalRaftRequest) -> bool {
+        request.auth_disable.is_some() || Users::default().change(request) != Ok(false)
     }
-}
 
-fn needs_of_put(put: &PutRequest, needs: &mut Vec<(Access, Vec<u8>)>) {
-    needs.push((Access::Write, put.key.to_vec()));
-    if put.prev_kv {
-        needs.push((Access::Read, put.key.to_vec()));
-    }
-}
-
-fn needs_of_txn(txn: &TxnRequest, needs: &mut Vec<(Access, Vec<u8>)>) {
-    needs.extend(txn.compare.iter().map(|compare| (Access::Read, compare.key.to_vec())));
-    for RequestOp { request } in txn.success.iter().chain(&txn.failure) {
+    /// Carries out a request of an administrator. Returns whether something has changed.
+    pub(super) fn change(&mut self, request: &InternalRaftRequest) -> Result<bool, EtcdError> {
+        use InternalRaftRequest as Request;
+        let is_on = self.is_on;
+        let spare = |is_root: bool| require(!(is_on && is_root), EtcdError::InvalidAuthMgmt);
         match request {
-            Some(Request::RequestPut(put)) => needs_of_put(put, needs),
-            Some(Request::RequestTxn(txn)) => needs_of_txn(txn, needs),
-            Some(Request::RequestRange(range)) => needs.push((Access::Read, range.key.to_vec())),
-            Some(Request::RequestDeleteRange(delete)) => needs.push((Access::Write, delete.key.to_vec())),
-            None => {}
+            Request { auth_enable: Some(_), .. } => {
+                let root = self.users.get(ROOT).ok_or(EtcdError::RootUserNotExist)?;
+                require(root.roles.contains(ROOT), EtcdError::RootRoleNotExist)?;
+                self.is_on = true;
+                return Ok(!is_on);
+            }
+            Request { auth_disable: Some(_), .. } if is_on => self.is_on = false,
+            Request { auth_user_add: Some(add), .. } => {
+                require(!self.users.contains_key(&add.name), EtcdError::UserAlreadyExists)?;
+                let has_password = !add.options.unwrap_or_default().no_password;
+                self.users.insert(add.name.clone(), User { has_password, roles: BTreeSet::new() });
+            }
+            Request { auth_user_delete: Some(delete), .. } => {
+                spare(delete.name == ROOT)?;
+                self.users.remove(&delete.name).ok_or(EtcdError::UserNotFound)?;
+            }
+            Request { auth_user_change_password: Some(change), .. } => _ = self.roles_of(&change.name)?,
+            Request { auth_user_grant_role: Some(grant), .. } => {
+                let is_role = grant.role == ROOT || self.roles.contains_key(&grant.role);
+                let roles = self.roles_of(&grant.user)?;
+                require(is_role, EtcdError::RoleNotFound)?;
+                if !roles.insert(grant.role.clone()) {
+                    return Ok(false);
+                }
+            }
+            Request { auth_user_revoke_role: Some(revoke), .. } => {
+                spare(revoke.name == ROOT && revoke.role == ROOT)?;
+                require(self.roles_of(&revoke.name)?.remove(&revoke.role), EtcdError::RoleNotGranted)?;
+            }
+            Request { auth_role_add: Some(add), .. } => {
+                require(!self.roles.contains_key(&add.name), EtcdError::RoleAlreadyExists)?;
+                self.roles.insert(add.name.clone(), Vec::new());
+            }
+            Request { auth_role_delete: Some(delete), .. } => {
+                spare(delete.role == ROOT)?;
+                self.roles.remove(&delete.role).ok_or(EtcdError::RoleNotFound)?;
+                self.users.values_mut().for_each(|user| _ = user.roles.remove(&delete.role));
+            }
+            Request { auth_role_grant_permission: Some(grant), .. } => {
+                let new = grant.perm.clone().ok_or(EtcdError::PermissionNotGiven)?;
+                let list = self.roles.get_mut(&grant.name).ok_or(EtcdError::RoleNotFound)?;
+                // As in etcd, only the first permission that begins with this key can be replaced.
+                match list.iter_mut().find(|known| known.key == new.key) {
+                    Some(known) if known.range_end == new.range_end => *known = new,
+                    _ => list.push(new),
+                }
+            }
+            Request { auth_role_revoke_permission: Some(revoke), .. } => {
+                let list = self.roles.get_mut(&revoke.role).ok_or(EtcdError::RoleNotFound)?;
+                let revoked =
+                    list.extract_if(.., |known| known.key == revoke.key && known.range_end == revoke.range_end);
+                require(revoked.count() > 0, EtcdError::PermissionNotGranted)?;
+            }
+            _ => return Ok(false),
         }
+        self.changes += 1;
+        Ok(true)
+    }
+
+    /// Returns the auth revision of the login.
+    pub(super) fn log_in(&self, user: &str) -> Result<u64, EtcdError> {
+        require(self.is_on, EtcdError::AuthNotEnabled)?;
+        require(self.users.get(user).is_some_and(|user| user.has_password), EtcdError::AuthFailed)?;
+        Ok(self.changes + 1)
+    }
+
+    /// What a member decides when a call arrives.
+    pub(super) fn admit(&self, by: &RequestHeader, request: &InternalRaftRequest) -> Decision {
+        if request.compaction.is_some() || request.alarm.is_some() {
+            return self.require_root(&by.username);
+        }
+        require(!self.is_on || request.authenticate.is_some() || !by.username.is_empty(), EtcdError::UserEmpty)
+    }
+
+    /// What a member decides when it carries a request out. `leases` has the keys of each lease.
+    pub(super) fn permit(
+        &self,
+        by: &RequestHeader,
+        request: &InternalRaftRequest,
+        leases: &BTreeMap<i64, BTreeSet<Bytes>>,
+    ) -> Decision {
+        if !self.is_on {
+            return Ok(());
+        }
+        if Users::is_change(request) || request.tenant_change.is_some() {
+            return self.require_root(&by.username);
+        }
+        let mut changed = Vec::from_iter(request.lease_revoke.map(|revoke| revoke.id));
+        for part in parts(request) {
+            needs(part).try_for_each(|(access, key, end)| self.require_range(by, access, key, end))?;
+            if let Part::Put(put) = part {
+                changed.push(put.lease);
+            }
+        }
+        let changed = changed.iter().filter_map(|lease| leases.get(lease)).filter(|_| !self.is_root(&by.username));
+        changed.flatten().try_for_each(|key| self.require_range(by, Access::Write, key, b""))
+    }
+
+    /// Whether a member has just these users and roles.
+    pub(super) fn equals(&self, auth: &Auth) -> bool {
+        let has_role = |(name, list): (&String, &Vec<Permission>)| {
+            let Some(found) = auth.role(name).map(|role| &role.key_permission) else { return false };
+            found.is_sorted_by_key(|given| &given.key)
+                && found.len() == list.len()
+                && list.iter().all(|given| found[found.partition_point(|it| it.key < given.key)..].contains(given))
+        };
+        let has_user = |(name, user): (&String, &User)| {
+            let Some(found) = auth.user(name) else { return false };
+            found.roles.iter().eq(&user.roles) && found.password.is_empty() != user.has_password
+        };
+        (auth.is_enabled(), auth.revision()) == (self.is_on, self.changes + 1)
+            && (auth.users().count(), auth.roles().count()) == (self.users.len(), self.roles.len())
+            && self.users.iter().all(has_user)
+            && self.roles.iter().all(has_role)
+    }
+
+    fn require_root(&self, user: &str) -> Decision {
+        if self.is_root(user) {
+            return Ok(());
+        }
+        require(!user.is_empty(), EtcdError::UserEmpty)?;
+        Err(if self.users.contains_key(user) { EtcdError::PermissionDenied } else { EtcdError::UserNotFound })
+    }
+
+    fn require_range(&self, by: &RequestHeader, access: Access, key: &[u8], end: &[u8]) -> Decision {
+        require(by.auth_revision > 0, EtcdError::UserEmpty)?;
+        require(by.auth_revision > self.changes, EtcdError::AuthOldRevision)?;
+        // A gap begins at the first key of the range, or where a permission ends.
+        let ends = self.granted(&by.username, access).filter_map(|given| match &given.range_end[..] {
+            [] => Some([&given.key[..], b"\0"].concat()),
+            [0] => None,
+            end => Some(end.to_vec()),
+        });
+        let mut doubtful = ends.filter(|other| contains(key, end, other)).chain([key.to_vec()]);
+        require(doubtful.all(|key| self.may(&by.username, access, &key)), EtcdError::PermissionDenied)
+    }
+
+    fn granted(&self, user: &str, access: Access) -> impl Iterator<Item = &Permission> {
+        let useless = if access == Access::Read { Type::Write } else { Type::Read };
+        let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
+        roles.filter_map(|role| self.roles.get(role)).flatten().filter(move |given| given.perm_type() != useless)
+    }
+
+    fn roles_of(&mut self, user: &str) -> Result<&mut BTreeSet<String>, EtcdError> {
+        self.users.get_mut(user).map(|user| &mut user.roles).ok_or(EtcdError::UserNotFound)
     }
 }
 
 /// The values that a request puts.
 pub fn values(request: &InternalRaftRequest) -> Vec<Vec<u8>> {
-    fn of_txn(txn: &TxnRequest, values: &mut Vec<Vec<u8>>) {
-        for RequestOp { request } in txn.success.iter().chain(&txn.failure) {
-            match request {
-                Some(Request::RequestPut(put)) => values.push(put.value.to_vec()),
-                Some(Request::RequestTxn(txn)) => of_txn(txn, values),
-                _ => {}
-            }
-        }
-    }
-    let mut values: Vec<_> = request.put.iter().map(|put| put.value.to_vec()).collect();
-    request.txn.iter().for_each(|txn| of_txn(txn, &mut values));
-    values
+    let value = |part| if let Part::Put(put) = part { Some(put.value.to_vec()) } else { None };
+    parts(request).into_iter().filter_map(value).collect()
+}
+
+/// The rights that an operation needs, each with its key and its `range_end`.
+fn needs(part: Part<'_>) -> impl Iterator<Item = (Access, &[u8], &[u8])> {
+    let (key, end, writes, reads) = match part {
+        Part::Compare(compare) => (&compare.key, &compare.range_end[..], false, true),
+        Part::Range(range) => (&range.key, &range.range_end[..], false, true),
+        Part::Put(put) => (&put.key, &[][..], true, put.prev_kv),
+        Part::Delete(delete) => (&delete.key, &delete.range_end[..], true, delete.prev_kv),
+    };
+    let accesses = writes.then_some(Access::Write).into_iter().chain(reads.then_some(Access::Read));
+    accesses.map(move |access| (access, &key[..], end))
+}
+
+fn require(holds: bool, error: EtcdError) -> Decision {
+    if holds { Ok(()) } else { Err(error) }
 }

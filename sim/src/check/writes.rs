@@ -1,21 +1,29 @@
 //! What the answer to an operation says about keys and revisions, for all checkers that judge answers.
 
+use super::model::shape::{Part, parts};
 use crate::history::{Operation, Outcome};
 use crate::ops::{LeaseOp, LockOp, UserOp, lock};
 
-/// The key and the value that an operation on a lease, a lock or a user may put. Such a key can also be deleted
-/// without a request for it, when its lease ends. So the checkers of plain reads and writes cannot know its state.
-pub(crate) fn of_session(operation: &Operation) -> Option<(String, &str)> {
-    match operation {
+/// The keys and values that a call, or an operation on a lease, a lock or a user, may put. Such a key can also be
+/// deleted without a request for it, when its lease ends. So the checkers of plain reads and writes cannot know its
+/// state. The first key of a call's deletion is among them, with an empty value.
+pub(crate) fn of_session(operation: &Operation) -> impl Iterator<Item = (String, &str)> {
+    let writes: Vec<(String, &str)> = match operation {
         Operation::Lease(LeaseOp::Attach { key, value, .. }) | Operation::User(UserOp::Swap { key, value, .. }) => {
-            Some((key.clone(), value))
+            vec![(key.clone(), value)]
         }
         Operation::Lock(LockOp::Enter { room, lease, value } | LockOp::Proclaim { room, lease, value }) => {
-            Some((lock::key(room, *lease), value))
+            vec![(lock::key(room, *lease), value)]
         }
-        Operation::Lock(LockOp::Fenced { room, value, .. }) => Some((lock::guard(room), value)),
-        _ => None,
-    }
+        Operation::Lock(LockOp::Fenced { room, value, .. }) => vec![(lock::guard(room), value)],
+        Operation::Api(ask) => Vec::from_iter(parts(ask.request()).into_iter().filter_map(|part| match part {
+            Part::Put(put) => Some((String::from_utf8_lossy(&put.key).into_owned(), str::from_utf8(&put.value).ok()?)),
+            Part::Delete(delete) => Some((String::from_utf8_lossy(&delete.key).into_owned(), "")),
+            _ => None,
+        })),
+        _ => Vec::new(),
+    };
+    writes.into_iter()
 }
 
 /// The revision that a successful write has created; `None` if the operation changed nothing.
@@ -27,7 +35,7 @@ pub fn changed_at(operation: &Operation, outcome: &Outcome) -> Option<i64> {
         Operation::Cas { .. } | Operation::Transfer { .. } => *succeeded,
         Operation::Get { .. } | Operation::Range { .. } | Operation::Compact { .. } => false,
         Operation::Watch(_) | Operation::Lease(_) | Operation::Lock(_) => false,
-        Operation::User(_) | Operation::V2(_) => false,
+        Operation::User(_) | Operation::V2(_) | Operation::Api(_) => false,
     };
     changed.then_some(*revision)
 }

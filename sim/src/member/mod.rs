@@ -40,6 +40,7 @@ use crate::history::Turn;
 use crate::lease_driver::Keeping;
 use crate::watch_driver::{StreamResponse, Watching};
 
+pub(crate) mod calls;
 mod sessions;
 mod steps;
 mod transfers;

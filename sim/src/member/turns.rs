@@ -10,12 +10,15 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost};
 use lockstep_core::member::raft::{Input, Proposal};
 use lockstep_core::member::tenants::{Reserved, Tenants};
+use lockstep_core::mutation;
+use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use prost::Message;
 
+use super::calls::Tokens;
 use super::{Event, Process, SimMember};
-use crate::history::Turn;
+use crate::history::{Turn, Weighed};
 use crate::knobs::Knobs;
 
 /// Zero means: as in the server.
@@ -27,6 +30,9 @@ pub(super) struct Limits {
 
 pub(super) struct Turns {
     pub tenants: Arc<Tenants>,
+    pub tokens: Arc<Tokens>,
+    /// The requests whose answers stay deferred, each with the view that was published with its answer.
+    pub deferred: BTreeMap<u64, Option<Arc<View>>>,
     gates: Proposals<(u64, Bytes)>,
     /// The writes without an answer, by their ids.
     open: BTreeMap<u64, Write>,
@@ -36,13 +42,19 @@ struct Write {
     cost: u64,
     expires: Instant,
     place: Result<Passed, Ticket>,
-    _reserved: Reserved,
+    reserved: Reserved,
 }
 
 impl Turns {
     pub(super) fn new(limits: Limits) -> Turns {
         let gates = if limits.gate_bytes == 0 { Proposals::default() } else { Proposals::new(limits.gate_bytes) };
-        Turns { tenants: Arc::default(), gates, open: BTreeMap::new() }
+        Turns {
+            tenants: Arc::default(),
+            tokens: Arc::default(),
+            deferred: BTreeMap::new(),
+            gates,
+            open: BTreeMap::new(),
+        }
     }
 }
 
@@ -53,8 +65,8 @@ impl SimMember {
         self
     }
 
-    pub(crate) fn has_tenants(&self) -> bool {
-        self.process.as_ref().is_some_and(|process| !process.turns.tenants.is_empty())
+    pub(crate) fn has_tenant(&self, name: &str) -> bool {
+        self.process.as_ref().is_some_and(|process| process.turns.tenants.named(name).is_ok())
     }
 
     /// Like [`SimMember::propose`], for a request that takes turns with those of other clients.
@@ -72,6 +84,28 @@ impl SimMember {
             self.events.push(Event::Reply { request: id, result: Err(error) });
         }
         Some(id)
+    }
+
+    /// The caller will read the rows of this request's answer itself.
+    pub(crate) fn leave_deferred(&mut self, id: u64) {
+        if let Some(process) = &mut self.process {
+            process.turns.deferred.insert(id, None);
+        }
+    }
+
+    pub(crate) fn take_view_of_answer(&mut self, id: u64) -> Option<Arc<View>> {
+        self.process.as_mut()?.turns.deferred.remove(&id)?
+    }
+
+    /// The client of a write has left. A proposal cannot be taken back, so it keeps its turn and its room in the quota.
+    pub(crate) fn give_up(&mut self, id: u64) {
+        let Some(process) = &mut self.process else { return };
+        let Some(write) = process.turns.open.get_mut(&id) else { return };
+        if write.place.is_err() {
+            process.leave(self.now, id, false, &mut self.events);
+        } else if mutation!(TimeoutFreesQuota) {
+            drop(std::mem::take(&mut write.reserved));
+        }
     }
 
     /// Ends the writes whose time is over, and lets the gates look for a stall.
@@ -98,13 +132,18 @@ impl Process {
         admission::check(&self.status(), self.consensus.consensus().standing())?;
         let (command, data) = (Command::of(request).expect("a known request"), Bytes::from(request.encode_to_vec()));
         let reserved = self.turns.tenants.reserve(command, &|_| Ok(()), &|key| self.view.estimate(key, b"", 1))?;
+        if !self.turns.tenants.is_empty() {
+            let (index, fits, is_swept) = (self.view.applied_index(), reserved.is_ok(), self.is_swept());
+            let write = Weighed { id, request: request.clone(), index, fits, is_swept };
+            events.push(Event::Turn(Turn::Weighed(Box::new(write))));
+        }
         let reserved = reserved.map_err(|_| EtcdError::NoSpace)?;
         let tenant = request.put.as_ref().and_then(|put| Some((put.key.clone(), self.turns.tenants.of_key(&put.key)?)));
         let flow = tenant.as_ref().map_or(Flow::numbered(client), |(_, tenant)| tenant.flow);
         let cost = cost::of_write(command, || &self.view) + data.len() as u64;
         events.push(Event::Turn(Turn::Arrives { id, flow, cost, of_tenant: tenant.map(|(key, _)| key) }));
         let place = self.turns.gates.enter(now, flow, cost, || (id, data.clone()));
-        self.turns.open.insert(id, Write { cost, expires, place, _reserved: reserved });
+        self.turns.open.insert(id, Write { cost, expires, place, reserved });
         self.requests.insert(id);
         if let Ok(passed) = place {
             self.pass(id, passed, data, events);

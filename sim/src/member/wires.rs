@@ -1,8 +1,11 @@
 //! Delivers the outputs of a member's stages, and describes them to the caller as [`Event`]s.
 
+use std::sync::Arc;
+
 use lockstep_core::member::apply;
 use lockstep_core::member::driver::{Confirmed, Notice, Output, ToApply, ToBackend, ToConsensus, ToLog};
 use lockstep_core::member::raft::{Input, Proposal};
+use lockstep_core::mutation;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader};
@@ -24,6 +27,12 @@ impl SimMember {
                 Output::Consensus(message) => process.to_consensus.push(message),
                 Output::ConsensusLater(message) => process.to_consensus.messages.push_back(message),
                 Output::Log(message) => process.to_log.push_back(message),
+                Output::Apply(ToApply::Input(apply::Input::Entries(mut entries)))
+                    if mutation!(RangesOnlyAtProposer) =>
+                {
+                    entries.iter_mut().for_each(|entry| process.drop_needless_ranges(entry));
+                    process.ask_apply(apply::Input::Entries(entries));
+                }
                 Output::Apply(message) => process.to_apply.push(message),
                 Output::ApplyLater(message) => {
                     if let ToApply::Input(apply::Input::LogDurable(index)) = message {
@@ -100,8 +109,14 @@ impl Process {
                 self.v2_expiry.changed(news.next_expiry);
                 events.extend(news.notices.into_iter().map(Event::V2));
             }
-            // Simulated members know their clients without tokens.
-            Notice::Membership(_) | Notice::LoggedOut(_) | Notice::LoggedIn { .. } => {}
+            Notice::Membership(_) => {}
+            Notice::LoggedIn { user, prefix, index } => {
+                Arc::make_mut(&mut self.turns.tokens).insert(index, (prefix, user));
+            }
+            Notice::LoggedOut(Some(user)) => {
+                Arc::make_mut(&mut self.turns.tokens).retain(|_, (_, owner)| *owner != user)
+            }
+            Notice::LoggedOut(None) => self.turns.tokens = Arc::default(),
             Notice::Leases(changes) => {
                 self.keeping.changed(now, &changes);
                 if self.keeping.take_news() {
@@ -112,8 +127,14 @@ impl Process {
                 for apply::Reply { id, result } in replies {
                     if self.requests.remove(&id) {
                         self.leave(now, id, true, events);
-                        let result =
-                            if let Ok(apply::Response::Deferred(later)) = result { later.read() } else { result };
+                        let result = match (result, self.turns.deferred.get_mut(&id)) {
+                            (result, Some(view)) => {
+                                *view = Some(self.view.clone());
+                                result
+                            }
+                            (Ok(apply::Response::Deferred(later)), None) => later.read(),
+                            (result, None) => result,
+                        };
                         events.push(Event::Reply { request: id, result });
                     }
                 }

@@ -4,6 +4,7 @@
 //! Each file defines how its operations are written in a scenario, which requests they send to a member, and what
 //! the responses mean. [`OpAnswer`] is the answer to any of these operations.
 
+pub(crate) mod api;
 pub mod lease;
 pub mod lock;
 pub mod user;
@@ -12,6 +13,8 @@ pub mod watch;
 
 use std::fmt;
 
+#[doc(hidden)]
+pub use api::{ApiAnswer, ApiOp};
 pub use lease::LeaseOp;
 pub use lock::LockOp;
 pub use user::UserOp;
@@ -60,6 +63,8 @@ pub enum OpAnswer {
     /// The previous value of a key that was put.
     Was(Option<String>),
     V2(V2Answer),
+    #[doc(hidden)]
+    Api(ApiAnswer),
 }
 
 impl fmt::Display for OpAnswer {
@@ -81,6 +86,7 @@ impl fmt::Display for OpAnswer {
             OpAnswer::Keys(keys) => write!(out, "keys {}", keys.join(" ")),
             OpAnswer::Changed => write!(out, "changed"),
             OpAnswer::Was(value) => write!(out, "was {}", value.as_deref().unwrap_or("-")),
+            OpAnswer::Api(answer) => write!(out, "{answer}"),
             OpAnswer::V2(answer) => write!(out, "{answer}"),
         }
     }

@@ -306,6 +306,6 @@ fn rename(operation: &mut Operation, key: &mut dyn FnMut(&mut String), value: &m
         }
         Operation::Range { .. } | Operation::Compact { .. } => {}
         Operation::Watch(_) | Operation::Lease(_) | Operation::Lock(_) => {}
-        Operation::User(_) | Operation::V2(_) => {}
+        Operation::User(_) | Operation::V2(_) | Operation::Api(_) => {}
     }
 }

@@ -10,8 +10,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 use crate::history::{Operation, Outcome};
+use crate::ops::ApiOp;
 use crate::random::Random;
 
+#[doc(hidden)]
+pub mod api;
+#[doc(hidden)]
+pub mod api_server;
 pub mod bank;
 pub mod cas;
 pub mod compaction;
@@ -58,7 +63,7 @@ pub struct Kind {
     pub weight: u64,
 }
 
-/// The workloads among which every seed draws. [`users`] and [`v2`] have knobs of their own.
+/// The workloads among which every seed draws. [`users`], [`v2`] and those of calls have knobs of their own.
 pub const KINDS: &[Kind] = &[
     registers::KIND,
     shared::KIND,
@@ -76,6 +81,11 @@ pub const KINDS: &[Kind] = &[
 
 pub fn kind(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.name == name)
+}
+
+/// The operation `call LINE`.
+fn call(line: &str) -> Operation {
+    Operation::Api(ApiOp::parse(line).unwrap_or_else(|error| panic!("call {line}: {error}")))
 }
 
 /// After this many unanswered writes, a key is replaced by a new key. Each unanswered write doubles the cost of the

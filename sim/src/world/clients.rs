@@ -5,6 +5,8 @@
 //! If a request timed out or its member stopped, nobody knows whether it was executed or still will be, so it is
 //! not retried.
 
+mod calls;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -21,7 +23,7 @@ use crate::check::Seen;
 use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 use crate::ops::lock::Entries;
-use crate::ops::{LeaseOp, LockOp, OpAnswer, user};
+use crate::ops::{LeaseOp, LockOp, OpAnswer, UserOp, user};
 use crate::random::{Purpose, Random};
 use crate::workload::{self, Work};
 use crate::{member, notation, scenario};
@@ -34,6 +36,8 @@ const RETRY_US: u64 = 50_000;
 pub(super) struct Clients {
     /// For each client, the operation that has no answer yet. Clients are numbered from 1.
     pending: BTreeMap<u64, Pending>,
+    /// The state of those of these operations that are calls.
+    calls: BTreeMap<u64, calls::Call>,
     /// For each client, the scripted operations that were due while the client was busy, each with the member that
     /// it is for.
     backlog: BTreeMap<u64, VecDeque<(u64, Operation)>>,
@@ -70,7 +74,11 @@ impl Clients {
         let users = (knobs.users > 0).then_some(&workload::users::KIND);
         let v2 = (knobs.v2 > 0).then_some(&workload::v2::KIND);
         let kinds = workload::KINDS.iter().filter(|kind| knobs.work.contains(kind.name)).chain(users).chain(v2);
+        let api = if knobs.users > 0 { &workload::api::WITH_USERS } else { &workload::api::KIND };
+        let calls = [(api, knobs.api), (&workload::api_server::KIND, knobs.api_server)];
+        let kinds = kinds.chain(own).map(|kind| (kind, kind.weight)).chain(calls);
         Clients {
+            calls: BTreeMap::new(),
             pending: BTreeMap::new(),
             backlog: BTreeMap::new(),
             again: BTreeMap::new(),
@@ -78,7 +86,7 @@ impl Clients {
             operations: 0,
             entries: Entries::new(),
             values: BTreeMap::new(),
-            works: kinds.chain(own).map(|kind| (kind.name, kind.weight, (kind.make)(knobs.clients))).collect(),
+            works: kinds.map(|(kind, weight)| (kind.name, weight, (kind.make)(knobs.clients))).collect(),
             random: seed.map(|seed| Random::new(seed, Purpose::Workload)),
         }
     }
@@ -151,6 +159,7 @@ impl Clients {
         };
         let member = pending.member;
         let read = match &pending.operation {
+            Operation::Api(_) => return self.read_call(site, client, view),
             Operation::Lock(ask) => ask.read(view, &self.entries),
             operation => operation.read(view),
         };
@@ -169,20 +178,22 @@ impl Clients {
                 }
                 None => Ok(()),
             },
-            // The member's disk is faulty, so this error is no bug. A real member would stop, and the client would
-            // lose its connection.
-            Err(error) if site.machine(member).may_fail() => {
-                self.answered(site, client, Outcome::Unknown { why: format!("reading failed: {error}") })
-            }
-            Err(error) => {
-                let story = format!("client {client} at member {member}: {error}");
-                Err(Failure { checker: "process", place: "a read fails", story })
-            }
+            Err(error) => self.read_failed(site, client, member, &error.to_string()),
         }
+    }
+
+    /// A read may fail only if the disk of its member is faulty.
+    fn read_failed(&mut self, site: &mut Site, client: u64, member: u64, error: &str) -> Result<(), Failure> {
+        if site.machine(member).may_fail() {
+            return self.answered(site, client, Outcome::Unknown { why: format!("reading failed: {error}") });
+        }
+        let story = format!("client {client} at member {member}: {error}");
+        Err(Failure { checker: "process", place: "a read fails", story })
     }
 
     pub(super) fn time_out(&mut self, site: &mut Site, client: u64, number: u64) -> Result<(), Failure> {
         if self.pending.get(&client).is_some_and(|pending| pending.number == number) {
+            self.give_up_call(site, client);
             return self.answered(site, client, Outcome::Unknown { why: "timed out".into() });
         }
         Ok(())
@@ -243,6 +254,7 @@ impl Clients {
     pub(super) fn answered(&mut self, site: &mut Site, client: u64, outcome: Outcome) -> Result<(), Failure> {
         let Some(pending) = self.pending.remove(&client) else { return Ok(()) };
         let Pending { number, member, operation, work, retries, span, .. } = pending;
+        self.calls.remove(&client);
         self.waiting.retain(|_, waiting| *waiting != client);
         site.trace.line(site.now_us, format_args!("client {client} is told #{number}: {outcome}"));
         let is_acknowledged = match &outcome {
@@ -263,7 +275,8 @@ impl Clients {
         }
         if let Some(work) = work {
             let is_refused = matches!(outcome, Outcome::Refused { .. });
-            if is_refused && retries > 0 {
+            // Many calls are meant to be refused.
+            if is_refused && retries > 0 && !matches!(operation, Operation::Api(_)) {
                 self.again.insert(client, (operation.clone(), work, retries));
             } else {
                 self.works[work].2.learn(client, &operation, &outcome);
@@ -389,11 +402,13 @@ impl World {
             );
         }
         let timeout_ms = patience_ms(&self.site);
-        self.site.after(timeout_ms * 1_000, 0, 0, What::TimeOut { client, number });
+        let within_us = if let Operation::Api(ask) = &operation { ask.within_us } else { None };
+        self.site.after(within_us.unwrap_or(u64::MAX).min(timeout_ms * 1_000), 0, 0, What::TimeOut { client, number });
         if self.site.machines[&member].client_cuts > 0 {
             return Ok(());
         }
         let request = match &operation {
+            Operation::Api(ask) => return self.clients.call(&mut self.site, client, ask, timeout_ms),
             Operation::Watch(ask) => {
                 return self.watches.ask_watch(&mut self.site, &mut self.clients, client, member, ask);
             }
@@ -442,6 +457,12 @@ impl World {
                 // The checker of leases does not know who may revoke a lease, so everybody may.
                 let by = if request.lease_revoke.is_some() { Identity::MEMBER } else { by };
                 request.header = Some(member::header(0, by));
+                // A nested put needs its envelope. The other operations leave a refusal for lack of space to the entry.
+                if let Operation::User(UserOp::Swap { is_nested: true, .. }) = operation
+                    && let Err(error) = machine.member.admit(&mut request)
+                {
+                    return self.clients.answered(&mut self.site, client, refused(error));
+                }
                 machine.member.propose_in_turn(client, request, machine.clock.now(now_us), expires)
             }
             (None, Operation::Lease(LeaseOp::Keys { lease })) => machine.member.lease_keys(*lease),
@@ -463,7 +484,27 @@ impl World {
         request: u64,
         result: &Result<Response, EtcdError>,
     ) -> Result<(), Failure> {
-        let Some(client) = self.clients.waiting.remove(&(member, request)) else {
+        let view = self.site.machine(member).member.take_view_of_answer(request);
+        let client = self.clients.waiting.remove(&(member, request));
+        if let Some(client) = client.filter(|client| self.clients.calls.contains_key(client)) {
+            return self.clients.call_has_reply(&mut self.site, client, result, view);
+        }
+        // The client of this call has given up.
+        if let Ok(Response::Deferred(deferred)) = result {
+            return view.map_or(Ok(()), |_| calls::show_reply(&mut self.site, member, request, &deferred.read()));
+        }
+        self.pass_reply(client, member, request, result)?;
+        calls::show_reply(&mut self.site, member, request, result)
+    }
+
+    fn pass_reply(
+        &mut self,
+        client: Option<u64>,
+        member: u64,
+        request: u64,
+        result: &Result<Response, EtcdError>,
+    ) -> Result<(), Failure> {
+        let Some(client) = client else {
             self.lock_calls.lock_reply(&mut self.site, member, request, result);
             self.jobs.job_answered(&mut self.site, member, request, result.as_ref().map(drop).map_err(|error| *error));
             return Ok(());
@@ -489,6 +530,9 @@ impl World {
             self.jobs.job_answered(&mut self.site, member, read, Ok(()));
             return Ok(());
         };
+        if self.clients.calls.contains_key(&client) {
+            return self.clients.call_has_view(&mut self.site, client, view, true);
+        }
         if let Some(Operation::V2(ask)) = self.clients.pending.get(&client).map(|pending| &pending.operation) {
             let ask = ask.clone();
             v2::look_at_v2(&mut self.site, &mut self.clients, client, member, &ask);

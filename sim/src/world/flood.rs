@@ -13,6 +13,7 @@ use crate::scripted_cluster::put;
 
 const ROUND_US: u64 = 1_000_000;
 const DELETES_EVERY: u64 = 4;
+const TENANT: &str = "neighbour";
 /// No other client has this number.
 const CLIENT: u64 = u64::MAX;
 
@@ -29,8 +30,8 @@ pub(super) fn flood(site: &mut Site, round: u64) {
     plan_flood(site, round + 1);
     let among: Vec<u64> = site.voters().into_iter().filter(|id| site.is_up(*id)).collect();
     let Some(&id) = among.iter().cycle().nth(round as usize) else { return };
-    let requests = if site.knobs.tenant_keys > 0 && !site.machines[&id].member.has_tenants() {
-        let (name, prefixes) = ("neighbour".to_owned(), vec![PREFIX.into()]);
+    let requests = if site.knobs.tenant_keys > 0 && !site.machines[&id].member.has_tenant(TENANT) {
+        let (name, prefixes) = (TENANT.to_owned(), vec![PREFIX.into()]);
         let tenant = Some(Tenant { name, prefixes, max_keys: site.knobs.tenant_keys, weight: 2, ..Tenant::default() });
         let tenant_change = Some(Box::new(TenantChange { tenant, ..Default::default() }));
         vec![InternalRaftRequest { tenant_change, ..Default::default() }]
@@ -42,9 +43,12 @@ pub(super) fn flood(site: &mut Site, round: u64) {
     };
     site.say(&format!("the neighbour sends {} writes to {id:x}", requests.len()));
     let (now, expires) = (site.clock_of(id), site.expires_at(id));
-    for request in requests {
+    for (nth, request) in (0..).zip(requests) {
         let request = InternalRaftRequest { header: Some(member::header(0, Identity::MEMBER)), ..request };
-        site.machine(id).member.propose_in_turn(CLIENT, request, now, expires);
+        let proposed = site.machine(id).member.propose_in_turn(CLIENT, request, now, expires);
+        if let Some(proposed) = proposed.filter(|_| nth < site.knobs.flood_gives_up) {
+            site.machine(id).member.give_up(proposed);
+        }
     }
     site.wake(id);
 }

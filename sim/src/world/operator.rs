@@ -1,4 +1,4 @@
-//! The simulated operator of a cluster with a backend quota. The operator polls the alarms of all members. If a
+//! The simulated operator of a cluster that can have alarms. The operator polls the alarms of all members. If a
 //! `NOSPACE` alarm is still active one poll after it was first seen, the operator follows the runbook: compact,
 //! defragment the member that raised the alarm, and disarm the alarm at the next poll. Until the alarm is disarmed,
 //! the cluster refuses writes that need space.
@@ -19,7 +19,7 @@ use super::site::{Failure, Phase, Site};
 const POLL_US: u64 = 400_000;
 
 pub(super) fn operator_begins(site: &mut Site) {
-    if site.knobs.quota_bytes > 0 {
+    if site.knobs.quota_bytes > 0 || site.knobs.api > 0 {
         site.after(POLL_US, 0, 0, What::OperatorPoll);
     }
 }

@@ -119,7 +119,7 @@ impl<'a> Footprint<'a> {
             ),
             Operation::Get { .. } | Operation::Range { .. } | Operation::Compact { .. } => return None,
             Operation::Watch(_) | Operation::Lease(_) | Operation::Lock(_) => return None,
-            Operation::User(_) | Operation::V2(_) => return None,
+            Operation::User(_) | Operation::V2(_) | Operation::Api(_) => return None,
         };
         Some(Footprint { saw, interval: None, wrote, revision: 0 })
     }

@@ -52,7 +52,7 @@ fn named(operation: &Operation) -> Vec<&str> {
         }
         Operation::Range { .. } | Operation::Compact { .. } => vec![],
         Operation::Watch(_) | Operation::Lease(_) | Operation::Lock(_) => vec![],
-        Operation::User(_) | Operation::V2(_) => vec![],
+        Operation::User(_) | Operation::V2(_) | Operation::Api(_) => vec![],
     }
 }
 

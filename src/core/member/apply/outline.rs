@@ -13,9 +13,11 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, k
 use super::{Deferred, Response, kv, range};
 use crate::mvcc::View;
 use crate::mvcc::read::{Error, Revision};
+use crate::tunable::Tunable;
 
 /// A chunk ends with the row that reaches this size.
 pub const CHUNK_BYTES: usize = 256 << 10;
+const CHUNK: Tunable = Tunable::new(CHUNK_BYTES, 40);
 
 /// The numbers of fields in etcd's messages.
 const RANGE_KVS: u32 = 2;
@@ -95,7 +97,7 @@ impl Outline {
     /// The next bytes of the message; empty after the last ones. `view` may be newer than the answer.
     pub fn chunk(&mut self, view: &View) -> Result<Bytes, Error> {
         let mut chunk = BytesMut::new();
-        while chunk.len() < CHUNK_BYTES
+        while chunk.len() < CHUNK.get()
             && let Some(part) = self.parts.front_mut()
         {
             match part {
@@ -186,7 +188,7 @@ impl Rows {
             begin_field(self.field, row.len() as u64, chunk);
             chunk.put_slice(row);
             self.at += 1;
-            Ok(chunk.len() < CHUNK_BYTES)
+            Ok(chunk.len() < CHUNK.get())
         })
     }
 }

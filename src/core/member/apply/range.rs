@@ -25,9 +25,11 @@ use prost::Message;
 
 use crate::mvcc::read::{Error, RangeOptions, Read, Revision};
 use crate::mvcc::{View, decode_row, without_value};
+use crate::tunable::Tunable;
 
 /// A sort by value holds at most so many bytes of the values, and 16 for each row.
 pub const SORTED_VALUES_BYTES: usize = 128 << 20;
+const SORTED_VALUES: Tunable = Tunable::new(SORTED_VALUES_BYTES, 32);
 
 /// Answers a range request. In the response header, only the revision is set: the newest revision of the reader.
 pub fn range<R: Read + ?Sized>(reader: &R, req: &RangeRequest) -> Result<RangeResponse, Error> {
@@ -187,7 +189,7 @@ fn filtered_and_sorted(view: &View, req: &RangeRequest, located: &[Revision]) ->
     sort_ranked(&mut ranked, is_descending);
     let mut rows = Vec::from_iter(ranked.into_iter().map(|(_, revision)| revision));
     if target == SortTarget::Value {
-        sort_by_value(view, &mut rows, is_descending, SORTED_VALUES_BYTES)?;
+        sort_by_value(view, &mut rows, is_descending, SORTED_VALUES.get())?;
     }
     Ok(rows)
 }

@@ -1,0 +1,178 @@
+//! The tenants that the log has made, what they use, and which writes fit into their quotas.
+
+use std::collections::BTreeMap;
+
+use lockstep_core::member::tenants::history;
+use lockstep_core::mvcc::Size;
+use lockstep_core::mvcc::read::prefix_end;
+use lockstep_proto::etcdserverpb::request_op::Request;
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest};
+use lockstep_proto::locksteppb::tenant_change::Action;
+use lockstep_proto::locksteppb::{Tenant, TenantChange};
+use lockstep_proto::mvccpb::KeyValue;
+
+use super::keys::{Keys, Moment};
+use crate::check::{Objection, object};
+use crate::history::Weighed;
+use crate::member::calls::Memory;
+
+/// What a row of a tenant's history counts, beside its key and value.
+const ROW_BYTES: u64 = 40;
+
+/// By name, each with the index of the entry that has added it.
+#[derive(Clone, Default)]
+pub(super) struct Tenants(BTreeMap<String, (u64, Tenant)>);
+
+/// The room that a write under way takes of a tenant's quota. A member may count its puts as new keys.
+pub(super) struct Room {
+    pub id: u64,
+    tenant: String,
+    added_at: u64,
+    least: Size,
+    most: Size,
+}
+
+impl Tenants {
+    /// `None` if the change is invalid.
+    pub(super) fn change(&mut self, index: u64, change: &TenantChange) -> Option<()> {
+        let given = change.tenant.as_ref()?;
+        let (added_at, mut tenant) = match (change.action(), self.0.get(&given.name)) {
+            (Action::Add, None) => (index, given.clone()),
+            (Action::Set, Some(known)) => known.clone(),
+            (Action::Delete, _) => return self.0.remove(&given.name).map(drop),
+            _ => return None,
+        };
+        for field in &change.fields {
+            match field.as_str() {
+                "prefixes" => tenant.prefixes.clone_from(&given.prefixes),
+                "max_keys" => tenant.max_keys = given.max_keys,
+                "max_bytes" => tenant.max_bytes = given.max_bytes,
+                _ => unreachable!("simulated clients set no {field}"),
+            }
+        }
+        let others = self.0.values().map(|(_, other)| other).filter(|other| other.name != tenant.name);
+        let mut prefixes = Vec::from_iter(others.chain([&tenant]).flat_map(|tenant| &tenant.prefixes));
+        prefixes.sort();
+        let is_name = tenant.name.len() <= 128
+            && tenant.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+        if !is_name || tenant.prefixes.is_empty() || prefixes.windows(2).any(|pair| pair[1].starts_with(pair[0])) {
+            return None;
+        }
+        self.0.insert(tenant.name.clone(), (added_at, tenant));
+        Some(())
+    }
+
+    /// Judges whether a member was right to take or refuse a write. `rooms` are those of its writes under way.
+    pub(super) fn judge_write(
+        &self,
+        member: u64,
+        write: &Weighed,
+        (keys, now): (&Keys, Moment),
+        rooms: &mut Vec<Room>,
+    ) -> Result<(), Objection> {
+        let Weighed { id, index, fits, is_swept, .. } = *write;
+        let mut has_cause = false;
+        for (added_at, tenant) in self.0.values().filter(|(_, tenant)| tenant.max_keys > 0 || tenant.max_bytes > 0) {
+            let whole = |put: &PutRequest| match tenant.prefixes.iter().any(|prefix| put.key.starts_with(prefix)) {
+                true => Size { keys: 1, bytes: (put.key.len() + put.value.len()) as u64 },
+                false => Size::default(),
+            };
+            let most = growth(&write.request, &whole);
+            if most.keys == 0 {
+                continue;
+            }
+            let added = |put: &PutRequest| whole(put) - keys.live(&put.key, b"", now.revision).iter().map(size).sum();
+            // Deleted keys count until they are swept.
+            let least = if is_swept { growth(&write.request, &added) } else { Size::default() };
+            let used = used(tenant, keys, now);
+            let exceeds = |under_way: Size| {
+                let sum = used + under_way + least;
+                (least.keys > 0 && tenant.max_keys > 0 && sum.keys > tenant.max_keys)
+                    || (least.bytes > 0 && tenant.max_bytes > 0 && sum.bytes > tenant.max_bytes)
+            };
+            let under_way = rooms.iter().filter(|room| room.added_at == *added_at).map(|room| room.least).sum();
+            if fits && exceeds(under_way) {
+                let story = format!(
+                    "at index {index}, member {member} takes a write of {least:?} for tenant {}, which uses {used:?} \
+                     and has {under_way:?} under way",
+                    tenant.name
+                );
+                return object("write beyond a quota", story);
+            }
+            let under_way = rooms.iter().filter(|room| room.tenant == tenant.name).map(|room| room.most).sum();
+            has_cause |= !is_swept || exceeds(under_way);
+            rooms.extend(fits.then(|| Room { id, tenant: tenant.name.clone(), added_at: *added_at, least, most }));
+        }
+        if fits || has_cause {
+            return Ok(());
+        }
+        object("refused within a quota", format!("at index {index}, member {member} refuses a write that fits"))
+    }
+
+    /// Compares a member's tenants and their meters with the model.
+    pub(super) fn judge(&self, member: u64, memory: &Memory, keys: &Keys, now: Moment) -> Result<(), Objection> {
+        let wrong = |place, what: String| object(place, format!("at index {}, member {member} {what}", memory.index));
+        let found = Vec::from_iter(memory.tenants.all().map(|tenant| &tenant.settings));
+        let expected = Vec::from_iter(self.0.values().map(|(_, tenant)| tenant));
+        if found != expected {
+            return wrong("wrong tenants", format!("has {found:?} instead of {expected:?}"));
+        }
+        for tenant in memory.tenants.all().filter(|_| memory.is_swept) {
+            let (name, found, used) = (&tenant.settings.name, tenant.used(), used(&tenant.settings, keys, now));
+            if found != used {
+                return wrong("wrong meter", format!("counts {found:?} for tenant {name} instead of {used:?}"));
+            }
+            let (mut least, mut most) = (0, 0);
+            each_history(&tenant.settings, keys, now, &mut |rows| {
+                let Some(newest) = rows.last() else { return };
+                let bytes_from = |first: usize| -> u64 {
+                    let former = rows[..rows.len() - usize::from(newest.version > 0)].iter().skip(first);
+                    former.map(|row| size(row).bytes + ROW_BYTES).sum()
+                };
+                // A compaction keeps the value at its revision, and may keep other rows of just that revision.
+                let later = rows.partition_point(|row| row.mod_revision <= now.compacted);
+                let kept = later - usize::from(later > 0 && rows[later - 1].version > 0);
+                least += bytes_from(kept);
+                most += bytes_from(kept.min(rows.partition_point(|row| row.mod_revision < now.compacted)));
+            });
+            let found = history::bytes_of(tenant);
+            if found < least || (memory.is_compacted && found > most) {
+                let what = format!("counts {found} bytes of history for tenant {name} instead of {least} to {most}");
+                return wrong("wrong meter", what);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn each_history(tenant: &Tenant, keys: &Keys, now: Moment, visit: &mut dyn FnMut(&[KeyValue])) {
+    for prefix in &tenant.prefixes {
+        keys.histories(prefix, &prefix_end(prefix), now.revision).for_each(&mut *visit);
+    }
+}
+
+fn used(tenant: &Tenant, keys: &Keys, now: Moment) -> Size {
+    let mut used = Size::default();
+    each_history(tenant, keys, now, &mut |rows| {
+        used += rows.last().filter(|row| row.version > 0).map(size).unwrap_or_default();
+    });
+    used
+}
+
+fn size(row: &KeyValue) -> Size {
+    Size { keys: 1, bytes: (row.key.len() + row.value.len()) as u64 }
+}
+
+/// What a request may add. A txn counts with the larger of its branches.
+fn growth(request: &InternalRaftRequest, of_put: &dyn Fn(&PutRequest) -> Size) -> Size {
+    fn of_txn(txn: &TxnRequest, of_put: &dyn Fn(&PutRequest) -> Size) -> Size {
+        let of_operation = |operation: &RequestOp| match &operation.request {
+            Some(Request::RequestPut(put)) => of_put(put),
+            Some(Request::RequestTxn(nested)) => of_txn(nested, of_put),
+            _ => Size::default(),
+        };
+        let [one, other]: [Size; 2] = [&txn.success, &txn.failure].map(|branch| branch.iter().map(of_operation).sum());
+        Size { keys: one.keys.max(other.keys), bytes: one.bytes.max(other.bytes) }
+    }
+    request.put.iter().map(of_put).chain(request.txn.iter().map(|txn| of_txn(txn, of_put))).sum()
+}

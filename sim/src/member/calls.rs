@@ -1,0 +1,174 @@
+//! What a member's services do around a call: they know tokens, check the request, and read the rows of its answer.
+//! Each decision is made by the function of the core that the server calls.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_core::member::apply::command::Command;
+use lockstep_core::member::apply::kv::KvError;
+use lockstep_core::member::apply::outline::{Outline, Rows};
+use lockstep_core::member::apply::{Deferred, Response, alarm, range, txn};
+use lockstep_core::member::auth::{Auth, Identity};
+use lockstep_core::member::driver::ToBackend;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::fair::work;
+use lockstep_core::member::membership::Membership;
+use lockstep_core::member::tenants::Tenants;
+use lockstep_core::member::{check, portable};
+use lockstep_core::mvcc::View;
+use lockstep_proto::etcdserverpb::request_op::Request;
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, RangeResponse, RequestHeader, ResponseHeader, TxnRequest};
+use lockstep_proto::raftpb::Entry;
+use prost::Message;
+
+use super::{Process, SimMember};
+
+/// The name and the user of each simple token, by its index.
+pub(crate) type Tokens = BTreeMap<u64, (String, String)>;
+
+/// What a member has in memory, beside its keys, when it has applied the entry `index`.
+pub struct Memory {
+    pub(crate) index: u64,
+    pub(crate) auth: Arc<Auth>,
+    pub(crate) tokens: Arc<Tokens>,
+    pub(crate) tenants: Arc<Tenants>,
+    /// Whether all large deletions are certainly carried out.
+    pub(crate) is_swept: bool,
+    /// The same for compactions.
+    pub(crate) is_compacted: bool,
+}
+
+/// An answer whose rows are still to be read.
+pub(crate) enum Unread {
+    /// A read that has only its view so far.
+    Whole,
+    Deferred(Box<Deferred>),
+    /// The rows are selected. The response says of which kind the answer is.
+    Chunked(Outline, Box<Response>),
+    Failed(KvError),
+}
+
+impl SimMember {
+    pub(crate) fn memory(&self) -> Option<Memory> {
+        let process = self.process.as_ref()?;
+        Some(Memory {
+            index: process.view.applied_index(),
+            auth: process.auth.clone(),
+            tokens: process.turns.tokens.clone(),
+            tenants: process.turns.tenants.clone(),
+            is_swept: process.is_swept(),
+            is_compacted: process.is_swept() && !process.apply.compacts(),
+        })
+    }
+
+    /// Checks a request, which has its header, and prepares a write for the log.
+    pub(crate) fn admit(&self, request: &mut InternalRaftRequest) -> Result<(), EtcdError> {
+        let process = self.process.as_ref().ok_or(EtcdError::Stopped)?;
+        request.range.iter().try_for_each(check::range)?;
+        request.put.iter().try_for_each(check::put)?;
+        request.delete_range.iter().try_for_each(check::delete_range)?;
+        request.txn.iter().try_for_each(|txn| check::txn(txn, usize::MAX))?;
+        process.auth.may_propose(request.header.as_ref().map(identity).unwrap_or_default(), request)?;
+        let command = Command::of(request).expect("a known request");
+        let weighed = work::check_applied(&process.view, command, 0).and(work::of_answer(&process.view, command));
+        weighed.map_err(|_| EtcdError::TooManyOps)?;
+        portable::prepare(request, process).map(drop)
+    }
+}
+
+impl Process {
+    /// A sweep always has its next step in the queue of apply, unless the installation of a snapshot holds it back.
+    pub(super) fn is_swept(&self) -> bool {
+        self.to_apply.due == 0 && !self.to_backend.iter().any(|message| matches!(message, ToBackend::Install(_)))
+    }
+
+    /// The deliberate bug `ranges-only-at-proposer`. It is here because only the services know which clients wait.
+    pub(super) fn drop_needless_ranges(&self, entry: &mut Entry) {
+        fn strip(txn: &mut TxnRequest) {
+            for branch in [&mut txn.success, &mut txn.failure] {
+                branch.retain_mut(|operation| {
+                    if let Some(Request::RequestTxn(nested)) = &mut operation.request {
+                        strip(nested);
+                    }
+                    !matches!(operation.request, Some(Request::RequestRange(_)))
+                });
+            }
+        }
+        if let Ok(mut request) = InternalRaftRequest::decode(entry.data())
+            && request.header.as_ref().is_some_and(|header| !self.requests.contains(&header.id))
+            && let Some(txn) = &mut request.txn
+        {
+            strip(txn);
+            entry.data = Some(request.encode_to_vec().into());
+        }
+    }
+}
+
+impl portable::Proposer for Process {
+    fn alarm_refusal(&self, command: Command<'_>) -> Option<EtcdError> {
+        alarm::refusal(&self.alarms, command)
+    }
+
+    fn members(&self) -> Arc<Membership> {
+        self.apply.applier().membership().clone()
+    }
+
+    fn has_users(&self) -> bool {
+        self.auth.is_enabled()
+    }
+}
+
+impl Unread {
+    /// Selects the rows for a get or a read-only txn.
+    pub(crate) fn select(command: Command<'_>, view: &Arc<View>) -> Result<Unread, KvError> {
+        let request = match command {
+            Command::Txn(request) => return Unread::outline(&txn::txn_deferred(view, request)?.0),
+            Command::Range(request) => request,
+            _ => unreachable!("{command:?} is no read"),
+        };
+        let range::Selection { revisions, more, count, rev } = range::select(view, request)?;
+        let header = Some(ResponseHeader { revision: rev, ..Default::default() });
+        let tail = RangeResponse { header, more, count, kvs: Vec::new() };
+        let outline = Outline::of_range(view, Rows::of_range(request.clone(), revisions), &tail)?;
+        Ok(Unread::Chunked(outline, Box::new(Response::Range(tail))))
+    }
+
+    pub(crate) fn outline(deferred: &Deferred) -> Result<Unread, KvError> {
+        Ok(Unread::Chunked(Outline::of_deferred(deferred, |header| header)?, Box::new(deferred.without_rows().clone())))
+    }
+
+    pub(crate) fn read(self, command: Command<'_>, view: &View) -> Result<Response, KvError> {
+        let (mut outline, kind) = match (self, command) {
+            (Unread::Whole, Command::Range(request)) => {
+                let found = range::short(view, request, usize::MAX)?.expect("there is no limit");
+                let bytes = found.kvs.iter().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum();
+                let most = work::of_answer(view, command).expect("a simulated store is small");
+                assert!(most.keys >= found.kvs.len() as u64 && most.bytes >= bytes, "an answer exceeds its estimate");
+                return Ok(Response::Range(found));
+            }
+            (Unread::Whole, Command::Txn(request)) => return txn::txn_readonly(view, request).map(Response::Txn),
+            (Unread::Whole, _) => unreachable!("{command:?} is no read"),
+            (Unread::Deferred(deferred), _) => return Ok(deferred.read()?),
+            (Unread::Failed(error), _) => return Err(error),
+            (Unread::Chunked(outline, kind), _) => (outline, kind),
+        };
+        let mut body = Vec::new();
+        while let Some(chunk) = Some(outline.chunk(view)?).filter(|chunk| !chunk.is_empty()) {
+            body.extend_from_slice(&chunk);
+        }
+        assert_eq!(body.len() as u64, outline.encoded_bytes(), "an answer has the length that it announces");
+        let body = Bytes::from(body);
+        let decoded = match *kind {
+            Response::Range(_) => Message::decode(body).map(Response::Range),
+            Response::Put(_) => Message::decode(body).map(Response::Put),
+            Response::DeleteRange(_) => Message::decode(body).map(Response::DeleteRange),
+            _ => Message::decode(body).map(Response::Txn),
+        };
+        Ok(decoded.expect("the chunks of an answer are a message"))
+    }
+}
+
+pub(crate) fn identity(header: &RequestHeader) -> Identity<'_> {
+    Identity { user: &header.username, revision: header.auth_revision }
+}
