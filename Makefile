@@ -175,7 +175,7 @@ chaos: sim-build ## simulate many seeds: make chaos SEEDS=1..500 (ARGS="--save f
 mutants: sim-build ## check that the simulator finds every deliberate bug, about 15 minutes (ARGS="--id ack-before-fsync")
 	$(SIM) mutants $(ARGS)
 
-blind: ## measure how many mechanical mutants the plain swarm finds, about 25 minutes (ARGS="--sample 2")
+blind: ## measure how many mechanical mutants the plain swarm finds, about 20 minutes (ARGS="--sample 2")
 	$(CARGO) run -p lockstep-blind -- --folder "$(BUILT)/blind" $(ARGS)
 
 install: all-programs ## install into PREFIX (/usr/local); ETCD_NAMES=1 also links etcd, etcdctl and etcdutl
