@@ -190,7 +190,12 @@ impl Contender {
         (self.header, self.revision) = (response.header, create_revision(response));
         if is_canceled {
             // A key that was found belongs to an earlier call, which may hold the lock.
-            return if response.succeeded { self.leave(None) } else { self.end(None) };
+            sometimes!(!response.succeeded, "canceled contender found the key of another call");
+            return if response.succeeded || mutation!(CanceledCallTakesKey) {
+                self.leave(None)
+            } else {
+                self.end(None)
+            };
         }
         let found = first_pair(response.responses.first());
         let owner = first_pair(response.responses.get(1));
@@ -211,6 +216,7 @@ impl Contender {
     fn looked(&mut self, response: &RangeResponse) -> Effects {
         let Some(predecessor) = response.kvs.first() else { return self.check() };
         let (key, start_revision) = (predecessor.key.clone(), revision_of(&response.header));
+        let start_revision = if mutation!(WaiterMissesDeletion) { 0 } else { start_revision };
         self.request(State::Watching, Request::Watch { key, start_revision })
     }
 
@@ -231,7 +237,9 @@ impl Contender {
     }
 
     fn checked(&mut self, own: &RangeResponse) -> Effects {
-        match (&self.goal, has_place(own, self.revision)) {
+        let is_own = has_place(own, self.revision);
+        sometimes!(!is_own && is_queued(own), "contender found its key created again");
+        match (&self.goal, is_own || mutation!(LockKeyByName) && is_queued(own)) {
             (Goal::Lock, true) => self.win(own.header),
             (Goal::Lead(_), true) => self.win(self.header),
             (Goal::Lock, false) => self.leave(Some(SESSION_EXPIRED.to_owned())),
@@ -334,7 +342,7 @@ pub fn is_queued(own: &RangeResponse) -> bool {
 
 /// Changes the value of `key` if it was created at `revision`.
 pub fn proclaim(key: Bytes, revision: i64, lease: i64, value: Bytes) -> TxnRequest {
-    let compare = vec![created_at(&key, revision)];
+    let compare = if mutation!(ProclaimNotFenced) { Vec::new() } else { vec![created_at(&key, revision)] };
     let put = PutRequest { key, value, lease, ..Default::default() };
     TxnRequest { compare, success: vec![op(Op::RequestPut(put))], failure: Vec::new() }
 }

@@ -35,4 +35,56 @@ rows! {
         members: 3,
         knobs: [("archive_ms", 500), ("archive_snapshot_ms", 2_000), ("archive_retention_ms", 3_000)],
     }
+
+    /// The newest snapshot from before the retention goes, too. No fault is needed.
+    RetentionTooShort "retention-too-short" {
+        about: "retention removes the snapshot that its oldest moments need",
+        source: "docs/operating/recovery.md",
+        checkers: &["archive-upkeep"],
+        trigger: &[],
+        members: 3,
+        knobs: [("archive_ms", 200), ("archive_snapshot_ms", 2_000), ("archive_retention_ms", 3_000)],
+    }
+
+    /// The request that completes a snapshot has its effect, but its answer is lost. No fault is needed: single
+    /// requests fail by a knob.
+    PartsRemovedAfterError "parts-removed-after-error" {
+        about: "a part is removed although its snapshot may be complete",
+        source: "docs/internals/archive.md",
+        checkers: &["archive-upkeep"],
+        trigger: &[],
+        members: 3,
+        knobs: [("archive_ms", 200), ("bucket_error_permille", 50), ("archive_snapshot_ms", 2_000)],
+    }
+
+    /// The lane of the failed job stays busy. No fault is needed: single requests fail by a knob.
+    ArchiverStopsAfterError "archiver-stops-after-error" {
+        about: "one failed request stops the archive until the next leader",
+        source: "docs/internals/archive.md",
+        checkers: &["archive-upkeep"],
+        trigger: &[],
+        members: 3,
+        knobs: [("archive_ms", 200), ("bucket_error_permille", 50), ("archive_snapshot_ms", 2_000)],
+    }
+
+    /// The moments before the next snapshot cannot be restored. No fault is needed: the liveness phase changes leaders,
+    /// too.
+    GapAfterElection "gap-after-election" {
+        about: "a new leader leaves a gap although its log has the entries",
+        source: "docs/internals/archive.md",
+        checkers: &["archive-upkeep"],
+        trigger: &[],
+        members: 3,
+        knobs: [("archive_ms", 200)],
+    }
+
+    /// A follower that becomes leader has to leave a gap. No fault is needed to see the release.
+    FollowerKeepsNoLog "follower-keeps-no-log" {
+        about: "only the leader keeps its log for the archive",
+        source: "docs/operating/recovery.md",
+        checkers: &["archive-upkeep"],
+        trigger: &[],
+        members: 3,
+        knobs: [("archive_ms", 200), ("archive_log_bytes", 1 << 20), ("log_slack_entries", 1)],
+    }
 }

@@ -53,4 +53,88 @@ rows! {
         trigger: &[],
         knobs: [],
     }
+
+    /// The keeper trusts the stage of a lease, and does not read its clock. No fault is needed: some keep-alives are
+    /// late.
+    ExpiredLeaseRenewed "expired-lease-renewed" {
+        about: "a lease is renewed between its expiry and the next step of the keeper",
+        source: "etcd's lessor checks the expiry in Renew",
+        checkers: &["lease-times"],
+        trigger: &[],
+        members: 3,
+        knobs: [],
+    }
+
+    /// The next leader would give the lease less time than its client was promised. No fault is needed.
+    RenewalKeepsCheckpoint "renewal-keeps-checkpoint" {
+        about: "a keep-alive is answered although the log has a shorter time for its lease",
+        source: "etcd's lessor clears the checkpoint in Renew",
+        checkers: &["lease-times"],
+        trigger: &[],
+        members: 3,
+        knobs: [("lease_checkpoint_ms", 300)],
+    }
+
+    /// An abandoned lease of an earlier term never expires. No fault is needed: the liveness phase changes leaders,
+    /// too.
+    InheritedLeaseStays "inherited-lease-stays" {
+        about: "a new leader counts the time only of leases that a client asks about",
+        source: "etcd's lessor refreshes all leases in Promote",
+        checkers: &["lease-times"],
+        trigger: &[],
+        members: 3,
+        knobs: [],
+    }
+
+    /// A lease can expire because nobody could renew it during the election. No fault is needed: the liveness phase
+    /// changes leaders, too.
+    ElectionCostsLeaseTime "election-costs-lease-time" {
+        about: "a new leader does not add an election timeout to leases",
+        source: "etcd's lessor extends all leases in Promote",
+        checkers: &["lease-times"],
+        trigger: &[],
+        members: 3,
+        knobs: [],
+    }
+
+    /// The key of a waiter is deleted and created again with the same lease. The waiter then wins beside the contender
+    /// that was behind it. No fault is needed.
+    LockKeyByName "lock-key-by-name" {
+        about: "a waiter takes a later key of the same name for its own",
+        source: "an earlier version of Lockstep",
+        checkers: &["locks"],
+        trigger: &[],
+        members: 3,
+        knobs: [("clients", 8), ("think_most_ms", 50), ("call_late_most_ms", 300)],
+    }
+
+    /// If the predecessor leaves between the read and the watch, the call waits for ever. No fault is needed.
+    WaiterMissesDeletion "waiter-misses-deletion" {
+        about: "a waiter watches its predecessor from now on, not from its read",
+        source: "etcd's waitDelete watches from the revision of the read",
+        checkers: &["locks"],
+        trigger: &[],
+        members: 3,
+        knobs: [("clients", 8), ("think_most_ms", 50), ("call_late_most_ms", 300)],
+    }
+
+    /// The earlier call may hold the lock, and loses it. No fault is needed: some clients abandon their calls.
+    CanceledCallTakesKey "canceled-call-takes-key" {
+        about: "a canceled call deletes the key of an earlier call with the same lease",
+        source: "the key of a lock is named after its lease alone",
+        checkers: &["locks"],
+        trigger: &[],
+        members: 3,
+        knobs: [("clients", 8), ("think_most_ms", 50), ("call_late_most_ms", 300)],
+    }
+
+    /// The proclamation creates the deleted key again. No fault is needed.
+    ProclaimNotFenced "proclaim-not-fenced" {
+        about: "a former leader of an election can still proclaim",
+        source: "etcd's Proclaim compares the create revision",
+        checkers: &["locks"],
+        trigger: &[],
+        members: 3,
+        knobs: [("clients", 8), ("think_most_ms", 50), ("call_late_most_ms", 300)],
+    }
 }

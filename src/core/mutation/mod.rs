@@ -121,11 +121,12 @@ mod leases;
 mod requests;
 mod restarts;
 mod stalls;
+mod upkeep;
 mod users;
 mod v2;
 mod watches;
 
-collect! { [durability restarts consensus requests watches users v2 leases stalls archive fairness] [] }
+collect! { [durability restarts consensus requests watches users v2 leases stalls archive upkeep fairness] [] }
 
 impl Mutation {
     /// The id of the mutation on the command line and in scenarios, such as `ack-before-fsync`.

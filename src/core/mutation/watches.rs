@@ -58,4 +58,49 @@ rows! {
         trigger: &[],
         knobs: [],
     }
+
+    /// Compactions wait for the watchers of a large deletion only until their streams are full, which the deletion
+    /// itself can cause. No fault is needed: a slow reader is enough.
+    FullStreamLosesShield "full-stream-loses-shield" {
+        about: "a compaction cancels the watcher of a large deletion if its stream is full",
+        source: "an earlier version of Lockstep",
+        checkers: &["watch-streams"],
+        trigger: &[],
+        members: 3,
+        knobs: [("sweep_keys", 1), ("watch_stream_bytes", 256)],
+    }
+
+    /// The request waits for watchers that are behind, and then for ever. No fault is needed: some watchers begin in
+    /// the past.
+    ProgressRequestForgotten "progress-request-forgotten" {
+        about: "a progress request is not answered when its watchers have caught up",
+        source: "etcd drops such a request",
+        checkers: &["watch-streams"],
+        trigger: &[],
+        members: 3,
+        knobs: [("watch_stream_bytes", 256)],
+    }
+
+    /// A watch from the compacted revision is accepted, and misses the deletion. No fault is needed.
+    TombstoneCompacted "tombstone-compacted" {
+        about: "a compaction removes a deletion at its own revision",
+        source: "etcd #18089",
+        checkers: &["watches", "applied-hash"],
+        trigger: &[],
+        members: 3,
+        knobs: [],
+    }
+
+    /// A member restarts in the middle of a compaction, which has already removed the earlier rows of a key. The
+    /// compaction is resumed, and takes the tombstone, too. A watch from that revision misses the deletion. A snapshot
+    /// resumes a compaction as well, so no fault is needed.
+    LoneTombstoneCompacted "lone-tombstone-compacted" {
+        about: "a resumed compaction removes a deletion at its own revision",
+        source: "etcd #19179",
+        checkers: &["watches", "applied-hash"],
+        trigger: &[],
+        members: 3,
+        knobs: [("store_commit_ms", 100), ("fault_every_ms", 500), ("clients", 8)],
+        faults: ["compact", "kill"],
+    }
 }

@@ -151,7 +151,10 @@ impl KeyIndex {
         let upto = older.partition_point(|m| m.main <= at);
         let whole = self.last.main <= at;
         let newest = if whole { Some(self.last) } else { older[..upto].last().copied() };
-        let stays = newest.is_some_and(|m| !m.is_tombstone() || m.main == at && !mutation!(RevisionOfRowsAlone));
+        let loses_tombstone = mutation!(RevisionOfRowsAlone)
+            || mutation!(TombstoneCompacted)
+            || mutation!(LoneTombstoneCompacted) && upto + usize::from(whole) == 1;
+        let stays = newest.is_some_and(|m| !m.is_tombstone() || m.main == at && !loses_tombstone);
         let droppable = upto + usize::from(whole) - usize::from(stays);
 
         let cut = droppable.min(upto).min(limit);

@@ -133,6 +133,7 @@ fn refusal_by(is_raised: impl Fn(AlarmType) -> bool, command: Command<'_>) -> Op
 pub fn fits_quota(quota_bytes: Option<u64>, size_bytes: u64, command: Command<'_>) -> bool {
     let Some(quota_bytes) = quota_bytes else { return true };
     let cost = cost_bytes(command);
+    let quota_bytes = if mutation!(AlarmBelowQuota) { quota_bytes / 2 } else { quota_bytes };
     cost == 0 || size_bytes + cost < quota_bytes
 }
 

@@ -191,7 +191,7 @@ impl Archiver {
             Lane::Log => (&mut self.log, LOG_RETRY_MS),
             Lane::Background => (&mut self.background, (BACKGROUND_RETRY_MS, self.settings.survey_ms)),
         };
-        turns.is_busy = false;
+        turns.is_busy = mutation!(ArchiverStopsAfterError) && matches!(result, Err(Stop::Failed(_)));
         let is_unsure = lane == Lane::Log && matches!(result, Err(Stop::Failed(_)))
             || matches!(result, Err(Stop::Outdated))
             || lane == Lane::Log && !is_current;
@@ -244,6 +244,9 @@ impl Archiver {
 
     /// The write-ahead log should keep the entries from this index on.
     pub fn needs_log_from(&self) -> u64 {
+        if mutation!(FollowerKeepsNoLog) && self.term.is_none() {
+            return u64::MAX;
+        }
         self.known.as_ref().map_or(0, |known| known.end.witness.index)
     }
 
@@ -313,6 +316,7 @@ impl Archiver {
         }
         // The log should not be behind the snapshot when that is complete, or it would show as a gap for a moment.
         self.append_at = facts.now;
+        sometimes!("snapshot for the archive begun");
         let (end, view, part_bytes) = (known.end, facts.view.clone(), object_bytes as usize);
         Some(Work::Snapshot { end, view, moment, attempt: self.random.next_u64(), part_bytes })
     }

@@ -5,9 +5,12 @@
 use super::format::{self, End, Header, Kind, Segment, Snapshot, Timeline};
 use crate::member::moments::Moment;
 use crate::ports::bucket::{Bucket, Error, Listed};
+use crate::tunable::Tunable;
 
 /// The most names that object stores list in one answer.
 pub const PAGE: usize = 1_000;
+/// The number of names that one request asks for.
+pub(super) const NAMES: Tunable = Tunable::new(PAGE, 8);
 /// No cluster writes more revisions in a millisecond. Lockstep writes about 100.
 const MOST_REVISIONS_PER_MS: u64 = 1_000;
 const DAY_MS: u64 = 86_400_000;
@@ -210,10 +213,10 @@ pub fn tail(bucket: &dyn Bucket, timeline: u64, hint: Option<u64>) -> Result<Tai
 
 /// Lists all objects in `folder` after the name `after`.
 pub fn for_each(bucket: &dyn Bucket, folder: &str, after: &str, take: &mut dyn FnMut(&Listed)) -> Result<(), Error> {
-    let mut page = bucket.list(folder, after, PAGE)?;
+    let mut page = bucket.list(folder, after, NAMES.get())?;
     page.iter().for_each(&mut *take);
-    while page.len() == PAGE {
-        page = bucket.list(folder, &page[PAGE - 1].name, PAGE)?;
+    while page.len() == NAMES.get() {
+        page = bucket.list(folder, &page[page.len() - 1].name, NAMES.get())?;
         page.iter().for_each(&mut *take);
     }
     Ok(())

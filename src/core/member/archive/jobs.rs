@@ -226,7 +226,7 @@ impl Job {
                 continue;
             }
             let is_lost = match has_end(log, end)? {
-                Some(true) => false,
+                Some(true) => mutation!(GapAfterElection) && end.term < self.applied.1,
                 Some(false) => continue,
                 None if known.is_some_and(|known| known.end == end) => end.index + 1 < log.first_index(),
                 // The timeline was this member's, but its end may be that of a copy of this cluster. A gap is right in
@@ -335,7 +335,13 @@ impl Parts<'_> {
         }
         let bytes = written?;
         let kind = Kind::Snapshot { attempt: self.attempt, parts: self.count, bytes };
-        self.bucket.create(&snapshot.name(timeline.number), &Header { kind, end: self.end }.encode(), &[])?;
+        let created =
+            self.bucket.create(&snapshot.name(timeline.number), &Header { kind, end: self.end }.encode(), &[]);
+        // After an error the parts stay, because the snapshot may be complete all the same.
+        if mutation!(PartsRemovedAfterError) && created.is_err() {
+            self.bucket.delete(&[self.name(0)])?;
+        }
+        created?;
         Ok(Outcome::Snapshot { timeline, snapshot, bytes })
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lockstep_proto::raftpb::Entry;
 
-use super::catalog::{self, PAGE, Plan};
+use super::catalog::{self, NAMES, Plan};
 use super::format::{self, End, Header, Kind, Segment, Snapshot, Timeline};
 use crate::member::moments::Moment;
 use crate::ports::bucket::{Bucket, Error, Object};
@@ -127,7 +127,8 @@ impl Chain<'_> {
         let missing = || Error::Missing(format::log_name(timeline, first));
         loop {
             if self.listed.len() == 0 {
-                let names = catalog::log_names(self.bucket, timeline, first, PAGE)?.into_iter().map(|(name, _)| name);
+                let names =
+                    catalog::log_names(self.bucket, timeline, first, NAMES.get())?.into_iter().map(|(name, _)| name);
                 let names: Vec<u64> = names.take_while(|name| *name <= self.last_index).collect();
                 self.objects =
                     self.bucket.get_all(names.iter().map(|name| format::log_name(timeline, *name)).collect());

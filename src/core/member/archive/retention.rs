@@ -4,7 +4,7 @@
 //! continues it. So the newest snapshot never expires. Removal can be interrupted at any point, because a snapshot's
 //! name goes before anything that it needs.
 
-use super::catalog::PAGE;
+use super::catalog::NAMES;
 use super::format::{self, Snapshot};
 use crate::ports::bucket::{Bucket, Error, Listed};
 
@@ -21,6 +21,7 @@ pub struct Expired {
 pub fn expired(snapshots: &[Snapshot], unix_ms: u64, retention_ms: u64) -> Option<Expired> {
     let is_old = |snapshot: &Snapshot| snapshot.moment.unix_ms.saturating_add(retention_ms) <= unix_ms;
     let kept = snapshots.iter().rposition(is_old).filter(|kept| *kept > 0 && retention_ms > 0)?;
+    let kept = if mutation!(RetentionTooShort) { snapshots.len().min(kept + 2) - 1 } else { kept };
     let mut log_from = snapshots[kept..].iter().map(|snapshot| snapshot.log_from).min()?;
     if mutation!(RetentionCutsChain) {
         log_from = snapshots[kept].moment.index + 1;
@@ -52,12 +53,12 @@ pub fn visit(
     for (folder, bound) in folders {
         let mut after = String::new();
         loop {
-            let mut page = bucket.list(&folder, &after, PAGE)?;
+            let mut page = bucket.list(&folder, &after, NAMES.get())?;
             page.retain(|object| bound.as_ref().is_none_or(|bound| object.name < *bound));
             let Some(last) = page.last() else { break };
             after.clone_from(&last.name);
             take(&page)?;
-            if page.len() < PAGE {
+            if page.len() < NAMES.get() {
                 break;
             }
         }

@@ -71,7 +71,7 @@ impl Compactor {
                     return None;
                 }
                 *wait_ms = HOUR_MS.min(*period_ms);
-                Some(oldest)
+                Some(if mutation!(CompactorKeepsTooLittle) { samples[samples.len() / 2] } else { oldest })
             }
             Mode::Revisions { kept, compacted } => {
                 Some(revision - *kept).filter(|target| leads && *target > 0 && target != compacted)

@@ -111,8 +111,9 @@ impl Quota {
     fn heal(&mut self, usage: Usage, alarms: &[AlarmMember]) -> Vec<Effect> {
         let raised = alarms.iter().filter(|raised| raised.alarm == AlarmType::Nospace as i32);
         let disarm: Vec<Effect> = raised.map(|raised| Effect::Disarm { member: raised.member_id }).collect();
+        let has_space = usage.size_bytes < self.quota_bytes / 100 * HEALED_PERCENT || mutation!(DisarmedWithoutSpace);
         let was_compacted = std::mem::replace(&mut self.is_compacted, !disarm.is_empty());
-        if disarm.is_empty() || was_compacted && usage.size_bytes < self.quota_bytes / 100 * HEALED_PERCENT {
+        if disarm.is_empty() || was_compacted && has_space {
             sometimes!(!disarm.is_empty(), "leader disarms the space alarm after its compaction");
             return disarm;
         }

@@ -43,6 +43,7 @@ use super::clock::LeaseClock;
 use super::table::Change;
 use crate::member::raft::{Role, Status};
 use crate::ports::clock::Instant;
+use crate::tunable::Tunable;
 
 /// The settings of a keeper.
 #[derive(Clone, Copy, Debug)]
@@ -188,7 +189,7 @@ struct Leadership {
 }
 
 /// The maximal number of checkpoints in one log entry, as in etcd.
-const CHECKPOINTS_PER_ENTRY: usize = 1_000;
+const CHECKPOINTS_PER_ENTRY: Tunable = Tunable::new(1_000, 8);
 /// The maximal number of log entries with checkpoints that one call of [`Keeper::work`] proposes.
 const CHECKPOINT_ENTRIES: usize = 4;
 /// Time after which a new read-index round is requested if the previous one was not confirmed.
@@ -241,7 +242,8 @@ impl Keeper {
                 term,
                 since_ms: self.clock.read(now).0,
                 settled: false,
-                unscanned_from: (!self.leases.is_empty()).then_some(Bound::Unbounded),
+                unscanned_from: (!self.leases.is_empty() && !mutation!(InheritedLeaseStays))
+                    .then_some(Bound::Unbounded),
                 queue: BTreeSet::new(),
                 checkpoints: VecDeque::new(),
                 expired: VecDeque::new(),
@@ -292,14 +294,14 @@ impl Keeper {
         let now = self.clock.read(now);
         let lease = self.leases.get_mut(&id).expect("it was just found");
         let leadership = self.leadership.as_mut().expect("the proof holds");
-        if lease.stage == Stage::Expired || lease.expires_ms <= now.0 {
+        if lease.stage == Stage::Expired || lease.expires_ms <= now.0 && !mutation!(ExpiredLeaseRenewed) {
             sometimes!("renewal came after its lease had expired");
             return Renewal::Later;
         }
         // The renewal has come in time. If its answer must wait for an entry, the lease must not expire meanwhile.
         lease.expires_ms = expiry(now, lease.ttl_s);
         match lease.stage {
-            Stage::Alive if lease.remaining_s == 0 => {
+            Stage::Alive if lease.remaining_s == 0 || mutation!(RenewalKeepsCheckpoint) => {
                 self.counts.renewed += 1;
                 Renewal::Renewed { ttl_s: lease.ttl_s }
             }
@@ -549,7 +551,8 @@ impl Keeper {
     fn first_expiry(&self, leadership: &Leadership, lease: &LeaseState) -> u64 {
         let has_less = lease.remaining_s > 0 && self.uses_checkpoints && !mutation!(CheckpointLost);
         let left_s = if has_less { lease.remaining_s } else { lease.ttl_s };
-        expiry(Instant(leadership.since_ms + self.settings.extend_ms), left_s)
+        let extend_ms = if mutation!(ElectionCostsLeaseTime) { 0 } else { self.settings.extend_ms };
+        expiry(Instant(leadership.since_ms + extend_ms), left_s)
     }
 
     /// Frees at most `left` items of the queues of past leaderships, and subtracts their number from `left`.
@@ -645,7 +648,7 @@ impl Leadership {
         leases: &BTreeMap<i64, LeaseState>,
         leadership_number: u32,
     ) -> Vec<InternalRaftRequest> {
-        let count = self.checkpoints.len().min(CHECKPOINTS_PER_ENTRY * CHECKPOINT_ENTRIES);
+        let count = self.checkpoints.len().min(CHECKPOINTS_PER_ENTRY.get() * CHECKPOINT_ENTRIES);
         // Skip a lease that has expired, or was revoked and granted again, after its checkpoint had been queued.
         let wants = |&(id, left_s): &(i64, i64)| {
             leases
@@ -658,7 +661,7 @@ impl Leadership {
             let lease_checkpoint = Some(LeaseCheckpointRequest { checkpoints });
             InternalRaftRequest { lease_checkpoint, ..Default::default() }
         };
-        taken.chunks(CHECKPOINTS_PER_ENTRY).map(entry).collect()
+        taken.chunks(CHECKPOINTS_PER_ENTRY.get()).map(entry).collect()
     }
 }
 

@@ -142,7 +142,9 @@ impl Checks<'_> {
         }
         // If `id` is unknown or not a learner, the change is refused when it is applied.
         let is_learner = self.membership.member(id).is_some_and(|m| m.is_learner);
-        if !is_learner || progress.is_some_and(|(matched, last)| matched * 10 >= last * 9) {
+        if !is_learner
+            || progress.is_some_and(|(matched, last)| matched * 10 >= last * 9 || mutation!(LearnerPromotedEarly))
+        {
             return Readiness::Ready;
         }
         match self.connected_ms.contains_key(&id) && waited_ticks < PROGRESS_TICKS {

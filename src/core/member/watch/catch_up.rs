@@ -91,7 +91,9 @@ impl Watchers {
         w.next = next;
         let stream = w.stream;
         self.sync(watcher);
-        self.answer_progress(stream);
+        if !mutation!(ProgressRequestForgotten) {
+            self.answer_progress(stream);
+        }
     }
 
     /// Reads changes from the revision `from` up to at most `upto`, until the limits of a step are reached.

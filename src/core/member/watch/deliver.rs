@@ -15,6 +15,7 @@ use super::intervals::Range;
 use super::response::Events;
 use crate::mvcc::read::{Error, RangeOptions, Read, Revision};
 use crate::mvcc::{View, decode_row};
+use crate::tunable::Tunable;
 
 /// The options of a watcher that change its responses. They may differ between the watchers of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,14 +42,14 @@ pub(super) struct Chunk {
 
 /// When the events of a response have `RESPONSE_BYTES` bytes, or come from `RESPONSE_REVISIONS` revisions, the next
 /// revision begins a new response.
-const RESPONSE_BYTES: usize = 512 << 10;
-const RESPONSE_REVISIONS: usize = 1_000;
+const RESPONSE_BYTES: Tunable = Tunable::new(512 << 10, 200);
+const RESPONSE_REVISIONS: Tunable = Tunable::new(1_000, 3);
 /// The maximum size of a response without its events: a header of four numbers, the watch id and flags.
 const REST_BYTES: usize = 64;
 /// A round has at most so many pairs of a change and a group, beyond the first few groups of each change. With more, it
 /// is crowded, and serves only some of its groups.
-const MOST_PAIRS: usize = 100_000;
-const FREE_GROUPS: usize = 4;
+const MOST_PAIRS: Tunable = Tunable::new(100_000, 8);
+const FREE_GROUPS: Tunable = Tunable::new(4, 0);
 
 pub(super) struct Round<'a> {
     view: &'a View,
@@ -93,18 +94,18 @@ impl<'a> Round<'a> {
         let (mut kept, mut pairs) = (Vec::new(), 0);
         for changed in changes {
             let mut count = 0_usize;
-            if pairs <= MOST_PAIRS {
+            if pairs <= MOST_PAIRS.get() {
                 groups.of_key(&changed.kv.key, |group| {
                     touched.entry(group).or_default().push(kept.len());
                     count += 1;
                 });
             }
-            pairs += count.saturating_sub(FREE_GROUPS);
-            if count > 0 || pairs > MOST_PAIRS {
+            pairs += count.saturating_sub(FREE_GROUPS.get());
+            if count > 0 || pairs > MOST_PAIRS.get() {
                 kept.push(changed);
             }
         }
-        let (is_crowded, made) = (pairs > MOST_PAIRS, BTreeMap::new());
+        let (is_crowded, made) = (pairs > MOST_PAIRS.get(), BTreeMap::new());
         if is_crowded {
             touched.clear();
         }
@@ -133,7 +134,7 @@ impl<'a> Round<'a> {
         if !self.is_crowded || self.touched.contains_key(&group) {
             return true;
         }
-        if self.touched.len() * self.changes.len() > MOST_PAIRS {
+        if self.touched.len() * self.changes.len() > MOST_PAIRS.get() {
             return false;
         }
         let watched = (0..self.changes.len()).filter(|at| groups.watches(group, &self.changes[*at].kv.key));
@@ -239,7 +240,7 @@ struct ChunkBuilder {
 impl ChunkBuilder {
     fn add(&mut self, event: Event) {
         if self.events.last().is_none_or(|last| revision(last) != revision(&event)) {
-            if self.bytes >= RESPONSE_BYTES || self.revisions >= RESPONSE_REVISIONS {
+            if self.bytes >= RESPONSE_BYTES.get() || self.revisions >= RESPONSE_REVISIONS.get() {
                 self.cut();
             }
             self.revisions += 1;

@@ -23,6 +23,7 @@ use crate::member::error::EtcdError;
 use crate::mvcc::View;
 use crate::mvcc::read::{Error as StoreError, Read};
 use crate::ports::clock::Instant;
+use crate::tunable::Tunable;
 
 /// The id of a stream. It is chosen by the caller, and never reused.
 pub type StreamId = u64;
@@ -128,7 +129,7 @@ pub struct Totals {
 /// their events, unless the previous response on the same stream has the same events.
 const RESPONSE_CHARGE: usize = 64;
 /// Synced watchers that need more previous values at once fall behind, and read them in steps.
-const PREVIOUS_BYTES: usize = 64 << 20;
+const PREVIOUS_BYTES: Tunable = Tunable::new(64 << 20, 8);
 /// A stream gets early progress notifications for this long after its last progress request.
 const EAGER_MS: u64 = 60_000;
 /// The watch id in a response that is for all watchers of a stream together, or for a watcher that was not created.
@@ -494,7 +495,7 @@ impl Watchers {
         if let Some((first, last, keys)) = round.crowd() {
             return self.fall_behind_all(first, last, &keys);
         }
-        round.previous_bytes = PREVIOUS_BYTES;
+        round.previous_bytes = PREVIOUS_BYTES.get();
         let (mut slow, mut lost) = (Vec::new(), Vec::new());
         for group in round.groups() {
             for place in 0..self.groups.synced(group).len() {
@@ -650,7 +651,7 @@ impl Watchers {
     pub(super) fn fall_behind(&mut self, watcher: usize, next: i64) {
         let (stream, has_kept_up) = (self.watchers[watcher].stream, self.has_kept_up(watcher));
         self.unlist(watcher);
-        if has_kept_up {
+        if has_kept_up && (!mutation!(FullStreamLosesShield) || self.has_capacity(stream)) {
             self.shielded.add(watcher);
         }
         let has_capacity = self.has_capacity(stream);

@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 
 use crate::mvcc::KeptHistory;
 use crate::ports::clock::Instant;
+use crate::tunable::Tunable;
 
 /// Compactions wait at most this long for the watchers of a large deletion.
 const SHIELD_MS: u64 = 60_000;
 /// They wait this long if the streams of all these watchers stay full.
 const STALLED_MS: u64 = 5_000;
 /// A response of this size is a burst.
-const BURST_BYTES: usize = 1 << 20;
+const BURST_BYTES: Tunable = Tunable::new(1 << 20, 400);
 /// Further bursts fill the stream, until the client has taken these.
 const MOST_BURSTS: usize = 4;
 
@@ -68,7 +69,7 @@ impl Shielded {
 
 impl Bursts {
     pub(super) fn accepts(&self, bytes: usize) -> bool {
-        bytes >= BURST_BYTES && self.count < MOST_BURSTS
+        bytes >= BURST_BYTES.get() && self.count < MOST_BURSTS
     }
 
     pub(super) fn add(&mut self, bytes: usize) {

@@ -248,7 +248,11 @@ impl Values {
         let Some(Run { offset, mut unwritten, end }) = self.run.take() else { return Ok(()) };
         unwritten.resize(unwritten.len().next_multiple_of(BLOCK_BYTES as usize), 0);
         self.space.free(offset + unwritten.len() as u64..end.unwrap_or(0));
-        if unwritten.is_empty() { Ok(()) } else { self.file.blocks.write(offset, &unwritten) }
+        if unwritten.is_empty() || mutation!(ValuesNotFlushed) {
+            Ok(())
+        } else {
+            self.file.blocks.write(offset, &unwritten)
+        }
     }
 
     /// Makes all values so far durable.

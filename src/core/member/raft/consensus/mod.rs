@@ -393,7 +393,8 @@ impl Consensus {
         } else if !is_sole_voter || raft.state == StateRole::Leader {
             // Term 1 is that of a new data directory. A member that raised it alone would look, at its next start, as
             // if it had taken part in the cluster, and pass the guard against wiped members.
-            self.node.raft.pre_vote = (self.config.pre_vote || raft.term <= 1) && !mutation!(NoPreVote);
+            let is_new = raft.term <= 1 && !mutation!(WipedMemberRaisesTerm);
+            self.node.raft.pre_vote = (self.config.pre_vote || is_new) && !mutation!(NoPreVote);
             self.node.tick();
         } else if is_persisted {
             // The only voter campaigns at once, because there is no other leader to wait for.
