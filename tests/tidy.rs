@@ -89,6 +89,7 @@ const ORDERS: &[(&str, &[&str])] = &[
         // The director's lines contain lines of a scenario.
         "world", "report", "scenario director", "fault", "machine", "figures",
         "check", "requests", "restored", "scripted_cluster", "quiet_cluster", "member", "watch_driver", "lease_driver",
+        "facts",
         "bucket", "network", "choices", "knobs", "workload", "timeline", "history ops", "links", "words", "notation", "disk",
         "clock", "health", "trace", "profiler", "random", "marks",
     ]),

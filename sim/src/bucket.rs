@@ -115,6 +115,20 @@ impl Bucket for MemBucket {
     }
 }
 
+impl Request {
+    /// The word for this request in the line of a fault.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Request::List { .. } => "list",
+            Request::Get(_) => "get",
+            Request::Delete(_) => "delete",
+            Request::Create { name, .. } => {
+                ["timeline", "snapshot", "part"].into_iter().find(|kind| name.contains(kind)).unwrap_or("log")
+            }
+        }
+    }
+}
+
 impl fmt::Display for Request {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

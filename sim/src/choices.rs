@@ -46,6 +46,10 @@ pub enum Point {
     /// The additional delay of a lease request that one member forwards to another, or of the response; or the time
     /// that a snapshot or the end of a connection takes. `number` counts all of these in the run.
     Forward { number: u64 },
+    /// How much later the response to the nth request of all calls of `Lock` and `Campaign` reaches its call.
+    Call { number: u64 },
+    /// 1 if the nth request to the bucket returns an error, with or without its effect.
+    Bucket { number: u64, has_effect: bool },
     /// How long the nth operation of the run, a read, waits between receiving its view and reading from this view.
     Look { number: u64 },
     /// The delay between the nth boot of this member and its first tick.
@@ -229,6 +233,9 @@ impl fmt::Display for Exception {
             Point::LeaveWatch { member, number } => write!(out, "watch {member} #{number} leaves {}", self.value),
             Point::Hear { stream, number } => write!(out, "stream {stream} #{number} late {time}"),
             Point::Forward { number } => write!(out, "forward #{number} late {time}"),
+            Point::Call { number } => write!(out, "call #{number} late {time}"),
+            Point::Bucket { number, has_effect: false } => write!(out, "request #{number} fails"),
+            Point::Bucket { number, has_effect: true } => write!(out, "request #{number} lost"),
             Point::Look { number } => write!(out, "look #{number} late {time}"),
             Point::FirstTick { member, boot } => write!(out, "tick {member} #{boot} late {time}"),
             Point::Election { member, number } => write!(out, "election {member} #{number} waits {}", self.value - 1),
@@ -242,6 +249,7 @@ impl Exception {
     pub fn is_head(word: &str) -> bool {
         let is_stage = Stage::ALL.iter().any(|stage| stage.name() == word);
         is_stage
+            || matches!(word, "call" | "request")
             || matches!(
                 word,
                 "message" | "fsync" | "install" | "look" | "stream" | "forward" | "tick" | "kept" | "election"
@@ -252,7 +260,11 @@ impl Exception {
         let mut words = Words::new(line);
         let head = words.word("a choice")?;
         let link = if head == "message" { words.link()? } else { (0, 0) };
-        let member = if matches!(head, "message" | "look" | "forward") { 0 } else { words.member("a member")? };
+        let member = if matches!(head, "message" | "look" | "forward" | "call" | "request") {
+            0
+        } else {
+            words.member("a member")?
+        };
         let number = words.word("a number like #17")?;
         let counted = number.strip_prefix('#').and_then(|n| n.parse().ok());
         let number = counted.ok_or(format!("{number:?} is not like #17"))?;
@@ -264,7 +276,7 @@ impl Exception {
         }
         let verb = words.word("late, lost, again, leaves or waits")?;
         let value = match verb {
-            "lost" => 1,
+            "lost" | "fails" => 1,
             "leaves" => words.number("how many")?,
             "waits" => words.number("how many ticks")?.saturating_add(1),
             _ => words.word("a time").and_then(|w| parse_time_us(w).ok_or(format!("{w:?} is not a time like 3ms")))?,
@@ -281,6 +293,8 @@ impl Exception {
             ("stream", "late", _) => Point::Hear { stream: member, number },
             ("forward", "late", _) => Point::Forward { number },
             ("watch", "leaves", _) => Point::LeaveWatch { member, number },
+            ("call", "late", _) => Point::Call { number },
+            ("request", "fails" | "lost", _) => Point::Bucket { number, has_effect: verb == "lost" },
             ("look", "late", _) => Point::Look { number },
             ("tick", "late", _) => Point::FirstTick { member, boot: number },
             ("election", "waits", _) => Point::Election { member, number },

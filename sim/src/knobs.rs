@@ -109,6 +109,10 @@ knobs! {
     watch_catch_up_rows,
     /// The time between two progress notifications to an idle watcher.
     watch_progress_ms,
+    /// If this is not 0, a stream that has requested progress is notified of new revisions before it asks again.
+    watch_early_progress,
+    /// A response may reach a call of `Lock` or `Campaign` so much later.
+    call_late_most_ms,
     /// The time from the grant or renewal of a lease to its next checkpoint, and between two checkpoints. A lease
     /// that expires within this time gets no checkpoint.
     lease_checkpoint_ms,
@@ -132,6 +136,8 @@ knobs! {
     archive_retention_ms,
     /// `--archive-log-bytes`
     archive_log_bytes,
+    /// This many in a thousand requests to the bucket fail before their effect, and as many after it.
+    bucket_error_permille,
 
     /// Clients make their values longer by up to this many bytes. The store packs large ones.
     padding_bytes,
@@ -306,6 +312,9 @@ impl Knobs {
             archive_snapshot_ms: 10_000,
             archive_retention_ms: 0,
             archive_log_bytes: 1 << 20,
+            bucket_error_permille: 0,
+            watch_early_progress: 0,
+            call_late_most_ms: 0,
             padding_bytes: 0,
             gate_bytes: 0,
             sweep_keys: 0,

@@ -4,10 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep_core::member::lease::serve::{Renewals, Unable};
+use lockstep_core::member::lease::serve::{self, Renewals, Unable};
 use lockstep_core::member::lease::{Change, Effect, Keeper, Renewal, Settings, TimeToLive};
 use lockstep_core::member::raft::Status;
 use lockstep_core::ports::clock::Instant;
+use lockstep_proto::etcdserverpb::LeaseTimeToLiveResponse;
+
+use crate::facts::{Fact, KeeperFact};
 
 /// A lease keeper with the state of the thread that drives it.
 pub struct Keeping {
@@ -22,6 +25,7 @@ pub struct Keeping {
     has_news: bool,
     /// The term that the keeper led after its last step.
     led: Option<u64>,
+    facts: Vec<(Instant, KeeperFact)>,
 }
 
 impl Keeping {
@@ -33,12 +37,14 @@ impl Keeping {
             is_due: false,
             has_news: false,
             led: None,
+            facts: vec![(Instant(0), KeeperFact::Started(settings))],
         }
     }
 
     pub fn changed(&mut self, now: Instant, changes: &[Change]) {
         if !changes.is_empty() {
             self.keeper.changed(now, changes);
+            self.facts.push((now, KeeperFact::Changed(changes.to_vec())));
             (self.is_due, self.has_news) = (true, true);
         }
     }
@@ -51,19 +57,25 @@ impl Keeping {
     /// Makes the next step due if the member has become leader or lost the leadership, or if the time has come to
     /// revoke or checkpoint a lease. Must be called at regular intervals.
     pub fn beat(&mut self, now: Instant, status: &Status) {
-        self.keeper.observe(now, status);
+        self.observe(now, status);
         let is_news = self.keeper.leads() != self.led;
         self.is_due |= is_news || self.keeper.wake_at(now).is_some_and(|at| at <= now);
+        self.facts.extend((!self.is_due).then_some((now, KeeperFact::Idle)));
     }
 
     /// Does one step of the keeper's thread. The caller must carry out the returned effects.
     pub fn work(&mut self, now: Instant, status: &Status) -> Vec<Effect> {
-        self.keeper.observe(now, status);
-        let mut effects = Vec::new();
+        self.observe(now, status);
+        let (mut effects, mut is_confirmed) = (Vec::new(), false);
         for term in std::mem::take(&mut self.confirmed) {
             effects.extend(self.keeper.confirmed(now, term));
+            if self.keeper.leads() == Some(term) {
+                is_confirmed = true;
+                self.facts.push((now, KeeperFact::Proved(term)));
+            }
         }
         effects.extend(self.keeper.work(now));
+        self.facts.push((now, KeeperFact::Worked { effects: effects.clone(), is_confirmed }));
         self.has_news |= self.keeper.leads() != self.led;
         self.led = self.keeper.leads();
         self.is_due = self.keeper.wake_at(now).is_some_and(|at| at <= now);
@@ -95,11 +107,26 @@ impl Keeping {
     ) -> Result<Option<Vec<i64>>, Unable> {
         let answer = renewals.renew(now, &mut self.keeper, ids);
         self.is_due |= answer == Ok(None);
+        if let (&[id], false) = (ids, answer == Err(Unable::NotPrimary)) {
+            let ttl_s = answer.iter().flatten().flatten().next().copied();
+            self.served(now, KeeperFact::Renewed { id, ttl_s });
+        }
         answer
     }
 
-    pub(crate) fn keeper(&mut self) -> &mut Keeper {
-        &mut self.keeper
+    pub(crate) fn tell(
+        &mut self,
+        now: Instant,
+        led: Option<u64>,
+        id: i64,
+    ) -> Result<Option<LeaseTimeToLiveResponse>, Unable> {
+        let found = serve::time_to_live(now, &mut self.keeper, led, id)?;
+        self.served(now, KeeperFact::Told { id, ttls_s: found.as_ref().map(|found| (found.ttl, found.granted_ttl)) });
+        Ok(found)
+    }
+
+    pub(crate) fn take_facts(&mut self) -> impl Iterator<Item = Fact<'static>> {
+        self.facts.drain(..).map(|(now, fact)| Fact::Keeper(now, fact))
     }
 
     #[doc(hidden)]
@@ -117,5 +144,16 @@ impl Keeping {
     /// Whether pending lease requests should be tried again. Resets the flag.
     pub fn take_news(&mut self) -> bool {
         std::mem::take(&mut self.has_news)
+    }
+
+    fn observe(&mut self, now: Instant, status: &Status) {
+        self.keeper.observe(now, status);
+        self.facts.push((now, KeeperFact::Observed(*status)));
+    }
+
+    /// The keeper has accepted the proof that came with a request.
+    fn served(&mut self, now: Instant, answer: KeeperFact) {
+        self.facts.extend(self.keeper.leads().map(|term| (now, KeeperFact::Proved(term))));
+        self.facts.push((now, answer));
     }
 }

@@ -35,6 +35,8 @@ pub mod director;
 pub mod disk;
 pub mod explain;
 pub mod export;
+#[doc(hidden)]
+pub mod facts;
 pub mod fault;
 pub mod figures;
 pub mod health;

@@ -75,6 +75,8 @@ pub struct PowerCut {
 
 impl Machine {
     pub(crate) fn new(id: u64, knobs: &Knobs, dice: &ElectionDice) -> Machine {
+        let (usual_watch, usual_lease) = (watch::Options::default(), lease::Settings::new(knobs.election_ms));
+        let size = |bit: u64, usual, small| if knobs.sizes_seed >> bit & 1 == 0 { usual } else { small };
         let setup = Setup {
             joins: id > knobs.members,
             forces_new_cluster: false,
@@ -104,11 +106,14 @@ impl Machine {
                 fragment_bytes: knobs.watch_fragment_bytes as usize,
                 stream_bytes: knobs.watch_stream_bytes as usize,
                 catch_up_rows: knobs.watch_catch_up_rows as usize,
-                ..watch::Options::default()
+                catch_up_bytes: size(0, usual_watch.catch_up_bytes, 200),
+                total_bytes: size(1, usual_watch.total_bytes, 4_096),
             },
             lease: lease::Settings {
                 checkpoint_ms: knobs.lease_checkpoint_ms,
-                ..lease::Settings::new(knobs.election_ms)
+                revokes_in_flight: size(2, usual_lease.revokes_in_flight, 2),
+                work_leases: size(3, usual_lease.work_leases, 3),
+                ..usual_lease
             },
         };
         Machine {

@@ -11,11 +11,14 @@ use std::sync::Arc;
 use lockstep_core::member::apply::Change;
 use lockstep_core::member::watch::{Effect, Input, Options, Response, StreamId, Totals, Watchers};
 use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::WatchRequest;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
+
+use crate::facts::{Fact, WatchInput, WatchStep};
 
 /// While more changes than this wait, newly published changes are dropped. The watchers read the dropped changes
 /// from a view later. Production allows 10,000 changes.
@@ -37,6 +40,12 @@ pub struct Watching {
     has_missed: bool,
     is_catch_up_due: bool,
     told: Vec<StreamResponse>,
+    /// Whether streams that have requested progress hear of new revisions before they ask again.
+    pub(crate) notifies_early: bool,
+    /// The compact revision of the newest view.
+    compacted: i64,
+    /// `None` until somebody takes them.
+    steps: Option<Vec<WatchStep>>,
 }
 
 impl Watching {
@@ -49,12 +58,16 @@ impl Watching {
             has_missed: false,
             is_catch_up_due: false,
             told: Vec::new(),
+            notifies_early: false,
+            compacted: 0,
+            steps: None,
         }
     }
 
     /// Queues the changes that the apply machine publishes. Never blocks: if too many changes wait, the new ones
     /// are dropped.
     pub fn publish(&mut self, view: &Arc<View>, changes: &Arc<[Change]>) {
+        self.compacted = view.compact_rev();
         if self.streams.is_empty() {
             return;
         }
@@ -108,6 +121,10 @@ impl Watching {
             self.backlog -= changes.len();
             self.step(now, Input::Published { view, changes });
         }
+        if self.notifies_early && count > 0 {
+            let effects = self.watchers.notify_early(now);
+            self.perform(now, WatchInput::Other, effects);
+        }
         if std::mem::take(&mut self.is_catch_up_due) {
             self.step(now, Input::CatchUp(newest.clone()));
         }
@@ -125,12 +142,37 @@ impl Watching {
         std::mem::take(&mut self.told)
     }
 
+    pub(crate) fn take_facts(&mut self) -> impl Iterator<Item = Fact<'static>> {
+        self.steps.get_or_insert_default().drain(..).map(Fact::Watch)
+    }
+
     fn step(&mut self, now: Instant, input: Input) {
-        for effect in self.watchers.step(now, input) {
+        let shown = match input.clone() {
+            Input::Open { stream } => WatchInput::Open(stream),
+            Input::Close { stream } => WatchInput::Close(stream),
+            Input::Request { stream, request, newest } => WatchInput::Request { stream, request, newest },
+            Input::Published { view, changes } => {
+                WatchInput::Published { revision: view.rev(), compacted: view.compact_rev(), changes }
+            }
+            Input::Taken { stream, charge } => WatchInput::Taken { stream, charge },
+            Input::Tick => WatchInput::Tick,
+            Input::CatchUp(_) | Input::Refuse { .. } => WatchInput::Other,
+        };
+        let effects = self.watchers.step(now, input);
+        self.perform(now, shown, effects);
+    }
+
+    fn perform(&mut self, now: Instant, input: WatchInput, effects: Vec<Effect>) {
+        let before = self.told.len();
+        for effect in effects {
             match effect {
                 Effect::Send { stream, response } => self.told.push(StreamResponse { stream, response }),
                 Effect::CatchUp => self.is_catch_up_due = true,
             }
         }
+        let Some(steps) = &mut self.steps else { return };
+        let sent = self.told[before..].iter().map(|told| (told.stream, told.response.clone())).collect();
+        let is_idle = self.published.is_empty() && !self.has_missed && !self.is_catch_up_due;
+        steps.push(WatchStep { now, input, sent, totals: self.watchers.totals(), compacted: self.compacted, is_idle });
     }
 }

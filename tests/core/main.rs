@@ -26,6 +26,7 @@ mod membership;
 mod mvcc;
 mod mvcc_model;
 mod packed;
+mod promises;
 mod read_errors;
 mod replays;
 mod scenarios;

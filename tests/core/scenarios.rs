@@ -341,7 +341,7 @@ fn drawn(seed: u64) -> Scenario {
     for _ in 0..r.below(40) {
         let (member, number) = (r.between(1, members), r.between(1, 1 << 40));
         let (from, to, stage) = (member, r.between(1, members), *r.pick(&Stage::ALL));
-        let point = match r.below(13) {
+        let point = match r.below(15) {
             0 => Point::Message { from, to, number },
             1 => Point::Twice { from, to, number },
             2 => Point::Lost { from, to, number },
@@ -354,9 +354,11 @@ fn drawn(seed: u64) -> Scenario {
             9 => Point::LeaveWatch { member, number },
             10 => Point::Hear { stream: number, number },
             11 => Point::Forward { number },
+            12 => Point::Call { number },
+            13 => Point::Bucket { number, has_effect: r.permille(500) },
             _ => Point::Kept { member, crash: number, nth: r.below(100) },
         };
-        let value = if matches!(point, Point::Lost { .. }) { 1 } else { r.between(1, 1 << 20) };
+        let value = if matches!(point, Point::Lost { .. } | Point::Bucket { .. }) { 1 } else { r.between(1, 1 << 20) };
         points.insert(point, value);
     }
     scenario.exceptions = points.into_iter().map(|(point, value)| Exception { point, value }).collect();

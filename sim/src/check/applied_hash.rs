@@ -12,14 +12,15 @@
 //!
 //! Only two members compute the HashKV at each of these indexes, and the pair changes from index to index. So all
 //! members are compared transitively, at two fifths of the cost in a cluster of five members. The other buckets of
-//! the store, such as members and conf state, are compared only at the end, by [`super::hash_kv`]. Data that a
-//! damaged disk makes unreadable is skipped.
+//! the store, such as members and conf state, are compared only at the end, by [`super::hash_kv`]. Data may be
+//! unreadable only on a faulty disk. A compaction must leave its own revision, at which a watch can still begin.
 
 use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::{Read, Revision};
+use lockstep_core::mvcc::read::{Error, Read, Revision};
 
 use super::digest::Digest;
 use super::{Checker, Objection, PerMember, Seen, object};
+use crate::facts::Fact;
 
 /// The HashKV of the whole store is compared at indexes that are divisible by this number.
 const HASH_EVERY: u64 = 64;
@@ -40,6 +41,7 @@ pub struct AppliedHash {
     /// For each member, the last revision whose rows were compared. Each boot sets it to [`ROWS_AT_BOOT`] revisions
     /// before the member's newest one, so that the rows after it are compared again.
     looked: PerMember<i64>,
+    has_faulty_disk: PerMember<bool>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +54,13 @@ struct State {
 
 impl AppliedHash {
     pub fn new(members: u64) -> AppliedHash {
-        AppliedHash { members, states: Vec::new(), rows: Vec::new(), looked: PerMember::default() }
+        AppliedHash {
+            members,
+            states: Vec::new(),
+            rows: Vec::new(),
+            looked: PerMember::default(),
+            has_faulty_disk: PerMember::default(),
+        }
     }
 
     fn state(&mut self, member: u64, view: &View, hash_due: bool) -> Result<(), Objection> {
@@ -73,7 +81,7 @@ impl AppliedHash {
         if !hash_due || !self.hashes(member, index) {
             return Ok(());
         }
-        let Ok(found) = view.hash_kv(0) else { return Ok(()) };
+        let Some(found) = self.readable(member, view.hash_kv(0))? else { return Ok(()) };
         let state = self.states[at].as_mut().expect("just set");
         let (hash, other) = *state.hash.get_or_insert((found.hash, member));
         if hash != found.hash {
@@ -87,6 +95,27 @@ impl AppliedHash {
         Ok(())
     }
 
+    fn readable<T>(&mut self, member: u64, read: Result<T, Error>) -> Result<Option<T>, Objection> {
+        match read {
+            Err(Error::Storage(why)) if !*self.has_faulty_disk.of(member) => {
+                Err(Objection::new("unreadable although the disk is sound", why).at(member))
+            }
+            read => Ok(read.ok()),
+        }
+    }
+
+    fn oldest_row(&mut self, member: u64, view: &View) -> Result<(), Objection> {
+        let main = view.compact_rev();
+        if main <= 1 {
+            return Ok(());
+        }
+        let rows = self.readable(member, view.rows(Revision { main, sub: 0 }, 1))?;
+        if rows.is_none_or(|rows| rows.iter().any(|row| row.revision.main == main)) {
+            return Ok(());
+        }
+        object("compacted revision is gone", format!("member {member} is compacted at {main}, and has no row of it"))
+    }
+
     fn hashes(&self, member: u64, index: u64) -> bool {
         let every = HASH_EVERY.max(index.next_power_of_two() / (2 * HASHES_A_DOUBLING));
         index > 0 && index.is_multiple_of(every) && (member + index / every) % self.members < 2
@@ -98,7 +127,10 @@ impl AppliedHash {
         if upto + 1 - from < least.max(1) {
             return Ok(());
         }
-        let Ok(rows) = view.rows(Revision { main: from, sub: 0 }, usize::MAX) else { return Ok(()) };
+        self.oldest_row(member, view)?;
+        let Some(rows) = self.readable(member, view.rows(Revision { main: from, sub: 0 }, usize::MAX))? else {
+            return Ok(());
+        };
         *self.looked.of(member) = upto;
         let mut rows = rows.iter().peekable();
         for revision in from..=upto {
@@ -144,6 +176,10 @@ impl Checker for AppliedHash {
             Seen::AtRest { status, view } => {
                 self.state(status.id, view, false)?;
                 self.rows(status.id, view, 1)
+            }
+            Seen::Ended { member } | Seen::Within { member, fact: Fact::FaultyDisk } => {
+                *self.has_faulty_disk.of(*member) = matches!(seen, Seen::Within { .. });
+                Ok(())
             }
             _ => Ok(()),
         }

@@ -21,7 +21,7 @@ use lockstep_core::sometimes;
 use lockstep_proto::raftpb::Entry;
 
 use super::digest::Digest;
-use super::{Checker, Objection, Seen, object};
+use super::{Checker, Objection, PerMember, Seen, object};
 use crate::bucket::MemBucket;
 use crate::disk::MemDisk;
 use crate::knobs::Knobs;
@@ -42,6 +42,11 @@ pub(super) struct Archive {
     published: Vec<(u64, i64, u64)>,
     points: Vec<Point>,
     restorable: u64,
+    /// The applied index of each process, and for each index the last time at which a process has reached it.
+    applied: PerMember<usize>,
+    reached_ms: Vec<u64>,
+    /// By timeline and index: the latest time by which an object says that this entry was applied.
+    times_ms: BTreeMap<(u64, u64), u64>,
 }
 
 /// The state right after the entry that wrote a revision.
@@ -103,12 +108,12 @@ impl Archive {
             return Ok(());
         };
         let dice = Digest::new().number(now_us).number(newest).finish();
-        let stretch = &contents.stretches[dice as usize % contents.stretches.len()];
+        let stretch = &contents.stretches[dice as u16 as usize % contents.stretches.len()];
         let (from, to) = (stretch.from(), stretch.to);
         let within: Vec<&Point> =
             self.points.iter().filter(|point| (from.index..=to.index).contains(&point.index)).collect();
         let revision =
-            within.get((dice >> 8) as usize % within.len().max(1)).map(|point| Target::Revision(point.revision));
+            within.get((dice >> 8) as u16 as usize % within.len().max(1)).map(|point| Target::Revision(point.revision));
         let time =
             Target::Time { unix_ms: from.unix_ms + (dice >> 16) % (to.unix_ms.saturating_sub(from.unix_ms) + 1) };
         for target in revision.into_iter().chain([if is_end || dice >> 40 & 1 == 0 { Target::Newest } else { time }]) {
@@ -123,8 +128,39 @@ impl Archive {
                 restore(bucket, &plan, base).map_err(|error| unreadable(format!("{target:?}: {error}").into()))?;
             sometimes!(view.applied_index() > snapshot.moment.index, "archive restored from a snapshot and its log");
             self.compare(target, &view)?;
+            if let Target::Time { unix_ms } = target {
+                self.lacks_nothing(plan.timeline.number, unix_ms, view.applied_index(), to.index)?;
+            }
         }
         Ok(())
+    }
+
+    /// The state at a time has all entries up to `last` that were applied by then.
+    fn lacks_nothing(&self, timeline: u64, unix_ms: u64, restored: u64, last: u64) -> Result<(), Objection> {
+        let earlier = self.times_ms.range((timeline, 0)..=(timeline, last)).take_while(|(_, ms)| **ms <= unix_ms);
+        let Some(((_, index), _)) = earlier.last().filter(|((_, index), _)| *index > restored) else { return Ok(()) };
+        object("restored state is too old", format!("{unix_ms} ms is restored up to entry {restored}, not {index}"))
+    }
+
+    fn archived(&mut self, Header { kind, end }: Header, body: &Bytes) -> Result<(), Objection> {
+        let segment = match kind {
+            Kind::Log { first, .. } => Segment::decode(first, body.clone()).unwrap_or_default(),
+            _ => Segment::default(),
+        };
+        for pair in segment.moments.windows(2) {
+            let (index, unix_ms) = (pair[0].index + 1, pair[1].unix_ms);
+            if let Some(reached_ms) = self.reached_ms.get(index as usize).filter(|ms| **ms < unix_ms) {
+                return object(
+                    "entry is dated too late",
+                    format!("entry {index} of {reached_ms} ms is dated {unix_ms} ms"),
+                );
+            }
+        }
+        for moment in segment.moments.iter().chain([&end.moment]) {
+            let latest_ms = self.times_ms.entry((end.timeline.number, moment.index)).or_default();
+            *latest_ms = moment.unix_ms.max(*latest_ms);
+        }
+        self.entries(&segment.entries)
     }
 
     fn compare(&self, target: Target, view: &View) -> Result<(), Objection> {
@@ -194,11 +230,16 @@ impl Checker for Archive {
         match seen {
             _ if !self.is_on => {}
             Seen::Committed { entries, .. } => return self.entries(entries),
-            Seen::Published { view, .. } => self.published(now_us, view),
+            Seen::Booted { member, .. } => *self.applied.of(*member) = 0,
+            Seen::Published { member, view } => {
+                let index = view.applied_index() as usize;
+                let before = std::mem::replace(self.applied.of(*member), index).min(index);
+                self.reached_ms.resize(self.reached_ms.len().max(index + 1), 0);
+                self.reached_ms[before + 1..index + 1].fill(now_us / 1_000);
+                self.published(now_us, view);
+            }
             Seen::Archived { name, header, body } => {
-                if let Ok(Header { kind: Kind::Log { first, .. }, .. }) = Header::decode(name, header) {
-                    return self.entries(&Segment::decode(first, (*body).clone()).unwrap_or_default().entries);
-                }
+                return Header::decode(name, header).map_or(Ok(()), |header| self.archived(header, body));
             }
             Seen::Bucket { bucket, is_end } => return self.check(now_us, bucket, *is_end),
             _ => {}

@@ -14,8 +14,8 @@
 //!   the checker counts only the time in which this leader kept committing, minus an election timeout, the
 //!   checkpoint interval and some seconds.
 //!
-//! The checker does not see the state of the members' lease keepers. Before the liveness phase, it does not notice
-//! a lease that expires too late.
+//! The checker has the view of the clients, who cannot tell two leases with the same id apart. It leaves the times of
+//! an id that is granted again to `lease_times`, which sees the decisions of the keepers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,6 +83,8 @@ struct Lease {
     ttl_ms: u64,
     /// Whether a client has requested the revocation of this lease.
     is_given_up: bool,
+    /// Whether the id was granted again after a revocation.
+    is_reused: bool,
     /// The newest answered keep-alive or grant.
     promise: Option<Sent>,
     /// The unanswered keep-alives and grants, by kind (`true` for a grant) and number.
@@ -170,7 +172,7 @@ impl Leases {
 
     fn promised(&mut self, id: i64, is_grant: bool, number: u64, ttl_s: i64) -> Result<(), Objection> {
         let leadership = (self.leadership.term, self.leadership.steady_ms);
-        let Some(lease) = self.leases.get_mut(&id) else { return Ok(()) };
+        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_reused) else { return Ok(()) };
         let Some(sent) = lease.open.remove(&(is_grant, number)) else { return Ok(()) };
         if ttl_s <= 0 {
             if lease.exists {
@@ -209,7 +211,8 @@ impl Leases {
     fn told_left(&mut self, number: u64, lease: i64, ttl_s: i64) -> Result<(), Objection> {
         let Some(most_ms) = self.left.remove(&number) else { return Ok(()) };
         // If the lease may have been renewed since this request was sent, the answer may exceed the limit.
-        let is_renewed = self.leases.get(&lease).is_none_or(|known| known.used_ms == 0 || !known.open.is_empty());
+        let is_renewed =
+            self.leases.get(&lease).is_none_or(|known| known.is_reused || known.used_ms == 0 || !known.open.is_empty());
         sometimes!(!is_renewed, "time to live answered after time had passed under earlier leaders");
         if ttl_s > 0 && ttl_s as u64 * 1_000 > most_ms && !is_renewed {
             let story = format!(
@@ -258,6 +261,8 @@ impl Leases {
                     let known = self.leases.entry(lease).or_default();
                     if !known.exists {
                         known.exists = true;
+                        known.is_reused = !known.revoked.is_empty();
+                        sometimes!(known.is_reused, "lease id granted again");
                         known.ttl_ms = ttl_s as u64 * 1_000;
                     }
                 }
@@ -323,7 +328,7 @@ impl Leases {
             return Ok(());
         }
         let begun = begun.get(&member).copied().unwrap_or_default();
-        for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.exists) {
+        for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.exists && !lease.is_reused) {
             lease.settle(now_us, self.patience_us, &self.clocks, (term, steady_ms));
             let touched = lease.touched.get(&member).copied().unwrap_or_default();
             let passed_ms = clock.saturating_since(touched.max(since).max(begun));
@@ -372,7 +377,7 @@ impl Lease {
 
     /// Objects if the lease was revoked before the TTL of its newest answered keep-alive or grant had passed.
     fn judge(&self, id: i64) -> Result<(), Objection> {
-        let (Some(promise), false) = (&self.promise, self.is_given_up) else { return Ok(()) };
+        let (Some(promise), false) = (&self.promise, self.is_given_up || self.is_reused) else { return Ok(()) };
         for revoked in self.revoked.iter().filter(|revoked| revoked.sequence > promise.sequence) {
             let sent = promise.clocks.get(&revoked.member).copied().unwrap_or_default();
             // The TTL may also have passed on the clocks of successive leaders together.

@@ -23,7 +23,12 @@
 //! operations are linearizable                linearizability/        Herlihy and Wing; Wing and Gong; Lowe
 //! watches keep their nine guarantees         watches.rs              etcd's robustness tests
 //! leases expire, but not too early           leases.rs               etcd #15247, #9888
-//! locks and elections have only one holder   locks.rs                Jepsen etcd 3.4.3
+//! locks and elections have only one holder   locks/                  Jepsen etcd 3.4.3
+//! waits of watchers end, with a cause        watch_streams.rs        the manual
+//! a lease keeper does what a model does      lease_times.rs          the manual
+//! the archive loses nothing without a cause  archive_upkeep.rs       the manual
+//! compactions and alarms follow the flags    housekeeping.rs         the manual
+//! only fit members take part                 admission.rs            the manual
 //! users see and do what they have a right to  rights.rs               etcd's CVEs of 2026
 //! the v2 API does what a model of it does    v2/                     etcd 3.4
 //! members have the same alarms               alarm_agreement.rs      etcd's alarms are replicated
@@ -55,6 +60,7 @@ use lockstep_proto::raftpb::{Entry, HardState, Message};
 
 #[doc(hidden)]
 pub use self::model::Served;
+use crate::facts::Fact;
 use crate::health::Health;
 use crate::history::{Operation, Outcome, Turn};
 use crate::knobs::Knobs;
@@ -63,11 +69,13 @@ use crate::ops::{LockOp, WatchSpec};
 pub use crate::released::check::{Heard, mirror, progress, space};
 use crate::restored::Former;
 
+mod admission;
 pub mod alarm_agreement;
 pub mod alarms;
 pub mod appends;
 pub mod applied_hash;
 mod archive;
+mod archive_upkeep;
 pub mod at_most_once;
 pub mod availability;
 pub mod digest;
@@ -77,8 +85,10 @@ pub mod expected_log;
 pub(crate) mod fairness;
 pub mod fresh_ids;
 pub mod hash_kv;
+mod housekeeping;
 pub mod invariant_sum;
 pub mod leader_completeness;
+mod lease_times;
 pub mod leases;
 pub mod linearizability;
 pub mod liveness;
@@ -94,6 +104,7 @@ pub mod state_machine_safety;
 pub mod users;
 pub mod v2;
 pub mod voters;
+mod watch_streams;
 pub mod watches;
 pub mod writes;
 
@@ -177,6 +188,9 @@ pub enum Seen<'a> {
     /// A member serves a request.
     #[doc(hidden)]
     Served { member: u64, served: &'a Served<'a> },
+    /// Something happens within this member that no client sees.
+    #[doc(hidden)]
+    Within { member: u64, fact: &'a Fact<'a> },
     /// The health of members or links has changed.
     Health(&'a Health),
     /// The liveness phase begins. During this phase these members are healthy and connected, and all others are
@@ -289,6 +303,11 @@ impl Objection {
     pub fn new(place: &'static str, story: String) -> Objection {
         Objection { place, story, undecided: false }
     }
+
+    /// Names the member at the beginning of the story.
+    fn at(self, member: u64) -> Objection {
+        Objection { story: format!("member {member}: {}", self.story), ..self }
+    }
 }
 
 /// All checkers, for a run with these knobs. Each event is shown to the checkers in this order, and the first
@@ -317,6 +336,11 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(watches::Watches::default()),
         Box::new(leases::Leases::new(knobs)),
         Box::new(locks::Locks::default()),
+        Box::new(watch_streams::WatchStreams::new(knobs)),
+        Box::new(lease_times::LeaseTimes::default()),
+        Box::new(archive_upkeep::ArchiveUpkeep::new(knobs)),
+        Box::new(housekeeping::Housekeeping::new(knobs)),
+        Box::new(admission::Admission::default()),
         Box::new(v2::V2::new(knobs)),
         Box::new(appends::Appends::new(knobs)),
         Box::new(archive::Archive::new(knobs)),

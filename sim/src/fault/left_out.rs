@@ -59,6 +59,8 @@ impl LeftOut {
         let how = |kind| match kind {
             0 => How::Dead,
             1 => How::Cut,
+            // Without pre-vote, a member that is partly connected deposes every leader.
+            _ if sight.knobs.pre_vote == 0 => How::Cut,
             2 => How::Deaf,
             3 => How::Mute,
             5.. => How::Stalled,

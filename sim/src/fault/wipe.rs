@@ -4,7 +4,7 @@
 //!
 //! The member's process ends, and its disk is replaced by an empty one. The member starts again after the given time.
 //! With `first`, all other members are stopped for this time instead, and the wiped member starts at once, so that it
-//! finds no peer to ask.
+//! finds no peer to ask. `twice` is like `first`, and the member is restarted shortly before the others are back.
 //!
 //! The member must refuse to take part. It serves no clients, and the checkers treat it as lost. When it has stopped,
 //! the operator removes it from the cluster, and adds a spare machine if there is one.
@@ -25,23 +25,28 @@ pub const KIND: Kind = Kind { name: "wipe", draw, parse };
 struct Wipe {
     member: u64,
     starts_first: bool,
+    starts_twice: bool,
     down_us: u64,
 }
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = links::anyone(random, sight)?;
-    Some(Box::new(Wipe { member, starts_first: random.permille(500), down_us: links::duration_us(random, sight) }))
+    let (starts_first, starts_twice) = *random.pick(&[(false, false), (true, false), (true, true), (true, true)]);
+    // Before its second start, the member has the time to campaign.
+    let down_us = if starts_twice { 2_500 * sight.knobs.election_ms } else { links::duration_us(random, sight) };
+    Some(Box::new(Wipe { member, starts_first, starts_twice, down_us }))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let member = words.member("a member")?;
-    let (starts_first, down_us) = match words.word("first or for")? {
-        "first" => (true, links::time_after(words, "for")?),
+    let word = words.word("first, twice or for")?;
+    let (starts_first, down_us) = match word {
+        "first" | "twice" => (true, links::time_after(words, "for")?),
         "for" => (false, links::time(words, "for")?),
-        other => return Err(format!("wipe: {other:?} is not first or for")),
+        other => return Err(format!("wipe: {other:?} is not first, twice or for")),
     };
     words.end()?;
-    Ok(Box::new(Wipe { member, starts_first, down_us }))
+    Ok(Box::new(Wipe { member, starts_first, starts_twice: word == "twice", down_us }))
 }
 
 impl Fault for Wipe {
@@ -55,6 +60,16 @@ impl Fault for Wipe {
 
     fn loses(&self) -> Option<u64> {
         Some(self.member)
+    }
+
+    fn lasts_us(&self) -> Option<u64> {
+        self.starts_twice.then_some(self.down_us / 10 * 9)
+    }
+
+    fn heal(&self, world: &mut dyn Target) {
+        if world.machine(self.member).member.is_up() {
+            world.stop(self.member, 0);
+        }
     }
 
     fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
@@ -74,7 +89,13 @@ impl Fault for Wipe {
 
 impl fmt::Display for Wipe {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let first = if self.starts_first { " first" } else { "" };
+        let first = if self.starts_twice {
+            " twice"
+        } else if self.starts_first {
+            " first"
+        } else {
+            ""
+        };
         write!(out, "{} {}{first} for {}", KIND.name, self.member, print_time(self.down_us))
     }
 }

@@ -353,6 +353,11 @@ impl SimMember {
         self.process.as_ref().map(|process| process.log.wal().reader())
     }
 
+    /// The index from which on the log fits into so many bytes.
+    pub(crate) fn log_first_within(&self, bytes: u64) -> u64 {
+        self.process.as_ref().map_or(0, |process| process.log.wal().first_within(bytes))
+    }
+
     pub(crate) fn tell_log(&mut self, message: ToLog) {
         if let Some(process) = &mut self.process {
             process.to_log.push_back(message);

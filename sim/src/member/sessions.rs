@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use lockstep_core::member::apply;
 use lockstep_core::member::auth::Identity;
-use lockstep_core::member::lease::serve::{self, Renewals, Unable};
+use lockstep_core::member::lease::serve::{Renewals, Unable};
 use lockstep_core::member::lease::{self, Renewal, TimeToLive};
 use lockstep_core::member::membership::ids;
 use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
@@ -15,10 +15,21 @@ use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, Lease
 use prost::Message;
 
 use super::{Event, SimMember, header};
+use crate::facts::Fact;
 use crate::watch_driver::Watching;
 
 impl SimMember {
+    /// What the watch machine and the lease keeper have done since the last call.
+    pub(crate) fn take_facts(&mut self) -> Vec<Fact<'static>> {
+        let Some(process) = &mut self.process else { return Vec::new() };
+        process.watching.take_facts().chain(process.keeping.take_facts()).collect()
+    }
+
     // Watches.
+
+    pub(crate) fn set_early_progress(&mut self, is_on: bool) {
+        self.process.iter_mut().for_each(|process| process.watching.notifies_early = is_on);
+    }
 
     pub fn open_watch(&mut self, stream: u64) -> Vec<Event> {
         self.watch(|watching, now, view| watching.open(now, stream, view))
@@ -118,14 +129,14 @@ impl SimMember {
         self.process.as_mut().ok_or(Unable::NotPrimary)?.keeping.serve(now, renewals, ids)
     }
 
-    /// See [`serve::time_to_live`].
+    /// See [`lease::serve::time_to_live`].
     pub(crate) fn serve_time_to_live(
         &mut self,
         now: Instant,
         led: Option<u64>,
         lease: i64,
     ) -> Result<Option<LeaseTimeToLiveResponse>, Unable> {
-        serve::time_to_live(now, self.process.as_mut().ok_or(Unable::NotPrimary)?.keeping.keeper(), led, lease)
+        self.process.as_mut().ok_or(Unable::NotPrimary)?.keeping.tell(now, led, lease)
     }
 
     /// Renews a lease. `term` is the term for which a read-index round has confirmed that this member leads.

@@ -516,7 +516,9 @@ pub(crate) fn members_of(point: Point) -> Vec<u64> {
         | Point::FirstTick { member, .. }
         | Point::Election { member, .. }
         | Point::Kept { member, .. } => vec![member],
-        Point::Look { .. } | Point::Hear { .. } | Point::Forward { .. } => Vec::new(),
+        Point::Look { .. } | Point::Hear { .. } | Point::Forward { .. } | Point::Call { .. } | Point::Bucket { .. } => {
+            Vec::new()
+        }
     }
 }
 

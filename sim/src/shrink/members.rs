@@ -126,6 +126,8 @@ fn renumbered(point: Point, places: &Places) -> Point {
         Point::Election { member, number } => Point::Election { member: at(member), number },
         Point::Kept { member, crash, nth } => Point::Kept { member: at(member), crash, nth },
         Point::LeaveWatch { member, number } => Point::LeaveWatch { member: at(member), number },
-        Point::Look { .. } | Point::Hear { .. } | Point::Forward { .. } => point,
+        Point::Look { .. } | Point::Hear { .. } | Point::Forward { .. } | Point::Call { .. } | Point::Bucket { .. } => {
+            point
+        }
     }
 }

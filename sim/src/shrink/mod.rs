@@ -322,6 +322,8 @@ fn place_in_series(point: Point) -> (Point, u64) {
         | Point::LeaveWatch { number, .. }
         | Point::Hear { number, .. }
         | Point::Forward { number }
+        | Point::Call { number }
+        | Point::Bucket { number, .. }
         | Point::Look { number }
         | Point::Election { number, .. } => std::mem::take(number),
         Point::FirstTick { boot, .. } => std::mem::take(boot),

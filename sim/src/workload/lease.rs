@@ -1,5 +1,5 @@
 //! Leases with keys. Some leases are kept alive and some are left to expire, and clients ask for their remaining
-//! time.
+//! time. Some keep-alives come just when the lease expires, and some ids are granted again.
 //!
 //! Finds leases that are revoked before their TTL has passed, by a deposed leader or by a leader with a wrong
 //! clock; leases that never expire, because every new leader restarts the TTL; and keys that outlive their lease.
@@ -20,6 +20,8 @@ const FIRST: i64 = 100_000;
 #[derive(Debug, Default)]
 struct Leases {
     made: i64,
+    /// The last lease that a client has given up.
+    former: Option<i64>,
     of: BTreeMap<u64, Vec<Lease>>,
 }
 
@@ -37,7 +39,8 @@ impl Work for Leases {
         let ready: Vec<usize> = (0..leases.len()).filter(|at| leases[*at].is_granted).collect();
         if ready.is_empty() || (leases.len() < MOST_LEASES && random.permille(300)) {
             self.made += 1;
-            let (lease, ttl_s) = (FIRST + self.made, *random.pick(&[2, 2, 3, 4, 20]));
+            let lease = self.former.take_if(|_| random.permille(300)).unwrap_or(FIRST + self.made);
+            let ttl_s = *random.pick(&[2, 2, 3, 4, 20]);
             leases.retain(|lease| lease.is_granted);
             leases.push(Lease { id: lease, ttl_s, is_granted: false, is_kept: false });
             return Operation::Lease(LeaseOp::Grant { lease, ttl_s });
@@ -47,17 +50,20 @@ impl Work for Leases {
         Operation::Lease(match random.below(20) {
             0..7 if !is_kept && ttl_s < 20 => {
                 leases[at].is_kept = true;
-                LeaseOp::Keep { lease, every_us: ttl_s as u64 * 1_000_000 / random.between(3, 6) }
+                let (ttl_us, is_late) = (ttl_s as u64 * 1_000_000, random.permille(250));
+                let every_us =
+                    if is_late { ttl_us - 50_000 + random.below(150_000) } else { ttl_us / random.between(3, 6) };
+                LeaseOp::Keep { lease, every_us }
             }
             0..10 => LeaseOp::Left { lease },
             10..16 => LeaseOp::Attach { key: format!("held{}", random.below(6)), value: fresh(), lease },
             16..19 if is_kept => {
-                leases.remove(at);
+                self.former = Some(leases.remove(at).id);
                 LeaseOp::Leave { lease }
             }
             16..18 => LeaseOp::Left { lease },
             _ => {
-                leases.remove(at);
+                self.former = Some(leases.remove(at).id);
                 LeaseOp::Revoke { lease }
             }
         })

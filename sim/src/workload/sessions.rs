@@ -1,33 +1,50 @@
-//! Sessions of clients that take locks or run for elections, as client libraries implement them. A client keeps a
-//! lease alive, puts a key with this lease into a room ([`crate::ops::lock`]), and waits until no older key is
-//! there. Then it sends fenced writes. There are two locks, and two elections in which all clients campaign,
-//! proclaim, resign and observe.
+//! Sessions of clients that take locks or run for elections. A client keeps a lease alive, puts a key with this lease
+//! into a room ([`crate::ops::lock`]), and waits until no older key is there. Then it sends fenced writes. It waits
+//! by itself, as client libraries do, or calls `Lock` or `Campaign`.
 //!
-//! Half of the sessions leave the waiting to a member, and call `Lock` or `Campaign`. Some of them abandon the call, or
-//! revoke their lease during the wait. Some clients stop their keep-alives, and continue as if they still had the
-//! lease.
-//!
-//! Finds two holders at a time although no lease has ended, a holder whose key is gone, a write or proclamation of
-//! a former holder, a leader that does not have the oldest key, and observers that see a former leader.
+//! Half of the sessions are erratic. At any point they may call again with the same lease, abandon their calls, delete
+//! their key and create it again, stop their keep-alives, or revoke their lease and grant its id again. The others
+//! are patient, so that a wait that never ends shows.
 
 use std::collections::BTreeMap;
 
 use super::{Kind, Work};
 use crate::history::{Operation, Outcome};
-use crate::ops::{LeaseOp, LockOp, OpAnswer};
+use crate::ops::{LeaseOp, LockOp, OpAnswer, lock};
 use crate::random::Random;
 
-pub const LOCK: Kind = Kind { name: "lock", make: |_| Sessions::boxed("lock", 200_000), weight: 4 };
-pub const ELECTION: Kind = Kind { name: "election", make: |_| Sessions::boxed("elect", 300_000), weight: 4 };
+pub const LOCK: Kind = Kind { name: "lock", make: |_| Sessions::boxed("lock", 200_000), weight: 6 };
+pub const ELECTION: Kind = Kind { name: "election", make: |_| Sessions::boxed("elect", 300_000), weight: 6 };
 
-const ROOMS: u64 = 2;
+/// Most sessions meet in the first of two rooms, so that its queue is long.
+const SECOND_ROOM_PERMILLE: u64 = 200;
+/// How often an erratic session takes a detour.
+const DETOUR_PERMILLE: u64 = 350;
+
+const DETOURS: &[&[Move]] = {
+    use Move::*;
+    &[
+        &[Contend],
+        &[Contend, Abandon],
+        &[Abandon],
+        &[Abandon, Contend],
+        // The first move learns the create revision of a call's key.
+        &[Enter, Exit],
+        &[Enter, Exit, Enter],
+        &[Enter, Exit, Contend],
+        &[Exit, Contend, Proclaim, Exit],
+        &[Proclaim],
+        &[Leave],
+        &[Revoke],
+        &[Revoke, Grant, Contend, Keep],
+    ]
+};
 
 #[derive(Debug)]
 struct Sessions {
     kind: &'static str,
-    /// The lease ids of this workload are greater than this number. Each workload has its own range of ids.
-    first: i64,
-    made: i64,
+    /// The last lease id. Each workload has its own range of ids.
+    lease: i64,
     of: BTreeMap<u64, Session>,
 }
 
@@ -36,125 +53,136 @@ struct Session {
     lease: i64,
     ttl_s: i64,
     room: String,
+    is_erratic: bool,
     stage: Stage,
-    is_kept: bool,
+    /// The moves that come next, whatever the stage is.
+    plan: &'static [Move],
 }
 
+/// What the client believes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    Granting,
-    Granted,
     Outside,
     Waiting,
     /// A member waits for the client.
     Calling,
     Owner,
-    Leaving,
+    /// The session has to end its lease, or its key would block the room for ever.
+    Failed,
+    Over,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Move {
+    Grant,
+    Keep,
+    Leave,
+    Revoke,
+    Contend,
+    Abandon,
+    Enter,
+    Await,
+    Fenced,
+    Proclaim,
+    Exit,
+    Observe,
 }
 
 impl Sessions {
-    fn boxed(kind: &'static str, first: i64) -> Box<dyn Work> {
-        Box::new(Sessions { kind, first, made: 0, of: BTreeMap::new() })
+    fn boxed(kind: &'static str, lease: i64) -> Box<dyn Work> {
+        Box::new(Sessions { kind, lease, of: BTreeMap::new() })
+    }
+
+    fn session_of(&mut self, client: u64, operation: &Operation) -> Option<&mut Session> {
+        self.of.get_mut(&client).filter(|session| match operation {
+            Operation::Lease(ask) => ask.lease() == session.lease,
+            Operation::Lock(ask) => ask.key() == Some(lock::key(&session.room, session.lease)),
+            _ => false,
+        })
+    }
+}
+
+impl Session {
+    fn draw(&mut self, random: &mut Random) -> Move {
+        if self.plan.is_empty() && self.is_erratic && self.stage != Stage::Failed && random.permille(DETOUR_PERMILLE) {
+            self.plan = *random.pick(DETOURS);
+        }
+        if let Some(planned) = self.plan.split_off_first() {
+            return *planned;
+        }
+        *random.pick::<Move>(match self.stage {
+            Stage::Outside => &[Move::Contend, Move::Contend, Move::Contend, Move::Enter, Move::Revoke],
+            Stage::Waiting => &[Move::Await],
+            Stage::Calling => &[Move::Observe],
+            Stage::Owner => &[Move::Fenced, Move::Fenced, Move::Proclaim, Move::Await, Move::Exit, Move::Exit],
+            Stage::Failed | Stage::Over => &[Move::Revoke, Move::Revoke, Move::Leave],
+        })
     }
 }
 
 impl Work for Sessions {
     fn next(&mut self, client: u64, random: &mut Random, fresh: &mut dyn FnMut() -> String) -> Operation {
-        let is_election = self.kind == "elect";
-        let any_room = format!("{}/{}", self.kind, random.below(ROOMS));
-        if is_election && random.permille(200) {
-            return Operation::Lock(LockOp::Observe { room: any_room });
-        }
-        let Some(session) = self.of.get_mut(&client).filter(|session| session.stage != Stage::Granting) else {
-            self.made += 1;
-            let (lease, ttl_s) = (self.first + self.made, *random.pick(&[2, 3, 5]));
-            let session = Session { lease, ttl_s, room: any_room, stage: Stage::Granting, is_kept: false };
-            self.of.insert(client, session);
-            return Operation::Lease(LeaseOp::Grant { lease, ttl_s });
-        };
-        let (lease, room) = (session.lease, session.room.clone());
-        let value = |fresh: &mut dyn FnMut() -> String| if is_election { fresh() } else { String::new() };
-        match session.stage {
-            Stage::Granting => unreachable!("filtered"),
-            Stage::Granted => {
-                (session.stage, session.is_kept) = (Stage::Outside, true);
-                let every_us = session.ttl_s as u64 * 1_000_000 / 4;
-                Operation::Lease(LeaseOp::Keep { lease, every_us })
+        self.of.retain(|_, session| session.stage != Stage::Over || !session.plan.is_empty());
+        let session = self.of.entry(client).or_insert_with(|| {
+            self.lease += 1;
+            Session {
+                lease: self.lease,
+                ttl_s: *random.pick(&[2, 3, 5]),
+                room: format!("{}/{}", self.kind, u64::from(random.permille(SECOND_ROOM_PERMILLE))),
+                is_erratic: random.permille(500),
+                stage: Stage::Outside,
+                plan: &[Move::Grant, Move::Keep],
             }
-            Stage::Outside if lease % 4 >= 2 => Operation::Lock(LockOp::Contend { room, lease, value: value(fresh) }),
-            Stage::Calling => match random.below(20) {
-                0 => {
-                    session.stage = Stage::Leaving;
-                    Operation::Lock(LockOp::Abandon { room, lease })
-                }
-                1 => Operation::Lease(LeaseOp::Revoke { lease }),
-                _ => Operation::Lock(LockOp::Observe { room }),
-            },
-            Stage::Outside => Operation::Lock(LockOp::Enter { room, lease, value: value(fresh) }),
-            Stage::Waiting => Operation::Lock(LockOp::Await { room, lease }),
-            Stage::Owner => match random.below(20) {
-                0..12 if is_election => Operation::Lock(LockOp::Proclaim { room, lease, value: fresh() }),
-                0..12 => Operation::Lock(LockOp::Fenced { room, lease, value: fresh() }),
-                12..15 => Operation::Lock(LockOp::Await { room, lease }),
-                15..17 if session.is_kept => {
-                    session.is_kept = false;
-                    Operation::Lease(LeaseOp::Leave { lease })
-                }
-                _ => {
-                    session.stage = Stage::Leaving;
-                    Operation::Lock(LockOp::Exit { room, lease })
-                }
-            },
-            Stage::Leaving => {
-                self.of.remove(&client);
-                Operation::Lease(LeaseOp::Revoke { lease })
-            }
+        });
+        let (lease, ttl_s, room) = (session.lease, session.ttl_s, session.room.clone());
+        let mut value = || if self.kind == "elect" { fresh() } else { String::new() };
+        match session.draw(random) {
+            Move::Grant => Operation::Lease(LeaseOp::Grant { lease, ttl_s }),
+            Move::Keep => Operation::Lease(LeaseOp::Keep { lease, every_us: ttl_s as u64 * 1_000_000 / 4 }),
+            Move::Leave => Operation::Lease(LeaseOp::Leave { lease }),
+            Move::Revoke => Operation::Lease(LeaseOp::Revoke { lease }),
+            Move::Contend => Operation::Lock(LockOp::Contend { room, lease, value: value() }),
+            Move::Abandon => Operation::Lock(LockOp::Abandon { room, lease }),
+            Move::Enter => Operation::Lock(LockOp::Enter { room, lease, value: value() }),
+            Move::Await => Operation::Lock(LockOp::Await { room, lease }),
+            Move::Fenced => Operation::Lock(LockOp::Fenced { room, lease, value: fresh() }),
+            Move::Proclaim => Operation::Lock(LockOp::Proclaim { room, lease, value: fresh() }),
+            Move::Exit => Operation::Lock(LockOp::Exit { room, lease }),
+            Move::Observe => Operation::Lock(LockOp::Observe { room }),
         }
     }
 
     fn learn(&mut self, client: u64, operation: &Operation, outcome: &Outcome) {
-        let Some(session) = self.of.get_mut(&client) else { return };
-        let is_mine = match operation {
-            Operation::Lease(ask) => ask.lease() == session.lease,
-            Operation::Lock(ask) => ask.key() == Some(crate::ops::lock::key(&session.room, session.lease)),
-            _ => false,
-        };
-        if !is_mine {
+        let Some(session) = self.session_of(client, operation) else { return };
+        let Outcome::Answer { answer, .. } = outcome else {
+            let is_refused = matches!(outcome, Outcome::Refused { error } if error.starts_with("etcdserver"));
+            if is_refused || matches!(operation, Operation::Lease(LeaseOp::Grant { .. })) {
+                (session.stage, session.plan) = (Stage::Failed, &[]);
+            }
             return;
-        }
-        match (outcome, session.stage) {
-            (Outcome::Answer { answer, .. }, stage) => match answer {
-                OpAnswer::Granted { .. } => session.stage = Stage::Granted,
-                OpAnswer::Entered { .. } => session.stage = Stage::Waiting,
-                OpAnswer::Sent if matches!(operation, Operation::Lock(LockOp::Contend { .. })) => {
-                    session.stage = Stage::Calling
-                }
-                OpAnswer::Owns => session.stage = Stage::Owner,
-                OpAnswer::Ousted | OpAnswer::Stamped(false) => drop(self.of.remove(&client)),
-                // The client has left the room. If it still renews its lease, it may enter the room again; half of
-                // the clients do, those with an even lease id.
-                OpAnswer::Stamped(true) if stage == Stage::Leaving && session.lease % 2 == 0 && session.is_kept => {
-                    session.stage = Stage::Outside;
-                }
-                _ => {}
-            },
-            (Outcome::Refused { .. }, _) => drop(self.of.remove(&client)),
-            _ => {}
-        }
+        };
+        session.stage = match (operation, answer) {
+            (Operation::Lease(LeaseOp::Leave { .. }), _) if session.stage == Stage::Failed => Stage::Over,
+            // Some owners go on as if they still had their lease.
+            (_, OpAnswer::Revoked) if session.stage != Stage::Owner => Stage::Over,
+            (Operation::Lock(LockOp::Contend { .. }), _) => Stage::Calling,
+            (Operation::Lock(LockOp::Abandon { .. } | LockOp::Exit { .. }), _) => Stage::Outside,
+            (_, OpAnswer::Granted { .. } | OpAnswer::Ousted | OpAnswer::Stamped(false)) => Stage::Outside,
+            (_, OpAnswer::Entered { .. }) => Stage::Waiting,
+            (_, OpAnswer::Owns) => Stage::Owner,
+            _ => session.stage,
+        };
     }
 
     fn ended(&mut self, client: u64, operation: &Operation, outcome: &Outcome) {
-        if let Some(session) = self.of.get_mut(&client).filter(|session| session.stage == Stage::Calling)
-            && matches!(operation, Operation::Lock(LockOp::Contend { lease, .. }) if *lease == session.lease)
-        {
-            session.stage = if matches!(outcome, Outcome::Answer { .. }) { Stage::Owner } else { Stage::Leaving };
+        if let Some(session) = self.session_of(client, operation).filter(|session| session.stage == Stage::Calling) {
+            session.stage = if matches!(outcome, Outcome::Answer { .. }) { Stage::Owner } else { Stage::Outside };
         }
     }
 
     fn lost(&mut self, client: u64, lease: i64) {
-        // A third of the clients, those whose lease id is divisible by 3, do not notice that their lease is lost.
-        // They continue as if they still had it.
-        if self.of.get(&client).is_some_and(|session| session.lease == lease && lease % 3 != 0) {
+        // An erratic client does not notice.
+        if self.of.get(&client).is_some_and(|session| session.lease == lease && !session.is_erratic) {
             self.of.remove(&client);
         }
     }

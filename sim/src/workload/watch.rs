@@ -1,6 +1,7 @@
 //! Watchers on the keys of all other workloads, and on a few keys that only this workload writes. A watcher starts
 //! at the current revision, or at a past, future or compacted one. Some watchers share a stream with another
 //! watcher, and some have a slow reader. A watcher that has lost its stream is resumed, usually at another member.
+//! In half of the runs, clients also compact right after their writes, and then watch from the compacted revision.
 //!
 //! Finds events that are lost, duplicated or out of order, and revisions whose events are split between responses.
 //! Such bugs may show when a stream is slow, breaks, is resumed at a member that lags, or meets a compaction. Also
@@ -18,8 +19,9 @@ pub const KIND: Kind = Kind { name: "watch", make: |_| Box::new(Watching::new())
 const KEYS: u64 = 3;
 /// Each client has at most this many watchers at a time.
 const MOST_WATCHERS: usize = 2;
-const SINGLE: &[&str] = &["seen0", "seen1", "hot0", "cas0", "own1", "old0", "reg0"];
-const PREFIXES: &[&str] = &["seen", "seen", "hot", "cas", "old", "own", "held", "lock/", "elect/", "guard/"];
+const SINGLE: &[&str] = &["seen0", "seen1", "hot0", "cas0", "own1", "old0", "reg0", "~k/a"];
+const PREFIXES: &[&str] =
+    &["seen", "seen", "hot", "cas", "old", "own", "held", "lock/", "elect/", "guard/", "~k/", "~k/"];
 
 #[derive(Debug)]
 struct Watching {
@@ -28,11 +30,23 @@ struct Watching {
     mine: BTreeMap<u64, BTreeSet<u64>>,
     broken: BTreeMap<u64, BTreeSet<u64>>,
     newest: i64,
+    /// How often a client compacts; drawn once.
+    compacts_permille: Option<u64>,
+    /// The revision of the last compaction, until a watcher has begun there.
+    compacted: Option<i64>,
 }
 
 impl Watching {
     fn new() -> Watching {
-        Watching { keys: Keys::new("seen"), made: 0, mine: BTreeMap::new(), broken: BTreeMap::new(), newest: 1 }
+        Watching {
+            keys: Keys::new("seen"),
+            made: 0,
+            mine: BTreeMap::new(),
+            broken: BTreeMap::new(),
+            newest: 1,
+            compacts_permille: None,
+            compacted: None,
+        }
     }
 
     fn create(&mut self, client: u64, random: &mut Random) -> WatchOp {
@@ -56,7 +70,7 @@ impl Watching {
         let spec = WatchSpec {
             key,
             end,
-            from,
+            from: self.compacted.take().unwrap_or(from),
             prev_kv: random.permille(400),
             no_put: random.permille(80),
             no_delete: random.permille(120),
@@ -95,6 +109,11 @@ impl Work for Watching {
                 3..5 => WatchOp::Cancel { watcher },
                 _ => WatchOp::Progress { watcher },
             });
+        }
+        let permille = *self.compacts_permille.get_or_insert_with(|| *random.pick(&[0, 0, 40, 200]));
+        if random.permille(permille) {
+            self.compacted = Some(self.newest);
+            return Operation::Compact { revision: self.newest };
         }
         let key = self.keys.name(random.below(KEYS));
         match random.below(10) {

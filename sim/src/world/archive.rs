@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use lockstep_core::member::archive::format::{Header, TIMELINES};
 use lockstep_core::member::archive::{Archiver, Facts, Lane, Settings};
 use lockstep_core::member::driver::ToLog;
 use lockstep_core::member::moments::{Moment, Moments};
@@ -10,10 +11,12 @@ use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::bucket::Error;
 
 use super::events::What;
-use super::site::{Failure, Site};
+use super::site::{Failure, Phase, Site};
 use crate::bucket::{Answer, MemBucket, Request, Transcript};
 use crate::check::Seen;
-use crate::fault::bucket::Trouble;
+use crate::choices::Point;
+use crate::facts::{ArchiverFact, ArchiverPoll, Fact};
+use crate::fault::bucket::{ANY, Trouble};
 
 /// How often the checker restores from the archive.
 const CHECK_US: u64 = 7_000_000;
@@ -24,6 +27,7 @@ const SLOWER: u64 = 3;
 pub(super) struct Archives {
     bucket: MemBucket,
     troubles: Vec<(u64, Trouble)>,
+    requests: u64,
     /// Of each member's newest process.
     of: BTreeMap<u64, Archiving>,
 }
@@ -99,6 +103,14 @@ impl Archives {
         };
         let (archiving, leads) = (self.archiving(id), (status.leader == id).then_some(status.term));
         let jobs = archiving.archiver.poll(&Facts { now, unix_ms, leads, view: &view, moments: &archiving.moments });
+        let poll = ArchiverPoll {
+            leads: leads.filter(|term| *term == view.term()),
+            applied: view.applied_index().min(log.last_index()),
+            log_first: log.first_index(),
+            fits_from: member.log_first_within(site.knobs.archive_log_bytes),
+            reported: archiving.archiver.state(unix_ms, &archiving.moments).restorable.map_or(0, |moment| moment.index),
+        };
+        site.tell(id, Fact::Archiver(ArchiverFact::Polled(poll)));
         let index = archiving.archiver.needs_log_from();
         if std::mem::replace(&mut archiving.kept_from, index) != index {
             keep_log(site, id, index);
@@ -120,6 +132,9 @@ impl Archives {
         site.say(&format!("{member:x} bucket: {request}: {result}"));
         if let (Request::Create { name, header, body }, Ok(_)) = (&request, &answer) {
             site.show(&Seen::Archived { name, header, body })?;
+        }
+        if let Request::Delete(names) = &request {
+            site.tell(member, Fact::Archiver(ArchiverFact::Removed(names)));
         }
         if let Some(lane) = lane {
             site.after(SLOWER * site.knobs.delay_us, member, boot, What::Archive(Step::Answered(lane, answer)));
@@ -159,14 +174,20 @@ impl Archives {
 
     fn send_to_bucket(&mut self, site: &mut Site, member: u64, lane: Lane, request: Request) {
         let (boot, way_us) = (site.boot_of(member), SLOWER * site.knobs.delay_us);
-        let trouble = self.troubles.iter().rfind(|(id, _)| *id == member).map(|(_, trouble)| *trouble);
+        show_request(site, member, &request);
+        let trouble = self.trouble(site, member, &request);
         let (late_us, is_answered) = match trouble {
             None => (Some(0), true),
             Some(Trouble::Fails) => (None, false),
             Some(Trouble::Loses) => (Some(0), false),
+            Some(Trouble::Once { has_effect, .. }) => (has_effect.then_some(0), false),
             Some(Trouble::Delays(by_us)) => (Some(by_us), true),
             Some(Trouble::Lingers(by_us)) => (Some(by_us), false),
         };
+        if trouble.is_some() {
+            let until_us = site.now_us + late_us.unwrap_or(0);
+            site.tell(member, Fact::Archiver(ArchiverFact::Troubled { until_us }));
+        }
         // No request outlasts the phases with faults, because the archive must be complete at the end.
         let calm_us = (site.knobs.safety_ms + site.knobs.core_ms) * 1_000;
         if let Some(late_us) = late_us.map(|late_us| late_us.min(calm_us.saturating_sub(site.now_us))) {
@@ -179,9 +200,37 @@ impl Archives {
         }
     }
 
+    /// What goes wrong with this request, by a fault or by chance.
+    fn trouble(&mut self, site: &mut Site, member: u64, request: &Request) -> Option<Trouble> {
+        self.requests += 1;
+        let spares = |trouble| matches!(trouble, Trouble::Once { kind, .. } if kind != ANY && kind != request.kind());
+        if let Some(at) = self.troubles.iter().rposition(|(id, trouble)| *id == member && !spares(*trouble)) {
+            let is_once = matches!(self.troubles[at].1, Trouble::Once { .. });
+            return Some(if is_once { self.troubles.remove(at).1 } else { self.troubles[at].1 });
+        }
+        let permille = if site.phase == Phase::Safety { site.knobs.bucket_error_permille } else { 0 };
+        let mut happens = |has_effect| {
+            let point = Point::Bucket { number: self.requests, has_effect };
+            site.choices.choose(point, |random| u64::from(permille > 0 && random.permille(permille))) > 0
+        };
+        [false, true].into_iter().find(|it| happens(*it)).map(|has_effect| Trouble::Once { kind: ANY, has_effect })
+    }
+
     fn archiving(&mut self, id: u64) -> &mut Archiving {
         self.of.get_mut(&id).expect("the member has booted")
     }
+}
+
+fn show_request(site: &mut Site, member: u64, request: &Request) {
+    let fact = match request {
+        Request::List { folder, after, .. } if folder == TIMELINES && after.is_empty() => ArchiverFact::Surveys,
+        Request::Create { name, header, .. } => {
+            let header = Header::decode(name, header).expect("a member writes headers that it can read");
+            ArchiverFact::Creates { header, log_first: site.machines[&member].member.log_first() }
+        }
+        _ => return,
+    };
+    site.tell(member, Fact::Archiver(fact));
 }
 
 fn keep_log(site: &mut Site, id: u64, index: u64) {

@@ -17,6 +17,7 @@ use lockstep_proto::raftpb::Message;
 
 use super::events::What;
 use super::site::Site;
+use crate::facts::Fact;
 
 /// A publication that has not been applied after this time is proposed again.
 const PUBLISH_AGAIN_US: u64 = 1_000_000;
@@ -71,6 +72,7 @@ impl Guards {
                     return Err(Stop(format!("does not start: {reason}")));
                 }
             }
+            answers.iter().filter(|_| joins).for_each(|(_, answer)| show_answer(site, id, answer));
             // A joining member learns its id from a peer that its flags name.
             let tells_id = |(peer, answer): &(u64, Answer)| {
                 let is_listed = matches!(answer, Answer::Cluster { members, .. } if members.iter().any(|m| m.id == id));
@@ -94,7 +96,7 @@ impl Guards {
         if self.of.get(&id).is_some_and(|guarded| !guarded.guard.is_open()) {
             return self.guard_input(site, id, Input::Message(message));
         }
-        site.machine(id).member.input(RaftInput::Message(message));
+        deliver(site, id, message);
         Ok(())
     }
 
@@ -103,6 +105,7 @@ impl Guards {
             Step::Publish => self.publish(site, id),
             Step::Answer(peer) => {
                 let answer = answer_of(site, peer.id, id);
+                show_answer(site, id, &answer);
                 self.guard_input(site, id, Input::Answer { peer, answer })?;
             }
             Step::Silence(peer) => self.guard_input(site, id, Input::Answer { peer, answer: Answer::Silent })?,
@@ -140,9 +143,15 @@ impl Guards {
             return Ok(());
         };
         let boot = machine.boot;
-        for effect in guarded.guard.step(machine.clock.now(site.now_us), membership, input) {
+        let may_be_open = guarded.guard.is_open() || matches!(input, Input::Published);
+        let effects = guarded.guard.step(machine.clock.now(site.now_us), membership, input);
+        if guarded.guard.is_open() && !may_be_open {
+            let type_of = |effect: &Effect| if let Effect::Deliver(it) = effect { Some(it.r#type()) } else { None };
+            site.tell(id, Fact::GuardOpens(&effects.iter().filter_map(type_of).collect::<Vec<_>>()));
+        }
+        for effect in effects {
             match effect {
-                Effect::Deliver(message) => site.machine(id).member.input(RaftInput::Message(message)),
+                Effect::Deliver(message) => deliver(site, id, message),
                 Effect::Ask(peer) => {
                     site.say(&format!("{id:x} asks {:x} for its members", peer.id));
                     // A machine without a process refuses the connection at once.
@@ -157,6 +166,24 @@ impl Guards {
             }
         }
         Ok(())
+    }
+}
+
+fn deliver(site: &mut Site, id: u64, message: Box<Message>) {
+    if site.was_wiped(id) {
+        site.tell(id, Fact::WipedHears { from: message.from() });
+    }
+    site.machine(id).member.input(RaftInput::Message(message));
+}
+
+fn show_answer(site: &mut Site, id: u64, answer: &Answer) {
+    let is_unknown = match answer {
+        Answer::Silent => false,
+        Answer::NoMembers => true,
+        Answer::Cluster { members, .. } => members.iter().all(|m| m.id != id || m.client_urls.is_empty()),
+    };
+    if is_unknown && site.was_wiped(id) {
+        site.tell(id, Fact::WipedIsUnknown);
     }
 }
 

@@ -19,6 +19,7 @@ use lockstep_proto::etcdserverpb::InternalRaftRequest;
 
 use super::events::What;
 use super::site::{Phase, Site};
+use crate::facts::Fact;
 use crate::member;
 
 #[derive(Default)]
@@ -106,6 +107,7 @@ impl Jobs {
             waited: 0,
             requests: BTreeMap::new(),
         };
+        site.tell(id, Fact::Quota(member.setup().quota_bytes));
         self.of.insert(id, jobs);
         for job in [Job::Quota, Job::Compactor, Job::PeriodicCheck, Job::CompactionCheck] {
             self.rest(site, id, job);
@@ -151,16 +153,18 @@ impl Jobs {
             // The quota ends with the safety phase.
             Job::Quota if site.phase != Phase::Safety => {}
             Job::Quota => {
-                let effects = jobs.quota.as_mut().map(|quota| quota.check(Usage::of(&view), leads, member.alarms()));
-                self.heal(site, id, effects.unwrap_or_default());
+                let (usage, alarms) = (Usage::of(&view), member.alarms().to_vec());
+                let effects = jobs.quota.as_mut().map(|quota| quota.check(usage, leads, &alarms)).unwrap_or_default();
+                site.tell(id, Fact::HealerRuns { usage, leads, alarms: &alarms, effects: &effects });
+                self.heal(site, id, effects);
             }
-            Job::Compactor => match jobs.compactor.as_mut().and_then(|it| it.check(now, view.rev(), leads)) {
-                Some(revision) => {
-                    site.say(&format!("{id:x} compacts at {revision} automatically"));
-                    self.propose_for(site, id, compaction_request(revision, false), Wait::Compaction(revision));
-                }
-                None => self.rest(site, id, job),
-            },
+            Job::Compactor => {
+                let chosen = jobs.compactor.as_mut().and_then(|it| it.check(now, view.rev(), leads));
+                site.tell(id, Fact::CompactorRuns { now, usage: Usage::of(&view), leads, chosen });
+                let Some(revision) = chosen else { return self.rest(site, id, job) };
+                site.say(&format!("{id:x} compacts at {revision} automatically"));
+                self.propose_for(site, id, compaction_request(revision, false), Wait::Compaction(revision));
+            }
             Job::PeriodicCheck | Job::CompactionCheck if !leads => self.rest(site, id, job),
             Job::PeriodicCheck => {
                 let (check, step) = PeriodicCheck::begin(id);
@@ -185,6 +189,7 @@ impl Jobs {
                 self.heal(site, id, effects);
             }
             Some(Wait::Compaction(revision)) => {
+                site.tell(id, Fact::CompactorHears { now, result });
                 // The server only logs a failure.
                 let _ = jobs.compactor.as_mut().map(|compactor| compactor.finished(now, revision, result));
                 self.rest(site, id, Job::Compactor);

@@ -2,7 +2,8 @@
 //! requests at that member: txns through the log, linearizable reads, and watches on streams of their own.
 //!
 //! A call runs in the background, because it may wait for any time. It ends with its answer, when its client abandons
-//! it, or with the member's process.
+//! it, or with the member's process. The response to a txn or a read may reach the call late, so that the queue has
+//! changed before its next request.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +20,16 @@ use super::events::What;
 use super::site::{Failure, Site};
 use super::watches::Watches;
 use crate::check::Seen;
+use crate::choices::Point;
+use crate::facts::Fact;
 use crate::history::{Operation, Outcome};
 use crate::member;
 use crate::ops::{LockOp, OpAnswer};
 
 /// The numbers of requests begin here. A watch has a stream with its request's number, which no client's stream has.
 const FIRST_REQUEST: u64 = 1 << 40;
+/// How often a response is late, in runs with `call_late_most_ms`.
+const LATE_PERMILLE: u64 = 400;
 
 #[derive(Default)]
 pub(super) struct LockCalls {
@@ -80,6 +85,7 @@ impl LockCalls {
         clients.answered(site, client, Outcome::Answer { revision: 0, answer: OpAnswer::Sent })?;
         if let Some((place, goal)) = ask.call() {
             let (contender, request) = Contender::begin(place, goal);
+            site.tell(member, Fact::CallBegins { number, ask });
             self.send_for(
                 site,
                 clients,
@@ -120,11 +126,13 @@ impl LockCalls {
             },
         };
         let Some(mut call) = self.open.remove(&request) else { return Ok(()) };
-        let effects = call.contender.step(input);
+        let effects = call.contender.step(input.clone());
+        let (number, is_done) = (call.number, call.contender.is_done());
+        site.tell(member, Fact::CallSteps { number, input: &input, effects: &effects, is_done });
         if let Some(answer) = effects.answer {
             self.lock_answered(site, clients, &call, answer)?;
         }
-        if effects.request.is_none() && !call.contender.is_done() {
+        if effects.request.is_none() && !is_done {
             self.open.insert(request, call);
             return Ok(());
         }
@@ -176,7 +184,7 @@ impl LockCalls {
             Ok(other) => unreachable!("a txn is answered with {other:?}"),
             Err(error) => Step::Failed { request, message: error.message().to_owned() },
         };
-        at_lock_call(site, member, 1, step);
+        respond(site, member, request, step);
     }
 
     /// A member has a view for a linearizable read, which may be that of a call.
@@ -190,7 +198,7 @@ impl LockCalls {
             Ok(found) => Step::Response { request, input: Box::new(Input::Range(found)) },
             Err(message) => Step::Failed { request, message },
         };
-        at_lock_call(site, member, 1, step);
+        respond(site, member, request, step);
     }
 
     /// The process of this member has ended, and its calls with it.
@@ -229,6 +237,14 @@ pub(super) fn lock_heard(site: &mut Site, member: u64, stream: u64, response: wa
     if stream >= FIRST_REQUEST {
         at_lock_call(site, member, 1, Step::Heard { request: stream, response });
     }
+}
+
+fn respond(site: &mut Site, member: u64, request: u64, step: Step) {
+    let most_us = if site.clients_rest() { 0 } else { site.knobs.call_late_most_ms * 1_000 };
+    let point = Point::Call { number: request - FIRST_REQUEST };
+    let late_us =
+        site.choices.choose(point, |random| if most_us > 0 { random.delay_us(LATE_PERMILLE, most_us) } else { 0 });
+    at_lock_call(site, member, 1 + late_us, step);
 }
 
 fn at_lock_call(site: &mut Site, member: u64, wait_us: u64, step: Step) {

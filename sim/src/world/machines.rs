@@ -18,6 +18,7 @@ use super::{World, drawing, transport, v2};
 use crate::check::Seen;
 use crate::choices::{Point, Stage};
 use crate::disk::Loss;
+use crate::facts::Fact;
 use crate::machine::Place;
 use crate::member::Event;
 use crate::notation;
@@ -254,6 +255,7 @@ impl World {
 
     pub(super) fn happened(&mut self, id: u64, events: Vec<Event>) -> Result<(), Failure> {
         let now_us = self.site.now_us;
+        self.site.tell_facts(id);
         for event in events {
             match event {
                 Event::Send(message) => transport::send(&mut self.site, message),
@@ -299,6 +301,7 @@ impl World {
                     self.site.after(wait_us, sender, boot, What::SnapshotSent { to: id, ok });
                 }
                 Event::Installed(index) => {
+                    self.site.tell(id, Fact::Installed);
                     self.site.machine(id).stored = index;
                     self.site.trace.line(now_us, format_args!("{id:x} Installed:{index}"));
                     v2::show_v2_tree(&mut self.site, id)?;

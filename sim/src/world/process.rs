@@ -90,6 +90,7 @@ impl World {
                 let (view, hard_state) = (member.view().expect("it runs"), member.log_hard_state().unwrap_or_default());
                 let first = member.log_first();
                 self.site.machine(id).stored = view.applied_index();
+                self.site.tell_facts(id);
                 self.site.show(&Seen::Booted { member: id, first, log: &log, hard_state, view: &view })?;
                 v2::show_v2_tree(&mut self.site, id)?;
                 self.jobs.start_jobs(&mut self.site, id);

@@ -9,6 +9,7 @@ use lockstep_core::member::membership::reconfigure::{Change, Checks, Readiness};
 
 use super::events::What;
 use super::site::Site;
+use crate::facts::{ChangeCheck, Fact};
 
 const POLL_US: u64 = 100_000;
 
@@ -33,19 +34,26 @@ impl Connections {
         }
         self.note_connections(site);
         let Some(checks) = self.checks(site, by) else { return Ok(()) };
+        let mut progress = None;
         let change = match *change {
             Change::Promote { id, .. } => {
                 let leader = Some(checks.leader).filter(|leader| *leader == by || site.can_ask(by, *leader));
                 let leader = leader.and_then(|leader| self.checks(site, leader)).ok_or(EtcdError::Timeout)?;
+                let known = site.machines[&leader.local].member.progress(id);
+                progress =
+                    leader.membership.learners().any(|learner| learner.id == id).then(|| known.unwrap_or((0, 1)));
                 // The simulated progress is never outdated, so there is no reason to wait.
-                match leader.readiness(id, site.machines[&leader.local].member.progress(id), u64::MAX) {
+                match leader.readiness(id, known, u64::MAX) {
                     Readiness::NotLeader => return Err(EtcdError::Timeout),
                     readiness => &Change::Promote { id, is_ready: readiness == Readiness::Ready },
                 }
             }
             _ => change,
         };
-        checks.change(change).map_err(|refusal| refusal.error)
+        let verdict = checks.change(change).map_err(|refusal| refusal.error);
+        let (membership, connected_ms) = (checks.membership.clone(), checks.connected_ms);
+        site.tell(by, Fact::Change(&ChangeCheck { change, membership, connected_ms, progress, verdict }));
+        verdict
     }
 
     /// What a member knows; `None` if it is down.

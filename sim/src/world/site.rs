@@ -16,6 +16,7 @@ use super::wiped::Wiped;
 use crate::check::{Checker, Seen};
 use crate::choices::{Choices, Point, Stage};
 use crate::director::Director;
+use crate::facts::Fact;
 use crate::knobs::Knobs;
 use crate::machine::{Machine, Place};
 use crate::member::Event;
@@ -134,6 +135,21 @@ impl Site {
         }
         self.director.see(self.now_us, seen);
         show(&mut self.checkers, &mut self.verdict, self.now_us, seen)
+    }
+
+    /// Shows a fact to all checkers. An objection ends the run after the current event.
+    pub(super) fn tell(&mut self, member: u64, fact: Fact) {
+        let shown = self.show(&Seen::Within { member, fact: &fact });
+        self.note(shown);
+    }
+
+    /// Shows the facts that a member has collected, and whether its disk excuses errors.
+    pub(super) fn tell_facts(&mut self, id: u64) {
+        let machine = self.machine(id);
+        let is_faulty = machine.may_fail() || machine.member.disk().crashed();
+        for fact in is_faulty.then_some(Fact::FaultyDisk).into_iter().chain(machine.member.take_facts()) {
+            self.tell(id, fact);
+        }
     }
 
     pub(super) fn clock_of(&self, id: u64) -> Instant {

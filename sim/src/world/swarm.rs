@@ -43,6 +43,9 @@ const FLOOD_PERMILLE: u64 = 300;
 /// This many in a thousand runs have small steps and buffers.
 const SIZES_PERMILLE: u64 = 800;
 
+/// This many in a thousand runs have no pre-vote.
+const NO_PRE_VOTE_PERMILLE: u64 = 100;
+
 impl Knobs {
     /// The longest interval between commits of the store with which a small backlog is drawn.
     pub(crate) const SMALL_BACKLOG_COMMIT_MS: u64 = 300;
@@ -172,6 +175,13 @@ impl Knobs {
         drawn.sizes_seed = if r.permille(SIZES_PERMILLE) { r.between(1, 1_000_000) } else { 0 };
         drawn.transfer_most_ms = *r.pick(&[0, 50, 500, 2_000]);
         drawn.hangup_most_us = *r.pick(&[0, 5_000, 500_000]);
+        drawn.watch_early_progress = r.below(2);
+        drawn.call_late_most_ms = *r.pick(&[0, 100, 400]);
+        drawn.bucket_error_permille = *r.pick(&[0, 0, 10, 40]);
+        if r.permille(NO_PRE_VOTE_PERMILLE) {
+            drawn.pre_vote = 0;
+            drawn.faults.insert(fault::wipe::KIND.name.to_owned());
+        }
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },

@@ -180,6 +180,8 @@ impl Watches {
         };
         self.streams.insert(stream, known);
         site.trace.line(site.now_us, format_args!("client {client} opens stream {stream} at {member:x}"));
+        let is_early = site.knobs.watch_early_progress > 0;
+        site.machine(member).member.set_early_progress(is_early);
         self.at_member(site, member, |at| at.open_watch(stream));
         stream
     }

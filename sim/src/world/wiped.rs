@@ -1,7 +1,6 @@
 //! Members that have lost their data directory (the fault `wipe`), and the operator who replaces them.
 //!
-//! For the checkers, such a member is lost: they see nothing of its later processes. If it takes part nevertheless,
-//! they see the damage at the other members and at the clients.
+//! For the checkers, such a member is lost: of its later processes, they see only whether one takes part.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +11,7 @@ use super::events::What;
 use super::site::{Phase, Site};
 use crate::check::Seen;
 use crate::disk::MemDisk;
+use crate::facts::{ArchiverFact, Fact};
 use crate::fault::change::{self, Change, MOST_MEMBERS};
 use crate::fault::{Fault, wipe};
 use crate::machine::Place;
@@ -47,7 +47,11 @@ impl Wiped {
     /// Whether this is a report of a wiped member about itself.
     pub(super) fn hides(&self, seen: &Seen) -> bool {
         let member = match seen {
+            Seen::Within { fact: Fact::WipedIsUnknown | Fact::WipedHears { .. }, .. } => return false,
+            // The request of an earlier process may reach the bucket late.
+            Seen::Within { fact: Fact::Archiver(ArchiverFact::Removed(_)), .. } => return false,
             Seen::Booted { member, .. }
+            | Seen::Within { member, .. }
             | Seen::Ended { member }
             | Seen::Persist { member, .. }
             | Seen::Synced { member, .. }

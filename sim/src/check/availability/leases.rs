@@ -5,7 +5,7 @@
 //! members that were obliged to serve. A stall of the leader is no excuse. Other faults of the leader are: a lease
 //! may be shorter than an election.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::Entry;
@@ -21,6 +21,8 @@ use crate::ops::{LeaseOp, OpAnswer};
 pub(super) struct Leases {
     /// The leases that a client has asked for, and that no client or leader has revoked.
     leases: BTreeMap<i64, Lease>,
+    /// The ids of the others. If one is granted again, a late revocation may hit the new lease.
+    ended: BTreeSet<i64>,
     committed: u64,
 }
 
@@ -52,11 +54,14 @@ impl Leases {
         bounds: &Bounds,
     ) -> Result<(), Objection> {
         match seen {
-            Seen::Asked { operation: Operation::Lease(LeaseOp::Grant { lease, .. }), .. } => {
+            Seen::Asked { operation: Operation::Lease(LeaseOp::Grant { lease, .. }), .. }
+                if !self.ended.contains(lease) =>
+            {
                 self.leases.entry(*lease).or_insert_with(|| Lease { renewed_us: now_us, ..Lease::default() });
             }
             Seen::Asked { operation: Operation::Lease(LeaseOp::Revoke { lease }), .. } => {
                 self.leases.remove(lease);
+                self.ended.insert(*lease);
             }
             Seen::Answered {
                 operation: Operation::Lease(ask),
@@ -124,6 +129,7 @@ impl Leases {
             let request = InternalRaftRequest::decode(entry.data.clone().unwrap_or_default());
             let Some(revoke) = request.ok().and_then(|request| request.lease_revoke) else { continue };
             let Some(lease) = self.leases.remove(&revoke.id) else { continue };
+            self.ended.insert(revoke.id);
             if lease.was_kept(now_us, majorities, bounds) {
                 let story = format!(
                     "lease {} with a TTL of {} ms is revoked. It was renewed at {} ms, and its client has sent {} \

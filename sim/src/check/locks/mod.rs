@@ -8,16 +8,21 @@
 //! * **Fenced writes.** A fenced write is a txn that compares the create revision of the holder's key. It may take
 //!   effect only while this key exists, and never after a fenced write of a later contender.
 //! * **Observers.** An observer of an election must be told who was the leader at the revision of the answer.
+//! * **Proclamations and resignations** succeed if and only if the client's key still has the create revision that the
+//!   client knows. A contender's key keeps its lease.
 //!
 //! The checker sees the rows of each revision, not what clients believe. A client may still believe that it holds
 //! the lock when its key is gone. This is why writes are fenced.
+
+mod calls;
 
 use std::collections::BTreeMap;
 
 use lockstep_core::sometimes;
 use lockstep_proto::mvccpb::KeyValue;
 
-use super::{Checker, Objection, Seen, object_naming};
+use self::calls::Calls;
+use super::{Checker, Objection, Seen, object, object_naming};
 use crate::history::{Operation, Outcome};
 use crate::ops::OpAnswer;
 use crate::ops::lock::{LockOp, guard};
@@ -29,6 +34,10 @@ pub struct Locks {
     /// The requested fenced writes, by the name of the lock or election and the written value. Each has its
     /// operation number, and the contender's key that the write depends on.
     fenced: BTreeMap<(String, String), (u64, String)>,
+    /// The create revisions of keys as their clients know them, and as each open operation names them.
+    known: BTreeMap<String, i64>,
+    named: BTreeMap<u64, i64>,
+    calls: Calls,
     last: i64,
     /// Whether revisions were compacted before the checker saw them. If so, nothing can be judged any more.
     is_blind: bool,
@@ -48,6 +57,7 @@ struct Contender {
     key: String,
     from: i64,
     to: i64,
+    lease: i64,
     values: Vec<(i64, String)>,
 }
 
@@ -60,6 +70,15 @@ impl Contender {
 impl Room {
     fn there(&self, revision: i64) -> impl Iterator<Item = &Contender> {
         self.contenders.iter().filter(move |c| c.is_there(revision))
+    }
+
+    /// Judges a txn that compares a key's create revision with `since`, and is answered at `revision`.
+    fn stamped(&self, since: i64, revision: i64, succeeded: bool) -> Result<(), &'static str> {
+        match (succeeded, self.there(revision - i64::from(succeeded)).any(|own| own.from == since)) {
+            (true, false) => Err("former contender acts"),
+            (false, true) => Err("contender is fenced off without a cause"),
+            _ => Ok(()),
+        }
     }
 
     fn first(&self, revision: i64) -> Option<&Contender> {
@@ -81,11 +100,14 @@ impl Locks {
                 let value = String::from_utf8_lossy(&kv.value).into_owned();
                 match room.contenders.iter_mut().rfind(|c| c.key == key && c.to == i64::MAX) {
                     Some(contender) if kv.version == 0 => contender.to = revision,
+                    Some(contender) if contender.lease != kv.lease => {
+                        return object("key has lost its lease", format!("{key} has lease {} at {revision}", kv.lease));
+                    }
                     Some(contender) => contender.values.push((revision, value)),
                     None if kv.version == 0 => {}
                     None => {
                         let values = vec![(revision, value)];
-                        room.contenders.push(Contender { key, from: revision, to: i64::MAX, values });
+                        room.contenders.push(Contender { key, from: revision, to: i64::MAX, lease: kv.lease, values });
                     }
                 }
             }
@@ -175,6 +197,13 @@ impl Locks {
                     format!("operation {number} ({ask}) is told at revision {revision} to wait, but no key is older");
                 object_naming("wait for nobody", story, &[number])
             }
+            OpAnswer::Stamped(succeeded) if revision <= self.last => {
+                let Some(since) = self.named.get(&number) else { return Ok(()) };
+                room.stamped(*since, revision, *succeeded).or_else(|place| {
+                    let story = format!("operation {number} ({ask}) with a key of {since} is {answer} at {revision}");
+                    object_naming(place, story, &[number])
+                })
+            }
             OpAnswer::Leads(leader) => {
                 let value_at = |c: &Contender| c.values.iter().rfind(|value| value.0 <= revision).map(|v| v.1.clone());
                 let right = first.map(|c| (c.key.clone(), value_at(c).unwrap_or_default()));
@@ -197,11 +226,18 @@ impl Checker for Locks {
         "locks"
     }
 
-    fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
+    fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
+        if !self.is_blind {
+            self.calls.see(now_us, seen, &self.rooms, self.last)?;
+        }
         match seen {
             Seen::Made { revision, events } => self.made(*revision, events),
-            Seen::Won { number, ask, revision, create_revision } => self.won(*number, ask, *revision, *create_revision),
+            Seen::Won { number, ask, revision, create_revision } => {
+                self.known.extend(ask.key().map(|key| (key, *create_revision)));
+                self.won(*number, ask, *revision, *create_revision)
+            }
             Seen::Asked { number, operation: Operation::Lock(ask), .. } => {
+                self.named.extend(ask.key().and_then(|key| Some((*number, *self.known.get(&key)?))));
                 if let (LockOp::Fenced { room, value, .. }, Some(key)) = (ask, ask.key()) {
                     self.fenced.insert((room.clone(), value.clone()), (*number, key));
                 }
@@ -212,7 +248,12 @@ impl Checker for Locks {
                 operation: Operation::Lock(ask),
                 outcome: Outcome::Answer { revision, answer },
                 ..
-            } => self.answered(*number, ask, *revision, answer),
+            } => {
+                if let OpAnswer::Entered { create_revision } = answer {
+                    self.known.extend(ask.key().map(|key| (key, *create_revision)));
+                }
+                self.answered(*number, ask, *revision, answer)
+            }
             _ => Ok(()),
         }
     }

@@ -1,0 +1,262 @@
+//! What the archive loses needs a cause, and what is due happens. [`super::archive`] checks what it restores.
+//!
+//! * **A gap or a new timeline** needs a log that no longer has the archive's end. A member releases these entries only
+//!   beyond `--archive-log-bytes`, or for a snapshot that it has received.
+//! * **An object is removed** only if no moment of the retention needs it, and no snapshot that is still there.
+//! * **A healthy leader with a working bucket** archives its entries, takes snapshots and removes expired ones in time.
+//!   It keeps looking at the archive, also while nobody writes.
+//! * No member reports more as restorable than the bucket has had.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use lockstep_core::member::archive::format::{self, End, Header, Kind, Snapshot};
+
+use super::{Checker, Objection, PerMember, Seen, object};
+use crate::facts::{ArchiverFact, ArchiverPoll, Fact};
+use crate::health::{Condition, Health};
+use crate::knobs::Knobs;
+
+/// After a fault or an election, a leader may pause for so long.
+const RECOVERY_US: u64 = 3_500_000;
+/// The time for a survey and an upload of the log, and for a snapshot, in units of `delay_us`.
+const LOG_DELAYS: u64 = 200;
+const SNAPSHOT_DELAYS: u64 = 1_000;
+
+pub(super) struct ArchiveUpkeep {
+    knobs: Knobs,
+    health: Health,
+    objects: BTreeSet<String>,
+    timelines: BTreeMap<u64, Timeline>,
+    /// The highest index that was restorable at some time.
+    restorable: u64,
+    members: PerMember<Member>,
+}
+
+#[derive(Default)]
+struct Timeline {
+    end: End,
+    /// The snapshots and their parts, by name, without those that were completed after a newer one.
+    snapshots: BTreeMap<String, (Snapshot, Vec<String>)>,
+}
+
+#[derive(Default)]
+struct Member {
+    /// The log may begin here, whatever the archive has.
+    log_first: u64,
+    /// The end of the newest timeline when the last survey began.
+    surveyed: Option<End>,
+    surveyed_us: u64,
+    leads: Option<u64>,
+    troubled_until_us: u64,
+    has_faulty_disk: bool,
+    /// Times since the last trouble, each with the index that was new then. The oldest comes first.
+    applied: VecDeque<(u64, u64)>,
+    /// Since when a snapshot has been due.
+    due_since_us: Option<u64>,
+}
+
+impl ArchiveUpkeep {
+    pub(super) fn new(knobs: &Knobs) -> ArchiveUpkeep {
+        ArchiveUpkeep {
+            knobs: knobs.clone(),
+            health: Health::default(),
+            objects: BTreeSet::new(),
+            timelines: BTreeMap::new(),
+            restorable: 0,
+            members: PerMember::default(),
+        }
+    }
+
+    fn newest_end(&self) -> Option<End> {
+        self.timelines.values().next_back().map(|timeline| timeline.end)
+    }
+
+    fn creates(&mut self, member: u64, Header { kind, end }: Header, log_first: u64) -> Result<(), Objection> {
+        let (place, before) = match kind {
+            Kind::Gap { first } => {
+                let before = self.timelines.get(&end.timeline.number).map(|timeline| timeline.end);
+                ("gap without a cause", before.filter(|before| before.index + 1 == first))
+            }
+            Kind::Timeline => {
+                let before = self.newest_end().filter(|before| self.members.of(member).surveyed == Some(*before));
+                // A deposed leader cannot tell its successor from a copy of the cluster.
+                ("timeline without a cause", before.filter(|before| before.term <= end.term))
+            }
+            _ => return Ok(()),
+        };
+        if end.since != end.index + 1 {
+            return object("gap is hidden", format!("no log leads to {end:?}"));
+        }
+        let Some(before) = before.filter(|before| before.witness.index >= log_first) else { return Ok(()) };
+        object(place, format!("the log begins at {log_first}, and could continue {before:?}"))
+    }
+
+    fn created(&mut self, name: &str, Header { kind, end }: Header) -> Result<(), Objection> {
+        self.objects.insert(name.to_owned());
+        let (number, timeline) = (end.timeline.number, self.timelines.entry(end.timeline.number).or_default());
+        match (kind, Snapshot::parse(number, name)) {
+            (Kind::Timeline, _) => timeline.end = end,
+            (Kind::Log { first, .. } | Kind::Gap { first }, _) if first == timeline.end.index + 1 => timeline.end = end,
+            (Kind::Snapshot { attempt, parts, .. }, Some(snapshot))
+                if timeline.snapshots.keys().all(|it| **it < *name) =>
+            {
+                let part = |part| format::part_name(number, snapshot.log_from, attempt, part);
+                if let Some(missing) = (0..parts).map(part).find(|part| !self.objects.contains(part)) {
+                    return object("snapshot lacks a part", format!("{name} is completed without {missing}"));
+                }
+                timeline.snapshots.insert(name.to_owned(), (snapshot, (0..parts).map(part).collect()));
+                self.members.0.iter_mut().for_each(|member| member.due_since_us = None);
+            }
+            _ => {}
+        }
+        if let Some(base) = timeline.base() {
+            self.restorable = self.restorable.max(base.moment.index).max(timeline.end.index).max(end.index);
+        }
+        Ok(())
+    }
+
+    fn removed(&mut self, now_us: u64, name: &String) -> Result<(), Objection> {
+        if !self.objects.remove(name) {
+            return Ok(());
+        }
+        for (number, timeline) in &mut self.timelines {
+            let has_expired = timeline.oldest_needed(now_us, &self.knobs).is_some_and(|needed| name < needed);
+            if timeline.snapshots.remove(name).is_some() && !has_expired {
+                return object("removed within the retention", format!("{name} is removed at {} ms", now_us / 1_000));
+            }
+            let first = format::parse_log_name(*number, name);
+            let mut all = timeline.snapshots.iter();
+            if let Some((user, _)) = all.find(|(_, (it, parts))| first >= Some(it.log_from) || parts.contains(name)) {
+                return object("needed object is removed", format!("{name} is removed, but {user} needs it"));
+            }
+        }
+        Ok(())
+    }
+
+    fn polled(&mut self, now_us: u64, id: u64, poll: ArchiverPoll) -> Result<(), Objection> {
+        if poll.reported > self.restorable {
+            let story = format!("entry {} is reported, but only {} can be restored", poll.reported, self.restorable);
+            return object("archive is reported too far", story);
+        }
+        let member = self.members.of(id);
+        let witness = self.timelines.values().map(|timeline| timeline.end.witness.index).max().unwrap_or(0);
+        member.log_first = member.log_first.max(witness).max(poll.fits_from);
+        if poll.log_first > member.log_first {
+            let story = format!("the log begins at {}, and should have entry {}", poll.log_first, member.log_first);
+            return object("log is not kept for the archive", story);
+        }
+        let is_deposed = self.timelines.values().any(|timeline| Some(timeline.end.term) > poll.leads);
+        let is_sound = self.health.of(id) == Condition::Healthy && !member.has_faulty_disk;
+        if std::mem::replace(&mut member.leads, poll.leads) != poll.leads
+            || poll.leads.is_none()
+            || is_deposed
+            || !is_sound
+        {
+            member.troubled(now_us);
+        }
+        if now_us < member.troubled_until_us + RECOVERY_US { Ok(()) } else { self.keeps_up(now_us, id, poll.applied) }
+    }
+
+    fn keeps_up(&mut self, now_us: u64, id: u64, applied: u64) -> Result<(), Objection> {
+        let (knobs, member) = (&self.knobs, self.members.of(id));
+        let newest = self.timelines.values().max_by_key(|timeline| timeline.end.index);
+        let archived = newest.map_or(0, |timeline| timeline.end.index);
+        member.applied.push_back((now_us, applied));
+        member.applied.retain(|(_, index)| *index > archived);
+        let pause_us = 3_000 * knobs.archive_ms;
+        if let Some((since_us, index)) = member.applied.front()
+            && since_us + pause_us + LOG_DELAYS * knobs.delay_us < now_us
+        {
+            let story =
+                format!("entry {index} was applied by {} ms, but the archive ends at {archived}", since_us / 1_000);
+            return object("archive lags", story);
+        }
+        if member.surveyed_us.max(member.troubled_until_us) + RECOVERY_US + pause_us + LOG_DELAYS * knobs.delay_us
+            < now_us
+        {
+            return object(
+                "archive is not looked at",
+                format!("the last survey began at {} ms", member.surveyed_us / 1_000),
+            );
+        }
+        let Some(timeline) = newest else { return Ok(()) };
+        let is_old = |base: Snapshot| base.moment.unix_ms + knobs.archive_snapshot_ms < timeline.end.moment.unix_ms;
+        let patience_us = RECOVERY_US + pause_us + SNAPSHOT_DELAYS * knobs.delay_us;
+        member.due_since_us = timeline.base().is_none_or(is_old).then(|| member.due_since_us.unwrap_or(now_us));
+        if member.due_since_us.is_some_and(|since_us| since_us + patience_us < now_us) {
+            return object("snapshot is not taken", format!("{:?} has {:?}", timeline.end, timeline.base()));
+        }
+        let then_us = now_us.checked_sub(patience_us).filter(|then_us| *then_us > member.troubled_until_us);
+        let oldest = timeline.snapshots.keys().next();
+        if then_us.and_then(|then_us| timeline.oldest_needed(then_us, knobs)) > oldest {
+            return object("expired snapshot stays", format!("{oldest:?} is still there"));
+        }
+        Ok(())
+    }
+}
+
+impl Timeline {
+    /// The newest snapshot, if it leads to the end.
+    fn base(&self) -> Option<Snapshot> {
+        self.snapshots.values().next_back().map(|it| it.0).filter(|newest| newest.moment.index + 1 >= self.end.since)
+    }
+
+    /// The name of the newest snapshot from before the retention.
+    fn oldest_needed(&self, now_us: u64, knobs: &Knobs) -> Option<&String> {
+        let from_ms =
+            (now_us / 1_000).checked_sub(knobs.archive_retention_ms).filter(|_| knobs.archive_retention_ms > 0)?;
+        self.snapshots.iter().rfind(|(_, (snapshot, _))| snapshot.moment.unix_ms <= from_ms).map(|(name, _)| name)
+    }
+}
+
+impl Member {
+    fn troubled(&mut self, until_us: u64) {
+        (self.troubled_until_us, self.due_since_us) = (self.troubled_until_us.max(until_us), None);
+        self.applied.clear();
+    }
+}
+
+impl Checker for ArchiveUpkeep {
+    fn name(&self) -> &'static str {
+        "archive-upkeep"
+    }
+
+    fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
+        match seen {
+            Seen::Health(health) => {
+                self.health.members.keys().for_each(|member| self.members.of(*member).troubled(now_us));
+                self.health.clone_from(health);
+            }
+            Seen::Booted { member, first, .. } => {
+                *self.members.of(*member) = Member { log_first: *first, ..Member::default() };
+            }
+            Seen::Persist { member, persist } => {
+                let first = &mut self.members.of(*member).log_first;
+                *first = persist.snapshot.as_ref().map_or(0, |snapshot| snapshot.index + 1).max(*first);
+            }
+            Seen::Archived { name, header, .. } => {
+                return Header::decode(name, header).map_or(Ok(()), |header| self.created(name, header));
+            }
+            Seen::Within { member, fact: Fact::FaultyDisk } => self.members.of(*member).has_faulty_disk = true,
+            Seen::Within { member, fact: Fact::Archiver(fact) } => {
+                let at = |objection: Objection| objection.at(*member);
+                match *fact {
+                    ArchiverFact::Polled(poll) => self.polled(now_us, *member, poll).map_err(at)?,
+                    ArchiverFact::Surveys => {
+                        let (end, member) = (self.newest_end(), self.members.of(*member));
+                        (member.surveyed, member.surveyed_us) = (end, now_us);
+                    }
+                    ArchiverFact::Creates { header, log_first } => {
+                        self.creates(*member, header, log_first).map_err(at)?
+                    }
+                    ArchiverFact::Troubled { until_us } => self.members.of(*member).troubled(until_us),
+                    ArchiverFact::Removed(names) => {
+                        names.iter().try_for_each(|name| self.removed(now_us, name)).map_err(at)?
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,170 @@
+//! A member gives up history, and raises or disarms the space alarm, exactly when its flags say so.
+//!
+//! * **Automatic compaction** is the leader's, keeps the period or the number of revisions, and is not left out.
+//! * **A put meets the quota**, and so raises the alarm, if and only if the store is that large.
+//! * **`--quota-auto-heal`** compacts half of the history from 80 % of the quota on, and all only under the alarm.
+//!   It disarms below 90 %, and does not leave an alarm alone that it could heal.
+
+use std::collections::BTreeMap;
+
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::jobs::quota::{Effect, Usage};
+use lockstep_core::mvcc::read::Read;
+use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
+
+use super::{Checker, Objection, PerMember, Seen, object, object_naming};
+use crate::facts::Fact;
+use crate::history::{Operation, Outcome};
+use crate::knobs::Knobs;
+
+/// A periodic compactor looks at the store so many times in a period.
+const LOOKS: usize = 10;
+/// A put counts with its overhead, sizes are whole pages, and a store can grow and shrink between two views.
+const SLACK_BYTES: u64 = 4_096 + 512;
+
+pub(super) struct Housekeeping {
+    knobs: Knobs,
+    members: PerMember<Member>,
+}
+
+#[derive(Default)]
+struct Member {
+    quota_bytes: Option<u64>,
+    size_bytes: u64,
+    /// For each open put: the least and the largest size of the store since it was sent.
+    puts: BTreeMap<u64, (u64, u64)>,
+    /// The time and the revision at the start, and at each run of the compactor.
+    looks: Vec<(u64, i64)>,
+    /// By the member's clock: the compactor's first run, or its last success.
+    compacted_ms: Option<u64>,
+    has_healed: bool,
+    /// In so many runs in a row, the healer has left an alarm alone.
+    idle_runs: u64,
+}
+
+impl Member {
+    /// Whether a compaction is due, and the least and the highest revision for one.
+    fn compacts(&mut self, now_us: u64, clock_ms: u64, usage: Usage, knobs: &Knobs) -> (bool, i64, i64) {
+        if knobs.auto_compaction_revisions > 0 {
+            let revision = usage.revision - knobs.auto_compaction_revisions as i64;
+            return (revision > usage.compact_revision.max(0), revision, revision);
+        }
+        self.looks.push((now_us, usage.revision));
+        let period_ms = knobs.auto_compaction_ms;
+        // A clock that jumps can make the first period short.
+        let (_, most) =
+            *self.looks.iter().rfind(|(at_us, _)| at_us + period_ms * 1_000 <= now_us).unwrap_or(&self.looks[0]);
+        let (_, least) = self.looks[self.looks.len().saturating_sub(3 * LOOKS)];
+        (*self.compacted_ms.get_or_insert(clock_ms) + period_ms <= clock_ms, least.min(most), most)
+    }
+
+    fn heals(
+        &mut self,
+        usage: Usage,
+        leads: bool,
+        alarms: &[AlarmMember],
+        effects: &[Effect],
+    ) -> Result<(), &'static str> {
+        let Some(quota_bytes) = self.quota_bytes else { return Ok(()) };
+        let reaches = |percent| usage.size_bytes >= quota_bytes / 100 * percent;
+        let is_raised = alarms.iter().any(|raised| raised.alarm() == AlarmType::Nospace);
+        let history = usage.revision - usage.compact_revision.max(1);
+        for effect in effects {
+            match *effect {
+                Effect::Warn => {}
+                Effect::Compact { .. } if leads && is_raised => {}
+                Effect::Compact { revision } if leads && reaches(80) && usage.revision - revision >= history / 2 => {}
+                Effect::Compact { .. } => return Err("compaction without a cause"),
+                Effect::Disarm { .. } if leads && is_raised && !reaches(90) => {}
+                Effect::Disarm { .. } => return Err("alarm disarmed without space"),
+            }
+        }
+        let acts = effects.iter().any(|effect| *effect != Effect::Warn);
+        let can_heal = leads && is_raised && (history > 0 || !reaches(90));
+        self.has_healed |= acts;
+        self.idle_runs = if can_heal && !acts { self.idle_runs + 1 } else { 0 };
+        let is_first_due = leads && reaches(80) && history > 0 && !self.has_healed;
+        if self.idle_runs > 1 || is_first_due { Err("quota is not healed") } else { Ok(()) }
+    }
+
+    fn answered(&mut self, number: u64, bytes: u64, outcome: &Outcome, is_in_force: bool) -> Result<(), Objection> {
+        let Some((least, most)) = self.puts.remove(&number) else { return Ok(()) };
+        let (quota, no_space) = (self.quota_bytes.unwrap_or(u64::MAX), EtcdError::NoSpaceLeft.message());
+        let place = match outcome {
+            Outcome::Done { .. } if is_in_force && least.saturating_sub(SLACK_BYTES) >= quota => "quota is ignored",
+            Outcome::Unknown { why } if why == no_space && most + bytes + SLACK_BYTES < quota => {
+                "alarm without a cause"
+            }
+            _ => return Ok(()),
+        };
+        let story =
+            format!("the store had {least} to {most} bytes of {quota}, and a put of {bytes} is told: {outcome}");
+        object_naming(place, story, &[number])
+    }
+}
+
+impl Housekeeping {
+    pub(super) fn new(knobs: &Knobs) -> Housekeeping {
+        Housekeeping { knobs: knobs.clone(), members: PerMember::default() }
+    }
+
+    fn within(&mut self, now_us: u64, id: u64, fact: &Fact) -> Result<(), Objection> {
+        let member = self.members.of(id);
+        match *fact {
+            Fact::Quota(bytes) => member.quota_bytes = bytes,
+            Fact::CompactorHears { now, result: Ok(()) | Err(EtcdError::Compacted) } => {
+                member.compacted_ms = Some(now.0)
+            }
+            Fact::CompactorRuns { now, usage, leads, chosen } => {
+                let (is_due, least, most) = member.compacts(now_us, now.0, usage, &self.knobs);
+                let place = match chosen {
+                    Some(revision) if !leads || revision > most => "compaction without a cause",
+                    _ if leads && is_due && chosen < Some(least) => "history is not compacted",
+                    _ => return Ok(()),
+                };
+                return object(
+                    place,
+                    format!("with {usage:?}, a leader compacts at {least} to {most}, not at {chosen:?}"),
+                );
+            }
+            Fact::HealerRuns { usage, leads, alarms, effects } => {
+                let story = || format!("with {usage:?} and {alarms:?}, the healer does {effects:?}");
+                return member.heals(usage, leads, alarms, effects).or_else(|place| object(place, story()));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl Checker for Housekeeping {
+    fn name(&self) -> &'static str {
+        "housekeeping"
+    }
+
+    fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
+        match seen {
+            Seen::Booted { member, view, .. } => {
+                let (size_bytes, looks) = (view.size_bytes(), vec![(now_us, view.rev())]);
+                *self.members.of(*member) = Member { size_bytes, looks, ..Member::default() };
+            }
+            Seen::Published { member, view } => {
+                let (member, bytes) = (self.members.of(*member), view.size_bytes());
+                member.size_bytes = bytes;
+                member.puts.values_mut().for_each(|sizes| *sizes = (sizes.0.min(bytes), sizes.1.max(bytes)));
+            }
+            Seen::Asked { number, member, operation: Operation::Put { .. }, .. } => {
+                let member = self.members.of(*member);
+                member.puts.insert(*number, (member.size_bytes, member.size_bytes));
+            }
+            Seen::Answered { number, member, operation: Operation::Put { key, value }, outcome, .. } => {
+                // The quota ends with the safety phase.
+                let (bytes, is_in_force) = ((key.len() + value.len()) as u64, now_us < self.knobs.safety_ms * 1_000);
+                return self.members.of(*member).answered(*number, bytes, outcome, is_in_force);
+            }
+            Seen::Within { member, fact } => return self.within(now_us, *member, fact).map_err(|it| it.at(*member)),
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,195 @@
+//! What a member owes to a call of `Lock` or `Campaign`.
+//!
+//! * **A loss has a cause.** The call fails, or deletes its key, only if its client has left, its key is gone, or a
+//!   request has failed. A timeout at a member with a leader is no cause. It never deletes a later key of the same
+//!   name, nor that of an earlier call when its own client leaves at once.
+//! * **A call that does not win leaves the queue**, unless the request for that fails.
+//! * **A winner** has the key with which it has entered, and its value was proclaimed.
+//! * **The wait ends** when the older keys are gone.
+
+use std::collections::BTreeMap;
+
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::ops::revision_of;
+use lockstep_core::member::queue::{Effects, Input, Request};
+use lockstep_core::mvcc::read::Read;
+use lockstep_proto::etcdserverpb::request_op;
+
+use super::Room;
+use crate::check::{Objection, PerMember, Seen, object_naming};
+use crate::facts::Fact;
+use crate::health::{Condition, Health};
+use crate::ops::LockOp;
+
+/// The time for which a call may go on watching, after its healthy member has shown that no key is older.
+const WAKE_US: u64 = 2_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Calls {
+    /// By the number of the operation.
+    open: BTreeMap<u64, Call>,
+    health: Health,
+    /// The revision that each member serves.
+    served: PerMember<i64>,
+}
+
+#[derive(Debug)]
+struct Call {
+    ask: LockOp,
+    member: u64,
+    doing: Doing,
+    /// The create revision of its key, once it has entered.
+    since: Option<i64>,
+    /// It has found the key of an earlier call, and has not begun to wait with it.
+    has_borrowed: bool,
+    is_canceled: bool,
+    has_failed: bool,
+    is_answered: bool,
+    first_since_us: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Doing {
+    Entering,
+    Proclaiming,
+    Reading,
+    Watching,
+    Leaving,
+}
+
+impl Calls {
+    /// `last` is the newest revision that `rooms` know.
+    pub(super) fn see(
+        &mut self,
+        now_us: u64,
+        seen: &Seen,
+        rooms: &BTreeMap<String, Room>,
+        last: i64,
+    ) -> Result<(), Objection> {
+        match seen {
+            Seen::Health(health) => self.health.clone_from(health),
+            Seen::Ended { member } => self.open.retain(|_, call| call.member != *member),
+            Seen::Published { member, view } => *self.served.of(*member) = view.rev(),
+            Seen::Within { member, fact: Fact::CallBegins { number, ask } } => {
+                self.open.insert(*number, Call::new(*member, ask));
+            }
+            Seen::Within { fact: Fact::CallSteps { number, input, effects, is_done }, .. } => {
+                let Some(mut call) = self.open.remove(number) else { return Ok(()) };
+                let header = match input {
+                    Input::Txn(response) => response.header,
+                    Input::Range(response) => response.header,
+                    _ => None,
+                };
+                // A damaged member may answer before any member has shown the rows.
+                if revision_of(&header) > last {
+                    return Ok(());
+                }
+                let none = Room::default();
+                let room = rooms.get(call.ask.room()).unwrap_or(&none);
+                if let Err(place) = call.hear(input, room).and_then(|()| call.act(input, effects, *is_done, room)) {
+                    return object_naming(place, format!("{call:?} hears {input:?}, and does {effects:?}"), &[*number]);
+                }
+                self.open.extend((!is_done).then_some((*number, call)));
+            }
+            Seen::Queued { member, .. } => return self.waits(now_us, *member, rooms),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn waits(&mut self, now_us: u64, member: u64, rooms: &BTreeMap<String, Room>) -> Result<(), Objection> {
+        let (revision, runs) = (*self.served.of(member), self.health.of(member) != Condition::Faulty);
+        for (number, call) in self.open.iter_mut().filter(|(_, it)| it.member == member && it.doing == Doing::Watching)
+        {
+            let first = rooms.get(call.ask.room()).and_then(|room| room.first(revision));
+            let is_first = runs && first.is_none_or(|first| Some(first.from) >= call.since);
+            call.first_since_us = is_first.then(|| call.first_since_us.unwrap_or(now_us));
+            if call.first_since_us.is_some_and(|since_us| since_us + WAKE_US < now_us) {
+                let story = format!("no key is older at revision {revision}, but {call:?} still waits");
+                return object_naming("waiter is not woken", story, &[*number]);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Call {
+    fn new(member: u64, ask: &LockOp) -> Call {
+        Call {
+            ask: ask.clone(),
+            member,
+            doing: Doing::Entering,
+            since: None,
+            has_borrowed: false,
+            is_canceled: false,
+            has_failed: false,
+            is_answered: false,
+            first_since_us: None,
+        }
+    }
+
+    fn hear(&mut self, input: &Input, room: &Room) -> Result<(), &'static str> {
+        let key = self.ask.key().unwrap_or_default();
+        match input {
+            Input::Canceled => self.is_canceled = true,
+            Input::Failed { message, has_leader } => {
+                let is_busy = *has_leader && message == EtcdError::Timeout.message();
+                self.has_failed |= !is_busy || !matches!(self.doing, Doing::Entering | Doing::Reading);
+            }
+            Input::Txn(response) if self.doing == Doing::Entering => {
+                let own = room.there(revision_of(&response.header)).find(|own| own.key == key);
+                (self.since, self.has_borrowed) = (Some(own.ok_or("entered without a key")?.from), !response.succeeded);
+            }
+            Input::Txn(response) => {
+                return room.stamped(self.since.unwrap_or(0), revision_of(&response.header), response.succeeded);
+            }
+            Input::Range(_) | Input::Watched(_) => {}
+        }
+        Ok(())
+    }
+
+    fn act(&mut self, input: &Input, effects: &Effects, is_done: bool, room: &Room) -> Result<(), &'static str> {
+        let own = room.contenders.iter().rfind(|own| Some(own.from) == self.since);
+        let is_gone = own.is_some_and(|own| own.to < i64::MAX);
+        let has_lost = self.has_failed || is_gone;
+        if let Some(request) = &effects.request {
+            (self.doing, self.first_since_us) = (self.purpose_of(request), None);
+            self.has_borrowed &= self.doing != Doing::Reading;
+            let may_leave = has_lost || self.is_canceled && !self.has_borrowed;
+            if self.doing == Doing::Leaving && !may_leave {
+                return Err("key deleted without a cause");
+            }
+        }
+        self.is_answered |= effects.answer.is_some();
+        let has_value = |wanted: &String| own.is_some_and(|own| own.values.iter().any(|(_, value)| value == wanted));
+        let may_stay = self.has_borrowed && self.is_canceled
+            || self.has_failed && self.doing == Doing::Entering
+            || matches!(input, Input::Failed { .. }) && self.doing == Doing::Leaving;
+        match (&effects.answer, &self.ask) {
+            (Some(Ok(_)), _) if self.is_canceled => Err("canceled call stays in the queue"),
+            (Some(Ok(won)), _) if Some(won.revision) != self.since => Err("winner has another key"),
+            (Some(Ok(_)), LockOp::Contend { value, .. }) if self.ask.is_election() && !has_value(value) => {
+                Err("leader has another value")
+            }
+            (Some(Ok(_)), _) => Ok(()),
+            (Some(Err(_)), _) if !has_lost => Err("call fails without a cause"),
+            _ if is_done && !self.is_answered && !self.is_canceled => Err("call is never answered"),
+            _ if is_done && !is_gone && !may_stay => Err("key is left in the queue"),
+            _ if self.is_canceled && self.doing == Doing::Watching && !is_done => {
+                Err("canceled call stays in the queue")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn purpose_of(&self, request: &Request) -> Doing {
+        let Request::Txn(txn) = request else {
+            return if matches!(request, Request::Range(_)) { Doing::Reading } else { Doing::Watching };
+        };
+        match txn.success.first().and_then(|op| op.request.as_ref()) {
+            Some(request_op::Request::RequestDeleteRange(_)) => Doing::Leaving,
+            _ if self.since.is_none() => Doing::Entering,
+            _ => Doing::Proclaiming,
+        }
+    }
+}

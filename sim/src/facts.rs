@@ -1,0 +1,157 @@
+//! What goes into the small state machines of a member, and what comes out.
+//!
+//! A client cannot tell whether a lost lease, a canceled watcher or a long wait had a cause: that depends on what the
+//! member knew at that moment. A [`Fact`] shows this to the checkers. Facts are not in the trace.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use lockstep_core::member::archive::format::Header;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::jobs::quota;
+use lockstep_core::member::membership::{Membership, reconfigure};
+use lockstep_core::member::raft::Status;
+use lockstep_core::member::{apply, lease, queue, watch};
+use lockstep_core::ports::clock::Instant;
+use lockstep_proto::etcdserverpb::{AlarmMember, WatchRequest};
+use lockstep_proto::raftpb::MessageType;
+
+use crate::ops::LockOp;
+
+/// Something that happens within one member. An [`Instant`] is a reading of that member's clock.
+pub enum Fact<'a> {
+    /// A fault of the disk may make reads of this process fail from now on.
+    FaultyDisk,
+    /// A snapshot has replaced the store.
+    Installed,
+    /// The process has started with this quota.
+    Quota(Option<u64>),
+    Keeper(Instant, KeeperFact),
+    Watch(WatchStep),
+    /// The operation `number` begins a call of `Lock` or `Campaign`.
+    CallBegins {
+        number: u64,
+        ask: &'a LockOp,
+    },
+    CallSteps {
+        number: u64,
+        input: &'a queue::Input,
+        effects: &'a queue::Effects,
+        is_done: bool,
+    },
+    Archiver(ArchiverFact<'a>),
+    /// The automatic compactor has looked at the store, and wants to compact at `chosen`.
+    CompactorRuns {
+        now: Instant,
+        usage: quota::Usage,
+        leads: bool,
+        chosen: Option<i64>,
+    },
+    CompactorHears {
+        now: Instant,
+        result: Result<(), EtcdError>,
+    },
+    HealerRuns {
+        usage: quota::Usage,
+        leads: bool,
+        alarms: &'a [AlarmMember],
+        effects: &'a [quota::Effect],
+    },
+    Change(&'a ChangeCheck<'a>),
+    /// The guard of a member without data opens, and delivers messages of these types.
+    GuardOpens(&'a [MessageType]),
+    /// A peer has answered a wiped member, and knows of no earlier start of it.
+    WipedIsUnknown,
+    /// A message reaches the consensus of a wiped member.
+    WipedHears {
+        from: u64,
+    },
+}
+
+pub enum KeeperFact {
+    Started(lease::Settings),
+    Changed(Vec<lease::Change>),
+    Observed(Status),
+    /// A read-index round has confirmed that the member leads this term.
+    Proved(u64),
+    /// A keep-alive gets this TTL; `None` if it has to wait.
+    Renewed {
+        id: i64,
+        ttl_s: Option<i64>,
+    },
+    /// The remaining and the granted TTL; `None` if there is no such lease.
+    Told {
+        id: i64,
+        ttls_s: Option<(i64, i64)>,
+    },
+    /// `is_confirmed`: a round that the keeper had asked for has just ended.
+    Worked {
+        effects: Vec<lease::Effect>,
+        is_confirmed: bool,
+    },
+    /// The keeper says that it has nothing to do.
+    Idle,
+}
+
+/// One step of the watch machine.
+pub struct WatchStep {
+    pub now: Instant,
+    pub input: WatchInput,
+    pub sent: Vec<(watch::StreamId, watch::Response)>,
+    pub totals: watch::Totals,
+    /// The compact revision of the member's newest view.
+    pub compacted: i64,
+    /// The machine has all published views, and has not asked for another step.
+    pub is_idle: bool,
+}
+
+/// A [`watch::Input`] without its view, which must not live longer for a checker's sake.
+pub enum WatchInput {
+    Open(watch::StreamId),
+    Close(watch::StreamId),
+    Request { stream: watch::StreamId, request: WatchRequest, newest: i64 },
+    Published { revision: i64, compacted: i64, changes: Arc<[apply::Change]> },
+    Taken { stream: watch::StreamId, charge: usize },
+    Tick,
+    Other,
+}
+
+pub enum ArchiverFact<'a> {
+    Polled(ArchiverPoll),
+    /// A job asks for the list of timelines.
+    Surveys,
+    /// A job asks to create an object, while the member's log begins at `log_first`.
+    Creates {
+        header: Header,
+        log_first: u64,
+    },
+    /// A request fails, or is late until this time.
+    Troubled {
+        until_us: u64,
+    },
+    /// The bucket removes these objects.
+    Removed(&'a [String]),
+}
+
+#[derive(Clone, Copy)]
+pub struct ArchiverPoll {
+    /// The term that the member leads, once it has applied an entry of that term.
+    pub leads: Option<u64>,
+    /// The last entry that is both applied and in the member's log.
+    pub applied: u64,
+    pub log_first: u64,
+    /// The log from this index on fits into `--archive-log-bytes`.
+    pub fits_from: u64,
+    /// The index up to which the member reports the archive as restorable.
+    pub reported: u64,
+}
+
+/// The verdict of `--strict-reconfig-check`, and what the member knew.
+pub struct ChangeCheck<'a> {
+    pub change: &'a reconfigure::Change,
+    pub membership: Membership,
+    pub connected_ms: BTreeMap<u64, u64>,
+    /// For the promotion of a learner: its last index, and that of the leader.
+    pub progress: Option<(u64, u64)>,
+    pub verdict: Result<(), EtcdError>,
+}
