@@ -345,6 +345,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(appends::Appends::new(knobs)),
         Box::new(archive::Archive::new(knobs)),
         Box::new(fairness::Fairness::new(knobs)),
+        Box::new(model::Model::new(knobs)),
         Box::new(liveness::Progress::new(members, knobs.core_ms)),
         Box::new(availability::Availability::new(knobs)),
     ]

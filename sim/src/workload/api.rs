@@ -42,6 +42,7 @@ struct Api {
     has_users: bool,
     /// The calls that come next. The first one is repeated until it has an answer.
     chores: VecDeque<Operation>,
+    extras: Option<Extras>,
     newest: i64,
     compacted: i64,
     /// What was last read of each key, so that compares often hold.
@@ -50,6 +51,15 @@ struct Api {
     alarms: u64,
     logins: u64,
     tokens: VecDeque<String>,
+}
+
+/// What only some runs have, because it changes the run for all workloads.
+#[derive(Clone, Copy, Debug)]
+struct Extras {
+    /// After a change of tenants, each new member begins with a snapshot.
+    tenants: bool,
+    alarms: bool,
+    compactions: bool,
 }
 
 /// Draws the words of one request on keys.
@@ -98,20 +108,26 @@ impl Api {
         let (tenant, prefixes) = random.pick(&TENANTS);
         let prefixes = random.pick(prefixes);
         let limit = random.pick(&["max-keys 1", "max-keys 2", "max-keys 3", "max-bytes 50", "max-bytes 2000"]);
+        let extras = *self.extras.get_or_insert_with(|| Extras {
+            tenants: random.permille(400),
+            alarms: random.permille(400),
+            compactions: random.permille(800),
+        });
         match random.below(20) {
-            0..4 => format!("tenant add {tenant} prefix {prefixes} {limit}"),
-            4 => format!("tenant set {tenant} prefix {prefixes}"),
-            5 => format!("tenant set {tenant} {limit}"),
-            6..8 => format!("tenant delete {tenant}"),
-            8 => "alarm list".to_owned(),
-            9 if self.alarms < MOST_ALARMS => {
+            0..6 if extras.tenants => format!("tenant add {tenant} prefix {prefixes} {limit}"),
+            6..8 if extras.tenants => format!("tenant set {tenant} prefix {prefixes}"),
+            8..10 if extras.tenants => format!("tenant set {tenant} {limit}"),
+            10 if extras.tenants => format!("tenant delete {tenant}"),
+            11 if extras.alarms && self.alarms < MOST_ALARMS => {
                 self.alarms += 1;
                 format!("alarm raise {ALARMED}")
             }
-            _ => {
+            12.. if extras.compactions => {
                 let behind = *random.pick(&[0, 0, 0, 1, 5, 30, 100, -FAR_FUTURE]);
                 format!("compact {}{}", (self.newest - behind).max(1), random.pick(&["", " physical"]))
             }
+            11 => "alarm list".to_owned(),
+            _ => format!("get ~k/ to \\0 rev {}", self.compacted + random.pick(&[-1, 0, 1])),
         }
     }
 

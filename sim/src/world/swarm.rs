@@ -182,6 +182,8 @@ impl Knobs {
             drawn.pre_vote = 0;
             drawn.faults.insert(fault::wipe::KIND.name.to_owned());
         }
+        (drawn.api, drawn.api_server) = (*r.pick(&[0, 12, 12, 25, 25, 50]), *r.pick(&[0, 4, 10]));
+        drawn.flood_gives_up = if drawn.flood_writes > 0 { *r.pick(&[0, 2, 5]) } else { 0 };
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },
