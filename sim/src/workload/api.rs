@@ -153,7 +153,6 @@ impl Api {
             30..34 => format!("give {user} {role}"),
             34 => format!("add-user {user}"),
             35 => "passwd u0".to_owned(),
-            36 => "users on".to_owned(),
             _ => format!("give u{} {role}", random.below(3)),
         }
     }

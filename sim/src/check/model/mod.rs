@@ -206,7 +206,10 @@ impl Model {
             return Ok(());
         };
         let expected = self.log.read(request, then);
-        let is_gone = |part: &shape::Part| matches!(part, shape::Part::Range(range) if (1..now.compacted).contains(&range.revision));
+        let is_gone = |part: &shape::Part| match part {
+            shape::Part::Range(range) => (1..now.compacted).contains(&range.revision),
+            _ => false,
+        };
         if expected.is_ok()
             && *result == Err(EtcdError::Compacted)
             && now.compacted > then.compacted
