@@ -20,6 +20,8 @@ use lockstep_sim::workload::{self, bank};
 use lockstep_sim::world::{self, Options, Script};
 use lockstep_testing::soak;
 
+const CALLS: &[workload::Kind] = &[workload::api::KIND, workload::api::WITH_USERS, workload::api_server::KIND];
+
 fn operation(line: &str) -> Result<Operation, String> {
     let mut words = Words::new(line);
     let operation = Operation::parse(&mut words)?;
@@ -66,6 +68,9 @@ fn operations_survive_printing_and_parsing() {
         "contend lock/a 7",
         "contend elect/a 7 1.1",
         "abandon lock/a 7",
+        "call get a to \\0 rev 7 limit 2 sort mod descend keys-only min-mod 3 serializable chunked token 5 within 2ms",
+        "call txn if mod a = 7 and value b to d != 1 then put a 1 prev else txn then delete b end end as root",
+        "call tenant add shop prefix a/ and b/ max-keys 3",
     ] {
         let read = operation(line).unwrap_or_else(|why| panic!("{line}: {why}"));
         assert_eq!(read.to_string(), line);
@@ -92,6 +97,10 @@ fn invalid_operations_are_refused_with_a_reason() {
         ("watch 5 k from -1", "is not a number"),
         ("grant 7 0", "a lease lives from 1 to 86400 seconds"),
         ("keep 7", "\"every\" is missing"),
+        ("call post k", "is no call"),
+        ("call txn then get k", "\"end\" is missing"),
+        ("call txn if size k = 1 end", "one of version, create, mod, value, lease expected"),
+        (&format!("call {}", "txn then ".repeat(17)), "at most 16 levels"),
         ("enter room 7", "is no room"),
         (&format!("put k {long}"), "a key or value has at most 65536 bytes, this one has 65537"),
     ] {
@@ -319,7 +328,8 @@ fn drawn(seed: u64) -> Scenario {
         leaders: vec![1],
         disks: BTreeMap::new(),
     };
-    let mut works: Vec<_> = workload::KINDS.iter().map(|kind| (kind.make)(knobs.clients)).collect();
+    let kinds = workload::KINDS.iter().chain(CALLS);
+    let mut works: Vec<_> = kinds.map(|kind| (kind.make)(knobs.clients)).collect();
     let mut values = 0;
     for _ in 0..r.below(60) {
         let what = if r.permille(300) {
@@ -530,7 +540,7 @@ const ASIDE: &[&str] = &["watch", "grant", "v2-wait"];
 
 #[test]
 fn work_writes_every_value_once() {
-    for kind in workload::KINDS.iter().chain([&workload::users::KIND, &workload::v2::KIND]) {
+    for kind in workload::KINDS.iter().chain([&workload::users::KIND, &workload::v2::KIND]).chain(CALLS) {
         for seed in 0..5 {
             let mut random = Random::new(seed, Purpose::Workload);
             let mut work = (kind.make)(5);
