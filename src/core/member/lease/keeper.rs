@@ -29,7 +29,7 @@
 //!
 //! * A change of leadership takes the same time for any number of leases. The new leader computes the expiry times
 //!   later, some of them in each call of [`Keeper::work`].
-//! * A queue says when each lease must be checked for its expiry. A renewal does not change the queue: if a check
+//! * A queue says when each lease must be checked for its expiry. A renewal rarely changes the queue: if a check
 //!   finds that the lease has been renewed, the lease is queued again.
 //! * Each call of [`Keeper::work`] does a bounded amount of work, and [`Keeper::wake_at`] says when the next call is
 //!   due.
@@ -300,6 +300,11 @@ impl Keeper {
         }
         // The renewal has come in time. If its answer must wait for an entry, the lease must not expire meanwhile.
         lease.expires_ms = expiry(now, lease.ttl_s);
+        // The election time-out that a new leader has added ends here, so the lease may now expire before its check.
+        if lease.check_ms > lease.expires_ms {
+            leadership.queue.remove(&(lease.check_ms, id));
+            leadership.enqueue(id, lease, now.0, self.settings.checkpoint_ms);
+        }
         match lease.stage {
             Stage::Alive if lease.remaining_s == 0 || mutation!(RenewalKeepsCheckpoint) => {
                 self.counts.renewed += 1;
