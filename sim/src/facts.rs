@@ -103,6 +103,8 @@ pub struct WatchStep {
     pub compacted: i64,
     /// The machine has all published views, and has not asked for another step.
     pub is_idle: bool,
+    /// Compactions wait for some of its watchers.
+    pub keeps_history: bool,
 }
 
 /// A [`watch::Input`] without its view, which must not live longer for a checker's sake.

@@ -173,6 +173,14 @@ impl Watching {
         let Some(steps) = &mut self.steps else { return };
         let sent = self.told[before..].iter().map(|told| (told.stream, told.response.clone())).collect();
         let is_idle = self.published.is_empty() && !self.has_missed && !self.is_catch_up_due;
-        steps.push(WatchStep { now, input, sent, totals: self.watchers.totals(), compacted: self.compacted, is_idle });
+        steps.push(WatchStep {
+            now,
+            input,
+            sent,
+            totals: self.watchers.totals(),
+            compacted: self.compacted,
+            is_idle,
+            keeps_history: self.watchers.keeps_history(),
+        });
     }
 }

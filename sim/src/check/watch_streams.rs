@@ -100,17 +100,26 @@ impl Machine {
             }
         }
         self.behind = step.totals.behind;
-        self.safe_until_ms.take_if(|_| self.behind == 0 && step.is_idle);
+        if step.keeps_history && self.behind == 0 {
+            return object("compactions wait for nobody", "all watchers are synced".to_owned());
+        }
+        let was_safe = self.is_safe(step);
+        self.safe_until_ms.take_if(|_| !step.keeps_history && step.is_idle);
         for watcher in self.streams.values_mut().flat_map(|stream| stream.watchers.values_mut()) {
             watcher.skip_unwanted(history, self.revision);
             watcher.pace = match (watcher.pace, watcher.next <= self.revision) {
-                (Pace::KeepsUp, true) if swept.contains(&watcher.next) => Pace::Shielded,
                 (_, false) if self.behind == 0 => Pace::KeepsUp,
+                _ if !was_safe => Pace::MayLag,
+                (Pace::KeepsUp, true) if swept.contains(&watcher.next) => Pace::Shielded,
                 (Pace::KeepsUp, true) | (Pace::Shielded, false) => Pace::MayLag,
                 (pace, _) => pace,
             };
         }
         if matches!(step.input, WatchInput::Tick) { self.tick(step, knobs) } else { Ok(()) }
+    }
+
+    fn is_safe(&self, step: &WatchStep) -> bool {
+        self.safe_until_ms.is_none_or(|until_ms| step.now.0 < until_ms)
     }
 
     fn request(&mut self, id: u64, request: &RequestUnion, newest: i64, step: &WatchStep) -> Result<(), Objection> {
@@ -162,9 +171,9 @@ impl Machine {
 
     fn sent(&mut self, id: u64, response: &Response, step: &WatchStep, knobs: &Knobs) -> Result<(), &'static str> {
         const UNASKED: &str = "response that nobody asked for";
+        let is_safe = self.is_safe(step);
         let stream = self.streams.get_mut(&id).ok_or(UNASKED)?;
         let is_full = stream.queued >= knobs.watch_stream_bytes as usize + BURSTS * stream.largest;
-        let is_safe = self.safe_until_ms.is_none_or(|until_ms| step.now.0 < until_ms);
         stream.queued += response.charge;
         match (&response.what, stream.watchers.get_mut(&response.watch_id)) {
             (What::Created | What::Refused(_), _) | (What::Canceled, None) => {}

@@ -12,6 +12,7 @@ impl Scenario {
         let mut loosest = self.knobs.clone();
         for (_, own) in self.member_knobs() {
             loosest.election_ms = loosest.election_ms.max(own.election_ms);
+            loosest.watch_stream_bytes = loosest.watch_stream_bytes.max(own.watch_stream_bytes);
             loosest.pre_vote = loosest.pre_vote.min(own.pre_vote);
             loosest.check_quorum = loosest.check_quorum.min(own.check_quorum);
         }

@@ -1,7 +1,8 @@
 //! Watchers on the keys of all other workloads, and on a few keys that only this workload writes. A watcher starts
 //! at the current revision, or at a past, future or compacted one. Some watchers share a stream with another
 //! watcher, and some have a slow reader. A watcher that has lost its stream is resumed, usually at another member.
-//! In half of the runs, clients also compact right after their writes, and then watch from the compacted revision.
+//! In most runs there are also purges: deletions under a slow watcher, a compaction right behind them, and a watch from
+//! the compacted revision.
 //!
 //! Finds events that are lost, duplicated or out of order, and revisions whose events are split between responses.
 //! Such bugs may show when a stream is slow, breaks, is resumed at a member that lags, or meets a compaction. Also
@@ -30,10 +31,12 @@ struct Watching {
     mine: BTreeMap<u64, BTreeSet<u64>>,
     broken: BTreeMap<u64, BTreeSet<u64>>,
     newest: i64,
-    /// How often a client compacts; drawn once.
-    compacts_permille: Option<u64>,
+    /// How often a purge begins; drawn once.
+    purge_permille: Option<u64>,
     /// The revision of the last compaction, until a watcher has begun there.
     compacted: Option<i64>,
+    /// The remaining steps of the purge, which the clients take in turn.
+    purging: u64,
 }
 
 impl Watching {
@@ -44,8 +47,9 @@ impl Watching {
             mine: BTreeMap::new(),
             broken: BTreeMap::new(),
             newest: 1,
-            compacts_permille: None,
+            purge_permille: None,
             compacted: None,
+            purging: 0,
         }
     }
 
@@ -84,6 +88,15 @@ impl Watching {
         WatchOp::Create { watcher: self.made, spec, beside, slow_us }
     }
 
+    fn purge(&mut self, fresh: &mut dyn FnMut() -> String) -> Operation {
+        self.purging -= 1;
+        match self.purging {
+            0 => Operation::Compact { revision: *self.compacted.insert(self.newest) },
+            left if left % 2 == 0 => Operation::Put { key: self.keys.name(0), value: fresh() },
+            _ => Operation::Delete { key: self.keys.name(0) },
+        }
+    }
+
     fn forget(&mut self, client: u64, watcher: u64) {
         for known in [&mut self.mine, &mut self.broken] {
             known.entry(client).or_default().remove(&watcher);
@@ -93,6 +106,9 @@ impl Watching {
 
 impl Work for Watching {
     fn next(&mut self, client: u64, random: &mut Random, fresh: &mut dyn FnMut() -> String) -> Operation {
+        if self.purging > 0 {
+            return self.purge(fresh);
+        }
         let mine: Vec<u64> = self.mine.entry(client).or_default().iter().copied().collect();
         if let Some(watcher) = self.broken.entry(client).or_default().first().copied()
             && random.permille(800)
@@ -100,7 +116,15 @@ impl Work for Watching {
             return Operation::Watch(WatchOp::Resume { watcher });
         }
         if mine.len() < MOST_WATCHERS && random.permille(400) {
-            return Operation::Watch(self.create(client, random));
+            let mut create = self.create(client, random);
+            let permille = *self.purge_permille.get_or_insert_with(|| *random.pick(&[0, 100, 400]));
+            if let WatchOp::Create { spec, slow_us, .. } = &mut create
+                && random.permille(permille)
+            {
+                (spec.key, spec.end, spec.from) = ("seen".to_owned(), Some(prefix_end("seen")), 0);
+                (spec.no_put, *slow_us, self.purging) = (random.permille(700), 800_000, random.between(5, 14));
+            }
+            return Operation::Watch(create);
         }
         if !mine.is_empty() && random.permille(350) {
             let watcher = *random.pick(&mine);
@@ -109,11 +133,6 @@ impl Work for Watching {
                 3..5 => WatchOp::Cancel { watcher },
                 _ => WatchOp::Progress { watcher },
             });
-        }
-        let permille = *self.compacts_permille.get_or_insert_with(|| *random.pick(&[0, 0, 40, 200]));
-        if random.permille(permille) {
-            self.compacted = Some(self.newest);
-            return Operation::Compact { revision: self.newest };
         }
         let key = self.keys.name(random.below(KEYS));
         match random.below(10) {

@@ -307,6 +307,12 @@ impl Watchers {
         self.revision
     }
 
+    /// Whether compactions wait for the watchers of a large deletion.
+    #[doc(hidden)]
+    pub fn keeps_history(&self) -> bool {
+        self.shielded.history.is_some()
+    }
+
     pub fn totals(&self) -> Totals {
         Totals {
             streams: self.streams.len(),
