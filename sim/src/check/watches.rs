@@ -101,7 +101,7 @@ impl Watches {
         }
         let is_known = self.known_from <= 2;
         self.last = revision;
-        let mut changes = Vec::with_capacity(events.len());
+        let (mut changes, mut before) = (Vec::with_capacity(events.len()), BTreeMap::new());
         for kv in events {
             let prev = self.newest.remove(&*kv.key);
             if kv.version != 0 {
@@ -117,6 +117,9 @@ impl Watches {
                 }
                 self.newest.insert(kv.key.to_vec(), kv.clone());
             }
+            // A txn may change a key twice. As in etcd, an event has the value before its revision, or none if the key
+            // was created in it.
+            let prev = before.entry(&kv.key).or_insert(prev).clone().filter(|_| kv.create_revision != revision);
             changes.push(Change { kv: kv.clone(), prev });
         }
         self.made.insert(revision, changes);
