@@ -64,7 +64,8 @@ pub(super) fn draw(canvas: &mut Canvas, run: &Run) -> f64 {
             canvas.circle(place(nth), NODE, fill, INK);
             canvas.centred((place(nth).0, place(nth).1 + 4.0), ink, &member.to_string());
         }
-        canvas.centred((centre.0, centre.1 + 80.0), INK, &format!("{} to {}", seconds(*from_us), seconds(*to_us)));
+        let lowest = (0..members.len()).map(|nth| place(nth).1).fold(centre.1, f64::max);
+        canvas.centred((centre.0, lowest + 28.0), INK, &format!("{} to {}", seconds(*from_us), seconds(*to_us)));
     }
     let legend = [
         (INK, "link; arrow: one way only"),
