@@ -22,6 +22,8 @@ SIM = $(SIM_TARGET)/release/lockstep-sim
 LAB = target/lab
 # The etcd of `make gallery`; .ci/oracles builds this one.
 ETCD ?= $(or $(LOCKSTEP_ORACLES),$(HOME)/.cache/lockstep-oracles)/3.7.5/etcd
+# An etcd that has bugs of the gallery: Debian 12's 3.4.23.
+OLD_ETCD ?= /usr/bin/etcd
 # The commit is printed with every run, if this is a git repository.
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
@@ -158,8 +160,9 @@ lab: sim-build ## put lockstep-sim, its part for real members, and lockstepd int
 	install $(SIM) $(BUILT)/release/lockstepd $(BUILT)/release/lockstep-lab $(LAB)
 	ln -sf ../../lab/lockstep-lab "$(SIM_TARGET)/release"
 
-gallery: lab ## play docs/gallery on the simulator, on lockstepd and on ETCD, and time the mutants; half an hour
-	$(LAB)/lockstep-sim real --gallery docs/gallery --jobs 3 --server $(LAB)/lockstepd --server "$(ETCD)"
+gallery: lab ## play docs/gallery on the simulator, lockstepd, ETCD and OLD_ETCD, and time the mutants; half an hour
+	$(LAB)/lockstep-sim real --gallery docs/gallery --jobs 3 --server $(LAB)/lockstepd --server "$(ETCD)" --old-server "$(OLD_ETCD)"
+	$(LAB)/lockstep-sim gallery docs/gallery
 	$(LAB)/lockstep-sim hunt >docs/gallery/hunt.md || [ $$? = 1 ]
 
 sim-path: ## print where sim-build puts the simulator

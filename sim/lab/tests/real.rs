@@ -106,7 +106,7 @@ fn drawn_scenarios_pass() {
 fn the_lost_event_of_an_old_etcd_is_found() {
     let Some(etcd) = etcd("3.5.1") else { return };
     let bench = Bench::new(
-        &include_str!("../../../docs/gallery/etcd-19179.scenario")
+        &include_str!("../../../docs/gallery/etcd-18089.scenario")
             .replace("members 3", "members 1\nknob request_timeout_ms 30000")
             .replace("until 5s", "until 12s")
             .replace("\n3s ", "\n8s "),

@@ -81,7 +81,7 @@ fn is_hunted(mutation: Mutation) -> bool {
 fn search(console: &mut Console, args: &Args, mutation: Mutation) -> Result<Vec<(u64, u64)>, CommandError> {
     let work = |seed| {
         let source = match args.blind {
-            true => Source::seed(seed, Knobs::draw(seed, 5, UNTIL_MS, Profile::Swarm)),
+            true => Source::seed(seed, Knobs::draw(seed, Knobs::draw_members(seed), UNTIL_MS, Profile::Swarm)),
             false => guided(UNTIL_MS, mutation, seed),
         };
         let options = Options { mutation: Some(mutation), ..Options::default() };
