@@ -142,8 +142,8 @@ pub struct ArchiverPoll {
     /// The last entry that is both applied and in the member's log.
     pub applied: u64,
     pub log_first: u64,
-    /// The log from this index on fits into `--archive-log-bytes`.
-    pub fits_from: u64,
+    /// The log takes at most half of `--archive-log-bytes`.
+    pub has_room: bool,
     /// The index up to which the member reports the archive as restorable.
     pub reported: u64,
 }

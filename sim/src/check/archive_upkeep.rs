@@ -140,7 +140,7 @@ impl ArchiveUpkeep {
         }
         let member = self.members.of(id);
         let witness = self.timelines.values().map(|timeline| timeline.end.witness.index).max().unwrap_or(0);
-        member.log_first = member.log_first.max(witness).max(poll.fits_from);
+        member.log_first = member.log_first.max(witness).max(if poll.has_room { 0 } else { poll.log_first });
         if poll.log_first > member.log_first {
             let story = format!("the log begins at {}, and should have entry {}", poll.log_first, member.log_first);
             return object("log is not kept for the archive", story);

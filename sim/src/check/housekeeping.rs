@@ -1,7 +1,7 @@
 //! A member gives up history, and raises or disarms the space alarm, exactly when its flags say so.
 //!
 //! * **Automatic compaction** is the leader's, keeps the period or the number of revisions, and is not left out.
-//! * **A put meets the quota**, and so raises the alarm, if and only if the store is that large.
+//! * **A write meets the quota**, and so raises the alarm, if and only if the store is that large.
 //! * **`--quota-auto-heal`** compacts half of the history from 80 % of the quota on, and all only under the alarm.
 //!   It disarms below 90 %, and does not leave an alarm alone that it could heal.
 
@@ -12,7 +12,7 @@ use lockstep_core::member::jobs::quota::{Effect, Usage};
 use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 
-use super::{Checker, Objection, PerMember, Seen, object, object_naming};
+use super::{Checker, Objection, PerMember, Seen, Served, object, object_naming};
 use crate::facts::Fact;
 use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
@@ -25,12 +25,14 @@ const SLACK_BYTES: u64 = 4_096 + 512;
 pub(super) struct Housekeeping {
     knobs: Knobs,
     members: PerMember<Member>,
+    largest_entry_bytes: u64,
 }
 
 #[derive(Default)]
 struct Member {
     quota_bytes: Option<u64>,
     size_bytes: u64,
+    peak_bytes: u64,
     /// For each open put: the least and the largest size of the store since it was sent.
     puts: BTreeMap<u64, (u64, u64)>,
     /// The time and the revision at the start, and at each run of the compactor.
@@ -105,7 +107,7 @@ impl Member {
 
 impl Housekeeping {
     pub(super) fn new(knobs: &Knobs) -> Housekeeping {
-        Housekeeping { knobs: knobs.clone(), members: PerMember::default() }
+        Housekeeping { knobs: knobs.clone(), members: PerMember::default(), largest_entry_bytes: 0 }
     }
 
     fn within(&mut self, now_us: u64, id: u64, fact: &Fact) -> Result<(), Objection> {
@@ -150,7 +152,7 @@ impl Checker for Housekeeping {
             }
             Seen::Published { member, view } => {
                 let (member, bytes) = (self.members.of(*member), view.size_bytes());
-                member.size_bytes = bytes;
+                (member.size_bytes, member.peak_bytes) = (bytes, bytes.max(member.peak_bytes));
                 member.puts.values_mut().for_each(|sizes| *sizes = (sizes.0.min(bytes), sizes.1.max(bytes)));
             }
             Seen::Asked { number, member, operation: Operation::Put { .. }, .. } => {
@@ -161,6 +163,18 @@ impl Checker for Housekeeping {
                 // The quota ends with the safety phase.
                 let (bytes, is_in_force) = ((key.len() + value.len()) as u64, now_us < self.knobs.safety_ms * 1_000);
                 return self.members.of(*member).answered(*number, bytes, outcome, is_in_force);
+            }
+            Seen::Committed { entries, .. } => {
+                let sizes = entries.iter().map(|entry| entry.data().len() as u64);
+                self.largest_entry_bytes = sizes.fold(self.largest_entry_bytes, u64::max);
+            }
+            // Any request, with a rougher bound than that of a put.
+            Seen::Served { member, served: Served::Replied { result: Err(EtcdError::NoSpaceLeft), .. } } => {
+                let Member { quota_bytes, peak_bytes, .. } = *self.members.of(*member);
+                if quota_bytes.is_none_or(|quota| peak_bytes + 2 * (self.largest_entry_bytes + SLACK_BYTES) < quota) {
+                    let story = format!("member {member} has had at most {peak_bytes} bytes of {quota_bytes:?}");
+                    return object("alarm without a cause", story);
+                }
             }
             Seen::Within { member, fact } => return self.within(now_us, *member, fact).map_err(|it| it.at(*member)),
             _ => {}

@@ -213,7 +213,7 @@ impl Machine {
         for (id, stream) in &mut self.streams {
             let rests = step.is_idle && stream.queued == 0;
             let has_begun = |watcher: &Watcher| watcher.request.start_revision <= revision;
-            let story = |what| format!("stream {id} is empty, and nothing is to do at revision {revision}, but {what}");
+            let story = |what| format!("nothing is to do for stream {id} at revision {revision}, but {what}");
             for (name, watcher) in &mut stream.watchers {
                 watcher.silent_ms = if rests && has_begun(watcher) { watcher.silent_ms + passed_ms } else { 0 };
                 if rests && watcher.next <= revision {
@@ -227,7 +227,8 @@ impl Machine {
                     watcher.pace = Pace::KeepsUp;
                 }
             }
-            if rests && stream.wants_progress && stream.watchers.values().all(has_begun) {
+            let is_synced = rests || step.is_idle && self.behind == 0;
+            if is_synced && stream.wants_progress && stream.watchers.values().all(has_begun) {
                 return object("progress request is not answered", story("its request is open".to_owned()));
             }
         }

@@ -37,6 +37,8 @@ struct Watching {
     compacted: Option<i64>,
     /// The remaining steps of the purge, which the clients take in turn.
     purging: u64,
+    /// For each client, a new watcher for which it requests progress next, perhaps while that still catches up.
+    curious: BTreeMap<u64, u64>,
 }
 
 impl Watching {
@@ -50,6 +52,7 @@ impl Watching {
             purge_permille: None,
             compacted: None,
             purging: 0,
+            curious: BTreeMap::new(),
         }
     }
 
@@ -109,6 +112,9 @@ impl Work for Watching {
         if self.purging > 0 {
             return self.purge(fresh);
         }
+        if let Some(watcher) = self.curious.remove(&client) {
+            return Operation::Watch(WatchOp::Progress { watcher });
+        }
         let mine: Vec<u64> = self.mine.entry(client).or_default().iter().copied().collect();
         if let Some(watcher) = self.broken.entry(client).or_default().first().copied()
             && random.permille(800)
@@ -124,6 +130,7 @@ impl Work for Watching {
                 (spec.key, spec.end, spec.from) = ("seen".to_owned(), Some(prefix_end("seen")), 0);
                 (spec.no_put, *slow_us, self.purging) = (random.permille(700), 800_000, random.between(5, 14));
             }
+            self.curious.extend(random.permille(400).then_some((client, self.made)));
             return Operation::Watch(create);
         }
         if !mine.is_empty() && random.permille(350) {

@@ -103,11 +103,14 @@ impl Archives {
         };
         let (archiving, leads) = (self.archiving(id), (status.leader == id).then_some(status.term));
         let jobs = archiving.archiver.poll(&Facts { now, unix_ms, leads, view: &view, moments: &archiving.moments });
+        // The log counts whole segments, and a few may have no entry.
+        let half_bytes = site.knobs.archive_log_bytes / 2;
         let poll = ArchiverPoll {
             leads: leads.filter(|term| *term == view.term()),
             applied: view.applied_index().min(log.last_index()),
             log_first: log.first_index(),
-            fits_from: member.log_first_within(site.knobs.archive_log_bytes),
+            has_room: half_bytes >= 4 * member.setup().segment_bytes
+                && member.log_first_within(half_bytes) <= log.first_index(),
             reported: archiving.archiver.state(unix_ms, &archiving.moments).restorable.map_or(0, |moment| moment.index),
         };
         site.tell(id, Fact::Archiver(ArchiverFact::Polled(poll)));

@@ -10,6 +10,7 @@ use lockstep_core::member::membership::reconfigure::{Change, Checks, Readiness};
 use super::events::What;
 use super::site::Site;
 use crate::facts::{ChangeCheck, Fact};
+use crate::fault::change;
 
 const POLL_US: u64 = 100_000;
 
@@ -23,6 +24,7 @@ impl Connections {
     pub(super) fn poll_connections(&mut self, site: &mut Site) {
         if site.knobs.strict_reconfig > 0 {
             self.note_connections(site);
+            self.try_change(site);
             site.after(POLL_US, 0, 0, What::PollConnections);
         }
     }
@@ -54,6 +56,16 @@ impl Connections {
         let (membership, connected_ms) = (checks.membership.clone(), checks.connected_ms);
         site.tell(by, Fact::Change(&ChangeCheck { change, membership, connected_ms, progress, verdict }));
         verdict
+    }
+
+    /// Has one member judge a change that is never proposed. Real changes are too rare to meet each state.
+    fn try_change(&mut self, site: &mut Site) {
+        use change::What::{Add, Learner, Promote, Remove};
+        let (members, turn) = (site.members(), (site.now_us / POLL_US) as usize);
+        let nth = |nth: usize| members.get(nth % members.len().max(1)).copied();
+        let (Some(by), Some(member)) = (nth(turn / 7), nth(turn / 4)) else { return };
+        let what = if site.cluster.is_voter(member) { [Add, Learner, Remove, Promote][turn % 4] } else { Promote };
+        let _ = self.check_change(site, by, &change::Change { what, member }.request());
     }
 
     /// What a member knows; `None` if it is down.
