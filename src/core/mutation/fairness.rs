@@ -35,7 +35,7 @@ rows! {
         source: "an earlier version of Lockstep",
         checkers: &["fairness", "model"],
         trigger: &[],
-        knobs: [],
+        knobs: [("flood_writes", 20), ("tenant_keys", 10), ("backlog_bytes", 0), ("flood_gives_up", 5)],
     }
 
     /// The room of a refused write is never given back, so later writes that fit are refused. No fault is needed.
@@ -44,6 +44,6 @@ rows! {
         source: "a reservation that an early return leaks",
         checkers: &["model"],
         trigger: &[],
-        knobs: [],
+        knobs: [("flood_writes", 20), ("tenant_keys", 10), ("backlog_bytes", 0)],
     }
 }

@@ -152,7 +152,7 @@ rows! {
         source: "etcd #18667",
         checkers: &["model", "applied-hash"],
         trigger: &[],
-        knobs: [],
+        knobs: [("api", 50)],
     }
 
     /// A compare of `mod_revision` reads `create_revision`. All members agree, so only a model shows it. No fault is
@@ -162,7 +162,7 @@ rows! {
         source: "every update of Kubernetes depends on this compare",
         checkers: &["model"],
         trigger: &[],
-        knobs: [],
+        knobs: [("api", 50)],
     }
 
     /// A compaction removes the rows that a deferred answer has yet to read. No fault is needed: answers take time.
@@ -171,6 +171,6 @@ rows! {
         source: "etcd reads these rows while it applies the entry",
         checkers: &["model"],
         trigger: &[],
-        knobs: [],
+        knobs: [("api", 50)],
     }
 }

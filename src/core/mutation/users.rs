@@ -56,6 +56,6 @@ rows! {
         source: "tokens are kept in memory, beside the store",
         checkers: &["model"],
         trigger: &[],
-        knobs: [("users", 1), ("log_slack_entries", 0), ("log_catch_up_entries", 0)],
+        knobs: [("api", 50), ("users", 1), ("log_slack_entries", 0), ("log_catch_up_entries", 0)],
     }
 }
