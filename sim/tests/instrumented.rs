@@ -97,6 +97,7 @@ fn scenarios_fail_with_the_bugs_that_they_are_about() {
     for (scenario, mutation, checker) in [
         ("cloudflare-2020", "no-pre-vote", "availability: needless elections"),
         ("crash-between-append-and-fsync", "ack-before-fsync", "state-machine-safety"),
+        ("etcd-19179", "lone-tombstone-compacted", "watch-streams"),
         ("figure-8", "commit-of-old-term", "leader-completeness"),
         ("appends-lost-heartbeats-pass", "idle-leader-stays", "availability"),
         ("hung-leader-disk", "stalled-leader-stays", "availability"),

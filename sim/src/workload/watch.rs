@@ -31,6 +31,8 @@ struct Watching {
     mine: BTreeMap<u64, BTreeSet<u64>>,
     broken: BTreeMap<u64, BTreeSet<u64>>,
     newest: i64,
+    /// The revision in the last answer to a deletion.
+    deleted: i64,
     /// How often a purge begins; drawn once.
     purge_permille: Option<u64>,
     /// The revision of the last compaction, until a watcher has begun there.
@@ -49,6 +51,7 @@ impl Watching {
             mine: BTreeMap::new(),
             broken: BTreeMap::new(),
             newest: 1,
+            deleted: 1,
             purge_permille: None,
             compacted: None,
             purging: 0,
@@ -94,7 +97,9 @@ impl Watching {
     fn purge(&mut self, fresh: &mut dyn FnMut() -> String) -> Operation {
         self.purging -= 1;
         match self.purging {
-            0 => Operation::Compact { revision: *self.compacted.insert(self.newest) },
+            0 => Operation::Compact { revision: *self.compacted.insert(self.deleted) },
+            // The put of this key is older, so the compaction removes it in an earlier step.
+            1 => Operation::Delete { key: self.keys.name(1) },
             left if left % 2 == 0 => Operation::Put { key: self.keys.name(0), value: fresh() },
             _ => Operation::Delete { key: self.keys.name(0) },
         }
@@ -153,6 +158,9 @@ impl Work for Watching {
         self.keys.learn(operation, outcome);
         if let Outcome::Done { revision, .. } | Outcome::Read { revision, .. } = outcome {
             self.newest = self.newest.max(*revision);
+        }
+        if let (Operation::Delete { .. }, Outcome::Done { revision, .. }) = (operation, outcome) {
+            self.deleted = *revision;
         }
         let Operation::Watch(ask) = operation else { return };
         let is_refused = matches!(outcome, Outcome::Refused { .. });

@@ -77,8 +77,7 @@ impl LockCalls {
         site: &mut Site,
         clients: &mut Clients,
         watches: &mut Watches,
-        client: u64,
-        number: u64,
+        (client, number): (u64, u64),
         member: u64,
         ask: &LockOp,
     ) -> Result<(), Failure> {

@@ -184,6 +184,10 @@ impl Knobs {
         }
         (drawn.api, drawn.api_server) = (*r.pick(&[0, 12, 12, 25, 25, 50]), *r.pick(&[0, 4, 10]));
         drawn.flood_gives_up = if drawn.flood_writes > 0 { *r.pick(&[0, 2, 5]) } else { 0 };
+        // A large deletion of a server fills the streams of its watchers.
+        if drawn.sweep_keys == 1 && r.permille(600) {
+            drawn.watch_stream_bytes = 256;
+        }
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },

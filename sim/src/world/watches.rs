@@ -339,7 +339,7 @@ impl Watches {
         };
         site.at_boot(taken_us, member, boot, What::WatchTaken { stream, charge: response.charge });
         for name in names {
-            self.received(site, clients, client, member, stream, name, &response)?;
+            self.received(site, clients, client, (member, stream), name, &response)?;
         }
         Ok(())
     }
@@ -367,8 +367,7 @@ impl Watches {
         site: &mut Site,
         clients: &mut Clients,
         client: u64,
-        member: u64,
-        stream: u64,
+        (member, stream): (u64, u64),
         name: u64,
         response: &Response,
     ) -> Result<(), Failure> {

@@ -18,7 +18,7 @@ rows! {
         checkers: &["housekeeping"],
         trigger: &[],
         members: 3,
-        knobs: [("quota_bytes", 80_000)],
+        knobs: [("quota_bytes", 50_000)],
     }
 
     /// Each time, further writes pass the quota. No fault is needed.
@@ -46,10 +46,10 @@ rows! {
         about: "a learner is promoted before it has caught up",
         source: "etcd's isLearnerReady prevents it",
         checkers: &["admission"],
-        trigger: &["promote"],
+        trigger: &["learner"],
         members: 3,
         knobs: [("spares", 4), ("strict_reconfig", 1), ("fault_every_ms", 500)],
-        faults: ["learner", "promote", "isolate", "remove"],
+        faults: ["promote", "isolate"],
     }
 
     /// The member campaigns alone, and so raises its term. At its next start, that term looks like data, and opens the

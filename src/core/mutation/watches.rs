@@ -85,7 +85,7 @@ rows! {
     TombstoneCompacted "tombstone-compacted" {
         about: "a compaction removes a deletion at its own revision",
         source: "etcd #18089",
-        checkers: &["watches", "applied-hash"],
+        checkers: &["watches", "watch-streams", "applied-hash"],
         trigger: &[],
         members: 3,
         knobs: [],
@@ -97,10 +97,10 @@ rows! {
     LoneTombstoneCompacted "lone-tombstone-compacted" {
         about: "a resumed compaction removes a deletion at its own revision",
         source: "etcd #19179",
-        checkers: &["watches", "applied-hash"],
+        checkers: &["watches", "watch-streams", "applied-hash"],
         trigger: &[],
         members: 3,
-        knobs: [("store_commit_ms", 100), ("fault_every_ms", 500), ("clients", 8)],
-        faults: ["compact", "kill"],
+        knobs: [("store_commit_ms", 10), ("sizes_seed", 3), ("fault_every_ms", 300), ("fault_most_ms", 200)],
+        faults: ["kill"],
     }
 }

@@ -121,8 +121,7 @@ impl World {
                     &mut self.site,
                     &mut self.clients,
                     &mut self.watches,
-                    client,
-                    number,
+                    (client, number),
                     member,
                     ask,
                 );

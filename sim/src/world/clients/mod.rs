@@ -180,7 +180,7 @@ impl Clients {
 
     /// A read may fail only if the disk of its member is faulty.
     fn read_failed(&mut self, site: &mut Site, client: u64, member: u64, error: &str) -> Result<(), Failure> {
-        if site.machine(member).may_fail() {
+        if site.machine(member).may_fail() || site.machine(member).member.disk().crashed() {
             return self.answered(site, client, Outcome::Unknown { why: format!("reading failed: {error}") });
         }
         let story = format!("client {client} at member {member}: {error}");
