@@ -58,14 +58,16 @@ impl Connections {
         verdict
     }
 
-    /// Has one member judge a change that is never proposed. Real changes are too rare to meet each state.
+    /// Has one member judge changes that are never proposed. Real changes are too rare to meet each state.
     fn try_change(&mut self, site: &mut Site) {
         use change::What::{Add, Learner, Promote, Remove};
         let (members, turn) = (site.members(), (site.now_us / POLL_US) as usize);
         let nth = |nth: usize| members.get(nth % members.len().max(1)).copied();
         let (Some(by), Some(member)) = (nth(turn / 7), nth(turn / 4)) else { return };
-        let what = if site.cluster.is_voter(member) { [Add, Learner, Remove, Promote][turn % 4] } else { Promote };
-        let _ = self.check_change(site, by, &change::Change { what, member }.request());
+        let learner = members.iter().find(|id| !site.cluster.is_voter(**id)).map(|id| (Promote, *id));
+        for (what, member) in learner.into_iter().chain([([Add, Learner, Remove, Promote][turn % 4], member)]) {
+            let _ = self.check_change(site, by, &change::Change { what, member }.request());
+        }
     }
 
     /// What a member knows; `None` if it is down.
