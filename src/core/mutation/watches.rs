@@ -99,8 +99,9 @@ rows! {
         source: "etcd #19179",
         checkers: &["watches", "watch-streams", "applied-hash"],
         trigger: &[],
-        members: 3,
-        knobs: [("store_commit_ms", 10), ("sizes_seed", 3), ("fault_every_ms", 300), ("fault_most_ms", 200)],
+        members: 1,
+        knobs: [("store_commit_ms", 10), ("sizes_seed", 3), ("fault_every_ms", 100), ("fault_most_ms", 50),
+            ("api", 0), ("users", 0), ("quota_bytes", 0)],
         faults: ["kill"],
     }
 }
