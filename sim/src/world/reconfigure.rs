@@ -22,7 +22,8 @@ pub(super) struct Connections {
 
 impl Connections {
     pub(super) fn poll_connections(&mut self, site: &mut Site) {
-        if site.knobs.strict_reconfig > 0 {
+        // Strict runs refuse most learners, so changes are tried in the other runs with spares, too.
+        if site.knobs.strict_reconfig > 0 || site.knobs.spares > 0 && site.knobs.publish > 0 {
             self.note_connections(site);
             self.try_change(site);
             site.after(POLL_US, 0, 0, What::PollConnections);
@@ -35,6 +36,10 @@ impl Connections {
             return Ok(());
         }
         self.note_connections(site);
+        self.judge(site, by, change)
+    }
+
+    fn judge(&self, site: &mut Site, by: u64, change: &Change) -> Result<(), EtcdError> {
         let Some(checks) = self.checks(site, by) else { return Ok(()) };
         let mut progress = None;
         let change = match *change {
@@ -59,14 +64,14 @@ impl Connections {
     }
 
     /// Has one member judge changes that are never proposed. Real changes are too rare to meet each state.
-    fn try_change(&mut self, site: &mut Site) {
+    fn try_change(&self, site: &mut Site) {
         use change::What::{Add, Learner, Promote, Remove};
         let (members, turn) = (site.members(), (site.now_us / POLL_US) as usize);
         let nth = |nth: usize| members.get(nth % members.len().max(1)).copied();
         let (Some(by), Some(member)) = (nth(turn / 7), nth(turn / 4)) else { return };
         let learner = members.iter().find(|id| !site.cluster.is_voter(**id)).map(|id| (Promote, *id));
         for (what, member) in learner.into_iter().chain([([Add, Learner, Remove, Promote][turn % 4], member)]) {
-            let _ = self.check_change(site, by, &change::Change { what, member }.request());
+            let _ = self.judge(site, by, &change::Change { what, member }.request());
         }
     }
 
@@ -79,7 +84,7 @@ impl Connections {
             leader: member.status()?.leader,
             membership: member.membership()?,
             connected_ms: peers.map(|((_, peer), (_, since_us))| (*peer, (site.now_us - since_us) / 1_000)).collect(),
-            strict: site.knobs.strict_reconfig > 0,
+            strict: true,
         })
     }
 

@@ -48,7 +48,7 @@ rows! {
         checkers: &["admission"],
         trigger: &["learner"],
         members: 3,
-        knobs: [("spares", 4), ("strict_reconfig", 1), ("fault_every_ms", 500)],
+        knobs: [("spares", 4), ("strict_reconfig", 0), ("fault_every_ms", 500)],
         faults: ["promote", "isolate"],
     }
 
