@@ -106,8 +106,7 @@ impl World {
                 return self.v2_watches.ask_v2(
                     &mut self.site,
                     &mut self.clients,
-                    client,
-                    number,
+                    (client, number),
                     member,
                     ask,
                     timeout_ms,
