@@ -453,8 +453,9 @@ fn a_busy_collector_gets_the_pause_that_it_asks_for() {
 #[test]
 fn a_bad_collector_delays_nothing() {
     const SPANS_OF_CALL: usize = 4;
-    /// More calls than the queue has space for.
-    const OVERFLOW: usize = 2_500;
+    /// Together, these threads make more calls than the queue has space for.
+    const FILLERS: usize = 50;
+    const CALLS_OF_FILLER: usize = 50;
     /// These calls have more spans than a batch.
     const CALLS: usize = 150;
     let start_with = |mood| {
@@ -478,7 +479,9 @@ fn a_bad_collector_delays_nothing() {
         caller.read("k", &[]);
         let mut export = eventually("the first export", || collector.held_request());
         if is_full {
-            (0..OVERFLOW).for_each(|_| caller.read("k", &[]));
+            // One by one, the calls can take the minute after which the member drops its batch, and has space again.
+            let fill = || (0..CALLS_OF_FILLER).for_each(|_| caller.read("k", &[]));
+            std::thread::scope(|scope| (0..FILLERS).for_each(|_| drop(scope.spawn(fill))));
             // The member gives up an export after 10 s, which filling the queue may have used up.
             let earlier = collector.requests().len();
             export = eventually("another export", || collector.held_request().filter(|number| *number > earlier));
