@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use lockstep::proto::etcdserverpb::*;
 use tonic::{Code, Status};
 
+use crate::util::STEADY_WITHOUT_FSYNC;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::http::http_get;
@@ -167,8 +168,10 @@ fn calls_are_answered_as_by_etcd() {
 /// the index of the new member.
 pub fn add(cluster: &mut Cluster, at: usize, of: &[usize], is_learner: bool) -> usize {
     let i = cluster.newcomer(of, GROWING);
-    if cluster.members[at].args_mut().iter().any(|flag| flag == STEADY) {
-        cluster.members[i].add_flags(&[STEADY]);
+    for inherited in STEADY_WITHOUT_FSYNC {
+        if cluster.members[at].args_mut().iter().any(|flag| flag == inherited) {
+            cluster.members[i].add_flags(&[inherited]);
+        }
     }
     let peer_ur_ls = vec![cluster.members[i].peer_url()];
     eventually("add", || {
@@ -298,7 +301,8 @@ fn a_cluster_grows_and_shrinks_under_load() {
 /// lost.
 #[test]
 fn the_first_message_of_a_new_member_is_accepted() {
-    let mut cluster = Cluster::lockstep(1, &[GROWING, &[STEADY]].concat());
+    // A slow disk would make the first message time out, too.
+    let mut cluster = Cluster::lockstep(1, &[GROWING, &STEADY_WITHOUT_FSYNC].concat());
     let mut members = vec![0];
     for _ in 0..3 {
         let i = add(&mut cluster, 0, &members.clone(), false);
