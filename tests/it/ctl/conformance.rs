@@ -421,6 +421,7 @@ pub struct Talk<'a> {
 /// A command that runs in the background.
 struct Running {
     line: String,
+    began: Instant,
     process: Process,
     stdout: Arc<Mutex<Vec<u8>>>,
     reader: JoinHandle<Vec<u8>>,
@@ -463,10 +464,11 @@ impl<'a> Talk<'a> {
 
     fn background(&mut self, name: &str, rest: &str) -> Option<(String, Said)> {
         if let Some(line) = rest.strip_prefix("> ") {
+            let began = Instant::now();
             let mut process = process::start(prepare(self.program, self.server, &self.fill(line)).0);
             let stdout = Arc::new(Mutex::new(Vec::new()));
             let reader = gather(process.child.stdout.take().unwrap(), stdout.clone());
-            self.running.insert(name.into(), Running { line: line.into(), process, stdout, reader });
+            self.running.insert(name.into(), Running { line: line.into(), began, process, stdout, reader });
             return None;
         }
         let running = self.running.get_mut(name).unwrap_or_else(|| panic!("{name} does not run"));
@@ -511,7 +513,12 @@ impl Running {
     /// Waits until the command ends.
     fn end(mut self) -> (String, Said) {
         let code = eventually(&format!("{} ends", self.line), || self.process.exit_status()).code();
-        let stdout = self.reader.join().unwrap();
+        let mut stdout = self.reader.join().unwrap();
+        // A mirror prints its count every 30 s. Whether a session takes so long depends on the machine.
+        let is_count = stdout.iter().all(|byte| byte.is_ascii_digit() || *byte == b'\n');
+        if self.line.contains("make-mirror") && self.began.elapsed().as_secs() >= 30 && is_count {
+            stdout.clear();
+        }
         (self.line, Said { stdout, stderr: self.process.log().into_bytes(), code })
     }
 }
@@ -656,7 +663,8 @@ impl Server {
             .arg(dir.path().join("data"))
             .args(["--initial-advertise-peer-urls=http://10.0.0.1:2380", "--log-level=error"])
             .args(["--initial-cluster=default=http://10.0.0.1:2380", "--unsafe-no-fsync"])
-            .args(["--heartbeat-interval=20", "--election-timeout=200", "--bcrypt-cost=4"])
+            // The rarest ticks that this election timeout allows: `settle` needs moments in which no thread runs.
+            .args(["--heartbeat-interval=40", "--election-timeout=200", "--bcrypt-cost=4"])
             .args(extra);
         let mut process = Process::with_log(command, &dir.path().join("server.log"));
         eventually("a cluster version", || {

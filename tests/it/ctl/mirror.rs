@@ -55,7 +55,7 @@ fn keys(endpoint: &str) -> Vec<(String, String, i64, i64)> {
     kvs.iter().map(|kv| (text(kv, "key"), text(kv, "value"), number(kv, "version"), number(kv, "lease"))).collect()
 }
 
-/// Waits until a key has this value. It may be the last of a thousand that `etcdctl` copies one by one.
+/// Waits until a key has this value.
 fn expect_copy(endpoint: &str, key: &str, value: &str) {
     let client = Client::connect(endpoint);
     eventually(&format!("{key} is copied to {endpoint}"), || client.value(key).is_some_and(|found| found == value));
@@ -110,6 +110,8 @@ fn mirror_both_ways(etcdctl: &Path, kind: Kind, flags: &[&str]) {
         [_, prefix, _, other] => key.replacen(prefix, other, 1),
         _ => key.to_string(),
     };
+    // `etcdctl` copies the keys one by one, so each hundred has a wait of its own.
+    (0..1_100).step_by(100).for_each(|at| expect_copy(&theirs, &renamed(&format!("k/{at:04}")), "before"));
     [&theirs, &ours].iter().for_each(|destination| expect_copy(destination, &renamed("k/leased"), "x"));
     txn(&source, "put k/0001 after\nput k/new \"in one\"\ndel k/0002\nput elsewhere x");
     run(&source, &["del", "k/001", "--prefix"], "");
