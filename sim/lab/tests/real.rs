@@ -53,6 +53,17 @@ impl Bench {
     }
 }
 
+impl Drop for Bench {
+    /// A failed test shows the logs of the runs that `--save failures` has kept.
+    fn drop(&mut self) {
+        let entries = |folder: PathBuf| folder.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+        let saved = entries(self.0.path().join("failures")).flat_map(entries);
+        for log in saved.filter(|path| path.extension().is_some_and(|ending| ending == "log")) {
+            eprintln!("{}:\n{}", log.display(), std::fs::read_to_string(&log).unwrap_or_default());
+        }
+    }
+}
+
 /// `cargo test --workspace` builds it.
 fn lockstepd() -> PathBuf {
     Path::new(LAB).with_file_name("lockstepd")
@@ -99,7 +110,7 @@ fn each_fault_of_a_process_stops_its_answers() {
 
 #[test]
 fn drawn_scenarios_pass() {
-    Bench::new("").check(&[lockstepd()], "--seeds 3..4", 0, "2 passed");
+    Bench::new("").check(&[lockstepd()], "--seeds 3..4 --save failures", 0, "2 passed");
 }
 
 #[test]
