@@ -210,7 +210,7 @@ fn every_rule_can_fail() {
         ("folders", "src/server/node/a.rs", "use crate::{api::kv, peer};\nuse super::super::jobs;", 2),
         ("folders", "src/server/loose.rs", "//! x", 1),
         ("folders", "sim/src/network.rs", "use crate::fault::Kind;\nuse crate::links::Links;", 1),
-        ("folders", "sim/src/fault/a.rs", "use crate::world::World;", 0),
+        ("folders", "sim/src/fault/a.rs", "use crate::world::World;", 1),
         ("a member owns", "src/server/api/a.rs", "static A: AtomicU64 = x;\nstatic B: HeaderName = y;", 1),
         ("tests use", "tests/it/api/a.rs", "fn put() {}\nlet deadline = Instant::now() + LIMIT;", 2),
         ("tests use", "tests/it/util/a.rs", "fn put() {}", 0),
@@ -341,8 +341,7 @@ fn orders(tree: &Tree) -> Vec<String> {
         let module = file.module();
         let [root, own, ..] = module.as_slice() else { continue };
         // `released` has earlier names for all modules, which re-export them.
-        // The released methods of `Fault` name the world and the director's `Step`.
-        let is_ordered = own != "bin" && own != "released" && file.path != "sim/src/fault/mod.rs";
+        let is_ordered = own != "bin" && own != "released";
         let Some((_, order)) = ORDERS.iter().find(|(name, _)| name == root && is_ordered) else { continue };
         let rank = |name: &str| order.iter().position(|names| names.split(' ').any(|known| known == name));
         let Some(own_rank) = rank(own) else {
@@ -351,7 +350,11 @@ fn orders(tree: &Tree) -> Vec<String> {
         };
         for (line, path) in &file.paths {
             let inside = file.resolve(path).unwrap_or_default();
+            // The released methods of `Fault` name these types.
+            let is_released = file.path == "sim/src/fault/mod.rs"
+                && inside.last().is_some_and(|name| ["World", "Step"].contains(&name.as_str()));
             if let [other_root, other, ..] = inside.as_slice()
+                && !is_released
                 && other_root == root
                 && rank(other).is_some_and(|rank| rank < own_rank)
             {

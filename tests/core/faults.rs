@@ -71,7 +71,7 @@ fn a_random_fault_survives_printing_and_parsing() {
             // lines there are.
             "rot-wal" | "rot-store" | "read-error" | "corrupt" | "misdirect" => {}
             // The member is the only parameter, so there is one line for each of the seven members.
-            "defragment" | "force-new-cluster" | "move-leader" => {
+            "compact" | "defragment" | "force-new-cluster" | "move-leader" => {
                 assert_eq!(lines.len(), 7, "{}: {lines:#?}", kind.name)
             }
             _ => assert!(lines.len() > 20, "{}: {lines:#?}", kind.name),
