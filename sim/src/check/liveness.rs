@@ -31,6 +31,7 @@ const READS_GIVEN_UP: u64 = 3;
 pub struct Progress {
     cluster: Newest,
     bound_us: u64,
+    has_pre_vote: bool,
     core: Option<Core>,
     of: PerMember<Member>,
     open: BTreeMap<u64, Open>,
@@ -67,6 +68,7 @@ struct Member {
     is_up: bool,
     since_us: u64,
     status: Status,
+    term_since_us: u64,
     /// For each `Persist` that is not synced yet, its number, and the log's last index after it.
     unsynced: VecDeque<(u64, u64)>,
     told_last: u64,
@@ -87,11 +89,16 @@ impl Progress {
         Progress {
             cluster: Newest::initial(members),
             bound_us: bound_ms * 1_000,
+            has_pre_vote: true,
             core: None,
             of: PerMember::default(),
             open: BTreeMap::new(),
             at_rest: Vec::new(),
         }
+    }
+
+    pub(super) fn with_pre_vote(self, has_pre_vote: bool) -> Progress {
+        Progress { has_pre_vote, ..self }
     }
 
     fn watch(&mut self, now_us: u64, seen: &Seen) {
@@ -108,7 +115,13 @@ impl Progress {
                 let this = self.of.of(*member);
                 (this.is_up, this.since_us) = (false, now_us);
             }
-            Seen::Stepped { status, .. } => self.of.of(status.id).status = **status,
+            Seen::Stepped { status, .. } => {
+                let this = self.of.of(status.id);
+                if status.term != this.status.term {
+                    this.term_since_us = now_us;
+                }
+                this.status = **status;
+            }
             Seen::Persist { member, persist } => {
                 let this = self.of.of(*member);
                 let restarted = persist.snapshot.map_or(this.told_last, |mark| mark.index);
@@ -162,7 +175,9 @@ impl Progress {
         let Some(core) = self.core.take() else { return Ok(()) };
         let is_stuck = |wants: &Wants| wants.asked_write || !wants.read;
         let stuck: Vec<u64> = core.waiting.iter().filter(|(_, w)| is_stuck(w)).map(|(client, _)| *client).collect();
-        if self.bound_us == 0 {
+        // Without pre-vote, members with short logs can spoil any number of elections.
+        let is_late = |id: &u64| self.of.of(*id).term_since_us > core.since_us + self.bound_us / 3;
+        if self.bound_us == 0 || (!self.has_pre_vote && core.members.iter().any(is_late)) {
             return Ok(());
         }
         let is_stalled = |(_, reads): &(&u64, &Reads)| reads.answered == 0 && reads.given_up >= READS_GIVEN_UP;

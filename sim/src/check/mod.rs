@@ -315,8 +315,6 @@ impl Objection {
 /// consequences.
 pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
     let members = knobs.members;
-    // Without pre-vote, members with short logs can spoil any number of elections.
-    let progress_ms = if knobs.pre_vote > 0 { knobs.core_ms } else { 0 };
     vec![
         Box::new(election_safety::ElectionSafety::default()),
         Box::new(durability::Durability::new(members)),
@@ -348,7 +346,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(archive::Archive::new(knobs)),
         Box::new(fairness::Fairness::new(knobs)),
         Box::new(model::Model::new(knobs)),
-        Box::new(liveness::Progress::new(members, progress_ms)),
+        Box::new(liveness::Progress::new(members, knobs.core_ms).with_pre_vote(knobs.pre_vote > 0)),
         Box::new(availability::Availability::new(knobs)),
     ]
 }
