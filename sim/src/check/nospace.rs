@@ -20,7 +20,7 @@ use prost::Message;
 
 use super::alarms::Alarms;
 use super::{Checker, Objection, Seen, object_naming};
-use crate::history::{Operation, Outcome};
+use crate::history::{Operation, Outcome, Turn};
 use crate::ops::LeaseOp;
 
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub struct Space {
     alarms: Alarms,
     /// Values whose write was committed while no alarm was active.
     written: BTreeSet<Vec<u8>>,
-    /// Values whose write was committed while an alarm was active.
+    /// Values whose write was committed while an alarm was active, or did not fit into a tenant's quota.
     refused: BTreeSet<Vec<u8>>,
     /// Leases whose grant was committed while no alarm was active.
     granted: BTreeSet<i64>,
@@ -112,6 +112,11 @@ impl Checker for Space {
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
             Seen::Committed { entries, .. } => entries.iter().for_each(|entry| self.committed(entry)),
+            // The checker `model` judges this decision.
+            Seen::Turn { turn: Turn::Weighed(write), .. } if !write.fits => {
+                self.refused.extend(write.request.put.iter().map(|put| put.value.to_vec()));
+                self.refused.extend(write.request.txn.iter().flat_map(|txn| values(txn)));
+            }
             Seen::Answered { number, operation, outcome, .. } => return self.answered(*number, operation, outcome),
             _ => {}
         }
