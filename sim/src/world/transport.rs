@@ -118,9 +118,10 @@ pub(super) fn end_transfer(site: &mut Site, mut message: Box<Message>) -> Option
 
 /// After the safety phase nothing takes longer than it must.
 fn duration_us(site: &mut Site, most_us: u64) -> u64 {
+    let left_us = (site.knobs.safety_ms * 1_000).saturating_sub(site.now_us);
     if most_us == 0 || site.phase != Phase::Safety {
         return 0;
     }
     site.forwarded += 1;
-    site.choices.choose(Point::Forward { number: site.forwarded }, |random| random.below(most_us))
+    site.choices.choose(Point::Forward { number: site.forwarded }, |random| random.below(most_us)).min(left_us)
 }
