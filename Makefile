@@ -72,7 +72,7 @@ soak: ## all that is long or random, for some hours: all cases, fresh seeds, all
 	LOCKSTEP_SOAK=1 $(MAKE) test ARGS=--time-limit=3600
 	$(CARGO) test --workspace --features simulation -- scenarios_end_as_expected a_failure_is_saved_and_shrunk
 	for features in '' server ctl; do $(CARGO) clippy --no-default-features --features "$$features" -- -D warnings || exit; done
-	first=$$(date +%s) && $(MAKE) chaos SEEDS=$$first..$$((first + 499))
+	first=$$(date +%s) && $(MAKE) chaos SEEDS=$$first..$$((first + 2999)) ARGS="--vary 500 --all-marks"
 	$(MAKE) mutants lab
 	first=$$(date +%s) && $(LAB)/lockstep-sim real --seeds $$first..$$((first + 999)) --budget 60m \
 		--server $(LAB)/lockstepd --save target/real-failures
