@@ -18,6 +18,9 @@ use lockstep_proto::raftpb::MessageType;
 
 use crate::ops::LockOp;
 
+/// The store turns its failed assertions into errors with these words. No fault excuses such an error.
+pub(crate) const BUG: &str = "bug in Lockstep";
+
 /// Something that happens within one member. An [`Instant`] is a reading of that member's clock.
 pub enum Fact<'a> {
     /// A fault of the disk may make reads of this process fail from now on.
@@ -26,6 +29,13 @@ pub enum Fact<'a> {
     Installed,
     /// The process has started with this quota.
     Quota(Option<u64>),
+    DefragmentationFailed(String),
+    /// Consensus has this linearizable read, or will take it in its next step.
+    ReadWaits(u64),
+    ReadIndex {
+        reads: &'a [u64],
+        index: u64,
+    },
     Keeper(Instant, KeeperFact),
     Watch(WatchStep),
     /// The operation `number` begins a call of `Lock` or `Campaign`.

@@ -188,6 +188,8 @@ knobs! {
     transfer_most_ms,
     /// The longest time until a member notices that the process of a peer has ended.
     hangup_most_us,
+    /// Draws the syncs at which a copy of a disk is audited; 0: there are no audits, not even at the end.
+    audit_seed,
     /// The seed of what a replay draws because no line says it: election timeouts, and the messages that `loss`,
     /// `duplicate` and `reorder` affect.
     replay_seed,
@@ -336,6 +338,7 @@ impl Knobs {
             sizes_seed: 0,
             transfer_most_ms: 0,
             hangup_most_us: 0,
+            audit_seed: 0,
             replay_seed: PLAIN_REPLAY_SEED,
             draw_seed: 0,
             named_checkers_only: 0,

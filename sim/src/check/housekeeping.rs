@@ -3,7 +3,8 @@
 //! * **Automatic compaction** is the leader's, keeps the period or the number of revisions, and is not left out.
 //! * **A write meets the quota**, and so raises the alarm, if and only if the store is that large.
 //! * **`--quota-auto-heal`** compacts half of the history from 80 % of the quota on, and all only under the alarm.
-//!   It disarms below 90 %, and does not leave an alarm alone that it could heal.
+//!   It then disarms below 90 %, and does not leave an alarm alone that it could heal.
+//! * **A defragmentation fails** only on a faulty disk, and never because of an assertion.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 use super::{Checker, Objection, PerMember, Seen, Served, object, object_naming};
-use crate::facts::Fact;
+use crate::facts::{BUG, Fact};
 use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 
@@ -39,6 +40,9 @@ struct Member {
     looks: Vec<(u64, i64)>,
     /// By the member's clock: the compactor's first run, or its last success.
     compacted_ms: Option<u64>,
+    has_faulty_disk: bool,
+    /// Whether the alarm was raised at the last run of the healer as a leader.
+    knows_alarm: bool,
     has_healed: bool,
     /// In so many runs in a row, the healer has left an alarm alone.
     idle_runs: u64,
@@ -77,6 +81,9 @@ impl Member {
                 Effect::Compact { .. } if leads && is_raised => {}
                 Effect::Compact { revision } if leads && reaches(80) && usage.revision - revision >= history / 2 => {}
                 Effect::Compact { .. } => return Err("compaction without a cause"),
+                Effect::Disarm { .. } if is_raised && !self.knows_alarm => {
+                    return Err("alarm disarmed before a compaction");
+                }
                 Effect::Disarm { .. } if leads && is_raised && !reaches(90) => {}
                 Effect::Disarm { .. } => return Err("alarm disarmed without space"),
             }
@@ -84,6 +91,9 @@ impl Member {
         let acts = effects.iter().any(|effect| *effect != Effect::Warn);
         let can_heal = leads && is_raised && (history > 0 || !reaches(90));
         self.has_healed |= acts;
+        if leads {
+            self.knows_alarm = is_raised;
+        }
         self.idle_runs = if can_heal && !acts { self.idle_runs + 1 } else { 0 };
         let is_first_due = leads && reaches(80) && history > 0 && !self.has_healed;
         if self.idle_runs > 1 || is_first_due { Err("quota is not healed") } else { Ok(()) }
@@ -114,6 +124,10 @@ impl Housekeeping {
         let member = self.members.of(id);
         match *fact {
             Fact::Quota(bytes) => member.quota_bytes = bytes,
+            Fact::FaultyDisk => member.has_faulty_disk = true,
+            Fact::DefragmentationFailed(ref why) if !member.has_faulty_disk || why.contains(BUG) => {
+                return object("defragmentation fails without a cause", why.clone());
+            }
             Fact::CompactorHears { now, result: Ok(()) | Err(EtcdError::Compacted) } => {
                 member.compacted_ms = Some(now.0)
             }

@@ -20,6 +20,7 @@
 //! the sum of a bank's accounts is constant   invariant_sum.rs        Jepsen's bank: partly applied txns
 //! no acknowledged write is lost              durability.rs           etcd #14370
 //! reads are neither stale nor made up        stale_reads.rs          etcd #20418, thesis 6.4
+//! a read index is never outdated             read_index.rs           thesis 6.4
 //! operations are linearizable                linearizability/        Herlihy and Wing; Wing and Gong; Lowe
 //! watches keep their nine guarantees         watches.rs              etcd's robustness tests
 //! leases expire, but not too early           leases.rs               etcd #15247, #9888
@@ -97,6 +98,7 @@ pub mod log_matching;
 pub mod membership;
 mod model;
 pub mod nospace;
+mod read_index;
 pub mod revisions;
 pub mod rights;
 pub mod stale_reads;
@@ -331,6 +333,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(nospace::Space::new()),
         Box::new(rights::Rights::default()),
         Box::new(stale_reads::StaleReads::new()),
+        Box::new(read_index::ReadIndex::new(knobs)),
         Box::new(linearizability::Linearizability::default()),
         Box::new(invariant_sum::InvariantSum::default()),
         Box::new(watches::Watches::default()),

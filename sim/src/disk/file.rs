@@ -266,6 +266,7 @@ impl DiskFile for MemFile {
         let mut state = self.state()?;
         state.mutate()?;
         state.counters.syncs += 1;
+        state.before_sync(&self.path);
         if state.faults.take_sync_failure(&self.path) {
             let mode = state.faults.failed_sync;
             state.file_mut(self.inode)?.give_up(mode);

@@ -42,6 +42,7 @@
 mod dir;
 mod faults;
 mod file;
+mod images;
 mod misdirected;
 mod unsynced_loss;
 
@@ -107,6 +108,7 @@ impl MemDisk {
     pub fn fork(&self) -> MemDisk {
         let mut state = self.state().clone();
         state.incarnation += 1;
+        state.sampler = None;
         MemDisk { state: Arc::new(Mutex::new(state)) }
     }
 
@@ -267,6 +269,7 @@ impl Disk for MemDisk {
         }
         state.mutate()?;
         state.counters.dir_syncs += 1;
+        state.before_sync(path);
         if state.dir_mut(inode)?.sync() {
             state.sweep();
         }
@@ -286,6 +289,7 @@ struct State {
     /// A misdirected write that has no effect on reads yet.
     misdirected: Option<MisdirectedWrite>,
     counters: Counters,
+    sampler: Option<images::Sampler>,
 }
 
 #[derive(Clone, Debug)]
@@ -305,6 +309,7 @@ impl Default for State {
             faults: Faults::default(),
             misdirected: None,
             counters: Counters::default(),
+            sampler: None,
         }
     }
 }

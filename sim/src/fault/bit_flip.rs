@@ -40,6 +40,8 @@ pub(super) const REPAIR_US: u64 = 100_000;
 const PAGE: usize = 4096;
 /// The size of the store's header in bytes. The header points to all other data.
 const STORE_HEADER: u64 = 320;
+/// The last records of a log are in its last two sectors.
+const END_BYTES: u64 = 1_024;
 
 #[derive(Clone, Debug)]
 struct BitFlips {
@@ -60,7 +62,9 @@ fn draw(kind: &'static str, random: &mut Random, sight: &DrawContext) -> Option<
     if files.is_empty() {
         return None;
     }
-    let path = random.pick(&files).clone();
+    // Only at the end of the log can corruption be mistaken for a torn write.
+    let is_at_end = !is_store && random.permille(500);
+    let path = if is_at_end { files.last()? } else { random.pick(&files) }.clone();
     let contents = disk.contents(&path).ok()?;
     let used = used_pages(&contents);
     if used.is_empty() {
@@ -70,6 +74,9 @@ fn draw(kind: &'static str, random: &mut Random, sight: &DrawContext) -> Option<
     let bits = (0..count).map(|_| {
         let offset = if is_store && random.permille(200) {
             random.below(STORE_HEADER.min(contents.len() as u64))
+        } else if is_at_end {
+            let last = contents.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+            (last as u64).saturating_sub(random.below(END_BYTES))
         } else {
             place_in(random, &used, &contents)
         };

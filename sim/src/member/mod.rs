@@ -36,11 +36,13 @@ use lockstep_proto::raftpb;
 use prost::Message;
 
 use crate::disk::{Loss, MemDisk};
+use crate::facts::Fact;
 use crate::history::Turn;
 use crate::lease_driver::Keeping;
 use crate::watch_driver::{StreamResponse, Watching};
 
 pub(crate) mod calls;
+mod inspect;
 mod sessions;
 mod steps;
 mod transfers;
@@ -218,6 +220,8 @@ pub struct SimMember {
     setup: Setup,
     limits: turns::Limits,
     has_slow_transfers: bool,
+    /// A compaction has met a damaged page, in this process or an earlier one.
+    may_have_left_rows: bool,
     disk: MemDisk,
     process: Option<Process>,
     events: Vec<Event>,
@@ -255,6 +259,8 @@ struct Process {
     keeping: Keeping,
     v2_expiry: Expiry,
     compaction_hashes: CompactionHashes,
+    open_defragmentations: u64,
+    facts: Vec<Fact<'static>>,
     sequence: u64,
 }
 
@@ -297,6 +303,7 @@ impl SimMember {
             disk: MemDisk::new(),
             limits: Default::default(),
             has_slow_transfers: false,
+            may_have_left_rows: false,
             process: None,
             events: Vec::new(),
             now: Instant(0),
@@ -318,21 +325,10 @@ impl SimMember {
 
     /// Copies the member as a power failure would leave it. The copy starts with `--force-new-cluster`.
     pub fn forced_copy(&self) -> SimMember {
-        let raft = boot::RaftConfig { dice: Arc::new(SeededDice::new(1)), ..self.setup.raft.clone() };
-        let setup =
-            Setup { raft, quota_bytes: None, backlog_bytes: None, forces_new_cluster: true, ..self.setup.clone() };
-        let disk = self.disk.fork();
-        disk.crash(Loss::Everything, &mut |_| 0);
-        SimMember {
-            id: self.id,
-            setup,
-            disk,
-            limits: Default::default(),
-            has_slow_transfers: false,
-            process: None,
-            events: Vec::new(),
-            now: Instant(0),
-        }
+        let mut copy = self.twin(self.disk.fork());
+        copy.disk.crash(Loss::Everything, &mut |_| 0);
+        copy.setup = Setup { quota_bytes: None, backlog_bytes: None, forces_new_cluster: true, ..copy.setup };
+        copy
     }
 
     pub fn disk(&self) -> &MemDisk {
@@ -422,6 +418,8 @@ impl SimMember {
             keeping: Keeping::new(self.setup.lease),
             v2_expiry: Expiry::default(),
             compaction_hashes: CompactionHashes::default(),
+            open_defragmentations: 0,
+            facts: Vec::new(),
             sequence: 0,
         });
         self.deliver(first);
@@ -499,6 +497,7 @@ impl SimMember {
         let process = self.process.as_mut()?;
         let id = process.next_id(self.id);
         process.input(Input::Read(ReadRequest { id, expires }));
+        process.facts.push(Fact::ReadWaits(id));
         Some(id)
     }
 

@@ -19,10 +19,10 @@ use crate::facts::Fact;
 use crate::watch_driver::Watching;
 
 impl SimMember {
-    /// What the watch machine and the lease keeper have done since the last call.
+    /// What has happened within the process since the last call.
     pub(crate) fn take_facts(&mut self) -> Vec<Fact<'static>> {
         let Some(process) = &mut self.process else { return Vec::new() };
-        process.watching.take_facts().chain(process.keeping.take_facts()).collect()
+        process.watching.take_facts().chain(process.keeping.take_facts()).chain(process.facts.drain(..)).collect()
     }
 
     // Watches.

@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 
 use lockstep_core::member::apply;
-use lockstep_core::member::driver::{Job, NeverFull, Output, ToApply, ToBackend};
+use lockstep_core::member::driver::{Done, Job, NeverFull, Output, ToApply, ToBackend};
 use lockstep_core::ports::clock::Instant;
 
 use super::{Event, Process, SimMember};
@@ -92,11 +92,14 @@ impl SimMember {
     /// The backend processes one message, or does one step of a defragmentation.
     pub fn store_commit(&mut self) -> Vec<Event> {
         let now = self.now;
+        let mut done = None;
         self.run(|process, out| match process.to_backend.pop_front() {
-            Some(message) => drop(process.backend.take(now, message, &NeverFull, out)),
+            Some(message) => done = Some(process.backend.take(now, message, &NeverFull, out)),
             None if process.backend.backend().is_defragmenting() => drop(process.backend.copy(now, out)),
             None => {}
         });
+        // A commit that has failed may be durable all the same, and does not report the damage that it has met.
+        self.may_have_left_rows |= matches!(done, Some(Done::Committed { damage: Some(_) } | Done::Stopped));
         self.take_events()
     }
 
@@ -112,6 +115,7 @@ impl SimMember {
         let member = self.id;
         self.run(|process, _| {
             let id = process.next_id(member);
+            process.open_defragmentations += 1;
             process.ask_apply(apply::Input::Defragment { id });
         });
     }

@@ -12,6 +12,7 @@ use lockstep_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest,
 use prost::Message;
 
 use super::{Event, Process, SimMember};
+use crate::facts::Fact;
 
 /// The time after which the proposal of an alarm expires.
 const ALARM_PATIENCE_MS: u64 = 10_000;
@@ -125,6 +126,10 @@ impl Process {
             }
             Notice::Replies(replies) => {
                 for apply::Reply { id, result } in replies {
+                    if let Ok(apply::Response::Defragmented(done)) = &result {
+                        self.open_defragmentations -= 1;
+                        self.facts.extend(done.clone().err().map(Fact::DefragmentationFailed));
+                    }
                     if self.requests.remove(&id) {
                         self.leave(now, id, true, events);
                         let result = match (result, self.turns.deferred.get_mut(&id)) {

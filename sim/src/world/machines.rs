@@ -14,11 +14,11 @@ use lockstep_proto::raftpb::MessageType;
 use super::events::{Class, Happening, What};
 use super::process::{self, OPERATOR_US};
 use super::site::{Failure, Phase, Site};
-use super::{World, drawing, transport, v2};
+use super::{World, audit, drawing, transport, v2};
 use crate::check::Seen;
 use crate::choices::{Point, Stage};
 use crate::disk::Loss;
-use crate::facts::Fact;
+use crate::facts::{BUG, Fact};
 use crate::machine::Place;
 use crate::member::Event;
 use crate::notation;
@@ -279,6 +279,7 @@ impl World {
                     self.site.trace.line(now_us, format_args!("{id:x} Release up to {index}"));
                 }
                 Event::ReadIndex { reads, index } => {
+                    self.site.tell(id, Fact::ReadIndex { reads: &reads, index });
                     self.site.trace.line(now_us, format_args!("{id:x} ReadIndex {} reads Index:{index}", reads.len()));
                 }
                 Event::ReadView { read, view, led } => {
@@ -336,7 +337,7 @@ impl World {
                 Event::Yielded(Yielded { to, reason }) => self.site.say(&format!("{id:x} yields to {to:x}: {reason}")),
                 Event::Died(reason) => {
                     let machine = self.site.machine(id);
-                    if !machine.member.disk().crashed() {
+                    if !machine.member.disk().crashed() || reason.contains(BUG) {
                         return self.ends_itself(id, format!("stops: {reason}"), "a member stops");
                     }
                     let (loss, down_us) = machine.fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
@@ -413,6 +414,7 @@ fn step_backend(site: &mut Site, id: u64) -> Result<Vec<Event>, Failure> {
     if let Some((before, view)) = asked.filter(|_| machine.member.is_up()) {
         let after = view.hash();
         site.show(&Seen::Replaced { member: id, index: view.applied_index(), before, after })?;
+        audit::received_store(site, id)?;
     }
     Ok(events)
 }

@@ -21,6 +21,7 @@
 //! to all checkers, as a [`Seen`].
 
 mod archive;
+mod audit;
 mod clients;
 mod cluster;
 mod directed;
@@ -284,6 +285,7 @@ impl World {
             for (id, event) in std::mem::take(&mut world.site.unhandled) {
                 world.happened(id, vec![event])?;
             }
+            audit::power_cut(&world.site, member)?;
             health::show_health(&mut world.site)
         });
         self.traps.collect(&mut self.site, member);
@@ -469,7 +471,8 @@ impl World {
         }
         self.clients.open_to_the_end(&mut self.site)?;
         self.archives.show_bucket(&mut self.site)?;
-        self.site.show(&Seen::Over)
+        self.site.show(&Seen::Over)?;
+        audit::at_the_end(&mut self.site)
     }
 
     fn complete(&self, mut timeline: Timeline, verdict: &Verdict) -> Timeline {

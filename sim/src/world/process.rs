@@ -7,6 +7,7 @@ use super::{World, drawing, guard, transport, v2};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::disk::Loss;
+use crate::facts::BUG;
 use crate::machine::Place;
 use crate::words::print_time;
 
@@ -59,6 +60,9 @@ impl World {
             return Ok(());
         }
         machine.member.set_clock(machine.clock.now(now_us));
+        if self.site.knobs.audit_seed > 0 {
+            machine.member.disk().sample_syncs(self.site.knobs.audit_seed << 8 | id);
+        }
         match machine.member.boot() {
             Ok(events) => {
                 match self.guards.guard_boot(&mut self.site, id) {
@@ -128,7 +132,7 @@ impl World {
     pub(super) fn ends_itself(&mut self, id: u64, reason: String, place: &'static str) -> Result<(), Failure> {
         self.site.say(&format!("{id:x} {reason}"));
         let machine = &self.site.machines[&id];
-        let (may_fail, is_mended) = (machine.may_fail(), machine.damaged == 0);
+        let (may_fail, is_mended) = (machine.may_fail() && !reason.contains(BUG), machine.damaged == 0);
         self.ended(id, &reason);
         transport::hang_up(&mut self.site, id);
         if self.site.was_wiped(id) {

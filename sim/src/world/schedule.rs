@@ -20,6 +20,9 @@ use crate::{scenario, timeline};
 const ATTEMPTS: usize = 4;
 /// The number of attempts to draw a fault of one kind that hits a certain member.
 const AIMS: usize = 16;
+/// A running member seldom reads its files again. So half of these faults are followed at once by one of [`CRASHES`].
+const READ_AT_START: &[&str] = &["rot-wal", "rot-store", "corrupt", "read-error"];
+const CRASHES: &[&str] = &["crash", "crash-prefix", "crash-torn"];
 
 pub(super) struct FaultSchedule {
     random: Option<Random>,
@@ -126,7 +129,10 @@ impl World {
                 .push(format!("{}: the budget refuses {fault}: {why}", fault::print_time(self.site.now_us)));
             return Ok(());
         }
-        self.strike_now(fault.into(), true)
+        let crashes = READ_AT_START.contains(&fault.kind()) && random.permille(500);
+        let victim = fault.members().first().copied().filter(|_| crashes);
+        self.strike_now(fault.into(), true)?;
+        victim.map_or(Ok(()), |victim| self.draw_among(|kind| CRASHES.contains(&kind), victim))
     }
 
     /// Injects a scripted fault. The fault budget does not limit scripted faults.

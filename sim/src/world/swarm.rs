@@ -188,6 +188,7 @@ impl Knobs {
         if drawn.sweep_keys == 1 && r.permille(600) {
             drawn.watch_stream_bytes = 256;
         }
+        drawn.audit_seed = r.between(1, 1_000_000);
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },

@@ -1,0 +1,95 @@
+//! Looks into a member for an audit: at what it has in memory, and at what it has left unfinished.
+
+use std::sync::Arc;
+
+use lockstep_core::member::apply::Input;
+use lockstep_core::member::driver::ToApply;
+use lockstep_core::member::snapshot;
+use lockstep_core::mvcc::read::{Error, Read, Revision};
+use lockstep_core::mvcc::{Bucket, View};
+use lockstep_core::ports::dice::SeededDice;
+
+use super::SimMember;
+use crate::disk::MemDisk;
+
+/// No compaction or defragmentation of a simulated store takes so many steps.
+const MOST_STEPS: usize = 200_000;
+
+impl SimMember {
+    /// A member like this one on another disk. It is down, and shares nothing with this one.
+    pub(crate) fn twin(&self, disk: MemDisk) -> SimMember {
+        let mut setup = self.setup.clone();
+        setup.raft.dice = Arc::new(SeededDice::new(1));
+        SimMember { disk, ..SimMember::new(self.id, setup) }
+    }
+
+    /// Lets apply and the store finish their work, and commits it. The events are lost.
+    pub(crate) fn finish_store(&mut self) {
+        for _ in 0..2 {
+            for _ in 0..MOST_STEPS {
+                let queues = self.queues();
+                if queues.apply + queues.batches + queues.jobs == 0 && !queues.defragments && !queues.compaction {
+                    break;
+                }
+                self.compaction_due();
+                self.apply(usize::MAX);
+                self.store_commit();
+            }
+            self.commit_due();
+        }
+    }
+
+    /// The store of a received snapshot, between its installation and its first entry.
+    pub(crate) fn received_view(&self) -> Option<Arc<View>> {
+        match self.process.as_ref()?.to_apply.messages.back()? {
+            ToApply::Installed(store) => Some(store.view()),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn may_have_left_rows(&self) -> bool {
+        self.may_have_left_rows
+    }
+
+    /// What an idle member should have finished or given back.
+    pub(crate) fn leftover(&self) -> Option<&'static str> {
+        let process = self.process.as_ref()?;
+        let is_temporary = |path: &String| snapshot::is_unfinished(path) || path.ends_with(".defrag");
+        let keeps_view = (0..=process.view.applied_index()).any(|index| process.snapshots.view(index).is_some());
+        let leftovers = [
+            (process.apply.compacts(), "a compaction that does not end"),
+            (process.open_defragmentations > 0, "a defragmentation without an answer"),
+            (keeps_view, "a snapshot for its followers"),
+            (process.snapshots.wanted() != Some(Revision::default()), "a part of a snapshot, or its turn"),
+            (self.disk.files().iter().any(is_temporary), "a temporary copy of a store"),
+        ];
+        leftovers.into_iter().find(|(is_left, _)| *is_left).map(|(_, what)| what)
+    }
+
+    /// Describes each part of the state that a start derives from the store.
+    pub(crate) fn derived_state(&mut self) -> Result<Vec<String>, Error> {
+        let Some(process) = &mut self.process else { return Ok(vec!["no process".to_owned()]) };
+        let (view, auth, members) = (&process.view, &process.auth, process.apply.applier().membership());
+        let tenants = process.turns.tenants.all().map(|tenant| (&tenant.settings, tenant.used()));
+        let mut parts = vec![
+            format!("entry {} of term {}", view.applied_index(), view.term()),
+            format!("revisions {} to {}", view.compact_rev(), view.rev()),
+            format!("hash {:08x}", view.hash()?),
+            format!("{} keys, {} of them live", view.key_count(), view.live_key_count()),
+            format!("{} bytes in use, {} packed", view.size_in_use_bytes(), view.packed_size_bytes()),
+            format!("members {:?}", Vec::from_iter(members.members())),
+            format!("removed members {:?}", Vec::from_iter(members.removed())),
+            format!("alarms {:?}", process.alarms),
+            format!("tenants {:?}", Vec::from_iter(tenants)),
+            format!("{auth:?}"),
+        ];
+        parts.extend(auth.users().map(|name| format!("user {name}: {:?}", auth.user(name))));
+        parts.extend(auth.roles().map(|name| format!("role {name}: {:?}", auth.role(name))));
+        for (key, _) in view.bucket_scan(Bucket::Lease)? {
+            let lease = i64::from_be_bytes(key.try_into().expect("the key of a lease is its id"));
+            let keys = process.apply.applier_mut().step([Input::LeaseKeys { id: 0, lease }]);
+            parts.push(format!("lease {lease}: {keys:?}"));
+        }
+        Ok(parts)
+    }
+}

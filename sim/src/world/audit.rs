@@ -1,0 +1,103 @@
+//! Audits find what a member gets wrong long before a client or a crash would show it.
+//!
+//! * **Power cuts.** A member starts from copies of its disk that were taken inside of syncs. It can read all its data,
+//!   and finishes its compaction.
+//! * **Received stores** have no row that their sender had compacted.
+//! * **At the end,** a member has left nothing unfinished, and has in memory what a start derives from its disk.
+
+use lockstep_core::marks;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{Error, Read, Revision};
+
+use super::site::{Failure, Site};
+use crate::disk::MemDisk;
+use crate::knobs::LEAST_PHASE_MS;
+use crate::member::SimMember;
+
+/// The place and the story of a failure.
+type Audit = Result<(), (&'static str, String)>;
+
+/// Judges the copy that this member's disk has made in the last event, if there is one.
+pub(super) fn power_cut(site: &Site, id: u64) -> Result<(), Failure> {
+    let Some(machine) = site.machines.get(&id) else { return Ok(()) };
+    let image = machine.member.disk().take_image();
+    let Some((path, disk)) = image.filter(|_| is_due(site, id)) else { return Ok(()) };
+    let audit = without_marks(|| {
+        let mut twin = start(&machine.member, disk)?;
+        twin.finish_store();
+        let view = twin.view().ok_or(("a copy of a disk does not start", "it stops at once".to_owned()))?;
+        view.hash().map_err(unreadable)?;
+        if machine.member.may_have_left_rows() { Ok(()) } else { is_compacted(&view) }
+    });
+    judge(id, &format!("after a power cut in a sync of {path}"), audit)
+}
+
+pub(super) fn received_store(site: &Site, id: u64) -> Result<(), Failure> {
+    let view = site.machines[&id].member.received_view().filter(|_| is_due(site, id));
+    judge(id, "with a received store", view.map_or(Ok(()), |view| is_compacted(&view)))
+}
+
+/// Must come after all other checks, because it moves the members on unobserved.
+pub(super) fn at_the_end(site: &mut Site) -> Result<(), Failure> {
+    for id in site.members() {
+        if is_due(site, id) && site.knobs.rest_ms >= LEAST_PHASE_MS {
+            judge(id, "at the end", without_marks(|| is_at_rest(&mut site.machine(id).member)))?;
+        }
+    }
+    Ok(())
+}
+
+fn is_due(site: &Site, id: u64) -> bool {
+    let is_sound = !site.machines[&id].may_fail() && site.takes_part(id) && site.cluster.belongs(id);
+    is_sound && site.knobs.audit_seed > 0 && site.knobs.named_checkers_only == 0
+}
+
+fn is_at_rest(member: &mut SimMember) -> Audit {
+    member.finish_store();
+    if let Some(what) = member.leftover() {
+        return Err(("an idle member has leftovers", format!("it still has {what}")));
+    }
+    if member.may_have_left_rows() {
+        return Ok(());
+    }
+    member.view().map_or(Ok(()), |view| is_compacted(&view))?;
+    let stored = start(member, member.disk().fork())?.derived_state().map_err(unreadable)?;
+    let running = member.derived_state().map_err(unreadable)?;
+    let Some((one, other)) = running.iter().zip(&stored).find(|(one, other)| one != other) else { return Ok(()) };
+    Err(("a restart changes a member", format!("it has {one}, but after a restart {other}")))
+}
+
+fn start(member: &SimMember, disk: MemDisk) -> Result<SimMember, (&'static str, String)> {
+    let mut twin = member.twin(disk);
+    twin.boot().map_err(|reason| ("a copy of a disk does not start", reason))?;
+    Ok(twin)
+}
+
+fn is_compacted(view: &View) -> Audit {
+    let (survivors, mut needed) = (view.survivors_of_compaction().map_err(unreadable)?, 0);
+    let counted = view.for_each_row(&survivors, |_, _| {
+        needed += 1;
+        Ok(())
+    });
+    let stored = counted.and_then(|()| view.rows(Revision::default(), usize::MAX)).map_err(unreadable)?.len();
+    let story = || format!("it has {stored} rows, but the compaction at {} leaves {needed}", view.compact_rev());
+    if stored == needed { Ok(()) } else { Err(("compacted rows stay", story())) }
+}
+
+fn unreadable(error: Error) -> (&'static str, String) {
+    ("a store is unreadable", error.to_string())
+}
+
+/// What an audit reaches sets off no trap, and does not count as coverage.
+fn without_marks(audit: impl FnOnce() -> Audit) -> Audit {
+    let (before, result) = (marks::take(), audit());
+    marks::take();
+    for (name, hits) in before {
+        (0..hits).for_each(|_| marks::hit(name));
+    }
+    result
+}
+
+fn judge(id: u64, when: &str, audit: Audit) -> Result<(), Failure> {
+    audit.map_err(|(place, story)| Failure { checker: "process", place, story: format!("member {id} {when}: {story}") })
+}
