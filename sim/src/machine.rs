@@ -49,6 +49,8 @@ pub struct Machine {
     pub(crate) starting: bool,
     /// The member is installing a received snapshot, for a random time (`Point::Install`).
     pub(crate) installing: bool,
+    /// A defragmentation takes its next step after this time. Commits do not wait for it.
+    pub(crate) next_copy_us: u64,
     /// A power cut that is planned for a future disk operation: which unsynced data it loses, and how many
     /// microseconds the machine is down afterwards.
     pub(crate) fuse: Option<(Loss, u64)>,
@@ -77,6 +79,7 @@ impl Machine {
     pub(crate) fn new(id: u64, knobs: &Knobs, dice: &ElectionDice) -> Machine {
         let (usual_watch, usual_lease) = (watch::Options::default(), lease::Settings::new(knobs.election_ms));
         let size = |bit: u64, usual, small| if knobs.sizes_seed >> bit & 1 == 0 { usual } else { small };
+        let quota_bytes = knobs.quota_bytes * if [0, id].contains(&knobs.tight_member) { 1 } else { 4 };
         let setup = Setup {
             joins: id > knobs.members,
             forces_new_cluster: false,
@@ -100,7 +103,7 @@ impl Machine {
             store_cache_bytes: knobs.store_cache_bytes as usize,
             copy_step_bytes: 4 << 10,
             // No compaction removes the last 1,000 changes of the v2 API.
-            quota_bytes: (knobs.quota_bytes > 0).then_some(knobs.quota_bytes * if knobs.v2 > 0 { 2 } else { 1 }),
+            quota_bytes: (quota_bytes > 0).then_some(quota_bytes * if knobs.v2 > 0 { 2 } else { 1 }),
             watch: watch::Options {
                 progress_interval_ms: knobs.watch_progress_ms,
                 fragment_bytes: knobs.watch_fragment_bytes as usize,
@@ -135,6 +138,7 @@ impl Machine {
             boot: 0,
             starting: id <= knobs.members,
             installing: false,
+            next_copy_us: 0,
             fuse: None,
             due: Default::default(),
             works: Default::default(),

@@ -19,7 +19,7 @@ use super::{Checker, Objection, Seen, object};
 use crate::facts::{Fact, KeeperFact};
 
 /// A keeper waits at most so long for a read-index round, before it asks for another one.
-const ROUND_MS: u64 = 2_000;
+const ROUND_MS: u64 = 1_000;
 
 #[derive(Default)]
 pub(super) struct LeaseTimes {

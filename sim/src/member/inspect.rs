@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use lockstep_core::member::apply::Input;
+use bytes::Bytes;
+use lockstep_core::member::apply::{Change, Effect, Input, Reply, Response};
 use lockstep_core::member::driver::ToApply;
 use lockstep_core::member::snapshot;
 use lockstep_core::mvcc::read::{Error, Read, Revision};
 use lockstep_core::mvcc::{Bucket, View};
 use lockstep_core::ports::dice::SeededDice;
 
-use super::SimMember;
+use super::{Process, SimMember};
 use crate::disk::MemDisk;
 
 /// No compaction or defragmentation of a simulated store takes so many steps.
@@ -54,7 +55,9 @@ impl SimMember {
     /// What an idle member should have finished or given back.
     pub(crate) fn leftover(&self) -> Option<&'static str> {
         let process = self.process.as_ref()?;
-        let is_temporary = |path: &String| snapshot::is_unfinished(path) || path.ends_with(".defrag");
+        // The empty file that records a failed fsync stays until the next start.
+        let is_temporary =
+            |path: &String| snapshot::is_unfinished(path) && !path.ends_with(".suspect") || path.ends_with(".defrag");
         let keeps_view = (0..=process.view.applied_index()).any(|index| process.snapshots.view(index).is_some());
         let leftovers = [
             (process.apply.compacts(), "a compaction that does not end"),
@@ -87,9 +90,45 @@ impl SimMember {
         parts.extend(auth.roles().map(|name| format!("role {name}: {:?}", auth.role(name))));
         for (key, _) in view.bucket_scan(Bucket::Lease)? {
             let lease = i64::from_be_bytes(key.try_into().expect("the key of a lease is its id"));
-            let keys = process.apply.applier_mut().step([Input::LeaseKeys { id: 0, lease }]);
-            parts.push(format!("lease {lease}: {keys:?}"));
+            parts.push(format!("lease {lease}: {:?}", process.keys_of(lease)));
         }
         Ok(parts)
+    }
+}
+
+impl Process {
+    pub(super) fn note_attached(&mut self, changes: &[Change]) {
+        for kv in changes.iter().flat_map(|change| &change.events) {
+            match kv.lease {
+                0 => self.attached.remove(&kv.key),
+                lease => self.attached.insert(kv.key.clone(), (kv.mod_revision, lease)),
+            };
+        }
+    }
+
+    /// Compares the table of leases with the newest puts. Most keys are overwritten before a revocation would show a
+    /// difference.
+    pub(super) fn check_attached(&mut self) {
+        while self.is_swept()
+            && let Some((key, (revision, lease))) = self.attached.pop_first()
+        {
+            let located = self.view.locate(&key, b"", 0, 1);
+            let is_newest = located.is_ok_and(|(rows, _)| rows.iter().any(|row| row.main == revision));
+            assert!(!is_newest || self.keys_of(lease).contains(&key), "lease {lease} lacks its key {key:?}");
+        }
+    }
+
+    /// A restart would hide a request that was forgotten.
+    pub(super) fn check_defragmentations(&self) {
+        let may_wait = !self.to_apply.messages.is_empty() || !self.to_backend.is_empty() || self.log_durable.is_some();
+        let goes_on = may_wait || self.backend.backend().is_defragmenting();
+        assert!(goes_on || self.open_defragmentations == 0, "a requested defragmentation runs, or waits for a stage");
+    }
+
+    fn keys_of(&mut self, lease: i64) -> Vec<Bytes> {
+        match self.apply.applier_mut().step([Input::LeaseKeys { id: 0, lease }]).pop() {
+            Some(Effect::Reply(Reply { result: Ok(Response::LeaseKeys(keys)), .. })) => keys,
+            _ => Vec::new(),
+        }
     }
 }

@@ -5,9 +5,10 @@
 //! [`SimMember::crash`] drops unsynced data, and [`SimMember::boot`] starts again from the disk with the same steps
 //! as a real member. The caller decides about order, delays and faults.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use lockstep_core::member::apply::{self, Response};
 use lockstep_core::member::auth::{Auth, Identity};
 use lockstep_core::member::boot;
@@ -260,6 +261,8 @@ struct Process {
     v2_expiry: Expiry,
     compaction_hashes: CompactionHashes,
     open_defragmentations: u64,
+    /// The revision and the lease of each key that was put with one, until [`Process::check_attached`].
+    attached: BTreeMap<Bytes, (i64, i64)>,
     facts: Vec<Fact<'static>>,
     sequence: u64,
 }
@@ -419,6 +422,7 @@ impl SimMember {
             v2_expiry: Expiry::default(),
             compaction_hashes: CompactionHashes::default(),
             open_defragmentations: 0,
+            attached: BTreeMap::new(),
             facts: Vec::new(),
             sequence: 0,
         });

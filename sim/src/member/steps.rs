@@ -54,6 +54,10 @@ impl SimMember {
     /// The apply stage processes the first `count` messages that wait for it.
     pub fn apply(&mut self, count: usize) -> Vec<Event> {
         self.run(|process, out| process.apply.step(process.to_apply.take(count), &mut (), out));
+        if let Some(process) = &mut self.process {
+            process.check_attached();
+            process.check_defragmentations();
+        }
         self.take_events()
     }
 

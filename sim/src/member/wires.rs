@@ -98,6 +98,7 @@ impl Process {
                 self.view = view.clone();
                 self.note_durable_rev();
                 self.watching.publish(&view, &changes);
+                self.note_attached(&changes);
                 let ready = self.reads.published(view.applied_index());
                 events.push(Event::Published(view));
                 self.serve_reads(ready, events);

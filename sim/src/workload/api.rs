@@ -29,6 +29,8 @@ const PERMISSIONS: [&str; 4] = ["~k/v", "~k/u to \\0", "~k/t/2 to ~k/w", "~k/ to
 /// The users with passwords.
 const USERS: [&str; 2] = ["ann", "bob"];
 const FIRST_LEASE: i64 = 600_000;
+/// Keys that share a lease. Most users may write only one of them.
+const TIED_KEYS: [&str; 2] = ["tied", "~j"];
 /// No member has this id, so the alarms of clients and of members stay apart.
 const ALARMED: u64 = 77;
 /// An alarm stops the writes of all workloads.
@@ -95,6 +97,10 @@ impl Api {
             2..5 if self.leases > 0 => LeaseOp::Keys { lease },
             _ => {
                 self.leases += 1;
+                if self.has_users && self.chores.is_empty() && random.permille(300) {
+                    let lease = FIRST_LEASE + self.leases;
+                    TIED_KEYS.into_iter().for_each(|key| self.plan(&[&format!("put {key} {lease} lease {lease}")]));
+                }
                 LeaseOp::Grant { lease: FIRST_LEASE + self.leases, ttl_s: *random.pick(&[2, 5, 20]) }
             }
         }
@@ -133,7 +139,7 @@ impl Api {
 
     fn change_users(&mut self, random: &mut Random) -> String {
         let (user, keys, role) = (random.pick(&USERS), random.pick(&PERMISSIONS), random.pick(&["keys", "more"]));
-        match random.below(40) {
+        match random.below(46) {
             0..15 => {
                 self.logins += 1;
                 format!("login {} {}", if random.permille(50) { "root" } else { user }, self.logins)
@@ -153,6 +159,8 @@ impl Api {
             30..34 => format!("give {user} {role}"),
             34 => format!("add-user {user}"),
             35 => "passwd u0".to_owned(),
+            // Nobody needs these two, so they can stay deleted over restarts and snapshots.
+            40.. => format!("{}-{} spare", random.pick(&["add", "delete"]), random.pick(&["user", "role"])),
             _ => format!("give u{} {role}", random.below(3)),
         }
     }
@@ -207,6 +215,9 @@ impl Work for Api {
             32 => return call(&format!("{} {} to ~k/a as root", random.pick(&["get", "delete"]), random.pick(&KEYS))),
             // A long list of permissions is sorted in other ways than a short one.
             33..41 if self.has_users => (format!("allow many read p{}", random.below(1_000)), true),
+            41..46 if self.has_users => {
+                return call(&format!("put {} {} lease {}", TIED_KEYS[0], fresh(), self.some_lease(random)));
+            }
             _ => (Draw { api: self, random, fresh }.request(), false),
         };
         let proof = self.proof(random, needs_root);

@@ -39,8 +39,10 @@ struct Watching {
     compacted: Option<i64>,
     /// The remaining steps of the purge, which the clients take in turn.
     purging: u64,
-    /// For each client, a new watcher for which it requests progress next, perhaps while that still catches up.
+    /// For each client, the watcher for which it requests progress next: a new one, or the neighbour of a canceled one.
     curious: BTreeMap<u64, u64>,
+    /// For each client, a new watcher that it cancels next, perhaps before that is synced.
+    regretted: BTreeMap<u64, u64>,
 }
 
 impl Watching {
@@ -56,6 +58,7 @@ impl Watching {
             compacted: None,
             purging: 0,
             curious: BTreeMap::new(),
+            regretted: BTreeMap::new(),
         }
     }
 
@@ -74,7 +77,8 @@ impl Watching {
             0..9 => 0,
             9..13 => newest + 1,
             13..16 => (newest - random.below(40) as i64).max(1),
-            16..18 => newest + 1 + random.below(40) as i64,
+            16 => newest + 1 + random.below(40) as i64,
+            17 => newest + 1 + random.below(400) as i64,
             _ => random.between(1, newest as u64) as i64,
         };
         let spec = WatchSpec {
@@ -89,7 +93,7 @@ impl Watching {
         };
         let slow_us = *random.pick(&[0, 0, 0, 20_000, 100_000, 400_000]);
         let beside = self.mine.get(&client).and_then(|mine| mine.first()).copied();
-        let beside = beside.filter(|_| random.permille(400));
+        let beside = beside.filter(|_| random.permille(600));
         self.mine.entry(client).or_default().insert(self.made);
         WatchOp::Create { watcher: self.made, spec, beside, slow_us }
     }
@@ -105,6 +109,12 @@ impl Watching {
         }
     }
 
+    fn cancel(&mut self, client: u64, watcher: u64) -> Operation {
+        let other = self.mine.entry(client).or_default().iter().find(|other| **other != watcher);
+        self.curious.extend(other.map(|other| (client, *other)));
+        Operation::Watch(WatchOp::Cancel { watcher })
+    }
+
     fn forget(&mut self, client: u64, watcher: u64) {
         for known in [&mut self.mine, &mut self.broken] {
             known.entry(client).or_default().remove(&watcher);
@@ -116,6 +126,9 @@ impl Work for Watching {
     fn next(&mut self, client: u64, random: &mut Random, fresh: &mut dyn FnMut() -> String) -> Operation {
         if self.purging > 0 {
             return self.purge(fresh);
+        }
+        if let Some(watcher) = self.regretted.remove(&client) {
+            return self.cancel(client, watcher);
         }
         if let Some(watcher) = self.curious.remove(&client) {
             return Operation::Watch(WatchOp::Progress { watcher });
@@ -136,13 +149,16 @@ impl Work for Watching {
                 (spec.no_put, *slow_us, self.purging) = (random.permille(700), 800_000, random.between(5, 14));
             }
             self.curious.extend(random.permille(400).then_some((client, self.made)));
+            if !mine.is_empty() && self.purging == 0 && random.permille(400) {
+                self.regretted.insert(client, self.made);
+            }
             return Operation::Watch(create);
         }
         if !mine.is_empty() && random.permille(350) {
             let watcher = *random.pick(&mine);
             return Operation::Watch(match random.below(10) {
                 0..3 => WatchOp::Resume { watcher },
-                3..5 => WatchOp::Cancel { watcher },
+                3..5 => return self.cancel(client, watcher),
                 _ => WatchOp::Progress { watcher },
             });
         }

@@ -192,6 +192,7 @@ impl LockCalls {
         let Request::Range(asked) = &call.request else { unreachable!("only a range reads") };
         let by = clients.identify(site, call.client, member);
         let allowed = site.machines[&member].member.auth().may_read(by, &asked.key, &asked.range_end);
+        let allowed = if site.is_flaky(request) { Err(EtcdError::LeaderChanged) } else { allowed };
         let allowed = allowed.map_err(|error| error.message().to_owned());
         let step = match allowed.and_then(|()| range::range(view, asked).map_err(|error| error.to_string())) {
             Ok(found) => Step::Response { request, input: Box::new(Input::Range(found)) },

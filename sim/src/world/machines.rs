@@ -220,6 +220,9 @@ impl World {
                     self.site.say(&format!("{id:x} commits its store, and will not end"));
                     process::crash_after(&mut self.site, id, crash.after_operations, crash.loss, crash.down_us);
                 }
+                if self.site.machine(id).member.queues().batches == 0 {
+                    self.site.machine(id).next_copy_us = now_us + self.site.background_pause_us();
+                }
                 let was_copying = self.site.machine(id).member.queues().defragments;
                 let events = step_backend(&mut self.site, id)?;
                 let machine = self.site.machine(id);

@@ -188,6 +188,15 @@ impl Site {
         self.now_us > self.end_us - self.knobs.rest_ms * 1_000 / (2 * REST_PARTS)
     }
 
+    pub(super) fn background_pause_us(&self) -> u64 {
+        if self.phase == Phase::Safety { self.knobs.background_pause_us } else { 0 }
+    }
+
+    /// Whether the request with this number, or the transfer that ends at this time, fails without a fault.
+    pub(super) fn is_flaky(&self, number: u64) -> bool {
+        self.phase == Phase::Safety && number.checked_rem(self.knobs.flaky_every) == Some(0)
+    }
+
     /// Whether a request of the member `by` to `peer` gets a response now.
     pub(super) fn can_ask(&self, by: u64, peer: u64) -> bool {
         let is_awake = self.is_running(peer) && self.machines[&peer].paused_until_us <= self.now_us;
@@ -245,12 +254,13 @@ impl Site {
         }
         let queues = machine.member.queues();
         let boot = machine.boot;
+        let copies = queues.defragments && machine.next_copy_us <= self.now_us;
         let keepers_rest = self.keepers_rest();
         for (stage, has_work) in [
             (Stage::Consensus, queues.inputs > 0),
             (Stage::Log, queues.log > 0),
             (Stage::Apply, queues.apply > 0),
-            (Stage::Backend, queues.batches > 0 || queues.defragments),
+            (Stage::Backend, queues.batches > 0 || copies),
             (Stage::Compaction, queues.compaction || queues.jobs > 0),
             (Stage::Watch, queues.watch),
             (Stage::Lease, queues.lease && !keepers_rest),
@@ -267,7 +277,7 @@ impl Site {
             let constant_us = self.knobs.stage_us
                 + match stage {
                     Stage::Backend => 2 * (self.knobs.fsync_us + self.machines[&id].extra_fsync_us),
-                    Stage::Compaction => COMPACT_PAUSE_US,
+                    Stage::Compaction => COMPACT_PAUSE_US + self.background_pause_us(),
                     _ => 0,
                 };
             self.after(constant_us + late_us, id, boot, What::Stage(stage));

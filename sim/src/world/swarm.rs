@@ -189,6 +189,10 @@ impl Knobs {
             drawn.watch_stream_bytes = 256;
         }
         drawn.audit_seed = r.between(1, 1_000_000);
+        drawn.background_pause_us = *r.pick(&[0, 20_000, 80_000]);
+        drawn.flaky_every = *r.pick(&[0, 0, 3, 7]);
+        drawn.tight_member = if r.permille(400) { r.between(1, members) } else { 0 };
+        drawn.quota_auto_heal |= u64::from(drawn.quota_bytes > 0 && r.permille(300));
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },

@@ -105,7 +105,7 @@ pub(super) fn end_transfer(site: &mut Site, mut message: Box<Message>) -> Option
     let (from, to) = (message.from(), message.to());
     site.machine(to).member.end_transfer();
     let is_read = site.machine(from).member.add_snapshot(&mut message);
-    if is_read && site.network.is_open(from, to) {
+    if is_read && site.network.is_open(from, to) && !site.is_flaky(site.now_us) {
         return Some(message);
     }
     site.say(&format!("{from:x}->{to:x} snapshot breaks off"));
