@@ -304,6 +304,12 @@ impl Leases {
         if status.commit > self.leadership.commit {
             let gap_ms = clock.saturating_since(self.leadership.commit_at);
             self.leadership.steady_ms += if gap_ms <= STEADY_MS { gap_ms } else { 0 };
+            // The time of leases stands still until the leader commits again after the faults.
+            if let Some(begun) = self.core.as_mut().and_then(|(_, begun)| begun.get_mut(&status.id))
+                && self.leadership.commit_at < *begun
+            {
+                *begun = clock;
+            }
             (self.leadership.commit, self.leadership.commit_at) = (status.commit, clock);
             return self.late(now_us, clock);
         }
