@@ -69,6 +69,8 @@ struct Member {
     since_us: u64,
     status: Status,
     term_since_us: u64,
+    /// A candidate waits for votes twice as long as the sync of its own vote has taken.
+    awaits_votes_until_us: u64,
     /// For each `Persist` that is not synced yet, its number, and the log's last index after it.
     unsynced: VecDeque<(u64, u64)>,
     told_last: u64,
@@ -120,6 +122,9 @@ impl Progress {
                 if status.term != this.status.term {
                     this.term_since_us = now_us;
                 }
+                if status.role != Role::Candidate {
+                    this.awaits_votes_until_us = this.awaits_votes_until_us.min(now_us);
+                }
                 this.status = **status;
             }
             Seen::Persist { member, persist } => {
@@ -130,6 +135,10 @@ impl Progress {
             }
             Seen::Synced { member, number } => {
                 let this = self.of.of(*member);
+                let is_old = self.core.as_ref().is_none_or(|core| this.term_since_us < core.since_us);
+                if this.status.role == Role::Candidate && is_old {
+                    this.awaits_votes_until_us = now_us + 2 * (now_us - this.term_since_us);
+                }
                 while let Some((_, last)) = this.unsynced.pop_front_if(|persist| persist.0 <= *number) {
                     this.durable_last = last;
                 }
@@ -178,6 +187,11 @@ impl Progress {
         // Without pre-vote, members with short logs can spoil any number of elections.
         let is_late = |id: &u64| self.of.of(*id).term_since_us > core.since_us + self.bound_us / 3;
         if self.bound_us == 0 || (!self.has_pre_vote && core.members.iter().any(is_late)) {
+            return Ok(());
+        }
+        // A known limit (docs/internals/fault-model.md): the wait after a slow sync of the safety phase goes on.
+        let has_waited = |id: &u64| self.of.of(*id).awaits_votes_until_us > core.since_us + self.bound_us / 2;
+        if core.members.iter().any(has_waited) {
             return Ok(());
         }
         let is_stalled = |(_, reads): &(&u64, &Reads)| reads.answered == 0 && reads.given_up >= READS_GIVEN_UP;
