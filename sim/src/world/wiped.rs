@@ -134,6 +134,9 @@ pub(super) fn admit_wipe(site: &Site, fault: &dyn Fault) -> Result<(), String> {
     let Some(id) = fault.loses().filter(|_| fault.kind() == wipe::KIND.name) else { return Ok(()) };
     let published = site.wiped.published.get(&id).copied().unwrap_or(u64::MAX);
     let is_asked = |peer: &u64| *peer != id && site.takes_part(*peer) && site.is_in_flags(*peer, id);
+    if !site.ids().iter().any(is_asked) {
+        return Err(format!("the flags of member {id} name no peer that could stop it"));
+    }
     match site.ids().into_iter().filter(is_asked).find(|peer| site.machines[peer].stored < published) {
         Some(peer) => Err(format!("the store of member {peer} does not record that member {id} has started")),
         None => Ok(()),
