@@ -190,14 +190,14 @@ knobs! {
     hangup_most_us,
     /// Draws the syncs at which a copy of a disk is audited; 0: there are no audits, not even at the end.
     audit_seed,
-/// In the safety phase, compactions and defragmentations pause so much longer between two steps.
-background_pause_us,
-/// In the safety phase, one in so many slow transfers breaks off, and one in so many reads of a `Lock` or
-/// `Campaign` fails; 0: none.
-flaky_every,
-/// If this is not 0, all members but this one have four times the quota.
-tight_member,
-/// The seed of what a replay draws because no line says it: election timeouts, and the messages that `loss`,
+    /// In the safety phase, compactions and defragmentations pause so much longer between two steps.
+    background_pause_us,
+    /// In the safety phase, one in so many slow transfers breaks off, and one in so many reads of a `Lock` or
+    /// `Campaign` fails; 0: none.
+    flaky_every,
+    /// If this is not 0, all members but this one have four times the quota.
+    tight_member,
+    /// The seed of what a replay draws because no line says it: election timeouts, and the messages that `loss`,
     /// `duplicate` and `reorder` affect.
     replay_seed,
     /// If this is not 0, a replay ignores its exceptions and `replay_seed`, and draws all choices from this seed.
