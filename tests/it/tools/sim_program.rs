@@ -252,11 +252,12 @@ fn a_scenario_is_visualized() {
 #[test]
 fn a_failure_is_saved_and_shrunk() {
     if !lockstep::mutation::COMPILED_IN {
-        for words in ["mutants", "coverage --seeds 1..2"] {
-            let done = program(words);
-            assert_eq!(done.code, 2, "{done:?}");
-            assert!(done.err.contains("`make sim-build` makes one that"), "{done:?}");
-        }
+        let done = program("mutants");
+        assert_eq!(done.code, 2, "{done:?}");
+        assert!(done.err.contains("`make sim-build` makes one that"), "{done:?}");
+        // Marks count in every build. Two seeds are too few for the required ones.
+        let done = program("coverage --seeds 1..2");
+        assert!(done.code == 1 && done.out.contains("hits   seeds  mark\n"), "{done:?}");
         return skip("this build has no deliberate bugs");
     }
     let folder = folder();
