@@ -115,7 +115,7 @@ impl Checker for Space {
             // The checker `model` judges this decision.
             Seen::Turn { turn: Turn::Weighed(write), .. } if !write.fits => {
                 self.refused.extend(write.request.put.iter().map(|put| put.value.to_vec()));
-                self.refused.extend(write.request.txn.iter().flat_map(|txn| values(txn)));
+                self.refused.extend(write.request.txn.iter().flat_map(values));
             }
             Seen::Answered { number, operation, outcome, .. } => return self.answered(*number, operation, outcome),
             _ => {}
