@@ -57,7 +57,8 @@ fn a_random_fault_survives_printing_and_parsing() {
                 let is_known = |id: &u64| (1..=knobs.machines()).contains(id);
                 assert!(drawn.members().iter().all(is_known), "{line} in {members} members");
                 let lasts_us = drawn.lasts_us().unwrap_or(0);
-                if fault::STALLS.contains(&kind.name) {
+                // A fault of the bucket's next request waits for that request, and hits no other.
+                if fault::STALLS.contains(&kind.name) || (kind.name == "bucket" && line.contains(" next ")) {
                     assert!(lasts_us <= 20_000_000 || !line.contains(" for "), "{line} lasts too long");
                 } else {
                     assert!(lasts_us <= knobs.fault_most_ms * 1_000, "{line} lasts too long");
