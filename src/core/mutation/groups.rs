@@ -49,7 +49,7 @@ pub(crate) const CORRUPTED: &[&str] =
     &["applied-hash", "hash-kv", "durability", "linearizability", "stale-reads", "invariant-sum", "revisions"];
 
 /// Checkers that can find a bug by which a linearizable read misses an acknowledged write.
-pub(crate) const STALE: &[&str] = &["linearizability", "stale-reads"];
+pub(crate) const STALE: &[&str] = &["linearizability", "stale-reads", "read-index"];
 
 /// Checkers that can find the loss of data that was acknowledged to a client, or by a member to its leader. The loss
 /// shows in what clients read, or when the member restarts.
@@ -96,12 +96,15 @@ pub(crate) const RESTARTS: &[&str] = &joined::<{ POWER.len() + 12 }>(
 );
 
 /// Faults by which a member is down, slow or cut off for so long that another member may be elected.
-pub(crate) const ABSENCES: &[&str] = &joined::<{ RESTARTS.len() + 17 }>(
+pub(crate) const ABSENCES: &[&str] = &joined::<{ RESTARTS.len() + 20 }>(
     RESTARTS,
     &[
         "pause",
         "slow-start",
         "slow-disk",
+        "slow-disks",
+        "stall",
+        "drop-large",
         "clock-offset",
         "clock-drift",
         "clock-jump",

@@ -28,12 +28,23 @@ rows! {
 
     /// A compaction also removes a tombstone at the compaction revision, and a starting member derives its revision
     /// only from the remaining rows. If that tombstone was the newest row, the revision is then lower than before.
+    /// No fault is needed to see that the tombstone is gone.
     RevisionOfRowsAlone "revision-of-rows-alone" {
         about: "a compaction removes the newest tombstone, and boot derives the revision from the remaining rows",
         source: "etcd prevents it by raising its revision to that of the last compaction",
         checkers: DIVERGED,
-        trigger: RESTARTS,
+        trigger: &[],
         knobs: [("quota_bytes", 20_000), ("store_commit_ms", 100), ("fault_every_ms", 500)],
+    }
+
+    /// A starting member does not resume the compaction that it had begun. The rows stay, and no client sees them. No
+    /// fault is needed: audits start members from copies of their disks.
+    CompactionNotResumed "compaction-not-resumed" {
+        about: "an interrupted compaction is not resumed at boot",
+        source: "etcd prevents it by storing the scheduled revision beside the finished one",
+        checkers: &["process"],
+        trigger: &[],
+        knobs: [("named_checkers_only", 0), ("fault_every_ms", 0), ("store_commit_ms", 100)],
     }
 
     /// A member applies writes although a `NOSPACE` alarm is raised. No fault is needed: a small quota is enough.
@@ -60,7 +71,7 @@ rows! {
         source: "an off-by-one in the consistent index",
         checkers: DIVERGED,
         trigger: BOOTS,
-        knobs: [],
+        knobs: [("log_catch_up_entries", 5_000)],
     }
 
     /// A starting member takes the commit index only from its log. There it may be outdated, because a new commit index
@@ -175,14 +186,14 @@ rows! {
     }
 
     /// A transfer that breaks off does not end the turn of its snapshot. The member refuses all later snapshots, and
-    /// never catches up.
+    /// never catches up. No fault is needed: a short log leads to snapshots, and `flaky_every` breaks some off.
     SnapshotTurnKept "snapshot-turn-kept" {
         about: "one interrupted snapshot blocks all later ones",
         source: "Lockstep 0.2.0",
         checkers: &["progress"],
-        trigger: ABSENCES,
+        trigger: &[],
         knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_commit_ms", 100),
-            ("fault_every_ms", 500)],
+            ("fault_every_ms", 500), ("flaky_every", 3)],
         faults: ["isolate", "loss", "one-way"],
     }
 

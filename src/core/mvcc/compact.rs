@@ -72,7 +72,8 @@ impl Running {
 
 impl Compaction {
     pub(super) fn resume(finished: i64, scheduled: i64) -> Compaction {
-        let pass = (scheduled > finished).then_some(Pass { revision: scheduled, former: None });
+        let is_unfinished = scheduled > finished && !mutation!(CompactionNotResumed);
+        let pass = is_unfinished.then_some(Pass { revision: scheduled, former: None });
         sometimes!(pass.is_some(), "compaction resumed after a restart");
         Compaction { running: pass.map(Running::new), ..Compaction::default() }
     }
