@@ -18,8 +18,8 @@ use lockstep_proto::raftpb::MessageType;
 
 use crate::ops::LockOp;
 
-/// The store turns its failed assertions into errors with these words. No fault excuses such an error.
-pub(crate) const BUG: &str = "bug in Lockstep";
+/// No fault excuses an error with these words.
+pub(crate) use lockstep_core::mvcc::BUG;
 
 /// Something that happens within one member. An [`Instant`] is a reading of that member's clock.
 pub enum Fact<'a> {

@@ -6,7 +6,7 @@
 //!   clock of the leader that proposed the revocation, or on the clocks of successive leaders together. This must
 //!   hold even if clocks drift or jump. Leases that their clients have revoked are not checked.
 //! * **Gone after expiry.** A leader must revoke a lease if its TTL, one election timeout and a few seconds have
-//!   passed since the last renewal and since the start of the leadership. This is checked only from the start of
+//!   passed since the last renewal and since the leader's first commit. This is checked only from the start of
 //!   the liveness phase, in which a majority of the members has no faults. At the end of the run, no key may be
 //!   attached to a revoked lease.
 //! * **Time counts across leader changes.** The time that has passed under former leaders is deducted from the TTL.

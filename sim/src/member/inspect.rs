@@ -48,6 +48,11 @@ impl SimMember {
         }
     }
 
+    /// A commit that has failed may be durable all the same, and does not report the damage that it has met.
+    pub(crate) fn note_failed_commit(&mut self) {
+        self.may_have_left_rows = true;
+    }
+
     pub(crate) fn may_have_left_rows(&self) -> bool {
         self.may_have_left_rows
     }
@@ -63,31 +68,37 @@ impl SimMember {
             (process.apply.compacts(), "a compaction that does not end"),
             (process.open_defragmentations > 0, "a defragmentation without an answer"),
             (keeps_view, "a snapshot for its followers"),
-            (process.snapshots.wanted() != Some(Revision::default()), "a part of a snapshot, or its turn"),
+            (process.snapshots.wanted() != Some(Revision::default()), "an unfinished snapshot transfer"),
             (self.disk.files().iter().any(is_temporary), "a temporary copy of a store"),
         ];
         leftovers.into_iter().find(|(is_left, _)| *is_left).map(|(_, what)| what)
     }
 
-    /// Describes each part of the state that a start derives from the store.
-    pub(crate) fn derived_state(&mut self) -> Result<Vec<String>, Error> {
+    /// Describes each part of the state that a start derives from the store. Without `with_rows`, only the parts
+    /// that compacted rows cannot change.
+    pub(crate) fn derived_state(&mut self, with_rows: bool) -> Result<Vec<String>, Error> {
         let Some(process) = &mut self.process else { return Ok(vec!["no process".to_owned()]) };
         let (view, auth, members) = (&process.view, &process.auth, process.apply.applier().membership());
         let tenants = process.turns.tenants.all().map(|tenant| (&tenant.settings, tenant.used()));
         let mut parts = vec![
             format!("entry {} of term {}", view.applied_index(), view.term()),
             format!("revisions {} to {}", view.compact_rev(), view.rev()),
-            format!("hash {:08x}", view.hash()?),
-            format!("{} keys, {} of them live", view.key_count(), view.live_key_count()),
-            format!("{} bytes in use, {} packed", view.size_in_use_bytes(), view.packed_size_bytes()),
             format!("members {:?}", Vec::from_iter(members.members())),
             format!("removed members {:?}", Vec::from_iter(members.removed())),
             format!("alarms {:?}", process.alarms),
-            format!("tenants {:?}", Vec::from_iter(tenants)),
             format!("{auth:?}"),
         ];
         parts.extend(auth.users().map(|name| format!("user {name}: {:?}", auth.user(name))));
         parts.extend(auth.roles().map(|name| format!("role {name}: {:?}", auth.role(name))));
+        if !with_rows {
+            return Ok(parts);
+        }
+        parts.extend([
+            format!("hash {:08x}", view.hash()?),
+            format!("{} keys, {} of them live", view.key_count(), view.live_key_count()),
+            format!("{} bytes in use, {} packed", view.size_in_use_bytes(), view.packed_size_bytes()),
+            format!("tenants {:?}", Vec::from_iter(tenants)),
+        ]);
         for (key, _) in view.bucket_scan(Bucket::Lease)? {
             let lease = i64::from_be_bytes(key.try_into().expect("the key of a lease is its id"));
             parts.push(format!("lease {lease}: {:?}", process.keys_of(lease)));

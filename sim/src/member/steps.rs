@@ -102,8 +102,7 @@ impl SimMember {
             None if process.backend.backend().is_defragmenting() => drop(process.backend.copy(now, out)),
             None => {}
         });
-        // A commit that has failed may be durable all the same, and does not report the damage that it has met.
-        self.may_have_left_rows |= matches!(done, Some(Done::Committed { damage: Some(_) } | Done::Stopped));
+        self.may_have_left_rows |= matches!(done, Some(Done::Committed { damage: Some(_) }));
         self.take_events()
     }
 

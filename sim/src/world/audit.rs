@@ -57,14 +57,13 @@ fn is_at_rest(member: &mut SimMember) -> Audit {
     if let Some(what) = member.leftover() {
         return Err(("an idle member has leftovers", format!("it still has {what}")));
     }
-    if member.may_have_left_rows() {
-        return Ok(());
-    }
-    member.view().map_or(Ok(()), |view| is_compacted(&view))?;
-    let stored = start(member, member.disk().fork())?.derived_state().map_err(unreadable)?;
-    let running = member.derived_state().map_err(unreadable)?;
-    let Some((one, other)) = running.iter().zip(&stored).find(|(one, other)| one != other) else { return Ok(()) };
-    Err(("a restart changes a member", format!("it has {one}, but after a restart {other}")))
+    let with_rows = !member.may_have_left_rows();
+    member.view().filter(|_| with_rows).map_or(Ok(()), |view| is_compacted(&view))?;
+    let stored = start(member, member.disk().fork())?.derived_state(with_rows).map_err(unreadable)?;
+    let running = member.derived_state(with_rows).map_err(unreadable)?;
+    let mut pairs = (0..running.len().max(stored.len())).map(|at| (running.get(at), stored.get(at)));
+    let Some((one, other)) = pairs.find(|(one, other)| one != other) else { return Ok(()) };
+    Err(("a restart changes a member", format!("it has {one:?}, but after a restart {other:?}")))
 }
 
 fn start(member: &SimMember, disk: MemDisk) -> Result<SimMember, (&'static str, String)> {

@@ -414,6 +414,9 @@ fn step_backend(site: &mut Site, id: u64) -> Result<Vec<Event>, Failure> {
     let asked = machine.member.view().filter(|_| machine.member.queues().install);
     let asked = asked.filter(|_| !machine.may_fail()).and_then(|view| Some((view.hash().ok()?, view)));
     let events = machine.member.store_commit();
+    if machine.may_fail() && !machine.member.is_up() {
+        machine.member.note_failed_commit();
+    }
     if let Some((before, view)) = asked.filter(|_| machine.member.is_up()) {
         let after = view.hash();
         site.show(&Seen::Replaced { member: id, index: view.applied_index(), before, after })?;

@@ -109,6 +109,7 @@ impl World {
                 self.site.wake(id);
                 Ok(())
             }
+            Err(reason) if reason.contains(BUG) => self.ends_itself(id, reason, "a member does not start"),
             Err(_) if machine.member.disk().crashed() => {
                 self.site.trace.line(now_us, format_args!("{id:x} dies starting"));
                 let (loss, down_us) = machine.fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
@@ -135,7 +136,7 @@ impl World {
         let (may_fail, is_mended) = (machine.may_fail() && !reason.contains(BUG), machine.damaged == 0);
         self.ended(id, &reason);
         transport::hang_up(&mut self.site, id);
-        if self.site.was_wiped(id) {
+        if self.site.was_wiped(id) && !reason.contains(BUG) {
             self.take_out(id);
             return Ok(());
         }

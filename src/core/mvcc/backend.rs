@@ -64,7 +64,7 @@ const APPENDED_BYTES: Tunable = Tunable::new(32 << 10, 256);
 /// The size of redb's cache while an empty store is created.
 const NEW_CACHE_BYTES: usize = 1 << 20;
 /// Stands in the text of an assertion that [`guarded`] may catch, so that the error does not blame the file.
-pub(super) const BUG: &str = "bug in Lockstep";
+pub const BUG: &str = "bug in Lockstep";
 
 pub(super) const fn table(bucket: Bucket) -> BucketTable {
     TableDefinition::new(bucket.name())

@@ -53,6 +53,8 @@ mod values;
 mod verify;
 mod view;
 
+#[doc(hidden)]
+pub use backend::BUG;
 pub use backend::{Backend, Batch, Committed, FORMAT, META_CONSISTENT_INDEX, META_TERM, OpenError};
 pub use blocks::Poison;
 pub use bulk::Loader;
