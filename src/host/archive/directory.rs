@@ -19,6 +19,7 @@ use super::{MOST_OBJECT_BYTES, Objects, too_large};
 use crate::os::errno_text;
 
 const UNFINISHED: &str = "unfinished";
+const FOREIGN: [&str; 3] = [UNFINISHED, "lost+found", "System Volume Information"];
 const HANG: Duration = Duration::from_secs(60);
 /// An unfinished file of this age was left by a process that was killed.
 const ABANDONED: Duration = Duration::from_secs(86_400);
@@ -59,7 +60,7 @@ impl Directory {
 
 impl Objects for Directory {
     fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, Error> {
-        let (folder, after) = (format!("{folder}/"), after.to_owned());
+        let (folder, after) = (if folder.is_empty() { String::new() } else { format!("{folder}/") }, after.to_owned());
         self.call(move |root| {
             let mut found = Vec::new();
             walk(root, &folder, &after, limit, &mut found).map_err(failed("reading", &root.join(&folder)))?;
@@ -123,13 +124,17 @@ impl Objects for Directory {
     }
 }
 
-/// `folder` ends with a slash.
+/// `folder` is empty, or ends with a slash.
 fn walk(root: &Path, folder: &str, after: &str, limit: usize, found: &mut Vec<Listed>) -> io::Result<()> {
     let Some(entries) = absent_is_fine(fs::read_dir(root.join(folder)))? else { return Ok(()) };
     let mut names = Vec::new();
     for entry in entries {
         let entry = entry?;
         let Ok(name) = entry.file_name().into_string() else { continue };
+        // The root of a share has folders of the file system, such as `.snapshot` and `#recycle`.
+        if folder.is_empty() && (name.starts_with(['.', '#', '@', '$', '~']) || FOREIGN.contains(&name.as_str())) {
+            continue;
+        }
         let name = format!("{folder}{name}{}", if entry.file_type()?.is_dir() { "/" } else { "" });
         if name.as_str() > after || name.ends_with('/') && after.starts_with(&name) {
             names.push(name);

@@ -1,9 +1,12 @@
 //! age's X25519 keys, as `age-keygen` prints them. No error repeats a text that may be a private key.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
+
+use aws_lc_rs::digest::{SHA256, digest};
 
 use crate::os::errno_text;
 use crate::text::lines;
@@ -65,6 +68,13 @@ impl fmt::Debug for Identity {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("Identity(..)")
     }
+}
+
+/// The first 8 bytes of the SHA-256 of the distinct keys in ascending order, or 0 without keys.
+pub(super) fn id(recipients: &[Recipient]) -> u64 {
+    let keys: BTreeSet<&[u8]> = recipients.iter().map(|Recipient(key)| &key[..]).collect();
+    let hash = digest(&SHA256, &Vec::from_iter(keys).concat());
+    hash.as_ref().first_chunk().filter(|_| !recipients.is_empty()).map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// Decodes 32 bytes of Bech32 in lower case. `prefix` ends with the separator.

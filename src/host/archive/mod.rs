@@ -81,6 +81,16 @@ impl Archive {
         };
         Ok(Archive(Arc::new((objects, options))))
     }
+
+    /// A clone for long jobs, which outlasts throttling and short outages. Wrong settings still fail quickly.
+    pub fn patient(&self) -> Archive {
+        self.clone()
+    }
+
+    /// A hash of the set of recipients, and 0 without any. Archives store it, so its definition is fixed.
+    pub fn keys_id(&self) -> u64 {
+        keys::id(&self.0.1.recipients)
+    }
 }
 
 impl Bucket for Archive {

@@ -9,9 +9,10 @@ use lockstep_host::golang::parse_duration;
 use super::flags::FlagSet;
 use crate::jobs::archive::Setup;
 
-const FLAGS: [&str; 6] = [
+const FLAGS: [&str; 7] = [
     "archive-interval",
     "archive-snapshot-interval",
+    "archive-verify-interval",
     "archive-retention",
     "archive-recipient",
     "archive-instance-credentials",
@@ -33,7 +34,12 @@ pub(super) fn setup(flags: &FlagSet, data_dir: &Path) -> Result<Option<Setup>, S
     {
         return Err(format!("--archive-url {place} lies within the data directory and would be lost with it"));
     }
-    let least = [("archive-interval", "10ms"), ("archive-snapshot-interval", "1s"), ("archive-retention", "0s")];
+    let least = [
+        ("archive-interval", "10ms"),
+        ("archive-snapshot-interval", "1s"),
+        ("archive-verify-interval", "1s"),
+        ("archive-retention", "0s"),
+    ];
     for (name, least) in least {
         if parse_duration(flags.text(name))? < parse_duration(least)? {
             return Err(format!("--{name} must be at least {least} (set to {})", flags.text(name)));
@@ -53,6 +59,7 @@ pub(super) fn setup(flags: &FlagSet, data_dir: &Path) -> Result<Option<Setup>, S
         instance_credentials: flags.bool("archive-instance-credentials"),
         interval_ms: flags.duration_ms("archive-interval"),
         snapshot_interval_ms: flags.duration_ms("archive-snapshot-interval"),
+        verify_interval_ms: flags.duration_ms("archive-verify-interval"),
         retention_ms: flags.duration_ms("archive-retention"),
         log_bytes: flags.u64("archive-log-bytes"),
     }))

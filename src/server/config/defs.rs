@@ -216,6 +216,7 @@ pub const SECTIONS: &[Section] = &[
         flag("archive-url", Text, "", Works, "Lockstep only: continuous backup to s3://BUCKET/PREFIX, gs://…, az://… or file:///DIRECTORY."),
         flag("archive-interval", Duration, "500ms", Works, "Lockstep only: least time between two uploads of the log. Writes of this time can be lost with all members."),
         flag("archive-snapshot-interval", Duration, "6h0m0s", Works, "Lockstep only: time between snapshots in the archive, while there are writes."),
+        flag("archive-verify-interval", Duration, "1h0m0s", Works, "Lockstep only: how often the leader reads the newest snapshot and its log back from the archive."),
         flag("archive-retention", Duration, "168h0m0s", Works, "Lockstep only: how far back every moment stays restorable (0: for ever)."),
         flag("archive-recipient", List, "", Works, "Lockstep only: public keys of age for which the archive is encrypted."),
         flag("archive-instance-credentials", Bool, "false", Works, "Lockstep only: use the credentials of the cloud instance for the archive."),

@@ -42,6 +42,7 @@ pub(crate) struct Setup {
     pub instance_credentials: bool,
     pub interval_ms: u64,
     pub snapshot_interval_ms: u64,
+    pub verify_interval_ms: u64,
     pub retention_ms: u64,
     pub log_bytes: u64,
 }
