@@ -87,4 +87,62 @@ rows! {
         members: 3,
         knobs: [("archive_ms", 200), ("archive_log_bytes", 1 << 20), ("log_slack_entries", 1)],
     }
+
+    /// The store refuses a part with "409 Conflict", and the snapshot is completed without that part.
+    ConflictTakenForSuccess "conflict-taken-for-success" {
+        about: "a part whose name seems taken counts as stored",
+        source: "Lockstep 0.3.0; wal-g #1639",
+        checkers: &["archive-upkeep"],
+        trigger: &["bucket"],
+        members: 3,
+        knobs: [("archive_ms", 200), ("archive_snapshot_ms", 2_000), ("archive_harm", 0), ("fault_every_ms", 200)],
+        faults: ["bucket"],
+    }
+
+    /// The leader believes its uploads. An object of the newest chain is lost, and the metric stays green.
+    ChainNeverRead "chain-never-read" {
+        about: "the newest chain is not read back",
+        source: "Lockstep 0.3.0",
+        checkers: &["archive-health"],
+        trigger: &["bucket"],
+        members: 3,
+        knobs: [("archive_ms", 500), ("archive_snapshot_ms", 60_000), ("archive_harm", 1), ("sizes_seed", 0)],
+        faults: ["bucket"],
+    }
+
+    /// The snapshot that stays has lost a part, so only the removed one led to the oldest moments of the retention.
+    PrunedUnverified "pruned-unverified" {
+        about: "retention removes a chain without reading the snapshot that takes its place",
+        source: "Lockstep 0.3.0",
+        checkers: &["archive-health"],
+        trigger: &["bucket"],
+        members: 3,
+        knobs: [("archive_ms", 200), ("archive_snapshot_ms", 3_000), ("archive_retention_ms", 12_000),
+            ("archive_harm", 1), ("fault_every_ms", 500)],
+        faults: ["bucket"],
+    }
+
+    /// The leader's wall clock is far ahead for a moment, and all snapshots but the newest seem expired.
+    RetentionTrustsClock "retention-trusts-clock" {
+        about: "one reading of the wall clock decides what has expired",
+        source: "Lockstep 0.3.0",
+        checkers: &["archive-health"],
+        trigger: &["bucket"],
+        members: 3,
+        knobs: [("archive_ms", 200), ("archive_snapshot_ms", 2_000), ("archive_retention_ms", 30_000),
+            ("archive_harm", 1), ("fault_every_ms", 500)],
+        faults: ["bucket"],
+    }
+
+    /// Entries that are archived after a restart have the time of that restart. A restore to a time before the restart
+    /// lacks them. No fault is needed: a follower applies entries later than its leader, too.
+    InheritedTimesTrusted "inherited-times-trusted" {
+        about: "a new leader's times for earlier entries are taken for exact",
+        source: "Lockstep 0.3.0",
+        checkers: &["archive-times"],
+        trigger: &[],
+        members: 3,
+        knobs: [("archive_ms", 500), ("archive_retention_ms", 0), ("fault_every_ms", 4_000)],
+        faults: ["crash-all"],
+    }
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 /// A bucket that any thread may use. Names are relative to the archive, and `/` separates their parts.
 pub trait Bucket {
     /// The first `limit` objects in `folder` and below it whose names are greater than `after`, in ascending order.
+    /// The empty folder is the whole archive.
     fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, Error>;
 
     /// Reads the header alone. That needs no private key.

@@ -1,106 +1,32 @@
 //! Decides what a member does for the archive.
 //!
 //! The leader appends its applied entries, at most once in an interval. It reads them from its write-ahead log, so a
-//! bucket that does not answer takes no memory. A follower only looks now and then how far the archive is, to know
-//! which entries it must keep for the day that it leads.
+//! bucket that does not answer takes no memory. A follower compares the archive with its own log now and then: to
+//! report on it whoever leads, and to know which entries it must keep for the day that it leads.
 //!
 //! The caller calls [`Archiver::poll`] several times in an interval and after each [`Archiver::finished`], runs the
-//! jobs, and tells the log [`Archiver::needs_log_from`].
+//! jobs, tells the log [`Archiver::needs_log_from`], and proposes [`Archiver::heartbeat`].
 
-use std::sync::Arc;
-
+use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
 use super::catalog::Tail;
 use super::format::{End, Timeline};
-use super::jobs::{Done, Job, Lane, Outcome, Stop, Work};
-use super::retention;
+use super::interface::{Checks, Facts, News, Settings, State, heartbeat_request};
+use super::jobs::{Done, Job, Member, Outcome, Stop, Task, Work};
+use super::survey::Survey;
+use super::turns::Turns;
+use super::upkeep::Upkeep;
 use crate::member::moments::{Moment, Moments};
-use crate::mvcc::View;
 use crate::mvcc::read::Read;
+use crate::ports::bucket::Error;
 use crate::ports::clock::Instant;
 
 /// The pauses after failures of the log's lane double from the first of these times to the second.
 const LOG_RETRY_MS: (u64, u64) = (100, 2_000);
-/// Those of the other lane begin with this time, and end with [`Settings::survey_ms`].
-const BACKGROUND_RETRY_MS: u64 = 500;
-/// The pause for a log that does not have the applied entries yet.
-const LOG_BEHIND_MS: u64 = 10;
-/// A snapshot is due early if the log since the last one is this many times as large as the store.
-const LOG_PER_STORE: u64 = 4;
-
-#[derive(Clone, Copy, Debug)]
-pub struct Settings {
-    pub cluster_id: u64,
-    /// The least time from one log object to the next, unless the archive is catching up.
-    pub interval_ms: u64,
-    pub snapshot_interval_ms: u64,
-    /// 0 keeps everything.
-    pub retention_ms: u64,
-    /// The size of a log object and of a part of a snapshot, before compression. One entry may be larger.
-    pub object_bytes: u64,
-    /// A log that is shorter than this causes no early snapshot.
-    pub least_log_bytes: u64,
-    /// How often a leader looks at the archive as a whole.
-    pub survey_ms: u64,
-    /// After this time, a leader has noticed that it was deposed.
-    pub doubt_ms: u64,
-}
-
-/// The state of the member.
-pub struct Facts<'a> {
-    pub now: Instant,
-    pub unix_ms: u64,
-    /// The term that the member leads.
-    pub leads: Option<u64>,
-    pub view: &'a Arc<View>,
-    /// They must include the view's entries.
-    pub moments: &'a Moments,
-}
-
-/// For metrics and the status page.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
-    pub timeline: Option<u64>,
-    /// The newest moment that is known to be restorable.
-    pub restorable: Option<Moment>,
-    /// On the leader: the age of the oldest entry that cannot be restored yet.
-    pub lag_ms: Option<u64>,
-    /// When the newest snapshot's state was reached.
-    pub snapshot_unix_ms: Option<u64>,
-    /// Why the last job of a lane has failed.
-    pub error: Option<String>,
-}
-
-/// For the caller's log and counters.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
-    /// `abandoned`: this timeline had the member's history, but has vanished, is damaged, or has another history now.
-    Begun {
-        timeline: u64,
-        abandoned: Option<u64>,
-    },
-    Appended {
-        bytes: u64,
-    },
-    /// The revisions after this one cannot be restored, up to the next snapshot.
-    Gap {
-        after_revision: i64,
-    },
-    Snapshot {
-        revision: i64,
-        bytes: u64,
-    },
-    Pruned {
-        snapshots: usize,
-    },
-    /// `is_new`: the job before has not failed in this way.
-    Failed {
-        error: String,
-        is_new: bool,
-    },
-}
+/// All other pauses after failures begin with this time.
+const RETRY_MS: u64 = 500;
 
 pub struct Archiver {
     settings: Settings,
@@ -109,45 +35,35 @@ pub struct Archiver {
     term: Option<u64>,
     /// The timeline with this member's history, as it was last seen.
     known: Option<Tail>,
-    restorable: Option<Moment>,
+    /// The end of the newest chain, whether or not that chain is intact.
+    chain_end: Option<Moment>,
+    /// The same, when the chain could last be read.
+    readable_end: Option<Moment>,
+    /// For a follower: what its last survey has found wrong with the newest snapshot.
+    seen_damage: Option<Error>,
+    /// When the last survey began, and the last one that has succeeded.
+    asked_unix_ms: u64,
+    compared_unix_ms: u64,
+    /// This process has tested the store.
+    has_probed: bool,
+    /// The last applied index, and since when there has been neither an entry nor a heartbeat.
+    quiet: (u64, Instant),
     next: Next,
     surveyed: Instant,
     append_at: Instant,
     /// Since when this leader has seen an archive that is ahead of it.
     doubts_since: Option<Instant>,
-    /// The size of the log that this member has appended since its last snapshot began.
-    log_bytes: u64,
     log: Turns,
-    background: Turns,
+    upkeep: Upkeep,
 }
 
 /// The next job of the log's lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     Survey,
-    Begin { number: u64 },
+    Begin { number: u64, former: Option<u64> },
     Append,
     Skip,
-}
-
-/// When a lane may run its next job.
-#[derive(Debug, Default)]
-struct Turns {
-    is_busy: bool,
-    free_at: Instant,
-    retry_ms: u64,
-    error: Option<String>,
-}
-
-impl Turns {
-    fn is_free(&self, now: Instant) -> bool {
-        !self.is_busy && now >= self.free_at
-    }
-
-    fn retry_later(&mut self, now: Instant, (first_ms, most_ms): (u64, u64)) {
-        self.retry_ms = (2 * self.retry_ms).min(most_ms).max(first_ms);
-        self.free_at = Instant(now.0 + self.retry_ms);
-    }
 }
 
 impl Archiver {
@@ -158,15 +74,25 @@ impl Archiver {
             random: ChaCha8Rng::seed_from_u64(seed),
             term: None,
             known: None,
-            restorable: None,
+            chain_end: None,
+            readable_end: None,
+            seen_damage: None,
+            asked_unix_ms: 0,
+            compared_unix_ms: 0,
+            has_probed: false,
+            quiet: (0, Instant(0)),
             next: Next::Survey,
             surveyed: Instant(0),
             append_at: Instant(0),
             doubts_since: None,
-            log_bytes: 0,
             log: Turns::default(),
-            background: Turns::default(),
+            upkeep: Upkeep::new(settings),
         }
+    }
+
+    pub fn with_checks(mut self, checks: Checks) -> Archiver {
+        self.upkeep.checks = checks;
+        self
     }
 
     /// Returns the jobs that are due.
@@ -176,60 +102,73 @@ impl Archiver {
         let term = facts.leads.filter(|term| *term == applied.1);
         if term != self.term {
             (self.term, self.next, self.doubts_since) = (term, Next::Survey, None);
-            (self.log.free_at, self.log.retry_ms, self.background.error) = (facts.now, 0, None);
+            (self.log.free_at, self.log.retry_ms) = (facts.now, 0);
+            self.upkeep.term_changed();
         }
-        let background = self.background.is_free(facts.now).then(|| self.background_work(facts)).flatten();
-        self.background.is_busy |= background.is_some();
-        let log = self.log.is_free(facts.now).then(|| self.log_work(facts)).flatten();
+        if applied.0 != self.quiet.0 {
+            self.quiet = (applied.0, facts.now);
+        }
+        let newest = self.known.as_ref().and_then(|known| known.snapshots.last().copied());
+        self.upkeep.ages.observe(facts.now, facts.unix_ms, newest);
+        let background = self.background_work(facts).map(|(task, work)| (Some(task), work));
+        let log = self.log.is_free(facts.now).then(|| self.log_work(facts)).flatten().map(|work| (None, work));
         self.log.is_busy |= log.is_some();
-        log.into_iter().chain(background).map(|work| Job { term, applied, work }).collect()
+        let member = Member { term, applied, keys_id: self.upkeep.checks.keys_id };
+        log.into_iter().chain(background).map(|(task, work)| Job { member, task, work }).collect()
     }
 
-    pub fn finished(&mut self, now: Instant, Done { lane, term, result }: Done) -> Option<News> {
-        let is_current = term == self.term;
-        let (turns, retry_ms) = match lane {
-            Lane::Log => (&mut self.log, LOG_RETRY_MS),
-            Lane::Background => (&mut self.background, (BACKGROUND_RETRY_MS, self.settings.survey_ms)),
+    pub fn finished(&mut self, now: Instant, Done { task, term, result }: Done) -> Option<News> {
+        let (is_current, survey_ms) = (term == self.term, self.settings.survey_ms);
+        let (turns, retry_ms) = match task {
+            None if self.term.is_none() => (&mut self.log, (survey_ms / 2, survey_ms / 2)),
+            None => (&mut self.log, LOG_RETRY_MS),
+            Some(task) => (self.upkeep.turns(task), (RETRY_MS, survey_ms)),
         };
-        turns.is_busy = mutation!(ArchiverStopsAfterError) && matches!(result, Err(Stop::Failed(_)));
-        let is_unsure = lane == Lane::Log && matches!(result, Err(Stop::Failed(_)))
-            || matches!(result, Err(Stop::Outdated))
-            || lane == Lane::Log && !is_current;
-        let is_survey = matches!(result, Ok(Outcome::Found { .. } | Outcome::NotFound { .. }));
+        turns.is_busy = false;
+        let is_unsure = matches!(result, Err(Stop::Outdated))
+            || task.is_none() && (!is_current || matches!(result, Err(Stop::Failed(_))));
         let news = match result {
+            Err(_) if !is_current => None,
+            Err(Stop::LogBehind) if term.is_none() => turns.stopped(now, Stop::Outdated, (RETRY_MS, survey_ms / 2)),
+            Err(stop) => turns.stopped(now, stop, retry_ms),
             Ok(outcome) => {
-                // A bucket that is full, or may not be written, answers surveys.
-                if !is_survey || term.is_none() {
-                    (turns.retry_ms, turns.error) = (0, None);
+                // A bucket that is full, or may not be written, still answers these.
+                let is_preparation = matches!(
+                    (task, &outcome),
+                    (None, Outcome::Surveyed(_) | Outcome::Begun(_) | Outcome::Probed)
+                        | (Some(Task::Prune), Outcome::Read(..))
+                );
+                if !is_preparation {
+                    turns.succeeded();
                 }
-                self.take(now, outcome)
-            }
-            Err(Stop::LogBehind) => {
-                turns.free_at = Instant(now.0 + LOG_BEHIND_MS);
-                None
-            }
-            Err(Stop::Outdated) => {
-                turns.retry_later(now, retry_ms);
-                None
-            }
-            Err(Stop::Failed(error)) => {
-                turns.retry_later(now, retry_ms);
-                let is_new = turns.error.replace(error.clone()).is_none();
-                Some(News::Failed { error, is_new })
+                self.take(now, task, outcome)
             }
         };
         if is_unsure {
             self.next = Next::Survey;
         }
-        if lane == Lane::Log && self.term.is_none() {
-            self.log.free_at = Instant(now.0 + self.settings.survey_ms / 2);
-        } else if lane == Lane::Log && !is_current {
+        if task.is_none() && !is_current {
             (self.log.free_at, self.doubts_since) = (now, None);
         }
-        if let Some(known) = self.known.as_ref().filter(|known| known.is_restorable()) {
-            self.restorable = Some(known.newest_moment());
+        if self.upkeep.can_read() {
+            self.readable_end = self.chain_end;
         }
         news
+    }
+
+    /// Returns an entry to propose, if the cluster has been quiet for too long. Followers wait longer than the leader,
+    /// which may have no archive.
+    pub fn heartbeat(&mut self, now: Instant) -> Option<InternalRaftRequest> {
+        let most_ms = match self.term {
+            Some(_) if self.upkeep.needs_entry => RETRY_MS,
+            Some(_) => self.settings.survey_ms,
+            None => self.settings.survey_ms + self.settings.survey_ms / 2,
+        };
+        if now.saturating_since(self.quiet.1) < most_ms {
+            return None;
+        }
+        self.quiet.1 = now;
+        Some(heartbeat_request())
     }
 
     /// Appends without a pause from now on, because the member is about to stop.
@@ -242,6 +181,11 @@ impl Archiver {
         self.known.as_ref().is_some_and(|known| known.end.index >= index && known.is_restorable())
     }
 
+    /// Whether waiting for [`Archiver::has`] is pointless.
+    pub fn cannot_append(&self) -> bool {
+        self.log.error.is_some()
+    }
+
     /// The write-ahead log should keep the entries from this index on.
     pub fn needs_log_from(&self) -> u64 {
         if mutation!(FollowerKeepsNoLog) && self.term.is_none() {
@@ -251,14 +195,28 @@ impl Archiver {
     }
 
     pub fn state(&self, unix_ms: u64, moments: &Moments) -> State {
-        let oldest = moments.after(self.restorable.map_or(0, |moment| moment.index)).first();
+        let restorable = self.chain_end.filter(|_| self.damage().is_none());
+        let age_ms = |oldest: &Moment| match self.term {
+            Some(_) => unix_ms.abs_diff(oldest.unix_ms),
+            None => self.compared_unix_ms.saturating_sub(oldest.unix_ms),
+        };
         State {
             timeline: self.timeline(),
-            restorable: self.restorable,
-            lag_ms: self.term.map(|_| oldest.map_or(0, |moment| unix_ms.saturating_sub(moment.unix_ms))),
+            restorable,
+            lag_ms: Some(moments.after(restorable.map_or(0, |moment| moment.index)).first().map_or(0, age_ms)),
             snapshot_unix_ms: self.known.as_ref().and_then(|known| Some(known.snapshots.last()?.moment.unix_ms)),
-            error: self.log.error.clone().or_else(|| self.background.error.clone()),
+            error: self.log.error.clone().or_else(|| self.upkeep.error()).or(self.damage().map(Error::to_string)),
         }
+    }
+
+    /// The moment up to which the cluster can be restored. It stands still while the archive cannot be written or read.
+    pub fn vouches_for(&self) -> Option<Moment> {
+        self.chain_end.and(self.readable_end).filter(|_| self.damage().is_none())
+    }
+
+    /// Why the newest chain does not restore.
+    pub fn damage(&self) -> Option<&Error> {
+        self.upkeep.damage.as_ref().map(|(_, error)| error).or(self.seen_damage.as_ref())
     }
 
     fn timeline(&self) -> Option<u64> {
@@ -269,16 +227,20 @@ impl Archiver {
         let Settings { cluster_id, interval_ms, object_bytes, survey_ms, .. } = self.settings;
         let end = self.known.as_ref().map(|known| known.end);
         let has_news = end.is_none_or(|end| facts.view.applied_index() > end.index);
-        let survey = |known: &Option<Tail>| Some(Work::Survey { cluster_id, known: known.clone() });
+        let mut survey = |known: &Option<Tail>| {
+            self.asked_unix_ms = facts.unix_ms;
+            Some(Work::Survey { cluster_id, known: known.clone() })
+        };
         if self.term.is_none() {
-            return if has_news || self.log.error.is_some() { survey(&self.known) } else { None };
+            return survey(&self.known);
         }
         match (self.next, end) {
-            (Next::Begin { number }, _) => {
+            (Next::Begin { number, .. }, _) => {
                 let timeline = Timeline { number, id: self.random.next_u64(), cluster_id };
-                Some(Work::Begin { timeline, moments: moments_after(0, facts) })
+                Some(Work::Begin { timeline, moments: facts.moments_after(0) })
             }
-            (Next::Skip, Some(end)) if has_news => Some(Work::Skip { end, moments: moments_after(end.index, facts) }),
+            (Next::Append | Next::Skip, Some(end)) if !self.has_probed => Some(Work::Probe { end }),
+            (Next::Skip, Some(end)) if has_news => Some(Work::Skip { end, moments: facts.moments_after(end.index) }),
             (Next::Append | Next::Skip, Some(_)) if !has_news => {
                 self.log.error = None;
                 let is_due = facts.now.saturating_since(self.surveyed) >= survey_ms;
@@ -287,7 +249,7 @@ impl Archiver {
             (Next::Append, Some(_)) if facts.now < self.append_at => None,
             (Next::Append, Some(end)) => {
                 self.append_at = Instant(facts.now.0.saturating_add(interval_ms));
-                Some(Work::Append { end, moments: moments_after(end.index, facts), max_bytes: object_bytes })
+                Some(Work::Append { end, moments: facts.moments_after(end.index), max_bytes: object_bytes })
             }
             _ => survey(&self.known),
         }
@@ -295,64 +257,40 @@ impl Archiver {
 
     /// A snapshot waits until the archive has an entry of this term. Its log then begins after all that earlier leaders
     /// can still write, so that retention never frees a name that they could use in a chain.
-    fn background_work(&mut self, facts: &Facts<'_>) -> Option<Work> {
-        let known =
-            self.known.as_ref().filter(|known| self.next == Next::Append && self.term == Some(known.end.term))?;
-        let Settings { snapshot_interval_ms, least_log_bytes, object_bytes, retention_ms, .. } = self.settings;
-        let moment = moment_of(facts);
-        let is_due = known.snapshots.last().filter(|_| known.is_restorable()).is_none_or(|newest| {
-            // The time of the last write counts, so an idle cluster takes none.
-            let is_old = moment.unix_ms.saturating_sub(newest.moment.unix_ms) >= snapshot_interval_ms;
-            let is_far = self.log_bytes >= least_log_bytes.max(LOG_PER_STORE * facts.view.size_bytes());
-            moment.index > newest.moment.index && (is_old || is_far)
-        });
-        let expired = retention::expired(&known.snapshots, facts.unix_ms, retention_ms);
-        // Pruning comes first: it may free the space that a snapshot needs.
-        if let Some(expired) = expired.filter(|_| !is_due || self.background.error.is_none()) {
-            return Some(Work::Prune { timeline: known.end.timeline.number, expired });
+    fn background_work(&mut self, facts: &Facts<'_>) -> Option<(Task, Work)> {
+        let may_write = self.next == Next::Append && self.has_probed;
+        let known = self.known.as_ref().filter(|known| may_write && self.term == Some(known.end.term))?;
+        let (task, work) = self.upkeep.next(facts, known, &mut self.random)?;
+        if task == Task::Snapshot {
+            // The log should not be behind the snapshot when that is complete, or it would show as a gap for a moment.
+            self.append_at = facts.now;
         }
-        if !is_due {
-            return None;
-        }
-        // The log should not be behind the snapshot when that is complete, or it would show as a gap for a moment.
-        self.append_at = facts.now;
-        sometimes!("snapshot for the archive begun");
-        let (end, view, part_bytes) = (known.end, facts.view.clone(), object_bytes as usize);
-        Some(Work::Snapshot { end, view, moment, attempt: self.random.next_u64(), part_bytes })
+        Some((task, work))
     }
 
-    fn take(&mut self, now: Instant, outcome: Outcome) -> Option<News> {
+    fn take(&mut self, now: Instant, task: Option<Task>, outcome: Outcome) -> Option<News> {
         match outcome {
-            Outcome::Found { tail, is_lost } => {
-                sometimes!(self.term > Some(tail.end.term), "new leader continued the archive");
-                self.next = if is_lost { Next::Skip } else { Next::Append };
-                // An end that is not verified must not pass for a verified one in the next survey.
-                let end = if is_lost { End { witness: Default::default(), ..tail.end } } else { tail.end };
-                (self.known, self.surveyed, self.doubts_since) = (Some(Tail { end, ..tail }), now, None);
+            Outcome::Surveyed(survey) => self.take_survey(now, *survey),
+            Outcome::Probed => {
+                self.has_probed = true;
                 None
             }
-            Outcome::NotFound { next_number, is_ahead } => {
-                // Either this leader is deposed, or its cluster was restored with the same ids.
-                let doubts_until = Instant(self.doubts_since.get_or_insert(now).0 + self.settings.doubt_ms);
-                if is_ahead && now < doubts_until {
-                    sometimes!(self.term.is_some(), "leader found the archive ahead of its log");
-                    (self.next, self.log.free_at) = (Next::Survey, doubts_until);
-                } else {
-                    // A timeline that has vanished may have got further objects from this member.
-                    let unused = self.timeline().map_or(0, |number| number + 1);
-                    self.next = Next::Begin { number: next_number.max(unused) };
-                }
+            Outcome::Read(reading, amount) => {
+                self.upkeep.was_read(now, task?, reading, amount);
+                self.seen_damage.take_if(|_| task == Some(Task::ReadBack));
                 None
             }
+            Outcome::Broken(reading, error) => self.upkeep.found_broken(now, task?, reading, error),
             Outcome::Begun(end) => {
-                let abandoned = self.timeline();
-                self.restorable = None;
+                let former = if let Next::Begin { former, .. } = self.next { former } else { None };
+                let abandoned = self.timeline().or(former);
+                (self.chain_end, self.upkeep.damage) = (None, None);
                 self.known = Some(Tail { end, last_name: end.since, snapshots: Vec::new() });
                 (self.next, self.surveyed, self.doubts_since) = (Next::Append, now, None);
                 Some(News::Begun { timeline: end.timeline.number, abandoned })
             }
             Outcome::Appended { end, bytes, is_cut } => {
-                self.log_bytes += bytes;
+                self.upkeep.log.add(bytes);
                 if is_cut && bytes >= self.settings.object_bytes / 2 {
                     self.append_at = now;
                 }
@@ -366,11 +304,12 @@ impl Archiver {
                 Some(News::Gap { after_revision })
             }
             Outcome::Snapshot { timeline, snapshot, bytes } => {
-                self.log_bytes = 0;
+                self.upkeep.snapshot_taken(now);
                 let known = self.known.as_mut().filter(|known| known.end.timeline == timeline)?;
                 if known.snapshots.last().is_none_or(|newest| newest.moment.index < snapshot.moment.index) {
                     known.snapshots.push(snapshot);
                 }
+                self.chain_end = chain_end(known, self.chain_end);
                 Some(News::Snapshot { revision: snapshot.moment.revision, bytes })
             }
             Outcome::Pruned { timeline, expired } => {
@@ -382,6 +321,48 @@ impl Archiver {
         }
     }
 
+    fn take_survey(&mut self, now: Instant, mut survey: Survey) -> Option<News> {
+        let tail = if self.term.is_some() { survey.found.as_ref() } else { survey.tail() };
+        (self.chain_end, self.compared_unix_ms) =
+            (tail.and_then(|tail| chain_end(tail, self.chain_end)), self.asked_unix_ms);
+        let news = match self.term {
+            Some(_) => survey.vanished.map(|oldest| News::Gap { after_revision: oldest.moment.revision }),
+            None => self.follow(now, survey.damage.take()),
+        };
+        if let Some(tail) = survey.found {
+            sometimes!(self.term > Some(tail.end.term), "new leader continued the archive");
+            self.next = if survey.is_lost { Next::Skip } else { Next::Append };
+            self.has_probed &= !survey.is_unmarked;
+            // An end that is not verified must not pass for a verified one in the next survey.
+            let end = if survey.is_lost { End { witness: Default::default(), ..tail.end } } else { tail.end };
+            (self.known, self.surveyed, self.doubts_since) = (Some(Tail { end, ..tail }), now, None);
+        } else if self.term.is_some() {
+            // Either this leader is deposed, or its cluster was restored with the same ids.
+            let doubts_until = Instant(self.doubts_since.get_or_insert(now).0 + self.settings.doubt_ms);
+            if survey.may_be_deposed && now < doubts_until {
+                sometimes!("leader found the archive ahead of its log");
+                (self.next, self.log.free_at) = (Next::Survey, doubts_until);
+            } else {
+                // A timeline that has vanished may have got further objects from this member.
+                let unused = self.timeline().map_or(0, |number| number + 1);
+                self.next = Next::Begin { number: survey.next_number.max(unused), former: survey.former };
+            }
+        }
+        news
+    }
+
+    /// A follower has compared the archive with its log. It looks again soon if nothing can be restored.
+    fn follow(&mut self, now: Instant, damage: Option<Error>) -> Option<News> {
+        let (is_new, pause_ms) = (self.damage().is_none(), self.settings.survey_ms / 2);
+        (self.seen_damage, self.upkeep.damage, self.log.error) = (damage, None, None);
+        if self.chain_end.is_some() && self.seen_damage.is_none() {
+            (self.log.free_at, self.log.retry_ms) = (Instant(now.0 + pause_ms), 0);
+        } else {
+            self.log.retry_later(now, (RETRY_MS, pause_ms));
+        }
+        self.seen_damage.as_ref().map(|damage| News::Failed { error: damage.to_string(), is_new })
+    }
+
     /// An object was added to the log. It belongs to the chain unless another writer had passed its name, and has
     /// pruned it since. An earlier leader can do so only until this term's first object, and a copy of this cluster
     /// needs more time than lies between two surveys.
@@ -390,20 +371,12 @@ impl Archiver {
         let is_sure =
             self.term == Some(known.end.term) && now.saturating_since(self.surveyed) < self.settings.survey_ms;
         (known.last_name, known.end) = (known.end.index + 1, end);
+        self.chain_end = chain_end(known, self.chain_end);
         self.next = if is_sure { Next::Append } else { Next::Survey };
     }
 }
 
-/// The moment of the view. A later one may have replaced it in the list, within the same millisecond.
-fn moment_of(facts: &Facts<'_>) -> Moment {
-    let index = facts.view.applied_index();
-    let unix_ms = facts.moments.after(index.saturating_sub(1)).first().map_or(facts.unix_ms, |moment| moment.unix_ms);
-    Moment { index, revision: facts.view.rev(), unix_ms }
-}
-
-/// The moments from after `index` to that of the view.
-fn moments_after(index: u64, facts: &Facts<'_>) -> Vec<Moment> {
-    let last = moment_of(facts);
-    let earlier = facts.moments.after(index).iter().copied().take_while(|moment| moment.index < last.index);
-    earlier.chain([last]).collect()
+/// After a gap, the chain ends where it did `before`, until the next snapshot is complete.
+fn chain_end(tail: &Tail, before: Option<Moment>) -> Option<Moment> {
+    if tail.is_restorable() { Some(tail.newest_moment()) } else { before.filter(|_| !tail.snapshots.is_empty()) }
 }

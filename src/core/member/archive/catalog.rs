@@ -2,7 +2,8 @@
 //!
 //! Only names and a few headers are read, so this needs no private key, and does not notice damage inside of the log.
 
-use super::format::{self, End, Header, Kind, Segment, Snapshot, Timeline};
+use super::format::{self, End, Header, Snapshot, Timeline};
+use super::times::{self, Located};
 use crate::member::moments::Moment;
 use crate::ports::bucket::{Bucket, Error, Listed};
 use crate::tunable::Tunable;
@@ -23,6 +24,17 @@ pub struct Tail {
     pub last_name: u64,
     /// The oldest first.
     pub snapshots: Vec<Snapshot>,
+}
+
+/// The timelines of an archive. The object that begins a timeline is its oldest, and so the first that a bucket's
+/// lifecycle rule removes. A snapshot therefore shows a timeline, too.
+pub(super) struct Numbers {
+    /// In ascending order.
+    pub all: Vec<u64>,
+    /// The timelines that still have their first object.
+    pub marked: Vec<u64>,
+    /// No object has this number or a higher one.
+    pub unused: u64,
 }
 
 /// A time without a gap, each moment of which can be restored.
@@ -88,6 +100,31 @@ impl Tail {
     }
 }
 
+impl Numbers {
+    pub(super) fn read(bucket: &dyn Bucket) -> Result<Numbers, Error> {
+        let mut marked = Vec::new();
+        for_each(bucket, format::TIMELINES, "", &mut |object| {
+            marked.extend(format::parse_timeline_name(&object.name))
+        })?;
+        marked.sort_unstable();
+        let (mut all, mut unused) = (marked.clone(), 1);
+        loop {
+            while marked.binary_search(&unused).is_ok() {
+                unused += 1;
+            }
+            let next = bucket.list("", &format::timeline_folder(unused), 1)?.pop();
+            let next = next.and_then(|object| format::timeline_of(&object.name));
+            let Some(number) = next.filter(|number| *number >= unused) else { break };
+            if marked.binary_search(&number).is_err() && !snapshots(bucket, number)?.is_empty() {
+                all.push(number);
+            }
+            unused = number + 1;
+        }
+        all.sort_unstable();
+        Ok(Numbers { unused: all.last().map_or(unused, |last| unused.max(last + 1)), all, marked })
+    }
+}
+
 impl Stretch {
     pub fn from(&self) -> Moment {
         self.snapshots[0].moment
@@ -106,7 +143,7 @@ impl Contents {
         };
         let timeline = match end {
             Some(end) => end.timeline,
-            None => origin(bucket, number)?.timeline,
+            None => end_at(bucket, number, None, &snapshots).or_else(|_| origin(bucket, number))?.timeline,
         };
         let mut stretches: Vec<Stretch> = Vec::new();
         for snapshot in snapshots {
@@ -129,26 +166,27 @@ impl Contents {
         Ok(Contents { timeline, stretches, newest: newest.unwrap_or_default(), damage })
     }
 
-    /// The stretch that has the target. A time after the last write belongs to the last stretch, unless a gap follows.
+    /// The stretch that has the target. No stretch has a time after its last entry: later writes may be missing.
     fn stretch_of(&self, target: Target) -> Option<&Stretch> {
         self.stretches.iter().rev().find(|stretch| match target {
             Target::Newest => true,
             Target::Revision(revision) => (stretch.from().revision..=stretch.to.revision).contains(&revision),
             Target::Index(index) => (stretch.from().index..=stretch.last_index).contains(&index),
-            Target::Time { unix_ms } => {
-                stretch.from().unix_ms <= unix_ms && (unix_ms <= stretch.to.unix_ms || stretch.to == self.newest)
-            }
+            Target::Time { unix_ms } => (stretch.from().unix_ms..=stretch.to.unix_ms).contains(&unix_ms),
         })
     }
 
-    /// `None` if this timeline does not have the target.
+    /// `None` if this timeline does not have the target, or cannot vouch for the state at that time.
     pub fn plan(&self, bucket: &dyn Bucket, target: Target) -> Result<Option<Plan>, Error> {
-        let Some(stretch) = self.stretch_of(target) else { return Ok(None) };
-        let (last_index, revision) = match target {
-            Target::Newest => (stretch.last_index, None),
-            Target::Index(index) => (index, None),
-            Target::Revision(revision) => (stretch.last_index, Some(revision)),
-            Target::Time { unix_ms } => (index_at(bucket, self.timeline.number, stretch, unix_ms)?, None),
+        let (stretch, last_index, revision) = match (target, self.stretch_of(target)) {
+            (Target::Time { unix_ms }, _) => {
+                let Located::At(index) = times::locate(bucket, self, unix_ms)? else { return Ok(None) };
+                return self.plan(bucket, Target::Index(index));
+            }
+            (_, None) => return Ok(None),
+            (Target::Newest, Some(stretch)) => (stretch, stretch.last_index, None),
+            (Target::Index(index), Some(stretch)) => (stretch, index, None),
+            (Target::Revision(revision), Some(stretch)) => (stretch, stretch.last_index, Some(revision)),
         };
         let fits = |snapshot: &&Snapshot| {
             snapshot.moment.index <= last_index && revision.is_none_or(|revision| snapshot.moment.revision < revision)
@@ -189,10 +227,7 @@ pub fn unseen_revision(revision: i64, age_ms: u64) -> i64 {
 
 /// The numbers of all timelines, in ascending order.
 pub fn timelines(bucket: &dyn Bucket) -> Result<Vec<u64>, Error> {
-    let mut numbers = Vec::new();
-    for_each(bucket, format::TIMELINES, "", &mut |object| numbers.extend(format::parse_timeline_name(&object.name)))?;
-    numbers.sort_unstable();
-    Ok(numbers)
+    Ok(Numbers::read(bucket)?.all)
 }
 
 /// The oldest first.
@@ -264,7 +299,7 @@ fn end_at(bucket: &dyn Bucket, timeline: u64, last_name: Option<u64>, snapshots:
     }
 }
 
-fn origin(bucket: &dyn Bucket, timeline: u64) -> Result<End, Error> {
+pub(super) fn origin(bucket: &dyn Bucket, timeline: u64) -> Result<End, Error> {
     let name = format::timeline_name(timeline);
     let end = Header::decode(&name, &bucket.header(&name)?)?.end;
     if end.timeline.number == timeline {
@@ -280,7 +315,7 @@ fn log_header(bucket: &dyn Bucket, timeline: u64, first: u64) -> Result<Header, 
 
 /// Bisects the log objects with names from `low` to `high`, and returns the end of the last one for which `holds` is
 /// true. No chain passes a damaged object, so `holds` counts as false from there on.
-fn last_where(
+pub(super) fn last_where(
     bucket: &dyn Bucket,
     timeline: u64,
     (mut low, mut high): (u64, u64),
@@ -299,32 +334,6 @@ fn last_where(
     Ok(found)
 }
 
-/// The last entry of a stretch that was applied by this time.
-fn index_at(bucket: &dyn Bucket, timeline: u64, stretch: &Stretch, unix_ms: u64) -> Result<u64, Error> {
-    if unix_ms >= stretch.to.unix_ms {
-        return Ok(stretch.to.index);
-    }
-    let base = stretch.snapshots.iter().rfind(|snapshot| snapshot.moment.unix_ms <= unix_ms);
-    let base = base.unwrap_or(&stretch.snapshots[0]);
-    let is_earlier = |end: &End| end.moment.unix_ms <= unix_ms && end.index <= stretch.last_index;
-    let before = last_where(bucket, timeline, (base.log_from, stretch.last_index), &is_earlier)?;
-    let mut index = before.map_or(0, |end| end.moment.index).max(base.moment.index);
-    let first = before.map_or(base.log_from, |end| end.index + 1);
-    // A snapshot can be ahead of the log.
-    if log_names(bucket, timeline, first, 1)?.is_empty() {
-        return Ok(index);
-    }
-    let name = format::log_name(timeline, first);
-    let object = bucket.get(&name)?;
-    if let Kind::Log { .. } = Header::of_log(timeline, first, &object.header)?.kind {
-        let body = object.body.ok_or_else(|| super::replay::encrypted(&name))?;
-        let segment = Segment::decode(first, body).map_err(|why| Error::damaged(&name, why))?;
-        let earlier = segment.moments.iter().take_while(|moment| moment.unix_ms <= unix_ms);
-        index = earlier.fold(index, |index, moment| index.max(moment.index));
-    }
-    Ok(index.min(stretch.last_index))
-}
-
-fn later(one: Moment, other: Moment) -> Moment {
+pub(super) fn later(one: Moment, other: Moment) -> Moment {
     if other.index > one.index { other } else { one }
 }

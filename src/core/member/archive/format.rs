@@ -5,6 +5,7 @@
 //! 000001/log/000000000000/0001/2345              the entries from index 12345 on, or a gap that begins there
 //! 000001/snapshots/INDEX-LOGFROM-REVISION-TIME   completes a snapshot
 //! 000001/parts/LOGFROM-ATTEMPT/000000            the bytes of a snapshot
+//! 000001/clock/FIRST-FROM-TO                     the times go back with the log object FIRST
 //! ```
 //!
 //! A log object is named after its first index alone. So two writers that continue from the same end compete for one
@@ -87,6 +88,24 @@ pub struct Header {
     pub end: End,
 }
 
+/// Further fields of a header. Objects of release 0.3.0 lack them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Writer {
+    /// The term that the writer led. Its times for entries of earlier terms are only upper bounds.
+    pub writer_term: Option<u64>,
+    /// A hash of the keys for which the object is encrypted; 0 without encryption.
+    pub keys_id: Option<u64>,
+}
+
+/// The first moment of a log object is earlier than the moment before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockStep {
+    /// The first index of that object.
+    pub first: u64,
+    pub from_ms: u64,
+    pub to_ms: u64,
+}
+
 /// A complete snapshot, as its name describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Snapshot {
@@ -107,6 +126,14 @@ struct Versioned<T> {
     format: u64,
     #[serde(flatten)]
     rest: T,
+}
+
+#[derive(Serialize)]
+struct Written {
+    #[serde(flatten)]
+    header: Header,
+    #[serde(flatten)]
+    writer: Writer,
 }
 
 #[derive(Deserialize)]
@@ -179,6 +206,30 @@ impl Header {
     }
 }
 
+impl Writer {
+    pub(super) fn encode(self, header: Header) -> Vec<u8> {
+        let rest = Written { header, writer: self };
+        serde_json::to_vec(&Versioned { format: FORMAT, rest }).expect("a header has only numbers")
+    }
+
+    pub(super) fn of(header: &[u8]) -> Writer {
+        serde_json::from_slice(header).unwrap_or_default()
+    }
+}
+
+impl ClockStep {
+    pub(super) const HEADER: &[u8] = br#"{"format":1,"kind":"clock"}"#;
+
+    pub fn name(&self, timeline: u64) -> String {
+        format!("{}-{}-{}", clock_bound(timeline, self.first), self.from_ms, self.to_ms)
+    }
+
+    pub fn parse(timeline: u64, name: &str) -> Option<ClockStep> {
+        let [first, from_ms, to_ms] = numbers(name)?;
+        Some(ClockStep { first, from_ms, to_ms }).filter(|step| step.name(timeline) == name)
+    }
+}
+
 impl Snapshot {
     pub fn name(&self, timeline: u64) -> String {
         let Moment { index, revision, unix_ms } = self.moment;
@@ -186,8 +237,7 @@ impl Snapshot {
     }
 
     pub fn parse(timeline: u64, name: &str) -> Option<Snapshot> {
-        let numbers = name.rsplit('/').next()?.split('-').map(number).collect::<Option<Vec<u64>>>()?;
-        let [index, log_from, revision, unix_ms] = numbers[..] else { return None };
+        let [index, log_from, revision, unix_ms] = numbers(name)?;
         let snapshot = Snapshot { moment: Moment { index, revision: revision as i64, unix_ms }, log_from };
         (snapshot.name(timeline) == name && (1..=index + 1).contains(&log_from)).then_some(snapshot)
     }
@@ -239,6 +289,21 @@ pub fn timeline_folder(timeline: u64) -> String {
     format!("{timeline:06}")
 }
 
+/// The timeline in whose folder an object lies.
+pub(super) fn timeline_of(name: &str) -> Option<u64> {
+    let (folder, _) = name.split_once('/')?;
+    number(folder).filter(|timeline| timeline_folder(*timeline) == folder)
+}
+
+pub(super) fn clock_folder(timeline: u64) -> String {
+    format!("{timeline:06}/clock")
+}
+
+/// The steps of all log objects before `first` have smaller names than this.
+pub(super) fn clock_bound(timeline: u64, first: u64) -> String {
+    format!("{}/{first:020}", clock_folder(timeline))
+}
+
 pub fn snapshots_folder(timeline: u64) -> String {
     format!("{timeline:06}/snapshots")
 }
@@ -266,8 +331,17 @@ pub fn parts_bound(timeline: u64, log_from: u64) -> String {
     format!("{}/{log_from:020}", parts_folder(timeline))
 }
 
+pub(super) fn attempt_folder(timeline: u64, log_from: u64, attempt: u64) -> String {
+    format!("{}-{attempt:016x}", parts_bound(timeline, log_from))
+}
+
 pub fn part_name(timeline: u64, log_from: u64, attempt: u64, number: u64) -> String {
-    format!("{}-{attempt:016x}/{number:06}", parts_bound(timeline, log_from))
+    format!("{}/{number:06}", attempt_folder(timeline, log_from, attempt))
+}
+
+/// The numbers in the last part of a name.
+fn numbers<const N: usize>(name: &str) -> Option<[u64; N]> {
+    name.rsplit('/').next()?.split('-').map(number).collect::<Option<Vec<u64>>>()?.try_into().ok()
 }
 
 fn number(digits: &str) -> Option<u64> {

@@ -18,8 +18,8 @@ pub struct Base {
     /// The size of the snapshot file.
     pub bytes: u64,
     attempt: u64,
-    parts: u64,
-    end: End,
+    pub(super) parts: u64,
+    pub(super) end: End,
 }
 
 /// The log objects after a snapshot, in order.
@@ -61,15 +61,30 @@ impl Base {
         self,
         bucket: &'a dyn Bucket,
     ) -> impl Iterator<Item = Result<(String, Option<Bytes>), Error>> + 'a {
-        let Base { snapshot, attempt, end, .. } = self;
-        let name = move |number| format::part_name(end.timeline.number, snapshot.log_from, attempt, number);
-        (0..).zip(bucket.get_all((0..self.parts).map(name).collect())).map(move |(number, object)| {
-            let (name, object) = (name(number), object?);
-            if Header::decode(&name, &object.header)? != (Header { kind: Kind::Part { attempt, number }, end }) {
-                return Err(Error::damaged(&name, "it was written under another name"));
-            }
-            Ok((name, object.body))
+        let names = (0..self.parts).map(|number| self.part_name(number)).collect();
+        (0..).zip(bucket.get_all(names)).map(move |(number, object)| {
+            let object = object?;
+            self.check_part(number, &object)?;
+            Ok((self.part_name(number), object.body))
         })
+    }
+
+    /// Finds missing parts by a listing, without reading any.
+    pub fn check_parts(self, bucket: &dyn Bucket) -> Result<(), Error> {
+        let folder = format::attempt_folder(self.end.timeline.number, self.snapshot.log_from, self.attempt);
+        let mut next = 0;
+        catalog::for_each(bucket, &folder, "", &mut |object| next += u64::from(object.name == self.part_name(next)))?;
+        if next < self.parts { Err(Error::Missing(self.part_name(next))) } else { Ok(()) }
+    }
+
+    pub(super) fn part_name(&self, number: u64) -> String {
+        format::part_name(self.end.timeline.number, self.snapshot.log_from, self.attempt, number)
+    }
+
+    pub(super) fn check_part(&self, number: u64, object: &Object) -> Result<(), Error> {
+        let (name, kind) = (self.part_name(number), Kind::Part { attempt: self.attempt, number });
+        let is_named = Header::decode(&name, &object.header)? == Header { kind, end: self.end };
+        if is_named { Ok(()) } else { Err(Error::damaged(&name, "it was written under another name")) }
     }
 
     /// The log after this snapshot, up to `last_index`.
@@ -96,26 +111,7 @@ impl Chain<'_> {
         if self.passed >= self.last_index {
             return Ok(None);
         }
-        let (timeline, first) = (self.end.timeline, self.end.index + 1);
-        let (name, object) = (format::log_name(timeline.number, first), self.object(first)?);
-        let Header { kind, end } = Header::of_log(timeline.number, first, &object.header)?;
-        let damaged = |why: &str| Error::damaged(&name, why);
-        let mut entries = match (kind, object.body) {
-            _ if end.timeline != timeline => return Err(damaged("it belongs to another timeline")),
-            (Kind::Gap { .. }, _) if end.index <= self.passed => Vec::new(),
-            (Kind::Log { previous, .. }, body) if previous == self.end.witness.hash => match body {
-                None if needs_entries => return Err(encrypted(&name)),
-                None => Vec::new(),
-                Some(body) => {
-                    let segment = Segment::decode(first, body).map_err(|why| damaged(&why))?;
-                    if self.end.after(&segment) != end {
-                        return Err(damaged("its entries are not those that its header describes"));
-                    }
-                    segment.entries
-                }
-            },
-            _ => return Err(damaged("it does not continue the object before it")),
-        };
+        let (end, mut entries) = follow(self.end, self.passed, self.object(self.end.index + 1)?, needs_entries)?;
         entries.retain(|entry| (self.passed + 1..=self.last_index).contains(&entry.index()));
         (self.end, self.passed) = (end, self.passed.max(end.index));
         Ok(Some(entries))
@@ -140,6 +136,36 @@ impl Chain<'_> {
             }
         }
     }
+}
+
+/// Checks that a log object continues `before`, and returns its end and its entries. No entry up to `passed` is needed.
+pub(super) fn follow(
+    before: End,
+    passed: u64,
+    object: Object,
+    needs_entries: bool,
+) -> Result<(End, Vec<Entry>), Error> {
+    let (timeline, first) = (before.timeline, before.index + 1);
+    let name = format::log_name(timeline.number, first);
+    let Header { kind, end } = Header::of_log(timeline.number, first, &object.header)?;
+    let damaged = |why: &str| Error::damaged(&name, why);
+    let entries = match (kind, object.body) {
+        _ if end.timeline != timeline => return Err(damaged("it belongs to another timeline")),
+        (Kind::Gap { .. }, _) if end.index <= passed => Vec::new(),
+        (Kind::Log { previous, .. }, body) if previous == before.witness.hash => match body {
+            None if needs_entries => return Err(encrypted(&name)),
+            None => Vec::new(),
+            Some(body) => {
+                let segment = Segment::decode(first, body).map_err(|why| damaged(&why))?;
+                if before.after(&segment) != end {
+                    return Err(damaged("its entries are not those that its header describes"));
+                }
+                segment.entries
+            }
+        },
+        _ => return Err(damaged("it does not continue the object before it")),
+    };
+    Ok((end, entries))
 }
 
 /// Applies the entries of a plan to a machine that has the state of `base`. `report` gets the last applied index.

@@ -2,11 +2,17 @@
 //!
 //! Every moment within the retention stays restorable: the newest snapshot from before it is kept, with the log that
 //! continues it. So the newest snapshot never expires. Removal can be interrupted at any point, because a snapshot's
-//! name goes before anything that it needs.
+//! name goes before anything that it needs. The caller first verifies the snapshot that stays.
 
 use super::catalog::NAMES;
 use super::format::{self, Snapshot};
 use crate::ports::bucket::{Bucket, Error, Listed};
+use crate::ports::clock::Instant;
+
+/// The wall clock has jumped if it moves by more than this against the monotonic clock.
+const JUMP_MS: u64 = 1_000;
+/// After a start or a jump, the wall clock is believed when it has been steady for so long, or for the retention.
+const STEADY_MS: u64 = 3_600_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expired {
@@ -17,16 +23,73 @@ pub struct Expired {
     log_from: u64,
 }
 
+/// Measures the ages of snapshots so that a wrong wall clock does not make them old.
+///
+/// A running cluster takes snapshots regularly. A much longer pause between two of them is a jump of a clock, or a time
+/// in which the cluster was down, and does not count.
+#[derive(Debug, Default)]
+pub(super) struct Ages {
+    /// The wall clock minus the monotonic clock, and since when that has been steady.
+    offset: Option<(i64, Instant)>,
+    /// The newest snapshot, and since when this process has known it.
+    newest: Option<(Snapshot, Instant)>,
+}
+
+impl Expired {
+    /// All before the snapshot at `kept`.
+    pub fn before(snapshots: &[Snapshot], kept: usize) -> Option<Expired> {
+        let mut log_from = snapshots.get(kept..)?.iter().map(|snapshot| snapshot.log_from).min()?;
+        if mutation!(RetentionCutsChain) {
+            log_from = snapshots[kept].moment.index + 1;
+        }
+        (kept > 0).then(|| Expired { snapshots: snapshots[..kept].to_vec(), kept: snapshots[kept], log_from })
+    }
+}
+
+impl Ages {
+    pub(super) fn observe(&mut self, now: Instant, unix_ms: u64, newest: Option<Snapshot>) {
+        let offset_ms = unix_ms.wrapping_sub(now.0) as i64;
+        let steady = self.offset.filter(|(before_ms, _)| before_ms.abs_diff(offset_ms) <= JUMP_MS);
+        self.offset = Some((offset_ms, steady.map_or(now, |(_, since)| since)));
+        self.newest = self.newest.filter(|(known, _)| Some(*known) == newest).or(newest.map(|newest| (newest, now)));
+    }
+
+    /// The position of the oldest snapshot that the retention needs, by the last observation.
+    pub(super) fn needed(&self, now: Instant, snapshots: &[Snapshot], retention_ms: u64, most_pause_ms: u64) -> usize {
+        let (Some((offset_ms, steady_since)), Some((newest, known_since))) = (self.offset, self.newest) else {
+            return 0;
+        };
+        let pause_ms = now.0.wrapping_add_signed(offset_ms).wrapping_sub(newest.moment.unix_ms) as i64;
+        if mutation!(RetentionTrustsClock) {
+            return needed(snapshots, pause_ms, retention_ms, u64::MAX);
+        }
+        if now.saturating_since(steady_since) < retention_ms.min(STEADY_MS) {
+            return 0;
+        }
+        // Snapshots fail in a full bucket, until old ones expire.
+        let watched_ms = now.saturating_since(known_since) as i64;
+        let age_ms = if pause_ms.unsigned_abs() <= most_pause_ms { pause_ms } else { watched_ms };
+        needed(snapshots, age_ms, retention_ms, most_pause_ms)
+    }
+}
+
 /// `snapshots` are those of one timeline, the oldest first. A retention of 0 keeps everything.
 pub fn expired(snapshots: &[Snapshot], unix_ms: u64, retention_ms: u64) -> Option<Expired> {
-    let is_old = |snapshot: &Snapshot| snapshot.moment.unix_ms.saturating_add(retention_ms) <= unix_ms;
-    let kept = snapshots.iter().rposition(is_old).filter(|kept| *kept > 0 && retention_ms > 0)?;
-    let kept = if mutation!(RetentionTooShort) { snapshots.len().min(kept + 2) - 1 } else { kept };
-    let mut log_from = snapshots[kept..].iter().map(|snapshot| snapshot.log_from).min()?;
-    if mutation!(RetentionCutsChain) {
-        log_from = snapshots[kept].moment.index + 1;
+    let age_ms = (unix_ms.min(i64::MAX as u64) as i64).saturating_sub_unsigned(snapshots.last()?.moment.unix_ms);
+    Expired::before(snapshots, needed(snapshots, age_ms, retention_ms, u64::MAX))
+}
+
+fn needed(snapshots: &[Snapshot], newest_age_ms: i64, retention_ms: u64, most_pause_ms: u64) -> usize {
+    let mut ages_ms = vec![newest_age_ms; snapshots.len()];
+    for (at, pair) in snapshots.windows(2).enumerate().rev() {
+        let pause_ms = pair[1].moment.unix_ms.wrapping_sub(pair[0].moment.unix_ms) as i64;
+        ages_ms[at] =
+            ages_ms[at + 1].saturating_add(if pause_ms.unsigned_abs() <= most_pause_ms { pause_ms } else { 0 });
     }
-    Some(Expired { snapshots: snapshots[..kept].to_vec(), kept: snapshots[kept], log_from })
+    // A snapshot cannot be older than one before it, whatever its name says.
+    let old = ages_ms.iter().take_while(|age_ms| retention_ms > 0 && (**age_ms).max(0) as u64 >= retention_ms).count();
+    let kept = (0..old).rev().min_by_key(|at| ages_ms[*at]).unwrap_or(0);
+    if mutation!(RetentionTooShort) && kept > 0 { snapshots.len().min(kept + 2) - 1 } else { kept }
 }
 
 pub fn remove(bucket: &dyn Bucket, timeline: u64, expired: &Expired) -> Result<(), Error> {
@@ -49,6 +112,7 @@ pub fn visit(
         (format::snapshots_folder(timeline), expired.map(|expired| expired.kept.name(timeline))),
         (format::log_folder(timeline), expired.map(|expired| format::log_name(timeline, expired.log_from))),
         (format::parts_folder(timeline), expired.map(|expired| format::parts_bound(timeline, expired.log_from))),
+        (format::clock_folder(timeline), expired.map(|expired| format::clock_bound(timeline, expired.log_from))),
     ];
     for (folder, bound) in folders {
         let mut after = String::new();

@@ -1,0 +1,138 @@
+//! Compares the bucket with a member's log, to find the timeline that has the member's history.
+
+use super::catalog::{self, Numbers, Tail};
+use super::format::{End, Snapshot, Witness};
+use super::jobs::{Log, LogError, Member, Stop};
+use super::replay::Base;
+use crate::ports::bucket::{Bucket, Error};
+
+/// A survey looks for the member's history in this many of its cluster's newest timelines, and in the one that it knows.
+const CANDIDATES: usize = 4;
+
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The timeline with this member's history.
+    pub found: Option<Tail>,
+    /// The member no longer has the entries that continue that timeline.
+    pub is_lost: bool,
+    /// That timeline lacks its first object.
+    pub is_unmarked: bool,
+    /// That timeline has lost all its snapshots, of which this was the oldest.
+    pub vanished: Option<Snapshot>,
+    /// A timeline of this cluster that ends after the member's applied entries.
+    pub ahead: Option<Tail>,
+    /// A timeline of this cluster may be that of a later leader.
+    pub may_be_deposed: bool,
+    /// The newest timeline of this cluster that the member cannot continue.
+    pub former: Option<u64>,
+    pub next_number: u64,
+    /// For a follower: what is wrong with the newest snapshot. A leader reads the whole chain back instead.
+    pub damage: Option<Error>,
+}
+
+impl Survey {
+    pub(super) fn of(
+        member: &Member,
+        bucket: &dyn Bucket,
+        log: &dyn Log,
+        cluster_id: u64,
+        known: Option<&Tail>,
+    ) -> Result<Survey, Stop> {
+        let numbers = Numbers::read(bucket)?;
+        let committed = member.committed(log)?;
+        let is_appending = known.is_some_and(|known| Some(known.end.term) == member.term);
+        let (mut survey, mut candidates) = (Survey { next_number: numbers.unused, ..Survey::default() }, 0);
+        for &number in numbers.all.iter().rev() {
+            let known = known.filter(|known| known.end.timeline.number == number);
+            if known.is_none() {
+                if candidates == CANDIDATES || is_foreign(bucket, number, cluster_id)? {
+                    continue;
+                }
+                candidates += 1;
+                // Uploads wait for the survey, and the end of a copy's log may be many pages away.
+                if is_appending && !catalog::log_names(bucket, number, committed + 1, 1)?.is_empty() {
+                    survey.may_be_deposed = true;
+                    continue;
+                }
+            }
+            let tail = match catalog::tail(bucket, number, Some(known.map_or(committed, |known| known.last_name))) {
+                // Nothing can continue a damaged end.
+                Err(Error::Damaged { .. }) => {
+                    survey.former.get_or_insert(number);
+                    continue;
+                }
+                Ok(tail) if tail.end.timeline.cluster_id != cluster_id => continue,
+                tail => tail?,
+            };
+            survey.former = survey.former.or(tail.snapshots.first().map(|_| number));
+            if tail.end.index > committed {
+                survey.may_be_deposed |= tail.end.term > member.applied.1;
+                if known.is_some() && member.term.is_none() {
+                    survey.ahead = Some(tail);
+                    break;
+                }
+                survey.ahead.get_or_insert(tail);
+            } else if let Some(is_lost) = continues(log, tail.end, known)? {
+                survey.is_lost = is_lost || mutation!(GapAfterElection) && tail.end.term < member.applied.1;
+                survey.vanished =
+                    known.and_then(|known| known.snapshots.first().copied()).filter(|_| tail.snapshots.is_empty());
+                (survey.found, survey.is_unmarked) = (Some(tail), !numbers.marked.contains(&number));
+                break;
+            }
+        }
+        if let Some(tail) = survey.tail().filter(|_| member.term.is_none()) {
+            survey.damage = damage(bucket, tail)?;
+        }
+        Ok(survey)
+    }
+
+    /// A follower that lags cannot compare the archive's end with its log, and takes it as it is.
+    pub(super) fn tail(&self) -> Option<&Tail> {
+        self.found.as_ref().or(self.ahead.as_ref())
+    }
+}
+
+fn is_foreign(bucket: &dyn Bucket, timeline: u64, cluster_id: u64) -> Result<bool, Error> {
+    match catalog::origin(bucket, timeline) {
+        Err(error) if error.is_damage() => Ok(false),
+        origin => Ok(origin?.timeline.cluster_id != cluster_id),
+    }
+}
+
+fn damage(bucket: &dyn Bucket, tail: &Tail) -> Result<Option<Error>, Error> {
+    let Some(newest) = tail.snapshots.last() else { return Ok(None) };
+    match Base::open(bucket, tail.end.timeline, *newest).and_then(|base| base.check_parts(bucket)) {
+        Err(error) if !error.is_damage() => Err(error),
+        checked => Ok(checked.err()),
+    }
+}
+
+/// `None` if the member cannot continue a timeline with this end; otherwise whether that needs a gap.
+fn continues(log: &dyn Log, end: End, known: Option<&Tail>) -> Result<Option<bool>, Stop> {
+    Ok(match (has_end(log, end)?, known) {
+        (Some(true), _) => Some(false),
+        (None, Some(known)) if known.end == end => Some(end.index + 1 < log.first_index()),
+        // The timeline was this member's, but its end may be that of a copy of this cluster. A gap is right in both
+        // cases, because a snapshot follows it.
+        (None, Some(known)) if known.end.timeline == end.timeline => Some(true),
+        _ => None,
+    })
+}
+
+/// Whether the log has the entries with which a timeline ends. `None` if it cannot tell.
+fn has_end(log: &dyn Log, end: End) -> Result<Option<bool>, Stop> {
+    if end.witness.index == 0 {
+        return Ok(None);
+    }
+    let (mut witness, mut term, mut next) = (None, 0, end.witness.index);
+    // In the same history, only the first of these entries is large.
+    while next <= end.index && witness.is_none_or(|witness| witness == end.witness) {
+        let entries = match log.read(next, end.index + 1, 1 << 20) {
+            Err(LogError::Released) => return Ok(None),
+            entries => entries?,
+        };
+        witness = Witness::of(&entries).or(witness);
+        (term, next) = (entries[entries.len() - 1].term(), next + entries.len() as u64);
+    }
+    Ok(Some(witness == Some(end.witness) && term == end.term))
+}
