@@ -18,12 +18,20 @@ use lockstep_core::ports::bucket::{Bucket, Error, Listed, Object};
 use lockstep_core::wal;
 use lockstep_proto::raftpb::Entry;
 
-/// A bucket that never fails.
+/// What a correct wall clock shows when a run begins. A wrong one may be weeks behind.
+pub(crate) const EPOCH_MS: u64 = 10_000_000_000;
+/// The minute of the server's archiver, by which it surveys the bucket and proposes heartbeats.
+pub(crate) const SURVEY_MS: u64 = 2_000;
+/// `--archive-verify-interval`
+pub(crate) const VERIFY_MS: u64 = 4_000;
+
+/// A bucket whose requests never fail.
 #[derive(Debug, Default)]
 pub struct MemBucket {
     objects: RefCell<BTreeMap<String, Object>>,
     /// The snapshots that were completed after a newer one. Retention may have removed what they need.
     overtaken: RefCell<BTreeSet<String>>,
+    corrupt: RefCell<BTreeSet<String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +72,24 @@ impl MemBucket {
         self.overtaken.borrow().contains(snapshot)
     }
 
+    /// Removes or corrupts an object of this kind: the one that has `newer` ones after it, or else the oldest.
+    pub(crate) fn harm(&self, kind: &str, newer: u64, is_removed: bool) -> Option<String> {
+        let objects = self.objects.borrow();
+        let name = objects.keys().rev().filter(|name| kind_of(name) == kind).zip(0..=newer).last()?.0.clone();
+        drop(objects);
+        if is_removed {
+            self.remove(&name);
+        } else {
+            self.corrupt.borrow_mut().insert(name.clone());
+        }
+        Some(name)
+    }
+
+    fn remove(&self, name: &str) {
+        self.objects.borrow_mut().remove(name);
+        self.corrupt.borrow_mut().remove(name);
+    }
+
     pub(crate) fn answer(&self, request: &Request) -> Result<Answer, Error> {
         match request {
             Request::List { folder, after, limit } => self.list(folder, after, *limit).map(Answer::Names),
@@ -76,7 +102,8 @@ impl MemBucket {
 
 impl Bucket for MemBucket {
     fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, Error> {
-        let (folder, objects) = (format!("{folder}/"), self.objects.borrow());
+        let folder = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+        let objects = self.objects.borrow();
         let later = objects.range::<str, _>((Bound::Excluded(after.max(&folder)), Bound::Unbounded));
         let listed = |(name, object): (&String, &Object)| Listed {
             name: name.clone(),
@@ -90,6 +117,9 @@ impl Bucket for MemBucket {
     }
 
     fn get(&self, name: &str) -> Result<Object, Error> {
+        if self.corrupt.borrow().contains(name) {
+            return Err(Error::damaged(name, "its checksum is wrong"));
+        }
         self.objects.borrow().get(name).cloned().ok_or_else(|| Error::Missing(name.to_owned()))
     }
 
@@ -110,7 +140,7 @@ impl Bucket for MemBucket {
     }
 
     fn delete(&self, names: &[String]) -> Result<(), Error> {
-        names.iter().for_each(|name| drop(self.objects.borrow_mut().remove(name)));
+        names.iter().for_each(|name| self.remove(name));
         Ok(())
     }
 }
@@ -122,9 +152,7 @@ impl Request {
             Request::List { .. } => "list",
             Request::Get(_) => "get",
             Request::Delete(_) => "delete",
-            Request::Create { name, .. } => {
-                ["timeline", "snapshot", "part"].into_iter().find(|kind| name.contains(kind)).unwrap_or("log")
-            }
+            Request::Create { name, .. } => kind_of(name),
         }
     }
 }
@@ -250,4 +278,13 @@ impl Log for Transcript {
             },
         )
     }
+}
+
+/// What a correct wall clock shows.
+pub(crate) fn unix_ms(now_us: u64) -> u64 {
+    EPOCH_MS + now_us / 1_000
+}
+
+fn kind_of(name: &str) -> &'static str {
+    ["timeline", "snapshot", "part", "clock"].into_iter().find(|kind| name.contains(kind)).unwrap_or("log")
 }

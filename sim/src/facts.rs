@@ -143,6 +143,10 @@ pub enum ArchiverFact<'a> {
     },
     /// The bucket removes these objects.
     Removed(&'a [String]),
+    /// The bucket loses or corrupts this object.
+    Lost(&'a str),
+    /// The member reads a wall clock that is wrong.
+    Misdates,
 }
 
 #[derive(Clone, Copy)]
@@ -156,6 +160,8 @@ pub struct ArchiverPoll {
     pub has_room: bool,
     /// The index up to which the member reports the archive as restorable.
     pub reported: u64,
+    /// The index and the time that the metric of the alert `ArchiveUnrestorable` stands for.
+    pub vouched: Option<(u64, u64)>,
 }
 
 /// The verdict of `--strict-reconfig-check`, and what the member knew.

@@ -138,6 +138,8 @@ knobs! {
     archive_log_bytes,
     /// This many in a thousand requests to the bucket fail before their effect, and as many after it.
     bucket_error_permille,
+    /// 1: the fault `bucket` also loses and corrupts objects, and moves wall clocks.
+    archive_harm,
 
     /// Clients make their values longer by up to this many bytes. The store packs large ones.
     padding_bytes,
@@ -322,6 +324,7 @@ impl Knobs {
             archive_retention_ms: 0,
             archive_log_bytes: 1 << 20,
             bucket_error_permille: 0,
+            archive_harm: 0,
             watch_early_progress: 0,
             call_late_most_ms: 0,
             padding_bytes: 0,

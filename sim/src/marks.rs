@@ -268,4 +268,9 @@ pub const OTHERS: &[&str] = &[
     "defragmentation waited for a commit",
     "hash of an emptied store not compared",
     "leader found the archive ahead of its log",
+    "leader found the newest chain broken",
+    "retention kept a chain because the next snapshot is broken",
+    "archive recorded a step of the clock",
+    "archive vouched for a time",
+    "archive refused a time",
 ];

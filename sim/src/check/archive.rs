@@ -1,8 +1,8 @@
 //! The archive has only committed entries, and every moment that it offers can be restored.
 //!
 //! Now and then, the checker restores from the bucket as `lockstepctl archive restore` does: the newest state, a
-//! revision, and a time. A restored store must have the hashes that the members had there. The newest restorable entry
-//! never goes back, and at the end it is the last one.
+//! revision, and an entry. A restored store must have the hashes that the members had there. The newest restorable entry
+//! never goes back, and at the end it is the last one. After the loss of an object, a restore may fail, but not differ.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,15 +21,17 @@ use lockstep_core::sometimes;
 use lockstep_proto::raftpb::Entry;
 
 use super::digest::Digest;
-use super::{Checker, Objection, PerMember, Seen, object};
+use super::{Checker, Objection, Seen, object};
 use crate::bucket::MemBucket;
 use crate::disk::MemDisk;
+use crate::facts::{ArchiverFact, Fact};
 use crate::knobs::Knobs;
 
 /// The members' hashes are recorded about once in this many revisions.
 const POINT_REVISIONS: i64 = 48;
 /// At the end, the archive has all entries that were applied this long before.
 const LAST_US: u64 = 4_000_000;
+const UNREADABLE: &str = "archive cannot be restored";
 
 type Trouble = Box<dyn std::error::Error>;
 
@@ -42,11 +44,7 @@ pub(super) struct Archive {
     published: Vec<(u64, i64, u64)>,
     points: Vec<Point>,
     restorable: u64,
-    /// The applied index of each process, and for each index the last time at which a process has reached it.
-    applied: PerMember<usize>,
-    reached_ms: Vec<u64>,
-    /// By timeline and index: the latest time by which an object says that this entry was applied.
-    times_ms: BTreeMap<(u64, u64), u64>,
+    has_lost_objects: bool,
 }
 
 /// The state right after the entry that wrote a revision.
@@ -92,16 +90,16 @@ impl Archive {
     }
 
     fn check(&mut self, now_us: u64, bucket: &MemBucket, is_end: bool) -> Result<(), Objection> {
-        let unreadable = |error: Trouble| Objection::new("archive cannot be restored", error.to_string());
+        let unreadable = |error: Trouble| Objection::new(UNREADABLE, error.to_string());
         let read = |numbers: Vec<u64>| numbers.into_iter().map(|number| Contents::read(bucket, number)).collect();
         let all: Vec<Contents> = catalog::timelines(bucket).and_then(read).map_err(|error| unreadable(error.into()))?;
         let last_of = |contents: &Contents| contents.stretches.last().map_or(0, |stretch| stretch.last_index);
         let newest = all.iter().map(last_of).max().unwrap_or(0);
-        if newest < std::mem::replace(&mut self.restorable, newest) {
+        if newest < std::mem::replace(&mut self.restorable, newest) && !self.has_lost_objects {
             return object("archive has lost its end", format!("the newest restorable entry is now {newest}"));
         }
         let due = self.published.iter().rfind(|(.., at_us)| at_us + LAST_US <= now_us).map_or(0, |(index, ..)| *index);
-        if is_end && newest < due {
+        if is_end && newest < due && !self.has_lost_objects {
             return object("archive does not catch up", format!("it ends at entry {newest}, before entry {due}"));
         }
         let Some(contents) = all.iter().find(|contents| last_of(contents) == newest && newest > 0) else {
@@ -114,9 +112,8 @@ impl Archive {
             self.points.iter().filter(|point| (from.index..=to.index).contains(&point.index)).collect();
         let revision =
             within.get((dice >> 8) as u16 as usize % within.len().max(1)).map(|point| Target::Revision(point.revision));
-        let time =
-            Target::Time { unix_ms: from.unix_ms + (dice >> 16) % (to.unix_ms.saturating_sub(from.unix_ms) + 1) };
-        for target in revision.into_iter().chain([if is_end || dice >> 40 & 1 == 0 { Target::Newest } else { time }]) {
+        let entry = Target::Index(from.index + (dice >> 16) % (to.index - from.index + 1));
+        for target in revision.into_iter().chain([if is_end || dice >> 40 & 1 == 0 { Target::Newest } else { entry }]) {
             let plan = contents.plan(bucket, target).map_err(|error| unreadable(error.into()))?;
             let plan = plan.ok_or_else(|| unreadable(format!("{target:?} is refused").into()))?;
             let snapshot = plan.snapshots[(dice >> 48) as usize % plan.snapshots.len()];
@@ -128,39 +125,13 @@ impl Archive {
                 restore(bucket, &plan, base).map_err(|error| unreadable(format!("{target:?}: {error}").into()))?;
             sometimes!(view.applied_index() > snapshot.moment.index, "archive restored from a snapshot and its log");
             self.compare(target, &view)?;
-            if let Target::Time { unix_ms } = target {
-                self.lacks_nothing(plan.timeline.number, unix_ms, view.applied_index(), to.index)?;
-            }
         }
         Ok(())
     }
 
-    /// The state at a time has all entries up to `last` that were applied by then.
-    fn lacks_nothing(&self, timeline: u64, unix_ms: u64, restored: u64, last: u64) -> Result<(), Objection> {
-        let earlier = self.times_ms.range((timeline, 0)..=(timeline, last)).take_while(|(_, ms)| **ms <= unix_ms);
-        let Some(((_, index), _)) = earlier.last().filter(|((_, index), _)| *index > restored) else { return Ok(()) };
-        object("restored state is too old", format!("{unix_ms} ms is restored up to entry {restored}, not {index}"))
-    }
-
-    fn archived(&mut self, Header { kind, end }: Header, body: &Bytes) -> Result<(), Objection> {
-        let segment = match kind {
-            Kind::Log { first, .. } => Segment::decode(first, body.clone()).unwrap_or_default(),
-            _ => Segment::default(),
-        };
-        for pair in segment.moments.windows(2) {
-            let (index, unix_ms) = (pair[0].index + 1, pair[1].unix_ms);
-            if let Some(reached_ms) = self.reached_ms.get(index as usize).filter(|ms| **ms < unix_ms) {
-                return object(
-                    "entry is dated too late",
-                    format!("entry {index} of {reached_ms} ms is dated {unix_ms} ms"),
-                );
-            }
-        }
-        for moment in segment.moments.iter().chain([&end.moment]) {
-            let latest_ms = self.times_ms.entry((end.timeline.number, moment.index)).or_default();
-            *latest_ms = moment.unix_ms.max(*latest_ms);
-        }
-        self.entries(&segment.entries)
+    fn archived(&mut self, header: Header, body: &Bytes) -> Result<(), Objection> {
+        let Kind::Log { first, .. } = header.kind else { return Ok(()) };
+        self.entries(&Segment::decode(first, body.clone()).unwrap_or_default().entries)
     }
 
     fn compare(&self, target: Target, view: &View) -> Result<(), Objection> {
@@ -169,7 +140,7 @@ impl Archive {
         let point = self.points.iter().find(|point| point.index == index);
         let is_right = match target {
             Target::Revision(wanted) => revision == wanted,
-            Target::Time { unix_ms } => first.is_some_and(|(.., at_us)| at_us / 1_000 <= unix_ms),
+            Target::Index(wanted) => index == wanted,
             _ => index == self.restorable,
         };
         let has_revision = first.is_none_or(|(published, reached, _)| *published != index || *reached == revision);
@@ -230,18 +201,15 @@ impl Checker for Archive {
         match seen {
             _ if !self.is_on => {}
             Seen::Committed { entries, .. } => return self.entries(entries),
-            Seen::Booted { member, .. } => *self.applied.of(*member) = 0,
-            Seen::Published { member, view } => {
-                let index = view.applied_index() as usize;
-                let before = std::mem::replace(self.applied.of(*member), index).min(index);
-                self.reached_ms.resize(self.reached_ms.len().max(index + 1), 0);
-                self.reached_ms[before + 1..index + 1].fill(now_us / 1_000);
-                self.published(now_us, view);
-            }
+            Seen::Published { view, .. } => self.published(now_us, view),
+            Seen::Within { fact: Fact::Archiver(ArchiverFact::Lost(_)), .. } => self.has_lost_objects = true,
             Seen::Archived { name, header, body } => {
                 return Header::decode(name, header).map_or(Ok(()), |header| self.archived(header, body));
             }
-            Seen::Bucket { bucket, is_end } => return self.check(now_us, bucket, *is_end),
+            Seen::Bucket { bucket, is_end } => match self.check(now_us, bucket, *is_end) {
+                Err(objection) if self.has_lost_objects && objection.place == UNREADABLE => {}
+                checked => return checked,
+            },
             _ => {}
         }
         Ok(())

@@ -6,12 +6,15 @@
 //! * **A healthy leader with a working bucket** archives its entries, takes snapshots and removes expired ones in time.
 //!   It keeps looking at the archive, also while nobody writes.
 //! * No member reports more as restorable than the bucket has had.
+//!
+//! Once an object is lost or a wall clock is wrong, only [`super::archive_health`] goes on.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use lockstep_core::member::archive::format::{self, End, Header, Kind, Snapshot};
 
 use super::{Checker, Objection, PerMember, Seen, object};
+use crate::bucket::unix_ms;
 use crate::facts::{ArchiverFact, ArchiverPoll, Fact};
 use crate::health::{Condition, Health};
 use crate::knobs::Knobs;
@@ -24,6 +27,7 @@ const SNAPSHOT_DELAYS: u64 = 1_000;
 
 pub(super) struct ArchiveUpkeep {
     knobs: Knobs,
+    is_harmed: bool,
     health: Health,
     objects: BTreeSet<String>,
     timelines: BTreeMap<u64, Timeline>,
@@ -59,6 +63,7 @@ impl ArchiveUpkeep {
     pub(super) fn new(knobs: &Knobs) -> ArchiveUpkeep {
         ArchiveUpkeep {
             knobs: knobs.clone(),
+            is_harmed: false,
             health: Health::default(),
             objects: BTreeSet::new(),
             timelines: BTreeMap::new(),
@@ -77,7 +82,8 @@ impl ArchiveUpkeep {
                 let before = self.timelines.get(&end.timeline.number).map(|timeline| timeline.end);
                 ("gap without a cause", before.filter(|before| before.index + 1 == first))
             }
-            Kind::Timeline => {
+            // A leader tests the store with the first object of its timeline.
+            Kind::Timeline if self.timelines.values().all(|known| known.end.timeline != end.timeline) => {
                 let before = self.newest_end().filter(|before| self.members.of(member).surveyed == Some(*before));
                 // A deposed leader cannot tell its successor from a copy of the cluster.
                 ("timeline without a cause", before.filter(|before| before.term <= end.term))
@@ -186,9 +192,11 @@ impl ArchiveUpkeep {
         if member.due_since_us.is_some_and(|since_us| since_us + patience_us < now_us) {
             return object("snapshot is not taken", format!("{:?} has {:?}", timeline.end, timeline.base()));
         }
-        let then_us = now_us.checked_sub(patience_us).filter(|then_us| *then_us > member.troubled_until_us);
+        // A long pause between two snapshots does not count for their ages.
+        let needed = timeline.oldest_needed(now_us.saturating_sub(patience_us), knobs);
+        let is_recent = |name: &&String| timeline.snapshots[*name].0.moment.unix_ms > unix_ms(member.troubled_until_us);
         let oldest = timeline.snapshots.keys().next();
-        if then_us.and_then(|then_us| timeline.oldest_needed(then_us, knobs)) > oldest {
+        if needed.filter(is_recent) > oldest {
             return object("expired snapshot stays", format!("{oldest:?} is still there"));
         }
         Ok(())
@@ -204,7 +212,7 @@ impl Timeline {
     /// The name of the newest snapshot from before the retention.
     fn oldest_needed(&self, now_us: u64, knobs: &Knobs) -> Option<&String> {
         let from_ms =
-            (now_us / 1_000).checked_sub(knobs.archive_retention_ms).filter(|_| knobs.archive_retention_ms > 0)?;
+            unix_ms(now_us).checked_sub(knobs.archive_retention_ms).filter(|_| knobs.archive_retention_ms > 0)?;
         self.snapshots.iter().rfind(|(_, (snapshot, _))| snapshot.moment.unix_ms <= from_ms).map(|(name, _)| name)
     }
 }
@@ -223,6 +231,7 @@ impl Checker for ArchiveUpkeep {
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
+            _ if self.is_harmed => {}
             Seen::Health(health) => {
                 self.health.members.keys().for_each(|member| self.members.of(*member).troubled(now_us));
                 self.health.clone_from(health);
@@ -250,6 +259,7 @@ impl Checker for ArchiveUpkeep {
                         self.creates(*member, header, log_first).map_err(at)?
                     }
                     ArchiverFact::Troubled { until_us } => self.members.of(*member).troubled(until_us),
+                    ArchiverFact::Lost(_) | ArchiverFact::Misdates => self.is_harmed = true,
                     ArchiverFact::Removed(names) => {
                         names.iter().try_for_each(|name| self.removed(now_us, name)).map_err(at)?
                     }

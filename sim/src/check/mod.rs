@@ -37,6 +37,8 @@
 //! membership follows from the log            membership.rs           Ongaro 2015, etcd #21694
 //! no rejected appends on a healthy link      appends.rs              etcd 3.7.0 to 3.7.2
 //! every moment of the archive is restorable  archive.rs              gardener/etcd-backup-restore #583
+//! a restore by time is exact, or refused     archive_times.rs        the manual
+//! the archive restores, or its alert is on   archive_health.rs       the manual
 //! no caller starves, and quotas hold         fairness.rs             Golestani 1994; etcd #7381
 //! answers and rows are those of a model      model/                  etcd #18667
 //! the cluster makes progress                 liveness.rs             TigerBeetle's liveness mode
@@ -76,6 +78,8 @@ pub mod alarms;
 pub mod appends;
 pub mod applied_hash;
 mod archive;
+mod archive_health;
+mod archive_times;
 mod archive_upkeep;
 pub mod at_most_once;
 pub mod availability;
@@ -347,6 +351,8 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(v2::V2::new(knobs)),
         Box::new(appends::Appends::new(knobs)),
         Box::new(archive::Archive::new(knobs)),
+        Box::new(archive_times::ArchiveTimes::new(knobs)),
+        Box::new(archive_health::ArchiveHealth::new(knobs)),
         Box::new(fairness::Fairness::new(knobs)),
         Box::new(model::Model::new(knobs)),
         Box::new(liveness::Progress::new(members, knobs.core_ms).with_pre_vote(knobs.pre_vote > 0)),

@@ -5,9 +5,16 @@
 //! * `fails`: a request has no effect, and returns an error;
 //! * `loses`: it has its effect, and returns an error;
 //! * `delays by 2s`: it has its effect after this time, and then succeeds;
-//! * `lingers by 2s`: it returns an error, and has its effect after this time, even if the member has restarted.
+//! * `lingers by 2s`: it returns an error, and has its effect after this time, even if the member has restarted;
+//! * `answers SlowDown`: the requests for which S3 documents this error get it ([`ERRORS`]).
 //!
 //! With `fails next snapshot` or `loses next snapshot`, only one request goes wrong: the next one of this kind.
+//!
+//! With the knob `archive_harm`, these are drawn, too:
+//!
+//! * `forgets part 2`, `corrupts log 0`: at the member's next request, the object of this kind that has so many newer
+//!   ones vanishes, or becomes unreadable;
+//! * `dates ahead 3`, `dates behind 720`: the member's wall clock, which only the archive reads, is wrong by so many hours.
 //!
 //! Of overlapping faults, the newest one counts. The fault is drawn only in runs with an archive.
 
@@ -25,6 +32,51 @@ pub(crate) const KIND: Kind = Kind { name: "bucket", draw, parse };
 pub(crate) const ANY: &str = "request";
 /// A request that creates an object has the kind of that object.
 const REQUESTS: &[&str] = &[ANY, "list", "get", "delete", "timeline", "log", "part", "snapshot"];
+const OBJECTS: &[&str] = &["timeline", "log", "part", "snapshot"];
+const MOST_HOURS: u64 = 720;
+
+/// One of S3's errors for each way in which they can reach the core. The others, such as `ExpiredToken` or
+/// `RequestTimeTooSkewed`, act like `SlowDown`.
+const ERRORS: &[S3Error] = &[
+    S3Error { code: "SlowDown", hits: &[ANY], done: Done::Nothing, seems: Seems::Failed },
+    S3Error { code: "InternalError", hits: &[ANY], done: Done::All, seems: Seems::Failed },
+    S3Error { code: "NoSuchBucket", hits: &[ANY], done: Done::Nothing, seems: Seems::Missing },
+    S3Error { code: "ConditionalRequestConflict", hits: OBJECTS, done: Done::Nothing, seems: Seems::Exists },
+    // The client has repeated a request whose answer was lost.
+    S3Error { code: "PreconditionFailed", hits: OBJECTS, done: Done::All, seems: Seems::Exists },
+    // A conditional write has met a deletion.
+    S3Error { code: "NoSuchKey", hits: OBJECTS, done: Done::Nothing, seems: Seems::Missing },
+    S3Error { code: "EntityTooLarge", hits: &["part"], done: Done::Nothing, seems: Seems::Failed },
+    // The object is in cold storage.
+    S3Error { code: "InvalidObjectState", hits: &["get"], done: Done::Nothing, seems: Seems::Failed },
+    // A deletion has a result for each of its objects.
+    S3Error { code: "AccessDenied", hits: &["delete"], done: Done::Half, seems: Seems::Failed },
+];
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct S3Error {
+    pub code: &'static str,
+    /// The kinds of request that get it.
+    pub hits: &'static [&'static str],
+    pub done: Done,
+    pub seems: Seems,
+}
+
+/// How much of a request takes effect.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Done {
+    Nothing,
+    Half,
+    All,
+}
+
+/// What a client that goes by the status alone makes of an error.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Seems {
+    Failed,
+    Exists,
+    Missing,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
@@ -37,13 +89,42 @@ pub enum Trouble {
         kind: &'static str,
         has_effect: bool,
     },
+    Answers(&'static S3Error),
+    Harms {
+        kind: &'static str,
+        newer: u64,
+        is_removed: bool,
+    },
+    Dates {
+        hours: i64,
+    },
+}
+
+impl Trouble {
+    pub(crate) fn hits(self, request: &str) -> bool {
+        match self {
+            Trouble::Once { kind, .. } => kind == ANY || kind == request,
+            Trouble::Answers(error) => error.hits.contains(&ANY) || error.hits.contains(&request),
+            Trouble::Dates { .. } => false,
+            _ => true,
+        }
+    }
 }
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = links::someone_up(random, sight).filter(|_| sight.knobs.archive_ms > 0)?;
+    let leader = sight.leaders.last().copied().unwrap_or(member);
+    if sight.knobs.archive_harm > 0 && random.permille(750) {
+        let (kind, newer) = (*random.pick(OBJECTS), *random.pick(&[0, 0, 1, 2, 5]));
+        let harms = Trouble::Harms { kind, newer, is_removed: random.permille(600) };
+        let dates = Trouble::Dates { hours: *random.pick(&[-720, -1, 1, 720]) };
+        return Some(Timed::boxed(leader, *random.pick(&[harms, harms, dates]), sight.knobs.fault_most_ms * 1_000));
+    }
+    if random.permille(300) {
+        return Some(Timed::boxed(leader, Trouble::Answers(random.pick(ERRORS)), links::duration_us(random, sight)));
+    }
     if random.permille(400) {
         let trouble = Trouble::Once { kind: random.pick::<&str>(REQUESTS), has_effect: random.permille(500) };
-        let leader = sight.leaders.last().copied().unwrap_or(member);
         return Some(Timed::boxed(leader, trouble, sight.knobs.archive_snapshot_ms * 2_000));
     }
     let by_us = links::duration_us(random, sight);
@@ -53,20 +134,34 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let member = words.member("a member")?;
-    let trouble = match words.word("fails, loses, delays or lingers")? {
+    let verbs = ["fails", "loses", "delays", "lingers", "answers", "forgets", "corrupts", "dates"];
+    let trouble = match *one_of(words, "what the bucket does", &verbs, |verb| verb)? {
         verb @ ("fails" | "loses") if words.take("next") => {
-            let word = words.word("a kind of request")?;
-            let kind = REQUESTS.iter().find(|kind| **kind == word);
-            let kind = kind.ok_or_else(|| format!("{word:?} is none of {}", REQUESTS.join(", ")))?;
+            let kind = one_of(words, "a kind of request", REQUESTS, |kind| kind)?;
             Trouble::Once { kind, has_effect: verb == "loses" }
         }
         "fails" => Trouble::Fails,
         "loses" => Trouble::Loses,
         "delays" => Trouble::Delays(time_after(words, "by")?),
         "lingers" => Trouble::Lingers(time_after(words, "by")?),
-        other => return Err(format!("a bucket fails, loses, delays or lingers, not {other:?}")),
+        "answers" => Trouble::Answers(one_of(words, "an error", ERRORS, |error| error.code)?),
+        "dates" => {
+            let (_, sign) = *one_of(words, "a direction", &[("ahead", 1), ("behind", -1)], |(word, _)| word)?;
+            let hours = Some(words.number("hours")?).filter(|hours| (1..=MOST_HOURS).contains(hours));
+            Trouble::Dates { hours: sign * hours.ok_or(format!("a clock is wrong by 1 to {MOST_HOURS} hours"))? as i64 }
+        }
+        verb => {
+            let kind = one_of(words, "a kind of object", OBJECTS, |kind| kind)?;
+            Trouble::Harms { kind, newer: words.number("the number of newer objects")?, is_removed: verb == "forgets" }
+        }
     };
     Ok(Timed::boxed(member, trouble, lasting(words)?))
+}
+
+fn one_of<'a, T>(words: &mut Words, what: &str, all: &'a [T], name: fn(&T) -> &str) -> Result<&'a T, String> {
+    let word = words.word(what)?;
+    let unknown = || format!("{word:?} is none of {}", all.iter().map(name).collect::<Vec<_>>().join(", "));
+    all.iter().find(|one| name(one) == word).ok_or_else(unknown)
 }
 
 impl Effect for Trouble {
@@ -94,6 +189,13 @@ impl fmt::Display for Trouble {
         match self {
             Trouble::Once { kind, has_effect } => {
                 write!(out, "{} next {kind}", if *has_effect { "loses" } else { "fails" })
+            }
+            Trouble::Answers(error) => write!(out, "answers {}", error.code),
+            Trouble::Harms { kind, newer, is_removed } => {
+                write!(out, "{} {kind} {newer}", if *is_removed { "forgets" } else { "corrupts" })
+            }
+            Trouble::Dates { hours } => {
+                write!(out, "dates {} {}", if *hours > 0 { "ahead" } else { "behind" }, hours.abs())
             }
             Trouble::Fails => out.write_str("fails"),
             Trouble::Loses => out.write_str("loses"),

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use lockstep_core::member::archive::format::{Header, TIMELINES};
-use lockstep_core::member::archive::{Archiver, Facts, Lane, Settings};
+use lockstep_core::member::archive::{Archiver, Checks, Facts, Lane, Settings};
+use lockstep_core::member::auth::Identity;
 use lockstep_core::member::driver::ToLog;
 use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_core::mvcc::View;
@@ -12,11 +13,12 @@ use lockstep_core::ports::bucket::Error;
 
 use super::events::What;
 use super::site::{Failure, Phase, Site};
-use crate::bucket::{Answer, MemBucket, Request, Transcript};
+use crate::bucket::{self, Answer, MemBucket, Request, Transcript};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::facts::{ArchiverFact, ArchiverPoll, Fact};
-use crate::fault::bucket::{ANY, Trouble};
+use crate::fault::bucket::{ANY, Done, Seems, Trouble};
+use crate::member;
 
 /// How often the checker restores from the archive.
 const CHECK_US: u64 = 7_000_000;
@@ -71,18 +73,19 @@ impl Archives {
             retention_ms: site.knobs.archive_retention_ms,
             object_bytes: 64 << 10,
             least_log_bytes: 256 << 10,
-            survey_ms: 2_000,
+            survey_ms: bucket::SURVEY_MS,
             doubt_ms: 3_000,
         };
-        let archiver = Archiver::new(settings, id << 32 | site.boot_of(id));
+        let checks = Checks { interval_ms: bucket::VERIFY_MS, keys_id: 0 };
+        let archiver = Archiver::new(settings, id << 32 | site.boot_of(id)).with_checks(checks);
         self.of.insert(id, Archiving { archiver, moments: Moments::default(), jobs: [None, None], kept_from: 0 });
         keep_log(site, id, 0);
         site.after(0, id, site.boot_of(id), What::Archive(Step::Poll));
     }
 
     pub(super) fn archive_published(&mut self, site: &mut Site, id: u64, view: &View) {
+        let unix_ms = self.wall_clock(site, id);
         if let Some(archiving) = self.of.get_mut(&id) {
-            let unix_ms = site.now_us / 1_000;
             archiving.moments.record(Moment { index: view.applied_index(), revision: view.rev(), unix_ms });
         }
     }
@@ -97,7 +100,7 @@ impl Archives {
                 }
             }
         }
-        let (now, unix_ms, member) = (site.clock_of(id), site.now_us / 1_000, &site.machines[&id].member);
+        let (now, unix_ms, member) = (site.clock_of(id), self.wall_clock(site, id), &site.machines[&id].member);
         let (Some(view), Some(status), Some(log)) = (member.view(), member.status(), member.log_reader()) else {
             return;
         };
@@ -112,8 +115,19 @@ impl Archives {
             has_room: half_bytes >= 4 * member.setup().segment_bytes
                 && member.log_first_within(half_bytes) <= log.first_index(),
             reported: archiving.archiver.state(unix_ms, &archiving.moments).restorable.map_or(0, |moment| moment.index),
+            vouched: archiving.archiver.vouches_for().map(|moment| (moment.index, moment.unix_ms)),
         };
         site.tell(id, Fact::Archiver(ArchiverFact::Polled(poll)));
+        // The cluster becomes quiet before the end of the run.
+        if status.leader != 0
+            && !site.clients_rest()
+            && let Some(mut request) = archiving.archiver.heartbeat(now)
+        {
+            request.header = Some(member::header(0, Identity::MEMBER));
+            let expires = site.expires_at(id);
+            site.machine(id).member.propose(request, expires);
+            site.wake(id);
+        }
         let index = archiving.archiver.needs_log_from();
         if std::mem::replace(&mut archiving.kept_from, index) != index {
             keep_log(site, id, index);
@@ -175,12 +189,31 @@ impl Archives {
         }
     }
 
-    fn send_to_bucket(&mut self, site: &mut Site, member: u64, lane: Lane, request: Request) {
+    fn send_to_bucket(&mut self, site: &mut Site, member: u64, lane: Lane, mut request: Request) {
         let (boot, way_us) = (site.boot_of(member), SLOWER * site.knobs.delay_us);
         show_request(site, member, &request);
         let trouble = self.trouble(site, member, &request);
+        let mut failure = Error::Failed("no answer".to_owned());
         let (late_us, is_answered) = match trouble {
-            None => (Some(0), true),
+            None | Some(Trouble::Dates { .. }) => (Some(0), true),
+            Some(Trouble::Harms { kind, newer, is_removed }) => {
+                if let Some(name) = self.bucket.harm(kind, newer, is_removed) {
+                    site.say(&format!("the bucket {} {name}", if is_removed { "forgets" } else { "corrupts" }));
+                    site.tell(member, Fact::Archiver(ArchiverFact::Lost(&name)));
+                }
+                (Some(0), true)
+            }
+            Some(Trouble::Answers(error)) => {
+                failure = match (&error.seems, &request) {
+                    (Seems::Exists, Request::Create { name, .. }) => Error::Exists(name.clone()),
+                    (Seems::Missing, Request::Create { name, .. } | Request::Get(name)) => Error::Missing(name.clone()),
+                    _ => Error::Failed(error.code.to_owned()),
+                };
+                if let (Done::Half, Request::Delete(names)) = (&error.done, &mut request) {
+                    names.drain(..names.len() / 2);
+                }
+                ((error.done != Done::Nothing).then_some(0), false)
+            }
             Some(Trouble::Fails) => (None, false),
             Some(Trouble::Loses) => (Some(0), false),
             Some(Trouble::Once { has_effect, .. }) => (has_effect.then_some(0), false),
@@ -198,17 +231,16 @@ impl Archives {
             site.after(way_us + late_us, 0, 0, What::BucketArrival(Box::new(arrival)));
         }
         if !is_answered {
-            let failed = Step::Answered(lane, Err(Error::Failed("no answer".to_owned())));
-            site.after(2 * way_us, member, boot, What::Archive(failed));
+            site.after(2 * way_us, member, boot, What::Archive(Step::Answered(lane, Err(failure))));
         }
     }
 
     /// What goes wrong with this request, by a fault or by chance.
     fn trouble(&mut self, site: &mut Site, member: u64, request: &Request) -> Option<Trouble> {
         self.requests += 1;
-        let spares = |trouble| matches!(trouble, Trouble::Once { kind, .. } if kind != ANY && kind != request.kind());
-        if let Some(at) = self.troubles.iter().rposition(|(id, trouble)| *id == member && !spares(*trouble)) {
-            let is_once = matches!(self.troubles[at].1, Trouble::Once { .. });
+        if let Some(at) = self.troubles.iter().rposition(|(id, trouble)| *id == member && trouble.hits(request.kind()))
+        {
+            let is_once = matches!(self.troubles[at].1, Trouble::Once { .. } | Trouble::Harms { .. });
             return Some(if is_once { self.troubles.remove(at).1 } else { self.troubles[at].1 });
         }
         let permille = if site.phase == Phase::Safety { site.knobs.bucket_error_permille } else { 0 };
@@ -219,6 +251,17 @@ impl Archives {
         [false, true].into_iter().find(|it| happens(*it)).map(|has_effect| Trouble::Once { kind: ANY, has_effect })
     }
 
+    fn wall_clock(&self, site: &mut Site, member: u64) -> u64 {
+        let hours = self.troubles.iter().rev().find_map(|(id, trouble)| match trouble {
+            Trouble::Dates { hours } if *id == member => Some(*hours),
+            _ => None,
+        });
+        if hours.is_some() {
+            site.tell(member, Fact::Archiver(ArchiverFact::Misdates));
+        }
+        bucket::unix_ms(site.now_us).saturating_add_signed(hours.unwrap_or(0) * 3_600_000)
+    }
+
     fn archiving(&mut self, id: u64) -> &mut Archiving {
         self.of.get_mut(&id).expect("the member has booted")
     }
@@ -227,7 +270,7 @@ impl Archives {
 fn show_request(site: &mut Site, member: u64, request: &Request) {
     let fact = match request {
         Request::List { folder, after, .. } if folder == TIMELINES && after.is_empty() => ArchiverFact::Surveys,
-        Request::Create { name, header, .. } => {
+        Request::Create { name, header, .. } if request.kind() != "clock" => {
             let header = Header::decode(name, header).expect("a member writes headers that it can read");
             ArchiverFact::Creates { header, log_first: site.machines[&member].member.log_first() }
         }

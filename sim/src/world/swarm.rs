@@ -193,6 +193,7 @@ impl Knobs {
         drawn.flaky_every = *r.pick(&[0, 0, 3, 7]);
         drawn.tight_member = if r.permille(400) { r.between(1, members) } else { 0 };
         drawn.quota_auto_heal |= u64::from(drawn.quota_bytes > 0 && r.permille(300));
+        drawn.archive_harm = u64::from(drawn.archive_ms > 0 && r.permille(400));
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },

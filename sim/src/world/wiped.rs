@@ -49,7 +49,9 @@ impl Wiped {
         let member = match seen {
             Seen::Within { fact: Fact::WipedIsUnknown | Fact::WipedHears { .. }, .. } => return false,
             // The request of an earlier process may reach the bucket late.
-            Seen::Within { fact: Fact::Archiver(ArchiverFact::Removed(_)), .. } => return false,
+            Seen::Within { fact: Fact::Archiver(ArchiverFact::Removed(_) | ArchiverFact::Lost(_)), .. } => {
+                return false;
+            }
             Seen::Booted { member, .. }
             | Seen::Within { member, .. }
             | Seen::Ended { member }
