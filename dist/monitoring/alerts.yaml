@@ -362,6 +362,18 @@ groups:
             full or cannot be written.
           runbook: docs/operating/alerts.md#backupfails
 
+      - alert: ArchiveUnrestorable
+        expr: max by (job) (abs(time() - lockstep_archive_restorable_timestamp_seconds)) > 300
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: The archive cannot restore the last five minutes
+          description: >-
+            A member of {{ $labels.job }} cannot confirm that the archive restores a recent state. Its status page says
+            up to when the cluster can be restored.
+          runbook: docs/operating/alerts.md#archiveunrestorable
+
       - alert: ArchiveLags
         expr: max by (job) (lockstep_archive_lag_seconds) > 60
         for: 2m

@@ -3,14 +3,19 @@
 //! Nothing that serves clients waits for these threads. They read the member's log from its files, and hold at most
 //! one object each.
 
+mod spool;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-use lockstep_core::member::archive::{Archiver, Done, Facts, Job, Lane, News, Settings, State};
+use lockstep_core::member::archive::{
+    Archiver, Checks, Done, Facts, Job, Lane, News, Settings, State, heartbeat_request,
+};
 use lockstep_core::member::driver::ToLog;
+use lockstep_core::ports::bucket;
 use lockstep_core::wal;
 use lockstep_host::archive::keys::Recipient;
 use lockstep_host::archive::{Archive, Options, Place};
@@ -18,14 +23,17 @@ use lockstep_host::os::disk::free_bytes;
 use lockstep_host::os::queue;
 use lockstep_host::text::time;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tracing::{error, info, warn};
 
+use self::spool::Source;
+use crate::auth::caller::Caller;
 use crate::node::{Clearance, Node};
 use crate::telemetry::metrics::Metrics;
 
 const OBJECT_BYTES: u64 = 8 << 20;
-const LEAST_LOG_BYTES: u64 = 1 << 30;
+const LEAST_LOG_BYTES: u64 = 256 << 20;
 const SURVEY_MS: u64 = 60_000;
 /// A leader that has lost its quorum steps down within two election timeouts.
 const DOUBT_ELECTIONS: u64 = 3;
@@ -47,18 +55,29 @@ pub(crate) struct Setup {
     pub log_bytes: u64,
 }
 
-/// The member's write-ahead log.
+/// The member's write-ahead log, and the path of its store.
 pub(crate) struct Log {
     pub reader: wal::Reader,
     pub stage: queue::Sender<ToLog>,
     pub path: PathBuf,
+    pub store_path: PathBuf,
 }
 
 /// The handle of the archiver's thread.
 pub(crate) struct Archiving {
     pub setup: Setup,
-    state: Mutex<State>,
+    health: Mutex<Health>,
     messages: Sender<Message>,
+    /// Proposes the heartbeats.
+    runtime: Handle,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Health {
+    pub state: State,
+    /// Up to when the cluster can be restored.
+    pub restorable_unix_ms: Option<u64>,
+    pub is_broken: bool,
 }
 
 enum Message {
@@ -105,32 +124,49 @@ impl Archiving {
         };
         info!("archive-url" = %setup.place, encrypted = !setup.recipients.is_empty(), "enabled the archive");
         let (messages, inbox) = channel();
-        let lanes = ["archive-log", "archive-snap"].map(|name| start_lane(name, &bucket, &log.reader, &messages));
-        let this = Arc::new(Archiving { setup, state: Mutex::default(), messages });
+        let checks = Checks { interval_ms: setup.verify_interval_ms, keys_id: bucket.keys_id() };
+        let source = Source { log: log.reader.clone(), store_path: log.store_path.clone() };
+        let lanes = [
+            start_lane("archive-log", bucket.clone(), source.clone(), messages.clone()),
+            start_lane("archive-snap", bucket.patient(), source, messages.clone()),
+        ];
+        let this = Arc::new(Archiving { setup, health: Mutex::default(), messages, runtime: Handle::current() });
         let handle = this.clone();
         spawn("archiver", move || {
-            let run = || this.run(Archiver::new(settings, seed), &node, &log, &lanes, &inbox);
+            let run = || this.run(Archiver::new(settings, seed).with_checks(checks), &node, &log, &lanes, &inbox);
             let _ = catch_unwind(AssertUnwindSafe(run));
             let text = "the archiver has panicked; restart this member";
             error!("{text}");
-            this.show(&node.telemetry.metrics, State { error: Some(text.to_owned()), ..State::default() });
+            let state = State { error: Some(text.to_owned()), ..State::default() };
+            this.show(&node.telemetry.metrics, Health { state, ..Health::default() });
         });
         handle
     }
 
-    pub(crate) fn state(&self) -> State {
-        self.state.lock().clone()
+    pub(crate) fn health(&self) -> Health {
+        self.health.lock().clone()
     }
 
-    /// Waits briefly until the archive has all that this member has applied, if it leads.
+    /// Waits briefly until the archive has all that this member has applied, if it leads. A last heartbeat lets the
+    /// archive vouch for the time up to the stop.
     pub(crate) async fn flush(&self, node: &Node) {
+        if node.status().leader == node.member_id && !node.is_stopping() {
+            let _ = tokio::time::timeout(FLUSH_LIMIT, node.propose(&Caller::Member, heartbeat_request())).await;
+        }
         let (done, ended) = oneshot::channel();
-        let _ = self.messages.send(Message::Flush(node.status().applied, done));
+        let _ = self.messages.send(Message::Flush(node.newest(Clearance::MEMBER).applied_index(), done));
         let _ = tokio::time::timeout(FLUSH_LIMIT, ended).await;
     }
 
     /// Runs until the process ends, also while the member stops. Returns only if a job has panicked.
-    fn run(&self, mut archiver: Archiver, node: &Node, log: &Log, lanes: &[Sender<Job>; 2], inbox: &Receiver<Message>) {
+    fn run(
+        &self,
+        mut archiver: Archiver,
+        node: &Arc<Node>,
+        log: &Log,
+        lanes: &[Sender<Job>; 2],
+        inbox: &Receiver<Message>,
+    ) {
         let pause = Duration::from_millis((self.setup.interval_ms / 10).clamp(5, 100));
         let (mut flush, mut kept, mut keep_at) = (None, (0, self.setup.log_bytes), Instant::now());
         loop {
@@ -143,8 +179,19 @@ impl Archiving {
             for job in jobs {
                 let _ = lanes[usize::from(job.lane() == Lane::Background)].send(job);
             }
-            flush.take_if(|(index, _)| leads.is_none() || state.error.is_some() || archiver.has(*index));
-            self.show(&node.telemetry.metrics, state);
+            flush.take_if(|(index, _)| leads.is_none() || archiver.cannot_append() || archiver.has(*index));
+            let restorable_unix_ms = archiver.vouches_for().map(|moment| moment.unix_ms);
+            self.show(
+                &node.telemetry.metrics,
+                Health { state, restorable_unix_ms, is_broken: archiver.damage().is_some() },
+            );
+            if status.leader != 0
+                && !node.is_stopping()
+                && let Some(request) = archiver.heartbeat(node.now())
+            {
+                let node = node.clone();
+                self.runtime.spawn(async move { node.propose(&Caller::Member, request).await.is_ok() });
+            }
             if keep_at <= Instant::now() {
                 // The log must not fill its disk for the sake of the archive.
                 let free_bytes = free_bytes(&log.path).unwrap_or(u64::MAX);
@@ -158,7 +205,7 @@ impl Archiving {
                 Ok(Message::Done(done)) => archiver
                     .finished(node.now(), *done)
                     .into_iter()
-                    .for_each(|news| self.tell(&node.telemetry.metrics, news)),
+                    .for_each(|news| self.tell(&node.telemetry.metrics, news, archiver.damage())),
                 Ok(Message::Flush(index, done)) => {
                     archiver.hurry();
                     flush = Some((index, done));
@@ -169,17 +216,22 @@ impl Archiving {
         }
     }
 
-    fn show(&self, metrics: &Metrics, state: State) {
+    fn show(&self, metrics: &Metrics, health: Health) {
+        let Health { state, restorable_unix_ms, .. } = &health;
+        metrics
+            .archive_restorable_s
+            .with_label_values::<&str>(&[])
+            .set((restorable_unix_ms.unwrap_or(0) / 1_000) as i64);
         metrics.archive_lag_s.set(state.lag_ms.map_or(0, |lag_ms| lag_ms / 1_000) as i64);
         metrics.archive_revision.set(state.restorable.map_or(0, |moment| moment.revision));
         metrics.archive_failing.set(state.error.is_some().into());
-        let former = std::mem::replace(&mut *self.state.lock(), state.clone());
+        let former = std::mem::replace(&mut *self.health.lock(), health.clone()).state;
         if former.error.is_some() && state.error.is_none() {
             info!("archive-url" = %self.setup.place, "the archive works again");
         }
     }
 
-    fn tell(&self, metrics: &Metrics, news: News) {
+    fn tell(&self, metrics: &Metrics, news: News, damage: Option<&bucket::Error>) {
         match news {
             News::Begun { timeline, abandoned: None } => info!(timeline, "began a new timeline in the archive"),
             News::Begun { timeline, abandoned: Some(abandoned) } => {
@@ -187,17 +239,26 @@ impl Archiving {
                 warn!(
                     timeline,
                     abandoned,
-                    "this cluster's timeline in the archive was removed, damaged or continued by a copy of the \
-                     cluster; began a new one. `lockstepctl archive verify` shows what is left"
+                    "this cluster's timeline in the archive was removed or damaged, or the log does not continue it: \
+                     after a long outage, a rollback, or beside a copy of the cluster; began a new one. `lockstepctl \
+                     archive status` shows what is left"
                 );
             }
             News::Appended { bytes } => metrics.archive_bytes.inc_by(bytes),
+            News::Gap { .. } if damage.is_some() => {
+                metrics.archive_gaps.inc();
+                error!(
+                    error = damage.map(ToString::to_string),
+                    "the newest chain in the archive is broken, and is replaced by a new snapshot; `lockstepctl \
+                     archive verify` shows what is lost"
+                );
+            }
             News::Gap { after_revision } => {
                 metrics.archive_gaps.inc();
                 warn!(
                     "after-revision" = after_revision,
-                    "the archive has a gap, and begins again with a snapshot; --archive-log-bytes bounds the outages \
-                     that it bridges"
+                    "the archive has a gap, and begins again with a snapshot: its snapshots have vanished, or an \
+                     outage was longer than --archive-log-bytes bridges"
                 );
             }
             News::Snapshot { revision, bytes } => {
@@ -218,11 +279,11 @@ impl Archiving {
     }
 }
 
-fn start_lane(name: &str, bucket: &Archive, log: &wal::Reader, messages: &Sender<Message>) -> Sender<Job> {
-    let ((jobs, inbox), bucket, log, messages) = (channel::<Job>(), bucket.clone(), log.clone(), messages.clone());
+fn start_lane(name: &str, bucket: Archive, source: Source, messages: Sender<Message>) -> Sender<Job> {
+    let (jobs, inbox) = channel::<Job>();
     spawn(name, move || {
         for job in inbox {
-            let done = catch_unwind(AssertUnwindSafe(|| job.run(&bucket, &log)));
+            let done = catch_unwind(AssertUnwindSafe(|| job.run_once(&bucket, &source)));
             let _ = messages.send(done.map_or(Message::Panicked, |done| Message::Done(Box::new(done))));
         }
     });

@@ -190,7 +190,12 @@ impl Running {
         );
         let backups = config.backups.clone().map(|schedule| Arc::new(Backups::new(node.clone(), schedule)));
         let archive = config.archive.clone().zip(bucket).map(|(setup, bucket)| {
-            let log = archive::Log { reader: log.clone(), stage: threads.log.clone(), path: config.wal_path() };
+            let log = archive::Log {
+                reader: log.clone(),
+                stage: threads.log.clone(),
+                path: config.wal_path(),
+                store_path: config.db_path(),
+            };
             Archiving::start(setup, bucket, node.clone(), log, (config.election_ms, random_seed()))
         });
         Running { node, transport, peers: handler, reconfigure, backups, archive, log, threads }

@@ -182,15 +182,14 @@ fn backups(html: &mut Html, backups: Option<&BackupReport>) {
 fn archive(html: &mut Html, archive: Option<&ArchiveReport>) {
     let Some(archive) = archive else { return };
     html.raw("<section><h2>Archive</h2><p>");
-    match archive.revision.zip(archive.timeline) {
-        Some((revision, timeline)) => html.raw("Up to revision ").text(revision).raw(", in timeline ").text(timeline),
-        None => html.raw("This member has not seen a complete snapshot in it yet"),
+    match &archive.restorable_time {
+        Some(time) => html.raw("Restorable up to ").text(time.replace('T', " ").trim_end_matches('Z')).raw(" UTC"),
+        None => html.raw("Not known to be restorable"),
     };
     html.raw("</p><p class=\"dim\">");
-    match archive.lag_ms {
-        Some(lag_ms) => html.text(span(lag_ms)).raw(" behind."),
-        None => html.raw("The leader uploads; this member looks twice a minute."),
-    };
+    if let Some((revision, timeline)) = archive.revision.zip(archive.timeline) {
+        html.raw("Revision ").text(revision).raw(", in timeline ").text(timeline).raw(".");
+    }
     if let Some(time) = &archive.last_snapshot_time {
         html.raw(" Last snapshot: ").text(time.replace('T', " ").trim_end_matches('Z')).raw(" UTC.");
     }

@@ -29,6 +29,8 @@ const HIGH_PERCENT: u64 = 80;
 /// A member that lags further behind may need a snapshot to catch up.
 const HIGH_LAG_ENTRIES: u64 = 5_000;
 const HIGH_ARCHIVE_LAG_MS: u64 = 5_000;
+/// As in the alert `ArchiveUnrestorable`.
+const HIGH_ARCHIVE_AGE_MS: u64 = 300_000;
 
 /// `backup_interval` is that of scheduled backups, if there are any. The worst problems come first.
 pub(super) fn problems(report: &Report, audit: &Audit, backup_interval: Option<Duration>) -> Vec<Problem> {
@@ -99,10 +101,13 @@ pub(super) fn problems(report: &Report, audit: &Audit, backup_interval: Option<D
     }
     if let Some(archive) = &report.archive {
         let late = archive.lag_ms.filter(|lag_ms| *lag_ms > archive.interval_ms + HIGH_ARCHIVE_LAG_MS);
-        if let Some(lag_ms) = late {
+        let old = archive.restorable_age_ms.filter(|age_ms| *age_ms > archive.interval_ms + HIGH_ARCHIVE_AGE_MS);
+        if archive.is_broken {
+            add(Severity::Warning, "The newest chain in the archive is broken: see the log.".to_owned());
+        } else if let Some(lag_ms) = late.or(old) {
             add(Severity::Warning, format!("The archive lacks the writes of the last {}.", span(lag_ms)));
         }
-        if archive.is_failing {
+        if archive.is_failing && !archive.is_broken {
             add(Severity::Warning, "The last request to the archive has failed: see the log.".to_owned());
         }
     }

@@ -12,7 +12,7 @@ use super::Status;
 use super::callers::CallersReport;
 use super::latencies::{self, Point, Quantiles};
 use super::problems::{Problem, Severity, problems};
-use crate::jobs::archive::Archiving;
+use crate::jobs::archive::{Archiving, Health};
 use crate::node::Clearance;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::slow_requests::SlowRequest;
@@ -70,6 +70,10 @@ pub(super) struct AlarmReport {
 pub(super) struct ArchiveReport {
     pub timeline: Option<u64>,
     pub revision: Option<i64>,
+    pub restorable_time: Option<String>,
+    pub is_broken: bool,
+    #[serde(skip)]
+    pub restorable_age_ms: Option<u64>,
     pub lag_ms: Option<u64>,
     pub last_snapshot_time: Option<String>,
     pub is_failing: bool,
@@ -143,7 +147,7 @@ impl Report {
             lag_reason: node.lag(),
             alarms: alarms.collect(),
             backups: status.backups.as_ref().map(|backups| BackupReport::of(metrics, now_s, backups.is_failing())),
-            archive: status.archive.as_deref().map(ArchiveReport::of),
+            archive: status.archive.as_deref().map(|archive| ArchiveReport::of(archive, now_s)),
             latencies: status.latencies.points(metrics).iter().map(LatencyReport::of).collect(),
             slow_requests: node.telemetry.slow.last().into_iter().rev().map(SlowReport::of).collect(),
             callers: CallersReport::of(node, &status.largest),
@@ -205,11 +209,14 @@ impl Status {
 
 impl ArchiveReport {
     /// The error and the URL stay in the log: they can name accounts and hosts.
-    fn of(archive: &Archiving) -> ArchiveReport {
-        let state = archive.state();
+    fn of(archive: &Archiving, now_s: u64) -> ArchiveReport {
+        let Health { state, restorable_unix_ms, is_broken } = archive.health();
         ArchiveReport {
             timeline: state.timeline,
             revision: state.restorable.map(|moment| moment.revision),
+            restorable_time: restorable_unix_ms.map(|unix_ms| utc(unix_ms / 1_000)),
+            is_broken,
+            restorable_age_ms: restorable_unix_ms.map(|unix_ms| unix_ms.abs_diff(now_s * 1_000)),
             lag_ms: state.lag_ms,
             last_snapshot_time: state.snapshot_unix_ms.map(|unix_ms| utc(unix_ms / 1_000)),
             is_failing: state.error.is_some(),

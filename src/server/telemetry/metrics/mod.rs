@@ -246,9 +246,15 @@ metrics! {
         "lockstep_backup_files",
         "The number of backups of this cluster in the backup directory.",
     );
+    /// Has a series only on a member with an archive.
+    pub archive_restorable_s: gauges(
+        "lockstep_archive_restorable_timestamp_seconds",
+        "Up to when the cluster can be restored from the archive; 0 if its newest chain is missing or broken.",
+        &[],
+    );
     pub archive_lag_s: gauge(
         "lockstep_archive_lag_seconds",
-        "On the leader: the age of the oldest write that the archive cannot restore yet.",
+        "The age of the oldest write that the archive cannot restore yet.",
     );
     pub archive_revision: gauge("lockstep_archive_revision", "The newest revision that is known to be archived.");
     pub archive_failing: gauge("lockstep_archive_failing", "Whether the last request to the archive has failed.");

@@ -13,7 +13,7 @@ use crate::util::process;
 use crate::util::wait::eventually;
 
 #[test]
-fn an_idle_cluster_uploads_nothing_and_a_restart_loses_nothing() {
+fn an_idle_cluster_rests_between_heartbeats_and_a_restart_loses_nothing() {
     let mut archived = Archived::start(1, &["--archive-interval=1h", "--archive-snapshot-interval=1s"]);
     for value in 0..2 {
         archived.ctl.ok(&format!("put a {value}"));
@@ -159,7 +159,7 @@ fn wrong_flags_are_refused_with_their_cause() {
     );
     for (flags, says) in [
         ("--archive-interval=1s", "--archive-interval needs --archive-url"),
-        ("--archive-url=/var/backups", "not a URL"),
+        ("--archive-url=backups", "not a URL"),
         ("--archive-url=file://backups/etcd", "needs an absolute path"),
         ("--archive-url=s3://key:hunter2@bucket/prefix", "belong in the environment"),
         ("--archive-url=ftp://host/x", "unknown scheme"),
