@@ -1,11 +1,13 @@
 //! Reads an archive: finds a moment in it, and rebuilds the store of that moment.
 //!
 //! ```text
+//! choice   which timeline and entry a target means, or why the archive cannot vouch for it
 //! draft    the disk on which that store is built
 //! restore  makes a data directory or a snapshot file of that store
 //! verify   reads every object that a restore could need
 //! ```
 
+mod choice;
 pub(crate) mod draft;
 pub(crate) mod restore;
 pub(crate) mod verify;
@@ -16,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use lockstep_core::interop::store::{self, Everything};
-use lockstep_core::member::archive::catalog::{self, Contents, Plan, Refusal, Target};
+use lockstep_core::member::archive::catalog::Plan;
 use lockstep_core::member::archive::replay::{self, Base, Machine};
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::bucket::{self, Bucket};
@@ -24,6 +26,7 @@ use lockstep_core::ports::disk::Disk;
 use lockstep_host::text::time;
 use lockstep_proto::raftpb::Entry;
 
+pub(crate) use self::choice::{contents, describe, plan};
 use super::directory::{self, STORE};
 use super::file::{self, Snapshot, Watched, reason};
 use super::replay::Replay;
@@ -87,87 +90,6 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
-}
-
-/// All timelines, the oldest first. If one is named, the others may be unreadable, and are then left out.
-pub(crate) fn contents(bucket: &dyn Bucket, named: Option<u64>) -> Result<Vec<Contents>, Error> {
-    let mut all = Vec::new();
-    for number in catalog::timelines(bucket)? {
-        match Contents::read(bucket, number) {
-            Err(error) if error.is_damage() && named.is_some_and(|named| named != number) => {}
-            Err(error) if error.is_damage() && named.is_none() => {
-                return Err(Error::Refused(format!("{error}. Name one of the other timelines with --timeline")));
-            }
-            contents => all.push(contents?),
-        }
-    }
-    if all.is_empty() {
-        return Err(Error::Refused("there is no archive at this URL: it has no object in `timelines/`".to_owned()));
-    }
-    if let Some(named) = named.filter(|named| all.iter().all(|one| one.timeline.number != *named)) {
-        return Err(Error::Refused(format!("the archive has no timeline {named}. It has:{}", describe(&all))));
-    }
-    Ok(all)
-}
-
-pub(crate) fn plan(bucket: &dyn Bucket, all: &[Contents], named: Option<u64>, target: Target) -> Result<Plan, Error> {
-    let what = match target {
-        Target::Newest => "the newest state".to_owned(),
-        Target::Revision(revision) => format!("revision {revision}"),
-        Target::Index(index) => format!("entry {index}"),
-        Target::Time { unix_ms } => format!("the state at {}", time::show(unix_ms)),
-    };
-    let outside = || Error::Refused(format!("{what} cannot be restored. The archive has:{}", describe(all)));
-    let chosen = match all
-        .iter()
-        .find(|one| Some(one.timeline.number) == named)
-        .map_or_else(|| catalog::choose(all, target), Ok)
-    {
-        Ok(chosen) => chosen,
-        Err(Refusal::Outside) => return Err(outside()),
-        Err(Refusal::Ambiguous(rivals)) => {
-            let rivals: Vec<Contents> =
-                all.iter().filter(|one| rivals.contains(&one.timeline.number)).cloned().collect();
-            let text = format!(
-                "timelines with different histories have {what}; name one with --timeline:{}",
-                describe(&rivals)
-            );
-            return Err(Error::Refused(text));
-        }
-    };
-    // What the damaged object holds is not known, so it may be part of the target.
-    if let (Some(source), Some(last)) = (chosen.damage.clone(), chosen.stretches.last()) {
-        let is_after = matches!(target, Target::Time { unix_ms } if unix_ms > last.to.unix_ms);
-        if is_after || target == Target::Newest {
-            return Err(Error::Broken { source, revision: last.to.revision });
-        }
-    }
-    chosen.plan(bucket, target)?.ok_or_else(outside)
-}
-
-/// One line for each stretch and each gap. Every line begins with a line end.
-pub(crate) fn describe(all: &[Contents]) -> String {
-    let mut text = String::new();
-    for Contents { timeline, stretches, newest, damage } in all {
-        text += &format!("\ntimeline {}, of cluster {:x}", timeline.number, timeline.cluster_id);
-        for (at, stretch) in stretches.iter().enumerate() {
-            let (from, to) = (stretch.from(), stretch.to);
-            let (since, until) = (time::show(from.unix_ms), time::show(to.unix_ms));
-            text += &format!("\n  revisions {} to {}, from {since} to {until}", from.revision, to.revision);
-            match stretches.get(at + 1) {
-                Some(next) => {
-                    text += &format!("\n  gap: nothing between revisions {} and {}", to.revision, next.from().revision)
-                }
-                None if newest.index > stretch.last_index => text += "\n  gap: the next snapshot is not complete",
-                None => {}
-            }
-        }
-        if stretches.is_empty() {
-            text += "\n  nothing: it has no complete snapshot";
-        }
-        text.extend(damage.iter().map(|damage| format!("\n  {damage}")));
-    }
-    text
 }
 
 /// Rebuilds the store of a plan in a temporary folder in `above`, and passes it to `then`.

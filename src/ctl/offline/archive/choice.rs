@@ -1,0 +1,156 @@
+//! Which timeline and entry a target means. If the archive cannot vouch for the target, the error names the nearest state
+//! for which it can.
+
+use lockstep_core::member::archive::catalog::{self, Contents, Plan, Refusal, Target};
+use lockstep_core::member::archive::times::{self, Located};
+use lockstep_core::member::moments::Moment;
+use lockstep_core::ports::bucket::Bucket;
+use lockstep_host::text::time;
+
+use super::Error;
+
+/// All timelines, the oldest first. If one is named, the others may be unreadable, and are then left out.
+pub(crate) fn contents(bucket: &dyn Bucket, named: Option<u64>) -> Result<Vec<Contents>, Error> {
+    let mut all = Vec::new();
+    for number in catalog::timelines(bucket)? {
+        match Contents::read(bucket, number) {
+            Err(error) if error.is_damage() && named.is_some_and(|named| named != number) => {}
+            Err(error) if error.is_damage() && named.is_none() => {
+                return Err(Error::Refused(format!("{error}. Name one of the other timelines with --timeline")));
+            }
+            contents => all.push(contents?),
+        }
+    }
+    if all.is_empty() {
+        return Err(Error::Refused("there is no archive at this URL: it has no timeline".to_owned()));
+    }
+    if let Some(named) = named.filter(|named| all.iter().all(|one| one.timeline.number != *named)) {
+        return Err(Error::Refused(format!("the archive has no timeline {named}. It has:{}", describe(&all))));
+    }
+    Ok(all)
+}
+
+pub(crate) fn plan(bucket: &dyn Bucket, all: &[Contents], named: Option<u64>, target: Target) -> Result<Plan, Error> {
+    let named = all.iter().find(|one| Some(one.timeline.number) == named);
+    let among = named.map_or(all, std::slice::from_ref);
+    let (chosen, exact) = match target {
+        Target::Time { unix_ms } => at_time(bucket, all, among, unix_ms)?,
+        _ => match catalog::choose(among, target) {
+            Ok(chosen) => (chosen, target),
+            Err(Refusal::Outside) => return Err(outside(all, among, target)),
+            Err(Refusal::Ambiguous(rivals)) => return Err(ambiguous(all, &rivals, target)),
+        },
+    };
+    if let Some(last) = chosen.stretches.last().filter(|_| target == Target::Newest) {
+        // What the damaged object holds is not known, so it may be part of the target.
+        if let Some(source) = chosen.damage.clone() {
+            return Err(Error::Broken { source, revision: last.to.revision });
+        }
+        let is_later = |one: &&Contents| one.timeline != chosen.timeline && one.newest.unix_ms > chosen.newest.unix_ms;
+        if let Some(later) = among.iter().rfind(is_later) {
+            let why =
+                format!(": timeline {} has later entries, but no complete snapshot for them", later.timeline.number);
+            return Err(refused(all, target, &why, Some((chosen, last.to))));
+        }
+    }
+    chosen.plan(bucket, exact)?.ok_or_else(|| outside(all, among, target))
+}
+
+/// The only timeline that has this time, and its last entry at that time.
+fn at_time<'a>(
+    bucket: &dyn Bucket,
+    all: &[Contents],
+    among: &'a [Contents],
+    unix_ms: u64,
+) -> Result<(&'a Contents, Target), Error> {
+    let (target, mut having) = (Target::Time { unix_ms }, Vec::new());
+    for one in among {
+        having.push((one, times::locate(bucket, one, unix_ms)?));
+    }
+    having.retain(|(_, located)| *located != Located::Outside);
+    match having[..] {
+        [] => Err(outside(all, among, target)),
+        [(one, Located::At(index))] => Ok((one, Target::Index(index))),
+        [(one, Located::After(before))] => {
+            let why =
+                ": after a change of leader, a restart or a jump of the clock, the time of the next write is unknown";
+            Err(refused(all, target, why, Some((one, before))))
+        }
+        [(one, Located::Twice(first, second))] => {
+            let why =
+                format!(": the leader's clock went back, and showed that time again at revision {}", second.revision);
+            Err(refused(all, target, &why, Some((one, first))))
+        }
+        _ => Err(ambiguous(all, &Vec::from_iter(having.iter().map(|(one, _)| one.timeline.number)), target)),
+    }
+}
+
+fn outside(all: &[Contents], among: &[Contents], target: Target) -> Error {
+    let distance = |moment: Moment| match target {
+        Target::Newest => 0,
+        Target::Revision(revision) => revision.abs_diff(moment.revision),
+        Target::Index(index) => index.abs_diff(moment.index),
+        Target::Time { unix_ms } => unix_ms.abs_diff(moment.unix_ms),
+    };
+    let edges = among.iter().flat_map(|one| one.stretches.iter().flat_map(move |it| [(one, it.from()), (one, it.to)]));
+    let nearest = edges.min_by_key(|(_, moment)| distance(*moment));
+    let is_later = matches!((target, nearest), (Target::Time { unix_ms }, Some((_, edge))) if edge.unix_ms < unix_ms);
+    refused(all, target, if is_later { ": the archive may lack writes from before that time" } else { "" }, nearest)
+}
+
+fn refused(all: &[Contents], target: Target, why: &str, nearest: Option<(&Contents, Moment)>) -> Error {
+    let nearest = nearest.map(|(one, Moment { revision, unix_ms, .. })| {
+        let (time, timeline) = (time::show(unix_ms), one.timeline.number);
+        format!(
+            " The nearest state that can be restored is that of {time}: --timeline {timeline} --to-revision {revision}."
+        )
+    });
+    let (what, nearest) = (name(target), nearest.unwrap_or_default());
+    Error::Refused(format!("{what} cannot be restored{why}.{nearest} The archive has:{}", describe(all)))
+}
+
+fn ambiguous(all: &[Contents], rivals: &[u64], target: Target) -> Error {
+    let rivals: Vec<Contents> = all.iter().filter(|one| rivals.contains(&one.timeline.number)).cloned().collect();
+    let (what, rivals) = (name(target), describe(&rivals));
+    Error::Refused(format!("timelines with different histories have {what}; name one with --timeline:{rivals}"))
+}
+
+fn name(target: Target) -> String {
+    match target {
+        Target::Newest => "the newest state".to_owned(),
+        Target::Revision(revision) => format!("revision {revision}"),
+        Target::Index(index) => format!("entry {index}"),
+        Target::Time { unix_ms } => format!("the state at {}", time::show(unix_ms)),
+    }
+}
+
+/// One line for each stretch and each gap. Every line begins with a line end.
+pub(crate) fn describe(all: &[Contents]) -> String {
+    let mut text = String::new();
+    for Contents { timeline, stretches, newest, damage } in all {
+        text += &format!("\ntimeline {}, of cluster {:x}", timeline.number, timeline.cluster_id);
+        let is_former =
+            |one: &&Contents| one.timeline.cluster_id == timeline.cluster_id && one.timeline.number < timeline.number;
+        if let Some(former) = all.iter().rfind(is_former).filter(|former| !former.stretches.is_empty()) {
+            let (number, revision) = (former.timeline.number, former.newest.revision);
+            text += &format!("\n  gap: no log leads here from revision {revision}, the end of timeline {number}");
+        }
+        for (at, stretch) in stretches.iter().enumerate() {
+            let (from, to) = (stretch.from(), stretch.to);
+            let (since, until) = (time::show(from.unix_ms), time::show(to.unix_ms));
+            text += &format!("\n  revisions {} to {}, from {since} to {until}", from.revision, to.revision);
+            match stretches.get(at + 1) {
+                Some(next) => {
+                    text += &format!("\n  gap: nothing between revisions {} and {}", to.revision, next.from().revision)
+                }
+                None if newest.index > stretch.last_index => text += "\n  gap: the next snapshot is not complete",
+                None => {}
+            }
+        }
+        if stretches.is_empty() {
+            text += "\n  nothing: it has no complete snapshot";
+        }
+        text.extend(damage.iter().map(|damage| format!("\n  {damage}")));
+    }
+    text
+}
