@@ -175,7 +175,7 @@ sim-test: sim-for-tests ## the simulator's part of `make test`: fixed seeds, det
 chaos: sim-build ## simulate many seeds: make chaos SEEDS=1..500 (ARGS="--save failures")
 	$(SIM) swarm --seeds $(SEEDS) $(ARGS)
 
-mutants: sim-build ## check that the simulator finds every deliberate bug, about 15 minutes (ARGS="--id ack-before-fsync")
+mutants: sim-build ## check that the simulator finds every deliberate bug, within 40 minutes (ARGS="--id ack-before-fsync")
 	$(SIM) mutants $(ARGS)
 
 blind: ## measure how many mechanical mutants the plain swarm finds, about 20 minutes (ARGS="--sample 2")

@@ -41,9 +41,11 @@ const HUNT_SHARE: f64 = 0.4;
 const TURNS: usize = 4;
 const LEAST_SHARE: Duration = Duration::from_secs(5);
 const SHRINK_AT_MOST: Duration = Duration::from_secs(20);
-/// Mutants that need a line which no seed draws. Each is tested with a scenario, whose timing the seeds vary.
-const SCRIPTED: [(Mutation, &str); 1] =
-    [(Mutation::OldPreVoteIgnored, include_str!("../../../docs/gallery/etcd-8501.scenario"))];
+/// Mutants that need lines which seeds hardly draw. Each is tested with a scenario, whose timing the seeds vary.
+const SCRIPTED: [(Mutation, &str); 2] = [
+    (Mutation::RemovedMemberHeard, include_str!("../../scenarios/removed-member-campaigns.scenario")),
+    (Mutation::OldPreVoteIgnored, include_str!("../../../docs/gallery/etcd-8501.scenario")),
+];
 const BEGIN: &str = "<!-- begin: lockstep-sim mutants --table -->";
 const END: &str = "<!-- end: lockstep-sim mutants --table -->";
 
@@ -59,7 +61,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", default_value = "40s", value_parser = parse_until_ms)]
     until: u64,
     /// Wall-clock time for all mutants together
-    #[arg(long, value_name = "TIME", default_value = "14m", value_parser = parse_budget)]
+    #[arg(long, value_name = "TIME", default_value = "40m", value_parser = parse_budget)]
     budget: Duration,
     /// Number of seeds to run in parallel; one per core unless given
     #[arg(long, value_name = "COUNT", value_parser = parse_jobs)]

@@ -51,7 +51,7 @@ rows! {
         checkers: &["membership"],
         trigger: CHANGES,
         knobs: [("spares", 4), ("fault_every_ms", 500), ("clients", 2), ("think_most_ms", 2_000),
-            ("strict_reconfig", 0), ("pre_vote", 0), ("check_quorum", 0), ("flood_writes", 0)],
+            ("strict_reconfig", 0)],
         faults: ["add", "remove", "one-way", "crash", "crash-all", "pause"],
     }
 
