@@ -1,6 +1,7 @@
 //! `--archive-url` and `lockstepctl archive`, with real processes. The simulator checks the archiver's decisions.
 
 mod formats;
+mod health;
 pub mod mock;
 mod restore;
 mod s3;

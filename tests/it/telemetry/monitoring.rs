@@ -139,6 +139,8 @@ fn expressions_are_read() {
 /// The metrics of a member that has a peer, certificates, requests and alarms, because some metrics exist only then.
 fn page_of_a_member() -> Page {
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 2, &["--peer-auto-tls"]).expect("lockstepd is built");
+    let archive = format!("--archive-url=file://{}/archive", cluster.dir().display());
+    cluster.members[0].add_flags(&[&archive]);
     for member in &mut cluster.members {
         let of_peers = |arg: &&mut String| arg.contains("peer-urls=") || arg.starts_with("--initial-cluster=");
         member.args_mut().iter_mut().filter(of_peers).for_each(|arg| *arg = arg.replace("http://", "https://"));
