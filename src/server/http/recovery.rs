@@ -1,12 +1,19 @@
-//! `/lockstep/recovery`, for `lockstepctl cluster recover`. It is served without a quorum, too.
+//! `/lockstep/recovery`, for `lockstepctl cluster recover` and `member replace`. It is served without a quorum, too.
 //!
-//! GET says how far this member's log is. POST with `?cluster=ID&bump=N` restarts the member as a cluster of its own,
-//! and with `?cluster=ID&leave` ends it. Both are refused while the member has a leader.
+//! GET says how far this member's log is. POST with `?cluster=ID&member=ID&bump=N` restarts the member as a cluster of
+//! its own, and with `?cluster=ID&member=ID&leave` ends it; `member` is optional. Both are refused while the member has
+//! a leader.
+//!
+//! With users, a client that has not logged in learns only the two IDs, and that there is a leader. Without a leader
+//! nobody can log in, so every client gets what a recovery by hand needs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -15,51 +22,117 @@ use lockstep_core::member::membership::Member;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::wal;
 use lockstep_host::text::time;
-use serde_json::json;
+use lockstep_proto::etcdserverpb::AlarmType;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
 use tracing::warn;
 
 use super::access::root_only;
+use crate::auth::caller::ClientAt;
 use crate::node::{Clearance, Node};
+use crate::peer::Transport;
 use crate::pool::blocking::run_blocking;
 
-pub(crate) fn router(node: Arc<Node>, log: wal::Reader) -> Router {
-    let guarded = post(order).layer(axum::middleware::from_fn_with_state(node.clone(), root_only));
-    Router::new().route("/lockstep/recovery", get(describe).merge(guarded)).with_state((node, log))
+const PATH: &str = "/lockstep/recovery";
+/// For a step that needs a quorum. `lockstepctl` waits 3 s for the page.
+const QUORUM_LIMIT: Duration = Duration::from_secs(1);
+
+pub(crate) struct Recovery {
+    pub node: Arc<Node>,
+    pub log: wal::Reader,
+    pub transport: Transport,
+    /// The variables that give another member this member's archive.
+    pub archive_settings: BTreeMap<String, String>,
 }
 
-async fn describe(State((node, log)): State<(Arc<Node>, wal::Reader)>) -> Response {
-    let (view, membership) = (node.newest(Clearance::MEMBER), node.membership());
+/// Earlier releases of `lockstepctl` need all fields up to `members`, so what is withheld is zero or empty.
+#[derive(Default, Serialize)]
+struct Page<'a> {
+    cluster_id: String,
+    member_id: String,
+    has_leader: bool,
+    last_term: u64,
+    last_index: u64,
+    revision: i64,
+    idle_ms: u64,
+    members: Vec<Value>,
+    version: u64,
+    is_corrupt: bool,
+    /// Only for `root`.
+    archive: Option<&'a BTreeMap<String, String>>,
+}
+
+impl Recovery {
+    pub(crate) fn router(self) -> Router {
+        let guarded = post(order).layer(axum::middleware::from_fn_with_state(self.node.clone(), root_only));
+        Router::new().route(PATH, get(describe).merge(guarded)).with_state(Arc::new(self))
+    }
+
+    /// A voter forgets a silent leader when it campaigns. A learner never campaigns, and needs other evidence.
+    async fn has_leader(&self) -> bool {
+        let (leader, membership) = (self.node.status().leader, self.node.membership());
+        if leader == 0 || !self.node.is_learner() {
+            return leader != 0;
+        }
+        let is_connected = |id| self.transport.active_since(id).is_some();
+        let connected = membership.voters().filter(|voter| is_connected(voter.id)).count();
+        2 * connected > membership.voters().count()
+            || (is_connected(leader) && matches!(timeout(QUORUM_LIMIT, self.node.confirm()).await, Ok(Ok(_))))
+    }
+}
+
+async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Response {
+    let (node, log) = (&recovery.node, recovery.log.clone());
+    let identifying = node.identify(&ClientAt(&request.headers, request.extensions.get(), PATH));
+    let caller = timeout(QUORUM_LIMIT, identifying).await.ok().and_then(Result::ok);
+    let (cluster_id, member_id) = (format!("{:x}", node.cluster_id), format!("{:x}", node.member_id));
+    let public = Page { cluster_id, member_id, has_leader: recovery.has_leader().await, version: 1, ..Page::default() };
+    if public.has_leader && caller.as_ref().is_none_or(|caller| node.require_user(caller).is_err()) {
+        return Json(public).into_response();
+    }
     let last = run_blocking(move || {
         let index = log.last_index();
-        log.term(index).ok().map(|term| (term, index))
+        (log.term(index).ok(), index)
     });
-    // After a snapshot, the log is empty.
-    let (last_term, last_index) = last.await.ok().flatten().unwrap_or((view.term(), view.applied_index()));
+    let last = last.await;
+    let (view, membership) = (node.newest(Clearance::MEMBER), node.membership());
+    let (last_term, last_index) = match last {
+        Ok((Some(term), index)) => (term, index),
+        // After a snapshot, the log is empty.
+        Ok((None, index)) if index <= view.applied_index() => (view.term(), view.applied_index()),
+        _ => return refuse(StatusCode::INTERNAL_SERVER_ERROR, "this member cannot read the end of its log"),
+    };
     let applied_ms = node.views.moments().after(0).last().map(|moment| moment.unix_ms);
     let member = |member: &Member| {
         let (id, name) = (format!("{:x}", member.id), member.shown());
         json!({ "id": id, "name": name, "is_learner": member.is_learner, "client_urls": member.client_urls })
     };
-    Json(json!({
-        "cluster_id": format!("{:x}", node.cluster_id),
-        "member_id": format!("{:x}", node.member_id),
-        "has_leader": node.status().leader != 0,
-        "last_term": last_term,
-        "last_index": last_index,
-        "revision": view.rev(),
-        "idle_ms": applied_ms.map_or(0, |applied_ms| time::unix_ms().saturating_sub(applied_ms)),
-        "members": membership.members().map(member).collect::<Vec<_>>(),
-    }))
+    let alarms = node.raised_alarms();
+    let has_alarm = alarms.iter().any(|one| one.member_id == node.member_id && one.alarm() == AlarmType::Corrupt);
+    Json(Page {
+        last_term,
+        last_index,
+        revision: view.rev(),
+        idle_ms: applied_ms.map_or(0, |applied_ms| time::unix_ms().saturating_sub(applied_ms)),
+        members: membership.members().map(member).collect(),
+        is_corrupt: has_alarm || view.known_damage() > 0,
+        archive: caller.is_some_and(|caller| node.require_root(&caller).is_ok()).then_some(&recovery.archive_settings),
+        ..public
+    })
     .into_response()
 }
 
-async fn order(State((node, _)): State<(Arc<Node>, wal::Reader)>, RawQuery(query): RawQuery) -> Response {
-    let refuse = |status, text: &str| (status, Json(json!({ "error": text }))).into_response();
-    let query = query.unwrap_or_default();
+async fn order(State(recovery): State<Arc<Recovery>>, RawQuery(query): RawQuery) -> Response {
+    let (node, query) = (&recovery.node, query.unwrap_or_default());
     let Some(order) = query.strip_prefix(&format!("cluster={:x}&", node.cluster_id)) else {
         return refuse(StatusCode::BAD_REQUEST, "the query must begin with the id of this member's cluster");
     };
-    if node.status().leader != 0 {
+    let order = order.strip_prefix(&format!("member={:x}&", node.member_id)).unwrap_or(order);
+    if order.starts_with("member=") {
+        return refuse(StatusCode::BAD_REQUEST, "the order is for another member: do not send it through a balancer");
+    }
+    if recovery.has_leader().await {
         return refuse(StatusCode::CONFLICT, "this member has a leader, so its cluster needs no recovery");
     }
     match order
@@ -78,4 +151,8 @@ async fn order(State((node, _)): State<(Arc<Node>, wal::Reader)>, RawQuery(query
         None => return refuse(StatusCode::BAD_REQUEST, "the order must be bump=NUMBER or leave"),
     }
     Json(json!({})).into_response()
+}
+
+fn refuse(status: StatusCode, text: &str) -> Response {
+    (status, Json(json!({ "error": text }))).into_response()
 }

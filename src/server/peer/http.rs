@@ -279,6 +279,11 @@ fn open_stream(
         );
         Box::new(Answer::refuse(status, reason))
     };
+    // `cluster recover` lists the cluster that it has replaced among the removed members. No other restore does.
+    let cluster = text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex);
+    if cluster.is_some_and(|id| id != shared.identity.cluster_id && shared.handler.is_removed(id)) {
+        return Err(refuse(StatusCode::GONE, "member of the cluster that this one has replaced", path));
+    }
     checked(shared, headers, remote)?;
     let (kind, from) = path.split_once('/').unwrap_or((path, ""));
     let kind = StreamKind::ALL.into_iter().find(|k| k.path() == kind && !from.contains('/'));

@@ -64,7 +64,8 @@ impl Peers<'_> {
 pub(super) fn check_cluster(headers: &HeaderMap, cluster_id: u64) -> Result<(), RequestError> {
     match text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex) {
         Some(other) if other != cluster_id => Err(RequestError::Incompatible(format!(
-            "cluster ID mismatch: the process at this URL belongs to cluster {other:x}, not {cluster_id:x}; stop it"
+            "cluster ID mismatch: the process at this URL belongs to cluster {other:x}, not {cluster_id:x}; if one \
+             cluster was restored to replace the other, stop the members of the old one"
         ))),
         _ => Ok(()),
     }

@@ -29,7 +29,13 @@ pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Opti
     }
     let guarded = guarded.layer(axum::middleware::from_fn_with_state(node.clone(), http::access::root_only));
     let mut pages = metrics_routes(config, member).merge(http::debug::vars(node.clone())).merge(guarded);
-    pages = pages.merge(http::recovery::router(node.clone(), member.log.clone()));
+    let recovery = http::recovery::Recovery {
+        node: node.clone(),
+        log: member.log.clone(),
+        transport: member.transport.clone(),
+        archive_settings: config.archive_settings.iter().cloned().collect(),
+    };
+    pages = pages.merge(recovery.router());
     if config.enable_status_page {
         let (name, backups, archive) = (config.name.clone(), member.backups.clone(), member.archive.clone());
         let status = Arc::new(Status::new(node.clone(), member.transport.clone(), name, backups, archive));

@@ -4,5 +4,7 @@ pub mod after_loss;
 pub mod archive;
 pub mod backups;
 pub mod one_command;
+pub mod recover;
+pub mod replace;
 pub mod snapshot;
 pub mod undo;

@@ -1,0 +1,179 @@
+//! Finds how much of a cluster's log its archive can restore, and whether that is more than a survivor has.
+//!
+//! Names in the bucket are only claims. So snapshot and log are read before the archive is preferred to a survivor.
+
+use lockstep_core::member::archive::catalog::{self, Contents, Stretch, Target};
+use lockstep_core::member::archive::format::{Snapshot, Timeline};
+use lockstep_core::member::archive::replay::Base;
+use lockstep_core::member::moments::Moment;
+use lockstep_core::ports::bucket::Error;
+use lockstep_host::archive::Archive;
+use lockstep_host::text::time;
+
+use super::probe::{Page, hex};
+use crate::Failure;
+use crate::commands::archive;
+use crate::commands::snapshot::failed;
+use crate::offline::Request;
+use crate::offline::archive::restore::{self, Raise};
+use crate::offline::interrupt::Deferred;
+use crate::progress::Stages;
+
+pub(super) struct Archived {
+    bucket: Archive,
+    all: Vec<Contents>,
+    /// The last entry that the archive knows of.
+    pub known: Position,
+    /// The last entry that can be restored, if the survivor lacks it.
+    pub better: Option<Position>,
+    /// The objects that could not be used.
+    pub damage: Vec<Error>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Position {
+    timeline: u64,
+    /// 0 if it is not known.
+    pub term: u64,
+    pub index: u64,
+    pub moment: Moment,
+}
+
+impl Position {
+    fn is_after(&self, survivor: &Page) -> bool {
+        if self.term == 0 { self.index > survivor.last_index } else { (self.term, self.index) > survivor.last() }
+    }
+}
+
+impl Archived {
+    pub(super) fn read(bucket: Archive, survivor: &Page) -> Result<Archived, Failure> {
+        let (mut all, mut damage) = (Vec::new(), Vec::new());
+        for number in catalog::timelines(&bucket).map_err(unusable)? {
+            all.extend(intact(Contents::read(&bucket, number), &mut damage)?);
+        }
+        let mut ours: Vec<&Contents> =
+            all.iter().filter(|one| hex(one.timeline.cluster_id) == survivor.cluster_id).collect();
+        ours.sort_by_key(|one| one.newest.unix_ms);
+        let Some(newest) = ours.last() else {
+            let cause = damage.last().map(|error| format!(" that can be read: {error}")).unwrap_or_default();
+            return Err(unusable(format!("the archive has nothing of cluster {}{cause}", survivor.cluster_id)));
+        };
+        damage.extend(newest.damage.clone());
+        let known = end(&bucket, newest)?;
+        // A cluster that is built again with the same token and URLs has the same ID.
+        if known.is_after(survivor)
+            && known.moment.index >= survivor.last_index
+            && known.moment.revision < survivor.revision
+        {
+            let name = survivor.name();
+            return Err(unusable(format!(
+                "the archive has another history than {name}: more entries, fewer revisions"
+            )));
+        }
+        let mut better = None;
+        for one in ours.iter().rev().filter(|_| known.is_after(survivor)) {
+            // An older timeline stands in only if the newest one can be its continuation.
+            let precedes = one.newest.index <= known.index && one.newest.revision <= known.moment.revision;
+            if precedes && let Some(mut reached) = reach(&bucket, one, &mut damage)? {
+                if (reached.timeline, reached.index) == (known.timeline, known.index) {
+                    reached.term = reached.term.max(known.term);
+                }
+                better = Some(reached).filter(|reached| reached.is_after(survivor));
+                break;
+            }
+        }
+        Ok(Archived { bucket, all, known, better, damage })
+    }
+
+    /// The line of the plan about archived writes that the new cluster will lack, if there are any.
+    pub(super) fn loss(&self, survivor: &Page) -> Option<String> {
+        let (index, revision) = match self.better {
+            Some(better) if better.index < self.known.index => (better.index, better.moment.revision),
+            None if self.known.is_after(survivor) => (survivor.last_index, survivor.revision),
+            _ => {
+                let text = "Lost: any writes in the archive's last object, which is damaged, that no survivor has.\n";
+                return self.timeline(self.known).damage.as_ref().map(|_| text.to_owned());
+            }
+        };
+        let Position { index: last, moment, .. } = self.known;
+        Some(format!(
+            "Lost: the writes after revision {revision} (entry {index}). The archive knows of revision {} (entry \
+             {last}), of {}, but cannot restore it.\n",
+            moment.revision,
+            time::show(moment.unix_ms)
+        ))
+    }
+
+    /// Only a member with a quorum has new entries to archive.
+    pub(super) fn has_grown(&self) -> Result<bool, Failure> {
+        Ok(end(&self.bucket, self.timeline(self.known))?.index > self.known.index)
+    }
+
+    /// Returns the revision of the new cluster.
+    pub(super) fn restore(&self, to: Position, request: &Request) -> Result<i64, Failure> {
+        let (_signals, mut stages) = (Deferred::begin(), Stages::default());
+        let plan = self.timeline(to).plan(&self.bucket, Target::Index(to.index)).map_err(unusable)?;
+        let plan = plan.ok_or_else(|| unusable(format!("the archive lacks entry {}", to.index)))?;
+        let raise = Raise::above(&self.all, &plan, time::unix_ms());
+        let restored =
+            restore::to_successor(&self.bucket, &plan, raise, request, &mut |event| archive::show(&mut stages, event));
+        Ok(restored.map_err(unusable)?.new_revision)
+    }
+
+    fn timeline(&self, of: Position) -> &Contents {
+        self.all.iter().find(|one| one.timeline.number == of.timeline).expect("a position is in a timeline")
+    }
+}
+
+fn end(bucket: &Archive, one: &Contents) -> Result<Position, Failure> {
+    let index = one.stretches.last().map_or(0, |last| last.last_index).max(one.newest.index);
+    let listed = Position { timeline: one.timeline.number, term: 0, index, moment: one.newest };
+    Ok(match intact(catalog::tail(bucket, listed.timeline, Some(index)), &mut Vec::new())? {
+        Some(tail) if tail.end.index >= index => Position { term: tail.end.term, index: tail.end.index, ..listed },
+        _ => listed,
+    })
+}
+
+/// How far the log leads from the newest snapshot that is intact.
+fn reach(bucket: &Archive, one: &Contents, damage: &mut Vec<Error>) -> Result<Option<Position>, Failure> {
+    let mut stages = Stages::default();
+    for Stretch { snapshots, last_index, .. } in one.stretches.iter().rev() {
+        for snapshot in snapshots.iter().rev() {
+            let Some(base) = intact(complete(bucket, one.timeline, *snapshot), damage)? else { continue };
+            let (mut chain, from, mut term) = (base.chain(bucket, *last_index), snapshot.moment.index, 0);
+            while let Some(entries) = intact(chain.next(false), damage)?.flatten() {
+                term = entries.last().map_or(term, |entry| entry.term());
+                stages.share("checking the archive", chain.passed() - from, last_index - from);
+            }
+            let moment = std::cmp::max_by_key(chain.moment(), snapshot.moment, |moment| moment.index);
+            let index = chain.passed().min(*last_index);
+            return Ok(Some(Position { timeline: one.timeline.number, term, index, moment }));
+        }
+    }
+    Ok(None)
+}
+
+fn complete(bucket: &Archive, timeline: Timeline, snapshot: Snapshot) -> Result<Base, Error> {
+    let base = Base::open(bucket, timeline, snapshot)?;
+    let (mut bytes, mut stages) = (0, Stages::default());
+    for part in base.parts(bucket) {
+        bytes += part?.1.map_or(0, |body| body.len() as u64);
+        stages.share("checking a snapshot", bytes, base.bytes);
+    }
+    Ok(base)
+}
+
+/// `None` if an object is missing or damaged. A failed request says nothing about the archive, and is an error.
+fn intact<T>(read: Result<T, Error>, damage: &mut Vec<Error>) -> Result<Option<T>, Failure> {
+    match read {
+        Err(error) if error.is_damage() => {
+            damage.push(error);
+            Ok(None)
+        }
+        read => read.map(Some).map_err(unusable),
+    }
+}
+
+fn unusable(why: impl std::fmt::Display) -> Failure {
+    failed(format!("{why}. Without --archive-url, a survivor is used"))
+}

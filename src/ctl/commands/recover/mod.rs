@@ -1,0 +1,234 @@
+//! `cluster recover`: after a lost quorum, makes a cluster of the survivor or the archive with the newest log.
+//!
+//! ```text
+//! probe     what is at a member's URL; also for `member replace`
+//! survey    which members survive, and whether the quorum is lost
+//! archived  what the archive can restore
+//! ```
+
+mod archived;
+pub(super) mod probe;
+mod survey;
+
+use std::time::{Duration, Instant};
+
+use lockstep_core::member::archive::catalog;
+use lockstep_host::text::time;
+
+use self::archived::{Archived, Position};
+use self::probe::{Answer, PAGE, PAUSE, Page};
+use self::survey::Survey;
+use super::archive::{self, IDENTITY, INSTANCE};
+use super::confirm::{DRY_RUN, YES, confirm};
+use super::snapshot::{self, failed};
+use crate::client::{Settings, block_on};
+use crate::flags::{Flag, Kind, flag};
+use crate::offline::archive::restore;
+use crate::offline::interrupt::Deferred;
+use crate::progress::Stages;
+use crate::tree::Command;
+use crate::{Action, Context, Failure, code, emit, leaf, say_error};
+
+pub(crate) const COMMAND: Command = Command {
+    flags: FLAGS,
+    long: "Asks the members at --endpoints and all that they know. The survivor with the newest log restarts as a
+cluster of its own, with a higher revision, and the other members are told to stop. If the archive's log is newer, it
+is restored to --data-dir instead, for which the flags are those of `archive restore`.
+",
+    ..leaf("recover", "[--archive-url {URL}] [options]", "Makes a new cluster after a lost quorum", Action::Run(run))
+};
+
+const FLAGS: &[Flag] = &[
+    flag("archive-url", Kind::Text, "", "the cluster's archive, if it has one"),
+    flag("assume-dead", Kind::List, "", "names or IDs of stopped members at whose URLs something else answers"),
+    IDENTITY,
+    INSTANCE,
+    snapshot::DATA_DIR,
+    snapshot::WAL_DIR,
+    snapshot::INITIAL_CLUSTER,
+    snapshot::TOKEN,
+    snapshot::PEER_URLS,
+    snapshot::NAME,
+    DRY_RUN,
+    YES,
+];
+/// A member with a large store needs time for its two starts.
+const RESTART_LIMIT: Duration = Duration::from_secs(300);
+/// A member that refuses to leave stops when the recovered one tells it of its removal.
+const LEAVE_LIMIT: Duration = Duration::from_secs(5);
+
+/// Why an order was not confirmed.
+enum Unconfirmed {
+    NeedsRoot,
+    Refused(String),
+    /// The member may have received the order.
+    Lost(String),
+}
+
+fn run(context: &mut Context) -> Result<(), Failure> {
+    if !context.flags.args.is_empty() {
+        return Err(Failure::new(
+            code::BAD_ARGS,
+            "cluster recover takes no arguments: name the survivors in --endpoints",
+        ));
+    }
+    let (settings, flags) = (Settings::read(context)?, &context.flags);
+    let take_survey = || Survey::take(&settings, &flags.list("assume-dead"));
+    let survey = take_survey()?;
+    let read = || Archived::read(archive::open(flags, flags.bytes("archive-url"))?, survey.best());
+    let archived = flags.changed("archive-url").then(read).transpose()?;
+    show_plan(&survey, archived.as_ref());
+    let better = archived.as_ref().and_then(|archived| Some((archived, archived.better?)));
+    let request = snapshot::member_request(flags, b"");
+    if better.is_some() && !flags.bool("dry-run") {
+        if !flags.changed("data-dir") {
+            let text = "to restore the archive, run this on the machine of the first new member, with --data-dir, \
+                        --name, --initial-cluster and --initial-advertise-peer-urls; without --archive-url, the \
+                        survivor is used";
+            return Err(Failure::new(code::BAD_ARGS, text));
+        }
+        restore::check(&request).map_err(failed)?;
+    }
+    let silent = survey.silent.join(", ");
+    if !confirm(flags, &format!("If {silent} still run, there will be two clusters. Are they stopped for good?"))? {
+        return Ok(());
+    }
+    // Members can return while the operator thinks, and during a restore.
+    let check_again = || {
+        if take_survey()?.logs() != survey.logs() {
+            return Err(failed("the survivors have changed since the plan was made: run the command again"));
+        }
+        if archived.as_ref().map_or(Ok(false), Archived::has_grown)? {
+            return Err(failed("the archive still grows, so the silent members run and have a quorum"));
+        }
+        Ok(())
+    };
+    check_again()?;
+    match better {
+        Some((archived, to)) => {
+            let (revision, dir) = (archived.restore(to, &request)?, request.data_dir.display());
+            check_again().map_err(|failure| {
+                let why = failure.message.unwrap_or_default();
+                failed(format!("{why}. The archive was restored to {dir}, but a member on it would stop the old ones"))
+            })?;
+            let text =
+                format!("Restored the archive to {dir}, at revision {revision}. Start a member on this directory.");
+            emit(format!("{text}\n").as_bytes());
+            report_leavers(&settings, dismiss(&settings, survey.survivors.iter()));
+        }
+        None => from_survivor(&settings, &survey, archived.as_ref().map_or(0, |one| one.known.moment.revision))?,
+    }
+    emit(b"Move the old data directories of the other members aside, and add them with `member add`.\n");
+    Ok(())
+}
+
+fn show_plan(survey: &Survey, archived: Option<&Archived>) {
+    let (best, better, mut text) = (survey.best(), archived.and_then(|one| one.better), String::new());
+    for one in &survey.survivors {
+        let Page { last_index, last_term, revision, .. } = one;
+        text += &format!("{}: log up to entry {last_index} of term {last_term}, revision {revision}\n", one.name());
+    }
+    text.extend(survey.silent.iter().map(|name| format!("{name}: does not answer\n")));
+    if let Some(archived) = archived {
+        let Position { term, index, moment, .. } = better.unwrap_or(archived.known);
+        let (revision, time) = (moment.revision, time::show(moment.unix_ms));
+        text += &format!("archive: log up to entry {index} of term {term}, revision {revision}, of {time}\n");
+        text.extend(archived.loss(best));
+    }
+    text += &format!("{} has the newest log. ", better.map_or(best.name(), |_| "The archive"));
+    text += match archived {
+        Some(_) => "Writes are lost if only silent members have them, and they were not archived yet.\n",
+        None => "Writes are lost if only silent members have them. An archive may have them: --archive-url.\n",
+    };
+    emit(text.as_bytes());
+    let damage = archived.iter().flat_map(|one| &one.damage).map(|error| format!("in the archive, {error}"));
+    let corrupt = (better.is_none() && best.is_corrupt)
+        .then(|| format!("the store of {} is corrupt. To use another survivor or a backup, stop it", best.name()));
+    survey.notes.iter().cloned().chain(damage).chain(corrupt).for_each(|note| say_error(&format!("Warning: {note}")));
+}
+
+fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -> Result<(), Failure> {
+    let (best, name) = (survey.best(), survey.best().name());
+    let seen = survey.survivors.iter().map(|one| one.revision).fold(archived_revision, i64::max);
+    let amount = catalog::unseen_revision(seen, best.idle_ms) - best.revision;
+    let signals = Deferred::begin();
+    order(settings, best, &format!("bump={amount}")).map_err(|unconfirmed| {
+        failed(match unconfirmed {
+            Unconfirmed::NeedsRoot => format!(
+                "{name} refuses: that needs the user root, who cannot log in without a quorum, except by a \
+                 certificate. Stop all members, and start it once with --force-new-cluster \
+                 --force-new-cluster-bump-amount={amount}"
+            ),
+            Unconfirmed::Refused(_) if best.has_leader => {
+                format!("{name} is a learner that remembers its dead leader: restart it, and run the command again")
+            }
+            Unconfirmed::Refused(why) => format!("{name} refuses: {why}. Nothing was changed"),
+            Unconfirmed::Lost(why) => {
+                format!("{name} may or may not be restarting: {why}. Run the command again once {name} answers")
+            }
+        })
+    })?;
+    // While the chosen member restarts, a second run must not find another survivor to make a cluster of.
+    let leavers = dismiss(settings, survey.survivors.iter().filter(|other| other.member_id != best.member_id));
+    drop(signals);
+    let revision = wait_for_restart(settings, best)?;
+    emit(format!("{name} is a cluster of its own, at revision {revision}; all older ones are compacted.\n").as_bytes());
+    report_leavers(settings, leavers);
+    Ok(())
+}
+
+/// Returns the member's new revision.
+fn wait_for_restart(settings: &Settings, chosen: &Page) -> Result<i64, Failure> {
+    let (started, mut stages, name) = (Instant::now(), Stages::default(), chosen.name());
+    while started.elapsed() < RESTART_LIMIT {
+        if let Answer::Page(now) = block_on(probe::ask(settings, &chosen.url))
+            && (&now.cluster_id, &now.member_id) == (&chosen.cluster_id, &chosen.member_id)
+            && now.has_leader
+            && now.members.len() == 1
+        {
+            return Ok(now.revision);
+        }
+        stages.count(&format!("s: waiting for {name} to restart"), started.elapsed().as_secs());
+        std::thread::sleep(PAUSE);
+    }
+    let limit_s = RESTART_LIMIT.as_secs();
+    Err(failed(format!("{name} has not come back within {limit_s} s: see its log. Other survivors were told to stop")))
+}
+
+/// Tells members to stop. Returns for each whether it has confirmed that.
+fn dismiss<'a>(settings: &Settings, members: impl Iterator<Item = &'a Page>) -> Vec<(&'a Page, bool)> {
+    members.map(|member| (member, order(settings, member, "leave").is_ok())).collect()
+}
+
+fn report_leavers(settings: &Settings, leavers: Vec<(&Page, bool)>) {
+    let (started, mut stages) = (Instant::now(), Stages::default());
+    for (member, mut stops) in leavers {
+        while !stops {
+            let answer = block_on(probe::ask(settings, &member.url));
+            stops = matches!(answer, Answer::Silent(why) if why.ends_with("connection refused"));
+            if started.elapsed() >= LEAVE_LIMIT {
+                break;
+            }
+            stages.count(&format!("s: waiting for {} to stop", member.name()), started.elapsed().as_secs());
+            std::thread::sleep(PAUSE);
+        }
+        stages.clear();
+        let state = if stops { "stops" } else { "could not be told to stop: stop it yourself" };
+        emit(format!("{} {state}.\n", member.name()).as_bytes());
+    }
+}
+
+fn order(settings: &Settings, survivor: &Page, order: &str) -> Result<(), Unconfirmed> {
+    let member = if survivor.version > 0 { format!("member={}&", survivor.member_id) } else { String::new() };
+    let path = format!("{PAGE}?cluster={}&{member}{order}", survivor.cluster_id);
+    match block_on(probe::request(settings, &survivor.url, "POST", &path)).map_err(Unconfirmed::Lost)? {
+        (200, _) => Ok(()),
+        (403, _) => Err(Unconfirmed::NeedsRoot),
+        (0 | 502 | 504, _) => Err(Unconfirmed::Lost("its answer has not arrived".to_owned())),
+        (status, body) => {
+            let json: serde_json::Value = serde_json::from_str(&body).unwrap_or_default();
+            let text = probe::excerpt(json["error"].as_str().unwrap_or(&body));
+            Err(Unconfirmed::Refused(format!("HTTP status {status} with {text}")))
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Finds out what is at a member's client URL, and tells silence from an answer that was not understood.
+//!
+//! A member that this machine cannot reach may still run, so [`link`] asks its peers, too.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use lockstep_host::client::{Retry, maintenance};
+use lockstep_host::golang::quote;
+use lockstep_host::net::dialer;
+use lockstep_host::net::tls::Protocol;
+use lockstep_proto::etcdserverpb::{StatusRequest, StatusResponse};
+use serde::Deserialize;
+use tokio::time::timeout;
+
+use crate::client::{Client, Log, Settings, block_on, connect};
+use crate::progress::Stages;
+
+pub(super) const PAGE: &str = "/lockstep/recovery";
+pub(crate) const PAUSE: Duration = Duration::from_millis(250);
+const LIMIT: Duration = Duration::from_secs(3);
+const LATE: &str = "no answer within 3 s";
+/// A member gives up its connection to a frozen or unplugged peer after 5 s.
+const LINK_PATIENCE: Duration = Duration::from_secs(8);
+
+/// What a member says about itself, also without a quorum.
+#[derive(Deserialize)]
+pub(crate) struct Page {
+    pub cluster_id: String,
+    pub member_id: String,
+    pub has_leader: bool,
+    pub last_term: u64,
+    pub last_index: u64,
+    pub revision: i64,
+    pub idle_ms: u64,
+    pub members: Vec<Member>,
+    /// 0 at a release whose learners remember a dead leader, and whose orders name no member.
+    #[serde(default)]
+    pub version: u64,
+    #[serde(default)]
+    pub is_corrupt: bool,
+    /// The variables of the member's archive. `None` if the member does not tell.
+    pub archive: Option<BTreeMap<String, String>>,
+    #[serde(skip)]
+    pub url: String,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Member {
+    pub id: String,
+    pub name: String,
+    pub is_learner: bool,
+    pub client_urls: Vec<String>,
+}
+
+pub(crate) enum Answer {
+    Page(Page),
+    /// A member that has no page at this URL.
+    Status {
+        cluster_id: String,
+        member_id: String,
+    },
+    /// No connection, no response, or a proxy that has no server.
+    Silent(String),
+    /// Something answers, which may be a member.
+    Unclear(String),
+}
+
+/// Whether other members are connected to a member.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Link {
+    Unknown,
+    Down,
+    Up,
+}
+
+impl Page {
+    pub(super) fn last(&self) -> (u64, u64) {
+        (self.last_term, self.last_index)
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.own().map_or(&self.url, |member| &member.name)
+    }
+
+    pub(super) fn is_learner(&self) -> bool {
+        self.own().is_some_and(|member| member.is_learner)
+    }
+
+    fn own(&self) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == self.member_id)
+    }
+}
+
+impl Answer {
+    /// The IDs of the cluster and the member that have answered.
+    pub(crate) fn ids(&self) -> Option<(&str, &str)> {
+        match self {
+            Answer::Page(Page { cluster_id, member_id, .. }) | Answer::Status { cluster_id, member_id } => {
+                Some((cluster_id, member_id))
+            }
+            Answer::Silent(_) | Answer::Unclear(_) => None,
+        }
+    }
+
+    pub(crate) fn describe(&self, url: &str) -> String {
+        match self {
+            Answer::Page(page) => format!("{url}: member {} of cluster {} answers", page.member_id, page.cluster_id),
+            Answer::Status { cluster_id, member_id } => format!(
+                "{url}: member {member_id} of cluster {cluster_id} answers, but has no {PAGE}, like an etcd, a proxy \
+                 or a port only for gRPC"
+            ),
+            Answer::Silent(why) | Answer::Unclear(why) => format!("{url}: {why}"),
+        }
+    }
+}
+
+pub(crate) async fn ask(settings: &Settings, url: &str) -> Answer {
+    let address = settings.dialing.address(url);
+    let is_cut = |why: &str| ["EOF", "connection reset by peer", "broken pipe"].iter().any(|end| why.ends_with(end));
+    let of_tls = |why: &str| Answer::Unclear(format!("{why}; check the URL's scheme, --cacert, --cert and --key"));
+    let (mut is_tls, dialing) = (address.is_tls, settings.dialing.dialer.dial(&address, Protocol::Http1));
+    match timeout(LIMIT, dialing).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(dialer::Error::Dial(why))) if why.ends_with("permission denied") => return Answer::Unclear(why),
+        Ok(Err(dialer::Error::Dial(why))) => return Answer::Silent(why),
+        // A TCP proxy accepts the connection before it dials its server.
+        Ok(Err(dialer::Error::Handshake(why))) if is_cut(&why) => is_tls = false,
+        Ok(Err(dialer::Error::Handshake(why))) => return of_tls(&why),
+        Err(_) => return Answer::Silent(LATE.to_owned()),
+    }
+    let closed = "the connection ends without an answer";
+    let answer = match request(settings, url, "GET", PAGE).await {
+        Err(why) if why == LATE => return Answer::Silent(why),
+        // With TLS 1.3, a server refuses the client's certificate after the handshake.
+        Err(why) if is_tls => of_tls(&why),
+        Ok((0, _)) if is_tls => of_tls(closed),
+        Err(_) | Ok((0, _)) => Answer::Silent(format!("{closed}, as at a proxy, or if only one side uses TLS")),
+        Ok((status @ 502..=504, _)) => Answer::Silent(format!("HTTP status {status}, as of a proxy without a server")),
+        Ok((status, body)) => match serde_json::from_str(&body) {
+            Ok(page) if status == 200 => return Answer::Page(Page { url: url.to_owned(), ..page }),
+            _ => Answer::Unclear(format!("HTTP status {status} with {}, which is no page of a member", excerpt(&body))),
+        },
+    };
+    match status(settings, url).await.map(|status| status.header.unwrap_or_default()) {
+        Ok(of) => Answer::Status { cluster_id: hex(of.cluster_id), member_id: hex(of.member_id) },
+        Err(why) if why.starts_with("etcdserver: ") => Answer::Unclear(format!("a server without {PAGE} says: {why}")),
+        Err(_) => answer,
+    }
+}
+
+/// Dials only once, so that the error is quick and names its cause.
+pub(crate) async fn status(settings: &Settings, url: &str) -> Result<StatusResponse, String> {
+    let quiet = Settings { command_timeout: LIMIT, report: |_| {}, ..settings.clone() };
+    connect(&quiet, url).await?;
+    let client = Client::new(&quiet, vec![url.to_owned()], Log::Command)?;
+    let send = async |channel, request| maintenance(channel).status(request).await;
+    client.call(client.deadline(), Retry::Yes, StatusRequest {}, send).await
+}
+
+pub(crate) async fn request(settings: &Settings, url: &str, method: &str, path: &str) -> Result<(u16, String), String> {
+    timeout(LIMIT, settings.page(url, method, path)).await.map_err(|_| LATE)?
+}
+
+/// Whether any of the members at `urls` is connected to the member `id` now.
+pub(crate) fn link(settings: &Settings, urls: &[String], id: &str) -> Link {
+    let end = format!("Remote=\"{id}\"}} 1");
+    let is_up = |line: &str| line.starts_with("etcd_network_active_peers{") && line.ends_with(&end);
+    let of = |page: &String| if page.lines().any(is_up) { Link::Up } else { Link::Down };
+    metrics(settings, urls).iter().map(of).max().unwrap_or(Link::Unknown)
+}
+
+/// Like [`link`], but a connection counts only if it lasts longer than one to a dead member can.
+pub(crate) fn lasting_link(settings: &Settings, urls: &[String], id: &str) -> Link {
+    let (started, mut stages) = (Instant::now(), Stages::default());
+    loop {
+        let (waited, link) = (started.elapsed(), link(settings, urls, id));
+        if link != Link::Up || waited >= LINK_PATIENCE {
+            return link;
+        }
+        stages.share(&format!("watching the connections to {id}"), waited.as_secs(), LINK_PATIENCE.as_secs());
+        std::thread::sleep(PAUSE);
+    }
+}
+
+/// The metrics of those members at `urls` that run Lockstep, in any release. They need neither quorum nor login.
+pub(crate) fn metrics(settings: &Settings, urls: &[String]) -> Vec<String> {
+    let pages = block_on(join_all(urls.iter().map(|url| request(settings, url, "GET", "/metrics"))));
+    let is_of_member = |page: &String| page.contains("\nlockstep_") && page.contains("\netcd_server_id{");
+    pages.into_iter().flatten().map(|(_, page)| page).filter(is_of_member).collect()
+}
+
+pub(crate) fn hex(id: u64) -> String {
+    format!("{id:x}")
+}
+
+/// The beginning of a stranger's text, safe for a terminal.
+pub(super) fn excerpt(body: &str) -> String {
+    quote(body.trim().chars().take(120).collect::<String>().as_bytes())
+}

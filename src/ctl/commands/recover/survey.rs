@@ -1,0 +1,182 @@
+//! Asks every member that can be found, and makes sure that the quorum is lost.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+
+use super::probe::{self, Answer, Link, Member, Page};
+use crate::client::{Settings, block_on};
+use crate::commands::snapshot::failed;
+use crate::progress::waiting;
+use crate::{Failure, code};
+
+/// A cluster without a quorum, each member of which has either told its log or shows no sign of life.
+pub(super) struct Survey {
+    /// Each member once, by name; never empty.
+    pub survivors: Vec<Page>,
+    /// The names of the other members.
+    pub silent: Vec<String>,
+    /// What was found in their place, if that is more than a refused connection.
+    pub notes: Vec<String>,
+}
+
+/// The answer at each URL, those of `--endpoints` first.
+struct Answers<'a> {
+    settings: &'a Settings,
+    all: Vec<(String, Answer)>,
+}
+
+impl Survey {
+    /// `assumed_dead` names members whose unclear answers count as silence.
+    pub(super) fn take(settings: &Settings, assumed_dead: &[String]) -> Result<Survey, Failure> {
+        let mut answers = Answers { settings, all: Vec::new() };
+        answers.add(settings.endpoints.clone());
+        let cluster_id = answers.cluster_id()?;
+        // A survivor with a newer log may know further members.
+        while answers.add(answers.missing(&cluster_id).iter().flat_map(|one| one.client_urls.clone()).collect()) {}
+        answers.check_quorum(&cluster_id)?;
+        let notes = answers.check_missing(&cluster_id, assumed_dead)?;
+        let silent = answers.missing(&cluster_id).iter().map(|member| member.name.clone()).collect();
+        let mut by_name = BTreeMap::new();
+        for (_, answer) in answers.all {
+            if let Answer::Page(page) = answer
+                && page.cluster_id == cluster_id
+            {
+                by_name.entry((page.name().to_owned(), page.member_id.clone())).or_insert(page);
+            }
+        }
+        Ok(Survey { survivors: by_name.into_values().collect(), silent, notes })
+    }
+
+    pub(super) fn best(&self) -> &Page {
+        best(self.survivors.iter())
+    }
+
+    /// What a plan depends on.
+    pub(super) fn logs(&self) -> Vec<(&str, &str, (u64, u64))> {
+        self.survivors.iter().map(|one| (&*one.cluster_id, &*one.member_id, one.last())).collect()
+    }
+}
+
+impl Answers<'_> {
+    /// Returns whether any of the URLs was new.
+    fn add(&mut self, mut urls: Vec<String>) -> bool {
+        urls.retain(|url| self.all.iter().all(|(asked, _)| !self.is_same(asked, url)));
+        let asking = join_all(urls.iter().map(|url| probe::ask(self.settings, url)));
+        let answers = block_on(waiting("asking the members", asking));
+        self.all.extend(urls.iter().cloned().zip(answers));
+        !urls.is_empty()
+    }
+
+    fn is_same(&self, one: &str, other: &str) -> bool {
+        self.settings.dialing.address(one) == self.settings.dialing.address(other)
+    }
+
+    fn pages(&self) -> impl Iterator<Item = &Page> {
+        self.all.iter().filter_map(|(_, answer)| if let Answer::Page(page) = answer { Some(page) } else { None })
+    }
+
+    fn survivors(&self, cluster_id: &str) -> impl Iterator<Item = &Page> {
+        self.pages().filter(move |page| page.cluster_id == cluster_id)
+    }
+
+    fn has_page(&self, cluster_id: &str, id: &str) -> bool {
+        self.survivors(cluster_id).any(|page| page.member_id == id)
+    }
+
+    /// The members that a survivor knows, and that have not told their log.
+    fn missing(&self, cluster_id: &str) -> Vec<&Member> {
+        let known = self.survivors(cluster_id).flat_map(|page| &page.members);
+        let mut missing: Vec<&Member> = known.filter(|member| !self.has_page(cluster_id, &member.id)).collect();
+        missing.sort_by_key(|member| (&member.name, &member.id, &member.client_urls));
+        missing.dedup_by(|one, other| (&one.id, &one.client_urls) == (&other.id, &other.client_urls));
+        missing
+    }
+
+    /// The cluster at `--endpoints`.
+    fn cluster_id(&self) -> Result<String, Failure> {
+        let Some(first) = self.pages().next() else {
+            let advice = if self.all.iter().all(|(_, answer)| matches!(answer, Answer::Silent(_))) {
+                "no member of Lockstep answers. Check --endpoints, and start those members that still have their data; \
+                 if there are none, use `archive restore` or `snapshot restore`"
+            } else {
+                "the answer at --endpoints is not understood, so the cluster may be healthy. This command needs the \
+                 client URL of a member that runs Lockstep"
+            };
+            let found: Vec<String> = self.all.iter().map(|(url, answer)| answer.describe(url)).collect();
+            return Err(Failure::new(code::BAD_CONNECTION, format!("{advice}\n  {}", found.join("\n  "))));
+        };
+        match self.pages().find(|page| page.cluster_id != first.cluster_id) {
+            Some(other) => Err(failed(format!("{} and {} are members of different clusters", first.url, other.url))),
+            None => Ok(first.cluster_id.clone()),
+        }
+    }
+
+    fn check_quorum(&self, cluster_id: &str) -> Result<(), Failure> {
+        let reads = |url| block_on(probe::request(self.settings, url, "GET", "/readyz/linearizable_read"));
+        for page in self.survivors(cluster_id).filter(|page| page.has_leader) {
+            if page.version > 0 || !page.is_learner() || matches!(reads(&page.url), Ok((200, _))) {
+                let advice = match page.members.len() {
+                    1 => "it is a cluster of its own, to which `member add` adds members",
+                    _ => "for a dead member, use `member replace`. If members have died in the last seconds, try again",
+                };
+                return Err(failed(format!("{} has a leader, so the quorum is not lost; {advice}", page.name())));
+            }
+        }
+        let voters = best(self.survivors(cluster_id)).members.iter().filter(|member| !member.is_learner);
+        let (count, reached) =
+            (voters.clone().count(), voters.filter(|one| self.has_page(cluster_id, &one.id)).count());
+        if 2 * reached > count {
+            let text = format!("{reached} of {count} voters answer, which is a quorum; repair the links between them");
+            return Err(failed(text));
+        }
+        Ok(())
+    }
+
+    /// Fails if a member may run, whose log could be the newest. Returns [`Survey::notes`].
+    fn check_missing(&self, cluster_id: &str, assumed_dead: &[String]) -> Result<Vec<String>, Failure> {
+        let (missing, mut notes) = (self.missing(cluster_id), Vec::new());
+        let is_called = |member: &Member, name: &str| member.name == name || member.id == name.trim_start_matches('0');
+        if let Some(name) = assumed_dead.iter().find(|name| !missing.iter().any(|member| is_called(member, name))) {
+            let names: Vec<&str> = missing.iter().map(|member| &*member.name).collect();
+            let text = format!("--assume-dead: {name:?} is none of the missing members: {}", names.join(", "));
+            return Err(Failure::new(code::BAD_ARGS, text));
+        }
+        for (url, answer) in &self.all {
+            let found = answer.describe(url);
+            let owner = missing.iter().find(|member| member.client_urls.iter().any(|own| self.is_same(own, url)));
+            match (answer, owner) {
+                (Answer::Status { cluster_id: of, member_id }, _)
+                    if of == cluster_id && !self.has_page(of, member_id) =>
+                {
+                    return Err(failed(format!(
+                        "{found}. Its log may be the newest. Add its URL for HTTP to --endpoints, or stop it; or \
+                         compare `endpoint status`, and recover by hand with --force-new-cluster"
+                    )));
+                }
+                (Answer::Unclear(_), Some(owner)) if !assumed_dead.iter().any(|name| is_called(owner, name)) => {
+                    return Err(failed(format!(
+                        "{} may still run: {found}. If you have made sure that it is stopped, give --assume-dead={}",
+                        owner.name, owner.id
+                    )));
+                }
+                (Answer::Silent(why), _) if why.ends_with("connection refused") => {}
+                (_, Some(owner)) => notes.push(format!("{} counts as dead. {found}", owner.name)),
+                (Answer::Silent(_) | Answer::Unclear(_), None) => notes.push(format!("not used: {found}")),
+                (Answer::Page(_) | Answer::Status { .. }, None) => {}
+            }
+        }
+        let urls: Vec<String> = self.survivors(cluster_id).map(|page| page.url.clone()).collect();
+        match missing.iter().find(|member| probe::lasting_link(self.settings, &urls, &member.id) == Link::Up) {
+            Some(Member { name, client_urls, .. }) => Err(failed(format!(
+                "{name} still runs: a survivor is connected to it, though it does not answer at {client_urls:?}. Its \
+                 log may be the newest. Add a URL that reaches it to --endpoints, or stop it"
+            ))),
+            None => Ok(notes),
+        }
+    }
+}
+
+fn best<'a>(survivors: impl Iterator<Item = &'a Page>) -> &'a Page {
+    survivors.max_by_key(|one| (one.last(), !one.is_corrupt, !one.is_learner())).expect("a survivor has answered")
+}

@@ -1,0 +1,277 @@
+//! `cluster recover`, and the page of a member that it reads.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde_json::{Value, json};
+
+use super::one_command::at;
+use super::replace::add_learner;
+use crate::util::certificates::Authority;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::ctl::Ctl;
+use crate::util::http::http_get;
+use crate::util::oracle::{self, Etcd};
+use crate::util::port::Port;
+use crate::util::wait::eventually;
+
+fn wait_for_no_leader(cluster: &Cluster, at: usize) {
+    let page = || http_get(&cluster.members[at].client_url(), "/lockstep/recovery");
+    eventually("no leader", || page().is_some_and(|(_, page)| page.contains("\"has_leader\":false")));
+}
+
+/// A cluster of two, of which `m1` is dead.
+fn without_quorum() -> Cluster {
+    let mut cluster = Cluster::lockstep(2, &[]);
+    cluster.set(0, "a", "1");
+    cluster.members[1].kill();
+    wait_for_no_leader(&cluster, 0);
+    cluster
+}
+
+/// Gives this response to every request at `url` during `work`.
+fn answering<T>(url: &str, response: &str, work: impl FnOnce() -> T) -> T {
+    let (address, is_done) = (url.trim_start_matches("http://"), AtomicBool::new(false));
+    let listener = TcpListener::bind(address).expect("a reserved port");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for mut stream in listener.incoming().flatten().take_while(|_| !is_done.load(Ordering::SeqCst)) {
+                let _ = stream.read(&mut [0; 4_096]).and_then(|_| stream.write_all(response.as_bytes()));
+            }
+        });
+        let result = work();
+        is_done.store(true, Ordering::SeqCst);
+        let _ = TcpStream::connect(address);
+        result
+    })
+}
+
+/// All files below a folder, by name.
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).expect("a folder").flatten().map(|entry| entry.path());
+    let visible = paths.filter(|path| path.file_name().is_some_and(|name| !name.to_string_lossy().starts_with('.')));
+    let mut all: Vec<_> = visible.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
+    all.sort();
+    all
+}
+
+#[test]
+fn a_survivor_becomes_a_cluster_and_old_members_stop() {
+    let mut cluster = Cluster::lockstep(3, &[]);
+    let ctl = at(&cluster, 0);
+    ctl.ok("put a 1");
+    ctl.fails("cluster recover --yes", "the quorum is not lost");
+    cluster.members[1..].iter_mut().for_each(|member| member.kill());
+    // A member that starts without a quorum serves no clients.
+    cluster.members[0].kill();
+    cluster.members[0].spawn();
+    wait_for_no_leader(&cluster, 0);
+    let said = ctl.fails("cluster recover", "not confirmed");
+    assert!(
+        ["m1: does not answer", "m0 has the newest log", "there will be two clusters"]
+            .iter()
+            .all(|text| said.contains(text)),
+        "{said}"
+    );
+    let pid = cluster.members[0].pid();
+    assert!(ctl.ok("cluster recover --yes").contains("m0 is a cluster of its own"));
+    assert!(ctl.revision() > 86_400 * 100_000 && cluster.members[0].pid() == pid);
+    assert_eq!((ctl.ok("get a"), ctl.ok("member list").lines().count()), ("a\n1\n".to_owned(), 1));
+    ctl.fails("get a --rev 2", "has been compacted");
+    // Together, they are a majority of the old cluster.
+    let before: Vec<usize> = cluster.members.iter().map(|old| old.log().matches("elected leader").count()).collect();
+    cluster.members[1..].iter_mut().for_each(|old| old.spawn());
+    for (old, before) in cluster.members.iter_mut().zip(before).skip(1) {
+        assert!(old.wait_end().success() && old.log().contains("permanently removed"));
+        let log = old.log();
+        let (earlier, later) = log.split_once("permanently removed").unwrap_or_default();
+        // A busy machine can elect a leader before the news arrives.
+        assert!(earlier.matches("elected leader").count() > before || !later.contains("elected leader"), "{later}");
+    }
+
+    // The new revision is in no entry, so a member that joins needs a snapshot.
+    let revision = ctl.revision();
+    cluster.members[0].restart();
+    let new = cluster.newcomer(&[0], &[]);
+    ctl.ok(&format!("member add m{new} --learner --peer-urls {}", cluster.members[new].peer_url()));
+    cluster.members[new].spawn();
+    ctl.ok(&format!("member replace m{new} --wait 60s"));
+    assert_eq!([ctl.revision(), at(&cluster, new).revision()], [revision; 2]);
+}
+
+#[test]
+fn the_archive_is_used_as_far_as_it_restores_and_old_members_stop() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &["--archive-interval=50ms"]).expect("lockstepd is built");
+    let dir = cluster.dir().join("archive");
+    fs::create_dir(&dir).expect("a folder");
+    let (url, ctl) = (format!("file://{}", dir.display()), at(&cluster, 0));
+    cluster.members.iter_mut().for_each(|member| member.add_flags(&[&format!("--archive-url={url}")]));
+    cluster.start_all();
+    cluster.members[0].terminate();
+    let log_objects = || Vec::from_iter(files(&dir).into_iter().filter(|path| path.iter().any(|part| part == "log")));
+    let [(kept, objects), _, (known, _)] = ["1", "2", "3"].map(|value| {
+        cluster.set(1, "a", value);
+        let revision = at(&cluster, 1).revision();
+        let status = || ctl.run(&format!("archive status {url}")).stdout;
+        eventually("it is archived", || status().contains(&format!(" to {revision},")) && !log_objects().is_empty());
+        (revision, log_objects().len())
+    });
+
+    // A mere copy stops nobody, even at the URL of a member.
+    let peer = cluster.members[0].peer_url();
+    let member = format!("--name m0 --initial-cluster m0={peer} --initial-advertise-peer-urls {peer}");
+    let (root, flags) = (cluster.dir().to_owned(), cluster.members[0].args_mut().clone());
+    ctl.ok(&format!("archive restore {url} --data-dir copy {member}"));
+    cluster.members[0].args_mut().retain(|flag| !flag.starts_with("--archive-"));
+    cluster.members[0].add_flags(&[&format!("--data-dir={}/copy", root.display())]);
+    cluster.members[0].spawn();
+    cluster.members[1..].iter().for_each(|old| old.wait_for_log("cluster ID mismatch"));
+    assert_eq!(at(&cluster, 1).ok("get a"), "a\n3\n");
+
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    *cluster.members[0].args_mut() = flags;
+    cluster.members[0].spawn();
+    wait_for_no_leader(&cluster, 0);
+    let recover = format!("cluster recover --archive-url {url} --yes");
+    let said = ctl.fails(&recover, "--data-dir");
+    assert!(said.contains("The archive has the newest log") && !said.contains("Lost"), "{said}");
+    fs::rename(dir.join("000001/parts"), root.join("parts")).expect("the parts of snapshots");
+    let said = ctl.ok(&format!("{recover} --dry-run"));
+    assert!(said.contains("m0 has the newest log") && said.contains("Lost: the writes after revision 1 "), "{said}");
+    fs::rename(root.join("parts"), dir.join("000001/parts")).expect("the parts of snapshots");
+    fs::remove_file(&log_objects()[objects]).expect("an object");
+    let said = ctl.ok(&format!("{recover} --data-dir new {member}"));
+    let lines = [&format!("after revision {kept} "), &format!("knows of revision {known} "), "m0 stops."];
+    assert!(lines.iter().all(|line| said.contains(line)) && cluster.members[0].wait_end().success(), "{said}");
+    cluster.members[0].add_flags(&[&format!("--data-dir={}/new", root.display())]);
+    cluster.members[0].restart();
+    assert_eq!(ctl.ok("get a"), "a\n1\n");
+    cluster.members[1..].iter_mut().for_each(|old| old.spawn());
+    for old in &mut cluster.members[1..] {
+        assert!(old.wait_end().success() && old.log().contains("permanently removed"));
+    }
+}
+
+#[test]
+fn a_learner_that_remembers_its_leader_can_be_the_survivor() {
+    for earlier in [None].into_iter().chain(oracle::released("00751aa").map(Some)) {
+        let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd is built");
+        earlier.iter().for_each(|program| cluster.members[0].run_as(program));
+        cluster.start_all();
+        let learner = add_learner(&mut cluster, &[]);
+        let ctl = at(&cluster, learner);
+        ctl.fails("cluster recover --yes", "the quorum is not lost");
+        cluster.members[0].kill();
+        if earlier.is_some() {
+            ctl.fails("cluster recover --yes", "restart it, and run the command again");
+            cluster.members[learner].kill();
+            cluster.members[learner].spawn();
+        }
+        wait_for_no_leader(&cluster, learner);
+        assert!(ctl.ok("cluster recover --yes").contains("m1 is a cluster of its own"));
+        assert_eq!(ctl.ok("get a"), "a\n1\n");
+    }
+}
+
+#[test]
+fn only_silence_counts_as_death() {
+    let cluster = without_quorum();
+    let (ctl, url) = (at(&cluster, 0), cluster.members[1].client_url());
+    let foreign = json!({ "cluster_id": "7", "member_id": "8", "has_leader": true, "last_term": 9, "last_index": 99,
+                          "revision": 9, "idle_ms": 0, "members": [] });
+    // The response at the dead member's URL, further flags, the exit code, and what the command says.
+    let cases = [
+        ("", "", 0, "ends without an answer"),
+        ("HTTP/1.0 503 No\r\n\r\n", "", 0, "a proxy without a server"),
+        (&format!("HTTP/1.0 200 OK\r\n\r\n{foreign}"), "", 0, "member 8 of cluster 7 answers"),
+        ("HTTP/1.0 200 OK\r\n\r\n<html>", "", 1, "m1 may still run"),
+        ("HTTP/1.0 200 OK\r\n\r\n{}", "", 1, "m1 may still run"),
+        ("HTTP/1.0 302 Found\r\n\r\n", "", 1, "status 302"),
+        ("HTTP/1.0 401 No\r\n\r\n", "", 1, "status 401"),
+        ("HTTP/1.0 421 No\r\n\r\n", "", 1, "status 421"),
+        ("HTTP/1.0 500 No\r\n\r\n", "", 1, "--assume-dead"),
+        ("HTTP/1.0 404 No\r\n\r\n", "--assume-dead m1", 0, "m1 counts as dead"),
+        ("", "--assume-dead m0", 128, "none of the missing members: m1"),
+    ];
+    for (response, flags, code, says) in cases {
+        let ended = answering(&url, response, || ctl.run(&format!("cluster recover --dry-run {flags}")));
+        assert!(ended.code == Some(code) && ended.stderr.contains(says), "{response}: {}", ended.stderr);
+    }
+}
+
+#[test]
+fn a_healthy_server_that_is_not_understood_gets_no_advice_to_restore() {
+    let authority = Authority::new();
+    let files = authority.issue("m0", &["127.0.0.1"]);
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd is built");
+    cluster.members[0].secure(&files);
+    cluster.start_all();
+    let etcd = Cluster::start(Kind::Etcd(Etcd::V37), 1);
+    let cases =
+        [(&cluster, String::new(), "x509"), (&cluster, format!("--cacert {}", files.trusted_ca_file), "--cert")];
+    for (cluster, flags, says) in cases.into_iter().chain(etcd.iter().map(|etcd| (etcd, String::new(), "an etcd"))) {
+        let said = at(cluster, 0).fails(&format!("cluster recover --yes {flags}"), says);
+        assert!(!said.contains("restore"), "{said}");
+    }
+}
+
+#[test]
+fn a_member_that_only_a_survivor_reaches_is_not_dead() {
+    let (mut cluster, closed) = (Cluster::lockstep(1, &["--max-learners=2"]), Port::reserve());
+    add_learner(&mut cluster, &[]);
+    add_learner(&mut cluster, &[&format!("--advertise-client-urls={}", closed.url())]);
+    cluster.set(0, "b", "1");
+    eventually("m1 knows m2", || at(&cluster, 1).ok("get b --consistency s") == "b\n1\n");
+    cluster.members[0].kill();
+    (1..3).for_each(|learner| wait_for_no_leader(&cluster, learner));
+    at(&cluster, 1).fails("cluster recover --yes", "m2 still runs");
+    let said = Ctl::of(&cluster).ok("cluster recover --yes");
+    assert!(said.contains("is a cluster of its own") && said.contains(" stops."), "{said}");
+}
+
+#[test]
+fn the_members_are_asked_again_after_the_question() {
+    let cluster = without_quorum();
+    let (mut command, errors) = (at(&cluster, 0).command("cluster recover"), cluster.dir().join("errors"));
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(fs::File::create(&errors).expect("a file"));
+    let (mut child, said) = (command.spawn().expect("lockstepctl"), || fs::read_to_string(&errors).expect("a file"));
+    eventually("the question", || said().contains("[y/N]"));
+    let ended = answering(&cluster.members[1].client_url(), "HTTP/1.0 500 No\r\n\r\n", || {
+        let _ = child.stdin.take().map(|mut input| input.write_all(b"y\n"));
+        child.wait()
+    });
+    assert!(ended.is_ok_and(|status| !status.success()) && said().contains("m1 may still run"), "{}", said());
+}
+
+#[test]
+fn without_a_login_the_page_tells_the_log_only_while_there_is_no_leader() {
+    let mut cluster = Cluster::lockstep(2, &[]);
+    let (ctl, url) = (at(&cluster, 0), cluster.members[0].client_url());
+    ["user add root:secret", "user grant-role root root", "auth enable"].iter().for_each(|line| _ = ctl.ok(line));
+    let page = || serde_json::from_str::<Value>(&http_get(&url, "/lockstep/recovery")?.1).ok();
+    let led = eventually("a leader", || page().filter(|page| page["has_leader"] == true));
+    assert!(["last_term", "last_index", "revision", "idle_ms"].iter().all(|field| led[field] == 0), "{led}");
+    assert!(led["members"] == json!([]) && led["archive"].is_null(), "{led}");
+    ctl.fails("cluster recover --yes", "quorum");
+    cluster.members[1].kill();
+    wait_for_no_leader(&cluster, 0);
+    assert!(page().is_some_and(|page| page["archive"].is_null()));
+    assert!(ctl.fails("cluster recover --yes", "--force-new-cluster-bump-amount=").contains("m0 has the newest log"));
+}
+
+#[test]
+fn a_forced_cluster_raises_its_revision() {
+    let mut cluster = Cluster::lockstep(1, &[]);
+    let ctl = at(&cluster, 0);
+    ctl.ok("put a 1");
+    cluster.members[0]
+        .args_mut()
+        .extend(["--force-new-cluster", "--force-new-cluster-bump-amount=1000"].map(str::to_owned));
+    cluster.members[0].restart();
+    assert_eq!((ctl.ok("get a"), ctl.revision()), ("a\n1\n".to_owned(), 1_002));
+    ctl.fails("get a --rev 1001", "has been compacted");
+}

@@ -1,0 +1,88 @@
+//! `member replace`.
+
+use std::fs;
+
+use super::one_command::at;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::port::Port;
+use crate::util::process::Process;
+use crate::util::wait::eventually;
+
+/// Adds and starts a learner, and waits until it has the key `a`.
+pub(super) fn add_learner(cluster: &mut Cluster, flags: &[&str]) -> usize {
+    cluster.set(0, "a", "1");
+    let new = cluster.newcomer(&Vec::from_iter(0..cluster.members.len()), flags);
+    let add = format!("member add m{new} --learner --peer-urls {}", cluster.members[new].peer_url());
+    eventually("a learner", || at(cluster, 0).attempt(&add));
+    cluster.members[new].spawn();
+    eventually("the key", || at(cluster, new).run("get a --consistency s").stdout == "a\n1\n");
+    new
+}
+
+#[test]
+fn a_dead_member_is_replaced_by_way_of_a_learner() {
+    let mut cluster = Cluster::lockstep(3, &[]);
+    let ctl = at(&cluster, 0);
+    ctl.ok("put a 1");
+    ctl.fails("member replace m2 --yes", "m2 still answers");
+    ctl.fails("member replace m7 --yes", "no member has the name or ID m7");
+    cluster.members[2].kill();
+    fs::remove_dir_all(&cluster.members[2].data_dir).expect("a data directory");
+    eventually("a plan", || ctl.run("member replace m2 --dry-run").stdout.starts_with("Plan: remove m2"));
+    ctl.fails("member replace m2 --name m1 --yes", "m1 has the name or a peer URL of the new member");
+    let said = ctl.ok("member replace m2 --yes --wait 0");
+    assert!(said.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\"") && said.contains("has yet to start"), "{said}");
+    assert!(ctl.ok("member list").contains("unstarted"));
+    cluster.members[2].add_flags(&["--initial-cluster-state=existing"]);
+    cluster.members[2].spawn();
+    assert!(ctl.ok("member replace m2").contains("m2 has caught up, and is a voter"));
+    assert_eq!(ctl.ok("member list").matches(", false").count(), 3);
+    assert_eq!(at(&cluster, 2).ok("get a"), "a\n1\n");
+}
+
+#[test]
+fn a_dead_learner_is_replaced_by_a_learner_with_the_archive() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--archive-retention=30h"]).expect("lockstepd is built");
+    fs::create_dir(cluster.dir().join("$archive")).expect("a folder");
+    let url = format!("file://{}/$archive", cluster.dir().display());
+    cluster.members[0].add_flags(&[&format!("--archive-url={url}")]);
+    cluster.start_all();
+    let (new, ctl) = (add_learner(&mut cluster, &[]), at(&cluster, 0));
+    cluster.members[new].kill();
+    assert!(ctl.fails("member replace m1", "not confirmed").contains("the new member stays one"));
+    ctl.ok("put b 1");
+    let said = ctl.ok("member replace m1 --yes --wait 0");
+    let lines = [&format!("\nETCD_ARCHIVE_URL=\"{}\"\n", url.replace('$', "\\$")), "\nETCD_ARCHIVE_RETENTION=\"30h"];
+    assert!(lines.iter().all(|line| said.contains(line)) && said.contains("only if it is to become a voter"), "{said}");
+
+    // A mistyped name does not adopt the learner that waits.
+    fs::remove_dir_all(&cluster.members[new].data_dir).expect("a data directory");
+    let output = cluster.dir().join("mistyped");
+    let mut mistyped = Process::with_log(ctl.command("member replace m9"), &output);
+    eventually("the command waits", || mistyped.log().contains("ETCD_ARCHIVE_URL"));
+    cluster.members[new].spawn();
+    assert!(!mistyped.wait_end().success() && mistyped.log().contains("has started as m1, not as m9"));
+    assert!(ctl.ok("member list").contains(", true"));
+    let ended = ctl.run("member replace m1");
+    assert!(
+        ended.stdout.contains("is a voter") && ended.stderr.contains("lacks the --archive-url"),
+        "{}",
+        ended.stderr
+    );
+}
+
+#[test]
+fn a_member_that_only_its_peers_reach_is_not_removed() {
+    let (mut cluster, closed) = (Cluster::lockstep(1, &[]), Port::reserve());
+    add_learner(&mut cluster, &[&format!("--advertise-client-urls={}", closed.url())]);
+    at(&cluster, 0).fails("member replace m1 --name other --yes", "m1 still runs");
+}
+
+#[test]
+fn errors_name_their_cause() {
+    let cluster = Cluster::lockstep(1, &[]);
+    let ctl = at(&cluster, 0);
+    ctl.fails("member replace m1 --yes", "run `member add m1 --learner --peer-urls URLS`");
+    ["user add root:secret", "user grant-role root root", "auth enable"].iter().for_each(|line| _ = ctl.ok(line));
+    assert!(!ctl.fails("member replace m0", "user name is empty").contains("cluster recover"));
+}
