@@ -223,7 +223,7 @@ impl Running {
         }
         tokio::spawn(quota::look_after(node.clone(), config.quota_auto_heal));
         if config.auto_defrag {
-            tokio::spawn(defrag::run(node.clone(), config.db_path()));
+            tokio::spawn(defrag::run(node.clone(), config.db_path(), config.stops_on_defrag));
         }
         if let Some(interval) = config.early_progress {
             node.views.watching().iter().for_each(|watching| _ = watching.early_progress.set(interval));
