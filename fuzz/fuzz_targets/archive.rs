@@ -3,9 +3,10 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lockstep_core::member::archive::format::{self, Header, Segment, Snapshot};
+use lockstep_core::member::archive::format::{self, ClockStep, Header, Segment, Snapshot};
+use lockstep_host::archive::credentials::syntax;
 use lockstep_host::archive::keys::{Identity, Recipient};
-use lockstep_host::archive::{Place, credentials, envelope};
+use lockstep_host::archive::{Place, envelope};
 use lockstep_host::text::time;
 
 /// A key of `age-keygen` that protects nothing.
@@ -21,7 +22,9 @@ fuzz_target!(|data: &[u8]| {
     }
     let text = String::from_utf8_lossy(data);
     let _ = (Snapshot::parse(1, &text), format::parse_log_name(1, &text), format::parse_timeline_name(&text));
-    let _ = (Identity::parse(&text), Recipient::parse(&text), Place::parse(&text), credentials::profile(&text, "a"));
+    let _ = ClockStep::parse(1, &text);
+    let _ = (Identity::parse(&text), Recipient::parse(&text), Place::parse(&text));
+    let _ = (syntax::sections(&text), syntax::connection_string(&text));
     let parse = |text: &str| time::parse_at(text, 1 << 41, &|unix_s| (unix_s >> 24 & 1) * 3_600);
     if let Ok(unix_ms) = parse(&text) {
         assert_eq!(parse(&time::show(unix_ms)), Ok(unix_ms));

@@ -1,4 +1,4 @@
-//! age's file format (<https://age-encryption.org/v1>) for X25519 keys, on the primitives of AWS-LC.
+//! age's file format (<https://age-encryption.org/v1>), on the primitives of AWS-LC.
 //!
 //! The first stanza is `lockstep`, and its body is the object's label. Other programs ignore unknown stanzas, but the
 //! header's MAC covers them.
@@ -10,7 +10,8 @@ use aws_lc_rs::{hkdf, hmac, rand};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 
-use super::keys::{Identity, Recipient};
+use super::hybrid;
+use super::keys::{Identity, Recipient, Secret};
 
 pub(super) const INTRO: &[u8] = b"age-encryption.org/v1\n";
 const LABEL: &str = "lockstep";
@@ -57,6 +58,11 @@ pub(super) fn encrypt(
     let mut file = INTRO.to_vec();
     write_stanza(&mut file, LABEL, &label(&payload));
     for Recipient(recipient) in recipients {
+        if recipient.len() == hybrid::PUBLIC_BYTES {
+            let (share, wrapped) = hybrid::wrap(recipient, &file_key)?;
+            write_stanza(&mut file, &format!("mlkem768x25519 {}", BASE64.encode(share)), &wrapped);
+            continue;
+        }
         let ephemeral = PrivateKey::generate(&X25519)?;
         let share = ephemeral.compute_public_key()?;
         let mut wrapped = file_key.to_vec();
@@ -116,7 +122,11 @@ impl<'a> File<'a> {
 }
 
 fn unwrap_key(Identity(secret): &Identity, stanza: &Stanza<'_>) -> Option<Vec<u8>> {
-    let share = BASE64.decode(stanza.arguments.strip_prefix(b"X25519 ")?).ok()?;
+    let share_after = |kind: &[u8]| BASE64.decode(stanza.arguments.strip_prefix(kind)?).ok();
+    let (secret, share) = match secret {
+        Secret::Hybrid(secret) => return secret.unwrap_key(&share_after(b"mlkem768x25519 ")?, &stanza.body),
+        Secret::X25519(secret) => (secret, share_after(b"X25519 ")?),
+    };
     let secret = PrivateKey::from_private_key(&X25519, secret).ok()?;
     let wrapping =
         wrapping_key(&secret, &share, &[&share, secret.compute_public_key().ok()?.as_ref()].concat()).ok()?;

@@ -2,11 +2,14 @@
 //!
 //! A file is written and synced under a temporary name, and then linked to its own, which fails if that exists. A call
 //! to a file system cannot be cancelled, so each runs on a thread of its own, and is given up after a time.
+//!
+//! An unmounted share looks like an empty directory. So each call fails once the directory has left its mount.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -14,8 +17,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use lockstep_core::ports::bucket::{Error, Listed};
 use parking_lot::Mutex;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
 
-use super::{MOST_OBJECT_BYTES, Objects, too_large};
+use super::envelope::HEAD_BYTES;
+use super::{Extent, Objects, too_large};
 use crate::os::errno_text;
 
 const UNFINISHED: &str = "unfinished";
@@ -26,13 +32,15 @@ const ABANDONED: Duration = Duration::from_secs(86_400);
 
 pub(super) struct Directory {
     root: PathBuf,
+    /// The innermost mount point below which `root` has been seen. Empty before the first call.
+    mount: Arc<Mutex<PathBuf>>,
     /// The calls that were given up. No other call begins until they have ended.
     hung: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Directory {
     pub(super) fn new(root: PathBuf) -> Directory {
-        Directory { root, hung: Mutex::default() }
+        Directory { root, mount: Arc::default(), hung: Mutex::default() }
     }
 
     fn call<T: Send + 'static>(
@@ -46,7 +54,12 @@ impl Directory {
             return Err(hangs());
         }
         drop(hung);
-        let ((done, result), root) = (channel(), self.root.clone());
+        let ((done, result), root, mount) = (channel(), self.root.clone(), self.mount.clone());
+        let work = move |root: &Path| {
+            check_mount(root, &mount)?;
+            let result = work(root);
+            check_mount(root, &mount).and(result)
+        };
         let thread = std::thread::Builder::new().name("archive".into()).spawn(move || drop(done.send(work(&root))));
         let thread = thread.map_err(failed("starting a thread for", &self.root))?;
         result.recv_timeout(HANG).unwrap_or_else(|error| {
@@ -59,6 +72,11 @@ impl Directory {
 }
 
 impl Objects for Directory {
+    /// The kernel repeats the requests to a share.
+    fn patient(self: Arc<Self>) -> Arc<dyn Objects> {
+        self
+    }
+
     fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, Error> {
         let (folder, after) = (if folder.is_empty() { String::new() } else { format!("{folder}/") }, after.to_owned());
         self.call(move |root| {
@@ -68,19 +86,22 @@ impl Objects for Directory {
         })
     }
 
-    fn read(&self, name: &str, first_bytes: Option<u64>) -> Result<Bytes, Error> {
+    fn read(&self, name: &str, extent: Extent) -> Result<Bytes, Error> {
         let name = name.to_owned();
         self.call(move |root| {
             let (path, mut bytes) = (root.join(&name), Vec::new());
-            let limit = first_bytes.unwrap_or(MOST_OBJECT_BYTES + 1);
+            let (limit, most_bytes) = match extent {
+                Extent::Head => (HEAD_BYTES, HEAD_BYTES),
+                Extent::Whole { most_bytes } => (most_bytes + 1, most_bytes),
+            };
             let read = File::open(&path).and_then(|file| {
                 bytes.reserve(file.metadata()?.len().min(limit) as usize);
                 file.take(limit).read_to_end(&mut bytes)
             });
             match read {
-                Err(error) if error.kind() == ErrorKind::NotFound => Err(Error::Missing(name)),
+                Err(error) if error.kind() == ErrorKind::NotFound && root.is_dir() => Err(Error::Missing(name)),
                 Err(error) => Err(failed("reading", &path)(error)),
-                Ok(count) if count as u64 > MOST_OBJECT_BYTES => Err(too_large(&name)),
+                Ok(count) if count as u64 > most_bytes => Err(too_large(&name, most_bytes)),
                 Ok(_) => Ok(bytes.into()),
             }
         })
@@ -124,6 +145,25 @@ impl Objects for Directory {
     }
 }
 
+/// Compares mount points, not devices: a share that is mounted again may get another device number.
+fn check_mount(root: &Path, known: &Mutex<PathBuf>) -> Result<(), Error> {
+    let Some(existing) = root.ancestors().find_map(|folder| folder.canonicalize().ok()) else { return Ok(()) };
+    let device = |folder: &Path| fs::metadata(folder).map(|metadata| metadata.dev()).ok();
+    let Some(own) = device(&existing) else { return Ok(()) };
+    let above = existing.ancestors().skip(1).take_while(|folder| device(folder).is_none_or(|device| device == own));
+    let mount = above.last().unwrap_or(&existing);
+    let mut known = known.lock();
+    if !mount.starts_with(&*known) {
+        return Err(Error::Failed(format!(
+            "{} is no longer on the file system that was mounted at {}; mount it again, or restart if it has moved",
+            root.display(),
+            known.display()
+        )));
+    }
+    mount.clone_into(&mut known);
+    Ok(())
+}
+
 /// `folder` is empty, or ends with a slash.
 fn walk(root: &Path, folder: &str, after: &str, limit: usize, found: &mut Vec<Listed>) -> io::Result<()> {
     let Some(entries) = absent_is_fine(fs::read_dir(root.join(folder)))? else { return Ok(()) };
@@ -146,7 +186,11 @@ fn walk(root: &Path, folder: &str, after: &str, limit: usize, found: &mut Vec<Li
             break;
         }
         if name.ends_with('/') {
-            walk(root, &name, after, limit, found)?;
+            let is_foreign = folder.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit());
+            match walk(root, &name, after, limit, found) {
+                Err(error) if is_foreign && error.kind() == ErrorKind::PermissionDenied => {}
+                walked => walked?,
+            }
         } else if let Some(metadata) = absent_is_fine(fs::metadata(root.join(&name)))?.filter(fs::Metadata::is_file) {
             found.push(Listed { name, bytes: metadata.len() });
         }
@@ -163,8 +207,21 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 fn link(from: &Path, to: &Path) -> io::Result<()> {
     let parent = make_parent(to)?;
-    fs::hard_link(from, to)?;
-    sync_dir(parent)
+    let lacks_call = |error: &io::Error| {
+        let codes = [Errno::PERM, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS, Errno::MLINK, Errno::INVAL];
+        Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
+    };
+    let mut linked = fs::hard_link(from, to);
+    if linked.as_ref().is_err_and(lacks_call) {
+        linked = renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(Into::into);
+    }
+    if linked.as_ref().is_err_and(lacks_call) {
+        return Err(io::Error::other(
+            "the file system allows neither hard links nor a rename that refuses to overwrite; use another share, or \
+             a bucket",
+        ));
+    }
+    linked.and_then(|()| sync_dir(parent))
 }
 
 /// Creates the folders above a path, durably.

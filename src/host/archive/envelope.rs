@@ -45,6 +45,16 @@ pub fn header(name: &str, stored: &[u8]) -> Result<Bytes, Error> {
 }
 
 pub fn open(name: &str, stored: &[u8], identities: &[Identity]) -> Result<Object, Error> {
+    open_within(name, stored, identities, MOST_OBJECT_BYTES)
+}
+
+/// An object whose body has more than `most_bytes` counts as damaged.
+pub(super) fn open_within(
+    name: &str,
+    stored: &[u8],
+    identities: &[Identity],
+    most_bytes: u64,
+) -> Result<Object, Error> {
     let damaged = |why| Error::damaged(name, why);
     let Label { header, payload_sum } = label(stored).map_err(damaged)?;
     let encrypted = stored.starts_with(age::INTRO).then(|| age::File::parse(stored)).transpose().map_err(damaged)?;
@@ -63,12 +73,12 @@ pub fn open(name: &str, stored: &[u8], identities: &[Identity]) -> Result<Object
         }
     };
     let expected = zstd::zstd_safe::get_frame_content_size(compressed).ok().flatten().unwrap_or(0);
-    let mut body = Vec::with_capacity(expected.min(MOST_OBJECT_BYTES) as usize);
+    let mut body = Vec::with_capacity(expected.min(most_bytes) as usize);
     let decoder = zstd::stream::read::Decoder::with_buffer(compressed);
-    let read = decoder.and_then(|decoder| decoder.take(MOST_OBJECT_BYTES + 1).read_to_end(&mut body));
+    let read = decoder.and_then(|decoder| decoder.take(most_bytes + 1).read_to_end(&mut body));
     match read.map_err(|error| Error::damaged(name, format_args!("it cannot be decompressed: {error}")))? as u64 {
-        0..=MOST_OBJECT_BYTES => Ok(Object { header, body: Some(body.into()) }),
-        _ => Err(too_large(name)),
+        bytes if bytes <= most_bytes => Ok(Object { header, body: Some(body.into()) }),
+        _ => Err(too_large(name, most_bytes)),
     }
 }
 

@@ -4,36 +4,38 @@
 //! place        the URL of an archive
 //! envelope     the stored form of an object: checksums, compression, encryption
 //! age          age's file format
+//! hybrid       age's post-quantum recipients
 //! keys         age's public and private keys
+//! ahead        reads many objects at a time
 //! directory    objects as files
 //! cloud        objects in S3, Google Cloud Storage and Azure
 //! credentials  who this process is for these services
+//! transport    HTTP to these services, and what their answers mean
 //! ```
 
 mod age;
+mod ahead;
 mod cloud;
 pub mod credentials;
 mod directory;
 pub mod envelope;
+mod hybrid;
 pub mod keys;
 mod place;
+mod transport;
 
-use std::collections::VecDeque;
+use std::ffi::OsString;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use lockstep_core::ports::bucket::{Bucket, Error, Listed, Object};
 
+use self::credentials::{Sources, Variables};
 use self::keys::{Identity, Recipient};
 pub use self::place::{Place, Service};
 
 /// No object is larger: it has 8 MiB of entries, or one entry of the largest size that a log takes.
 const MOST_OBJECT_BYTES: u64 = 80 << 20;
-/// How many objects are read at the same time, if they are large and if they are small.
-const LARGE_AHEAD: usize = 6;
-const SMALL_AHEAD: usize = 24;
-const SMALL_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Debug, Default)]
 pub struct Options {
@@ -48,101 +50,96 @@ pub struct Options {
 
 /// Clones share the connections.
 #[derive(Clone)]
-pub struct Archive(Arc<(Box<dyn Objects>, Options)>);
+pub struct Archive {
+    objects: Arc<dyn Objects>,
+    options: Arc<Options>,
+}
 
 /// A store of bytes with the contract of [`Bucket`].
 trait Objects: Send + Sync {
+    fn patient(self: Arc<Self>) -> Arc<dyn Objects>;
+
     fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, Error>;
 
-    /// Reads the whole object, or at most `first_bytes` of it.
-    fn read(&self, name: &str, first_bytes: Option<u64>) -> Result<Bytes, Error>;
+    fn read(&self, name: &str, extent: Extent) -> Result<Bytes, Error>;
 
     fn create(&self, name: &str, bytes: Vec<u8>) -> Result<(), Error>;
 
     fn delete(&self, names: &[String]) -> Result<(), Error>;
 }
 
-/// Reads objects on threads of their own, ahead of its caller.
-struct Ahead {
-    archive: Archive,
-    names: std::vec::IntoIter<String>,
-    reading: VecDeque<std::io::Result<JoinHandle<Result<Object, Error>>>>,
-    width: usize,
+/// How much of an object is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    /// At most [`envelope::HEAD_BYTES`].
+    Head,
+    /// A larger object counts as damaged.
+    Whole { most_bytes: u64 },
 }
 
 impl Archive {
     /// Finds the credentials, but sends no request.
     pub fn open(place: &Place, options: Options) -> Result<Archive, String> {
-        let objects: Box<dyn Objects> = match place {
-            Place::Directory(root) => Box::new(directory::Directory::new(root.clone())),
+        let texts = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
+        Archive::open_with(place, options, std::env::vars_os().filter_map(texts).collect())
+    }
+
+    /// Like [`Archive::open`], with these variables instead of the environment.
+    pub fn open_with(place: &Place, options: Options, variables: Variables) -> Result<Archive, String> {
+        let objects: Arc<dyn Objects> = match place {
+            Place::Directory(root) => Arc::new(directory::Directory::new(root.clone())),
             Place::Cloud { service, bucket, prefix } => {
-                Box::new(cloud::Cloud::open(*service, bucket, prefix, &options)?)
+                Arc::new(cloud::Cloud::open(Sources::new(*service, bucket, variables, &options), prefix)?)
             }
         };
-        Ok(Archive(Arc::new((objects, options))))
+        Ok(Archive { objects, options: Arc::new(options) })
     }
 
     /// A clone for long jobs, which outlasts throttling and short outages. Wrong settings still fail quickly.
     pub fn patient(&self) -> Archive {
-        self.clone()
+        Archive { objects: self.objects.clone().patient(), options: self.options.clone() }
     }
 
     /// A hash of the set of recipients, and 0 without any. Archives store it, so its definition is fixed.
     pub fn keys_id(&self) -> u64 {
-        keys::id(&self.0.1.recipients)
+        keys::id(&self.options.recipients)
+    }
+
+    /// The object and its size: that of the stored form or of the body, whichever is larger.
+    fn get_within(&self, name: &str, most_bytes: u64) -> Result<(Object, usize), Error> {
+        let stored = self.objects.read(name, Extent::Whole { most_bytes })?;
+        let object = envelope::open_within(name, &stored, &self.options.identities, most_bytes)?;
+        let bytes = object.body.as_ref().map_or(0, Bytes::len).max(stored.len());
+        Ok((object, bytes))
     }
 }
 
 impl Bucket for Archive {
     fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, Error> {
-        self.0.0.list(folder, after, limit)
+        self.objects.list(folder, after, limit)
     }
 
     fn header(&self, name: &str) -> Result<Bytes, Error> {
-        envelope::header(name, &self.0.0.read(name, Some(envelope::HEAD_BYTES))?)
+        envelope::header(name, &self.objects.read(name, Extent::Head)?)
     }
 
     fn get(&self, name: &str) -> Result<Object, Error> {
-        envelope::open(name, &self.0.0.read(name, None)?, &self.0.1.identities)
+        Ok(self.get_within(name, MOST_OBJECT_BYTES)?.0)
     }
 
     fn get_all<'a>(&'a self, names: Vec<String>) -> Box<dyn Iterator<Item = Result<Object, Error>> + 'a> {
-        Box::new(Ahead {
-            archive: self.clone(),
-            names: names.into_iter(),
-            reading: VecDeque::new(),
-            width: LARGE_AHEAD,
-        })
+        Box::new(ahead::Ahead::new(self.clone(), names))
     }
 
     fn create(&self, name: &str, header: &[u8], body: &[u8]) -> Result<(), Error> {
-        self.0.0.create(name, envelope::seal(header, body, &self.0.1.recipients).map_err(Error::Failed)?)
+        self.objects.create(name, envelope::seal(header, body, &self.options.recipients).map_err(Error::Failed)?)
     }
 
     fn delete(&self, names: &[String]) -> Result<(), Error> {
-        self.0.0.delete(names)
+        self.objects.delete(names)
     }
 }
 
-impl Iterator for Ahead {
-    type Item = Result<Object, Error>;
-
-    fn next(&mut self) -> Option<Result<Object, Error>> {
-        for name in self.names.by_ref().take(self.width.saturating_sub(self.reading.len())) {
-            let archive = self.archive.clone();
-            self.reading
-                .push_back(std::thread::Builder::new().name("archive".into()).spawn(move || archive.get(&name)));
-        }
-        let object = match self.reading.pop_front()? {
-            Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            Err(error) => Err(Error::Failed(format!("starting a thread: {error}"))),
-        };
-        let bytes = object.as_ref().ok().and_then(|object| object.body.as_ref()).map_or(SMALL_BYTES, Bytes::len);
-        self.width = if bytes < SMALL_BYTES { SMALL_AHEAD } else { LARGE_AHEAD };
-        Some(object)
-    }
-}
-
-fn too_large(name: &str) -> Error {
-    Error::damaged(name, format_args!("it is larger than {} MiB", MOST_OBJECT_BYTES >> 20))
+fn too_large(name: &str, most_bytes: u64) -> Error {
+    Error::damaged(name, format_args!("it is larger than {} MiB", most_bytes >> 20))
 }

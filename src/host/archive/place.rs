@@ -1,7 +1,7 @@
 //! The URL of an archive.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use url::Url;
 
@@ -23,6 +23,11 @@ pub enum Service {
 impl Place {
     /// No error repeats the URL, which may contain a secret by mistake.
     pub fn parse(text: &str) -> Result<Place, String> {
+        // `backups/etcd` may be a bucket without its scheme, so such a path must exist.
+        let is_path = ["/", "./", "../"].iter().any(|start| text.starts_with(start));
+        if is_path || Url::parse(text).is_err() && Path::new(text).is_dir() {
+            return std::path::absolute(text).map(Place::Directory).map_err(|error| error.to_string());
+        }
         let url = Url::parse(text).map_err(|error| format!("not a URL ({error}); write {FORMS}"))?;
         if !url.username().is_empty() || url.password().is_some() || url.query().is_some() || url.fragment().is_some() {
             return Err(format!("credentials and options belong in the environment, not in the URL; write {FORMS}"));
@@ -51,6 +56,10 @@ impl Place {
 impl fmt::Display for Place {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // These characters have a meaning in a URL.
+            Place::Directory(path) if path.to_string_lossy().contains(['%', '#', '?', '\\']) => {
+                write!(out, "{}", path.display())
+            }
             Place::Directory(path) => write!(out, "file://{}", path.display()),
             Place::Cloud { service: Service::S3, bucket, prefix } => write!(out, "s3://{bucket}/{prefix}"),
             Place::Cloud { service: Service::Google, bucket, prefix } => write!(out, "gs://{bucket}/{prefix}"),

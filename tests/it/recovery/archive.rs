@@ -1,10 +1,14 @@
 //! `--archive-url` and `lockstepctl archive`, with real processes. The simulator checks the archiver's decisions.
 
+mod answers;
+mod credentials;
+mod drill;
 mod formats;
 mod health;
 pub mod mock;
 mod restore;
 mod s3;
+mod stores;
 mod upkeep;
 
 use std::fs;

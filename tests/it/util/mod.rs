@@ -1,5 +1,6 @@
 //! Helpers that several test modules share.
 
+pub mod azurite;
 pub mod certificates;
 pub mod client;
 pub mod cluster;

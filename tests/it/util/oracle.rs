@@ -60,9 +60,14 @@ pub fn tool(name: &str) -> Option<PathBuf> {
 
 /// The path of SeaweedFS, an S3 server. If it is missing, reports a skip and returns `None`.
 pub fn seaweedfs() -> Option<PathBuf> {
-    let path = Some(oracles().join("seaweedfs-4.18/bin/weed")).filter(|path| path.is_file());
+    installed("seaweedfs-4.18/bin/weed")
+}
+
+/// The path of a program in the folder of `.ci/oracles`. If it is missing, reports a skip and returns `None`.
+pub fn installed(program: &str) -> Option<PathBuf> {
+    let path = Some(oracles().join(program)).filter(|path| path.is_file());
     if path.is_none() {
-        missing("SeaweedFS");
+        missing(program);
     }
     path
 }

@@ -1,14 +1,11 @@
-//! The parsers around the archive: objects, keys, credentials and times.
-
-use std::fs;
+//! The parsers around the archive: objects, keys and times.
 
 use bytes::Bytes;
 use lockstep_core::calendar::Civil;
-use lockstep_core::member::archive::format::{self, End, Header, Kind, Segment, Snapshot};
+use lockstep_core::member::archive::format::{self, ClockStep, End, Header, Kind, Segment, Snapshot};
 use lockstep_core::member::moments::{Moment, Moments};
-use lockstep_host::archive::credentials::{Prepared, Variables, profile};
 use lockstep_host::archive::keys::{Identity, Recipient};
-use lockstep_host::archive::{Options, Place, Service, envelope};
+use lockstep_host::archive::{Place, envelope};
 use lockstep_host::text::time;
 use lockstep_proto::raftpb::Entry;
 use proptest::collection::vec;
@@ -53,48 +50,6 @@ fn times_are_read_or_refused_with_their_cause() {
     ] {
         let found = time::parse_at(text, now_ms, &offset_s).map_or_else(|error| error, time::show);
         assert!(found.contains(expected), "{text}: {found}");
-    }
-}
-
-/// No client is made here, so nothing can reach a metadata address.
-#[test]
-fn credentials_of_the_instance_need_a_flag() {
-    let home = tempfile::tempdir().expect("a folder");
-    fs::create_dir(home.path().join(".aws")).expect("a folder");
-    let file = "\u{feff}[other]\r\naws_access_key_id = KEY\r\naws_secret_access_key=\"secret\"\r\n\
-                [broken]\r\naws_access_key_id = a b";
-    fs::write(home.path().join(".aws/credentials"), file).expect("a file");
-    let cases = [
-        (Service::S3, "", Some("no credentials")),
-        (
-            Service::S3,
-            "AWS_ACCESS_KEY_ID= AWS_CONTAINER_CREDENTIALS_RELATIVE_URI=/a AWS_ROLE_ARN=a",
-            Some("no credentials"),
-        ),
-        (Service::S3, "AWS_ACCESS_KEY_ID=a\n AWS_SECRET_ACCESS_KEY=b", None),
-        (Service::S3, "AWS_PROFILE=other", None),
-        (Service::S3, "AWS_PROFILE=broken", Some("AWS_ACCESS_KEY_ID has a blank")),
-        (Service::S3, "AWS_PROFILE=other AWS_ENDPOINT_URL=localhost:9000", Some("is no URL")),
-        (Service::Google, "", Some("no credentials")),
-        (Service::Google, "GOOGLE_APPLICATION_CREDENTIALS=key.json", None),
-        (Service::Azure, "AZURE_STORAGE_ACCOUNT_NAME=a AZURE_CLIENT_ID=b", Some("no credentials")),
-        (Service::Azure, "AZURE_STORAGE_ACCOUNT_NAME=a AZURE_STORAGE_ACCOUNT_KEY=b", None),
-    ];
-    for (service, variables, error) in cases {
-        let pairs = variables
-            .split(' ')
-            .filter_map(|pair| pair.split_once('='))
-            .chain([("HOME", home.path().to_str().expect("text"))]);
-        let variables: Variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let prepare = |instance_credentials| {
-            Prepared::of(service, &variables, &Options { instance_credentials, ..Options::default() })
-        };
-        let found = prepare(false).err();
-        assert!(
-            found.is_some() == error.is_some() && found.iter().zip(error).all(|(found, error)| found.contains(error)),
-            "{variables:?}: {found:?}"
-        );
-        assert!(error != Some("no credentials") || prepare(true).is_ok());
     }
 }
 
@@ -152,6 +107,8 @@ proptest! {
         prop_assert!(format::log_name(3, first / 2) < format::log_name(3, first));
         let snapshot = Snapshot { moment, log_from: first };
         prop_assert_eq!(Snapshot::parse(3, &snapshot.name(3)), Some(snapshot));
+        let step = ClockStep { first, from_ms: first, to_ms: first / 2 };
+        prop_assert_eq!(ClockStep::parse(3, &step.name(3)), Some(step));
         prop_assert!(Header::decode("a", &noise).is_err());
         let _ = Segment::decode(first, Bytes::from(noise));
     }
@@ -167,7 +124,7 @@ proptest! {
     fn no_text_causes_a_panic_and_no_typo_makes_another_key(
         text in "[-+:.,/ 0-9TZdhmsago\\[\\]=\né]{0,40}", at in 4usize..62, digit in "[a-z0-9]",
     ) {
-        let _ = (time::parse_at(&text, 1 << 41, &offset_s), profile(&text, "a"), Identity::parse(&text));
+        let _ = (time::parse_at(&text, 1 << 41, &offset_s), Identity::parse(&text));
         let _ = Place::parse(&format!("s3://{text}"));
         let typed = format!("{}{digit}{}", &PUBLIC[..at], &PUBLIC[at + 1..]);
         prop_assert_eq!(Recipient::parse(&typed).is_ok(), typed == PUBLIC);

@@ -7,6 +7,8 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 
+use lockstep_host::archive::credentials::Variables;
+use lockstep_host::archive::{Archive, Options, Place};
 use parking_lot::{Mutex, MutexGuard};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
@@ -80,6 +82,16 @@ impl MockS3 {
         let fixed = [("AWS_ACCESS_KEY_ID", "test-key"), ("AWS_SECRET_ACCESS_KEY", "test-secret")];
         let endpoints = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"].map(|name| (name, self.endpoint.as_str()));
         fixed.into_iter().chain(endpoints).map(|(name, value)| (name, value.to_owned())).collect()
+    }
+
+    /// A client of `SCHEME://backups/etcd` in this process. `variables` has further `NAME=value`, separated by blanks.
+    pub fn open(&self, scheme: &str, variables: &str) -> Result<Archive, String> {
+        let names = ["GOOGLE_BASE_URL", "AZURE_STORAGE_ENDPOINT", "AWS_METADATA_ENDPOINT", "AZURE_MSI_ENDPOINT"];
+        let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+        let mut env: Vec<(&str, String)> = self.env();
+        env.extend(names.map(|name| (name, self.endpoint.clone())));
+        env.extend(pairs.map(|(name, value)| (name, value.to_owned())));
+        open(&format!("{scheme}://backups/etcd"), &self.endpoint, &env)
     }
 
     /// Replaces the hook, which runs before each request, on the connection's thread. It may change the request.
@@ -193,6 +205,16 @@ impl Shared {
             (_, Some(object)) => download(object, request.header("range")),
         }
     }
+}
+
+/// A client in this process. The test's own `server` is its proxy for all other hosts, so no request can leave the test.
+pub fn open(url: &str, server: &str, env: &[(&str, String)]) -> Result<Archive, String> {
+    let mut variables: Variables = env.iter().map(|(name, value)| (name.to_string(), value.clone())).collect();
+    let settings = [("PROXY_URL", server), ("PROXY_EXCLUDES", "127.0.0.1"), ("DISABLE_SYSTEM_CERTIFICATES", "true")];
+    for cloud in ["AWS", "AZURE", "GOOGLE"] {
+        variables.extend(settings.map(|(name, value)| (format!("{cloud}_{name}"), value.to_owned())));
+    }
+    Archive::open_with(&Place::parse(url)?, Options::default(), variables)
 }
 
 fn download(object: &[u8], range: &str) -> Vec<u8> {

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use lockstep::proto::etcdserverpb::PutRequest;
 use parking_lot::Mutex;
 
-use super::Archived;
+use super::answers::check_contract;
+use super::{Archived, mock};
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::s3::S3;
 use crate::util::wait::eventually;
@@ -19,6 +20,8 @@ fn a_cluster_that_loses_all_disks_under_load_is_restored() {
     let Some(s3) = S3::start() else { return };
     let cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("lockstepd is built");
     let mut archived = Archived::start_at(cluster, "s3://backups/some/prefix", &[], &s3.env());
+    let [.., (_, endpoint), _] = s3.env();
+    check_contract(&mock::open("s3://backups/contract", &endpoint, &s3.env()).expect("a client"));
     let (ctl, url) = (archived.ctl.clone(), archived.url.clone());
     let leader = archived.cluster.leader();
     let (client, acknowledged) = (archived.cluster.client((leader + 1) % 3), Arc::new(Mutex::new(Vec::new())));
