@@ -218,7 +218,7 @@ pub const SECTIONS: &[Section] = &[
         flag("archive-snapshot-interval", Duration, "6h0m0s", Works, "Lockstep only: time between snapshots in the archive, while there are writes."),
         flag("archive-verify-interval", Duration, "1h0m0s", Works, "Lockstep only: how often the leader reads the newest snapshot and its log back from the archive."),
         flag("archive-retention", Duration, "168h0m0s", Works, "Lockstep only: how far back every moment stays restorable (0: for ever)."),
-        flag("archive-recipient", List, "", Works, "Lockstep only: public keys of age for which the archive is encrypted."),
+        flag("archive-recipient", List, "", Works, "Lockstep only: public keys of age for which the archive is encrypted. May be repeated."),
         flag("archive-instance-credentials", Bool, "false", Works, "Lockstep only: use the credentials of the cloud instance for the archive."),
         flag("archive-log-bytes", Uint, "1073741824", Works, "Lockstep only: most log that is kept on disk while the archive lags. Beyond it, the archive gets a gap."),
         flag("corrupt-check-time", Duration, "0s", Works, "Time between comparisons of all members' data (0: never)."),

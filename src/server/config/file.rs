@@ -14,7 +14,7 @@ use lockstep_host::text::lines::{distance, look_alike, read_all};
 use lockstep_host::text::yaml::{self, Node, Value};
 
 use super::flags::{FlagDef, FlagSet, Kind, Note, Place};
-use super::{defs, value};
+use super::{archive, defs, value};
 
 /// The maximum size of a file, and of a list of values after its aliases are replaced.
 const MAX_BYTES: usize = 256 * 1024;
@@ -140,7 +140,11 @@ impl Reader<'_> {
             if last[name] == at {
                 self.entry(place, value)?;
             } else if !is_merged && !winner.is_merged {
-                self.ignore(*line, &place.key, format!("set again in line {}", winner.line));
+                let is_recipient = place.key.eq_ignore_ascii_case(archive::RECIPIENT);
+                match is_recipient.then(|| argument(Kind::List, &value.value)) {
+                    Some(Ok(Some(keys))) => self.flags.note_dropped(archive::RECIPIENT, keys),
+                    _ => self.ignore(*line, &place.key, format!("set again in line {}", winner.line)),
+                }
             }
         }
         Ok(())
@@ -193,7 +197,10 @@ impl Reader<'_> {
                     self.flags.set_entries(def.name, texts(nodes)?.into_iter().map(str::to_owned).collect());
                 }
             }
-            Ok(None) => self.flags.unset(def.name),
+            Ok(None) => {
+                self.flags.unset(def.name);
+                self.flags.note_dropped(def.name, String::new());
+            }
             Err(why) if defs::is_unchecked_key(def.name) => self.ignore(place.line, &place.key, why),
             Err(why) => return Err(self.error(place.line, &format!("{}: {why}", place.key))),
         }

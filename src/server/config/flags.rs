@@ -135,6 +135,8 @@ pub struct FlagSet {
     values: BTreeMap<&'static str, (String, Source)>,
     /// The entries of the lists in a configuration file. Unlike those on a command line, they may contain commas.
     entries: BTreeMap<&'static str, Vec<String>>,
+    /// Values that a later one has replaced. A key of the configuration file that has no value is here, too.
+    dropped: Vec<(&'static str, String)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -196,7 +198,7 @@ impl FlagSet {
                 Some((before, _)) => format!("{before},{value}"),
                 None => value.to_string(),
             };
-            set.values.insert(def.name, (value, Source::CommandLine));
+            set.set(def.name, value, Source::CommandLine);
         }
         match positional {
             Some(arg) => Err(Stop::Refused(format!("{arg:?} is not a valid flag"))),
@@ -268,7 +270,22 @@ impl FlagSet {
     /// Sets a flag to a value of the configuration file, which has passed its check.
     pub fn set_in_file(&mut self, name: &'static str, value: String, place: Place) {
         self.entries.remove(name);
-        self.values.insert(name, (value, Source::File(place)));
+        self.set(name, value, Source::File(place));
+    }
+
+    fn set(&mut self, name: &'static str, value: String, source: Source) {
+        if let Some((former, _)) = self.values.insert(name, (value, source)) {
+            self.note_dropped(name, former);
+        }
+    }
+
+    pub(super) fn note_dropped(&mut self, name: &'static str, value: String) {
+        self.dropped.push((name, value));
+    }
+
+    /// The values of a flag that do not count by etcd's rules.
+    pub(super) fn dropped(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.dropped.iter().filter(move |(flag, _)| *flag == name).map(|(_, value)| value.as_str())
     }
 
     /// Tells where the entries begin and end in the list that the configuration file has just set.

@@ -153,6 +153,10 @@ pub struct Config {
     /// set.
     pub backups: Option<Schedule>,
     pub(crate) archive: Option<crate::jobs::archive::Setup>,
+    /// The variables that give another member the same archive.
+    pub(crate) archive_settings: Vec<(String, String)>,
+    /// Warnings about settings that probably do not do what the operator wants.
+    pub(crate) archive_doubts: Vec<String>,
     pub(crate) audit: Option<crate::telemetry::audit::Setup>,
     pub unsafe_no_fsync: bool,
     pub log: LogConfig,
@@ -198,12 +202,16 @@ fn read(args: &[String], env: &[(String, String)], notes: &mut Vec<Note>) -> Res
     }
     let variable = env.iter().find(|(key, _)| key == "ETCD_CONFIG_FILE").map_or("", |(_, value)| value.as_str());
     let path = [flags.text("config-file"), variable].into_iter().find(|path| !path.is_empty());
-    if let Some(path) = path {
-        return read_file(path, notes);
-    }
-    flags.read_env(env, notes)?;
-    notes.extend(flags.drop_leftovers("", refusal));
-    check(&flags, notes)
+    let mut config = match path {
+        Some(path) => read_file(path, notes)?,
+        None => {
+            flags.read_env(env, notes)?;
+            notes.extend(flags.drop_leftovers("", refusal));
+            check(&flags, notes)?
+        }
+    };
+    config.archive_doubts.extend(archive::ignored(&config, &flags, env, notes));
+    Ok(config)
 }
 
 /// Why these flags are refused, if they are.
@@ -255,7 +263,8 @@ fn check(flags: &FlagSet, notes: &mut Vec<Note>) -> Result<Config, Stop> {
     }
     validate::backup_dir(&config).map_err(Stop::Refused)?;
     config.audit = audit::setup(flags).map_err(Stop::Refused)?;
-    config.archive = archive::setup(flags, &config.data_dir).map_err(Stop::Refused)?;
+    config.archive = archive::setup(flags, &config.data_dir, &mut config.archive_doubts).map_err(Stop::Refused)?;
+    config.archive_settings = config.archive.as_ref().map(|setup| archive::variables(flags, setup)).unwrap_or_default();
     let timeouts =
         [("raft-read-timeout", config.peer_timeouts.read), ("raft-write-timeout", config.peer_timeouts.write)];
     for (flag, to) in timeouts {
@@ -419,6 +428,8 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
             retention: Duration::from_millis(flags.duration_ms("backup-retention")),
         }),
         archive: None,
+        archive_settings: Vec::new(),
+        archive_doubts: Vec::new(),
         audit: None,
         unsafe_no_fsync: flags.bool("unsafe-no-fsync"),
     })

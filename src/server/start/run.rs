@@ -68,6 +68,7 @@ pub fn run(mut config: Config) -> Result<(), Error> {
 
 pub(super) fn run_for(owner: Owner, config: Config, context: &mut Context) -> Result<Stopped, Error> {
     let connections = open_files::connections()?;
+    config.log_archive_doubts();
     let bucket = config.archive.as_ref().map(archive::Setup::open).transpose()?;
     let (mailbox, inbox) = threads::mailbox();
     let clock = RealClock::start();
