@@ -2,6 +2,9 @@
 //!
 //! `?time=UNIX_MS` answers `{"revision": N}`, the revision at that time. `?revisions=7,9` answers `{"times": […]}`, the
 //! Unix milliseconds at which they were written. What this process does not know is `null`.
+//!
+//! Further fields let a client judge the answer. `steady` is the same answer, had the wall clock always been set as it
+//! is `now`; it differs only if the clock has `jumped`. `current` says whether this member was following a leader then.
 
 use std::sync::Arc;
 
@@ -29,14 +32,35 @@ async fn page(State(node): State<Arc<Node>>, RawQuery(query): RawQuery) -> Respo
 }
 
 fn answer(node: &Node, query: &str) -> Option<Value> {
+    let (all, mut doubts) = (node.views.moments(), node.views.doubts());
+    let (now, moments) = (doubts.unix_ms(), doubts.after_replay(&all));
     match query.split_once('=')? {
         ("time", unix_ms) => {
-            let moment = node.views.moments().at(unix_ms.parse().ok()?);
-            Some(json!({ "revision": moment.map(|moment| moment.revision) }))
+            let unix_ms = i64::try_from(unix_ms.parse::<u64>().ok()?).unwrap_or(i64::MAX);
+            let as_shown = moments.iter().rfind(|moment| moment.unix_ms as i64 <= unix_ms);
+            let earlier = moments.partition_point(|moment| doubts.steady_unix_ms(*moment) <= Some(unix_ms));
+            Some(json!({
+                "revision": as_shown.map(|moment| moment.revision),
+                "steady": moments[..earlier].last().map(|moment| moment.revision),
+                "current": doubts.was_current(unix_ms),
+                "now": now,
+                "jumped": doubts.has_jumped(),
+                "member": format!("{:x}", node.member_id),
+                "cluster": format!("{:x}", node.cluster_id),
+            }))
         }
         ("revisions", list) if list.split(',').count() <= MOST_REVISIONS => {
-            let time = |revision: &str| Some(node.views.moments().time_of(revision.parse().ok()?));
-            Some(json!({ "times": list.split(',').map(time).collect::<Option<Vec<_>>>()? }))
+            let (mut times, mut steady, mut current) = (Vec::new(), Vec::new(), Vec::new());
+            for revision in list.split(',') {
+                let revision: i64 = revision.parse().ok()?;
+                let at = moments.partition_point(|moment| moment.revision < revision);
+                let moment = moments.get(at).filter(|_| at > 0);
+                let steady_unix_ms = moment.and_then(|moment| doubts.steady_unix_ms(*moment));
+                times.push(moment.map(|moment| moment.unix_ms));
+                steady.push(steady_unix_ms);
+                current.push(steady_unix_ms.is_some_and(|unix_ms| doubts.was_current(unix_ms)));
+            }
+            Some(json!({ "times": times, "steady": steady, "current": current }))
         }
         _ => None,
     }

@@ -10,6 +10,7 @@
 //! cluster_state the leader, the members and their progress
 //! lifecycle     whether the member serves, stops, or was removed
 //! views         the views of the store, and all that follows their publication
+//! doubts        what can make the times of revisions wrong
 //! registries    the registries of all threads
 //! registry      matches responses of the member to waiting requests
 //! batch         the requests of a registry that go to consensus together
@@ -33,6 +34,7 @@ mod attachments;
 mod batch;
 mod clearance;
 pub(crate) mod cluster_state;
+mod doubts;
 mod fairness;
 pub(crate) mod leases;
 pub(crate) mod lifecycle;

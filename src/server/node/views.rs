@@ -10,10 +10,10 @@ use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::Instant;
-use lockstep_host::text::time;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::attachments::Attachments;
+use super::doubts::Doubts;
 use super::published::Published;
 use super::watching::Watching;
 
@@ -22,6 +22,7 @@ pub(crate) struct Views {
     watching: Vec<Arc<Watching>>,
     attachments: Attachments,
     moments: Mutex<Moments>,
+    doubts: Mutex<Doubts>,
     compaction_hashes: CompactionHashes,
 }
 
@@ -33,6 +34,7 @@ impl Views {
             watching,
             attachments: Attachments::default(),
             moments: Mutex::default(),
+            doubts: Mutex::new(Doubts::new()),
             compaction_hashes: CompactionHashes::default(),
         }
     }
@@ -45,6 +47,11 @@ impl Views {
     /// When recent revisions were published. No view is published while the guard exists.
     pub(crate) fn moments(&self) -> MutexGuard<'_, Moments> {
         self.moments.lock()
+    }
+
+    /// A caller that also needs the moments locks those first.
+    pub(crate) fn doubts(&self) -> MutexGuard<'_, Doubts> {
+        self.doubts.lock()
     }
 
     pub(crate) fn compaction_hashes(&self) -> &CompactionHashes {
@@ -86,7 +93,7 @@ impl Views {
         self.moments.lock().record(Moment {
             index: view.applied_index(),
             revision: view.rev(),
-            unix_ms: time::unix_ms(),
+            unix_ms: self.doubts().date(view.applied_index()),
         });
         self.attachments.follow(changes);
         let (ready, subscribed) = self.published.publish(view.clone(), view.applied_index(), move |before| {

@@ -21,6 +21,7 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn new(stage: ConsensusStage, wires: Wires, tick: Duration) -> Machine {
+        wires.node.views.doubts().replays(stage.consensus().status().last_index);
         Machine { stage, out: Vec::new(), wires, tick }
     }
 
@@ -56,6 +57,7 @@ impl steps::Machine for Machine {
         if shows_progress {
             node.cluster.set_followers(consensus.progress(), consensus.damaged_followers());
             node.cluster.set_standing(consensus.standing());
+            node.views.doubts().tick(consensus.status(), self.tick, node.request_timeout);
         }
     }
 
