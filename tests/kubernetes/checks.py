@@ -183,8 +183,7 @@ def a_deleted_namespace_is_undone(checks, kubectl, store, folder):
     kubectl("replace", "--raw", f"/api/v1/namespaces/{SPACE}/finalize", "-f", emptied)
     checks("the namespace is deleted", not kubectl.is_served(f"/api/v1/namespaces/{SPACE}") and not identities())
 
-    said = store("undo", f"--pattern=/registry/*/{SPACE}/*", f"--pattern=/registry/namespaces/{SPACE}",
-                 f"--to-revision={revision}", "--yes")
+    said = store("undo", f"--kubernetes-namespace={SPACE}", f"--to-revision={revision}", "--yes")
     checks(f"undo: {said.splitlines()[-1]}", identities() == before, said)
     checks("its secret is back", kubectl("get", "secret", "password", "-o", "jsonpath={.metadata.uid} {.data}") == secret)
     phase = kubectl("get", "namespace", SPACE, "-o", "jsonpath={.status.phase}")
