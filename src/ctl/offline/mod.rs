@@ -6,6 +6,7 @@
 //! file.rs        random access to a snapshot file, for `interop/`
 //! directory.rs   creates a member's data directory atomically
 //! restore.rs     creates a data directory from a snapshot
+//! alarms.rs      names or removes the alarms of a restored store
 //! import.rs      creates a data directory from that of a stopped etcd
 //! prepared.rs    converts the data of a running etcd for a later import
 //! export.rs      creates an etcd's data directory from that of a stopped member
@@ -23,6 +24,7 @@
 //! Like the server, the module uses the disk of `os/disk.rs` and the parser of `--initial-cluster` in `net/`. It
 //! prints nothing: callers receive progress as events.
 
+mod alarms;
 pub(crate) mod archive;
 pub mod backups;
 pub mod directory;

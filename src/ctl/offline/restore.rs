@@ -29,6 +29,7 @@ use lockstep_core::wal;
 use lockstep_host::net::initial_cluster::bootstrap_of;
 use lockstep_proto::raftpb::{Entry, HardState};
 
+use super::alarms::Noting;
 use super::directory::{self, MEMBER, STORE, Unfinished, real_disk};
 use super::etcd_dir::{self, EtcdDir};
 use super::file::{self, Snapshot, Watched, reason};
@@ -192,7 +193,7 @@ fn build(
 ) -> Result<(), Error> {
     let start = boot::restored_at(initial_members.len());
     let members = initial_members.iter().map(|member| (member.id, member.to_json().into())).collect();
-    let mut keep = NewCluster::new(request.bump_revision, (start.index, start.term), members);
+    let mut keep = Noting::new(NewCluster::new(request.bump_revision, (start.index, start.term), members));
     let state = HardState { term: Some(start.term), vote: Some(0), commit: None };
     let make_log = || -> Result<(), Error> { Ok(unfinished.log_behind(start, metadata, state)?.sync()?) };
     let disk = unfinished.disk()?;
@@ -219,7 +220,9 @@ fn build(
             finish(&disk, replay, &mut keep)?
         }
     };
-    let (latest, revision) = keep.revisions(&loaded);
+    // Alarms stay, as in etcd: another member of the new cluster may be restored by `etcdutl`.
+    keep.warnings().for_each(|warning| say(Event::Note(&warning)));
+    let (latest, revision) = keep.cluster.revisions(&loaded);
     if request.bump_revision > 0 {
         say(Event::Bumped { from: latest, by: request.bump_revision });
     }
@@ -231,7 +234,7 @@ fn build(
 }
 
 /// Copies the old store to the new one, and removes it.
-fn finish(disk: &Arc<dyn Disk>, old: Replay, keep: &mut NewCluster) -> Result<store::Loaded, Error> {
+fn finish(disk: &Arc<dyn Disk>, old: Replay, keep: &mut Noting) -> Result<store::Loaded, Error> {
     let loaded = store::copy(disk, STORE, &old.applier.view(), &mut |_| {}, keep)?;
     drop(old);
     disk.remove(OLD_STORE).map_err(|error| Error::Refused(format!("removing {OLD_STORE}: {}", reason(&error))))?;
@@ -243,7 +246,7 @@ fn load(
     snapshot: &Snapshot,
     skip_hash_check: bool,
     disk: &Arc<dyn Disk>,
-    keep: &mut NewCluster,
+    keep: &mut Noting,
     make_log: impl FnOnce() -> Result<(), Error> + Send,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<store::Loaded, Error> {

@@ -1,0 +1,55 @@
+//! The alarms in a restored store. Members of the former cluster have raised them, and they make writes fail.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use lockstep_core::interop::restore::NewCluster;
+use lockstep_core::interop::store::{self, Keep, Loaded};
+use lockstep_core::mvcc::{Bucket, Store};
+use lockstep_proto::etcdserverpb::AlarmMember;
+use prost::Message;
+
+/// Keeps what a new cluster keeps, and notes the alarms among it.
+pub(super) struct Noting {
+    pub cluster: NewCluster,
+    alarms: BTreeSet<String>,
+}
+
+impl Noting {
+    pub(super) fn new(cluster: NewCluster) -> Noting {
+        Noting { cluster, alarms: BTreeSet::new() }
+    }
+
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        let advice = "Writes fail until you run `alarm disarm` on the new cluster.";
+        self.alarms.iter().map(move |alarm| format!("Warning: {alarm} is restored, too. {advice}"))
+    }
+}
+
+impl Keep for Noting {
+    fn entry(&mut self, bucket: Bucket, key: &[u8], value: Bytes) -> Result<Option<Bytes>, String> {
+        if bucket == Bucket::Alarm {
+            self.alarms.insert(describe(key));
+        }
+        self.cluster.entry(bucket, key, value)
+    }
+
+    fn extra_entries(&mut self, loaded: &Loaded) -> Vec<(Bucket, Bytes, Bytes)> {
+        self.cluster.extra_entries(loaded)
+    }
+}
+
+/// Removes all alarms, and returns a note about each.
+pub(super) fn disarm(store: &mut Store) -> Result<Vec<String>, store::Error> {
+    let mut notes = Vec::new();
+    for (key, _) in store.bucket_scan(Bucket::Alarm)? {
+        store.bucket_delete(Bucket::Alarm, &key);
+        notes.push(format!("Warning: {} was raised at this moment. It is not restored.", describe(&key)));
+    }
+    Ok(notes)
+}
+
+fn describe(key: &[u8]) -> String {
+    let alarm = AlarmMember::decode(key).unwrap_or_default();
+    format!("the alarm {} of the former member {:x}", alarm.alarm().as_str_name(), alarm.member_id)
+}
