@@ -29,6 +29,7 @@ const FLAGS: &[Flag] = &[
     TO_TIME,
     TO_INDEX,
     flag("keep-revision", Kind::Bool, "false", "keep the revision and the history of that moment"),
+    flag("again", Kind::Bool, "false", "also pass the revisions of earlier restores; for one run, not for each member"),
     flag("output", Kind::Text, "", "write this snapshot file instead of a data directory"),
     snapshot::DATA_DIR,
     snapshot::WAL_DIR,
@@ -48,8 +49,10 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let flags = &context.flags;
     let refuse = |text: String| Err(Failure::new(code::BAD_ARGS, text));
     let (url, target, bump) = (super::url(flags, "restore")?, super::target(flags)?, bump(flags)?);
-    if bump > 0 && flags.bool("keep-revision") {
-        return refuse("--keep-revision and --bump-revision exclude each other".to_owned());
+    let ways =
+        [("keep-revision", flags.bool("keep-revision")), ("bump-revision", bump > 0), ("again", flags.bool("again"))];
+    if let [(one, _), (other, _), ..] = Vec::from_iter(ways.into_iter().filter(|(_, is_given)| *is_given))[..] {
+        return refuse(format!("--{one} and --{other} exclude each other"));
     }
     let file = flags.changed("output").then(|| path_of(flags.bytes("output")));
     if let Some(name) = OF_A_MEMBER.iter().find(|name| file.is_some() && flags.changed(name)) {
@@ -67,6 +70,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let plan = archive::plan(&bucket, &all, named, target).map_err(failed)?;
     let raise = match bump {
         0 if flags.bool("keep-revision") => Raise::No,
+        0 if flags.bool("again") => Raise::above(&all, &plan, time::unix_ms()).once(),
         0 => Raise::above(&all, &plan, time::unix_ms()),
         amount => Raise::By(amount),
     };
@@ -109,6 +113,9 @@ fn run(context: &mut Context) -> Result<(), Failure> {
              safe one is computed.",
             newest.revision
         ));
+    }
+    if matches!(raise, Raise::Unseen { repeatable, latest } if new_revision == repeatable && repeatable < latest) {
+        say_error("If clients have used an earlier restore that did not write to this archive, restore with --again.");
     }
     let mut same = format!("--timeline {timeline} --to-index {index} --keep-revision");
     if new_revision > revision {

@@ -12,8 +12,8 @@ use lockstep_core::interop::store::{self, Export, For, Loaded};
 use lockstep_core::member::archive::catalog::{self, Contents, Plan};
 use lockstep_core::member::boot;
 use lockstep_core::member::membership::Member;
-use lockstep_core::mvcc::Store;
 use lockstep_core::mvcc::read::Read;
+use lockstep_core::mvcc::{self, Store};
 use lockstep_core::ports::bucket::Bucket;
 use lockstep_core::wal::{self, SnapshotMark};
 use lockstep_host::net::initial_cluster::{Bootstrap, bootstrap_of};
@@ -21,8 +21,11 @@ use lockstep_proto::raftpb::HardState;
 
 use super::draft::with_draft;
 use super::{Error, Event, Rebuilding, failed, rebuild_temporarily};
-use crate::offline::Request;
 use crate::offline::directory::{STORE, Unfinished};
+use crate::offline::{Request, alarms};
+
+/// No cluster writes more revisions in a millisecond.
+const MOST_REVISIONS_PER_MS: i64 = 1_000;
 
 /// The revision that the restored store gets.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +33,14 @@ pub(crate) enum Raise {
     No,
     By(i64),
     To(i64),
+    /// To `latest` for a single-member cluster, and otherwise to `repeatable`. A restore cannot tell the next member of
+    /// one cluster from the first member of another.
+    Unseen {
+        /// The same for members that restore one after the other.
+        repeatable: i64,
+        /// Grows with the clock faster than a cluster writes, so it is above the revisions of earlier restores, too.
+        latest: i64,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -45,9 +56,18 @@ impl Raise {
     pub(crate) fn above(all: &[Contents], plan: &Plan, unix_ms: u64) -> Raise {
         let highest = all.iter().max_by_key(|one| one.newest.revision);
         let timelines = all.iter().filter(|one| one.timeline == plan.timeline).chain(highest);
-        let unseen =
-            |one: &Contents| catalog::unseen_revision(one.newest.revision, unix_ms.saturating_sub(one.newest.unix_ms));
-        timelines.map(unseen).max().map_or(Raise::No, Raise::To)
+        let age_ms = |one: &Contents| unix_ms.saturating_sub(one.newest.unix_ms);
+        let unseen = |one: &Contents| catalog::unseen_revision(one.newest.revision, age_ms(one));
+        let Some(repeatable) = timelines.map(unseen).max() else { return Raise::No };
+        // An earlier restore may have taken any timeline.
+        let restorable = all.iter().filter(|one| !one.stretches.is_empty()).chain(highest);
+        let passed = |one: &Contents| unseen(one).saturating_add(age_ms(one) as i64 * MOST_REVISIONS_PER_MS);
+        Raise::Unseen { repeatable, latest: restorable.map(passed).fold(repeatable, i64::max) }
+    }
+
+    /// For a restore whose result no other run has to compute.
+    pub(crate) fn once(self) -> Raise {
+        if let Raise::Unseen { latest, .. } = self { Raise::To(latest) } else { self }
     }
 
     fn apply(self, store: &mut Store) -> Result<Restored, Error> {
@@ -55,7 +75,7 @@ impl Raise {
         let new_revision = match self {
             Raise::No => revision,
             Raise::By(amount) => revision.saturating_add(amount),
-            Raise::To(unseen) => unseen,
+            Raise::To(unseen) | Raise::Unseen { repeatable: unseen, .. } => unseen,
         };
         if new_revision > revision {
             store.raise_revision(new_revision).map_err(store::Error::from)?;
@@ -78,32 +98,18 @@ pub(crate) fn to_directory(
     request: &Request,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, Error> {
-    let unfinished = Unfinished::begin(&request.data_dir, request.wal_dir.as_deref())?;
-    let new_cluster = |store: &mut Store| {
-        let restored = raise.apply(store)?;
-        let state = format!("/{:x}/{}/{}", plan.timeline.id, restored.index, restored.new_revision);
-        let Bootstrap { members, local_id, cluster_id, .. } = bootstrap(request, &state)?;
-        // The index goes on, so that the store can stay where it is.
-        let first = boot::restored_at(members.len());
-        let start = SnapshotMark { index: first.index.max(restored.index + 1), ..first };
-        let rows =
-            members.into_iter().map(|m| Member { id: m.id, name: m.name, peer_urls: m.peer_urls, ..Member::default() });
-        let rows = rows.map(|member| (member.id, member.to_json().into())).collect();
-        store::revise(store, &Loaded::default(), &mut NewCluster::new(0, (start.index, start.term), rows))?;
-        store.set_consistent_index(start.index, start.term);
-        let state = HardState { term: Some(start.term), vote: Some(0), commit: None };
-        let synced = unfinished.log_behind(start, wal::Metadata { member_id: local_id, cluster_id }, state)?.sync();
-        synced.map_err(|error| Error::Refused(format!("creating the write-ahead log: {error}")))?;
-        Ok::<_, Error>(restored)
-    };
-    let root = unfinished.root();
-    let restored = with_draft(&root, |disk| {
-        Ok(Rebuilding::load(bucket, plan, (disk, &root), say)?.finish(say)?.change(new_cluster)?.0)
-    })?;
-    let store = root.join(STORE);
-    File::open(&store).and_then(|file| file.sync_all()).map_err(|error| failed("syncing", &store, &error))?;
-    unfinished.finish()?;
-    Ok(restored)
+    make_directory(bucket, plan, raise, request, None, say)
+}
+
+/// Like [`to_directory`], and the new cluster tells members of the archived one to stop.
+pub(crate) fn to_successor(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    raise: Raise,
+    request: &Request,
+    say: &mut dyn FnMut(Event<'_>),
+) -> Result<Restored, Error> {
+    make_directory(bucket, plan, raise, request, Some(plan.timeline.cluster_id), say)
 }
 
 /// Writes a snapshot in etcd's format. The store is rebuilt in a temporary folder in `above`.
@@ -114,12 +120,57 @@ pub(crate) fn to_snapshot(
     (above, out): (&Path, impl Write),
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, Error> {
-    let (restored, (mut store, _backend)) =
-        rebuild_temporarily(bucket, plan, above, say, |replay| replay.change(|store| raise.apply(store)))?;
+    let change = |store: &mut Store| Ok::<_, Error>((raise.apply(store)?, alarms::disarm(store)?));
+    let ((restored, notes), (mut store, _backend)) =
+        rebuild_temporarily(bucket, plan, above, say, |replay| replay.change(change))?;
+    notes.iter().for_each(|note| say(Event::Note(note)));
     let view = store.publish(restored.index);
     debug_assert_eq!(view.rev(), restored.new_revision);
     let mut out = Export::new(view, For::Restore)?.write(BufWriter::with_capacity(1 << 20, out))?;
     out.flush().map_err(store::Error::from)?;
+    Ok(restored)
+}
+
+fn make_directory(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    raise: Raise,
+    request: &Request,
+    replaced_cluster: Option<u64>,
+    say: &mut dyn FnMut(Event<'_>),
+) -> Result<Restored, Error> {
+    let raise = if bootstrap(request, "")?.members.len() == 1 { raise.once() } else { raise };
+    let unfinished = Unfinished::begin(&request.data_dir, request.wal_dir.as_deref())?;
+    let new_cluster = |store: &mut Store| {
+        let (restored, notes) = (raise.apply(store)?, alarms::disarm(store)?);
+        // The `lockstepctl` of 0.3.0 keeps alarms, which is another state.
+        let disarmed = if notes.is_empty() { "" } else { "/disarmed" };
+        let state = format!("/{:x}/{}/{}{disarmed}", plan.timeline.id, restored.index, restored.new_revision);
+        let Bootstrap { members, local_id, cluster_id, .. } = bootstrap(request, &state)?;
+        // The index goes on, so that the store can stay where it is.
+        let first = boot::restored_at(members.len());
+        let start = SnapshotMark { index: first.index.max(restored.index + 1), ..first };
+        let rows =
+            members.into_iter().map(|m| Member { id: m.id, name: m.name, peer_urls: m.peer_urls, ..Member::default() });
+        let rows = rows.map(|member| (member.id, member.to_json().into())).collect();
+        store::revise(store, &Loaded::default(), &mut NewCluster::new(0, (start.index, start.term), rows))?;
+        if let Some(id) = replaced_cluster {
+            store.bucket_put(mvcc::Bucket::MembersRemoved, format!("{id:x}").as_bytes(), b"removed");
+        }
+        store.set_consistent_index(start.index, start.term);
+        let state = HardState { term: Some(start.term), vote: Some(0), commit: None };
+        let synced = unfinished.log_behind(start, wal::Metadata { member_id: local_id, cluster_id }, state)?.sync();
+        synced.map_err(|error| Error::Refused(format!("creating the write-ahead log: {error}")))?;
+        Ok::<_, Error>((restored, notes))
+    };
+    let root = unfinished.root();
+    let (restored, notes) = with_draft(&root, |disk| {
+        Ok(Rebuilding::load(bucket, plan, (disk, &root), say)?.finish(say)?.change(new_cluster)?.0)
+    })?;
+    let store = root.join(STORE);
+    File::open(&store).and_then(|file| file.sync_all()).map_err(|error| failed("syncing", &store, &error))?;
+    unfinished.finish()?;
+    notes.iter().for_each(|note| say(Event::Note(note)));
     Ok(restored)
 }
 
