@@ -4,11 +4,12 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 pub use lockstep_host::client::blocking::{block_on, runtime};
-use lockstep_host::client::channel::Dialing;
+use lockstep_host::client::channel::{Dialing, Failed, connect_once};
 use lockstep_host::client::credentials::Identity;
 pub use lockstep_host::client::{Client, Log, RETRY_PAUSE, Settings, is_transient, never, stream_error};
 use lockstep_host::command::CommandLine;
 use lockstep_host::net::dialer::Dialer;
+use tokio::time::timeout;
 
 use crate::{Context, Failure, code, discovery, login, say_error, security};
 
@@ -65,4 +66,17 @@ impl CommandLine for Context {
             report: say_error,
         })
     }
+}
+
+/// Tries to connect once. Where nobody listens, this fails at once, whereas a call waits for a server until its
+/// deadline.
+pub(crate) async fn connect(settings: &Settings, endpoint: &str) -> Result<(), String> {
+    let connected = timeout(settings.command_timeout, connect_once(&settings.dialing, endpoint)).await;
+    connected.map_err(|_| "no answer".to_owned())?.map(drop).map_err(reason)
+}
+
+/// The reason for a failed connection, without the parts that are the same for all of them.
+fn reason(failed: Failed) -> String {
+    let error = failed.error.trim_start_matches("transport: ").trim_start_matches("Error while dialing: ");
+    failed.tls.unwrap_or_else(|| error.to_owned())
 }

@@ -1,27 +1,26 @@
-//! `archive status | list | verify | prune | restore`: the archive of servers with `--archive-url`.
+//! `archive status | list | verify | drill | prune | restore`: the archive of servers with `--archive-url`.
 //!
-//! These commands read the bucket, and need no server.
+//! These commands read the bucket, and only `drill` needs a server. This file has the flags that they share.
 
+mod drill;
+mod look;
 mod prune;
 mod restore;
 
-use lockstep_core::member::archive::catalog::{Contents, Target};
-use lockstep_core::member::archive::replay::Base;
-use lockstep_core::member::moments::Moment;
+use std::io::{IsTerminal, Read};
+use std::sync::OnceLock;
+
+use lockstep_core::member::archive::catalog::Target;
 use lockstep_host::archive::keys::Identity;
 use lockstep_host::archive::{Archive, Options, Place};
-use lockstep_host::golang::human_bytes;
-use lockstep_host::text::time;
-use serde_json::{Value, json};
+use lockstep_host::text::{lines, time};
 
 use super::snapshot::{failed, path_of};
 use crate::flags::{Flag, Flags, Kind, flag};
-use crate::offline::archive::verify::Verified;
-use crate::offline::archive::{self, Event};
-use crate::printer::Format;
+use crate::offline::archive::Event;
 use crate::progress::Stages;
 use crate::tree::Command;
-use crate::{Action, Context, Failure, code, emit, group, leaf, say_error};
+use crate::{Failure, code, group, say_error};
 
 pub(crate) const COMMAND: Command = Command {
     shared: &[IDENTITY, INSTANCE, TIMELINE],
@@ -29,18 +28,12 @@ pub(crate) const COMMAND: Command = Command {
     ..group(
         "archive",
         "The continuous backup of servers with --archive-url",
-        &[
-            leaf("status", "<URL>", "Shows the revisions and times that can be restored", Action::Run(status)),
-            leaf("list", "<URL>", "Lists the snapshots in the archive", Action::Run(list)),
-            leaf("verify", "<URL>", "Reads and checks everything that a restore could need", Action::Run(verify)),
-            prune::COMMAND,
-            restore::COMMAND,
-        ],
+        &[look::STATUS, look::LIST, look::VERIFY, drill::COMMAND, prune::COMMAND, restore::COMMAND],
     )
 };
 
 pub(super) const IDENTITY: Flag =
-    flag("identity", Kind::Text, "", "the file with the private key of an encrypted archive");
+    flag("identity", Kind::Text, "", "a file with private keys of the archive, or - for standard input; repeatable");
 pub(super) const INSTANCE: Flag =
     flag("instance-credentials", Kind::Bool, "false", "use the credentials of the cloud instance");
 pub(super) const TIMELINE: Flag =
@@ -51,77 +44,7 @@ pub(super) const TO_TIME: Flag =
     flag("to-time", Kind::Text, "", "the state at this time: RFC 3339, \"2026-03-01 14:30\" (local) or \"10m ago\"");
 pub(super) const TO_INDEX: Flag = flag("to-index", Kind::Count, "0", "the state after this entry of an archive's log");
 
-fn status(context: &mut Context) -> Result<(), Failure> {
-    let (_, all) = read(context, "status")?;
-    if context.printer.format == Format::Simple {
-        emit(format!("{}\n", archive::describe(&all).trim_start()).as_bytes());
-        return Ok(());
-    }
-    let (mut rows, mut shown) = (Vec::new(), Vec::new());
-    for Contents { timeline, stretches, damage, .. } in &all {
-        let (number, cluster_id) = (timeline.number, format!("{:x}", timeline.cluster_id));
-        for stretch in stretches {
-            let [from, to] = [stretch.from(), stretch.to].map(|at| [at.revision.to_string(), time::show(at.unix_ms)]);
-            rows.push([[number.to_string(), cluster_id.clone()], from, to].concat());
-        }
-        let ranges: Vec<Value> =
-            stretches.iter().map(|one| json!({ "from": moment(one.from()), "to": moment(one.to) })).collect();
-        let damage = damage.as_ref().map(ToString::to_string);
-        shown.push(json!({ "timeline": number, "cluster_id": cluster_id, "ranges": ranges, "damage": damage }));
-    }
-    let head = ["timeline", "cluster id", "from revision", "from time", "to revision", "to time"];
-    context.printer.listing(&head, rows, &Value::Array(shown))
-}
-
-fn list(context: &mut Context) -> Result<(), Failure> {
-    let (bucket, all) = read(context, "list")?;
-    let (mut rows, mut shown) = (Vec::new(), Vec::new());
-    for Contents { timeline, stretches, .. } in &all {
-        for snapshot in stretches.iter().flat_map(|stretch| &stretch.snapshots) {
-            let bytes = Base::open(&bucket, *timeline, *snapshot).map_err(failed)?.bytes;
-            let (number, revision, time) =
-                (timeline.number, snapshot.moment.revision, time::show(snapshot.moment.unix_ms));
-            shown.push(json!({ "timeline": number, "revision": revision, "time": time, "bytes": bytes }));
-            rows.push(vec![number.to_string(), revision.to_string(), time, human_bytes(bytes)]);
-        }
-    }
-    context.printer.listing(&["timeline", "revision", "time", "size"], rows, &Value::Array(shown))
-}
-
-fn verify(context: &mut Context) -> Result<(), Failure> {
-    let (bucket, all) = read(context, "verify")?;
-    let (mut verified, mut stages) = (Verified::default(), Stages::default());
-    for contents in &all {
-        verified
-            .timeline(&bucket, contents, &mut |objects| stages.count("objects verified", objects))
-            .map_err(failed)?;
-    }
-    drop(stages);
-    let Verified { objects, is_encrypted, problems } = verified;
-    if context.printer.format != Format::Simple {
-        let shown = json!({ "objects": objects, "decrypted": !is_encrypted, "problems": problems });
-        context.printer.listing(&["problem"], problems.iter().map(|one| vec![one.clone()]).collect(), &shown)?;
-    } else if problems.is_empty() {
-        let more =
-            if is_encrypted { " They are encrypted: with --identity, their contents are checked, too." } else { "" };
-        emit(format!("{}\n{objects} objects are intact.{more}\n", archive::describe(&all).trim_start()).as_bytes());
-    } else {
-        problems.iter().for_each(|problem| emit(format!("{problem}\n").as_bytes()));
-    }
-    if !problems.is_empty() {
-        return Err(failed(format!("objects that are missing or damaged: {}", problems.len())));
-    }
-    if all.iter().all(|one| one.stretches.is_empty()) { Err(failed("nothing can be restored yet")) } else { Ok(()) }
-}
-
-/// The archive that the argument names, and its timelines, or only that of `--timeline`.
-fn read(context: &mut Context, command: &str) -> Result<(Archive, Vec<Contents>), Failure> {
-    context.printer.choose(&context.flags.text("write-out"), false)?;
-    let (bucket, named) = (open(&context.flags, url(&context.flags, command)?)?, timeline(&context.flags));
-    let mut all = archive::contents(&bucket, named).map_err(failed)?;
-    all.retain(|one| named.is_none_or(|named| one.timeline.number == named));
-    Ok((bucket, all))
-}
+const MOST_KEY_BYTES: u64 = 1 << 20;
 
 fn url<'a>(flags: &'a Flags, command: &str) -> Result<&'a [u8], Failure> {
     match flags.args.as_slice() {
@@ -134,19 +57,49 @@ fn url<'a>(flags: &'a Flags, command: &str) -> Result<&'a [u8], Failure> {
 }
 
 pub(super) fn open(flags: &Flags, url: &[u8]) -> Result<Archive, Failure> {
+    open_with(flags, url, identities(flags)?)
+}
+
+fn open_with(flags: &Flags, url: &[u8], identities: Vec<Identity>) -> Result<Archive, Failure> {
     let place = Place::parse(&String::from_utf8_lossy(url));
     let place = place.map_err(|why| Failure::new(code::BAD_ARGS, format!("the archive's URL: {why}")))?;
-    let identities = match flags.bytes("identity") {
-        b"" => Vec::new(),
-        file if file.to_ascii_uppercase().starts_with(b"AGE-SECRET-KEY-") => {
-            return Err(Failure::new(code::BAD_ARGS, "--identity takes the file that has the key, not the key itself"));
-        }
-        file => Identity::read(&path_of(file)).map_err(|why| failed(format!("--identity {why}")))?,
-    };
     let instance_credentials = flags.bool("instance-credentials");
     let options =
         Options { identities, instance_credentials, instance_flag: "--instance-credentials", ..Options::default() };
-    Archive::open(&place, options).map_err(|why| failed(format!("{place}: {why}")))
+    Archive::open(&place, options).map(|archive| archive.patient()).map_err(|why| failed(format!("{place}: {why}")))
+}
+
+/// The keys of all `--identity` flags.
+fn identities(flags: &Flags) -> Result<Vec<Identity>, Failure> {
+    let mut all = Vec::new();
+    for file in flags.texts("identity").iter().filter(|file| !file.is_empty()) {
+        let has_key = String::from_utf8_lossy(file).to_ascii_uppercase().contains("AGE-SECRET-KEY-");
+        if has_key && !path_of(file).exists() {
+            let text = "--identity takes the file that has the key, not the key itself; `--identity -` reads a pipe";
+            return Err(Failure::new(code::BAD_ARGS, text));
+        }
+        let keys = if file == b"-" { identities_of_stdin() } else { Identity::read(&path_of(file)) };
+        match keys {
+            Ok(keys) => all.extend(keys),
+            // A script may give a default that does not exist, and override it with a later flag.
+            Err(why) if file != flags.bytes("identity") => say_error(&format!("Warning: --identity {why}")),
+            Err(why) => return Err(failed(format!("--identity {why}"))),
+        }
+    }
+    Ok(all)
+}
+
+/// Standard input can be read only once, so its keys are kept.
+fn identities_of_stdin() -> Result<Vec<Identity>, String> {
+    static KEYS: OnceLock<Result<Vec<Identity>, String>> = OnceLock::new();
+    let keys = KEYS.get_or_init(|| {
+        let stdin = std::io::stdin().lock();
+        if stdin.is_terminal() {
+            say_error("Paste the private key, and end with Enter and Ctrl-D.");
+        }
+        Identity::parse(&lines::read_all(stdin.take(MOST_KEY_BYTES)).map_err(|error| error.to_string())?)
+    });
+    keys.clone().map_err(|why| format!("- (standard input): {why}"))
 }
 
 pub(super) fn timeline(flags: &Flags) -> Option<u64> {
@@ -181,8 +134,4 @@ pub(super) fn show(stages: &mut Stages, event: Event<'_>) {
             say_error(note);
         }
     }
-}
-
-fn moment(moment: Moment) -> Value {
-    json!({ "revision": moment.revision, "time": time::show(moment.unix_ms) })
 }

@@ -10,7 +10,8 @@ use lockstep_host::client::{Client, Log, Retry, Settings, maintenance};
 use lockstep_proto::etcdserverpb::{HashKvRequest, HashKvResponse};
 use tokio::time::{Instant, sleep};
 
-use super::survey::{Cluster, Member, connect};
+use super::survey::{Cluster, Member};
+use crate::client::connect;
 
 const ATTEMPTS_MAX: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(100);

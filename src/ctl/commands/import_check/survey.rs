@@ -2,7 +2,6 @@
 
 use futures_util::future::join_all;
 use lockstep_core::interop::release::Release;
-use lockstep_host::client::channel::{Failed, connect_once};
 use lockstep_host::client::{Client, Log, Retry, Settings, cluster, maintenance};
 use lockstep_proto::etcdserverpb::auth_client::AuthClient;
 use lockstep_proto::etcdserverpb::{
@@ -11,6 +10,7 @@ use lockstep_proto::etcdserverpb::{
 use serde_json::Value;
 use tokio::time::timeout;
 
+use crate::client::connect;
 use crate::flags::Flags;
 use crate::{Failure, code, security};
 
@@ -257,19 +257,6 @@ async fn ask(settings: &Settings, endpoint: &str) -> Result<State, String> {
         read_error: read_error.filter(|why| !is_denied(why)),
         status,
     })
-}
-
-/// Tries to connect once. Where nobody listens, this fails at once, whereas a call waits for a server until its
-/// deadline.
-pub(super) async fn connect(settings: &Settings, endpoint: &str) -> Result<(), String> {
-    let connected = timeout(settings.command_timeout, connect_once(&settings.dialing, endpoint)).await;
-    connected.map_err(|_| "no answer".to_owned())?.map(drop).map_err(reason)
-}
-
-/// The reason for a failed connection, without the parts that are the same for all of them.
-fn reason(failed: Failed) -> String {
-    let error = failed.error.trim_start_matches("transport: ").trim_start_matches("Error while dialing: ");
-    failed.tls.unwrap_or_else(|| error.to_owned())
 }
 
 /// The label of the metric `name` whose value is 1. Such metrics have a single label.

@@ -3,12 +3,14 @@
 //! ```text
 //! choice   which timeline and entry a target means, or why the archive cannot vouch for it
 //! draft    the disk on which that store is built
+//! drill    hashes that store at a state of the running cluster
 //! restore  makes a data directory or a snapshot file of that store
 //! verify   reads every object that a restore could need
 //! ```
 
 mod choice;
 pub(crate) mod draft;
+pub(crate) mod drill;
 pub(crate) mod restore;
 pub(crate) mod verify;
 

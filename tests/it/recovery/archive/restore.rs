@@ -1,8 +1,11 @@
-//! `archive restore` and `archive verify`.
+//! `archive restore`, `archive status` and `archive verify`.
 
 use std::fs;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Command;
+
+use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
+use lockstep::proto::etcdserverpb::{AlarmRequest, AlarmType};
 
 use super::{Archived, now};
 use crate::util::cluster::{Cluster, Kind};
@@ -95,6 +98,94 @@ fn a_restored_cluster_uses_no_revision_twice_and_begins_a_timeline() {
 }
 
 #[test]
+fn a_second_restore_passes_the_revisions_of_one_that_had_no_archive() {
+    for count in [1, 2] {
+        let mut archived = Archived::start(count, &[]);
+        let ctl = archived.ctl.clone();
+        ["put a 1", "put a 2"].iter().for_each(|line| drop(ctl.ok(line)));
+        let mut seen = archived.wait();
+        for member in &mut archived.cluster.members {
+            member.args_mut().retain(|flag| !flag.starts_with("--archive-"));
+        }
+        for (round, target) in ["", "--to-revision 2", ""].into_iter().enumerate() {
+            archived.lose_all();
+            let again = if count > 1 && round > 0 { "--again" } else { "" };
+            let first = ctl.run(&archived.restore_of(0, &format!("{target} {again}")));
+            assert_eq!(first.stderr.contains("--again"), count > 1 && round == 0, "{}", first.stderr);
+            if let Some((_, same)) = first.stdout.split_once("These flags restore it: ") {
+                ctl.ok(&archived.restore_of(1, same));
+            }
+            archived.cluster.start_all();
+            assert!(ctl.revision() > seen, "{count} members, round {round}");
+            archived.cluster.set(0, "b", "1");
+            seen = ctl.revision();
+        }
+    }
+}
+
+#[test]
+fn alarms_are_named_and_only_the_restore_of_a_snapshot_keeps_them() {
+    let mut archived = Archived::start(1, &[]);
+    let (ctl, url, member_id) = (archived.ctl.clone(), archived.url.clone(), archived.cluster.member_id(0));
+    let raise = AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: AlarmType::Nospace.into() };
+    archived.cluster.client(0).alarm(raise).expect("an alarm");
+    ctl.ok("snapshot save saved.db");
+    ctl.ok(&format!("archive drill {url}"));
+    archived.lose_all();
+    let cases = [
+        ("snapshot restore saved.db --data-dir saved".to_owned(), Some("`alarm disarm`")),
+        (format!("archive restore {url} --output archived.db"), Some("It is not restored")),
+        ("snapshot restore archived.db --data-dir archived".to_owned(), None),
+        (archived.restore_of(0, ""), Some("It is not restored")),
+    ];
+    for (line, says) in cases {
+        let ended = ctl.run(&line);
+        let is_named = ended.stderr.contains(&format!("NOSPACE of the former member {member_id:x}"));
+        assert_eq!((ended.code, is_named), (Some(0), says.is_some()), "{line}: {}", ended.stderr);
+        assert!(ended.stderr.contains(says.unwrap_or_default()), "{line}: {}", ended.stderr);
+    }
+    archived.cluster.start_all();
+    ctl.ok("put a 1");
+}
+
+#[test]
+fn status_and_verify_name_lost_snapshots_and_writes_without_one() {
+    let mut archived = Archived::start(1, &["--archive-snapshot-interval=1s"]);
+    let (ctl, url) = (archived.ctl.clone(), archived.url.clone());
+    eventually("a second snapshot", || {
+        ctl.ok("put a 1");
+        archived.files("000001/snapshots").len() >= 2
+    });
+    archived.wait();
+    archived.lose_all();
+    archived.restore("");
+    ctl.ok("put a 2");
+    archived.wait();
+    archived.lose_all();
+    let remove = |files: &[std::path::PathBuf]| files.iter().for_each(|file| fs::remove_file(file).expect("a file"));
+    let (verify, newest) = (format!("archive verify {url}"), format!("archive verify {url} --newest"));
+    remove(&archived.files("000002/snapshots"));
+    for line in [&verify, &newest] {
+        ctl.fails(line, "timeline 2 has reached revision");
+    }
+    let (verify, newest) = (verify + " --timeline 1", newest + " --timeline 1");
+    ctl.ok(&verify);
+
+    remove(&archived.files("000001/parts")[..1]);
+    let lost = "is missing; the snapshot of revision 1 is lost";
+    ctl.fails(&verify, lost);
+    ctl.ok(&newest);
+    for command in ["status", "status -w json", "status -w table", "list"] {
+        let ended = ctl.run(&format!("archive {command} {url}"));
+        assert!(ended.code == Some(0) && (ended.stdout + &ended.stderr).contains(lost), "{command}");
+    }
+    assert!(archived.ranges()[0][0].0 > 1, "the range begins with the second snapshot");
+    remove(&archived.files("000001/parts"));
+    ctl.fails(&newest, "is lost");
+    assert!(archived.ranges()[0].is_empty());
+}
+
+#[test]
 fn etcd_restores_the_snapshot_of_a_moment() {
     let (Some(etcdutl), Some(mut etcd)) =
         (Etcd::V37.program("etcdutl"), Cluster::prepare(Kind::Etcd(Etcd::V37), 1, &[]))
@@ -159,10 +250,11 @@ fn a_missing_or_damaged_object_is_named_and_nothing_is_left_behind() {
     }
     assert!(ctl.ok(&format!("archive verify {url}")).contains("objects are intact"));
     for (flags, says) in [
-        ("--to-revision 5", "revision 5 cannot be restored. The archive has:\ntimeline 1"),
+        ("--to-revision 5", "--timeline 1 --to-revision 4. The archive has:\ntimeline 1"),
         ("--to-time 2020-01-01T00:00:00Z", "cannot be restored"),
         ("--to-time 14:30", "has no date"),
         ("--to-time 1s␣ago --to-revision 2", "exclude each other"),
+        ("--again --keep-revision", "exclude each other"),
         ("--timeline 7", "has no timeline 7"),
         ("--name other", "initial cluster"),
         ("--data-dir archive", "name a new directory"),
@@ -252,6 +344,13 @@ fn members_hold_only_a_public_key_and_age_decrypts() {
             ctl.ok(&format!("archive restore {url} --output {key}.db --identity {keys}/{key}")).contains("revision 2")
         );
     }
+    for files in ["one other", "other one", "absent one", "-", "- other -"] {
+        let flags = files.split(' ').flat_map(|file| ["--identity", file]);
+        let mut verify = ctl.command(&format!("archive verify {url}"));
+        verify.args(flags).current_dir(dir.path()).stdin(fs::File::open(dir.path().join("two")).expect("a key"));
+        assert!(verify.output().expect("lockstepctl runs").stdout.ends_with(b"are intact.\n"), "{files}");
+    }
+    ctl.fails(&format!("archive verify {url} --identity -"), "(standard input): the file has no private key");
     let revision = |part: &std::path::PathBuf| {
         shell(&format!("age -d -i one {} | zstd -d > by-hand.db", part.display())).expect("age and zstd read it");
         ctl.json(&format!("snapshot status {keys}/by-hand.db"))["revision"].as_i64().expect("a revision")
