@@ -6,6 +6,7 @@
 //! `<commit>/paths.rs` imports every public path of the release, and must still compile. Its examples must still run.
 //! `api.py` compares names and signatures with `<commit>/api.tsv`.
 
+mod archive;
 mod names;
 mod upgrade;
 
