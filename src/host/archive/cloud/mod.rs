@@ -1,7 +1,7 @@
 //! Objects in S3, Google Cloud Storage and Azure, through `object_store`.
 //!
-//! [`Error::Exists`] and [`Error::Missing`] are facts about an object, which no status alone proves. An object exists if
-//! it can be read. It is missing if the service says so with its code for that, or if a listing lacks it.
+//! [`Error::Exists`] and [`Error::Missing`] are facts about an object, which no status alone proves. An object exists
+//! if it can be read. It is missing if the service says so with its code for that, or if a listing lacks it.
 
 mod session;
 

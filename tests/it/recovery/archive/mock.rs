@@ -207,7 +207,7 @@ impl Shared {
     }
 }
 
-/// A client in this process. The test's own `server` is its proxy for all other hosts, so no request can leave the test.
+/// A client in this process. The test's own `server` is its proxy for all other hosts, so no request can escape.
 pub fn open(url: &str, server: &str, env: &[(&str, String)]) -> Result<Archive, String> {
     let mut variables: Variables = env.iter().map(|(name, value)| (name.to_string(), value.clone())).collect();
     let settings = [("PROXY_URL", server), ("PROXY_EXCLUDES", "127.0.0.1"), ("DISABLE_SYSTEM_CERTIFICATES", "true")];
