@@ -1,5 +1,10 @@
 //! `lockstepctl history`, `diff` and `undo`.
 
+mod limits;
+mod namespace;
+mod sources;
+mod times;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 
@@ -15,6 +20,12 @@ fn run_all(ctl: &Ctl, lines: &[&str]) {
 
 fn keys(ctl: &Ctl) -> String {
     ctl.ok("get --from-key /").replace('\n', " ")
+}
+
+/// The command that `undo` has printed after these words.
+fn printed(said: &str, words: &str) -> String {
+    let line = said.lines().find_map(|line| line.split_once(&format!("{words}: lockstepctl ")));
+    format!("{} --yes", line.expect("a command").1)
 }
 
 /// The rows of a listing, without their times. Each must have one if `has_times`.
@@ -98,6 +109,7 @@ fn a_key_that_changes_after_the_plan_is_left_alone_and_a_run_can_be_resumed() {
     {
         assert!(said.contains(line), "{said}");
     }
+    assert!(said.contains(" 600       0       0  /\n"), "{said}");
     let resume = said.lines().find_map(|line| line.split_once("resume it with: lockstepctl ")).expect("a command").1;
     ctl.ok("del /k8");
     ctl.fails(&format!("{resume} --yes"), "Returned 599 of 600 keys");

@@ -1,8 +1,9 @@
-//! The keys that `--prefix` and `--pattern` name.
+//! The keys that `--prefix`, `--pattern` and `--kubernetes-namespace` name.
 
 use bytes::Bytes;
 
-use super::word;
+use super::commands::word;
+use super::kubernetes::Namespaces;
 use crate::commands::widen;
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::{Failure, code};
@@ -14,17 +15,22 @@ pub(super) const PATTERN: Flag =
 pub(super) struct Selection {
     prefixes: Vec<Vec<u8>>,
     patterns: Vec<Vec<u8>>,
+    pub namespaces: Namespaces,
 }
 
 impl Selection {
     pub(super) fn of(flags: &Flags, command: &str) -> Result<Selection, Failure> {
-        let selection = Selection { prefixes: flags.texts("prefix"), patterns: flags.texts("pattern") };
+        let selection = Selection {
+            prefixes: flags.texts("prefix"),
+            patterns: flags.texts("pattern"),
+            namespaces: Namespaces::of(flags)?,
+        };
         let text = if !flags.args.is_empty() {
             format!(
                 "{command} takes no arguments: name the keys with --prefix or --pattern, and quote patterns and times"
             )
         } else if selection.starts().next().is_none() {
-            format!("{command} needs --prefix or --pattern")
+            format!("{command} needs --prefix or --pattern, or --kubernetes-namespace")
         } else if selection.prefixes.iter().chain(&selection.patterns).any(Vec::is_empty) {
             // That is what an unset variable in a script gives.
             "--prefix and --pattern must not be empty; --pattern '*' names all keys".to_owned()
@@ -45,17 +51,18 @@ impl Selection {
     pub(super) fn has(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
             || self.patterns.iter().any(|pattern| matches(pattern, key))
+            || self.namespaces.has(key)
     }
 
     pub(super) fn flags(&self) -> String {
         let prefixes = self.prefixes.iter().map(|prefix| format!("--prefix {}", word(prefix)));
         let patterns = self.patterns.iter().map(|pattern| format!("--pattern {}", word(pattern)));
-        prefixes.chain(patterns).collect::<Vec<_>>().join(" ")
+        prefixes.chain(patterns).chain(self.namespaces.flags()).collect::<Vec<_>>().join(" ")
     }
 
     fn starts(&self) -> impl Iterator<Item = &[u8]> {
         let literal = self.patterns.iter().filter_map(|pattern| pattern.split(|byte| *byte == b'*').next());
-        self.prefixes.iter().map(Vec::as_slice).chain(literal)
+        self.prefixes.iter().chain(&self.namespaces.roots).map(Vec::as_slice).chain(literal)
     }
 }
 

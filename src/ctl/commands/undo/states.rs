@@ -1,13 +1,19 @@
-//! Reads the selected keys as they were at one moment, and compares two moments. Only the differences stay in memory.
+//! Reads the selected keys as they were at one moment, and compares two moments.
+//!
+//! Keys are listed without values. Values are read only for selected keys that may differ, and only those that `undo`
+//! must write stay in memory.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{RangeOptions, Read};
-use lockstep_proto::etcdserverpb::RangeRequest;
+use lockstep_proto::etcdserverpb::request_op::Request;
+use lockstep_proto::etcdserverpb::response_op::Response;
+use lockstep_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use lockstep_proto::mvccpb::KeyValue;
 
+use super::requests::{TOO_LARGE, patiently, says};
 use super::selection::Selection;
 use crate::Failure;
 use crate::client::Client;
@@ -15,6 +21,10 @@ use crate::commands::snapshot::failed;
 use crate::progress::Stages;
 
 const PAGE_KEYS: i64 = 500;
+/// Values are read in batches, which grow up to these limits.
+const BATCH_KEYS: usize = 64;
+const BATCH_BYTES: usize = 8 << 20;
+const COMPACTED: &[&str] = &["has been compacted"];
 
 /// Where keys come from, and at which revision.
 pub(super) enum State<'a> {
@@ -30,6 +40,22 @@ pub(super) struct Change {
     pub mod_revision: i64,
 }
 
+/// Whether changes have their old values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Values {
+    Kept,
+    Dropped,
+}
+
+#[derive(Default)]
+pub(super) struct Comparison {
+    /// In the order of their keys.
+    pub changes: Vec<Change>,
+    pub selected: u64,
+    /// Whether the later state cannot have come from the earlier one.
+    pub has_diverged: bool,
+}
+
 /// The keys of one range, in order.
 struct Keys<'a> {
     state: &'a State<'a>,
@@ -37,6 +63,47 @@ struct Keys<'a> {
     from: Option<Bytes>,
     end: Bytes,
     page: std::iter::Peekable<std::vec::IntoIter<KeyValue>>,
+}
+
+impl State<'_> {
+    /// One result for each key.
+    pub(super) fn get(&self, keys: &[Bytes]) -> Result<Vec<Option<KeyValue>>, Failure> {
+        let (&State::Cluster(client, revision), 2..) = (self, keys.len()) else {
+            return keys.iter().map(|key| Ok(self.range(key.clone(), Bytes::new(), false)?.pop())).collect();
+        };
+        let read = |key: &Bytes| RequestOp {
+            request: Some(Request::RequestRange(RangeRequest { key: key.clone(), revision, ..Default::default() })),
+        };
+        let found = |response| if let Some(Response::ResponseRange(mut it)) = response { it.kvs.pop() } else { None };
+        match patiently(|| client.txn(TxnRequest { success: keys.iter().map(read).collect(), ..Default::default() })) {
+            Ok(answer) => Ok(answer.responses.into_iter().map(|one| found(one.response)).collect()),
+            Err(failure) if says(&failure, TOO_LARGE) => {
+                let (first, second) = keys.split_at(keys.len() / 2);
+                Ok([self.get(first)?, self.get(second)?].concat())
+            }
+            Err(failure) => Err(explained(failure, revision)),
+        }
+    }
+
+    fn range(&self, key: Bytes, range_end: Bytes, keys_only: bool) -> Result<Vec<KeyValue>, Failure> {
+        let revision = self.revision();
+        match self {
+            State::Cluster(client, _) => {
+                let request =
+                    RangeRequest { key, range_end, revision, keys_only, limit: PAGE_KEYS, ..Default::default() };
+                Ok(patiently(|| client.range(request.clone())).map_err(|failure| explained(failure, revision))?.kvs)
+            }
+            State::Store(view, _) => {
+                let options = RangeOptions { rev: revision, limit: PAGE_KEYS as usize, keys_only, count_only: false };
+                Ok(view.range(&key, &range_end, options).map_err(failed)?.kvs)
+            }
+        }
+    }
+
+    fn revision(&self) -> i64 {
+        let (State::Cluster(_, revision) | State::Store(_, revision)) = self;
+        *revision
+    }
 }
 
 impl<'a> Keys<'a> {
@@ -48,17 +115,7 @@ impl<'a> Keys<'a> {
         if self.page.peek().is_none()
             && let Some(key) = self.from.take()
         {
-            let page = match self.state {
-                State::Cluster(client, revision) => {
-                    let (range_end, revision) = (self.end.clone(), *revision);
-                    let request = RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..Default::default() };
-                    client.range(request).map_err(|failure| explained(failure, revision))?.kvs
-                }
-                State::Store(view, revision) => {
-                    let options = RangeOptions { rev: *revision, limit: PAGE_KEYS as usize, ..RangeOptions::default() };
-                    view.range(&key, &self.end, options).map_err(failed)?.kvs
-                }
-            };
+            let page = self.state.range(key, self.end.clone(), true)?;
             self.from = page.get(PAGE_KEYS as usize - 1).map(|last| [&last.key[..], b"\0"].concat().into());
             self.page = page.into_iter().peekable();
         }
@@ -66,34 +123,74 @@ impl<'a> Keys<'a> {
     }
 }
 
-/// The differences, in the order of their keys, and the number of selected keys.
 pub(super) fn compare(
+    selection: &Selection,
+    (old, new): (&State<'_>, &State<'_>),
+    values: Values,
+    stages: &mut Stages,
+) -> Result<Comparison, Failure> {
+    let mut found = compare_keys(selection, old, new, stages)?;
+    let (total, mut batch_keys) = (found.changes.len(), 4);
+    let mut candidates = std::mem::take(&mut found.changes).into_iter();
+    let is_in_both = |change: &Change| change.old.is_some() && change.mod_revision != 0;
+    let needs_old = |change: &Change| is_in_both(change) || (change.old.is_some() && values == Values::Kept);
+    while candidates.len() > 0 {
+        let batch: Vec<Change> = candidates.by_ref().take(batch_keys).collect();
+        let keys = |picks: &dyn Fn(&Change) -> bool| -> Vec<Bytes> {
+            batch.iter().filter(|change| picks(change)).map(|change| change.key.clone()).collect()
+        };
+        let (olds, news) = (old.get(&keys(&needs_old))?, new.get(&keys(&is_in_both))?);
+        let largest = olds.iter().chain(&news).flatten().map(|kv| kv.value.len()).max().unwrap_or(0);
+        batch_keys = (BATCH_BYTES / largest.max(1)).clamp(1, BATCH_KEYS.min(2 * batch_keys));
+        let (mut olds, mut news) = (olds.into_iter(), news.into_iter());
+        for mut change in batch {
+            if needs_old(&change) {
+                let then = olds.next().flatten().ok_or_else(|| failed("a key that was listed cannot be read"))?;
+                if is_in_both(&change) && is_same(Some(&then), news.next().flatten().as_ref()) {
+                    continue;
+                }
+                found.has_diverged |= then.mod_revision == change.mod_revision;
+                // A slice would keep its whole batch in memory.
+                let value = if values == Values::Kept { Bytes::copy_from_slice(&then.value) } else { Bytes::new() };
+                change.old = Some(KeyValue { key: change.key.clone(), value, ..then });
+            }
+            found.changes.push(change);
+        }
+        stages.share("comparing values", (total - candidates.len()) as u64, total as u64);
+    }
+    Ok(found)
+}
+
+/// Finds the keys that may differ.
+fn compare_keys(
     selection: &Selection,
     old: &State<'_>,
     new: &State<'_>,
     stages: &mut Stages,
-) -> Result<(Vec<Change>, u64), Failure> {
-    let (mut changes, mut count, mut selected) = (Vec::new(), 0, 0);
+) -> Result<Comparison, Failure> {
+    let (is_one_history, then) = (matches!((old, new), (State::Cluster(..), State::Cluster(..))), old.revision());
+    let (mut found, mut count) = (Comparison { has_diverged: then > new.revision(), ..Comparison::default() }, 0);
     for range in selection.ranges() {
         let (mut olds, mut news) = (Keys::new(old, range.clone()), Keys::new(new, range));
         while let Some(key) = olds.peek()?.into_iter().chain(news.peek()?).min() {
             let (old, new) = (olds.page.next_if(|old| old.key == key), news.page.next_if(|new| new.key == key));
             count += 1;
             stages.count("keys compared", count);
+            let [before, after] =
+                [&old, &new].map(|kv| kv.as_ref().map_or((0, 0), |kv| (kv.create_revision, kv.mod_revision)));
+            let contradicts = |before, after| (1..=then).contains(&after) && before != after;
+            found.has_diverged |= contradicts(before.0, after.0) || contradicts(before.1, after.1);
             if !selection.has(&key) {
                 continue;
             }
-            selected += 1;
-            if !is_same(old.as_ref(), new.as_ref()) {
-                // A slice would keep its whole page in memory.
-                let key = Bytes::copy_from_slice(&key);
-                let old =
-                    old.map(|old| KeyValue { key: key.clone(), value: Bytes::copy_from_slice(&old.value), ..old });
-                changes.push(Change { key, old, mod_revision: new.map_or(0, |new| new.mod_revision) });
+            found.selected += 1;
+            if !is_one_history || before != after {
+                let (key, old) = (Bytes::copy_from_slice(&key), old.map(|_| KeyValue::default()));
+                found.changes.push(Change { key, old, mod_revision: after.1 });
             }
         }
     }
-    Ok((changes, selected))
+    Ok(found)
 }
 
 pub(super) fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
@@ -105,8 +202,12 @@ pub(super) fn revision(client: &Client, selection: &Selection) -> Result<i64, Fa
     revision_of(client, selection.ranges().swap_remove(0).0, 0)
 }
 
-pub(super) fn check_revision(client: &Client, selection: &Selection, revision: i64) -> Result<(), Failure> {
-    revision_of(client, selection.ranges().swap_remove(0).0, revision).map(drop)
+/// Fails if the revision is in the future.
+pub(super) fn is_compacted(client: &Client, selection: &Selection, revision: i64) -> Result<bool, Failure> {
+    match revision_of(client, selection.ranges().swap_remove(0).0, revision) {
+        Err(failure) if says(&failure, COMPACTED) => Ok(true),
+        read => read.map(|_| false),
+    }
 }
 
 pub(super) fn revision_of(client: &Client, key: Bytes, revision: i64) -> Result<i64, Failure> {
@@ -114,13 +215,17 @@ pub(super) fn revision_of(client: &Client, key: Bytes, revision: i64) -> Result<
     Ok(answer.map_err(|failure| explained(failure, revision))?.header.unwrap_or_default().revision)
 }
 
+pub(super) fn compacted(revision: i64) -> Failure {
+    failed(format!(
+        "revision {revision} has been compacted; `undo --from` reads older states from an archive or a snapshot, and \
+         `diff --archive-url` from an archive"
+    ))
+}
+
 fn explained(failure: Failure, revision: i64) -> Failure {
-    let says = |text| failure.message.as_ref().is_some_and(|message| message.contains(text));
-    if says("has been compacted") {
-        failed(format!(
-            "revision {revision} has been compacted; `undo --from` reads older states from an archive or a snapshot"
-        ))
-    } else if says("is a future revision") {
+    if says(&failure, COMPACTED) {
+        compacted(revision)
+    } else if says(&failure, &["is a future revision"]) {
         failed(format!("the cluster has not reached revision {revision}"))
     } else {
         failure

@@ -1,108 +1,187 @@
 //! Carries out the plan of `undo`.
 //!
 //! Each key has a txn of its own, which compares its revision with that of the plan, and several of these go in one
-//! request. So a request can be repeated: what it has written the first time is found to be as it should.
-
-use std::time::{Duration, Instant};
+//! request. So a request can be repeated: what it has written the first time is found to be as it should. A request
+//! that is refused is split, down to the plain put that once wrote the value.
 
 use bytes::Bytes;
 use lockstep_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::response_op::Response;
-use lockstep_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
-};
+use lockstep_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use lockstep_proto::mvccpb::KeyValue;
 
-use super::states::{Change, is_same};
+use super::requests::{TOO_LARGE, patiently, says};
+use super::states::{Change, State, is_same};
 use crate::Failure;
 use crate::client::Client;
+use crate::commands::snapshot::failed;
 use crate::progress::Stages;
 
-/// Half of etcd's default limits. A request that a server refuses as too large is split.
+pub(super) const CHANGED: &str = "changed after the plan was made";
+pub(super) const LEASE_ENDED: &str = "its lease has ended";
+
+/// Half of etcd's default limits.
 const BATCH_KEYS: usize = 64;
 const BATCH_BYTES: usize = 768 << 10;
-/// How long a request is repeated, for example during an election.
-const PATIENCE: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(200);
+const OVER_QUOTA: &str = "space exceeded: tenant";
+const NO_LEASE: &str = "lease not found";
+const OVERWRITTEN: &str = "another client's write was overwritten";
+/// Failures that concern some keys only. Others end the undo, which can be resumed.
+const OF_A_KEY: &[&str] = &[OVER_QUOTA, NO_LEASE, OVERWRITTEN, "permission denied"];
 
 /// Returns the keys that were left alone, and why.
 pub(super) fn carry_out(
     client: &Client,
-    mut changes: Vec<Change>,
+    changes: &[Change],
     stages: &mut Stages,
-) -> Result<Vec<(Bytes, &'static str)>, Failure> {
+) -> Result<Vec<(Bytes, String)>, Failure> {
+    let (mut open, mut left) = (Vec::from_iter(changes), Vec::new());
     // Keys return in the order in which they were created. Kubernetes would collect an object whose owner is missing.
-    changes.sort_by_key(|change| change.old.as_ref().map_or(i64::MAX, |old| old.create_revision));
-    let (mut rest, mut left) = (&changes[..], Vec::new());
-    while !rest.is_empty() {
-        let mut bytes = 0;
-        let fits = |change: &&Change| {
-            bytes += 3 * change.key.len() + change.old.as_ref().map_or(0, |old| old.value.len());
-            bytes <= BATCH_BYTES
-        };
-        let batch;
-        (batch, rest) = rest.split_at(rest.iter().take(BATCH_KEYS).take_while(fits).count().max(1));
-        send(client, batch, &mut left)?;
-        stages.share("writing", (changes.len() - rest.len()) as u64, changes.len() as u64);
+    open.sort_by_key(|change| change.old.as_ref().map_or(i64::MAX, |old| old.create_revision));
+    loop {
+        let mut rest = &open[..];
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fits = |change: &&&Change| {
+                bytes += 2 * change.key.len() + change.old.as_ref().map_or(0, |old| old.value.len());
+                bytes <= BATCH_BYTES
+            };
+            let batch;
+            (batch, rest) = rest.split_at(rest.iter().take(BATCH_KEYS).take_while(fits).count().max(1));
+            send(client, batch, &mut left)?;
+            stages.share("writing", (open.len() - rest.len()) as u64, open.len() as u64);
+        }
+        // Later keys may have freed a tenant's quota for earlier ones.
+        if left.iter().filter(|(_, why)| why.contains(OVER_QUOTA)).count() == open.len() {
+            return Ok(left.into_iter().map(|(change, why)| (change.key.clone(), why)).collect());
+        }
+        open = left.extract_if(.., |(_, why)| why.contains(OVER_QUOTA)).map(|(change, _)| change).collect();
     }
-    Ok(left)
 }
 
-fn send(client: &Client, batch: &[Change], left: &mut Vec<(Bytes, &'static str)>) -> Result<(), Failure> {
-    let request = TxnRequest { success: batch.iter().map(guarded).collect(), ..Default::default() };
-    let started = Instant::now();
-    let answer = loop {
-        let failure = match client.txn(request.clone()) {
-            Ok(answer) => break answer,
-            Err(failure) => failure,
-        };
-        let says =
-            |texts: &[&str]| texts.iter().any(|text| failure.message.as_ref().is_some_and(|said| said.contains(text)));
-        if says(&["too many operations", "too large", "larger than max", "lease not found"]) && batch.len() > 1 {
-            return batch.chunks(batch.len().div_ceil(2)).try_for_each(|half| send(client, half, left));
-        }
-        if says(&["lease not found"]) {
-            left.push((batch[0].key.clone(), "its lease has ended"));
-            return Ok(());
-        }
-        let may_pass =
-            says(&["timed out", "deadline exceeded", "leader", "too many requests", "Unavailable", "stopped"]);
-        if !may_pass || started.elapsed() > PATIENCE {
-            return Err(failure);
-        }
-        std::thread::sleep(PAUSE);
+fn send<'a>(client: &Client, batch: &[&'a Change], left: &mut Vec<(&'a Change, String)>) -> Result<(), Failure> {
+    let written = match batch {
+        [change] => write_alone(client, change).map(|is_written| vec![is_written]),
+        _ => write_together(client, batch),
     };
-    let missed = batch.iter().zip(&answer.responses).filter(|(change, response)| !is_undone(change, response));
-    left.extend(missed.map(|(change, _)| (change.key.clone(), "changed after the plan was made")));
+    match written {
+        Ok(written) => {
+            let missed = batch.iter().zip(written).filter_map(|(change, is_written)| (!is_written).then_some(*change));
+            let missed: Vec<&Change> = missed.collect();
+            let keys: Vec<Bytes> = missed.iter().map(|change| change.key.clone()).collect();
+            for (change, now) in missed.into_iter().zip(State::Cluster(client, 0).get(&keys)?) {
+                if !is_same(now.as_ref(), change.old.as_ref()) {
+                    left.push((change, CHANGED.to_owned()));
+                }
+            }
+        }
+        Err(failure) if !says(&failure, TOO_LARGE) && !says(&failure, OF_A_KEY) => return Err(failure),
+        Err(failure) if batch.len() == 1 => left.push((batch[0], reason(failure))),
+        Err(_) => batch.chunks(batch.len().div_ceil(2)).try_for_each(|half| send(client, half, left))?,
+    }
     Ok(())
 }
 
-fn guarded(Change { key, old, mod_revision }: &Change) -> RequestOp {
-    let op = |request| RequestOp { request: Some(request) };
+fn reason(failure: Failure) -> String {
+    let whose = if says(&failure, &["trying to send"]) { "this command" } else { "the server" };
+    match failure {
+        _ if says(&failure, &[NO_LEASE]) => LEASE_ENDED.to_owned(),
+        _ if says(&failure, TOO_LARGE) => format!("it is too large for --max-request-bytes of {whose}"),
+        _ => failure.message.unwrap_or_default(),
+    }
+}
+
+/// For each key, whether it still had the revision of the plan.
+fn write_together(client: &Client, batch: &[&Change]) -> Result<Vec<bool>, Failure> {
+    let nested = |change: &&Change| RequestOp { request: Some(Request::RequestTxn(guarded(change, write_of(change)))) };
+    let answer =
+        patiently(|| client.txn(TxnRequest { success: batch.iter().map(nested).collect(), ..Default::default() }))?;
+    Ok(answer
+        .responses
+        .iter()
+        .map(|one| matches!(&one.response, Some(Response::ResponseTxn(txn)) if txn.succeeded))
+        .collect())
+}
+
+fn write_alone(client: &Client, change: &Change) -> Result<bool, Failure> {
+    let write = |client: &Client| match client.txn(guarded(change, write_of(change))) {
+        Err(failure) if says(&failure, TOO_LARGE) => write_unguarded(client, change),
+        answer => Ok(answer?.succeeded),
+    };
+    match patiently(|| write(client)) {
+        // Members can have different limits, and their request IDs different lengths.
+        Err(failure) if says(&failure, TOO_LARGE) && client.settings.endpoints.len() > 1 => {
+            client.settings.endpoints.iter().find_map(|url| write(&client.at(url)).ok()).ok_or(failure)
+        }
+        written => written,
+    }
+}
+
+/// For a value so close to the server's limit that no compare fits into its request. The key is read before and after
+/// instead, and a write of another client in between is put back.
+fn write_unguarded(client: &Client, change: &Change) -> Result<bool, Failure> {
+    let key = &change.key;
+    let read = |revision| {
+        patiently(|| Ok(client.range(RangeRequest { key: key.clone(), revision, ..Default::default() })?.kvs.pop()))
+    };
+    let is_as_planned = |kv: &Option<KeyValue>| kv.as_ref().map_or(0, |kv| kv.mod_revision) == change.mod_revision;
+    if !is_as_planned(&read(0)?) {
+        return Ok(false);
+    }
+    let revision = match &change.old {
+        Some(old) => put(client, old)?,
+        None => match client.delete_range(DeleteRangeRequest { key: key.clone(), ..Default::default() })? {
+            answer if answer.deleted == 0 => return Ok(false),
+            answer => answer.header.unwrap_or_default().revision,
+        },
+    };
+    let replaced = read(revision - 1)?;
+    if is_as_planned(&replaced) {
+        return Ok(true);
+    }
+    let back = Change { key: key.clone(), old: replaced, mod_revision: change.old.as_ref().map_or(0, |_| revision) };
+    match patiently(|| client.txn(guarded(&back, write_of(&back)))) {
+        Ok(answer) if answer.succeeded => Ok(false),
+        _ => Err(failed(format!("{OVERWRITTEN}; revision {} has it", revision - 1))),
+    }
+}
+
+/// Returns the revision that wrote the value. A lease that does not fit into the request is attached afterwards.
+fn put(client: &Client, old: &KeyValue) -> Result<i64, Failure> {
+    let send = |lease| Ok(client.put(PutRequest { lease, ..put_of(old) })?.header.unwrap_or_default().revision);
+    match send(old.lease) {
+        Err(failure) if says(&failure, TOO_LARGE) && old.lease != 0 => {
+            let written = Change { key: old.key.clone(), old: None, mod_revision: send(0)? };
+            let attach = Request::RequestPut(PutRequest { value: Bytes::new(), ignore_value: true, ..put_of(old) });
+            let attached = patiently(|| client.txn(guarded(&written, attach.clone())));
+            if attached.as_ref().is_err_and(|failure| says(failure, &[NO_LEASE])) {
+                patiently(|| client.txn(guarded(&written, write_of(&written))))?;
+            }
+            attached.map(|_| written.mod_revision)
+        }
+        sent => sent,
+    }
+}
+
+fn guarded(change: &Change, write: Request) -> TxnRequest {
     let compare = Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Mod as i32,
-        key: key.clone(),
-        target_union: Some(TargetUnion::ModRevision(*mod_revision)),
+        key: change.key.clone(),
+        target_union: Some(TargetUnion::ModRevision(change.mod_revision)),
         ..Default::default()
     };
-    let write = match old {
-        Some(old) => Request::RequestPut(PutRequest {
-            key: key.clone(),
-            value: old.value.clone(),
-            lease: old.lease,
-            ..Default::default()
-        }),
-        None => Request::RequestDeleteRange(DeleteRangeRequest { key: key.clone(), ..Default::default() }),
-    };
-    let read = Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
-    op(Request::RequestTxn(TxnRequest { compare: vec![compare], success: vec![op(write)], failure: vec![op(read)] }))
+    TxnRequest { compare: vec![compare], success: vec![RequestOp { request: Some(write) }], failure: Vec::new() }
 }
 
-fn is_undone(change: &Change, response: &ResponseOp) -> bool {
-    let Some(Response::ResponseTxn(txn)) = &response.response else { return false };
-    match txn.responses.first().and_then(|first| first.response.as_ref()) {
-        Some(Response::ResponseRange(found)) => is_same(found.kvs.first(), change.old.as_ref()),
-        _ => txn.succeeded,
+fn write_of(change: &Change) -> Request {
+    match &change.old {
+        Some(old) => Request::RequestPut(put_of(old)),
+        None => Request::RequestDeleteRange(DeleteRangeRequest { key: change.key.clone(), ..Default::default() }),
     }
+}
+
+fn put_of(old: &KeyValue) -> PutRequest {
+    PutRequest { key: old.key.clone(), value: old.value.clone(), lease: old.lease, ..Default::default() }
 }

@@ -1,0 +1,204 @@
+//! Finds the state to return to: in the cluster's history, in an archive, or in a snapshot.
+
+use lockstep_core::interop::store::{self, Everything};
+use lockstep_core::member::archive::catalog::{Contents, Plan, Target};
+use lockstep_core::mvcc::Bucket;
+use lockstep_core::mvcc::read::Read;
+use lockstep_host::text::time;
+
+use super::archived::Archived;
+use super::clocks;
+use super::commands::{absolute, word};
+use super::selection::Selection;
+use super::states::{self, State};
+use crate::client::Client;
+use crate::commands::snapshot::{failed, path_of};
+use crate::flags::Flags;
+use crate::offline::Snapshot;
+use crate::offline::archive::Scratch;
+use crate::offline::archive::draft::with_draft;
+use crate::offline::file::Watched;
+use crate::offline::interrupt::Deferred;
+use crate::offline::replay::Replay;
+use crate::progress::Stages;
+use crate::{Failure, code, emit, say_error};
+
+const IF_RESTORED: &str = "That is right only if this one was restored from it";
+
+/// The places that the flags name.
+pub(super) struct Sources<'a> {
+    client: &'a Client,
+    flags: &'a Flags,
+    selection: &'a Selection,
+    cluster_id: u64,
+    member_ids: Vec<u64>,
+}
+
+pub(super) struct Old {
+    pub revision: i64,
+    /// The store of an archive or a snapshot. `None` for the cluster's own history.
+    store: Option<Replay>,
+    /// The flags that name exactly this state.
+    pub flags: String,
+    /// Whether the user has asked for a state of this very cluster, and not for that of an archive or a snapshot.
+    pub must_be_own: bool,
+    /// Whether a warning has said that it is of another cluster.
+    pub is_foreign: bool,
+}
+
+impl Old {
+    pub(super) fn state<'a>(&self, client: &'a Client) -> State<'a> {
+        match &self.store {
+            Some(store) => State::Store(store.applier.view(), self.revision),
+            None => State::Cluster(client, self.revision),
+        }
+    }
+}
+
+impl<'a> Sources<'a> {
+    pub(super) fn new(client: &'a Client, flags: &'a Flags, selection: &'a Selection) -> Result<Sources<'a>, Failure> {
+        let has_source = !flags.bytes("from").is_empty() || flags.changed("archive-url");
+        let list = if has_source { client.member_list(false)? } else { Default::default() };
+        let member_ids = list.members.iter().map(|member| member.id).collect();
+        Ok(Sources { client, flags, selection, cluster_id: list.header.unwrap_or_default().cluster_id, member_ids })
+    }
+
+    pub(super) fn archive(&self) -> Result<Option<Archived>, Failure> {
+        let name = match (self.is_from_archive(), self.flags.changed("archive-url")) {
+            (true, true) => return Err(Failure::new(code::BAD_ARGS, "give one archive: --from, or --archive-url")),
+            (true, false) => "from",
+            (false, true) => "archive-url",
+            (false, false) => return Ok(None),
+        };
+        Archived::open(self.flags, self.flags.bytes(name)).map(Some)
+    }
+
+    pub(super) fn old(&self, archive: Option<&Archived>, target: Target, stages: &mut Stages) -> Result<Old, Failure> {
+        let refuse = |text: &str| Err(Failure::new(code::BAD_ARGS, text));
+        let is_snapshot = !self.flags.bytes("from").is_empty() && !self.is_from_archive();
+        match (target, archive) {
+            (Target::Newest, _) if is_snapshot => self.in_snapshot(archive, None, stages),
+            (Target::Revision(revision), _) if is_snapshot => self.in_snapshot(archive, Some(revision), stages),
+            (Target::Time { .. }, _) if is_snapshot => {
+                refuse("a snapshot has no times: give --to-revision, or neither flag")
+            }
+            (Target::Newest, _) => refuse("undo needs --to-revision or --to-time"),
+            (_, Some(archive)) if self.is_from_archive() => self.in_archive(archive, target, stages),
+            (Target::Time { .. }, Some(archive)) => self.in_archive(archive, target, stages),
+            (Target::Index(_), _) => refuse("--to-index needs an archive in --from"),
+            (Target::Revision(revision), _) => self.own(archive, revision, stages),
+            (Target::Time { unix_ms }, None) => {
+                let advised = |why| failed(format!("{why}. Give a revision, or use `undo --from` with an archive"));
+                self.own(None, self.revision_at(unix_ms).map_err(advised)?, stages)
+            }
+        }
+    }
+
+    /// A revision of this cluster: from its history, or else from its own timeline.
+    pub(super) fn own(&self, archive: Option<&Archived>, revision: i64, stages: &mut Stages) -> Result<Old, Failure> {
+        let store = match (states::is_compacted(self.client, self.selection, revision)?, archive) {
+            (false, _) => None,
+            (true, None) => return Err(states::compacted(revision)),
+            (true, Some(archive)) => {
+                // An older timeline may have used the revisions of a newer one for other writes.
+                let begins_before = |one: &&Contents| {
+                    one.stretches.first().map_or(one.newest, |stretch| stretch.from()).revision <= revision
+                };
+                let mut own = archive.of_cluster(self.cluster_id);
+                let number = own.find(begins_before).map(|one| one.timeline.number).ok_or_else(|| {
+                    let advice = "`--from URL --timeline N` reads another one";
+                    failed(format!("revision {revision} is compacted, and in no timeline of this cluster; {advice}"))
+                })?;
+                Some(archive.rebuild(&archive.plan(Some(number), Target::Revision(revision))?, stages)?)
+            }
+        };
+        let flags = format!("{}--to-revision {revision}", self.fallback(archive));
+        Ok(Old { revision, store, flags, must_be_own: true, is_foreign: false })
+    }
+
+    /// The flags with which a command finds this cluster's revisions after a compaction, and a blank. May be empty.
+    pub(super) fn fallback(&self, archive: Option<&Archived>) -> String {
+        let own = archive.filter(|archive| archive.of_cluster(self.cluster_id).next().is_some());
+        own.map_or_else(String::new, |archive| format!("--archive-url {} ", archive.words))
+    }
+
+    fn is_from_archive(&self) -> bool {
+        let from = self.flags.bytes("from");
+        from.windows(3).any(|three| three == b"://") || path_of(from).is_dir()
+    }
+
+    fn revision_at(&self, unix_ms: u64) -> Result<i64, clocks::Unknown> {
+        clocks::revision_at(self.client, unix_ms, time::is_relative(&self.flags.text("to-time")))
+    }
+
+    /// The running cluster is asked first for a time: an archive lags, and has the times of one clock only.
+    fn in_archive(&self, archive: &Archived, target: Target, stages: &mut Stages) -> Result<Old, Failure> {
+        let newest = archive.of_cluster(self.cluster_id).next();
+        let is_own = !self.is_from_archive()
+            || newest.is_some_and(|one| archive.named.is_none_or(|named| named == one.timeline.number));
+        let plan = || archive.plan(archive.named, target);
+        let (true, Target::Time { unix_ms }) = (is_own, target) else { return self.rebuilt(archive, &plan()?, stages) };
+        match self.revision_at(unix_ms) {
+            Ok(revision) => self.own(Some(archive), revision, stages),
+            // The archive's times may be those of the same clock.
+            Err(why) if why.is_ambiguous => Err(failed(format!("{why}. Give a revision"))),
+            Err(why) => {
+                let plan = plan().inspect_err(|_| say_error(&format!("The cluster cannot help: {why}.")))?;
+                self.rebuilt(archive, &plan, stages)
+            }
+        }
+    }
+
+    fn rebuilt(&self, archive: &Archived, plan: &Plan, stages: &mut Stages) -> Result<Old, Failure> {
+        let (theirs, ours) = (plan.timeline.cluster_id, self.cluster_id);
+        if theirs != ours {
+            let text =
+                format!("Warning: the old state is of cluster {theirs:x}, and this is {ours:x}. {IF_RESTORED}.\n");
+            emit(text.as_bytes());
+        }
+        let store = archive.rebuild(plan, stages)?;
+        let (timeline, index, revision) = (plan.timeline.number, store.applier.applied(), store.applier.view().rev());
+        let flags = format!("--from {} --timeline {timeline} --to-index {index}", archive.words);
+        Ok(Old { revision, store: Some(store), flags, must_be_own: false, is_foreign: theirs != ours })
+    }
+
+    fn in_snapshot(
+        &self,
+        archive: Option<&Archived>,
+        revision: Option<i64>,
+        stages: &mut Stages,
+    ) -> Result<Old, Failure> {
+        let from = self.flags.bytes("from");
+        let store = load(from, stages)?;
+        let view = store.applier.view();
+        let (oldest, revision) = (view.compact_rev().max(1), revision.unwrap_or(view.rev()));
+        if !(oldest..=view.rev()).contains(&revision) {
+            return Err(failed(format!("the snapshot has revisions {oldest} to {}, not {revision}", view.rev())));
+        }
+        // A snapshot has no cluster ID.
+        let members = view.bucket_scan(Bucket::Members).map_err(failed)?;
+        let is_listed = |id: &u64| members.iter().any(|(key, _)| key[..] == *format!("{id:x}").as_bytes());
+        let is_foreign = !members.is_empty() && !self.member_ids.iter().any(is_listed);
+        if is_foreign {
+            stages.clear();
+            say_error(&format!("Warning: by its members, the snapshot is of another cluster. {IF_RESTORED}."));
+        }
+        let flags = format!("--from {} {}--to-revision {revision}", word(&absolute(from)), self.fallback(archive));
+        Ok(Old { revision, store: Some(store), flags, must_be_own: false, is_foreign })
+    }
+}
+
+fn load(file: &[u8], stages: &mut Stages) -> Result<Replay, Failure> {
+    let snapshot = Snapshot::open(&path_of(file), "open").map_err(failed)?;
+    let no_snapshot = |why| failed(format!("--from {} is not an intact file of `snapshot save` ({why})", word(file)));
+    snapshot.verify(false).map_err(no_snapshot)?;
+    let _signals = Deferred::begin();
+    let scratch = Scratch::new(&std::env::temp_dir()).map_err(failed)?;
+    let of = snapshot.database_bytes();
+    let mut report = |bytes| stages.share("loading", bytes, of);
+    let store = with_draft(&scratch.0, |disk| {
+        store::load(&disk, "db", Watched::new(&snapshot, &mut report), of, &mut Everything)?;
+        Ok(Replay::open_written(disk, "db")?)
+    });
+    store.map_err(failed)
+}

@@ -1,0 +1,113 @@
+//! Old states from archives and snapshots, and the commands that `undo` prints.
+
+use super::{keys, printed, rows, run_all};
+use crate::recovery::archive::now;
+use crate::util::certificates::Authority;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::ctl::Ctl;
+use crate::util::wait::eventually;
+
+/// The archive is the folder `archive` of the cluster.
+fn archiving() -> (Cluster, Ctl) {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--archive-interval=50ms"]).expect("lockstepd is built");
+    let flag = format!("--archive-url=file://{}/archive", cluster.dir().display());
+    cluster.members[0].args_mut().push(flag);
+    cluster.members[0].restart();
+    let ctl = Ctl::of(&cluster);
+    wait_archived(&cluster);
+    (cluster, ctl)
+}
+
+fn wait_archived(cluster: &Cluster) {
+    let (ctl, status) = (Ctl::of(cluster), format!("archive status file://{}/archive", cluster.dir().display()));
+    let range = format!("revisions 1 to {},", ctl.revision());
+    eventually("the archive has the revision", || ctl.run(&status).stdout.contains(&range));
+}
+
+fn compact(ctl: &Ctl) {
+    ctl.ok(&format!("compaction {}", ctl.revision()));
+}
+
+#[test]
+fn an_archive_that_has_ended_does_not_stand_for_later_times_or_other_histories() {
+    let (mut cluster, ctl) = archiving();
+    run_all(&ctl, &["put /a old", "snapshot save old.db"]);
+    wait_archived(&cluster);
+    let member = &mut cluster.members[0];
+    member.kill();
+    member.args_mut().retain(|flag| !flag.starts_with("--archive"));
+    member.restart();
+    run_all(&ctl, &["put /a good", "put /b good"]);
+    let (good, undo) = (keys(&ctl), format!("undo --prefix / --from archive --yes --to-time {}", now()));
+    run_all(&ctl, &["del /b", &undo]);
+    assert_eq!(keys(&ctl), good);
+    compact(&ctl);
+    ctl.fails(&undo, "revision 4");
+
+    member.kill();
+    std::fs::remove_dir_all(&member.data_dir).expect("a data directory");
+    member.restart();
+    run_all(&ctl, &["put /other 1", "put /more 1", "compaction 3"]);
+    ctl.fails("undo --prefix / --archive-url archive --to-revision 2 --yes", "another history");
+    let from_file = format!("undo --prefix / --from {}/old.db --dry-run", cluster.dir().display());
+    assert!(ctl.run(&from_file).stderr.contains("another history"));
+    assert!(Ctl::of(&Cluster::lockstep(1, &[])).run(&from_file).stderr.contains("another cluster"));
+}
+
+#[test]
+fn printed_commands_work_after_a_compaction() {
+    let (cluster, ctl) = archiving();
+    let elsewhere = Ctl::within(&cluster.members[0].data_dir);
+    run_all(&ctl, &["put /a 1", "put /b 1", "snapshot save old.db"]);
+    let by_time = format!("--from archive --to-time {}", now());
+    for from in [&by_time, "--from archive --to-revision 3", "--from old.db"] {
+        ctl.ok("del --prefix /");
+        wait_archived(&cluster);
+        let said = ctl.ok(&format!("undo --prefix / {from} --yes"));
+        run_all(&ctl, &["del /a", "put /b newer"]);
+        compact(&ctl);
+        elsewhere.fails(&printed(&said, "resume it with"), "! /b: changed after the plan");
+        assert_eq!(keys(&ctl), "/a 1 /b newer ");
+        if from.contains("archive") {
+            elsewhere.ok(&printed(&said, "To undo it"));
+            assert_eq!(keys(&ctl), "");
+        }
+    }
+}
+
+#[test]
+fn printed_commands_have_tls_and_user_but_no_password() {
+    let authority = Authority::new();
+    let files = authority.issue("root", &["127.0.0.1"]);
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--bcrypt-cost=4"]).expect("lockstepd is built");
+    cluster.members[0].secure(&files);
+    cluster.start_all();
+    let root = Ctl::of(&cluster).with("ETCDCTL_CACERT", &files.trusted_ca_file);
+    let root = root.with("ETCDCTL_CERT", &files.cert_file).with("ETCDCTL_KEY", &files.key_file);
+    run_all(&root, &["put /a 1", "put /b 1", "del --prefix /", "user add root:x", "user add ann:sesame", "role add r"]);
+    run_all(&root, &["role grant-permission r read / --prefix", "role grant-permission r write /b"]);
+    run_all(&root, &["user grant-role ann r", "auth enable"]);
+    let ann = root.clone().with("ETCDCTL_USER", "ann:sesame");
+    for shell in [&ann, &Ctl::within(cluster.dir()).with("ETCDCTL_PASSWORD", "sesame")] {
+        let said = ann.fails("undo --prefix / --to-revision 3 --yes", "! /a: etcdserver: permission denied");
+        assert!(said.contains("--user=ann ") && !said.contains("sesame"), "{said}");
+        assert_eq!(keys(&root), "/b 1 ");
+        shell.ok(&printed(&said, "To undo it"));
+        assert_eq!(keys(&root), "");
+    }
+}
+
+#[test]
+fn history_and_diff_read_an_archive_without_a_cluster() {
+    let (mut cluster, ctl) = archiving();
+    run_all(&ctl, &["put /a one", "put /b one"]);
+    let then = now();
+    run_all(&ctl, &["put /a two", "del /a", "put /b two", "compaction 6", "put /c new"]);
+    wait_archived(&cluster);
+    cluster.members[0].kill();
+    let read = |command: &str| rows(&ctl.ok(&format!("{command} --archive-url archive")), true);
+    assert_eq!(read("history /a"), ["2, put, one", "4, put, two", "5, delete, "]);
+    assert_eq!(read(&format!("history /b --from {then}")), ["6, put, two"]);
+    assert_eq!(read(&format!("diff --prefix / --from {then}")), ["5, deleted, /a", "6, changed, /b", "7, added, /c"]);
+    assert_eq!(read("diff --prefix / --from 3 --to 4"), ["4, changed, /a"]);
+}
