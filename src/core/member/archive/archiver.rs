@@ -19,7 +19,6 @@ use super::survey::Survey;
 use super::turns::Turns;
 use super::upkeep::Upkeep;
 use crate::member::moments::{Moment, Moments};
-use crate::mvcc::read::Read;
 use crate::ports::bucket::Error;
 use crate::ports::clock::Instant;
 
