@@ -14,7 +14,8 @@
 //!
 //! * `forgets part 2`, `corrupts log 0`: at the member's next request, the object of this kind that has so many newer
 //!   ones vanishes, or becomes unreadable;
-//! * `dates ahead 3`, `dates behind 720`: the member's wall clock, which only the archive reads, is wrong by so many hours.
+//! * `dates ahead 3`, `dates behind 720`: the member's wall clock, which only the archive reads, is wrong by so many
+//!   minutes.
 //!
 //! Of overlapping faults, the newest one counts. The fault is drawn only in runs with an archive.
 
@@ -33,7 +34,7 @@ pub(crate) const ANY: &str = "request";
 /// A request that creates an object has the kind of that object.
 const REQUESTS: &[&str] = &[ANY, "list", "get", "delete", "timeline", "log", "part", "snapshot"];
 const OBJECTS: &[&str] = &["timeline", "log", "part", "snapshot"];
-const MOST_HOURS: u64 = 720;
+const MOST_MINUTES: u64 = 43_200;
 
 /// One of S3's errors for each way in which they can reach the core. The others, such as `ExpiredToken` or
 /// `RequestTimeTooSkewed`, act like `SlowDown`.
@@ -96,7 +97,7 @@ pub enum Trouble {
         is_removed: bool,
     },
     Dates {
-        hours: i64,
+        minutes: i64,
     },
 }
 
@@ -117,7 +118,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     if sight.knobs.archive_harm > 0 && random.permille(750) {
         let (kind, newer) = (*random.pick(OBJECTS), *random.pick(&[0, 0, 1, 2, 5]));
         let harms = Trouble::Harms { kind, newer, is_removed: random.permille(600) };
-        let dates = Trouble::Dates { hours: *random.pick(&[-720, -1, 1, 720]) };
+        let dates = Trouble::Dates { minutes: *random.pick(&[-43_200, -60, -5, 5, 60, 43_200]) };
         return Some(Timed::boxed(leader, *random.pick(&[harms, harms, dates]), sight.knobs.fault_most_ms * 1_000));
     }
     if random.permille(300) {
@@ -147,8 +148,10 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
         "answers" => Trouble::Answers(one_of(words, "an error", ERRORS, |error| error.code)?),
         "dates" => {
             let (_, sign) = *one_of(words, "a direction", &[("ahead", 1), ("behind", -1)], |(word, _)| word)?;
-            let hours = Some(words.number("hours")?).filter(|hours| (1..=MOST_HOURS).contains(hours));
-            Trouble::Dates { hours: sign * hours.ok_or(format!("a clock is wrong by 1 to {MOST_HOURS} hours"))? as i64 }
+            let minutes = Some(words.number("minutes")?).filter(|minutes| (1..=MOST_MINUTES).contains(minutes));
+            Trouble::Dates {
+                minutes: sign * minutes.ok_or(format!("a clock is wrong by 1 to {MOST_MINUTES} minutes"))? as i64,
+            }
         }
         verb => {
             let kind = one_of(words, "a kind of object", OBJECTS, |kind| kind)?;
@@ -194,8 +197,8 @@ impl fmt::Display for Trouble {
             Trouble::Harms { kind, newer, is_removed } => {
                 write!(out, "{} {kind} {newer}", if *is_removed { "forgets" } else { "corrupts" })
             }
-            Trouble::Dates { hours } => {
-                write!(out, "dates {} {}", if *hours > 0 { "ahead" } else { "behind" }, hours.abs())
+            Trouble::Dates { minutes } => {
+                write!(out, "dates {} {}", if *minutes > 0 { "ahead" } else { "behind" }, minutes.abs())
             }
             Trouble::Fails => out.write_str("fails"),
             Trouble::Loses => out.write_str("loses"),

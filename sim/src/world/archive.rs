@@ -252,14 +252,14 @@ impl Archives {
     }
 
     fn wall_clock(&self, site: &mut Site, member: u64) -> u64 {
-        let hours = self.troubles.iter().rev().find_map(|(id, trouble)| match trouble {
-            Trouble::Dates { hours } if *id == member => Some(*hours),
+        let minutes = self.troubles.iter().rev().find_map(|(id, trouble)| match trouble {
+            Trouble::Dates { minutes } if *id == member => Some(*minutes),
             _ => None,
         });
-        if hours.is_some() {
+        if minutes.is_some() {
             site.tell(member, Fact::Archiver(ArchiverFact::Misdates));
         }
-        bucket::unix_ms(site.now_us).saturating_add_signed(hours.unwrap_or(0) * 3_600_000)
+        bucket::unix_ms(site.now_us).saturating_add_signed(minutes.unwrap_or(0) * 60_000)
     }
 
     fn archiving(&mut self, id: u64) -> &mut Archiving {

@@ -215,7 +215,7 @@ pub const SECTIONS: &[Section] = &[
         flag("backup-retention", Duration, "720h0m0s", Works, "Lockstep only: age at which a backup is deleted, once a newer one is verified (0: never)."),
         flag("archive-url", Text, "", Works, "Lockstep only: continuous backup to s3://BUCKET/PREFIX, gs://…, az://… or file:///DIRECTORY."),
         flag("archive-interval", Duration, "500ms", Works, "Lockstep only: least time between two uploads of the log. Writes of this time can be lost with all members."),
-        flag("archive-snapshot-interval", Duration, "6h0m0s", Works, "Lockstep only: time between snapshots in the archive, while there are writes."),
+        flag("archive-snapshot-interval", Duration, "6h0m0s", Works, "Lockstep only: time between snapshots in the archive."),
         flag("archive-verify-interval", Duration, "1h0m0s", Works, "Lockstep only: how often the leader reads the newest snapshot and its log back from the archive."),
         flag("archive-retention", Duration, "168h0m0s", Works, "Lockstep only: how far back every moment stays restorable (0: for ever)."),
         flag("archive-recipient", List, "", Works, "Lockstep only: public keys of age for which the archive is encrypted. May be repeated."),

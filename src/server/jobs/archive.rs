@@ -257,8 +257,8 @@ impl Archiving {
                 metrics.archive_gaps.inc();
                 warn!(
                     "after-revision" = after_revision,
-                    "the archive has a gap, and begins again with a snapshot: its snapshots have vanished, or an \
-                     outage was longer than --archive-log-bytes bridges"
+                    "the archive has a gap, and begins again with a snapshot; --archive-log-bytes bounds the outages \
+                     that it bridges"
                 );
             }
             News::Snapshot { revision, bytes } => {

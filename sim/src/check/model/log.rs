@@ -154,6 +154,7 @@ fn alarm(raised: &mut BTreeSet<u64>, request: &pb::AlarmRequest) -> pb::AlarmRes
         }
         AlarmAction::Deactivate => Vec::from_iter(raised.take(&request.member_id)),
     };
-    let alarms = members.into_iter().map(|member_id| pb::AlarmMember { member_id, alarm: request.alarm });
+    let alarms =
+        members.into_iter().map(|member_id| pb::AlarmMember { member_id, alarm: pb::AlarmType::Nospace as i32 });
     pb::AlarmResponse { header: None, alarms: alarms.collect() }
 }

@@ -15,6 +15,7 @@ use super::catalog::Tail;
 use super::format::{End, Timeline};
 use super::interface::{Checks, Facts, News, Settings, State, heartbeat_request};
 use super::jobs::{Done, Job, Member, Outcome, Stop, Task, Work};
+use super::read_back::Reading;
 use super::survey::Survey;
 use super::turns::Turns;
 use super::upkeep::Upkeep;
@@ -108,7 +109,7 @@ impl Archiver {
             self.quiet = (applied.0, facts.now);
         }
         let newest = self.known.as_ref().and_then(|known| known.snapshots.last().copied());
-        self.upkeep.ages.observe(facts.now, facts.unix_ms, newest);
+        self.upkeep.ages.observe(facts.now, facts.unix_ms, newest, self.settings.retention_ms);
         let background = self.background_work(facts).map(|(task, work)| (Some(task), work));
         let log = self.log.is_free(facts.now).then(|| self.log_work(facts)).flatten().map(|work| (None, work));
         self.log.is_busy |= log.is_some();
@@ -325,7 +326,10 @@ impl Archiver {
         (self.chain_end, self.compared_unix_ms) =
             (tail.and_then(|tail| chain_end(tail, self.chain_end)), self.asked_unix_ms);
         let news = match self.term {
-            Some(_) => survey.vanished.map(|oldest| News::Gap { after_revision: oldest.moment.revision }),
+            Some(_) => survey.vanished.zip(tail).and_then(|(snapshot, Tail { end, .. })| {
+                let missing = Error::Missing(snapshot.name(end.timeline.number));
+                self.upkeep.found_broken(now, Task::ReadBack, Reading::new(end.timeline, snapshot), missing)
+            }),
             None => self.follow(now, survey.damage.take()),
         };
         if let Some(tail) = survey.found {

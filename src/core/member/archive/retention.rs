@@ -9,10 +9,12 @@ use super::format::{self, Snapshot};
 use crate::ports::bucket::{Bucket, Error, Listed};
 use crate::ports::clock::Instant;
 
-/// The wall clock has jumped if it moves by more than this against the monotonic clock.
-const JUMP_MS: u64 = 1_000;
+/// The wall clock has jumped if it moves by more than this against the monotonic clock, and by more than a small
+/// share of the retention.
+const JUMP_MS: u64 = 2_000;
+const JUMPS_PER_RETENTION: u64 = 100;
 /// After a start or a jump, the wall clock is believed when it has been steady for so long, or for the retention.
-const STEADY_MS: u64 = 3_600_000;
+const STEADY_MS: u64 = 600_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expired {
@@ -47,9 +49,10 @@ impl Expired {
 }
 
 impl Ages {
-    pub(super) fn observe(&mut self, now: Instant, unix_ms: u64, newest: Option<Snapshot>) {
+    pub(super) fn observe(&mut self, now: Instant, unix_ms: u64, newest: Option<Snapshot>, retention_ms: u64) {
+        let jump_ms = JUMP_MS.max(retention_ms / JUMPS_PER_RETENTION);
         let offset_ms = unix_ms.wrapping_sub(now.0) as i64;
-        let steady = self.offset.filter(|(before_ms, _)| before_ms.abs_diff(offset_ms) <= JUMP_MS);
+        let steady = self.offset.filter(|(before_ms, _)| before_ms.abs_diff(offset_ms) <= jump_ms);
         self.offset = Some((offset_ms, steady.map_or(now, |(_, since)| since)));
         self.newest = self.newest.filter(|(known, _)| Some(*known) == newest).or(newest.map(|newest| (newest, now)));
     }

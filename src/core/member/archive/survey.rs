@@ -17,7 +17,7 @@ pub(super) struct Survey {
     pub is_lost: bool,
     /// That timeline lacks its first object.
     pub is_unmarked: bool,
-    /// That timeline has lost all its snapshots, of which this was the oldest.
+    /// That timeline has lost all its snapshots, of which this was the newest.
     pub vanished: Option<Snapshot>,
     /// A timeline of this cluster that ends after the member's applied entries.
     pub ahead: Option<Tail>,
@@ -45,7 +45,7 @@ impl Survey {
         for &number in numbers.all.iter().rev() {
             let known = known.filter(|known| known.end.timeline.number == number);
             if known.is_none() {
-                if candidates == CANDIDATES || is_foreign(bucket, number, cluster_id)? {
+                if candidates == CANDIDATES || is_foreign(bucket, number, cluster_id) {
                     continue;
                 }
                 candidates += 1;
@@ -75,7 +75,7 @@ impl Survey {
             } else if let Some(is_lost) = continues(log, tail.end, known)? {
                 survey.is_lost = is_lost || mutation!(GapAfterElection) && tail.end.term < member.applied.1;
                 survey.vanished =
-                    known.and_then(|known| known.snapshots.first().copied()).filter(|_| tail.snapshots.is_empty());
+                    known.and_then(|known| known.snapshots.last().copied()).filter(|_| tail.snapshots.is_empty());
                 (survey.found, survey.is_unmarked) = (Some(tail), !numbers.marked.contains(&number));
                 break;
             }
@@ -92,11 +92,9 @@ impl Survey {
     }
 }
 
-fn is_foreign(bucket: &dyn Bucket, timeline: u64, cluster_id: u64) -> Result<bool, Error> {
-    match catalog::origin(bucket, timeline) {
-        Err(error) if error.is_damage() => Ok(false),
-        origin => Ok(origin?.timeline.cluster_id != cluster_id),
-    }
+/// This only saves listing a log. The first object of a timeline may have expired, or be in cold storage.
+fn is_foreign(bucket: &dyn Bucket, timeline: u64, cluster_id: u64) -> bool {
+    catalog::origin(bucket, timeline).is_ok_and(|origin| origin.timeline.cluster_id != cluster_id)
 }
 
 fn damage(bucket: &dyn Bucket, tail: &Tail) -> Result<Option<Error>, Error> {

@@ -20,7 +20,7 @@ use crate::ports::bucket::{Bucket, Error};
 
 /// If a clock goes back by no more than this, the archive's time stands still instead.
 const SKEW_MS: u64 = 1_000;
-/// A pause between two entries is a jump of the clock if so much of it is taken back by a step.
+/// If the times of two neighbouring entries are so far apart, and a step undoes that, the clock has jumped there.
 const JUMP_MS: u64 = 600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,9 +62,19 @@ pub fn locate(bucket: &dyn Bucket, contents: &Contents, unix_ms: u64) -> Result<
         pauses.extend(run.pause_at(bucket, timeline, unix_ms)?);
     }
     pauses.dedup_by_key(|pause| pause.before.index);
-    let (jumps, pauses): (Vec<Pause>, Vec<Pause>) = pauses.into_iter().partition(|pause| pause.is_jump(&runs));
+    if pauses.iter().any(|pause| pause.undone_by(&runs, |_| JUMP_MS).is_none()) {
+        pauses.retain(|pause| pause.undone_by(&runs, |_| JUMP_MS).is_none());
+    }
+    // A shorter jump looks like a quiet time. So it is not ignored, but it does not vouch for a time either.
+    if let [only] = &pauses[..]
+        && let Some(run) = only.undone_by(&runs, |step_ms| JUMP_MS.min(step_ms / 2))
+    {
+        let last = (run.stretch.snapshots[0].log_from, run.last_index);
+        let before_step = catalog::last_where(bucket, timeline, last, &|_| true)?.map(|end| end.moment);
+        return Ok(Located::After(before_step.filter(|it| it.index < only.before.index).unwrap_or(only.before)));
+    }
     Ok(match &pauses[..] {
-        [] => jumps.first().map_or(Located::Outside, |jump| Located::After(jump.before)),
+        [] => Located::Outside,
         [only] if only.is_inherited && !mutation!(InheritedTimesTrusted) => Located::After(only.before),
         [only] => Located::At(only.before.index),
         [first, .., last] => Located::Twice(first.before, last.before),
@@ -133,10 +143,15 @@ impl Run<'_> {
 }
 
 impl Pause {
-    fn is_jump(&self, runs: &[Run]) -> bool {
-        runs.windows(2).any(|pair| {
-            self.until_ms.min(pair[0].last_ms).saturating_sub(self.before.unix_ms.max(pair[1].first_ms())) >= JUMP_MS
-        })
+    /// The run after which the clock goes back over a part of this pause. `least_ms` gets the size of that step, and
+    /// returns the size of the part.
+    fn undone_by<'a>(&self, runs: &'a [Run<'a>], least_ms: fn(u64) -> u64) -> Option<&'a Run<'a>> {
+        let pair = runs.windows(2).find(|pair| {
+            let (from_ms, to_ms) = (pair[0].last_ms, pair[1].first_ms());
+            let part_ms = self.until_ms.min(from_ms).saturating_sub(self.before.unix_ms.max(to_ms));
+            to_ms < from_ms && part_ms > least_ms(from_ms - to_ms)
+        });
+        pair.map(|pair| &pair[0])
     }
 }
 

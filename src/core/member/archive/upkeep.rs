@@ -154,7 +154,7 @@ impl Upkeep {
     }
 
     pub(super) fn snapshot_taken(&mut self, now: Instant) {
-        self.log = Amount::default();
+        (self.log, self.newest) = (Amount::default(), None);
         if self.damage.is_some() {
             self.replacements.retry_later(now, (self.settings.survey_ms, self.settings.snapshot_interval_ms));
         }
@@ -179,6 +179,8 @@ impl Upkeep {
             if !is_due || self.needs_entry {
                 return None;
             }
+        } else if self.damage.is_some() && !self.replacements.is_free(facts.now) {
+            return None;
         }
         sometimes!("snapshot for the archive begun");
         let (end, view, part_bytes) = (tail.end, facts.view.clone(), object_bytes as usize);
