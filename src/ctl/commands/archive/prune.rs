@@ -116,6 +116,12 @@ fn check_successor(bucket: &dyn Bucket, all: &[Contents], named: u64, stages: &m
              removed once another timeline has a newer one"
         )));
     }
+    if timeline.number < named && stretch.to.unix_ms > time::unix_ms() {
+        return Err(failed(format!(
+            "the cluster of timeline {named} may still run: timeline {} only seems newer, because it ends in the future",
+            timeline.number
+        )));
+    }
     let snapshot = *stretch.snapshots.last().expect("a stretch has a snapshot");
     read_chain(bucket, timeline, snapshot, stretch.last_index, stages).map_err(|error| {
         failed(format!("timeline {named} is kept until timeline {} can be restored: {error}", timeline.number))

@@ -1,7 +1,8 @@
-//! Which timeline and entry a target means. If the archive cannot vouch for the target, the error names the nearest state
-//! for which it can.
+//! Which timeline and entry a target means. If the archive cannot vouch for the target, the error names the nearest
+//! state for which it can.
 
 use lockstep_core::member::archive::catalog::{self, Contents, Plan, Refusal, Target};
+use lockstep_core::member::archive::format::Timeline;
 use lockstep_core::member::archive::times::{self, Located};
 use lockstep_core::member::moments::Moment;
 use lockstep_core::ports::bucket::Bucket;
@@ -9,13 +10,18 @@ use lockstep_host::text::time;
 
 use super::Error;
 
-/// All timelines, the oldest first. If one is named, the others may be unreadable, and are then left out.
+/// All timelines, the oldest first. If one is named, the others may be unreadable.
 pub(crate) fn contents(bucket: &dyn Bucket, named: Option<u64>) -> Result<Vec<Contents>, Error> {
-    let mut all = Vec::new();
-    for number in catalog::timelines(bucket)? {
+    let (numbers, mut all) = (catalog::timelines(bucket)?, Vec::new());
+    for &number in &numbers {
         match Contents::read(bucket, number) {
-            Err(error) if error.is_damage() && named.is_some_and(|named| named != number) => {}
-            Err(error) if error.is_damage() && named.is_none() => {
+            Err(error) if named.is_some_and(|named| named != number) => {
+                // The revision of a restore must pass this timeline's, too.
+                let newest = catalog::snapshots(bucket, number)?.pop().map(|snapshot| snapshot.moment);
+                let (timeline, damage) = (Timeline { number, ..Timeline::default() }, Some(error));
+                all.extend(newest.map(|newest| Contents { timeline, stretches: Vec::new(), newest, damage }));
+            }
+            Err(error) if named.is_none() && numbers.len() > 1 => {
                 return Err(Error::Refused(format!("{error}. Name one of the other timelines with --timeline")));
             }
             contents => all.push(contents?),
@@ -99,11 +105,9 @@ fn outside(all: &[Contents], among: &[Contents], target: Target) -> Error {
 }
 
 fn refused(all: &[Contents], target: Target, why: &str, nearest: Option<(&Contents, Moment)>) -> Error {
-    let nearest = nearest.map(|(one, Moment { revision, unix_ms, .. })| {
+    let nearest = nearest.map(|(one, Moment { index, revision, unix_ms })| {
         let (time, timeline) = (time::show(unix_ms), one.timeline.number);
-        format!(
-            " The nearest state that can be restored is that of {time}: --timeline {timeline} --to-revision {revision}."
-        )
+        format!(" The nearest state is revision {revision} of {time}: --timeline {timeline} --to-index {index}.")
     });
     let (what, nearest) = (name(target), nearest.unwrap_or_default());
     Error::Refused(format!("{what} cannot be restored{why}.{nearest} The archive has:{}", describe(all)))

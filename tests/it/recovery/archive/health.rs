@@ -69,17 +69,19 @@ fn an_idle_leader_replaces_a_broken_chain() {
 
 #[test]
 fn a_chain_that_cannot_be_replaced_is_shown_as_broken() {
-    let begun_s = (time::unix_ms() / 1_000) as f64;
-    let (archived, s3) = Archived::in_mock(&["--archive-verify-interval=1s"]);
-    let page = || http_get(&archived.cluster.members[0].client_url(), "/status").expect("a page").1;
-    eventually("the page has the time", || page().contains("Restorable up to 2"));
-    deny_uploads(&s3, "/parts/");
-    s3.objects().retain(|key, _| !key.contains("/parts/"));
-    archived.shows(0, RESTORABLE, |unix_s| unix_s == 0.0);
-    eventually("the page has the problem", || page().contains("chain in the archive is broken"));
-    s3.hook(|_| Answer::Serve);
-    archived.shows(0, RESTORABLE, |unix_s| unix_s >= begun_s);
-    archived.ctl.ok(&archived.trial(""));
+    for folder in ["/parts/", "/snapshots/"] {
+        let begun_s = (time::unix_ms() / 1_000) as f64;
+        let (archived, s3) = Archived::in_mock(&["--archive-verify-interval=1s"]);
+        let page = || http_get(&archived.cluster.members[0].client_url(), "/status").expect("a page").1;
+        eventually("the page has the time", || page().contains("Restorable up to 2"));
+        deny_uploads(&s3, folder);
+        s3.objects().retain(|key, _| !key.contains(folder));
+        archived.shows(0, RESTORABLE, |unix_s| unix_s == 0.0);
+        eventually("the page has the problem", || page().contains("chain in the archive is broken"));
+        s3.hook(|_| Answer::Serve);
+        archived.shows(0, RESTORABLE, |unix_s| unix_s >= begun_s);
+        archived.ctl.ok(&archived.trial(""));
+    }
 }
 
 #[test]
@@ -97,7 +99,7 @@ fn a_follower_reports_a_leader_that_archives_nothing() {
 fn a_time_is_restored_only_if_the_archive_vouches_for_it() {
     let (mut archived, s3) = Archived::in_mock(&[]);
     let old = archived.put("old");
-    let nearest = format!("--timeline 1 --to-revision {old}");
+    let nearest = format!("The nearest state is revision {old} ");
     deny_uploads(&s3, "");
     archived.ctl.ok("put a good");
     let in_outage = archived.trial(&format!("--to-time {}", now()));
@@ -121,9 +123,10 @@ fn an_emptied_member_shows_a_gap_and_no_restore_skips_its_writes() {
     archived.cluster.start_all();
     archived.shows(0, GAPS, |gaps| gaps == 1.0);
     assert!(archived.ctl.run(&format!("archive status {}", archived.url)).stdout.contains("gap: no log leads here"));
-    let nearest = format!("--timeline 1 --to-revision {old}");
-    assert!(archived.ctl.fails(&archived.trial(""), "timeline 2 has later entries").contains(&nearest));
-    archived.ctl.ok(&archived.trial(&nearest));
+    let nearest = format!("The nearest state is revision {old} ");
+    let said = archived.ctl.fails(&archived.trial(""), "timeline 2 has later entries");
+    let flags = said.split_once(&nearest).and_then(|(_, rest)| rest.split_once(": ")?.1.split('.').next());
+    assert!(archived.ctl.ok(&archived.trial(flags.expect("flags"))).contains(&format!("Restored revision {old} ")));
 }
 
 #[test]
