@@ -140,7 +140,7 @@ bench-move: programs ## move a cluster of 2 GB from etcd to lockstepd under load
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench move $(ARGS)
 
-bench-archive: programs ## the archive's lost time, restore, undo and cost, about ten minutes (ARGS="--only loss")
+bench-archive: programs ## the archive's lost time, restore, undo and cost, about 15 minutes (ARGS="--only loss")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench archive $(ARGS)
 

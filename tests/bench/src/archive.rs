@@ -2,6 +2,9 @@
 //! throughput. Values are random letters, which compress to 0.6 of their size. The S3 server shares the processors and
 //! the disk with the members.
 
+mod distant;
+mod week;
+
 use crate::args::Args;
 use crate::client::{self, Calls};
 use crate::compare::{Side, lockstepd, side};
@@ -16,7 +19,7 @@ use lockstep_proto::etcdserverpb::{PutRequest, PutResponse};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-const SCENARIOS: [&str; 4] = ["loss", "restore", "undo", "throughput"];
+const SCENARIOS: [&str; 5] = ["loss", "restore", "undo", "throughput", "week"];
 /// Puts per second while a cluster is lost.
 const LOSS_RATE: f64 = 5_000.0;
 const LARGE_VALUE_BYTES: usize = 1_800;
@@ -29,6 +32,7 @@ struct Plan {
     kills: u32,
     megabytes: u64,
     revisions: u64,
+    objects: u64,
     rounds: usize,
     seconds: Duration,
 }
@@ -45,6 +49,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
         kills: args.value("--kills", 20)?,
         megabytes: args.value("--megabytes", 2_000)?,
         revisions: args.value("--revisions", 1_000_000)?,
+        objects: args.value("--objects", 1_200_000)?,
         rounds: args.value("--rounds", 7)?,
         seconds: args.seconds("--seconds", 3.0)?,
     };
@@ -53,7 +58,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
         return Err(format!("--only {unknown}: there are {}", SCENARIOS.join(",")));
     }
     // SAFETY: no thread has been started yet.
-    let _s3 = unsafe { S3::start(&plan.dir.with_extension("s3"))? };
+    let _s3 = (only != ["week"]).then(|| unsafe { S3::start(&plan.dir.with_extension("s3")) }).transpose()?;
     let mut held = true;
     for name in only {
         usage::progress(&format!("{name}…"));
@@ -61,6 +66,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
             "loss" => loss(&plan),
             "restore" => restore(&plan),
             "undo" => undo(&plan),
+            "week" => week::measure(&plan),
             _ => throughput(&plan),
         }?;
         usage::progress("");

@@ -110,7 +110,8 @@ floors are held
 
 archive: continuous backup to a SeaweedFS on this machine; prints each figure, and whether its goal is held
   --b --dir            as above
-  --only LIST          of loss,restore,undo,throughput
+  --only LIST          of loss,restore,undo,throughput,week
+  --objects N          week: older objects in a mock bucket with 30 ms a request, as synthetic names (1200000)
   --kills N            clusters that are lost under load (20)
   --megabytes N --revisions N   the snapshot and the log that are restored (2000, 1000000)
   --rounds N --seconds S        of the throughput (7, 3)

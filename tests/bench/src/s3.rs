@@ -49,15 +49,9 @@ impl S3 {
             }
             std::thread::sleep(Duration::from_millis(100));
         }
-        let variables = [
-            ("AWS_ACCESS_KEY_ID", "bench-key"),
-            ("AWS_SECRET_ACCESS_KEY", "bench-secret"),
-            ("AWS_SESSION_TOKEN", ""),
-            ("AWS_ENDPOINT_URL_S3", &format!("http://127.0.0.1:{gateway}")),
-            ("NO_PROXY", "127.0.0.1"),
-        ];
+        let endpoint = format!("http://127.0.0.1:{gateway}");
         // SAFETY: no other thread reads the environment.
-        variables.iter().for_each(|(name, value)| unsafe { std::env::set_var(name, value) });
+        variables(&endpoint).iter().for_each(|(name, value)| unsafe { std::env::set_var(name, value) });
         Ok(s3)
     }
 }
@@ -68,6 +62,17 @@ impl Drop for S3 {
         let _ = self.child.wait();
         let _ = std::fs::remove_dir_all(&self.dir);
     }
+}
+
+/// The environment of a client.
+pub fn variables(endpoint: &str) -> [(&str, &str); 5] {
+    [
+        ("AWS_ACCESS_KEY_ID", "bench-key"),
+        ("AWS_SECRET_ACCESS_KEY", "bench-secret"),
+        ("AWS_SESSION_TOKEN", ""),
+        ("AWS_ENDPOINT_URL_S3", endpoint),
+        ("NO_PROXY", "127.0.0.1"),
+    ]
 }
 
 /// Reads only the status. On a busy machine, SeaweedFS keeps a connection open after its last answer.
