@@ -250,7 +250,7 @@ fn a_missing_or_damaged_object_is_named_and_nothing_is_left_behind() {
     }
     assert!(ctl.ok(&format!("archive verify {url}")).contains("objects are intact"));
     for (flags, says) in [
-        ("--to-revision 5", "--timeline 1 --to-revision 4. The archive has:\ntimeline 1"),
+        ("--to-revision 5", "revision 5 cannot be restored. The nearest state is revision 4 of"),
         ("--to-time 2020-01-01T00:00:00Z", "cannot be restored"),
         ("--to-time 14:30", "has no date"),
         ("--to-time 1s␣ago --to-revision 2", "exclude each other"),
