@@ -53,6 +53,7 @@ pub(crate) fn die_of(signal: libc::c_int) {
 
 extern "C" fn catch(signal: libc::c_int) {
     if CAUGHT.swap(signal, Ordering::Relaxed) == 0 {
+        lockstep_host::archive::cancel_requests();
         // SAFETY: the call is async-signal-safe, and touches no memory.
         unsafe { libc::alarm(GRACE_S) };
     } else if signal == libc::SIGINT {

@@ -26,6 +26,7 @@ mod transport;
 
 use std::ffi::OsString;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use lockstep_core::ports::bucket::{Bucket, Error, Listed, Object};
@@ -36,6 +37,8 @@ pub use self::place::{Place, Service};
 
 /// No object is larger: it has 8 MiB of entries, or one entry of the largest size that a log takes.
 const MOST_OBJECT_BYTES: u64 = 80 << 20;
+
+static IS_CANCELLED: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Debug, Default)]
 pub struct Options {
@@ -138,6 +141,11 @@ impl Bucket for Archive {
     fn delete(&self, names: &[String]) -> Result<(), Error> {
         self.objects.delete(names)
     }
+}
+
+/// Fails all present and future requests of this process to a cloud's store. A signal handler may call it.
+pub fn cancel_requests() {
+    IS_CANCELLED.store(true, Ordering::Relaxed);
 }
 
 fn too_large(name: &str, most_bytes: u64) -> Error {
