@@ -13,6 +13,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
     ReqwestConnector,
 };
+use object_store::path::Path;
 use object_store::{Certificate, ClientOptions};
 
 /// The limit for all answers but objects.
@@ -86,6 +87,7 @@ impl HttpService for Checked {
             if element(&text, "IsTruncated") == Some("true") {
                 head.extensions.insert(Truncated);
             }
+            let text = without_odd_names(&without_odd_names(&text, "Contents", "Key"), "Blob", "Name");
             return Ok(HttpResponse::from_parts(head, text.into()));
         }
         // A proxy's page may repeat the URL with its signature. Services that issue tokens answer in JSON.
@@ -213,4 +215,15 @@ pub(super) async fn text_of(body: HttpResponseBody) -> Result<String, HttpError>
 /// The text of the first XML element of this name.
 pub(super) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0.trim())
+}
+
+/// Removes the rows of other programs' objects, such as `logs//a`, for which `object_store` refuses a whole listing.
+fn without_odd_names(listing: &str, row: &str, name: &str) -> String {
+    let (start, end) = (format!("<{row}>"), format!("</{row}>"));
+    let is_odd = |row: &str| row.ends_with(&end) && element(row, name).is_some_and(|name| Path::parse(name).is_err());
+    let kept = listing.split_inclusive(&end).map(|part| match part.split_once(&start) {
+        Some((before, row)) if is_odd(row) => before,
+        _ => part,
+    });
+    kept.collect()
 }

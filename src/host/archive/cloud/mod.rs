@@ -1,7 +1,7 @@
 //! Objects in S3, Google Cloud Storage and Azure, through `object_store`.
 //!
 //! [`Error::Exists`] and [`Error::Missing`] are facts about an object, which no status alone proves. An object exists
-//! if it can be read. It is missing if the service says so with its code for that, or if a listing lacks it.
+//! if it can be read, or is listed. It is missing if the service has answered with that code, or a listing lacks it.
 
 mod session;
 
@@ -67,13 +67,31 @@ impl Cloud {
         if !failure.is_refusal(|refusal| matches!(refusal.status.as_u16(), 404 | 416)) {
             return Err(failure);
         }
+        match self.listed_size(store, path)? {
+            None => Ok(Found::Nothing),
+            Some(0) => Ok(Found::Empty),
+            Some(_) => Err(failure),
+        }
+    }
+
+    /// `None` if a listing lacks the object.
+    fn listed_size(&self, store: &dyn Store, path: &Path) -> Result<Option<u64>, Failure> {
         let options = PaginatedListOptions { max_keys: Some(1), ..PaginatedListOptions::default() };
         let page = self.session.send(0, || store.list_paginated(Some(path.as_ref()), options.clone()))?;
+        let has_token = page.page_token.is_some_and(|token| !token.is_empty());
         match page.result.objects.first() {
-            None if page.page_token.is_none() => Ok(Found::Nothing),
-            Some(object) if object.location > *path => Ok(Found::Nothing),
-            Some(object) if object.location == *path && object.size == 0 => Ok(Found::Empty),
-            _ => Err(failure),
+            None if !has_token && page.result.extensions.get::<Truncated>().is_none() => Ok(None),
+            Some(object) if object.location > *path => Ok(None),
+            Some(object) if object.location == *path => Ok(Some(object.size)),
+            _ => Err(Failure::Other(format!("{} does not say whether {path} exists", self.session.name()))),
+        }
+    }
+
+    fn exists(&self, store: &dyn Store, path: &Path) -> Result<bool, Failure> {
+        match self.find(store, path, Some(GetRange::Bounded(0..1))) {
+            // An object in cold storage, or under a retired key of the store, is listed but cannot be read.
+            Err(Failure::Refused(_)) => Ok(self.listed_size(store, path)?.is_some()),
+            found => Ok(!matches!(found?, Found::Nothing)),
         }
     }
 
@@ -171,9 +189,10 @@ impl Objects for Cloud {
         self.session.run(|store| {
             match self.session.send(length, || store.put_opts(&path, payload.clone(), PutMode::Create.into())) {
                 Err(failure) if failure.is_refusal(Refusal::is_conflict) => {
-                    match self.find(store, &path, Some(GetRange::Bounded(0..1)))? {
-                        Found::Nothing => Err(failure),
-                        Found::Empty | Found::Object(_) => Ok(Err(Error::Exists(name.to_owned()))),
+                    if self.exists(store, &path)? {
+                        Ok(Err(Error::Exists(name.to_owned())))
+                    } else {
+                        Err(failure)
                     }
                 }
                 created => created.map(|_| Ok(())),

@@ -16,6 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use crate::archive::IS_CANCELLED;
 use crate::archive::credentials::{Client, Dialect, Sources, Store};
 use crate::archive::transport::{Failure, Refusal};
 
@@ -31,6 +32,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// How often the files of the credentials are read while requests succeed.
 const REREAD: Duration = Duration::from_secs(1);
+/// How often a wait checks for a cancellation. A signal handler cannot wake it.
+const CANCEL_POLL: Duration = Duration::from_millis(200);
 const MOST_ERROR_CHARS: usize = 800;
 
 #[derive(Clone)]
@@ -115,7 +118,9 @@ impl Session {
                 return Err(clients.lock().explain(&failure));
             }
             // The jitter keeps parallel readers from returning all at once.
-            std::thread::sleep(pause / 100 * (50 + (RandomState::new().hash_one(()) % 50) as u32));
+            let jittered = pause / 100 * (50 + (RandomState::new().hash_one(()) % 50) as u32);
+            let slept = self.wait(jittered, async { tokio::time::sleep(jittered).await });
+            slept.map_err(|failure| Error::Failed(failure.to_string()))?;
             pause = (pause * 3).min(LONGEST_PAUSE);
         }
     }
@@ -124,7 +129,15 @@ impl Session {
     pub(super) fn wait<T>(&self, more: Duration, request: impl Future<Output = T>) -> Result<T, Failure> {
         let limit = TIMEOUT + more;
         let late = |_| Failure::Interrupted(format!("{} has not answered within {} s", self.name(), limit.as_secs()));
-        self.shared.runtime.block_on(async { timeout(limit, request).await }).map_err(late)
+        self.shared.runtime.block_on(async {
+            let mut request = pin!(timeout(limit, request));
+            while !IS_CANCELLED.load(Relaxed) {
+                if let Ok(answer) = timeout(CANCEL_POLL, &mut request).await {
+                    return answer.map_err(late);
+                }
+            }
+            Err(Failure::Other("interrupted by a signal".to_owned()))
+        })
     }
 
     /// Sends a request with a body of `bytes`. If the answer is late, a second copy races with the first one, so that
@@ -188,10 +201,10 @@ impl Session {
             dialect.omits_checksum ^= true;
             return self.shared.clients.lock().in_dialect(dialect);
         }
-        if !client.choices.endpoint_is_bucket || self.shared.has_succeeded.load(Relaxed) {
+        if !client.choices.keeps_host || self.shared.has_succeeded.load(Relaxed) {
             return None;
         }
-        dialect.endpoint_is_bucket = true;
+        dialect.keeps_host = true;
         let other = self.shared.clients.lock().in_dialect(dialect)?;
         // Only a bucket answers a listing. Any other request could reach a bucket that is named like the prefix.
         let is_bucket =
@@ -247,7 +260,7 @@ impl Clients {
     /// One line with the failure, and the settings that may have caused it.
     fn explain(&self, failure: &Failure) -> Error {
         let unusable = self.unusable.iter().map(|why| format!("the changed credentials are not used: {why}"));
-        let first: String = failure.to_string().chars().take(MOST_ERROR_CHARS).collect();
+        let first: String = self.sources.redact(&failure.to_string()).chars().take(MOST_ERROR_CHARS).collect();
         let parts: Vec<String> = [first].into_iter().chain(unusable).chain(self.current.doubts.clone()).collect();
         Error::Failed(parts.join("; ").replace(char::is_control, " "))
     }

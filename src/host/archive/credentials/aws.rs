@@ -22,6 +22,10 @@ const FILES: [(&str, &str); 2] =
     [("AWS_CONFIG_FILE", "~/.aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")];
 /// These need a person or another program.
 const UNSUPPORTED: [&str; 5] = ["credential_process", "sso_session", "sso_start_url", "login_session", "mfa_serial"];
+/// Keys of a profile, by precedence. AWS's tools prefer the `services` section, which would move existing archives.
+const S3_ENDPOINTS: [&str; 4] = ["s3api.endpoint_url", "s3.endpoint_url", "endpoint_url", "services.s3.endpoint_url"];
+const STS_ENDPOINTS: [&str; 3] = ["services.sts.endpoint_url", "sts.endpoint_url", "endpoint_url"];
+const REGIONS: [&str; 3] = ["s3api.region", "s3.region", "region"];
 const MOST_ROLES: usize = 8;
 
 type Profiles = BTreeMap<String, Settings>;
@@ -53,15 +57,14 @@ pub(super) fn client(sources: &mut Sources, dialect: Dialect) -> Result<Client, 
     let builder = AmazonS3Builder::new().with_http_connector(connector.clone()).with_retry(no_retries());
     let builder = sources.keys("AWS_")?.into_iter().fold(builder, |s3, (key, value)| s3.with_config(key, value));
     let variable = |key| builder.get_config_value(&key);
-    let endpoint_of = |own, service: &str| {
-        let in_profile = profile.get(&format!("{service}.endpoint_url")).or(profile.get("endpoint_url"));
-        variable(own).or(variable(Key::Endpoint)).or(in_profile.cloned())
-    };
-    let region = variable(Key::Region).or(profile.get("region").cloned()).unwrap_or_else(|| "us-east-1".to_owned());
+    let in_variables = |own| variable(own).or(variable(Key::Endpoint));
+    let mut in_profile = |keys: &[&str]| first_of(&profile, keys, &mut sources.doubts);
+    let region = variable(Key::Region).or_else(|| in_profile(&REGIONS)).unwrap_or_else(|| "us-east-1".to_owned());
     check_label("AWS_REGION", &region)?;
-    let endpoint = endpoint_of(Key::S3Endpoint, "s3");
-    let sts = endpoint_of(Key::StsEndpoint, "sts").unwrap_or_else(|| format!("https://sts.{region}.amazonaws.com"));
-    let mut choices = Dialect { omits_checksum: variable(Key::Checksum).is_none(), endpoint_is_bucket: false };
+    let endpoint = in_variables(Key::S3Endpoint).or_else(|| in_profile(&S3_ENDPOINTS));
+    let sts = in_variables(Key::StsEndpoint).or(STS_ENDPOINTS.iter().find_map(|key| profile.get(*key)).cloned());
+    let sts = sts.unwrap_or_else(|| format!("https://sts.{region}.amazonaws.com"));
+    let mut choices = Dialect { omits_checksum: variable(Key::Checksum).is_none(), keeps_host: false };
 
     let builder = builder.with_bucket_name(&sources.bucket).with_region(&region);
     let mut builder = builder.with_allow_http(is_plain(endpoint.as_deref())?);
@@ -79,8 +82,8 @@ pub(super) fn client(sources: &mut Sources, dialect: Dialect) -> Result<Client, 
         let style = sources.variable("AWS_VIRTUAL_HOSTED_STYLE_REQUEST").map(|value| value.to_ascii_lowercase());
         let by_variable = style.as_deref().is_some_and(|value| ["1", "true", "on", "yes", "y"].contains(&value));
         let by_profile = style.is_none() && profile.get("s3.addressing_style").is_some_and(|style| style == "virtual");
-        choices.endpoint_is_bucket = by_variable && !names_bucket(endpoint, &sources.bucket);
-        if by_profile || choices.endpoint_is_bucket && !dialect.endpoint_is_bucket {
+        choices.keeps_host = by_profile || by_variable && !names_bucket(endpoint, &sources.bucket);
+        if choices.keeps_host && !dialect.keeps_host {
             builder = match virtual_host(endpoint, &sources.bucket) {
                 Some(url) => builder.with_config(Key::S3Endpoint, url).with_virtual_hosted_style_request(true),
                 None => builder.with_virtual_hosted_style_request(false),
@@ -228,11 +231,22 @@ fn chosen(sources: &mut Sources, profiles: &Profiles) -> (String, Settings) {
     };
     if let Some(section) = profile.get("services").map(|name| format!("services {name}")) {
         match profiles.get(&section) {
-            Some(services) => profile.extend(services.clone().into_iter().filter(|(key, _)| key.contains('.'))),
+            Some(services) => {
+                profile.extend(services.iter().map(|(key, value)| (format!("services.{key}"), value.clone())))
+            }
             None => sources.doubts.push(format!("the section [{section}] of the profile {name:?} does not exist")),
         }
     }
     (name, profile)
+}
+
+/// The value of the first of these keys. A later key with another value is a doubt.
+fn first_of(profile: &Settings, keys: &[&str], doubts: &mut Vec<String>) -> Option<String> {
+    let mut found = keys.iter().filter_map(|key| profile.get_key_value(*key));
+    let (used, value) = found.next()?;
+    let ignored = found.filter(|(_, other)| *other != value);
+    doubts.extend(ignored.map(|(key, _)| format!("{key} of the profile is ignored for S3: {used} takes precedence")));
+    Some(value.clone())
 }
 
 fn fixed(key_id: &str, secret: Option<String>, token: Option<String>) -> Result<AwsCredentialProvider, String> {

@@ -44,6 +44,10 @@ pub(super) fn client(sources: &mut Sources) -> Result<Client, String> {
             builder = builder.with_credentials(Renewed::new(account));
         }
     }
+    // The error of `object_store` would repeat the key.
+    if builder.get_config_value(&Key::ServiceAccountKey).is_some_and(|key| key.trim_start().starts_with('"')) {
+        return Err("the key of the service account is in quotes; give the JSON object itself".to_owned());
+    }
     let endpoint = setting(Key::BaseUrl);
     let builder = builder.with_config(Key::Client(ClientConfigKey::AllowHttp), is_plain(endpoint)?.to_string());
     Client::new(builder.with_bucket_name(&sources.bucket).build(), endpoint.map(str::to_owned))

@@ -26,6 +26,8 @@ use crate::os::errno_text;
 use crate::text::lines;
 
 const MOST_FILE_BYTES: u64 = 1 << 20;
+/// A longer value of a variable is probably a key or a token.
+const MOST_PATH_BYTES: usize = 255;
 
 pub type Variables = BTreeMap<String, String>;
 
@@ -58,8 +60,8 @@ pub(super) struct Client {
 pub(super) struct Dialect {
     /// Object Lock demands a checksum header, and some servers refuse one.
     pub omits_checksum: bool,
-    /// The endpoint of a virtual host is an alias of the bucket, so the bucket's name is not added to it.
-    pub endpoint_is_bucket: bool,
+    /// Virtual hosts are asked for, but the endpoint has no subdomain for the bucket, or is an alias of the bucket.
+    pub keeps_host: bool,
 }
 
 /// The text of a file, or why it has none.
@@ -87,11 +89,28 @@ impl Sources {
             Service::Google => google::client(self),
             Service::Azure => azure::client(self),
         };
-        let doubts = std::mem::take(&mut self.doubts);
+        let doubts = Vec::from_iter(std::mem::take(&mut self.doubts).iter().map(|doubt| self.redact(doubt)));
         match client {
             Ok(client) => Ok(Client { dialect, doubts, ..client }),
-            Err(error) => Err([doubts, vec![error]].concat().join("; ")),
+            Err(error) => Err([doubts, vec![self.redact(&error)]].concat().join("; ")),
         }
+    }
+
+    /// Removes from an error the passwords in URLs, and keys that a variable has in place of a file's name.
+    pub(super) fn redact(&self, error: &str) -> String {
+        let mut error = error.to_owned();
+        for (name, value) in &self.variables {
+            let value = value.trim();
+            if value.len() > MOST_PATH_BYTES || value.contains('\n') || value.contains('{') && value.contains('"') {
+                error = error.replace(value, &format!("(the text in {name}, which is no file's name)"));
+            }
+        }
+        let hide = |word: &str| {
+            let (scheme, rest) = word.split_once("://")?;
+            let host = rest.split('/').next()?.rfind('@')?;
+            Some(format!("{scheme}://…{}", &rest[host..]))
+        };
+        error.split_inclusive(' ').map(|word| hide(word).unwrap_or_else(|| word.to_owned())).collect()
     }
 
     /// Reads the files again, and tells whether one has changed. A pipe can be read only once.
@@ -196,6 +215,9 @@ fn is_plain(endpoint: Option<&str>) -> Result<bool, String> {
     let uri = endpoint.parse::<http::Uri>().ok().filter(|_| url::Url::parse(endpoint).is_ok());
     match uri.as_ref().and_then(http::Uri::scheme_str) {
         Some(scheme @ ("http" | "https")) => Ok(scheme == "http"),
+        _ if endpoint.contains(['@', '=']) => {
+            Err("the endpoint is no URL that begins with https:// or http://, and seems to have a secret".to_owned())
+        }
         _ => Err(format!("the endpoint {endpoint:?} is no URL that begins with https:// or http://")),
     }
 }

@@ -51,7 +51,8 @@ const ERRORS: &[(u16, &str)] = &[
 fn start() -> (MockS3, Archive) {
     let mock = MockS3::start();
     let archive = mock.open("s3", "").expect("a client");
-    archive.create("a/1", b"header", b"body").expect("an upload");
+    mock.objects().insert("etcd/a/1".into(), envelope::seal(b"header", b"body", &[]).expect("an object"));
+    archive.header("a/1").expect("an object");
     mock.take_requests();
     (mock, archive)
 }
@@ -126,6 +127,14 @@ fn no_error_of_s3_passes_for_a_fact_about_an_object() {
 }
 
 #[test]
+fn an_object_in_cold_storage_exists() {
+    let (mock, archive) = start();
+    let is_read = |request: &Request| request.method == "GET" && !request.key.is_empty();
+    mock.fail(usize::MAX, Answer::Refuse(403, "InvalidObjectState"), is_read);
+    assert_eq!(archive.create("a/1", b"", b""), Err(Error::Exists("a/1".into())));
+}
+
+#[test]
 fn a_passing_failure_is_outlasted() {
     let answers = [
         Answer::Refuse(409, "ConditionalRequestConflict"),
@@ -174,15 +183,17 @@ fn stores_with_quirks_keep_the_contract() {
         |request| (request.key == "etcd/1/c").then(|| Answer::Text(404, String::new())),
     ];
     let mock = MockS3::start();
-    mock.objects().extend(["etcd/", "etcd-other/1"].map(|key| (key.to_owned(), Vec::new())));
+    mock.objects()
+        .extend(["etcd/", "etcd-other/1", "etcd/logs//a", "etcd/logs/./b"].map(|key| (key.to_owned(), Vec::new())));
     check_contract(&mock.open("gs", "GOOGLE_BEARER_TOKEN=test").expect("a client"));
     let archive = mock.open("s3", "").expect("a client");
     for quirk in quirks.into_iter().chain([quirks[0]]) {
         mock.hook(move |request| quirk(request).unwrap_or(Answer::Serve));
         check_contract(&archive);
     }
+    mock.take_requests();
     archive.list("", "", 1).expect("a listing");
-    assert_eq!(mock.take_requests().pop().expect("a request").query["max-keys"], "2");
+    assert_eq!(mock.take_requests()[0].query["max-keys"], "2");
     mock.objects().insert("etcd/empty".into(), Vec::new());
     assert!(matches!(archive.header("empty"), Err(Error::Damaged { .. })));
     assert_eq!(archive.create("empty", b"", b""), Err(Error::Exists("empty".into())));

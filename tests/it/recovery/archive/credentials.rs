@@ -34,7 +34,9 @@ const AWS_CONFIG: &str = "\
 [profile instance]\nrole_arn = a\ncredential_source = Ec2InstanceMetadata
 [profile sso]\nsso_session = a
 [profile web]\nrole_arn = a\nweb_identity_token_file = $HOME/token\nca_bundle = ~/ca.pem
-[profile local]\nservices = mine\nendpoint_url = $MOCK/wrong
+[profile local]\nservices = mine
+[profile both]\nservices = mine\nendpoint_url = http://localhost
+[profile plugin]\ns3api =\n  endpoint_url = $MOCK\n  region = east-1
 [services mine]\ns3 =\n  endpoint_url = $MOCK\nsts =\n  endpoint_url = $MOCK/wrong
 [profile nested]\ns3 =\n  endpoint_url = http://localhost\n  addressing_style = virtual\nregion = south-1";
 const GOOGLE_USER: &str = r#"{"type": "authorized_user", "client_id": "a", "client_secret": "b",
@@ -142,6 +144,8 @@ fn requests_go_to_the_endpoint_and_name_the_bucket_once() {
     let machine = Machine::new(MockS3::start());
     let cases = [
         ("AWS_PROFILE=local", Ok("127.0.0.1")),
+        ("AWS_PROFILE=both", Ok("\"localhost\"")),
+        ("AWS_PROFILE=plugin", Ok("/east-1/")),
         ("AWS_PROFILE=nested", Ok("\"backups.localhost\"")),
         ("AWS_PROFILE=nested", Ok("/south-1/")),
         ("AWS_PROFILE=nested AWS_ENDPOINT_URL=$MOCK/", Ok("127.0.0.1")),
@@ -164,6 +168,29 @@ fn requests_go_to_the_endpoint_and_name_the_bucket_once() {
         ("AWS_ENDPOINT_URL_S3=$MOCK/backups", Ok("127.0.0.1")),
     ];
     machine.check("s3", "AWS_VIRTUAL_HOSTED_STYLE_REQUEST=true", &cases);
+    machine.mock.fail(usize::MAX, Answer::Text(404, String::new()), |request| request.header("host") != "localhost");
+    machine.check("s3", NO_ENDPOINT, &[("AWS_PROFILE=nested", Ok("\"localhost\""))]);
+}
+
+#[test]
+fn no_error_repeats_a_misplaced_secret() {
+    let machine = Machine::new(MockS3::start());
+    machine.mock.hook(|_| Answer::Cut);
+    let token = format!("{NO_KEYS} AWS_ROLE_ARN=a AWS_WEB_IDENTITY_TOKEN_FILE={}", "hidden".repeat(200));
+    for (scheme, variables) in [
+        ("s3", "AWS_ENDPOINT_URL_S3=http://user:hidden@localhost"),
+        ("s3", "AWS_ENDPOINT_URL_S3=user:hidden@localhost"),
+        ("s3", &format!("AWS_ENDPOINT_URL_STS=$MOCK {token}")),
+        ("s3", &format!("{NO_KEYS} AWS_PROFILE=a AWS_SHARED_CREDENTIALS_FILE=[a]\naws_secret_access_key=hidden")),
+        ("gs", r#"GOOGLE_SERVICE_ACCOUNT={"private_key":"hidden"}"#),
+        ("gs", r#"GOOGLE_APPLICATION_CREDENTIALS='{"private_key":"hidden"}'"#),
+        ("gs", r#"GOOGLE_SERVICE_ACCOUNT_KEY="{\"private_key\":\"hidden\"}""#),
+        ("az", "AZURE_STORAGE_ACCOUNT=a AZURE_STORAGE_KEY=YQ== AZURE_STORAGE_ENDPOINT=localhost?sig=hidden"),
+    ] {
+        let list = |archive: Archive| archive.list("", "", 1).map_err(|error| error.to_string());
+        let error = machine.open(scheme, variables).and_then(list).expect_err(variables);
+        assert!(!error.contains("hidden"), "{error}");
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Members and `lockstepctl` with stores, keys and settings as they occur.
 
 use std::fs;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
 use lockstep_core::ports::bucket::Bucket;
@@ -87,6 +88,27 @@ fn a_conflict_on_a_part_and_throttling_do_not_stop_a_restore() {
     mock.fail(5, Answer::Refuse(503, "SlowDown"), |request| request.key.contains("/parts/"));
     archived.restore("");
     assert_eq!(archived.ctl.ok("get colour"), "colour\ngreen\n");
+}
+
+#[test]
+fn a_signal_ends_the_wait_for_a_store() {
+    let mock = MockS3::start();
+    let env = mock.env();
+    let mut archived = single(mock::URL, &env);
+    archived.lose_all();
+    let (line, dir) = (archived.restore_of(0, ""), archived.cluster.dir());
+    let args = Vec::from_iter(line.split_whitespace());
+    let env = Vec::from_iter(env.iter().map(|(name, value)| (*name, value.as_str())));
+    for answer in [Answer::Silence, Answer::Refuse(503, "SlowDown")] {
+        mock.fail(usize::MAX, answer, |request| request.key.contains("/parts/"));
+        mock.take_requests();
+        let command = process::command(&process::lockstepctl(), dir, &args, &env);
+        let mut restore = Process::with_log(command, &dir.join("restore.log"));
+        eventually("a part is read", || mock.take_requests().iter().any(|request| request.key.contains("/parts/")));
+        restore.signal(libc::SIGTERM);
+        assert_eq!(restore.wait_end().signal(), Some(libc::SIGTERM), "{}", restore.log());
+        assert!(!archived.cluster.members[0].data_dir.exists());
+    }
 }
 
 #[test]
