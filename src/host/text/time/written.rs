@@ -30,6 +30,13 @@ pub(super) fn unix_ms(text: &str, now_s: i64, local: &Zone<'_>) -> Result<i64, S
         }
     }
     let (of_day_s, millisecond) = time_of_day(clock, is_pm).map_err(refused)?;
+    // `date` begins with the weekday.
+    if let [name] = zone_words[..]
+        && text.starts_with(char::is_alphabetic)
+        && local.is_misnamed(name, now_s)
+    {
+        return Err(format!("has {name}, but TZ gives that name to the local time, too; write an offset like +02:00"));
+    }
     // Which day is today depends on the zone, and what a zone's abbreviation means depends on the day.
     let zone = local.named(&zone_words, date(&date_words, now_s).map_err(refused)? + of_day_s)?;
     let day_s = date(&date_words, now_s + zone.offset_s(now_s)?).map_err(refused)?;

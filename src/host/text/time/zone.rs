@@ -8,12 +8,18 @@ use lockstep_core::calendar::Civil;
 
 use super::{DAY_S, number};
 
-/// Abbreviations with one meaning, and their hours. Others, like CST and IST, count only if the local zone uses them.
-#[rustfmt::skip]
-const ABBREVIATIONS: [(&str, i64); 14] = [
-    ("WET", 0), ("WEST", 1), ("CET", 1), ("CEST", 2), ("EET", 2), ("EEST", 3), ("JST", 9), ("AEST", 10), ("AEDT", 11),
-    ("EDT", -4), ("EST", -5), ("MDT", -6), ("MST", -7), ("PDT", -7),
+/// Abbreviations with one meaning, and a zone that uses them. Others, like CST and IST, count only in the local zone.
+const ABBREVIATIONS: [(&[&str], &str); 8] = [
+    (&["WET", "WEST"], "Europe/Lisbon"),
+    (&["CET", "CEST"], "Europe/Paris"),
+    (&["EET", "EEST"], "Europe/Athens"),
+    (&["JST"], "Asia/Tokyo"),
+    (&["AEST", "AEDT"], "Australia/Sydney"),
+    (&["EST", "EDT"], "America/New_York"),
+    (&["MST", "MDT"], "America/Denver"),
+    (&["PDT"], "America/Los_Angeles"),
 ];
+const SYSTEM_ZONE: &str = "/etc/localtime";
 const UNKNOWN: &str = "has a time zone that is not known, or has several meanings; write UTC, an offset like +02:00, \
                        or a name like Europe/Paris";
 
@@ -33,10 +39,10 @@ impl<'a> Zone<'a> {
         match (TimeZone::try_system(), std::env::var_os("TZ")) {
             (Ok(rules), _) if !rules.is_unknown() => Zone::Rules(rules),
             (_, Some(name)) => {
-                let rules = rules_of(name.to_string_lossy().trim_start_matches(':'));
+                let rules = rules_of_variable(name.to_string_lossy().trim_start_matches(':'));
                 rules.map_or_else(|| Zone::Unknown(format!("TZ={name:?}")), Zone::Rules)
             }
-            _ if std::fs::symlink_metadata("/etc/localtime").is_ok() => Zone::Unknown("/etc/localtime".to_owned()),
+            _ if std::fs::symlink_metadata(SYSTEM_ZONE).is_ok() => Zone::Unknown(SYSTEM_ZONE.to_owned()),
             _ => Zone::Fixed { offset_s: 0 },
         }
     }
@@ -60,6 +66,14 @@ impl<'a> Zone<'a> {
             }
             _ => Err(UNKNOWN.to_owned()),
         }
+    }
+
+    /// Whether this zone has the name of another offset. With `TZ=UTC-8`, `date` calls its local time UTC.
+    pub(super) fn is_misnamed(&self, name: &str, unix_s: i64) -> bool {
+        let Zone::Rules(rules) = self else { return false };
+        let info = rules.to_offset_info(timestamp(unix_s));
+        info.abbreviation() == name
+            && offset_in(name).is_some_and(|named_s| named_s != i64::from(info.offset().seconds()))
     }
 
     pub(super) fn offset_s(&self, unix_s: i64) -> Result<i64, String> {
@@ -100,22 +114,35 @@ impl<'a> Zone<'a> {
 
     /// The offset that an abbreviation stands for.
     fn abbreviated(&self, name: &str, wall_s: i64) -> Result<i64, String> {
-        if let Zone::Rules(rules) = self {
+        let usual = ABBREVIATIONS.iter().find(|(names, _)| names.contains(&name)).and_then(|(_, zone)| rules_of(zone));
+        for zone in std::iter::once(self).chain(&usual.map(Zone::Rules)) {
+            let Zone::Rules(rules) = zone else { continue };
             let is_used = |unix_s| rules.to_offset_info(timestamp(unix_s)).abbreviation().eq_ignore_ascii_case(name);
-            if let Some(offset_s) = self.offsets_at(wall_s)?.into_iter().find(|offset_s| is_used(wall_s - offset_s)) {
+            if let Some(offset_s) = zone.offsets_at(wall_s)?.into_iter().find(|offset_s| is_used(wall_s - offset_s)) {
                 return Ok(offset_s);
             }
             // People write CET in summer, too, and mean their clock.
             if (1..4).any(|quarters| is_used(wall_s - quarters * 91 * DAY_S)) {
-                return Err(format!("has {name}, which was not in force then; leave it out, or write an offset"));
+                return Err(format!("has {name}, which was not in force then; write an offset like +02:00"));
             }
         }
-        Ok(ABBREVIATIONS.iter().find(|(known, _)| *known == name).ok_or(UNKNOWN)?.1 * 3_600)
+        Err(UNKNOWN.to_owned())
     }
 }
 
 fn rules_of(name: &str) -> Option<TimeZone> {
     TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok().filter(|rules| !rules.is_unknown())
+}
+
+/// The values of `TZ` that the C library reads, and jiff does not.
+fn rules_of_variable(value: &str) -> Option<TimeZone> {
+    if matches!(value, "" | "Z") || (value == SYSTEM_ZONE && std::fs::symlink_metadata(value).is_err()) {
+        return Some(TimeZone::UTC);
+    }
+    let name = value.strip_prefix("posix/").or(value.strip_prefix("right/")).unwrap_or(value);
+    // A summer time without dates has those of the USA, also for `date`.
+    let posix = |dates: &str| TimeZone::posix(&format!("{value}{dates}")).ok();
+    rules_of(name).or_else(|| posix("")).or_else(|| posix(",M3.2.0,M11.1.0"))
 }
 
 fn timestamp(unix_s: i64) -> Timestamp {
