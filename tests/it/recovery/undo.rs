@@ -142,5 +142,7 @@ fn a_namespace_returns_from_an_archive_or_a_snapshot() {
     let other = Cluster::lockstep(1, &[]);
     let plan = Ctl::of(&other).ok(&format!("undo --prefix / --from {url} --to-time {then} --dry-run"));
     assert!(plan.contains("Warning: the old state is of cluster") && plan.contains(&then), "{plan}");
+    let as_own = format!("undo --prefix / --archive-url {url} --to-time {then} --yes");
+    Ctl::of(&other).fails(&as_own, "--from instead of --archive-url");
     ctl.fails(&format!("archive restore {url} --output old.db"), "old.db exists");
 }

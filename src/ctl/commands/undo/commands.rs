@@ -54,7 +54,7 @@ pub(super) fn absolute(path: &[u8]) -> Vec<u8> {
     std::path::absolute(path_of(path)).map_or_else(|_| path.to_vec(), |path| path.into_os_string().into_vec())
 }
 
-/// One word for a shell.
+/// One word for a shell. Control characters and invalid UTF-8 need a shell that knows `$'…'`, such as bash.
 pub(super) fn word(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/-_.:,".contains(byte);
     match std::str::from_utf8(bytes) {

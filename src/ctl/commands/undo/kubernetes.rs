@@ -91,10 +91,33 @@ impl Namespaces {
     }
 
     pub(super) fn has(&self, key: &[u8]) -> bool {
-        self.roots
-            .iter()
-            .filter_map(|root| namespace_of(root, key))
-            .any(|name| self.names.iter().any(|one| one == name))
+        self.of_key(key).is_some_and(|name| self.names.iter().any(|one| one == name))
+    }
+
+    /// The namespace that a key is in, by the longest prefix that fits.
+    pub(super) fn of_key<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+        namespace_of(self.roots.iter().filter(|root| key.starts_with(root)).max_by_key(|root| root.len())?, key)
+    }
+
+    /// Refuses a name that has no keys, however many keys the other flags select.
+    pub(super) fn check_seen(&self, seen: &BTreeSet<Vec<u8>>, revision: i64) -> Result<(), Failure> {
+        let Some(name) = self.names.iter().find(|name| !seen.contains(*name)) else { return Ok(()) };
+        Err(failed(format!(
+            "no key matches --kubernetes-namespace {}, now or at revision {revision}. Check the name, the moment and \
+             --kubernetes-prefix",
+            word(name)
+        )))
+    }
+
+    /// Refuses changes in namespaces that are not named. A prefix beside a namespace is easily taken for a filter.
+    pub(super) fn check_no_others(&self, changes: &[Change]) -> Result<(), Failure> {
+        let other = changes.iter().find(|change| self.of_key(&change.key).is_some() && !self.has(&change.key));
+        let Some(Change { key, .. }) = other else { return Ok(()) };
+        Err(failed(format!(
+            "{} is in another namespace: --prefix and --pattern add keys to --kubernetes-namespace, and do not narrow \
+             it. Give them in a command of their own",
+            shown(key)
+        )))
     }
 
     pub(super) fn flags(&self) -> impl Iterator<Item = String> {

@@ -125,12 +125,14 @@ impl Undo<'_> {
         let (olds, now) = (self.old.state(self.client).get(&guarded)?, State::Cluster(self.client, 0));
         stages.clear();
         kubernetes::check(&guarded, &olds, &now)?.iter().for_each(|warning| say_error(warning));
-        let Comparison { mut changes, selected, .. } = self.compare(&mut stages)?;
+        let Comparison { mut changes, selected, namespaces: seen, .. } = self.compare(&mut stages)?;
+        // After an interrupted undo, the way back may name a namespace of which nothing has returned yet.
+        if selected == 0 || !flags.bool(kubernetes::UNCHECKED.name) {
+            namespaces.check_seen(&seen, revision)?;
+        }
+        namespaces.check_no_others(&changes)?;
         if selected == 0 {
             let text = format!("no key matches {}, now or at revision {revision}", self.selection.flags());
-            if !namespaces.is_empty() {
-                return Err(failed(format!("{text}. Check the name, the moment and --kubernetes-prefix")));
-            }
             emit(format!("Nothing to undo: {text}.\n").as_bytes());
             return Ok(());
         }
@@ -170,13 +172,13 @@ impl Undo<'_> {
     /// its revisions tell which keys have been written since.
     fn compare(&self, stages: &mut Stages) -> Result<Comparison, Failure> {
         let (client, old) = (self.client, &self.old);
-        let planned = self.sources.own(self.archive.as_ref(), self.planned_at, stages);
+        let planned = self.sources.planned(self.archive.as_ref(), self.planned_at, stages)?;
         stages.clear();
         let new = match &planned {
-            Ok(planned) => planned.state(client),
-            Err(_) => {
+            Some(planned) => planned.state(client),
+            None => {
                 let (newest, gone) = (states::revision(client, self.selection)?, self.planned_at);
-                say_error(&format!("Revision {gone} cannot be read, so keys that were deleted after it return, too."));
+                say_error(&format!("Warning: revision {gone} is compacted, so keys deleted after it return, too."));
                 State::Cluster(client, newest)
             }
         };

@@ -94,18 +94,36 @@ impl<'a> Sources<'a> {
         }
     }
 
+    /// The state that the plan was made for. `None` if it is compacted and not archived. A failure to read it is no
+    /// sign of that.
+    pub(super) fn planned(
+        &self,
+        archive: Option<&Archived>,
+        revision: i64,
+        stages: &mut Stages,
+    ) -> Result<Option<Old>, Failure> {
+        let may_have = |one: &Contents| {
+            one.damage.is_some()
+                || one.stretches.iter().any(|it| (it.from().revision..=it.to.revision).contains(&revision))
+        };
+        let is_archived = archive.and_then(|archive| self.timeline_of(archive, revision)).is_some_and(may_have);
+        if !is_archived && states::is_compacted(self.client, self.selection, revision)? {
+            return Ok(None);
+        }
+        self.own(archive, revision, stages).map(Some).map_err(|failure| {
+            let (advice, why) =
+                ("Try again, or make a new plan without --planned-at", failure.message.unwrap_or_default());
+            failed(format!("revision {revision}, at which the plan was made, cannot be read. {advice}: {why}"))
+        })
+    }
+
     /// A revision of this cluster: from its history, or else from its own timeline.
-    pub(super) fn own(&self, archive: Option<&Archived>, revision: i64, stages: &mut Stages) -> Result<Old, Failure> {
+    fn own(&self, archive: Option<&Archived>, revision: i64, stages: &mut Stages) -> Result<Old, Failure> {
         let store = match (states::is_compacted(self.client, self.selection, revision)?, archive) {
             (false, _) => None,
             (true, None) => return Err(states::compacted(revision)),
             (true, Some(archive)) => {
-                // An older timeline may have used the revisions of a newer one for other writes.
-                let begins_before = |one: &&Contents| {
-                    one.stretches.first().map_or(one.newest, |stretch| stretch.from()).revision <= revision
-                };
-                let mut own = archive.of_cluster(self.cluster_id);
-                let number = own.find(begins_before).map(|one| one.timeline.number).ok_or_else(|| {
+                let number = self.timeline_of(archive, revision).map(|one| one.timeline.number).ok_or_else(|| {
                     let advice = "`--from URL --timeline N` reads another one";
                     failed(format!("revision {revision} is compacted, and in no timeline of this cluster; {advice}"))
                 })?;
@@ -120,6 +138,12 @@ impl<'a> Sources<'a> {
     pub(super) fn fallback(&self, archive: Option<&Archived>) -> String {
         let own = archive.filter(|archive| archive.of_cluster(self.cluster_id).next().is_some());
         own.map_or_else(String::new, |archive| format!("--archive-url {} ", archive.words))
+    }
+
+    /// An older timeline may have used the revisions of a newer one for other writes.
+    fn timeline_of<'b>(&self, archive: &'b Archived, revision: i64) -> Option<&'b Contents> {
+        let start = |one: &Contents| one.stretches.first().map_or(one.newest, |stretch| stretch.from());
+        archive.of_cluster(self.cluster_id).find(|one| start(one).revision <= revision)
     }
 
     fn is_from_archive(&self) -> bool {
@@ -151,15 +175,18 @@ impl<'a> Sources<'a> {
 
     fn rebuilt(&self, archive: &Archived, plan: &Plan, stages: &mut Stages) -> Result<Old, Failure> {
         let (theirs, ours) = (plan.timeline.cluster_id, self.cluster_id);
+        let must_be_own = !self.is_from_archive();
         if theirs != ours {
-            let text =
-                format!("Warning: the old state is of cluster {theirs:x}, and this is {ours:x}. {IF_RESTORED}.\n");
-            emit(text.as_bytes());
+            let text = format!("the old state is of cluster {theirs:x}, and this is {ours:x}");
+            if must_be_own {
+                return Err(failed(format!("{text}. --from instead of --archive-url takes it anyway. {IF_RESTORED}")));
+            }
+            emit(format!("Warning: {text}. {IF_RESTORED}.\n").as_bytes());
         }
         let store = archive.rebuild(plan, stages)?;
         let (timeline, index, revision) = (plan.timeline.number, store.applier.applied(), store.applier.view().rev());
         let flags = format!("--from {} --timeline {timeline} --to-index {index}", archive.words);
-        Ok(Old { revision, store: Some(store), flags, must_be_own: false, is_foreign: theirs != ours })
+        Ok(Old { revision, store: Some(store), flags, must_be_own, is_foreign: theirs != ours })
     }
 
     fn in_snapshot(

@@ -3,6 +3,7 @@
 //! Keys are listed without values. Values are read only for selected keys that may differ, and only those that `undo`
 //! must write stay in memory.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -52,6 +53,8 @@ pub(super) struct Comparison {
     /// In the order of their keys.
     pub changes: Vec<Change>,
     pub selected: u64,
+    /// The namespaces of Kubernetes that the selected keys are in.
+    pub namespaces: BTreeSet<Vec<u8>>,
     /// Whether the later state cannot have come from the earlier one.
     pub has_diverged: bool,
 }
@@ -184,6 +187,7 @@ fn compare_keys(
                 continue;
             }
             found.selected += 1;
+            found.namespaces.extend(selection.namespaces.of_key(&key).map(<[u8]>::to_vec));
             if !is_one_history || before != after {
                 let (key, old) = (Bytes::copy_from_slice(&key), old.map(|_| KeyValue::default()));
                 found.changes.push(Change { key, old, mod_revision: after.1 });

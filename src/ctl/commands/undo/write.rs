@@ -112,7 +112,9 @@ fn write_alone(client: &Client, change: &Change) -> Result<bool, Failure> {
     match patiently(|| write(client)) {
         // Members can have different limits, and their request IDs different lengths.
         Err(failure) if says(&failure, TOO_LARGE) && client.settings.endpoints.len() > 1 => {
-            client.settings.endpoints.iter().find_map(|url| write(&client.at(url)).ok()).ok_or(failure)
+            let mut answers = client.settings.endpoints.iter().map(|url| write(&client.at(url)));
+            let is_final = |answer: &Result<bool, Failure>| answer.as_ref().err().is_none_or(|why| says(why, OF_A_KEY));
+            answers.find(is_final).unwrap_or(Err(failure))
         }
         written => written,
     }

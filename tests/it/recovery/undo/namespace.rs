@@ -30,6 +30,11 @@ fn a_namespace_has_only_its_own_objects() {
         ctl.ok(&super::printed(&said, "To undo it"));
         assert_eq!(ctl.ok("get --prefix /"), "");
     }
+    let specs = "undo --kubernetes-namespace specs --to-revision 15 --dry-run";
+    ctl.fails(&format!("{specs} --prefix /registry/pods/"), "/registry/pods/other/specs is in another namespace");
+    ctl.fails(&format!("{specs} --kubernetes-namespace typo"), "no key matches --kubernetes-namespace typo");
+    ctl.fails(&format!("{specs} --kubernetes-prefix /wrong --prefix /registry"), "Check the name");
+    assert!(ctl.ok(&format!("{specs} --pattern /registry/a.io/specs/global")).contains("write 6 keys"));
     ctl.fails("undo --kubernetes-namespace typo --to-revision 9", "Check the name");
     ctl.fails("undo --kubernetes-namespace a,b --to-revision 9", "takes one name");
     ctl.fails("undo --kubernetes-namespace= --to-revision 9", "takes one name");

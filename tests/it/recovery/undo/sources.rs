@@ -76,6 +76,25 @@ fn printed_commands_work_after_a_compaction() {
 }
 
 #[test]
+fn a_plan_is_not_widened_because_the_archive_fails() {
+    let (cluster, ctl) = archiving();
+    run_all(&ctl, &["put /a 1", "put /later 1", "snapshot save old.db", "del /a", "del /later", "compaction 5"]);
+    wait_archived(&cluster);
+    let resume = "undo --prefix / --from old.db --archive-url archive --planned-at 4 --dry-run";
+    assert!(ctl.ok(resume).starts_with("+ /a\nPlan"));
+    for object in
+        std::fs::read_dir(cluster.dir().join("archive/000001/log/000000000000/0000")).expect("a log").flatten()
+    {
+        // The leader's temporary files come and go.
+        let mut bytes = std::fs::read(object.path()).unwrap_or_default();
+        if bytes.pop().is_some() {
+            std::fs::write(object.path(), bytes).expect("a shorter object");
+        }
+    }
+    ctl.fails(resume, "make a new plan without --planned-at");
+}
+
+#[test]
 fn printed_commands_have_tls_and_user_but_no_password() {
     let authority = Authority::new();
     let files = authority.issue("root", &["127.0.0.1"]);
