@@ -35,12 +35,18 @@ fn without_quorum() -> Cluster {
 
 /// Gives this response to every request at `url` during `work`.
 fn answering<T>(url: &str, response: &str, work: impl FnOnce() -> T) -> T {
+    serving(url, |_| response.to_owned(), work)
+}
+
+/// Like [`answering`], with a response that depends on the request.
+fn serving<T>(url: &str, mut respond: impl FnMut(&[u8]) -> String + Send, work: impl FnOnce() -> T) -> T {
     let (address, is_done) = (url.trim_start_matches("http://"), AtomicBool::new(false));
     let listener = TcpListener::bind(address).expect("a reserved port");
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for mut stream in listener.incoming().flatten().take_while(|_| !is_done.load(Ordering::SeqCst)) {
-                let _ = stream.read(&mut [0; 4_096]).and_then(|_| stream.write_all(response.as_bytes()));
+                let mut request = [0; 4_096];
+                let _ = stream.read(&mut request).and_then(|_| stream.write_all(respond(&request).as_bytes()));
             }
         });
         let result = work();
@@ -48,6 +54,15 @@ fn answering<T>(url: &str, response: &str, work: impl FnOnce() -> T) -> T {
         let _ = TcpStream::connect(address);
         result
     })
+}
+
+/// The response of `m0`, which has an empty log, and is cut off from the other voter.
+fn cut_off_page(cluster_id: &Value) -> String {
+    let member =
+        |id: u64| json!({ "id": id.to_string(), "name": format!("m{id}"), "is_learner": false, "client_urls": [] });
+    let page = json!({ "cluster_id": cluster_id, "member_id": "0", "has_leader": false, "last_term": 1, "last_index": 1,
+                       "revision": 1, "idle_ms": 0, "members": [member(0), member(1)] });
+    format!("HTTP/1.0 200 OK\r\n\r\n{page}")
 }
 
 /// All files below a folder, by name.
@@ -154,6 +169,75 @@ fn the_archive_is_used_as_far_as_it_restores_and_old_members_stop() {
     for old in &mut cluster.members[1..] {
         assert!(old.wait_end().success() && old.log().contains("permanently removed"));
     }
+}
+
+#[test]
+fn a_cluster_that_runs_or_was_restored_is_not_recovered() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 2, &["--archive-interval=50ms"]).expect("lockstepd is built");
+    let (root, survivor) = (cluster.dir().to_owned(), Port::reserve());
+    let url = format!("file://{}/archive", root.display());
+    cluster.members.iter_mut().for_each(|member| member.add_flags(&["--archive-url", &url]));
+    cluster.start_all();
+    let (ctl, peers) = (at(&cluster, 0), [0, 1].map(|at| cluster.members[at].peer_url()));
+    let wait_for_archive = || drop(eventually("the archive", || ctl.attempt(&format!("archive drill {url}"))));
+    wait_for_archive();
+    let page = cut_off_page(&ctl.json(&format!("archive status {url}"))[0]["cluster_id"]);
+    let member = |at: usize| {
+        let (own, [one, other]) = (&peers[at], &peers);
+        format!(
+            "--name m{at} --data-dir new{at} --initial-advertise-peer-urls {own} --initial-cluster m0={one},m1={other}"
+        )
+    };
+    let cut_off = Ctl::within(&root).with("ETCDCTL_ENDPOINTS", &survivor.url());
+    let recover = || cut_off.run(&format!("cluster recover --yes --archive-url {url} {}", member(0)));
+
+    // The other side writes during the second survey, which is the last step before the restore.
+    let mut surveys = 0;
+    let write_late = |request: &[u8]| {
+        let ends_survey = request.starts_with(b"GET /metrics");
+        surveys += u32::from(ends_survey);
+        if ends_survey && surveys == 2 {
+            ctl.ok("put a 1");
+            wait_for_archive();
+        }
+        page.clone()
+    };
+    let ended = serving(&survivor.url(), write_late, recover);
+    assert!(ended.code == Some(1) && ended.stderr.contains("the archive still grows"), "{}", ended.stderr);
+    fs::remove_dir_all(root.join("new0")).expect("a folder");
+
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    let ended = answering(&survivor.url(), &page, recover);
+    let (_, same) = ended.stdout.split_once("`archive restore` and: ").expect(&ended.stderr);
+    ctl.ok(&format!("archive restore {url} {} {same}", member(1)));
+    for (at, new) in cluster.members.iter_mut().enumerate() {
+        new.add_flags(&[&format!("--data-dir={}/new{at}", root.display())]);
+    }
+    cluster.start_all();
+    assert_eq!(ctl.ok("get a"), "a\n1\n");
+    wait_for_archive();
+    let ended = answering(&survivor.url(), &page, recover);
+    assert!(ended.code == Some(1) && ended.stderr.contains("restored already"), "{}", ended.stderr);
+}
+
+#[test]
+fn a_lost_answer_of_a_survivor_does_not_end_its_connection() {
+    let (survivor, dir) = (Port::reserve(), tempfile::tempdir().expect("a folder"));
+    let metrics = |links: u8| {
+        let link = format!("etcd_network_active_peers{{Local=\"0\",Remote=\"1\"}} {links}");
+        format!("HTTP/1.0 200 OK\r\n\r\n{link}\nlockstep_up 1\netcd_server_id{{}} 1\n")
+    };
+    let mut answers = [metrics(1), String::new(), metrics(0)].into_iter();
+    let respond = |request: &[u8]| {
+        if request.starts_with(b"GET /metrics") {
+            answers.next().unwrap_or_default()
+        } else {
+            cut_off_page(&json!("7"))
+        }
+    };
+    let line = format!("cluster recover --dry-run --endpoints {}", survivor.url());
+    let ended = serving(&survivor.url(), respond, || Ctl::within(dir.path()).run(&line));
+    assert_eq!((ended.code, answers.len()), (Some(0), 0), "{}", ended.stderr);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::fs;
 
 use super::one_command::at;
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::ctl::Ctl;
 use crate::util::port::Port;
 use crate::util::process::Process;
 use crate::util::wait::eventually;
@@ -76,6 +77,7 @@ fn a_member_that_only_its_peers_reach_is_not_removed() {
     let (mut cluster, closed) = (Cluster::lockstep(1, &[]), Port::reserve());
     add_learner(&mut cluster, &[&format!("--advertise-client-urls={}", closed.url())]);
     at(&cluster, 0).fails("member replace m1 --name other --yes", "m1 still runs");
+    Ctl::of(&cluster).fails("member replace m1 --name other --yes", "m1 still answers");
 }
 
 #[test]

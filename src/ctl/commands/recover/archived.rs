@@ -2,6 +2,8 @@
 //!
 //! Names in the bucket are only claims. So snapshot and log are read before the archive is preferred to a survivor.
 
+use std::time::{Duration, Instant};
+
 use lockstep_core::member::archive::catalog::{self, Contents, Stretch, Target};
 use lockstep_core::member::archive::format::{Snapshot, Timeline};
 use lockstep_core::member::archive::replay::Base;
@@ -10,17 +12,23 @@ use lockstep_core::ports::bucket::Error;
 use lockstep_host::archive::Archive;
 use lockstep_host::text::time;
 
-use super::probe::{Page, hex};
+use super::probe::{PAUSE, Page, hex};
 use crate::Failure;
 use crate::commands::archive;
 use crate::commands::snapshot::failed;
 use crate::offline::Request;
-use crate::offline::archive::restore::{self, Raise};
+use crate::offline::archive::restore::{self, Raise, Restored};
 use crate::offline::interrupt::Deferred;
 use crate::progress::Stages;
 
+/// How long the archive must stand still. A cluster that takes writes uploads twice a second by default.
+const WATCH: Duration = Duration::from_secs(3);
+/// A cluster that takes no writes uploads one entry each minute.
+const QUIET_MS: u64 = 70_000;
+
 pub(super) struct Archived {
     bucket: Archive,
+    read_at: Instant,
     all: Vec<Contents>,
     /// The last entry that the archive knows of.
     pub known: Position,
@@ -32,7 +40,7 @@ pub(super) struct Archived {
 
 #[derive(Clone, Copy)]
 pub(super) struct Position {
-    timeline: u64,
+    pub timeline: u64,
     /// 0 if it is not known.
     pub term: u64,
     pub index: u64,
@@ -59,7 +67,8 @@ impl Archived {
             return Err(unusable(format!("the archive has nothing of cluster {}{cause}", survivor.cluster_id)));
         };
         damage.extend(newest.damage.clone());
-        let known = end(&bucket, newest)?;
+        refuse_successor(&all, newest)?;
+        let (known, read_at) = (end(&bucket, newest)?, Instant::now());
         // A cluster that is built again with the same token and URLs has the same ID.
         if known.is_after(survivor)
             && known.moment.index >= survivor.last_index
@@ -82,7 +91,7 @@ impl Archived {
                 break;
             }
         }
-        Ok(Archived { bucket, all, known, better, damage })
+        Ok(Archived { bucket, read_at, all, known, better, damage })
     }
 
     /// The line of the plan about archived writes that the new cluster will lack, if there are any.
@@ -106,23 +115,63 @@ impl Archived {
 
     /// Only a member with a quorum has new entries to archive.
     pub(super) fn has_grown(&self) -> Result<bool, Failure> {
-        Ok(end(&self.bucket, self.timeline(self.known))?.index > self.known.index)
+        let mut stages = Stages::default();
+        loop {
+            let watched = self.read_at.elapsed();
+            let has_grown = end(&self.bucket, self.timeline(self.known))?.index > self.known.index;
+            if has_grown || watched >= WATCH {
+                return Ok(has_grown);
+            }
+            stages.share("watching the archive", watched.as_secs(), WATCH.as_secs());
+            std::thread::sleep(PAUSE);
+        }
     }
 
-    /// Returns the revision of the new cluster.
-    pub(super) fn restore(&self, to: Position, request: &Request) -> Result<i64, Failure> {
+    /// A warning if the cluster has gone on without the survivor, so recently that it may only be quiet.
+    pub(super) fn doubt(&self, survivor: &Page) -> Option<String> {
+        let age_ms = time::unix_ms().saturating_sub(self.known.moment.unix_ms);
+        (self.known.is_after(survivor) && age_ms < QUIET_MS).then(|| {
+            format!(
+                "the silent members had a quorum without {} only {} s ago. If they are merely cut off, the archive \
+                 grows within a minute",
+                survivor.name(),
+                age_ms / 1_000
+            )
+        })
+    }
+
+    pub(super) fn restore(&self, to: Position, request: &Request) -> Result<Restored, Failure> {
         let (_signals, mut stages) = (Deferred::begin(), Stages::default());
         let plan = self.timeline(to).plan(&self.bucket, Target::Index(to.index)).map_err(unusable)?;
         let plan = plan.ok_or_else(|| unusable(format!("the archive lacks entry {}", to.index)))?;
         let raise = Raise::above(&self.all, &plan, time::unix_ms());
         let restored =
             restore::to_successor(&self.bucket, &plan, raise, request, &mut |event| archive::show(&mut stages, event));
-        Ok(restored.map_err(unusable)?.new_revision)
+        restored.map_err(unusable)
     }
 
     fn timeline(&self, of: Position) -> &Contents {
         self.all.iter().find(|one| one.timeline.number == of.timeline).expect("a position is in a timeline")
     }
+}
+
+/// Fails if another cluster goes on where this timeline ends. A second recovery would lack that cluster's writes.
+fn refuse_successor(all: &[Contents], ours: &Contents) -> Result<(), Failure> {
+    let succeeds = |other: &&Contents| {
+        let begin = other.stretches.first().map_or(other.newest, Stretch::from);
+        other.timeline.number > ours.timeline.number
+            && begin.unix_ms > ours.newest.unix_ms
+            && begin.revision >= ours.newest.revision
+    };
+    let Some(Contents { timeline, newest, .. }) = all.iter().rfind(succeeds) else { return Ok(()) };
+    Err(unusable(format!(
+        "this cluster seems to have been restored already: cluster {:x} goes on from it in timeline {}, up to \
+         revision {}, of {}. Add members to that cluster, or if it is gone, use `archive restore --timeline`",
+        timeline.cluster_id,
+        timeline.number,
+        newest.revision,
+        time::show(newest.unix_ms)
+    )))
 }
 
 fn end(bucket: &Archive, one: &Contents) -> Result<Position, Failure> {

@@ -23,7 +23,7 @@ use super::confirm::{DRY_RUN, YES, confirm};
 use super::snapshot::{self, failed};
 use crate::client::{Settings, block_on};
 use crate::flags::{Flag, Kind, flag};
-use crate::offline::archive::restore;
+use crate::offline::archive::restore::{self, Restored};
 use crate::offline::interrupt::Deferred;
 use crate::progress::Stages;
 use crate::tree::Command;
@@ -95,26 +95,37 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     }
     // Members can return while the operator thinks, and during a restore.
     let check_again = || {
-        if take_survey()?.logs() != survey.logs() {
-            return Err(failed("the survivors have changed since the plan was made: run the command again"));
-        }
         if archived.as_ref().map_or(Ok(false), Archived::has_grown)? {
             return Err(failed("the archive still grows, so the silent members run and have a quorum"));
+        }
+        if take_survey()?.logs() != survey.logs() {
+            return Err(failed("the survivors have changed since the plan was made: run the command again"));
         }
         Ok(())
     };
     check_again()?;
     match better {
         Some((archived, to)) => {
-            let (revision, dir) = (archived.restore(to, &request)?, request.data_dir.display());
+            let Restored { index, revision, new_revision } = archived.restore(to, &request)?;
+            let dir = request.data_dir.display();
             check_again().map_err(|failure| {
                 let why = failure.message.unwrap_or_default();
                 failed(format!("{why}. The archive was restored to {dir}, but a member on it would stop the old ones"))
             })?;
             let text =
-                format!("Restored the archive to {dir}, at revision {revision}. Start a member on this directory.");
+                format!("Restored the archive to {dir}, at revision {new_revision}. Start a member on this directory.");
             emit(format!("{text}\n").as_bytes());
             report_leavers(&settings, dismiss(&settings, survey.survivors.iter()));
+            if request.initial_cluster.split(',').any(|one| one.split('=').next() != Some(&request.name)) {
+                let text = format!(
+                    "Restore each other member of --initial-cluster to a new directory, with `archive restore` and: \
+                     --timeline {} --to-index {index} --bump-revision {} --mark-compacted\n",
+                    to.timeline,
+                    new_revision - revision
+                );
+                emit(text.as_bytes());
+                return Ok(());
+            }
         }
         None => from_survivor(&settings, &survey, archived.as_ref().map_or(0, |one| one.known.moment.revision))?,
     }
@@ -144,7 +155,9 @@ fn show_plan(survey: &Survey, archived: Option<&Archived>) {
     let damage = archived.iter().flat_map(|one| &one.damage).map(|error| format!("in the archive, {error}"));
     let corrupt = (better.is_none() && best.is_corrupt)
         .then(|| format!("the store of {} is corrupt. To use another survivor or a backup, stop it", best.name()));
-    survey.notes.iter().cloned().chain(damage).chain(corrupt).for_each(|note| say_error(&format!("Warning: {note}")));
+    let doubt = archived.and_then(|one| one.doubt(best));
+    let notes = survey.notes.iter().cloned().chain(damage).chain(corrupt).chain(doubt);
+    notes.for_each(|note| say_error(&format!("Warning: {note}")));
 }
 
 fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -> Result<(), Failure> {

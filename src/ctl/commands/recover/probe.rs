@@ -72,6 +72,8 @@ pub(crate) enum Answer {
 pub(crate) enum Link {
     Unknown,
     Down,
+    /// A member was connected, and has not answered since.
+    WasUp,
     Up,
 }
 
@@ -165,18 +167,27 @@ pub(crate) async fn request(settings: &Settings, url: &str, method: &str, path: 
 
 /// Whether any of the members at `urls` is connected to the member `id` now.
 pub(crate) fn link(settings: &Settings, urls: &[String], id: &str) -> Link {
+    each_link(settings, urls, id).into_iter().max().unwrap_or(Link::Unknown)
+}
+
+fn each_link(settings: &Settings, urls: &[String], id: &str) -> Vec<Link> {
     let end = format!("Remote=\"{id}\"}} 1");
     let is_up = |line: &str| line.starts_with("etcd_network_active_peers{") && line.ends_with(&end);
     let of = |page: &String| if page.lines().any(is_up) { Link::Up } else { Link::Down };
-    metrics(settings, urls).iter().map(of).max().unwrap_or(Link::Unknown)
+    metrics(settings, urls).iter().map(|page| page.as_ref().map_or(Link::Unknown, of)).collect()
 }
 
 /// Like [`link`], but a connection counts only if it lasts longer than one to a dead member can.
 pub(crate) fn lasting_link(settings: &Settings, urls: &[String], id: &str) -> Link {
     let (started, mut stages) = (Instant::now(), Stages::default());
+    let mut links = vec![Link::Unknown; urls.len()];
     loop {
-        let (waited, link) = (started.elapsed(), link(settings, urls, id));
-        if link != Link::Up || waited >= LINK_PATIENCE {
+        let waited = started.elapsed();
+        for (known, now) in links.iter_mut().zip(each_link(settings, urls, id)) {
+            *known = if now == Link::Unknown { Link::WasUp.min(*known) } else { now };
+        }
+        let link = links.iter().copied().max().unwrap_or(Link::Unknown);
+        if link < Link::WasUp || waited >= LINK_PATIENCE {
             return link;
         }
         stages.share(&format!("watching the connections to {id}"), waited.as_secs(), LINK_PATIENCE.as_secs());
@@ -184,11 +195,11 @@ pub(crate) fn lasting_link(settings: &Settings, urls: &[String], id: &str) -> Li
     }
 }
 
-/// The metrics of those members at `urls` that run Lockstep, in any release. They need neither quorum nor login.
-pub(crate) fn metrics(settings: &Settings, urls: &[String]) -> Vec<String> {
+/// The metrics at each URL, if a member of any release of Lockstep gives them. They need neither quorum nor login.
+pub(crate) fn metrics(settings: &Settings, urls: &[String]) -> Vec<Option<String>> {
     let pages = block_on(join_all(urls.iter().map(|url| request(settings, url, "GET", "/metrics"))));
     let is_of_member = |page: &String| page.contains("\nlockstep_") && page.contains("\netcd_server_id{");
-    pages.into_iter().flatten().map(|(_, page)| page).filter(is_of_member).collect()
+    pages.into_iter().map(|answer| answer.ok().map(|(_, page)| page).filter(is_of_member)).collect()
 }
 
 pub(crate) fn hex(id: u64) -> String {

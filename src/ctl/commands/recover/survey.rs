@@ -167,7 +167,7 @@ impl Answers<'_> {
             }
         }
         let urls: Vec<String> = self.survivors(cluster_id).map(|page| page.url.clone()).collect();
-        match missing.iter().find(|member| probe::lasting_link(self.settings, &urls, &member.id) == Link::Up) {
+        match missing.iter().find(|member| probe::lasting_link(self.settings, &urls, &member.id) >= Link::WasUp) {
             Some(Member { name, client_urls, .. }) => Err(failed(format!(
                 "{name} still runs: a survivor is connected to it, though it does not answer at {client_urls:?}. Its \
                  log may be the newest. Add a URL that reaches it to --endpoints, or stop it"

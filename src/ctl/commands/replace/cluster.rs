@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::join_all;
 use lockstep_host::golang::quote;
 use lockstep_proto::etcdserverpb::{Member, StatusResponse};
 
@@ -43,17 +44,23 @@ impl<'a> Cluster<'a> {
 
     pub(super) fn liveness(&self, member: &Member) -> Liveness {
         let (mut found, mut is_unclear) = (Vec::new(), false);
-        for url in &member.client_ur_ls {
-            let answer = block_on(waiting(&format!("asking {url}"), probe::ask(self.settings, url)));
+        // An endpoint may reach the member where its own URLs do not.
+        let further = self.settings.endpoints.iter().filter(|url| !member.client_ur_ls.contains(url));
+        let urls: Vec<&String> = member.client_ur_ls.iter().chain(further).collect();
+        let asking = join_all(urls.iter().map(|url| probe::ask(self.settings, url)));
+        for (url, answer) in urls.iter().zip(block_on(waiting(&format!("asking {}", shown(member)), asking))) {
             if answer.ids() == Some((&hex(self.id), &hex(member.id))) {
                 return Liveness::Answers;
             }
-            is_unclear |= matches!(answer, Answer::Unclear(_));
-            found.push(answer.describe(url));
+            if member.client_ur_ls.contains(url) {
+                is_unclear |= matches!(answer, Answer::Unclear(_));
+                found.push(answer.describe(url));
+            }
         }
         let found = found.join("; ");
         match probe::lasting_link(self.settings, &self.witnesses(member), &hex(member.id)) {
             Link::Up => Liveness::Connected(found),
+            Link::WasUp => Liveness::Unknown(found),
             Link::Unknown if is_unclear => Liveness::Unknown(found),
             Link::Down if is_unclear => {
                 say_error(&format!(
@@ -122,7 +129,7 @@ impl<'a> Cluster<'a> {
             Err(why) => match probe::lasting_link(self.settings, &witnesses, &id) {
                 Link::Up => Ok(()),
                 Link::Unknown if has_just_started => Ok(()),
-                Link::Down | Link::Unknown => Err(why),
+                Link::Down | Link::WasUp | Link::Unknown => Err(why),
             },
         }
     }
@@ -144,7 +151,8 @@ impl<'a> Cluster<'a> {
         all.sort_by_key(|one| (one.contains_key("ETCD_ARCHIVE_RECIPIENT"), one.len()));
         let Some(variables) = all.pop().filter(|variables| !variables.is_empty()) else {
             let archives = |line: &str| line.strip_prefix("lockstep_archive_revision ").is_some_and(|at| at != "0");
-            let has_archive = probe::metrics(self.settings, &urls).iter().any(|page| page.lines().any(archives));
+            let has_archive =
+                probe::metrics(self.settings, &urls).iter().flatten().any(|page| page.lines().any(archives));
             return if has_archive { "# Add the ETCD_ARCHIVE_ settings of the other members.\n" } else { "" }
                 .to_owned();
         };
