@@ -1,8 +1,9 @@
 //! The archive has only committed entries, and every moment that it offers can be restored.
 //!
 //! Now and then, the checker restores from the bucket as `lockstepctl archive restore` does: the newest state, a
-//! revision, and an entry. A restored store must have the hashes that the members had there. The newest restorable entry
-//! never goes back, and at the end it is the last one. After the loss of an object, a restore may fail, but not differ.
+//! revision, and an entry. A restored store must have the hashes that the members had there. The newest restorable
+//! entry never goes back, and at the end it is the last one. After the loss of an object, a restore may fail, but not
+//! differ.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -43,6 +43,7 @@ const ERRORS: &[S3Error] = &[
     S3Error { code: "InternalError", hits: &[ANY], done: Done::All, seems: Seems::Failed },
     S3Error { code: "NoSuchBucket", hits: &[ANY], done: Done::Nothing, seems: Seems::Missing },
     S3Error { code: "ConditionalRequestConflict", hits: OBJECTS, done: Done::Nothing, seems: Seems::Exists },
+    S3Error { code: "OperationAborted", hits: &["part"], done: Done::Nothing, seems: Seems::Exists },
     // The client has repeated a request whose answer was lost.
     S3Error { code: "PreconditionFailed", hits: OBJECTS, done: Done::All, seems: Seems::Exists },
     // A conditional write has met a deletion.

@@ -41,11 +41,15 @@ const HUNT_SHARE: f64 = 0.4;
 const TURNS: usize = 4;
 const LEAST_SHARE: Duration = Duration::from_secs(5);
 const SHRINK_AT_MOST: Duration = Duration::from_secs(20);
-/// Mutants that need lines which seeds hardly draw. Each is tested with a scenario, whose timing the seeds vary.
-const SCRIPTED: [(Mutation, &str); 2] = [
+/// Mutants that need lines which few seeds draw. Each is tested with a scenario, whose timing the seeds vary.
+const SCRIPTED: [(Mutation, &str); 5] = [
+    (Mutation::ChainNeverRead, LOST_OBJECTS),
+    (Mutation::PrunedUnverified, LOST_OBJECTS),
+    (Mutation::ConflictTakenForSuccess, LOST_OBJECTS),
     (Mutation::RemovedMemberHeard, include_str!("../../scenarios/removed-member-campaigns.scenario")),
     (Mutation::OldPreVoteIgnored, include_str!("../../../docs/gallery/etcd-8501.scenario")),
 ];
+const LOST_OBJECTS: &str = include_str!("../../scenarios/bucket-loses-objects.scenario");
 const BEGIN: &str = "<!-- begin: lockstep-sim mutants --table -->";
 const END: &str = "<!-- end: lockstep-sim mutants --table -->";
 

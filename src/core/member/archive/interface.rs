@@ -112,8 +112,8 @@ impl Facts<'_> {
     }
 }
 
-/// An entry without effect, which every release and etcd know: it lists the alarms. In the archive, it shows that nothing
-/// was written between the entry before it and its own time.
+/// An entry without effect, which every release and etcd know: it lists the alarms. In the archive, it shows that
+/// nothing was written between the entry before it and its own time.
 pub fn heartbeat_request() -> InternalRaftRequest {
     InternalRaftRequest { alarm: Some(AlarmRequest::default()), ..Default::default() }
 }

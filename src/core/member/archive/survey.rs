@@ -6,7 +6,7 @@ use super::jobs::{Log, LogError, Member, Stop};
 use super::replay::Base;
 use crate::ports::bucket::{Bucket, Error};
 
-/// A survey looks for the member's history in this many of its cluster's newest timelines, and in the one that it knows.
+/// A survey looks for the member's history in this many of its cluster's newest timelines, and in the known one.
 const CANDIDATES: usize = 4;
 
 #[derive(Default)]

@@ -21,7 +21,8 @@ use crate::ports::bucket::{Bucket, Error};
 /// If a clock goes back by no more than this, the archive's time stands still instead.
 const SKEW_MS: u64 = 1_000;
 /// If the times of two neighbouring entries are so far apart, and a step undoes that, the clock has jumped there.
-const JUMP_MS: u64 = 600_000;
+/// Heartbeats come more often.
+const JUMP_MS: u64 = 120_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Located {

@@ -34,8 +34,8 @@ pub(super) const COMMAND: Command = Command {
     ..leaf("prune", "<URL> --retention {age} | --timeline {number} --all", "Removes old data", Action::Run(run))
 };
 
-/// A running cluster adds an entry every minute. If the archive's newest time is older than this, the cluster is down or
-/// this machine's clock is ahead, and neither may empty the archive.
+/// A running cluster adds an entry every minute. If the archive's newest time is older than this, the cluster is down
+/// or this machine's clock is ahead, and neither may empty the archive.
 const MOST_AHEAD_MS: u64 = 3_600_000;
 
 fn run(context: &mut Context) -> Result<(), Failure> {
@@ -118,7 +118,7 @@ fn check_successor(bucket: &dyn Bucket, all: &[Contents], named: u64, stages: &m
     }
     if timeline.number < named && stretch.to.unix_ms > time::unix_ms() {
         return Err(failed(format!(
-            "the cluster of timeline {named} may still run: timeline {} only seems newer, because it ends in the future",
+            "the cluster of timeline {named} may still run: timeline {} only seems newer, as it ends in the future",
             timeline.number
         )));
     }

@@ -1,4 +1,4 @@
-//! Green means restorable: what members report and repair when the bucket loses objects, and what a restore vouches for.
+//! Green means restorable: what members report and repair when objects are lost, and what a restore vouches for.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -29,7 +29,7 @@ impl Archived {
     }
 
     /// Writes a key, and waits until the archive has it.
-    fn put(&self, value: &str) -> i64 {
+    fn archive_value(&self, value: &str) -> i64 {
         self.ctl.ok(&format!("put a {value}"));
         self.wait()
     }
@@ -58,7 +58,7 @@ fn an_idle_leader_replaces_a_broken_chain() {
     let remove: fn(&Path) = remove;
     for (folder, newer, harm) in [("parts", 0, corrupt as _), ("log", 1, remove), ("snapshots", 0, remove)] {
         let archived = Archived::start(1, &["--archive-verify-interval=1s"]);
-        let [_, revision] = ["1", "2"].map(|value| archived.put(value));
+        let [_, revision] = ["1", "2"].map(|value| archived.archive_value(value));
         harm(archived.files(&format!("000001/{folder}")).iter().nth_back(newer).expect("an object"));
         archived.shows(0, GAPS, |gaps| gaps == 1.0);
         let said = eventually(folder, || archived.ctl.attempt(&archived.trial("")));
@@ -98,7 +98,7 @@ fn a_follower_reports_a_leader_that_archives_nothing() {
 #[test]
 fn a_time_is_restored_only_if_the_archive_vouches_for_it() {
     let (mut archived, s3) = Archived::in_mock(&[]);
-    let old = archived.put("old");
+    let old = archived.archive_value("old");
     let nearest = format!("The nearest state is revision {old} ");
     deny_uploads(&s3, "");
     archived.ctl.ok("put a good");
@@ -107,7 +107,7 @@ fn a_time_is_restored_only_if_the_archive_vouches_for_it() {
     archived.cluster.members[0].kill();
     s3.hook(|_| Answer::Serve);
     archived.cluster.members[0].restart();
-    let new = archived.put("new");
+    let new = archived.archive_value("new");
     assert!(archived.ctl.fails(&in_outage, "the time of the next write is unknown").contains(&nearest));
     let quiet = archived.trial(&format!("--to-time {}", now()));
     archived.cluster.members[0].terminate();
@@ -117,7 +117,7 @@ fn a_time_is_restored_only_if_the_archive_vouches_for_it() {
 #[test]
 fn an_emptied_member_shows_a_gap_and_no_restore_skips_its_writes() {
     let (mut archived, s3) = Archived::in_mock(&[]);
-    let old = archived.put("old");
+    let old = archived.archive_value("old");
     archived.lose_all();
     deny_uploads(&s3, "/parts/");
     archived.cluster.start_all();
@@ -132,7 +132,9 @@ fn an_emptied_member_shows_a_gap_and_no_restore_skips_its_writes() {
 #[test]
 fn pruning_keeps_the_last_intact_chain_and_the_oldest_object_may_expire() {
     let mut archived = Archived::start(1, &["--archive-snapshot-interval=1s"]);
-    eventually("a second snapshot", || archived.put("1") > 0 && archived.files("000001/snapshots").len() >= 2);
+    eventually("a second snapshot", || {
+        archived.archive_value("1") > 0 && archived.files("000001/snapshots").len() >= 2
+    });
     archived.cluster.members[0].terminate();
     archived.files("000001/parts")[1..].iter().for_each(|part| corrupt(part));
     remove(&archived.files("timelines")[0]);
@@ -140,7 +142,7 @@ fn pruning_keeps_the_last_intact_chain_and_the_oldest_object_may_expire() {
     assert!(pruned.stderr.contains("the snapshot before it is kept"), "{}", pruned.stderr);
     archived.ctl.ok(&archived.trial(""));
     archived.cluster.members[0].restart();
-    archived.put("2");
+    archived.archive_value("2");
     assert_eq!((archived.ranges().len(), archived.files("timelines").len()), (1, 1));
 }
 
