@@ -29,6 +29,7 @@ const JUDGE_EVERY_US: u64 = 500_000;
 pub(super) struct ArchiveHealth {
     knobs: Knobs,
     health: Health,
+    has_misdated: bool,
     intact: BTreeMap<String, Header>,
     /// All that were ever completed, by name.
     snapshots: BTreeMap<String, Stored>,
@@ -59,6 +60,7 @@ impl ArchiveHealth {
         ArchiveHealth {
             knobs: knobs.clone(),
             health: Health::default(),
+            has_misdated: false,
             intact: BTreeMap::new(),
             snapshots: BTreeMap::new(),
             applied_us: BTreeMap::new(),
@@ -85,11 +87,11 @@ impl ArchiveHealth {
 
     fn removed(&mut self, now_us: u64, name: &String) -> Result<(), Objection> {
         let Some(gone) = self.intact.remove(name).and(self.snapshots.get(name)) else { return Ok(()) };
-        // Monotonic clocks drift, too. `archive-upkeep` is exact while the wall clocks are correct.
-        let retention_us = self.knobs.archive_retention_ms * 1_000 / 2;
+        // Beside a wrong wall clock, ages come from a monotonic clock, which drifts.
+        let retention_us = self.knobs.archive_retention_ms * if self.has_misdated { 500 } else { 1_000 };
         let takes_over = |later: &Stored| {
             let applied = self.applied_us.range(later.snapshot.moment.index..).next();
-            let old_us = applied.map_or(0, |(_, at_us)| *at_us) + retention_us;
+            let old_us = applied.map_or(0, |(_, at_us)| at_us / 1_000 * 1_000) + retention_us;
             let was_lost = |object| self.lost_us.get(object).is_some_and(|lost_us| *lost_us < old_us);
             later.timeline == gone.timeline && old_us <= now_us && !later.objects.iter().any(was_lost)
         };
@@ -174,6 +176,7 @@ impl Checker for ArchiveHealth {
                 ArchiverFact::Polled(poll) => return self.polled(now_us, *member, poll),
                 ArchiverFact::Removed(names) => return names.iter().try_for_each(|name| self.removed(now_us, name)),
                 ArchiverFact::Troubled { until_us } if *member == self.leader.1 => self.excuse(until_us),
+                ArchiverFact::Misdates => self.has_misdated = true,
                 ArchiverFact::Lost(name) => {
                     self.intact.remove(name);
                     self.lost_us.entry(name.to_owned()).or_insert(now_us);
