@@ -39,6 +39,8 @@ struct Keeper {
     /// Whether a round has confirmed this leadership, and whether the keeper has been idle since.
     is_proved: bool,
     has_rested: bool,
+    /// The first step since the keeper was idle.
+    busy_since_ms: Option<u64>,
     now_ms: u64,
     /// The last reading of the member's clock, and the one at which the open round was requested.
     clock_ms: u64,
@@ -167,6 +169,7 @@ impl Keeper {
     }
 
     fn worked(&mut self, effects: &[Effect], is_confirmed: bool) -> Result<(), Objection> {
+        self.busy_since_ms.get_or_insert(self.now_ms);
         self.asked_ms.take_if(|_| is_confirmed);
         for effect in effects {
             let Effect::Propose { requests, .. } = effect else {
@@ -188,7 +191,9 @@ impl Keeper {
     fn checkpoints(&mut self, &LeaseCheckpoint { id, remaining_ttl }: &LeaseCheckpoint) -> Result<(), Objection> {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.is_checkpointing = true;
-            let is_rounded_up = (0..1_000).contains(&(remaining_ttl * 1_000 - lease.left_ms(self.now_ms)));
+            // A step proposes a limited number of checkpoints, and leaves the others to the next steps.
+            let queued_ms = self.busy_since_ms.map_or(0, |since_ms| self.now_ms.saturating_sub(since_ms)) as i64;
+            let is_rounded_up = (0..1_000 + queued_ms).contains(&(remaining_ttl * 1_000 - lease.left_ms(self.now_ms)));
             let is_due = lease.ttl_s * 1_000 - lease.left_ms(self.now_ms) >= self.checkpoint_ms as i64;
             let is_right = if remaining_ttl == 0 { lease.checkpoint_s > 0 } else { is_rounded_up && is_due };
             if is_right || !self.has_rested {
@@ -199,6 +204,7 @@ impl Keeper {
     }
 
     fn idle(&mut self) -> Result<(), Objection> {
+        self.busy_since_ms = None;
         let asks = self.asked_ms.is_some_and(|asked_ms| self.clock_ms < asked_ms + ROUND_MS);
         if !self.is_proved {
             let is_due = self.leads.is_some() && !asks;
