@@ -50,7 +50,7 @@ const DIRECTION: &[(&str, &[&str])] = &[
     ("src/bin/lockstepctl.rs", &["ctl"]),
     ("src/proxy/", &["server", "client", "net", "os", "text", "pflag", "golang", "member", "mvcc"]),
     ("src/server/", &["archive", "client", "net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"]),
-    ("src/ctl/offline/", &["net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"]),
+    ("src/ctl/offline/", &["archive", "net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"]),
     (
         "src/ctl/",
         &[
