@@ -628,7 +628,9 @@ impl Machines {
         // The members of all sections share one disk, whose delays would cause elections.
         shell.env("ETCD_UNSAFE_NO_FSYNC", "true");
         let output = shell.stdin(Stdio::null()).output().unwrap();
-        (String::from_utf8_lossy(&output.stdout).into_owned(), output.status.success())
+        // The commands that `undo` prints repeat these variables.
+        let said = String::from_utf8_lossy(&output.stdout).replace(" --dial-timeout=20s --command-timeout=20s", "");
+        (said, output.status.success())
     }
 
     fn own(&self, folder: &str, machine: &str) -> String {
