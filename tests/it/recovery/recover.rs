@@ -204,7 +204,7 @@ fn a_cluster_that_runs_or_was_restored_is_not_recovered() {
     };
     let ended = serving(&survivor.url(), write_late, recover);
     assert!(ended.code == Some(1) && ended.stderr.contains("the archive still grows"), "{}", ended.stderr);
-    fs::remove_dir_all(root.join("new0")).expect("a folder");
+    assert!(!root.join("new0").exists(), "a member on this directory would stop the cluster");
 
     cluster.members.iter_mut().for_each(|member| member.kill());
     let ended = answering(&survivor.url(), &page, recover);

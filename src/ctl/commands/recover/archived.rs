@@ -2,6 +2,7 @@
 //!
 //! Names in the bucket are only claims. So snapshot and log are read before the archive is preferred to a survivor.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::archive::catalog::{self, Contents, Stretch, Target};
@@ -17,7 +18,7 @@ use crate::Failure;
 use crate::commands::archive;
 use crate::commands::snapshot::failed;
 use crate::offline::Request;
-use crate::offline::archive::restore::{self, Raise, Restored};
+use crate::offline::archive::restore::{self, CheckLost, Raise, Restored};
 use crate::offline::interrupt::Deferred;
 use crate::progress::Stages;
 
@@ -140,14 +141,22 @@ impl Archived {
         })
     }
 
-    pub(super) fn restore(&self, to: Position, request: &Request) -> Result<Restored, Failure> {
+    pub(super) fn restore(
+        &self,
+        to: Position,
+        request: &Request,
+        check_lost: CheckLost<'_>,
+    ) -> Result<Restored, Failure> {
         let (_signals, mut stages) = (Deferred::begin(), Stages::default());
         let plan = self.timeline(to).plan(&self.bucket, Target::Index(to.index)).map_err(unusable)?;
         let plan = plan.ok_or_else(|| unusable(format!("the archive lacks entry {}", to.index)))?;
         let raise = Raise::above(&self.all, &plan, time::unix_ms());
-        let restored =
-            restore::to_successor(&self.bucket, &plan, raise, request, &mut |event| archive::show(&mut stages, event));
-        restored.map_err(unusable)
+        let may_run = Cell::new(false);
+        let check_lost = || check_lost().inspect_err(|_| may_run.set(true));
+        let restored = restore::to_successor(&self.bucket, &plan, raise, request, &check_lost, &mut |event| {
+            archive::show(&mut stages, event)
+        });
+        restored.map_err(|why| if may_run.get() { failed(why) } else { unusable(why) })
     }
 
     fn timeline(&self, of: Position) -> &Contents {

@@ -106,12 +106,9 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     check_again()?;
     match better {
         Some((archived, to)) => {
-            let Restored { index, revision, new_revision } = archived.restore(to, &request)?;
+            let check_lost = || check_again().map_err(|failure| failure.message.unwrap_or_default());
+            let Restored { index, revision, new_revision } = archived.restore(to, &request, &check_lost)?;
             let dir = request.data_dir.display();
-            check_again().map_err(|failure| {
-                let why = failure.message.unwrap_or_default();
-                failed(format!("{why}. The archive was restored to {dir}, but a member on it would stop the old ones"))
-            })?;
             let text =
                 format!("Restored the archive to {dir}, at revision {new_revision}. Start a member on this directory.");
             emit(format!("{text}\n").as_bytes());

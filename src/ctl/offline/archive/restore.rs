@@ -51,6 +51,9 @@ pub(crate) struct Restored {
     pub new_revision: i64,
 }
 
+/// Fails with the reason if the archived cluster may have a quorum.
+pub(crate) type CheckLost<'a> = &'a dyn Fn() -> Result<(), String>;
+
 impl Raise {
     /// To a revision that no client of the archived clusters can have seen.
     pub(crate) fn above(all: &[Contents], plan: &Plan, unix_ms: u64) -> Raise {
@@ -101,15 +104,17 @@ pub(crate) fn to_directory(
     make_directory(bucket, plan, raise, request, None, say)
 }
 
-/// Like [`to_directory`], and the new cluster tells members of the archived one to stop.
+/// Like [`to_directory`], and the new cluster tells members of the archived one to stop. So the directory is kept
+/// only if `check_lost` finds, at the end, that the archived cluster is still lost.
 pub(crate) fn to_successor(
     bucket: &dyn Bucket,
     plan: &Plan,
     raise: Raise,
     request: &Request,
+    check_lost: CheckLost<'_>,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, Error> {
-    make_directory(bucket, plan, raise, request, Some(plan.timeline.cluster_id), say)
+    make_directory(bucket, plan, raise, request, Some(check_lost), say)
 }
 
 /// Writes a snapshot in etcd's format. The store is rebuilt in a temporary folder in `above`.
@@ -136,7 +141,7 @@ fn make_directory(
     plan: &Plan,
     raise: Raise,
     request: &Request,
-    replaced_cluster: Option<u64>,
+    check_lost: Option<CheckLost<'_>>,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, Error> {
     let raise = if bootstrap(request, "")?.members.len() == 1 { raise.once() } else { raise };
@@ -154,7 +159,8 @@ fn make_directory(
             members.into_iter().map(|m| Member { id: m.id, name: m.name, peer_urls: m.peer_urls, ..Member::default() });
         let rows = rows.map(|member| (member.id, member.to_json().into())).collect();
         store::revise(store, &Loaded::default(), &mut NewCluster::new(0, (start.index, start.term), rows))?;
-        if let Some(id) = replaced_cluster {
+        if check_lost.is_some() {
+            let id = plan.timeline.cluster_id;
             store.bucket_put(mvcc::Bucket::MembersRemoved, format!("{id:x}").as_bytes(), b"removed");
         }
         store.set_consistent_index(start.index, start.term);
@@ -169,6 +175,7 @@ fn make_directory(
     })?;
     let store = root.join(STORE);
     File::open(&store).and_then(|file| file.sync_all()).map_err(|error| failed("syncing", &store, &error))?;
+    check_lost.map_or(Ok(()), |check| check()).map_err(Error::Refused)?;
     unfinished.finish()?;
     notes.iter().for_each(|note| say(Event::Note(note)));
     Ok(restored)
