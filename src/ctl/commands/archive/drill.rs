@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockstep_core::member::archive::catalog::{self, Contents, Plan, Target};
+use lockstep_core::member::archive::catalog::{Contents, Plan, Target};
 use lockstep_core::mvcc::HashKv;
 use lockstep_host::archive::Archive;
 use lockstep_host::client::{Retry, maintenance};
@@ -41,6 +41,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(500);
 const ATTEMPTS: u32 = 5;
 /// The pauses between two looks at the archive grow from the first of these times to the second.
 const LOOK_PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// How much of `--wait` a cluster gets to begin its timeline. More would only delay the error for a wrong URL.
+const BEGIN_LIMIT: Duration = Duration::from_secs(10);
 /// A member gets time to hash its store at this rate, in addition to `--command-timeout`.
 const LEAST_HASHED_BYTES_PER_S: u64 = 5 << 20;
 
@@ -145,7 +147,16 @@ impl Drill {
         let (since, mut stages) = (Instant::now(), Stages::default());
         loop {
             let started = Instant::now();
-            let all = archive::contents(&self.bucket, self.timeline).map_err(failed)?;
+            let all = archive::contents(&self.bucket, self.timeline);
+            let is_absent = match &all {
+                Ok(all) => self.timeline_of(all, sample.cluster_id).is_err(),
+                Err(error) => matches!(error, archive::Error::Refused(_)),
+            };
+            if is_absent && self.timeline.is_none() && started - since < self.wait.min(BEGIN_LIMIT) {
+                self.pause(since, &mut stages);
+                continue;
+            }
+            let all = all.map_err(failed)?;
             let own = self.timeline_of(&all, sample.cluster_id)?;
             let number = own.timeline.number;
             let why = match archive::plan(&self.bucket, &all, Some(number), Target::Newest) {
@@ -163,7 +174,8 @@ impl Drill {
                 ),
                 Ok(plan) => {
                     stages.clear();
-                    if self.timeline.is_none() && catalog::choose(&all, Target::Newest) != Ok(own) {
+                    let of_restore = archive::plan(&self.bucket, &all, self.timeline, Target::Newest);
+                    if !of_restore.is_ok_and(|other| other.timeline == plan.timeline) {
                         say_error(&format!(
                             "Warning: the archive has other histories, too. A restore needs --timeline {number}."
                         ));
@@ -179,9 +191,13 @@ impl Drill {
                     format_duration(self.wait.as_nanos() as i64)
                 )));
             }
-            stages.share("waiting for the archive", since.elapsed().as_secs(), self.wait.as_secs());
-            std::thread::sleep((since.elapsed() / 2).clamp(LOOK_PAUSES.0, LOOK_PAUSES.1));
+            self.pause(since, &mut stages);
         }
+    }
+
+    fn pause(&self, since: Instant, stages: &mut Stages) {
+        stages.share("waiting for the archive", since.elapsed().as_secs(), self.wait.as_secs());
+        std::thread::sleep((since.elapsed() / 2).clamp(LOOK_PAUSES.0, LOOK_PAUSES.1));
     }
 
     fn timeline_of<'a>(&self, all: &'a [Contents], cluster_id: u64) -> Result<&'a Contents, Failure> {

@@ -117,6 +117,9 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     if matches!(raise, Raise::Unseen { repeatable, latest } if new_revision == repeatable && repeatable < latest) {
         say_error("If clients have used an earlier restore that did not write to this archive, restore with --again.");
     }
+    if file.is_some() && flags.bool("again") {
+        say_error("Warning: restore all members from this one file. Each run with --again gives another revision.");
+    }
     let mut same = format!("--timeline {timeline} --to-index {index} --keep-revision");
     if new_revision > revision {
         say(&format!("The revision is now {new_revision}, and all older ones are compacted."));

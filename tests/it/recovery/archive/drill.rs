@@ -9,6 +9,7 @@ use super::Archived;
 use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::ctl::Ctl;
+use crate::util::http::http_get;
 use crate::util::wait::eventually;
 
 const PASSED: &str = "is that of the cluster";
@@ -62,8 +63,8 @@ fn a_drill_fails_unless_the_archive_has_the_state_of_this_cluster() {
         ctl.ok(&format!("put a {value}"));
     }
     check(&ctl, &url, PASSED);
-    check(&Ctl::of(&Cluster::lockstep(1, &[])), &url, "the archive has nothing of cluster");
-    check(&ctl, &format!("{url}/none"), "archive");
+    check(&Ctl::of(&Cluster::lockstep(1, &[])), &format!("{url} --wait 0s"), "the archive has nothing of cluster");
+    check(&ctl, &format!("{url}/none --wait 0s"), "archive");
     assert!(!dir.join("archive/none").exists());
 
     // A copy of the archive lacks a change that has no revision.
@@ -89,6 +90,24 @@ fn a_drill_fails_unless_the_archive_has_the_state_of_this_cluster() {
     assert_eq!(archived.files(""), files);
     fs::remove_dir_all(dir.join("archive/000001/parts")).expect("a folder");
     check(&ctl, &at_once, "is missing");
+}
+
+#[test]
+fn a_drill_waits_for_the_first_timeline() {
+    let archived = Archived::start(1, &[]);
+    archived.wait();
+    let (late, hashes) = (archived.cluster.dir().join("late"), "etcd_mvcc_hash_rev_duration_seconds_count");
+    let count = || {
+        let (_, page) = http_get(&archived.cluster.members[0].client_url(), "/metrics")?;
+        page.lines().find_map(|line| line.strip_prefix(hashes)?.trim().parse::<u64>().ok())
+    };
+    let (before, ctl) = (eventually("the metric", count), &archived.ctl);
+    std::thread::scope(|scope| {
+        scope.spawn(|| check(ctl, &format!("file://{}", late.display()), PASSED));
+        eventually("the drill has its hash", || count() > Some(before));
+        ctl.fails(&format!("archive drill file://{} --wait 0s", late.display()), "no archive");
+        std::os::unix::fs::symlink("archive", &late).expect("a link");
+    });
 }
 
 #[test]
