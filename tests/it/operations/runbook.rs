@@ -271,7 +271,7 @@ fn names_of_blocks_with(sections: &[Section], command: &str) -> Vec<String> {
 
 /// The commands that operators of an etcd use. Each row has the name of a block in the pages, and a part of a
 /// command that this block must run.
-const COMMANDS: [(&str, &str); 108] = [
+const COMMANDS: [(&str, &str); 109] = [
     ("install", "install -m 0755 lockstepd lockstepctl"),
     ("install", "EnvironmentFile=-/etc/lockstep/lockstepd.conf"),
     ("install", "Type=notify"),
@@ -302,6 +302,7 @@ const COMMANDS: [(&str, &str); 108] = [
     ("store", "--skip-hash-check"),
     ("archive", "archive status"),
     ("archive", "archive verify"),
+    ("archive-drill", "archive drill"),
     ("archive-restore", "--to-revision"),
     ("undo", "history /app/size"),
     ("undo", "diff --prefix"),
