@@ -24,7 +24,7 @@ def latency(metric, labels, fast):
             for bound, slow in [("0.1", False), ("1", False), ("4", True), ("+Inf", True)]}
 
 
-def healthy(at):
+def healthy(at, step):
     """The series of a member without `job` and `instance`. A value is the first one, and what each step adds."""
     return {
         "up": "1",
@@ -66,7 +66,7 @@ def healthy(at):
         "lockstep_backup_last_success_timestamp_seconds": "1+60" if at == 0 else "0",
         "lockstep_backup_failures_total": "2",
         "lockstep_archive_lag_seconds": "0.5" if at == 0 else "0",
-        "lockstep_archive_restorable_timestamp_seconds": "1+60",
+        "lockstep_archive_restorable_timestamp_seconds": f"1+{60 * step}",
         "lockstep_archive_failing": "0",
         'lockstep_certificate_expiry_timestamp_seconds{port="client",file="c.pem",certificate="c"}': str(90 * 86400),
         "lockstep_certificate_reload_failures_total": "2",
@@ -150,7 +150,7 @@ def test(expected, minutes, changes, step):
     changes = changes + [{}] * (len(MEMBERS) - len(changes))
     down = [peer for peer, change in zip(IDS, changes) if change is None]
     for at, (instance, change) in enumerate(zip(MEMBERS, changes)):
-        own = {"up": "0"} if change is None else {**healthy(at), **change}
+        own = {"up": "0"} if change is None else {**healthy(at, step), **change}
         for name, value in own.items():
             if "active_peers" in name and any(f'Remote="{peer}"' in name for peer in down):
                 value = "0"
