@@ -312,15 +312,17 @@ fn bootstrap(wal: &mut Wal, initial_members: &[Member]) -> Result<(), wal::Error
 fn force(wal: &mut Wal, log: &mut wal::Recovered, membership: &Membership) -> Result<(), Error> {
     use raftpb::ConfChangeType as T;
     let own = log.metadata.member_id;
-    // The ids of the members after all entries of the log are applied, and whether each member is a learner.
+    // The ids that may be members after all entries of the log are applied, and whether each is a learner.
     let mut members: BTreeMap<u64, bool> = membership.members().map(|m| (m.id, m.is_learner)).collect();
     for entry in log.entries.iter().filter(|e| e.r#type() == raftpb::EntryType::EntryConfChange) {
         let Ok(change) = raftpb::ConfChange::decode(entry.data.as_deref().unwrap_or_default()) else { continue };
         match change.r#type() {
             T::ConfChangeAddNode => drop(members.insert(change.node_id(), false)),
             T::ConfChangeAddLearnerNode => drop(members.entry(change.node_id()).or_insert(true)),
-            T::ConfChangeRemoveNode => drop(members.remove(&change.node_id())),
-            T::ConfChangeUpdateNode => {}
+            T::ConfChangeRemoveNode if change.node_id() == own => drop(members.remove(&own)),
+            // The removal of another member may be uncommitted, or be refused when it is applied. A second one is
+            // harmless.
+            T::ConfChangeRemoveNode | T::ConfChangeUpdateNode => {}
         }
     }
     let is_learner = members.remove(&own).ok_or(Error::NotOfTheCluster(own))?;
