@@ -126,16 +126,15 @@ impl Run<'_> {
             let is_inherited = known.is_some_and(|before| before.unix_ms < unix_ms);
             return Ok(known.map(|before| Pause { before, until_ms: unix_ms, is_inherited }));
         }
-        let (mut segment, mut writer_term) = read(bucket, timeline, first)?;
+        let (mut segment, writer_term) = read(bucket, timeline, first)?;
         let (earlier, later) = segment.moments.split_at(segment.moments.partition_point(|it| it.unix_ms <= unix_ms));
         let Some(before) = known.into_iter().chain(earlier.last().copied()).reduce(catalog::later) else {
             return Ok(None);
         };
         let until_ms = later.first().map_or(self.last_ms, |moment| moment.unix_ms);
-        // The entries of one moment can fill several objects.
+        // The entries of one moment can fill several objects. Their time is that of the last object's writer.
         if before.index + 1 < first {
-            (segment, writer_term) =
-                read(bucket, timeline, first_after(last_where(&|end| end.index <= before.index)?))?;
+            (segment, _) = read(bucket, timeline, first_after(last_where(&|end| end.index <= before.index)?))?;
         }
         let next = segment.entries.iter().find(|entry| entry.index() > before.index && may_write(entry));
         let is_inherited = next.or(segment.entries.last()).is_none_or(|entry| entry.term() < writer_term);
