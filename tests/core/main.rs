@@ -1,6 +1,7 @@
 //! Tests of the deterministic core and of the simulator. They start no process and open no socket, and a change
 //! outside of these two crates does not rebuild them.
 
+mod archive_times;
 mod availability;
 mod calendar;
 mod checkers;
