@@ -282,7 +282,12 @@ fn finish_install(disk: &dyn Disk, wal_disk: &Arc<dyn Disk>, config: &Config, is
     }
     let mark = match is_new {
         true => 0,
-        false => Wal::open(wal_disk.clone(), &config.wal_dir, config.wal, u64::MAX)?.1.snapshot.index,
+        false => {
+            let (wal, log) = Wal::open(wal_disk.clone(), &config.wal_dir, config.wal, u64::MAX)?;
+            // A snapshot can arrive again after its installation. Once later entries are released, only the store has
+            // them.
+            if wal.first_index() > log.snapshot.index + 1 { 0 } else { log.snapshot.index }
+        }
     };
     for name in unfinished {
         let path = format!("{SNAP_DIR}/{name}");
