@@ -2,7 +2,7 @@
 //!
 //! The leader appends its applied entries, at most once in an interval. It reads them from its write-ahead log, so a
 //! bucket that does not answer takes no memory. A follower compares the archive with its own log now and then: to
-//! report on it whoever leads, and to know which entries it must keep for the day that it leads.
+//! report on it under any leader, and to know which entries it must keep for the day that it leads.
 //!
 //! The caller calls [`Archiver::poll`] several times in an interval and after each [`Archiver::finished`], runs the
 //! jobs, tells the log [`Archiver::needs_log_from`], and proposes [`Archiver::heartbeat`].
