@@ -118,6 +118,8 @@ fn an_old_etcd_must_be_upgraded_before_there_are_users() {
     }
     // With users, another lockstepd does not take the place of an etcd, and none joins.
     with_users(&cluster, 0);
+    // A member that does not know of the users yet would take part before it refuses, and outdate etcd's directory.
+    eventually("a login", || cluster.client(1).log_in("root", "secret"));
     cluster.members[1].terminate();
     let (old, made) = (cluster.members[1].data_dir.clone(), cluster.dir().join("made"));
     super::import(&old, &made);
