@@ -18,6 +18,8 @@ export LOCKSTEP_SKIPS ?= $(abspath $(BUILT))/skips
 # The simulator has its own target directory. Its compiler flags would cause rebuilds of everything in target/.
 SIM_TARGET = $(CURDIR)/target/sim
 SIM = $(SIM_TARGET)/release/lockstep-sim
+# The model checks are a workspace of their own; their manifest says why.
+MODEL = --manifest-path tests/model/Cargo.toml
 # Has the programs of `make lab`.
 LAB = target/lab
 # The etcd of `make gallery`; .ci/oracles builds this one.
@@ -41,10 +43,13 @@ build: ## build lockstepd and lockstepctl (release)
 	$(CARGO) build --release --bin lockstepd --bin lockstepctl
 
 # Builds the tests that cargo's options $(1) select, and runs those that the runner's options $(2) select.
+# Without $(1), these are all tests, with the model checks.
 # Always with --workspace: cargo would build the dependencies of a single package again, with other features.
 define run_tests
 	@mkdir -p "$(BUILT)" && : >"$(LOCKSTEP_SKIPS)"
 	$(CARGO) test --workspace $(1) --no-run --message-format json-render-diagnostics >"$(BUILT)/tests.json"
+	$(if $(1),,$(CARGO) test $(MODEL) --target-dir "$(BUILT)" --no-run --message-format json-render-diagnostics \
+		>>"$(BUILT)/tests.json")
 	"$(BUILT)/debug/test-runner" --built "$(BUILT)/tests.json" --times "$(BUILT)/test-times.tsv" $(2)
 	@$(MAKE) --no-print-directory skips
 endef
@@ -55,7 +60,9 @@ quick: lint ## formatting, clippy, and the tests of core and simulator
 
 lint: ## formatting and clippy
 	$(CARGO) fmt --all --check
+	$(CARGO) fmt $(MODEL) --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(CARGO) clippy $(MODEL) --target-dir "$(BUILT)" --all-targets -- -D warnings
 
 # The same clippy as in `make lint`, so after that nothing is compiled.
 api: ## compare the libraries' public paths with those of the releases (ARGS=--update: list the new ones)
@@ -111,6 +118,7 @@ test-monitoring: ## load the alert rules and the dashboard into a real Prometheu
 
 fmt: ## format the code
 	$(CARGO) fmt --all
+	$(CARGO) fmt $(MODEL)
 
 bench: programs ## compare with etcd 3.7.5 on this disk, about 40 minutes (ARGS=--quick: one; ARGS="--only put,100,1")
 	$(CARGO) build --release -p lockstep-bench
