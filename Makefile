@@ -30,7 +30,7 @@ OLD_ETCD ?= /usr/bin/etcd
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -151,6 +151,10 @@ bench-move: programs ## move a cluster of 2 GB from etcd to lockstepd under load
 bench-archive: programs ## the archive's lost time, restore, undo and cost, about 15 minutes (ARGS="--only loss")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench archive $(ARGS)
+
+bench-failover: programs ## compare what clients notice of a lost leader or link, about 12 minutes (ARGS="--only kill")
+	$(CARGO) build --release -p lockstep-bench
+	$(BUILT)/release/lockstep-bench failover $(ARGS)
 
 # --config adds to the rustflags of the user's cargo configuration. RUSTFLAGS, if set, would replace both.
 build_sim = $${RUSTFLAGS:+env "RUSTFLAGS=$$RUSTFLAGS --cfg madsim"} $(CARGO) --config 'build.rustflags=["--cfg","madsim"]' \

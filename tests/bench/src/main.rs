@@ -10,6 +10,7 @@ mod args;
 mod client;
 mod compare;
 mod echo;
+mod failover;
 mod kubernetes;
 mod large;
 mod load;
@@ -40,6 +41,7 @@ usage: lockstep-bench load    [--endpoints HOST:PORT,...] [--leader] [options]
        lockstep-bench ops     [--a ETCD] [--b LOCKSTEPD] [--quick] [--only LIST]
        lockstep-bench move    [--a ETCD] [--b LOCKSTEPD] [--megabytes N]
        lockstep-bench archive [--b LOCKSTEPD] [--only LIST]
+       lockstep-bench failover [--a ETCD] [--b LOCKSTEPD] [--only LIST] [--rounds N]
        lockstep-bench echo    [--listen HOST:PORT] [--log FILE [--lead | --follow HOST:PORT]]
 
 load: one run against servers that are up; prints JSON
@@ -115,6 +117,16 @@ archive: continuous backup to a SeaweedFS on this machine; prints each figure, a
   --kills N            clusters that are lost under load (20)
   --megabytes N --revisions N   the snapshot and the log that are restored (2000, 1000000)
   --rounds N --seconds S        of the throughput (7, 3)
+
+failover: what clients notice when the leader or a link fails; A and B in turn, with default flags; prints Markdown with
+the goals that are held (the exit code says so, too), and plots the times without a write
+  --a --b --a-name --b-name --dir   as above
+  --only LIST          of kill,freeze,stop (SIGKILL, SIGSTOP or SIGTERM to the leader), chained,constrained,quorum-loss
+                       (partial partitions) and overloaded,slow-link (elections without a fault)
+  --rounds N           of each signal, for both servers (A: 10, 5 and 20; B: 100, 20 and 20)
+  --seconds S          of each partition (15), and of each count of elections (30)
+  --busy N             overloaded: busy threads for each core (64)
+  --plot FILE          the plot, as SVG (failover.svg in --dir)
 ";
 
 fn main() -> ExitCode {
@@ -131,6 +143,7 @@ fn main() -> ExitCode {
         "ops" => ops::main(args),
         "move" => moving::main(args),
         "archive" => archive::main(args),
+        "failover" => failover::main(args),
         "echo" => echo::main(args),
         "help" | "--help" | "-h" => {
             print!("{HELP}");

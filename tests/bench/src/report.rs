@@ -179,7 +179,7 @@ fn decimal(value: f64) -> String {
     if value.is_nan() { "-".into() } else { format!("{value:.2}") }
 }
 
-fn whole(value: f64) -> String {
+pub fn whole(value: f64) -> String {
     if value.is_nan() {
         return "-".into();
     }

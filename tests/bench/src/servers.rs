@@ -37,18 +37,43 @@ struct Member {
     log: PathBuf,
 }
 
+/// The ports of a member, on loopback.
+#[derive(Clone, Copy)]
+pub struct Ports {
+    pub client: u16,
+    pub peer: u16,
+    /// The port that the other members dial: `peer`, or that of a relay before it.
+    pub advertised: u16,
+}
+
+impl Ports {
+    pub fn free(members: usize) -> Result<Vec<Ports>, String> {
+        let ports = free_ports(2 * members).map_err(|why| format!("find free ports: {why}"))?;
+        Ok(ports.chunks(2).map(|pair| Ports { client: pair[0], peer: pair[1], advertised: pair[1] }).collect())
+    }
+}
+
 impl Cluster {
     /// Starts members of `program` in `dir`, which is emptied first: one for each element of `fsync_ms`, by which each
     /// fsync of that member is delayed. Waits until every member answers a linearizable read.
     pub fn start(program: &Path, fsync_ms: &[u64], dir: &Path, flags: &[&str]) -> Result<Cluster, String> {
-        let count = fsync_ms.len();
+        Cluster::start_at(&Ports::free(fsync_ms.len())?, program, fsync_ms, dir, flags)
+    }
+
+    /// Like [`Cluster::start`], with the given ports for each member.
+    pub fn start_at(
+        ports: &[Ports],
+        program: &Path,
+        fsync_ms: &[u64],
+        dir: &Path,
+        flags: &[&str],
+    ) -> Result<Cluster, String> {
         let _ = std::fs::remove_dir_all(dir);
         std::fs::create_dir_all(dir).map_err(|why| format!("create {}: {why}", dir.display()))?;
-        let ports = free_ports(2 * count).map_err(|why| format!("find free ports: {why}"))?;
-        let peers = (0..count).map(|m| format!("m{m}={}", url(ports[2 * m + 1]))).collect();
+        let peers = ports.iter().enumerate().map(|(m, ports)| format!("m{m}={}", url(ports.advertised))).collect();
         let mut cluster = Cluster { members: Vec::new(), peers, dir: dir.to_path_buf() };
-        for (fsync_ms, ports) in fsync_ms.iter().zip(ports.chunks(2)) {
-            cluster.launch(with_fsync(program, *fsync_ms), ports, "new", flags)?;
+        for (fsync_ms, ports) in fsync_ms.iter().zip(ports) {
+            cluster.launch(with_fsync(program, *fsync_ms), *ports, "new", flags)?;
         }
         cluster.wait_up()?;
         Ok(cluster)
@@ -56,30 +81,30 @@ impl Cluster {
 
     /// Adds a learner. Returns the time from its start until it serves, for which it must have caught up.
     pub fn add_learner(&mut self, program: &Path, flags: &[&str]) -> Result<Duration, String> {
-        let ports = free_ports(2).map_err(|why| format!("find free ports: {why}"))?;
-        let add = MemberAddRequest { peer_ur_ls: vec![url(ports[1])], is_learner: true };
+        let ports = Ports::free(1)?[0];
+        let add = MemberAddRequest { peer_ur_ls: vec![url(ports.advertised)], is_learner: true };
         on_this_thread(client::unary::<MemberAddResponse>(&self.members[0].client, client::MEMBER_ADD, &add))?;
-        self.peers.push(format!("m{}={}", self.members.len(), url(ports[1])));
+        self.peers.push(format!("m{}={}", self.members.len(), url(ports.advertised)));
         let start = Instant::now();
-        self.launch(Command::new(program), &ports, "existing", flags)?;
+        self.launch(Command::new(program), ports, "existing", flags)?;
         self.wait_for_reads(true)?;
         Ok(start.elapsed())
     }
 
-    /// Starts the next member, with its ports for clients and for peers.
-    fn launch(&mut self, mut command: Command, ports: &[u16], state: &str, flags: &[&str]) -> Result<(), String> {
-        let (number, client, peer) = (self.members.len(), url(ports[0]), url(ports[1]));
+    /// Starts the next member.
+    fn launch(&mut self, mut command: Command, ports: Ports, state: &str, flags: &[&str]) -> Result<(), String> {
+        let (number, client, peer) = (self.members.len(), url(ports.client), url(ports.peer));
         let log = self.dir.join(format!("m{number}.log"));
         command
             .args(["--name", &format!("m{number}"), "--data-dir"])
             .arg(self.dir.join(format!("m{number}.etcd")))
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &url(ports.advertised)])
             .args(["--initial-cluster", &self.peers.join(","), "--initial-cluster-state", state])
             .args(tls::server_flags())
             .args(flags);
         let child = spawn(&mut command, &log)?;
-        self.members.push(Member { command, child, client: format!("127.0.0.1:{}", ports[0]), log });
+        self.members.push(Member { command, child, client: format!("127.0.0.1:{}", ports.client), log });
         Ok(())
     }
 
@@ -102,6 +127,31 @@ impl Cluster {
     /// Sends SIGKILL to a member.
     pub fn kill(&mut self, number: usize) {
         let _ = self.members[number].child.kill();
+    }
+
+    pub fn signal(&mut self, number: usize, signal: libc::c_int) {
+        self.members[number].signal(signal);
+    }
+
+    /// Whether a member has exited or is frozen. A signal takes effect some time after it was sent.
+    pub fn is_down(&self, number: usize) -> bool {
+        // With `WNOWAIT`, the process is left for `Child` to reap.
+        let options = libc::WEXITED | libc::WSTOPPED | libc::WNOHANG | libc::WNOWAIT;
+        // SAFETY: all zeros are a valid `siginfo_t`, and `waitid` writes only to it.
+        unsafe {
+            let mut info: libc::siginfo_t = std::mem::zeroed();
+            libc::waitid(libc::P_PID, self.members[number].child.id(), &mut info, options) != 0 || info.si_pid() != 0
+        }
+    }
+
+    /// Starts a member again if it has exited, and thaws it otherwise. Waits until it has caught up.
+    pub fn revive(&mut self, number: usize) -> Result<(), String> {
+        let member = &mut self.members[number];
+        match member.child.try_wait() {
+            Ok(None) => member.signal(libc::SIGCONT),
+            _ => member.child = spawn(&mut member.command, &member.log)?,
+        }
+        self.wait_up()
     }
 
     /// Stops a member, converts its data directory with `convert`, and continues with another program on the result.
@@ -205,6 +255,16 @@ impl Cluster {
     }
 }
 
+impl Member {
+    fn signal(&mut self, signal: libc::c_int) {
+        // The id of a process that has been reaped may belong to another one.
+        if matches!(self.child.try_wait(), Ok(None)) {
+            // SAFETY: `kill` accesses no memory of this process.
+            unsafe { libc::kill(self.child.id() as libc::pid_t, signal) };
+        }
+    }
+}
+
 impl Drop for Cluster {
     fn drop(&mut self) {
         stop(&mut self.members);
@@ -218,10 +278,7 @@ fn url(port: u16) -> String {
 
 /// Ends the members' processes.
 fn stop(members: &mut [Member]) {
-    for member in &*members {
-        // SAFETY: `kill` accesses no memory of this process.
-        unsafe { libc::kill(member.child.id() as libc::pid_t, libc::SIGTERM) };
-    }
+    members.iter_mut().for_each(|member| member.signal(libc::SIGTERM));
     let deadline = Instant::now() + STOP_WITHIN;
     for member in members {
         while matches!(member.child.try_wait(), Ok(None)) && Instant::now() < deadline {
