@@ -6,10 +6,10 @@
 //! own fsync depends on the other members. The simulated cluster is not affected.
 
 use lockstep_core::member::apply::Response;
+use lockstep_core::member::boot;
+use lockstep_core::member::error::EtcdError;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Read, Revision};
-use lockstep_proto::raftpb::{ConfChange, ConfChangeType, EntryType};
-use prost::Message;
 
 use super::site::{Failure, Site};
 use crate::member::SimMember;
@@ -28,7 +28,7 @@ pub(super) fn force_new_cluster(site: &mut Site, id: u64) -> Result<(), String> 
         return Err(format!("the disk of member {id} fails"));
     }
     let view = machine.member.view().ok_or_else(|| format!("member {id} is down"))?;
-    if view.applied_index() == 0 || leaves(&machine.member) {
+    if view.applied_index() == 0 || boot::removes(&machine.member.log_entries().unwrap_or_default(), id) {
         return Err(format!("member {id} is not one yet, or not for long"));
     }
     if let Err((place, story)) = forced(&machine.member, &view) {
@@ -36,15 +36,6 @@ pub(super) fn force_new_cluster(site: &mut Site, id: u64) -> Result<(), String> 
         site.note(Err(Failure { checker: "process", place, story }));
     }
     Ok(())
-}
-
-/// Whether the member's log contains the removal of this member. `--force-new-cluster` refuses such a log.
-fn leaves(member: &SimMember) -> bool {
-    let is_removal =
-        |change: ConfChange| change.r#type() == ConfChangeType::ConfChangeRemoveNode && change.node_id() == member.id();
-    let entries = member.log_entries().unwrap_or_default();
-    let mut changes = entries.iter().filter(|entry| entry.r#type() == EntryType::EntryConfChange);
-    changes.any(|entry| ConfChange::decode(entry.data.clone().unwrap_or_default()).is_ok_and(is_removal))
 }
 
 fn forced(member: &SimMember, shown: &View) -> Result<(), (&'static str, String)> {
@@ -81,8 +72,8 @@ fn forced(member: &SimMember, shown: &View) -> Result<(), (&'static str, String)
     let revision = alone.member(id).view().map_or(0, |view| view.rev());
     match request.and_then(|request| alone.reply(request)) {
         Some(Ok(Response::Put(_))) if revision == view.rev() + 1 => Ok(()),
-        // If the copied store contains a `NOSPACE` alarm, the write is refused.
-        Some(Err(_)) => Ok(()),
+        // The copied store may be full, or may ask for a login.
+        Some(Err(EtcdError::NoSpace | EtcdError::NoSpaceLeft | EtcdError::UserEmpty)) => Ok(()),
         answer => Err(("a forced cluster takes no write", format!("{answer:?}, at revision {revision}"))),
     }
 }

@@ -309,6 +309,15 @@ fn bootstrap(wal: &mut Wal, initial_members: &[Member]) -> Result<(), wal::Error
     wal.sync()
 }
 
+/// Whether one of these entries removes the member. Such a log cannot be forced into a cluster of its own.
+#[doc(hidden)]
+pub fn removes(entries: &[raftpb::Entry], member: u64) -> bool {
+    let changes = entries.iter().filter(|entry| entry.r#type() == raftpb::EntryType::EntryConfChange);
+    changes
+        .filter_map(|entry| raftpb::ConfChange::decode(entry.data()).ok())
+        .any(|change| change.r#type() == raftpb::ConfChangeType::ConfChangeRemoveNode && change.node_id() == member)
+}
+
 /// Appends log entries that remove all other members and, if this member is a learner, promote it. Marks these
 /// entries as committed, although no majority has agreed.
 ///

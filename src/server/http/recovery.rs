@@ -17,6 +17,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use lockstep_core::member::boot;
 use lockstep_core::member::bump::MOST_AMOUNT;
 use lockstep_core::member::membership::Member;
 use lockstep_core::mvcc::read::Read;
@@ -25,6 +26,7 @@ use lockstep_host::text::time;
 use lockstep_proto::etcdserverpb::AlarmType;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -37,6 +39,7 @@ use crate::pool::blocking::run_blocking;
 const PATH: &str = "/lockstep/recovery";
 /// For a step that needs a quorum. `lockstepctl` waits 3 s for the page.
 const QUORUM_LIMIT: Duration = Duration::from_secs(1);
+const SEARCH_BYTES: u64 = 1 << 20;
 
 pub(crate) struct Recovery {
     pub node: Arc<Node>,
@@ -44,6 +47,8 @@ pub(crate) struct Recovery {
     pub transport: Transport,
     /// The variables that give another member this member's archive.
     pub archive_settings: BTreeMap<String, String>,
+    /// The end of the log that was last searched for this member's removal, and the result.
+    pub searched: Mutex<((u64, u64), bool)>,
 }
 
 /// Earlier releases of `lockstepctl` need all fields up to `members`, so what is withheld is zero or empty.
@@ -59,6 +64,8 @@ struct Page<'a> {
     members: Vec<Value>,
     version: u64,
     is_corrupt: bool,
+    /// The log removes this member, so it cannot become a cluster of its own.
+    is_leaving: bool,
     /// Only for `root`.
     archive: Option<&'a BTreeMap<String, String>>,
 }
@@ -69,7 +76,30 @@ impl Recovery {
         Router::new().route(PATH, get(describe).merge(guarded)).with_state(Arc::new(self))
     }
 
-    /// A voter forgets a silent leader when it campaigns. A learner never campaigns, and needs other evidence.
+    /// Whether an entry that is not applied yet removes this member. Anybody may ask, so each log is searched once.
+    async fn is_leaving(&self) -> bool {
+        let mut searched = self.searched.lock().await;
+        let (log, status) = (self.log.clone(), self.node.status());
+        let known = *searched;
+        let search = run_blocking(move || {
+            let (mut next, last) = (status.applied + 1, log.last_index());
+            let end = (log.term(last).unwrap_or_default(), last);
+            while end != known.0
+                && next <= last
+                && let Ok(entries) = log.read(next, last + 1, SEARCH_BYTES)
+            {
+                if boot::removes(&entries, status.id) {
+                    return (end, true);
+                }
+                next += entries.len() as u64;
+            }
+            (end, end == known.0 && known.1)
+        });
+        *searched = search.await.unwrap_or(known);
+        searched.1
+    }
+
+    /// Without `--early-election`, a learner never forgets a silent leader, and needs other evidence.
     async fn has_leader(&self) -> bool {
         let (leader, membership) = (self.node.status().leader, self.node.membership());
         if leader == 0 || !self.node.is_learner() {
@@ -103,6 +133,7 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
         Ok((None, index)) if index <= view.applied_index() => (view.term(), view.applied_index()),
         _ => return refuse(StatusCode::INTERNAL_SERVER_ERROR, "this member cannot read the end of its log"),
     };
+    let is_leaving = !public.has_leader && recovery.is_leaving().await;
     let applied_ms = node.views.moments().after(0).last().map(|moment| moment.unix_ms);
     let member = |member: &Member| {
         let (id, name) = (format!("{:x}", member.id), member.shown());
@@ -117,6 +148,7 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
         idle_ms: applied_ms.map_or(0, |applied_ms| time::unix_ms().saturating_sub(applied_ms)),
         members: membership.members().map(member).collect(),
         is_corrupt: has_alarm || view.known_damage() > 0,
+        is_leaving,
         archive: caller.is_some_and(|caller| node.require_root(&caller).is_ok()).then_some(&recovery.archive_settings),
         ..public
     })
@@ -140,6 +172,10 @@ async fn order(State(recovery): State<Arc<Recovery>>, RawQuery(query): RawQuery)
         .and_then(|amount| amount.parse::<u64>().ok())
         .filter(|amount| *amount <= MOST_AMOUNT)
     {
+        Some(_) if recovery.is_leaving().await => {
+            let text = "its log ends its own membership. Stop it and use another survivor, or restore a backup";
+            return refuse(StatusCode::CONFLICT, text);
+        }
         Some(amount) => {
             warn!("bump-amount" = amount, "restarting as a cluster of its own, as `cluster recover` has asked");
             node.lifecycle.request_recovery(amount);

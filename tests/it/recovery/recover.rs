@@ -221,6 +221,46 @@ fn a_cluster_that_runs_or_was_restored_is_not_recovered() {
 }
 
 #[test]
+fn a_restore_to_an_earlier_revision_counts_as_a_successor() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--archive-interval=50ms"]).expect("lockstepd is built");
+    let (root, survivor) = (cluster.dir().to_owned(), Port::reserve());
+    let url = format!("file://{}/archive", root.display());
+    cluster.members[0].add_flags(&["--archive-url", &url]);
+    cluster.start_all();
+    let (ctl, peer) = (at(&cluster, 0), cluster.members[0].peer_url());
+    let wait_for_archive =
+        |flags| drop(eventually("the archive", || ctl.attempt(&format!("archive drill {url} {flags}"))));
+    wait_for_archive("");
+    ["put a good", "put a bad"].iter().for_each(|line| _ = ctl.ok(line));
+    wait_for_archive("");
+    let page = cut_off_page(&ctl.json(&format!("archive status {url}"))[0]["cluster_id"]);
+    cluster.members[0].kill();
+    let member = format!("--name m0 --data-dir new --initial-advertise-peer-urls {peer} --initial-cluster m0={peer}");
+    ctl.ok(&format!("archive restore {url} {member} --initial-cluster-token new --to-revision 2 --keep-revision"));
+    cluster.members[0].add_flags(&[&format!("--data-dir={}/new", root.display())]);
+    cluster.start_all();
+    wait_for_archive("--timeline 2");
+    let cut_off = Ctl::within(&root).with("ETCDCTL_ENDPOINTS", &survivor.url());
+    let recover = format!("cluster recover --dry-run --archive-url {url}");
+    answering(&survivor.url(), &page, || cut_off.fails(&recover, "restored already"));
+}
+
+#[test]
+fn a_survivor_whose_log_removes_it_is_not_restarted() {
+    // The leader keeps its role for long enough to append the removal.
+    let mut cluster = Cluster::lockstep(2, &["--strict-reconfig-check=false", "--election-timeout=4000"]);
+    let leader = cluster.leader();
+    let ctl = at(&cluster, leader);
+    let id = ctl.json("endpoint status")[0]["Status"]["leader"].as_u64().expect("an id");
+    cluster.members[1 - leader].signal(libc::SIGSTOP);
+    ctl.run(&format!("member remove {id:x} --command-timeout 1s"));
+    cluster.members[1 - leader].kill();
+    wait_for_no_leader(&cluster, leader);
+    ctl.fails("cluster recover --yes", "its log ends its own membership");
+    wait_for_no_leader(&cluster, leader);
+}
+
+#[test]
 fn a_lost_answer_of_a_survivor_does_not_end_its_connection() {
     let (survivor, dir) = (Port::reserve(), tempfile::tempdir().expect("a folder"));
     let metrics = |links: u8| {

@@ -164,13 +164,16 @@ impl Archived {
     }
 }
 
-/// Fails if another cluster goes on where this timeline ends. A second recovery would lack that cluster's writes.
+/// Fails if a later cluster goes on from a state of this timeline. A second recovery would lack that cluster's writes.
 fn refuse_successor(all: &[Contents], ours: &Contents) -> Result<(), Failure> {
+    let begin_of = |one: &Contents| one.stretches.first().map_or(one.newest, Stretch::from);
+    // A cluster that begins empty is no successor, unless this one is empty, too.
+    let least_revision = begin_of(ours).revision.max(2).min(ours.newest.revision);
     let succeeds = |other: &&Contents| {
-        let begin = other.stretches.first().map_or(other.newest, Stretch::from);
+        let begin = begin_of(other);
         other.timeline.number > ours.timeline.number
             && begin.unix_ms > ours.newest.unix_ms
-            && begin.revision >= ours.newest.revision
+            && begin.revision >= least_revision
     };
     let Some(Contents { timeline, newest, .. }) = all.iter().rfind(succeeds) else { return Ok(()) };
     Err(unusable(format!(

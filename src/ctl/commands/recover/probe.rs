@@ -40,6 +40,9 @@ pub(crate) struct Page {
     pub version: u64,
     #[serde(default)]
     pub is_corrupt: bool,
+    /// The member's log removes the member itself.
+    #[serde(default)]
+    pub is_leaving: bool,
     /// The variables of the member's archive. `None` if the member does not tell.
     pub archive: Option<BTreeMap<String, String>>,
     #[serde(skip)]

@@ -178,5 +178,7 @@ impl Answers<'_> {
 }
 
 fn best<'a>(survivors: impl Iterator<Item = &'a Page>) -> &'a Page {
-    survivors.max_by_key(|one| (one.last(), !one.is_corrupt, !one.is_learner())).expect("a survivor has answered")
+    survivors
+        .max_by_key(|one| (one.last(), !one.is_leaving, !one.is_corrupt, !one.is_learner()))
+        .expect("a survivor has answered")
 }
