@@ -39,6 +39,8 @@ const SURVEY_MS: u64 = 60_000;
 const DOUBT_ELECTIONS: u64 = 3;
 /// How often the log is told what to keep.
 const KEEP_INTERVAL: Duration = Duration::from_secs(1);
+const CLEAR_TEXT: &str = "the leader writes to the archive in clear text, although other members or earlier objects have \
+                          a key; give every member --archive-recipient";
 /// How long a shutdown waits for the archive, each time.
 const FLUSH_LIMIT: Duration = Duration::from_secs(1);
 
@@ -169,13 +171,21 @@ impl Archiving {
     ) {
         let pause = Duration::from_millis((self.setup.interval_ms / 10).clamp(5, 100));
         let (mut flush, mut kept, mut keep_at) = (None, (0, self.setup.log_bytes), Instant::now());
+        let mut lacked_encryption = false;
         loop {
             let (status, view, unix_ms) = (node.status(), node.newest(Clearance::MEMBER), time::unix_ms());
             let leads = (status.leader == node.member_id).then_some(status.term);
             let moments = node.views.moments();
             let jobs = archiver.poll(&Facts { now: node.now(), unix_ms, leads, view: &view, moments: &moments });
-            let state = archiver.state(unix_ms, &moments);
+            let mut state = archiver.state(unix_ms, &moments);
             drop((moments, view));
+            if archiver.lacks_encryption() {
+                state.error.get_or_insert_with(|| CLEAR_TEXT.to_owned());
+                if !lacked_encryption {
+                    warn!("archive-url" = %self.setup.place, "{CLEAR_TEXT}");
+                }
+            }
+            lacked_encryption = archiver.lacks_encryption();
             for job in jobs {
                 let _ = lanes[usize::from(job.lane() == Lane::Background)].send(job);
             }

@@ -41,6 +41,7 @@ pub struct Archiver {
     readable_end: Option<Moment>,
     /// For a follower: what its last survey has found wrong with the newest snapshot.
     seen_damage: Option<Error>,
+    has_seen_clear_text: bool,
     /// When the last survey began, and the last one that has succeeded.
     asked_unix_ms: u64,
     compared_unix_ms: u64,
@@ -77,6 +78,7 @@ impl Archiver {
             chain_end: None,
             readable_end: None,
             seen_damage: None,
+            has_seen_clear_text: false,
             asked_unix_ms: 0,
             compared_unix_ms: 0,
             has_probed: false,
@@ -219,6 +221,15 @@ impl Archiver {
         self.upkeep.damage.as_ref().map(|(_, error)| error).or(self.seen_damage.as_ref())
     }
 
+    /// Whether the leader writes in clear text, although the chain is encrypted, or this follower has a key.
+    pub fn lacks_encryption(&self) -> bool {
+        match (self.term, self.upkeep.checks.keys_id) {
+            (Some(_), 0) => self.upkeep.has_other_keys(),
+            (None, 1..) => self.has_seen_clear_text,
+            _ => false,
+        }
+    }
+
     fn timeline(&self) -> Option<u64> {
         self.known.as_ref().map(|known| known.end.timeline.number)
     }
@@ -322,6 +333,7 @@ impl Archiver {
     }
 
     fn take_survey(&mut self, now: Instant, mut survey: Survey) -> Option<News> {
+        self.has_seen_clear_text = survey.is_clear_text;
         let tail = if self.term.is_some() { survey.found.as_ref() } else { survey.tail() };
         (self.chain_end, self.compared_unix_ms) =
             (tail.and_then(|tail| chain_end(tail, self.chain_end)), self.asked_unix_ms);

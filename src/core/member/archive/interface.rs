@@ -32,7 +32,7 @@ pub struct Settings {
 pub struct Checks {
     /// How often the whole chain is read again.
     pub interval_ms: u64,
-    /// A hash of the keys that the bucket encrypts for; 0 without encryption. A chain with other keys is replaced.
+    /// A hash of the keys that the bucket encrypts for; 0 without encryption. A new key replaces the chain.
     pub keys_id: u64,
 }
 

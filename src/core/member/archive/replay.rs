@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lockstep_proto::raftpb::Entry;
 
 use super::catalog::{self, NAMES, Plan};
-use super::format::{self, End, Header, Kind, Segment, Snapshot, Timeline};
+use super::format::{self, End, Header, Kind, Segment, Snapshot, Timeline, Writer};
 use crate::member::moments::Moment;
 use crate::ports::bucket::{Bucket, Error, Object};
 
@@ -20,6 +20,8 @@ pub struct Base {
     attempt: u64,
     pub(super) parts: u64,
     pub(super) end: End,
+    /// Whether its writer had no key. Release 0.3.0 does not tell.
+    pub(super) is_clear_text: bool,
 }
 
 /// The log objects after a snapshot, in order.
@@ -46,11 +48,12 @@ pub trait Machine {
 impl Base {
     pub fn open(bucket: &dyn Bucket, timeline: Timeline, snapshot: Snapshot) -> Result<Base, Error> {
         let name = snapshot.name(timeline.number);
-        match Header::decode(&name, &bucket.get(&name)?.header)? {
+        let header = bucket.get(&name)?.header;
+        match Header::decode(&name, &header)? {
             Header { kind: Kind::Snapshot { attempt, parts, bytes }, end }
                 if end.timeline == timeline && end.index + 1 == snapshot.log_from && parts <= MOST_PARTS =>
             {
-                Ok(Base { snapshot, bytes, attempt, parts, end })
+                Ok(Base { snapshot, bytes, attempt, parts, end, is_clear_text: Writer::of(&header).keys_id == Some(0) })
             }
             _ => Err(Error::damaged(&name, "it was written under another name")),
         }

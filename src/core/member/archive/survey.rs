@@ -28,6 +28,8 @@ pub(super) struct Survey {
     pub next_number: u64,
     /// For a follower: what is wrong with the newest snapshot. A leader reads the whole chain back instead.
     pub damage: Option<Error>,
+    /// For a follower: that snapshot is not encrypted.
+    pub is_clear_text: bool,
 }
 
 impl Survey {
@@ -81,7 +83,11 @@ impl Survey {
             }
         }
         if let Some(tail) = survey.tail().filter(|_| member.term.is_none()) {
-            survey.damage = damage(bucket, tail)?;
+            match newest_snapshot(bucket, tail) {
+                Ok(base) => survey.is_clear_text = base.is_some_and(|base| base.is_clear_text),
+                Err(error) if error.is_damage() => survey.damage = Some(error),
+                Err(error) => return Err(error.into()),
+            }
         }
         Ok(survey)
     }
@@ -97,12 +103,12 @@ fn is_foreign(bucket: &dyn Bucket, timeline: u64, cluster_id: u64) -> bool {
     catalog::origin(bucket, timeline).is_ok_and(|origin| origin.timeline.cluster_id != cluster_id)
 }
 
-fn damage(bucket: &dyn Bucket, tail: &Tail) -> Result<Option<Error>, Error> {
+/// Fails if a part of it is missing.
+fn newest_snapshot(bucket: &dyn Bucket, tail: &Tail) -> Result<Option<Base>, Error> {
     let Some(newest) = tail.snapshots.last() else { return Ok(None) };
-    match Base::open(bucket, tail.end.timeline, *newest).and_then(|base| base.check_parts(bucket)) {
-        Err(error) if !error.is_damage() => Err(error),
-        checked => Ok(checked.err()),
-    }
+    let base = Base::open(bucket, tail.end.timeline, *newest)?;
+    base.check_parts(bucket)?;
+    Ok(Some(base))
 }
 
 /// `None` if the member cannot continue a timeline with this end; otherwise whether that needs a gap.

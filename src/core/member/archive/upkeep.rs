@@ -88,6 +88,11 @@ impl Upkeep {
         self.turns[Task::ReadBack as usize].error.is_none()
     }
 
+    /// Whether the newest chain has objects that are not encrypted as this member would do it.
+    pub(super) fn has_other_keys(&self) -> bool {
+        self.newest.is_some_and(|pass| pass.reading.has_other_keys)
+    }
+
     pub(super) fn term_changed(&mut self) {
         self.turns.iter_mut().for_each(Turns::succeeded);
         self.newest.iter_mut().for_each(|pass| pass.due = Instant(0));
@@ -169,7 +174,9 @@ impl Upkeep {
                 // The replacement is being read.
                 Some(_) if self.can_read() => false,
                 _ => {
-                    self.newest.is_some_and(|pass| pass.reading.snapshot == *newest && pass.reading.has_other_keys)
+                    // A leader that lacks the key by mistake must not hurry to upload the whole store in clear text.
+                    let is_read = self.newest.is_some_and(|pass| pass.reading.snapshot == *newest);
+                    (is_read && self.has_other_keys() && self.checks.keys_id != 0)
                         || moment.unix_ms.abs_diff(newest.moment.unix_ms) >= snapshot_interval_ms
                         || self.log.bytes >= least_log_bytes.max(LOG_PER_STORE * store_bytes)
                         || self.log.objects >= LEAST_OBJECTS.get_u64().max(store_bytes / BYTES_PER_OBJECT)

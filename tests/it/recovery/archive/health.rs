@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::mock::{self, Answer, MockS3};
 use super::{Archived, now};
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::wait::eventually;
@@ -154,6 +154,44 @@ fn a_new_key_gets_a_snapshot() {
     archived.cluster.members[0].restart();
     let is_encrypted = |part: &std::path::PathBuf| fs::read(part).is_ok_and(|bytes| bytes.starts_with(b"age-"));
     eventually("an encrypted part", || archived.files("000001/parts").iter().any(is_encrypted));
+}
+
+#[test]
+fn a_leader_without_the_key_says_so_and_uploads_no_snapshot() {
+    let key = "--archive-recipient=age1uycfdjflk6yzh66sdtjtgjaqcsx290nn406jl50lrd5y07ge8amspqk6d6";
+    let mut archived = Archived::start(1, &[key]);
+    let parts = archived.files("000001/parts");
+    archived.cluster.members[0].args_mut().retain(|flag| flag != key);
+    archived.cluster.members[0].restart();
+    archived.cluster.members[0].wait_for_log("in clear text");
+    archived.archive_value("1");
+    archived.shows(0, "lockstep_archive_failing", |failing| failing == 1.0);
+    assert_eq!(archived.files("000001/parts"), parts);
+}
+
+#[test]
+fn a_follower_with_a_key_reports_an_archive_in_clear_text() {
+    let mut archived = Archived::start(3, &[STEADY]);
+    let follower = (archived.cluster.leader() + 1) % 3;
+    let member = &mut archived.cluster.members[follower];
+    member.add_flags(&["--archive-recipient=age1uycfdjflk6yzh66sdtjtgjaqcsx290nn406jl50lrd5y07ge8amspqk6d6"]);
+    member.restart();
+    member.wait_for_log("in clear text");
+    archived.shows(follower, "lockstep_archive_failing", |failing| failing == 1.0);
+}
+
+#[test]
+fn a_restore_warns_of_a_timeline_that_may_be_a_rehearsal() {
+    let mut archived = Archived::start(1, &[]);
+    archived.archive_value("production");
+    let ended_ms = time::unix_ms();
+    archived.lose_all();
+    archived.restore("");
+    let is_in_time = time::unix_ms() < ended_ms + 30_000;
+    archived.archive_value("rehearsal");
+    let said = archived.ctl.run(&archived.trial("")).stderr;
+    assert!(said.contains("restore with --timeline 1") || !is_in_time, "{said}");
+    assert!(!archived.ctl.run(&archived.trial("--timeline 2")).stderr.contains("rehearsal"));
 }
 
 #[test]
