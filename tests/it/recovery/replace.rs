@@ -64,6 +64,7 @@ fn a_dead_learner_is_replaced_by_a_learner_with_the_archive() {
     cluster.members[new].spawn();
     assert!(!mistyped.wait_end().success() && mistyped.log().contains("has started as m1, not as m9"));
     assert!(ctl.ok("member list").contains(", true"));
+    assert!(ctl.ok("member replace m1 --keep-learner").contains("has caught up, and is a learner"));
     let ended = ctl.run("member replace m1");
     assert!(
         ended.stdout.contains("is a voter") && ended.stderr.contains("lacks the --archive-url"),

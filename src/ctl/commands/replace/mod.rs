@@ -7,6 +7,7 @@
 mod cluster;
 
 use std::collections::BTreeSet;
+use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use lockstep_proto::etcdserverpb::{Member, MemberAddRequest};
@@ -29,12 +30,14 @@ pub(crate) const COMMAND: Command = Command {
         flag("name", Kind::Text, "", "the name of the new member (that of the old one by default)"),
         flag("peer-urls", Kind::Text, "", "the peer URLs of the new member (those of the old one by default)"),
         flag("wait", Kind::Duration, "10m", "how long to wait for the new member; with 0, only print its settings"),
+        flag("keep-learner", Kind::Bool, "false", "do not promote the new member"),
         DRY_RUN,
         YES,
     ],
     long: "Removes the member, adds a learner, prints the settings to start it with, and promotes it when it has
 caught up. Refuses if the member still answers, or if any other voter does not. If it is interrupted, run it again with
-the same name. A dead learner is replaced by a learner, and a learner that runs is promoted.
+the same name. A learner that runs is promoted. A dead learner is replaced by a learner: to go on with that after an
+interruption, add --keep-learner.
 ",
     ..leaf("replace", "<name or ID> [options]", "Exchanges a dead member for a new one", Action::Run(run))
 };
@@ -74,9 +77,9 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         member.is_learner && (member.name.is_empty() || member.name == name) && has_urls
     };
     let successor = match old {
-        Some(old) if fits(old) && old.name.is_empty() => resume(&cluster, flags, old, name, false),
+        Some(old) if fits(old) && old.name.is_empty() => resume(&cluster, flags, old, name, false)?,
         Some(old) => match cluster.liveness(old) {
-            Liveness::Answers | Liveness::Connected(_) if fits(old) => resume(&cluster, flags, old, name, false),
+            Liveness::Answers | Liveness::Connected(_) if fits(old) => resume(&cluster, flags, old, name, false)?,
             liveness => {
                 let urls = given.unwrap_or_else(|| old.peer_ur_ls.clone());
                 cluster.check(old, liveness, &name, &urls)?;
@@ -87,7 +90,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
             let learner = only_learner(cluster.members.iter().filter(|member| fits(member)).collect(), &wanted, &name)?;
             // The ID of a removed member does not tell its successor's name.
             let is_id = name.len() >= 12 && u64::from_str_radix(&name, 16).is_ok();
-            resume(&cluster, flags, learner, name, given.is_none() && !is_id)
+            resume(&cluster, flags, learner, name, given.is_none() && !is_id)?
         }
     };
     let limit = Duration::from_nanos(flags.duration("wait").max(0) as u64);
@@ -110,15 +113,26 @@ fn only_learner<'a>(mut fitting: Vec<&'a Member>, wanted: &str, name: &str) -> R
 }
 
 /// `None` with `--dry-run`.
-fn resume(cluster: &Cluster, flags: &Flags, learner: &Member, name: String, is_guessed: bool) -> Option<Successor> {
+fn resume(
+    cluster: &Cluster,
+    flags: &Flags,
+    learner: &Member,
+    name: String,
+    is_guessed: bool,
+) -> Result<Option<Successor>, Failure> {
+    let gets_vote = !flags.bool("keep-learner");
     if flags.bool("dry-run") {
-        emit(format!("Plan: promote the learner {name}.\n").as_bytes());
-        return None;
+        emit(format!("Plan: {} the learner {name}.\n", if gets_vote { "promote" } else { "wait for" }).as_bytes());
+        return Ok(None);
+    }
+    // Nothing records whether the old member was a voter. Scripts have never been asked here.
+    if gets_vote && std::io::stdin().is_terminal() {
+        confirm(flags, &format!("Make the learner {name} a voter? With --keep-learner it stays a learner."))?;
     }
     if learner.name.is_empty() {
         show_settings("If the new member has not been started yet, its settings are:", cluster, learner, &name);
     }
-    Some(Successor { id: learner.id, name, is_guessed, gets_vote: true })
+    Ok(Some(Successor { id: learner.id, name, is_guessed, gets_vote }))
 }
 
 /// `None` with `--dry-run`.
@@ -132,10 +146,12 @@ fn begin(
     let list = urls.join(",");
     emit(format!("Plan: remove {} ({:x}), and add {name} at {list}.\n", shown(old), old.id).as_bytes());
     // Another name or URL corrects an earlier run, whose learner was to become a voter.
-    let gets_vote = !old.is_learner || old.name.is_empty();
-    if !gets_vote {
-        emit(format!("{} is a learner, so the new member stays one.\n", shown(old)).as_bytes());
+    let is_learner = old.is_learner && !old.name.is_empty();
+    if is_learner {
+        let again = "If you run this command again, add --keep-learner";
+        emit(format!("{} is a learner, so the new member stays one. {again}.\n", shown(old)).as_bytes());
     }
+    let gets_vote = !is_learner && !flags.bool("keep-learner");
     if !confirm(flags, "Carry it out?")? {
         return Ok(None);
     }
