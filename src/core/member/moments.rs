@@ -20,52 +20,62 @@ pub struct Moment {
 
 /// The moments of one process, in the order of their indexes.
 #[derive(Debug, Default)]
-pub struct Moments(Vec<Moment>);
+pub struct Moments {
+    all: Vec<Moment>,
+    /// When the list was last thinned out.
+    thinned_ms: u64,
+}
 
 impl Moments {
     /// Call this before a client can learn of the entries.
     pub fn record(&mut self, moment: Moment) {
-        match self.0.last_mut() {
+        match self.all.last_mut() {
             Some(last) if last.index >= moment.index => {}
             Some(last) if last.unix_ms == moment.unix_ms => *last = moment,
-            _ => self.0.push(moment),
+            _ => self.all.push(moment),
         }
-        if self.0.len() >= MOST_MOMENTS {
+        if self.all.len() >= MOST_MOMENTS {
             self.thin(moment.unix_ms);
         }
     }
 
     /// The moments whose index is greater than `index`.
     pub fn after(&self, index: u64) -> &[Moment] {
-        &self.0[self.0.partition_point(|moment| moment.index <= index)..]
+        &self.all[self.all.partition_point(|moment| moment.index <= index)..]
     }
 
     /// The newest moment up to this time. `None` if this process has applied nothing by then.
     pub fn at(&self, unix_ms: u64) -> Option<Moment> {
-        self.0.iter().rev().find(|moment| moment.unix_ms <= unix_ms).copied()
+        self.all.iter().rev().find(|moment| moment.unix_ms <= unix_ms).copied()
+    }
+
+    /// By how much thinning may have postponed the times of the entries around `unix_ms`.
+    pub fn blur_ms(&self, unix_ms: u64) -> u64 {
+        self.thinned_ms.saturating_sub(unix_ms) / PRECISION
     }
 
     /// When this revision was written. `None` if that was before the first moment, or has not happened yet.
     pub fn time_of(&self, revision: i64) -> Option<u64> {
-        let at = self.0.partition_point(|moment| moment.revision < revision);
-        self.0.get(at).filter(|_| at > 0).map(|moment| moment.unix_ms)
+        let at = self.all.partition_point(|moment| moment.revision < revision);
+        self.all.get(at).filter(|_| at > 0).map(|moment| moment.unix_ms)
     }
 
     /// Keeps the first moment, and the last one of each burst.
     fn thin(&mut self, now_ms: u64) {
         let mut precision = PRECISION;
+        self.thinned_ms = now_ms;
         // One round is enough, unless the wall clock has jumped back and forth.
-        while self.0.len() > MOST_MOMENTS / 2 {
+        while self.all.len() > MOST_MOMENTS / 2 {
             let mut kept: Vec<Moment> = Vec::with_capacity(MOST_MOMENTS);
-            for moment in self.0[1..].iter().rev() {
+            for moment in self.all[1..].iter().rev() {
                 let spacing_ms = (now_ms.abs_diff(moment.unix_ms) / precision).max(1);
                 if kept.last().is_none_or(|later| later.unix_ms.saturating_sub(moment.unix_ms) >= spacing_ms) {
                     kept.push(*moment);
                 }
             }
-            kept.push(self.0[0]);
+            kept.push(self.all[0]);
             kept.reverse();
-            (self.0, precision) = (kept, (precision / 2).max(1));
+            (self.all, precision) = (kept, (precision / 2).max(1));
         }
     }
 }

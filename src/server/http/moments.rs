@@ -43,6 +43,7 @@ fn answer(node: &Node, query: &str) -> Option<Value> {
                 "revision": as_shown.map(|moment| moment.revision),
                 "steady": moments[..earlier].last().map(|moment| moment.revision),
                 "current": doubts.was_current(unix_ms),
+                "blur_ms": all.blur_ms(unix_ms as u64),
                 "now": now,
                 "jumped": doubts.has_jumped(),
                 "member": format!("{:x}", node.member_id),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lockstep_core::member::archive::catalog::Target;
+use lockstep_core::member::archive::catalog::{Contents, Plan, Target};
 use lockstep_host::text::time;
 
 use super::{TO_INDEX, TO_REVISION, TO_TIME};
@@ -107,6 +107,12 @@ fn run(context: &mut Context) -> Result<(), Failure> {
             say(&format!("The cluster had reached revision {}, but a gap lies before that.", newest.revision));
         }
     }
+    if let Some(former) = may_have_run_on(&all, &plan).filter(|_| named.is_none() && target == Target::Newest) {
+        say_error(&format!(
+            "Warning: timeline {timeline} began less than a minute after the last entry of timeline {former}, whose \
+             cluster may still have run. If timeline {timeline} is of a rehearsal, restore with --timeline {former}."
+        ));
+    }
     if let Some((_, newest)) = newest.filter(|(_, newest)| bump > 0 && new_revision <= newest.revision) {
         say_error(&format!(
             "Warning: clients may have seen revisions up to {}, which will be used again. Without --bump-revision, a \
@@ -130,4 +136,14 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         say(&format!("All members need the same state. These flags restore it: {same}"));
     }
     Ok(())
+}
+
+/// A timeline that ends so shortly before the planned one that its cluster may only have been quiet.
+fn may_have_run_on(all: &[Contents], plan: &Plan) -> Option<u64> {
+    /// A quiet cluster adds an entry this often.
+    const HEARTBEAT_MS: u64 = 60_000;
+    let chosen = all.iter().find(|one| one.timeline == plan.timeline)?;
+    let begin_ms = chosen.stretches.first()?.from().unix_ms;
+    let is_close = |one: &&Contents| one.timeline != plan.timeline && one.newest.unix_ms + HEARTBEAT_MS > begin_ms;
+    all.iter().filter(|one| !one.stretches.is_empty()).rfind(is_close).map(|one| one.timeline.number)
 }

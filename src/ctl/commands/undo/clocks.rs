@@ -61,6 +61,14 @@ pub(super) fn revision_at(client: &Client, unix_ms: u64, is_relative: bool) -> R
     };
     let answers = clocks.ask(&|clock| format!("time={}", unix_ms.saturating_add_signed(clock.ahead_ms)));
     let (mut claims, mut is_ambiguous) = (Vec::new(), false);
+    let blurs_ms = answers.iter().filter(|answer| answer["revision"].is_i64()).map(|answer| answer["blur_ms"].as_i64());
+    if let Some(blur_ms) = blurs_ms.min().flatten().filter(|blur_ms| *blur_ms > TOLERANCE_MS) {
+        say_error(&format!(
+            "Warning: members remember this time only to {:.1} s, so the state may be that much older. Check the \
+             revision with `history`.",
+            blur_ms as f64 / 1e3
+        ));
+    }
     for (clock, answer) in clocks.members.iter().zip(answers) {
         let mut revision = answer["revision"].as_i64();
         // Nobody knows whether the clock was right before its jump or after it.

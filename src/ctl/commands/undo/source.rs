@@ -185,6 +185,13 @@ impl<'a> Sources<'a> {
         }
         let store = archive.rebuild(plan, stages)?;
         let (timeline, index, revision) = (plan.timeline.number, store.applier.applied(), store.applier.view().rev());
+        // A cluster that is built anew with the same flags has the same ID.
+        if must_be_own && self.timeline_of(archive, revision).is_some_and(|own| own.timeline.number != timeline) {
+            return Err(failed(format!(
+                "the old state is of timeline {timeline}, and this cluster has used revision {revision} for other writes \
+                 since. `--from URL --timeline {timeline}` instead of --archive-url takes it anyway"
+            )));
+        }
         let flags = format!("--from {} --timeline {timeline} --to-index {index}", archive.words);
         Ok(Old { revision, store: Some(store), flags, must_be_own, is_foreign: theirs != ours })
     }

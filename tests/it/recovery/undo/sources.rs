@@ -55,6 +55,23 @@ fn an_archive_that_has_ended_does_not_stand_for_later_times_or_other_histories()
 }
 
 #[test]
+fn a_time_of_an_earlier_cluster_with_the_same_id_is_refused() {
+    let (mut cluster, ctl) = archiving();
+    ctl.ok("put /a old");
+    wait_archived(&cluster);
+    let then = now();
+    ctl.ok("put /later 1");
+    wait_archived(&cluster);
+    cluster.members[0].kill();
+    std::fs::remove_dir_all(&cluster.members[0].data_dir).expect("a data directory");
+    cluster.members[0].restart();
+    run_all(&ctl, &["put /a 1", "put /a 2", "put /a new", "put /b new"]);
+    wait_archived(&cluster);
+    ctl.fails(&format!("undo --prefix / --archive-url archive --to-time {then} --yes"), "for other writes");
+    assert_eq!(keys(&ctl), "/a new /b new ");
+}
+
+#[test]
 fn printed_commands_work_after_a_compaction() {
     let (cluster, ctl) = archiving();
     let elsewhere = Ctl::within(&cluster.members[0].data_dir);
