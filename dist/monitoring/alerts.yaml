@@ -61,6 +61,18 @@ groups:
             the peer port of each can be reached from the other, and their logs for errors of certificates.
           runbook: docs/operating/alerts.md#peerdisconnected
 
+      - alert: PeerRelayed
+        expr: max without (Via) (lockstep_peer_relayed) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A link between two members is dead, and a third one relays
+          description: >-
+            {{ $labels.instance }} reaches the member {{ $labels.To }} only through another one. Clients are served, but
+            one more failure may cut a member off. Check the network between the two.
+          runbook: docs/operating/alerts.md#peerrelayed
+
       - alert: FrequentLeaderChanges
         expr: max by (job) (increase(etcd_server_leader_changes_seen_total[15m])) >= 4
         for: 1m

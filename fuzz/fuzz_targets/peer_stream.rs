@@ -2,11 +2,12 @@
 //! return a message, an error, or `None` if the message is incomplete.
 //!
 //! The first byte picks the framing (`message` or `msgappv2`) and the chunk size. Each decoded message is encoded
-//! and decoded again, which must not change it.
+//! and decoded again, which must not change it. A relay gets the envelopes among them.
 #![no_main]
 
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
+use lockstep_core::member::relay::{Envelope, Relay};
 use lockstep_host::net::peer_codec::{Decoder, Encoder, MessageDecoder, MsgAppV2Decoder, decode_message};
 use prost::Message as _;
 
@@ -18,6 +19,7 @@ fuzz_target!(|data: &[u8]| {
         0 => Decoder::Message(MessageDecoder::new(LIMIT)),
         _ => Decoder::MsgAppV2(MsgAppV2Decoder::new(1, 2, LIMIT)),
     };
+    let mut relay = Relay::new(1, 10);
     let mut input = BytesMut::new();
     for chunk in bytes.chunks(usize::from(choice >> 1).max(1)) {
         input.extend_from_slice(chunk);
@@ -29,6 +31,8 @@ fuzz_target!(|data: &[u8]| {
                     Encoder::Message.encode(&message, &mut again);
                     let read = Decoder::Message(MessageDecoder::new(2 * LIMIT)).decode(&mut again);
                     assert_eq!(read.ok().flatten().as_ref(), Some(&message));
+                    relay.tick(&[1, 2, 3], 2);
+                    Envelope::read(&message).and_then(|envelope| relay.receive(2, envelope));
                 }
                 Err(_) => return,
             }

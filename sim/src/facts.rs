@@ -72,6 +72,14 @@ pub enum Fact<'a> {
     GuardOpens(&'a [MessageType]),
     /// A peer has answered a wiped member, and knows of no earlier start of it.
     WipedIsUnknown,
+    /// The member's transport finds this peer gone, rightly or not.
+    Gone(u64),
+    /// A message to this member will arrive at this time, which is later than the knobs allow without a fault.
+    Straggler {
+        until_us: u64,
+    },
+    /// The member sends a message of Raft to this peer through another one.
+    Detour(u64),
     /// A message reaches the consensus of a wiped member.
     WipedHears {
         from: u64,

@@ -65,6 +65,14 @@ knobs! {
     pre_vote,
     /// If this is not 0, a leader without a quorum steps down. Real servers have no flag for it.
     check_quorum,
+    /// `--early-election`. This knob and the next two are on in a server, but off in a scenario that does not set them.
+    early_election,
+    /// `--propose-again`
+    propose_again,
+    /// `--peer-relay`
+    relay,
+    /// If this is not 0, this member has none of the three, like an earlier release.
+    plain_member,
 
     /// The time that a message takes if it is not delayed further.
     delay_us,
@@ -258,6 +266,25 @@ impl Knobs {
         (self.election_ms / self.heartbeat_ms) as usize
     }
 
+    /// How late a message may be without a fault.
+    pub(crate) fn latest_message_us(&self) -> u64 {
+        if self.late_permille > 0 { self.late_most_us } else { 0 }
+    }
+
+    /// The time for a message and an fsync at its receiver, if nothing is late.
+    pub(crate) fn hop_us(&self) -> u64 {
+        self.delay_us + self.fsync_us + 2 * self.stage_us
+    }
+
+    /// The same if each is as late as it may be without a fault.
+    pub(crate) fn worst_hop_us(&self) -> u64 {
+        let late_us = |permille, most_us| if permille > 0 { most_us } else { 0 };
+        self.hop_us()
+            + self.latest_message_us()
+            + late_us(self.slow_fsync_permille, self.slow_fsync_most_us)
+            + late_us(self.late_stage_permille, self.late_stage_most_us)
+    }
+
     /// Refuses what a server refuses.
     pub(crate) fn check(&self) -> Result<(), String> {
         let Knobs { election_ms, heartbeat_ms, .. } = *self;
@@ -288,6 +315,10 @@ impl Knobs {
             election_ms: 1_000,
             pre_vote: 1,
             check_quorum: 1,
+            early_election: 0,
+            propose_again: 0,
+            relay: 0,
+            plain_member: 0,
             delay_us: 1_000,
             late_permille: 0,
             late_most_us: 0,

@@ -120,7 +120,10 @@ impl Machine {
             },
         };
         Machine {
-            member: SimMember::new(id, setup).with_limits(knobs).with_slow_transfers(knobs.transfer_most_ms > 0),
+            member: SimMember::new(id, setup)
+                .with_limits(knobs)
+                .with_failover(knobs)
+                .with_slow_transfers(knobs.transfer_most_ms > 0),
             clock: Clock::default(),
             paused_until_us: 0,
             extra_fsync_us: 0,

@@ -7,6 +7,7 @@
 use std::fmt::Write;
 
 use lockstep_core::member::raft::{Persist, Role, Stamp, Status};
+use lockstep_core::member::relay::{Content, Envelope};
 use lockstep_proto::etcdserverpb::{Compare, InternalRaftRequest, RequestOp, ResponseOp, request_op, response_op};
 use lockstep_proto::raftpb::{ConfChange, Entry, EntryType, HardState, Message, MessageType};
 use prost::Message as _;
@@ -18,7 +19,21 @@ use lockstep_core::member::error::EtcdError;
 /// between them.
 const ENTRIES_PRINTED: usize = 8;
 
+/// The type of a message, or `Relay` for an envelope.
+#[doc(hidden)]
+pub fn kind(m: &Message) -> &'static str {
+    if Envelope::read(m).is_some() { "Relay" } else { m.r#type().as_str_name() }
+}
+
 pub fn message(m: &Message) -> String {
+    if let Some(Envelope { origin, destination, content }) = Envelope::read(m) {
+        let content = match content {
+            Content::Probe { tick } => format!("{origin:x}->{destination:x} Probe Tick:{tick}"),
+            Content::Echo { tick } => format!("{origin:x}->{destination:x} Echo Tick:{tick}"),
+            Content::Message { bytes, .. } => Message::decode(bytes).map_or("unreadable".into(), |it| message(&it)),
+        };
+        return format!("{:x}->{:x} {} ({content})", m.from(), m.to(), kind(m));
+    }
     let mut out = format!("{:x}->{:x} {} Term:{}", m.from(), m.to(), m.r#type().as_str_name(), m.term());
     if carries_log_position(m.r#type()) {
         push(&mut out, format_args!(" Log:{}/{}", m.log_term(), m.index()));

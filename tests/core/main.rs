@@ -13,6 +13,7 @@ mod deferring;
 mod disk_faults;
 mod entries;
 mod explain;
+mod failover;
 mod fairness;
 mod faults;
 mod go_sort;

@@ -60,6 +60,7 @@ def healthy(at, step):
         "lockstep_store_packed_bytes": str(GIB),
         "lockstep_store_damaged_rows": "0",
         "lockstep_disk_full": "0",
+        'lockstep_peer_relayed{To="b2"}': "0",
         'lockstep_lagging{reason="log"}': "0",
         'lockstep_lagging{reason="store"}': "0",
         # Only the leader takes backups, and here each member has a directory of its own. Time begins at 0.
@@ -92,6 +93,7 @@ CASES = [
     ({"QuorumLost": 1, "MemberDown": 2, "NoLeader": 1}, 60, [None, None, {"etcd_server_has_leader": "0"}]),
     ({"QuorumLost": 1, "MemberDown": 3}, 60, [None, None, None]),
     ({"PeerDisconnected": 1}, 7, [{'etcd_network_active_peers{Local="a1",Remote="b2"}': "0"}]),
+    ({"PeerRelayed": 1}, 3, [{'lockstep_peer_relayed{To="b2",Via="c3"}': "1"}]),
     ({"FrequentLeaderChanges": 1}, 30, [{"etcd_server_leader_changes_seen_total": "0+0.4"}] * 3),
     ({"MemberLags": 1}, 5, [{'lockstep_lagging{reason="store"}': "1"}]),
     ({"MemberBehind": 1}, 60, [{}, {"etcd_server_proposals_applied_total": "0+3000"}]),

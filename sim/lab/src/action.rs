@@ -21,7 +21,8 @@ use crate::play::Lab;
 
 /// The knobs that have the same meaning for real members.
 const KNOBS: &str = "spares clients safety_ms core_ms rest_ms heartbeat_ms election_ms pre_vote delay_us late_permille \
-                     late_most_us request_timeout_ms strict_reconfig publish replay_seed draw_seed";
+                     late_most_us request_timeout_ms strict_reconfig publish replay_seed draw_seed early_election \
+                     propose_again relay plain_member";
 
 enum Action {
     Network(Vec<Impairment>),

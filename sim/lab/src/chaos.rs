@@ -91,6 +91,7 @@ fn draw(seed: u64) -> String {
     let members = *random.pick(&[3, 3, 5]);
     let mut text = format!("members {members}\nuntil {UNTIL_MS}ms\nknob draw_seed {seed}\nknob spares 1\n");
     text += "knob heartbeat_ms 50\nknob election_ms 500\nknob request_timeout_ms 1000\n";
+    text += "knob early_election 1\nknob propose_again 1\nknob relay 1\n";
     text += "load kubernetes every 40ms failover\n";
     for workload in WORKLOADS.iter().filter(|_| random.permille(500)) {
         text += &format!("load {workload} every 80ms\n");

@@ -28,7 +28,7 @@ use crate::relay::Upstream;
 pub(crate) struct Member {
     pub number: u64,
     /// The id that the cluster has given it.
-    id: Cell<u64>,
+    pub id: Cell<u64>,
     pub place: Cell<Place>,
     /// For the flags of its next start.
     knobs: RefCell<Knobs>,
@@ -199,6 +199,15 @@ impl Lab {
             format!("--strict-reconfig-check={}", self.knobs.strict_reconfig > 0),
             "--bcrypt-cost=4".to_owned(),
         ]);
+        // These are variables, because an etcd or an earlier release would refuse the flags.
+        let Knobs { early_election, propose_again, relay, plain_member, .. } = self.knobs;
+        for (flag, knob) in
+            [("early-election", early_election), ("propose-again", propose_again), ("peer-relay", relay)]
+        {
+            if (knob == 0 || plain_member == *number) && !self.setup.flags.iter().any(|given| given.contains(flag)) {
+                command.env(format!("ETCD_{}", flag.to_uppercase().replace('-', "_")), "false");
+            }
+        }
         command.args(self.tls.iter().flat_map(|tls| &tls.flags)).args(&self.setup.flags);
         let log = File::options().create(true).append(true).open(self.log_path(*number))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);

@@ -168,6 +168,13 @@ impl Record {
         self.history.push((now_us, Entry::Watch { watcher, member, heard }));
     }
 
+    /// A member sends this message in an envelope, which has the arrows.
+    pub(crate) fn sent_by_detour(&mut self, message: &Message) {
+        if self.began.is_some() {
+            self.show(&Seen::Sent { message, in_time: false });
+        }
+    }
+
     /// Returns the index of the message's arrow. Its type shows the role of its sender.
     pub(crate) fn sent(&mut self, message: &Message) -> Option<usize> {
         self.began?;
@@ -194,7 +201,7 @@ impl Record {
                 line,
             });
         }
-        let (to, kind) = (message.to(), message.r#type().as_str_name());
+        let (to, kind) = (message.to(), notation::kind(message));
         self.timeline.messages.push(Arrow { from: member, to, sent_us: at_us, arrived_us: None, kind, text, line });
         Some(self.timeline.messages.len() - 1)
     }

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use lockstep_core::member::relay::{Content, Envelope};
 use lockstep_proto::raftpb::Message;
 use lockstep_sim::choices::Choices;
 use lockstep_sim::health::LinkState;
 use lockstep_sim::network::{Arrival, Fate, Network};
+use prost::Message as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -53,6 +55,9 @@ impl Wire {
     /// Returns whether the sender notices that the message is lost.
     pub(crate) fn send(&self, lab: &Lab, link: Link, message: Message, deliver: Deliver) -> bool {
         let message = Message { from: Some(link.0), to: Some(link.1), ..message };
+        if let Some(carried) = carried(lab, &message) {
+            lab.record().sent_by_detour(&carried);
+        }
         let parcel = Parcel { link, arrow: lab.record().sent(&message), deliver };
         lab.news.notify_one();
         let mut network = self.network.borrow_mut();
@@ -82,6 +87,16 @@ impl Wire {
         }
         self.news.notify_one();
     }
+}
+
+/// The message in an envelope that leaves its origin, with the numbers of its two ends.
+fn carried(lab: &Lab, hop: &Message) -> Option<Message> {
+    let Envelope { origin, destination, content: Content::Message { bytes, .. } } = Envelope::read(hop)? else {
+        return None;
+    };
+    let number = |id| lab.members.iter().find(|member| member.id.get() == id).map(|member| member.number);
+    let from = number(origin).filter(|from| *from == hop.from())?;
+    Some(Message { from: Some(from), to: Some(number(destination)?), ..Message::decode(bytes).ok()? })
 }
 
 /// Delivers each message when it is due.

@@ -87,6 +87,7 @@ pub mod digest;
 pub mod durability;
 pub mod election_safety;
 pub mod expected_log;
+mod failover;
 pub(crate) mod fairness;
 pub mod fresh_ids;
 pub mod hash_kv;
@@ -357,6 +358,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(model::Model::new(knobs)),
         Box::new(liveness::Progress::new(members, knobs.core_ms).with_pre_vote(knobs.pre_vote > 0)),
         Box::new(availability::Availability::new(knobs)),
+        Box::new(failover::Failover::new(knobs)),
     ]
 }
 

@@ -3,7 +3,7 @@
 //! # Model
 //!
 //! The messages in flight are lost, and the receiver notices at once. The sender notices only at the end of the fault,
-//! and connects again. What it has sent until then is lost, too.
+//! and connects again. What it has sent until then is lost, too. The receiver also takes the sender for gone, wrongly.
 
 use std::fmt;
 
@@ -63,7 +63,9 @@ impl Fault for Disconnect {
         running(world, self.from)?;
         running(world, self.to)?;
         self.parts().iter().for_each(|part| world.network().impair(part));
-        world.machine(self.to).member.input(Input::Disconnected(self.from));
+        let receiver = &mut world.machine(self.to).member;
+        receiver.input(Input::Disconnected(self.from));
+        receiver.find_gone(self.from);
         Ok(())
     }
 

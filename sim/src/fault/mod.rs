@@ -61,6 +61,7 @@ pub mod partition;
 pub mod pause;
 pub mod read_error;
 pub mod reorder;
+pub(crate) mod reset;
 pub mod restart;
 pub mod rules;
 pub mod slow_disk;
@@ -180,6 +181,7 @@ pub const KINDS: &[Kind] = &[
     clog::KIND,
     half_open::KIND,
     disconnect::KIND,
+    reset::KIND,
     drop_large::KIND,
     rules::DROP,
     rules::HOLD,

@@ -41,6 +41,8 @@ pub struct Served {
     pub p50_us: u64,
     pub p99_us: u64,
     pub max_us: u64,
+    /// The longest wait of any request, also of one that has failed.
+    pub slowest_us: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,6 +176,7 @@ impl Count {
         if let Some(from_us) = waiting_us.filter(|from_us| now_us - from_us > self.served.longest_gap_us()) {
             self.served.gap_us = (from_us, now_us);
         }
+        self.served.slowest_us = self.served.slowest_us.max(now_us - sent_us);
         if matches!(outcome, Outcome::Done { .. } | Outcome::Read { .. }) {
             *waiting_us = None;
             self.served.answered += 1;

@@ -22,6 +22,7 @@ use lockstep_core::member::jobs::v2_expiry::Expiry;
 use lockstep_core::member::membership::{Member, Membership, ids};
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::{Fetch, Input, Persist, Proposal, ReadRequest, Standing, Status, Yielded};
+use lockstep_core::member::relay::Relay;
 use lockstep_core::member::v2::Notice;
 use lockstep_core::member::watch;
 use lockstep_core::member::{fair, lease};
@@ -43,6 +44,7 @@ use crate::lease_driver::Keeping;
 use crate::watch_driver::{StreamResponse, Watching};
 
 pub(crate) mod calls;
+mod failover;
 mod inspect;
 mod sessions;
 mod steps;
@@ -220,6 +222,7 @@ pub struct SimMember {
     id: u64,
     setup: Setup,
     limits: turns::Limits,
+    failover: failover::Flags,
     has_slow_transfers: bool,
     /// A compaction has met a damaged page, in this process or an earlier one.
     may_have_left_rows: bool,
@@ -254,6 +257,9 @@ struct Process {
     durable_rev: i64,
     /// The ids of the requests to which a client of this member still expects a response.
     requests: BTreeSet<u64>,
+    /// The writes of clients that consensus has, by their ids.
+    proposed: BTreeMap<u64, Proposal>,
+    relay: Option<Relay>,
     turns: turns::Turns,
     reads: WaitingReads,
     watching: Watching,
@@ -305,6 +311,7 @@ impl SimMember {
             setup,
             disk: MemDisk::new(),
             limits: Default::default(),
+            failover: Default::default(),
             has_slow_transfers: false,
             may_have_left_rows: false,
             process: None,
@@ -381,6 +388,8 @@ impl SimMember {
             booted.consensus.set_backlog_bytes(bytes);
         }
         booted.consensus.set_priority(self.setup.priority);
+        booted.consensus.set_early_election(self.failover.early_election);
+        booted.consensus.set_propose_again(self.failover.propose_again);
         booted.consensus.set_nonce(self.setup.nonce);
         booted.applier.set_portions(apply::Portions {
             compact_revisions: COMPACT_REVISIONS.get(),
@@ -416,6 +425,8 @@ impl SimMember {
             reads: WaitingReads::new(view.applied_index()),
             view,
             requests: BTreeSet::new(),
+            proposed: BTreeMap::new(),
+            relay: self.failover.relay.then(|| Relay::new(self.id, self.setup.raft.election_ticks as u64)),
             turns: turns::Turns::new(self.limits),
             watching: Watching::new(self.setup.watch, self.id),
             keeping: Keeping::new(self.setup.lease),
@@ -481,7 +492,7 @@ impl SimMember {
             return Some(id);
         }
         process.requests.insert(id);
-        process.input(Input::Propose(Proposal { data: request.encode_to_vec().into(), expires, term: None }));
+        process.propose_for_client(id, Proposal { data: request.encode_to_vec().into(), expires, term: None });
         Some(id)
     }
 

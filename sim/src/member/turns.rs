@@ -8,7 +8,7 @@ use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::driver::admission;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost};
-use lockstep_core::member::raft::{Input, Proposal};
+use lockstep_core::member::raft::Proposal;
 use lockstep_core::member::tenants::{Reserved, Tenants};
 use lockstep_core::mutation;
 use lockstep_core::mvcc::View;
@@ -100,6 +100,7 @@ impl SimMember {
     /// The client of a write has left. A proposal cannot be taken back, so it keeps its turn and its room in the quota.
     pub(crate) fn give_up(&mut self, id: u64) {
         let Some(process) = &mut self.process else { return };
+        process.proposed.remove(&id);
         let Some(write) = process.turns.open.get_mut(&id) else { return };
         if write.place.is_err() {
             process.leave(self.now, id, false, &mut self.events);
@@ -171,7 +172,7 @@ impl Process {
         let write = self.turns.open.get_mut(&id).expect("a write that has ended was withdrawn");
         write.place = Ok(passed);
         let proposal = Proposal { data, expires: write.expires, term: None };
-        self.input(Input::Propose(proposal));
+        self.propose_for_client(id, proposal);
         events.push(Event::Turn(Turn::Passes { id }));
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use lockstep_core::member::apply;
 use lockstep_core::member::driver::{Confirmed, Notice, Output, ToApply, ToBackend, ToConsensus, ToLog};
+use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::raft::{Input, Proposal};
 use lockstep_core::mutation;
 use lockstep_core::ports::clock::Instant;
@@ -126,13 +127,14 @@ impl Process {
                 }
             }
             Notice::Replies(replies) => {
-                for apply::Reply { id, result } in replies {
+                for reply in replies {
+                    let Some(apply::Reply { id, result }) = self.unless_lost(now, reply) else { continue };
                     if let Ok(apply::Response::Defragmented(done)) = &result {
                         self.open_defragmentations -= 1;
                         self.facts.extend(done.clone().err().map(Fact::DefragmentationFailed));
                     }
                     if self.requests.remove(&id) {
-                        self.leave(now, id, true, events);
+                        self.leave(now, id, !matches!(result, Err(EtcdError::Timeout)), events);
                         let result = match (result, self.turns.deferred.get_mut(&id)) {
                             (result, Some(view)) => {
                                 *view = Some(self.view.clone());

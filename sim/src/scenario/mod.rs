@@ -474,7 +474,7 @@ pub(crate) fn check_knob(name: &str, value: u64) -> Result<(), String> {
         "spares" | "restored_without" => (0, MOST_MEMBERS),
         "restored_puts" | "former_clients" => (0, MOST_PUTS),
         "heartbeat_ms" | "election_ms" => (1, 50_000),
-        "pre_vote" | "check_quorum" => (0, 1),
+        "pre_vote" | "check_quorum" | "early_election" | "propose_again" | "relay" => (0, 1),
         "draw_seed" => (0, u64::MAX),
         "flood_writes" => (0, 1_000),
         "padding_bytes" | "sweep_keys" | "tenant_keys" => (0, 1 << 16),

@@ -74,7 +74,7 @@ pub(super) fn draw_message(site: &mut Site, message: &Message, number: u64, text
         to: message.to(),
         sent_us: site.now_us,
         arrived_us: None,
-        kind: message.r#type().as_str_name(),
+        kind: notation::kind(message),
         text,
         line,
     });

@@ -41,6 +41,8 @@ pub(super) enum What {
     TransferEnds(Box<Message>),
     /// The member notices that the process of this peer has ended.
     Hangup(u64),
+    /// The member has dialled this peer again, and was refused.
+    Refused(u64),
     /// The sender's transport learns whether a snapshot was accepted.
     SnapshotSent {
         to: u64,

@@ -205,6 +205,14 @@ impl LeaseCalls {
         }
     }
 
+    /// A member has changed its way to a peer, and gives up the attempts that have taken the former one.
+    pub(super) fn rerouted(&mut self, site: &mut Site, member: u64, peer: u64) {
+        let there = self.open.iter().filter(|(_, call)| call.member == member && call.at == Some(peer));
+        for number in there.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.route(site, number, Input::Unanswered);
+        }
+    }
+
     fn route(&mut self, site: &mut Site, number: u64, input: Input) {
         let now = site.clock_of(self.open[&number].member);
         let Some(LeaseCall { route: Some(route), at, .. }) = self.open.get_mut(&number) else { return };
@@ -233,12 +241,14 @@ impl LeaseCalls {
         self.set_timer(site, number);
         match step {
             route::Step::Serve => self.ask_leader(site, number),
-            route::Step::Forward { leader } if site.network.is_cut(member, leader) || !site.is_up(leader) => {
+            route::Step::Forward { leader }
+                if site.network.is_cut(member, site.via(member, leader).unwrap_or(leader)) || !site.is_up(leader) =>
+            {
                 self.at_call(site, number, 1, Step::Route { attempt, input: Input::Unanswered });
             }
             route::Step::Forward { leader } => {
                 sometimes!("question about a lease passed on to the leader");
-                if let Some(way_us) = site.way_us(member, leader) {
+                if let Some(way_us) = site.way_through_us(member, site.via(member, leader), leader) {
                     let step = Step::Arrive { attempt };
                     site.after(way_us, leader, site.boot_of(leader), What::LeaseCall { call: number, step });
                 }
@@ -311,7 +321,8 @@ impl LeaseCalls {
             Err(unable) if asker == member => Step::Route { attempt, input: Input::Unable(unable) },
             Err(_) => Step::Route { attempt, input: Input::Unanswered },
         };
-        if let Some(way_us) = if asker == member { Some(1) } else { site.way_us(member, asker) } {
+        let via = site.via(asker, member);
+        if let Some(way_us) = if asker == member { Some(1) } else { site.way_through_us(member, via, asker) } {
             self.at_call(site, number, way_us, step);
         }
     }

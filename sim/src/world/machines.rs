@@ -6,10 +6,12 @@
 
 use bytes::Bytes;
 use lockstep_core::member::raft::{Input, Role, Yielded};
+use lockstep_core::member::relay::{Effect, Envelope};
 use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::mvcc::{Row, View};
 use lockstep_core::ports::clock::Instant;
-use lockstep_proto::raftpb::MessageType;
+use lockstep_proto::raftpb::{Message, MessageType};
+use prost::Message as _;
 
 use super::events::{Class, Happening, What};
 use super::process::{self, OPERATOR_US};
@@ -58,11 +60,13 @@ impl World {
                 machine.member.set_clock(machine.clock.now(now_us));
                 machine.member.tick_turns();
                 let period_us = machine.clock.tick_us(self.site.knobs.heartbeat_ms * 1_000);
+                let effects = machine.member.tick_relay();
                 self.site.after(period_us, id, boot, What::Tick);
+                effects.into_iter().for_each(|effect| drop(self.carry_out(id, effect)));
                 Vec::new()
             }
             What::Arrive(message, number) => {
-                let (from, to, kind) = (message.from(), message.to(), message.r#type().as_str_name());
+                let (from, to, kind) = (message.from(), message.to(), notation::kind(&message));
                 // Boot 0 marks a message that outlives its connection ([`Arrival::outlives`]). It arrives even if
                 // its link is cut.
                 if self.site.network.is_cut(from, to) && boot != 0 {
@@ -70,11 +74,7 @@ impl World {
                 } else {
                     self.site.trace.line(now_us, format_args!("{from:x}->{to:x} #{number} arrives, {kind}"));
                     drawing::draw_arrival(&mut self.site, (from, to), number);
-                    if self.site.knobs.transfer_most_ms > 0 && message.r#type() == MessageType::MsgSnap {
-                        transport::begin_transfer(&mut self.site, message);
-                    } else {
-                        self.guards.receive(&mut self.site, id, message).or_else(|stop| self.guard_stops(id, stop))?;
-                    }
+                    self.arrive(id, message)?;
                 }
                 // A received snapshot is written to disk immediately. If the power fails during this write, the
                 // member's events report the end of its process.
@@ -89,6 +89,12 @@ impl World {
             }
             What::Hangup(peer) => {
                 machine.member.input(Input::Disconnected(peer));
+                Vec::new()
+            }
+            What::Refused(peer) => {
+                if !self.site.is_running(peer) && self.site.network.is_open(id, peer) {
+                    self.site.machine(id).member.find_gone(peer);
+                }
                 Vec::new()
             }
             What::PartOfSnapshot(message) => {
@@ -167,6 +173,38 @@ impl World {
         self.happened(id, events)?;
         self.site.wake(id);
         Ok(())
+    }
+
+    fn arrive(&mut self, id: u64, hop: Box<Message>) -> Result<(), Failure> {
+        let member = &mut self.site.machine(id).member;
+        let message = match Envelope::read(&hop) {
+            Some(envelope) => member.open_envelope(hop.from(), envelope).and_then(|effect| self.carry_out(id, effect)),
+            None => {
+                member.relay().into_iter().for_each(|relay| relay.heard(hop.from()));
+                Some(hop)
+            }
+        };
+        let Some(message) = message else { return Ok(()) };
+        if self.site.knobs.transfer_most_ms > 0 && message.r#type() == MessageType::MsgSnap {
+            transport::begin_transfer(&mut self.site, message);
+            return Ok(());
+        }
+        self.guards.receive(&mut self.site, id, message).or_else(|stop| self.guard_stops(id, stop))
+    }
+
+    /// Does what the relay of a member asks for. Returns the message that has arrived for that member.
+    fn carry_out(&mut self, id: u64, effect: Effect) -> Option<Box<Message>> {
+        match effect {
+            Effect::Deliver(bytes) => return Some(Box::new(Message::decode(bytes).expect("a member has encoded it"))),
+            Effect::Send(hop) => drop(transport::send_hop(&mut self.site, &hop)),
+            Effect::Routed { peer, via } => {
+                let way = via.map_or("directly".to_owned(), |via| format!("through {via:x}"));
+                self.site.say(&format!("{id:x} sends to {peer:x} {way}"));
+                self.site.machine(id).member.input(Input::Unreachable(peer));
+                self.lease_calls.rerouted(&mut self.site, id, peer);
+            }
+        }
+        None
     }
 
     fn work(&mut self, id: u64, stage: Stage) -> Result<(), Failure> {
@@ -412,7 +450,13 @@ fn begin_install(site: &mut Site, id: u64) -> bool {
 fn step_backend(site: &mut Site, id: u64) -> Result<Vec<Event>, Failure> {
     let machine = site.machine(id);
     let asked = machine.member.view().filter(|_| machine.member.queues().install);
-    let asked = asked.filter(|_| !machine.may_fail()).and_then(|view| Some((view.hash().ok()?, view)));
+    let asked = match asked.filter(|_| !machine.may_fail()).map(|view| (view.hash(), view)) {
+        Some((Ok(hash), view)) => Some((hash, view)),
+        Some((Err(error), _)) if !machine.member.disk().crashed() => {
+            return Err(Failure { checker: "process", place: "a read fails", story: format!("member {id}: {error}") });
+        }
+        _ => None,
+    };
     let events = machine.member.store_commit();
     if machine.may_fail() && !machine.member.is_up() {
         machine.member.note_failed_commit();

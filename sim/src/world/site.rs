@@ -212,6 +212,25 @@ impl Site {
         self.network.is_open(from, to).then_some(self.knobs.delay_us + late_us)
     }
 
+    /// The member through which `from` sends to `to`, if it does not use the direct link.
+    pub(super) fn via(&self, from: u64, to: u64) -> Option<u64> {
+        self.machines[&from].member.via(to)
+    }
+
+    /// Whether what `from` sends now can arrive at `to`, directly or through the member `via`.
+    pub(super) fn is_open_through(&self, from: u64, via: Option<u64>, to: u64) -> bool {
+        let Some(via) = via else { return self.network.is_open(from, to) };
+        let is_awake = self.is_running(via) && self.machines[&via].paused_until_us <= self.now_us;
+        is_awake && self.network.is_open(from, via) && self.network.is_open(via, to)
+    }
+
+    /// Like [`Site::way_us`], through the member `via` if there is one.
+    pub(super) fn way_through_us(&mut self, from: u64, via: Option<u64>, to: u64) -> Option<u64> {
+        let Some(hop) = via else { return self.way_us(from, to) };
+        let way_us = self.way_us(from, hop)? + self.way_us(hop, to)?;
+        self.is_open_through(from, via, to).then_some(way_us)
+    }
+
     /// Shows the readings of all clocks to the checkers.
     pub(super) fn show_clocks(&mut self) -> Result<(), Failure> {
         let now_us = self.now_us;

@@ -46,6 +46,11 @@ const SIZES_PERMILLE: u64 = 800;
 /// This many in a thousand runs have no pre-vote.
 const NO_PRE_VOTE_PERMILLE: u64 = 100;
 
+/// This many in a thousand runs have an early election; as many propose writes again, and as many have relays.
+const FAILOVER_PERMILLE: u64 = 850;
+/// This many in a thousand runs have one member without all three.
+const PLAIN_MEMBER_PERMILLE: u64 = 200;
+
 impl Knobs {
     /// The longest interval between commits of the store with which a small backlog is drawn.
     pub(crate) const SMALL_BACKLOG_COMMIT_MS: u64 = 300;
@@ -70,6 +75,9 @@ impl Knobs {
             core_ms: phase_ms,
             rest_ms: phase_ms,
             publish: 1,
+            early_election: 1,
+            propose_again: 1,
+            relay: 1,
             ..Knobs::plain(members, until_ms)
         };
         let drawn = Knobs {
@@ -194,6 +202,11 @@ impl Knobs {
         drawn.tight_member = if r.permille(400) { r.between(1, members) } else { 0 };
         drawn.quota_auto_heal |= u64::from(drawn.quota_bytes > 0 && r.permille(300));
         drawn.archive_harm = u64::from(drawn.archive_ms > 0 && r.permille(400));
+        for knob in [&mut drawn.early_election, &mut drawn.propose_again, &mut drawn.relay] {
+            *knob = u64::from(r.permille(FAILOVER_PERMILLE));
+        }
+        drawn.plain_member = if r.permille(PLAIN_MEMBER_PERMILLE) { r.between(1, members) } else { 0 };
+        drawn.faults.extend(r.permille(500).then(|| fault::reset::KIND.name.to_owned()));
         match profile {
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },
@@ -210,7 +223,9 @@ impl Knobs {
 
 /// Whether a run enables this kind of fault independently of all others.
 fn is_drawn_alone(name: &str) -> bool {
-    !fault::change::is_one(name) && !fault::STALLS.contains(&name) && name != fault::bucket::KIND.name
+    !fault::change::is_one(name)
+        && !fault::STALLS.contains(&name)
+        && ![fault::bucket::KIND.name, fault::reset::KIND.name].contains(&name)
 }
 
 /// Draws a subset of the names that is never empty. It contains each name with a probability of one half.

@@ -1,6 +1,7 @@
 //! Sends the messages of members over the network, and tells a sender what its transport would notice.
 
 use lockstep_core::member::raft::Input;
+use lockstep_core::member::relay::Envelope;
 use lockstep_proto::raftpb::{Message, MessageType};
 
 use super::drawing;
@@ -8,6 +9,7 @@ use super::events::What;
 use super::site::{Phase, Site};
 use crate::check::Seen;
 use crate::choices::Point;
+use crate::facts::Fact;
 use crate::network::{Arrival, Fate, Released};
 use crate::notation;
 
@@ -21,23 +23,63 @@ pub(super) fn release_held(site: &mut Site) {
     }
 }
 
+/// What has become of a message on its first link.
+pub(super) struct Sending {
+    is_lost: bool,
+    is_noticed: bool,
+}
+
 pub(super) fn send(site: &mut Site, mut message: Box<Message>) {
+    let link = (message.from(), message.to());
+    let member = &mut site.machine(link.0).member;
+    let sending = if member.via(link.1).is_some() {
+        let hop = member.address((*message).clone());
+        site.tell(link.0, Fact::Detour(link.1));
+        let shown = site.show(&Seen::Sent { message: &message, in_time: false });
+        site.note(shown);
+        send_hop(site, &hop)
+    } else {
+        *message = member.address(std::mem::take(&mut *message));
+        send_hop(site, &message)
+    };
+    let Some(Sending { is_lost, is_noticed }) = sending else { return };
+    if is_noticed {
+        site.machine(link.0).member.input(Input::Unreachable(link.1));
+    }
+    if message.r#type() == MessageType::MsgSnap {
+        if is_lost && site.is_running(link.1) && site.machine(link.0).member.add_snapshot(&mut message) {
+            site.after(0, link.1, site.boot_of(link.1), What::PartOfSnapshot(message.clone()));
+        }
+        let wait_us = if is_noticed { site.knobs.delay_us } else { SNAPSHOT_PATIENCE_US };
+        let boot = site.boot_of(link.0);
+        site.after(wait_us, link.0, boot, What::SnapshotSent { to: link.1, ok: false });
+    }
+}
+
+/// Sends a message or an envelope over one link. Returns `None` if the network holds it.
+pub(super) fn send_hop(site: &mut Site, message: &Message) -> Option<Sending> {
     let (now_us, link) = (site.now_us, (message.from(), message.to()));
+    let is_envelope = Envelope::read(message).is_some();
+    // No stream takes an envelope to a member that is down or does not relay.
+    if is_envelope && site.machines.get_mut(&link.1).is_none_or(|machine| machine.member.relay().is_none()) {
+        return Some(Sending { is_lost: true, is_noticed: true });
+    }
     site.counted.messages += 1;
-    let fate = site.network.fate(&mut site.choices, &site.knobs, &message);
+    let fate = site.network.fate(&mut site.choices, &site.knobs, message);
     let number = site.network.number(link);
-    let text = notation::message(&message);
-    let usual = Arrival { after_us: site.knobs.delay_us, outlives: false };
-    let in_time = matches!(&fate, Fate::Arrives(arrivals) if *arrivals == [usual]);
-    let shown = site.show(&Seen::Sent { message: &message, in_time });
-    site.note(shown);
-    let is_up = site.is_running(link.1);
+    let text = notation::message(message);
+    if !is_envelope {
+        let usual = Arrival { after_us: site.knobs.delay_us, outlives: false };
+        let in_time = matches!(&fate, Fate::Arrives(arrivals) if *arrivals == [usual]);
+        let shown = site.show(&Seen::Sent { message, in_time });
+        site.note(shown);
+    }
     let (copies, noticed) = match fate {
         Fate::Lost { noticed } => (Vec::new(), noticed),
         Fate::Held => {
             let line = site.trace.line(now_us, format_args!("{text} #{number} (held)"));
-            drawing::draw_message(site, &message, number, text, line);
-            return;
+            drawing::draw_message(site, message, number, text, line);
+            return None;
         }
         Fate::Arrives(copies) => (copies, false),
     };
@@ -47,26 +89,18 @@ pub(super) fn send(site: &mut Site, mut message: Box<Message>) {
         _ => " (twice)",
     };
     let line = site.trace.line(now_us, format_args!("{text} #{number}{note}"));
-    drawing::draw_message(site, &message, number, text, line);
-    on_its_way(site, &message, number, &copies);
-    let is_noticed = noticed || !is_up;
-    if is_noticed {
-        site.machine(link.0).member.input(Input::Unreachable(link.1));
-    }
-    if message.r#type() == MessageType::MsgSnap {
-        if copies.is_empty() && is_up && site.machine(link.0).member.add_snapshot(&mut message) {
-            site.after(0, link.1, site.boot_of(link.1), What::PartOfSnapshot(message.clone()));
-        }
-        let wait_us = if is_noticed { site.knobs.delay_us } else { SNAPSHOT_PATIENCE_US };
-        let boot = site.boot_of(link.0);
-        site.after(wait_us, link.0, boot, What::SnapshotSent { to: link.1, ok: false });
-    }
+    drawing::draw_message(site, message, number, text, line);
+    on_its_way(site, message, number, &copies);
+    Some(Sending { is_lost: copies.is_empty(), is_noticed: noticed || !site.is_running(link.1) })
 }
 
 fn on_its_way(site: &mut Site, message: &Message, number: u64, arrivals: &[Arrival]) {
     let to = message.to();
     let (is_up, boot) = (site.is_running(to), site.boot_of(to));
     for arrival in arrivals {
+        if arrival.after_us > site.knobs.delay_us + site.knobs.latest_message_us() {
+            site.tell(to, Fact::Straggler { until_us: site.now_us + arrival.after_us });
+        }
         // A connection ends with the receiving process. Only messages that outlive their connection may reach
         // the receiver's next process.
         if is_up || arrival.outlives {
@@ -83,7 +117,12 @@ pub(super) fn hang_up(site: &mut Site, id: u64) {
         if peer == id || !site.is_running(peer) {
             continue;
         }
-        match duration_us(site, site.knobs.hangup_most_us) {
+        let late_us = duration_us(site, site.knobs.hangup_most_us);
+        if site.machines[&peer].member.failover().early_election {
+            // The end of the connections, the new dial and its refusal each cross the network.
+            site.after(late_us + 3 * site.knobs.delay_us, peer, site.boot_of(peer), What::Refused(id));
+        }
+        match late_us {
             0 => site.machine(peer).member.input(Input::Disconnected(id)),
             late_us => site.after(late_us, peer, site.boot_of(peer), What::Hangup(id)),
         }
@@ -105,7 +144,7 @@ pub(super) fn end_transfer(site: &mut Site, mut message: Box<Message>) -> Option
     let (from, to) = (message.from(), message.to());
     site.machine(to).member.end_transfer();
     let is_read = site.machine(from).member.add_snapshot(&mut message);
-    if is_read && site.network.is_open(from, to) && !site.is_flaky(site.now_us) {
+    if is_read && site.is_open_through(from, site.via(from, to), to) && !site.is_flaky(site.now_us) {
         return Some(message);
     }
     site.say(&format!("{from:x}->{to:x} snapshot breaks off"));

@@ -39,6 +39,8 @@ pub mod portable;
 #[doc(hidden)]
 pub mod queue;
 pub mod raft;
+#[doc(hidden)]
+pub mod relay;
 pub mod snapshot;
 #[doc(hidden)]
 pub mod tenants;

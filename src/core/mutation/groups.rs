@@ -49,7 +49,10 @@ pub(crate) const CORRUPTED: &[&str] =
     &["applied-hash", "hash-kv", "durability", "linearizability", "stale-reads", "invariant-sum", "revisions"];
 
 /// Checkers that can find a bug by which a linearizable read misses an acknowledged write.
-pub(crate) const STALE: &[&str] = &["linearizability", "stale-reads", "read-index"];
+pub(crate) const STALE: &[&str] = &["linearizability", "stale-reads"];
+
+/// The same, and the checker that sees a wrong read index before a client has read anything stale.
+pub(crate) const UNCONFIRMED: &[&str] = &joined::<{ STALE.len() + 1 }>(STALE, &["read-index"]);
 
 /// Checkers that can find the loss of data that was acknowledged to a client, or by a member to its leader. The loss
 /// shows in what clients read, or when the member restarts.
@@ -61,6 +64,23 @@ pub(crate) const USERS: [(&str, u64); 3] = [("users", 1), ("clients", 8), ("thin
 
 /// Many requests of the v2 API.
 pub(crate) const V2: [(&str, u64); 3] = [("v2", 1), ("clients", 8), ("think_most_ms", 50)];
+
+/// All members fail over quickly, nothing is late without a fault, and clients are many and patient.
+pub(crate) const QUICK: [(&str, u64); 13] = [
+    ("early_election", 1),
+    ("propose_again", 1),
+    ("relay", 1),
+    ("plain_member", 0),
+    ("pre_vote", 1),
+    ("late_permille", 0),
+    ("slow_fsync_permille", 0),
+    ("late_stage_permille", 0),
+    ("backlog_bytes", 0),
+    ("fault_every_ms", 3_000),
+    ("request_timeout_ms", 5_000),
+    ("clients", 8),
+    ("think_most_ms", 50),
+];
 
 /// Faults by which a disk loses unsynced data: power cuts, and `force-new-cluster`, which simulates a power cut.
 pub(crate) const POWER: &[&str] = &[
@@ -96,7 +116,7 @@ pub(crate) const RESTARTS: &[&str] = &joined::<{ POWER.len() + 12 }>(
 );
 
 /// Faults by which a member is down, slow or cut off for so long that another member may be elected.
-pub(crate) const ABSENCES: &[&str] = &joined::<{ RESTARTS.len() + 20 }>(
+pub(crate) const ABSENCES: &[&str] = &joined::<{ RESTARTS.len() + 21 }>(
     RESTARTS,
     &[
         "pause",
@@ -119,6 +139,7 @@ pub(crate) const ABSENCES: &[&str] = &joined::<{ RESTARTS.len() + 20 }>(
         "clog",
         "half-open",
         "disconnect",
+        "reset",
     ],
 );
 

@@ -115,6 +115,7 @@ macro_rules! collect {
 mod archive;
 mod consensus;
 mod durability;
+mod failover;
 mod fairness;
 mod groups;
 mod leases;
@@ -126,7 +127,7 @@ mod users;
 mod v2;
 mod watches;
 
-collect! { [durability restarts consensus requests watches users v2 leases stalls archive upkeep fairness] [] }
+collect! { [durability restarts consensus requests watches users v2 leases stalls archive upkeep fairness failover] [] }
 
 impl Mutation {
     /// The id of the mutation on the command line and in scenarios, such as `ack-before-fsync`.

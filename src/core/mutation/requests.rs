@@ -6,7 +6,7 @@ rows! {
     ReadIndexBeforeOwnCommit "read-index-before-own-commit" {
         about: "a new leader serves reads before it has committed in its term",
         source: "etcd #7331; thesis 6.4",
-        checkers: STALE,
+        checkers: UNCONFIRMED,
         trigger: &[],
         knobs: [("delay_us", 20_000), ("fsync_us", 8_000), ("clients", 8), ("think_most_ms", 50),
             ("request_timeout_ms", 5_000), ("fault_every_ms", 500)],
@@ -18,7 +18,7 @@ rows! {
     StockReadIndex "stock-read-index" {
         about: "a duplicated read index request reopens its round",
         source: "etcd #20418, etcd-io/raft #397; unfixed in raft-rs 0.7",
-        checkers: STALE,
+        checkers: UNCONFIRMED,
         trigger: &["repeat"],
         members: 3,
         // A new leader must be elected before the copies arrive. Unrelated work would only cost time.
@@ -34,7 +34,7 @@ rows! {
     PairIsNoMajority "pair-is-no-majority" {
         about: "a leader and the reading member confirm a read without a majority",
         source: "thesis 6.4",
-        checkers: STALE,
+        checkers: UNCONFIRMED,
         trigger: ABSENCES,
         knobs: [("clients", 8), ("think_most_ms", 50), ("fault_every_ms", 500)],
         faults: ["split"],
@@ -56,7 +56,7 @@ rows! {
     ReadJoinsRound "read-joins-round" {
         about: "a read joins a read index round that is already in progress",
         source: "thesis 6.4 step 2",
-        checkers: STALE,
+        checkers: UNCONFIRMED,
         trigger: &[],
         knobs: [],
     }
@@ -74,7 +74,7 @@ rows! {
     PreviousBootAnswers "former-life-answers" {
         about: "read index answers to a previous boot are accepted",
         source: "etcd prevents it with request ids as read contexts",
-        checkers: STALE,
+        checkers: UNCONFIRMED,
         trigger: RESTARTS,
         knobs: [("delay_us", 5_000), ("clients", 8), ("think_most_ms", 50), ("late_permille", 0),
             ("fault_every_ms", 300),

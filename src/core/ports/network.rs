@@ -12,4 +12,7 @@ use lockstep_proto::raftpb;
 /// it again.
 pub trait Network: Send + Sync {
     fn send(&self, messages: Vec<raftpb::Message>);
+
+    /// Consensus has handled a tick, and knows this leader; 0 if it knows none.
+    fn tick(&self, _leader: u64) {}
 }

@@ -113,15 +113,21 @@ impl Forwarder {
 
     async fn forward_to(&self, leader: u64, limit: Duration, request: &LeaseRequest<'_>) -> Result<LeaseReply, Input> {
         let membership = self.node.membership();
-        let member = membership.member(leader).ok_or(Input::Unanswered)?;
-        self.forward(&member.peer_urls, limit, request).await.map_err(|error| {
-            tracing::debug!(%error, "failed to forward a lease request to the leader");
-            Input::Unanswered
-        })
+        let via = self.node.cluster.via(leader);
+        let next = membership.member(via.unwrap_or(leader)).ok_or(Input::Unanswered)?;
+        let client = self.leader.relayed(via.map(|_| (self.node.member_id, leader)));
+        tokio::select! {
+            answer = Self::forward(&client, &next.peer_urls, limit, request) => answer.map_err(|error| {
+                tracing::debug!(%error, "failed to forward a lease request to the leader");
+                Input::Unanswered
+            }),
+            // The request may hang in a dead link.
+            () = self.node.cluster.rerouted(leader, via) => Err(Input::Unanswered),
+        }
     }
 
     async fn forward(
-        &self,
+        client: &LeaseClient,
         urls: &[String],
         limit: Duration,
         request: &LeaseRequest<'_>,
@@ -130,7 +136,7 @@ impl Forwarder {
             LeaseRequest::Renew(ids) => {
                 let mut ttls = Vec::with_capacity(ids.len());
                 for some in ids.chunks(FORWARDED) {
-                    let asked = some.iter().map(|id| self.leader.renew(urls, *id, limit));
+                    let asked = some.iter().map(|id| client.renew(urls, *id, limit));
                     for answer in join_all(asked).await {
                         ttls.push(or_not_found(answer)?.unwrap_or(0));
                     }
@@ -138,7 +144,7 @@ impl Forwarder {
                 Ok(LeaseReply::Renewed(ttls))
             }
             LeaseRequest::TimeToLive(request) => {
-                or_not_found(self.leader.time_to_live(urls, *request, limit).await).map(LeaseReply::TimeToLive)
+                or_not_found(client.time_to_live(urls, *request, limit).await).map(LeaseReply::TimeToLive)
             }
         }
     }

@@ -123,6 +123,16 @@ impl peer::Handler for PeerHandler {
         self.mailbox.consensus(Input::Disconnected(peer));
     }
 
+    fn gone(&self, peer: u64) {
+        self.mailbox.consensus(Input::Gone(peer));
+    }
+
+    fn routed(&self, peer: u64, via: Option<u64>) {
+        if let Some(node) = self.node.get() {
+            node.cluster.set_detour(peer, via);
+        }
+    }
+
     fn snapshot_status(&self, peer: u64, ok: bool) {
         self.mailbox.consensus(Input::SnapshotSent { to: peer, ok });
     }
@@ -259,6 +269,10 @@ pub(crate) fn version_json(membership: &Membership) -> Vec<u8> {
 impl Network for peer::Transport {
     fn send(&self, messages: Vec<raftpb::Message>) {
         peer::Transport::send(self, messages);
+    }
+
+    fn tick(&self, leader: u64) {
+        peer::Transport::tick(self, leader);
     }
 }
 

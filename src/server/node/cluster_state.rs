@@ -1,5 +1,6 @@
 //! What this member knows about its cluster. The member's threads write it, and any thread reads it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -29,6 +30,8 @@ pub(crate) struct ClusterState {
     progress: RwLock<Vec<(u64, u64)>>,
     /// The followers that report damage, while this member leads.
     damaged_followers: RwLock<Vec<u64>>,
+    /// The peers that are reached through another member, and that member.
+    detours: watch::Sender<BTreeMap<u64, u64>>,
 }
 
 impl ClusterState {
@@ -49,6 +52,7 @@ impl ClusterState {
             membership: watch::Sender::new(membership),
             progress: RwLock::default(),
             damaged_followers: RwLock::default(),
+            detours: watch::Sender::default(),
         }
     }
 
@@ -59,6 +63,24 @@ impl ClusterState {
 
     pub(crate) fn is_damaged(&self, follower: u64) -> bool {
         self.damaged_followers.read().contains(&follower)
+    }
+
+    /// The member that relays to this peer, while the direct link is dead.
+    pub(crate) fn via(&self, peer: u64) -> Option<u64> {
+        self.detours.borrow().get(&peer).copied()
+    }
+
+    /// Waits until the way to this peer is no longer `via`.
+    pub(crate) async fn rerouted(&self, peer: u64, via: Option<u64>) {
+        // Waiting fails only when the sender has been dropped, and this value owns the sender.
+        let _ = self.detours.subscribe().wait_for(|detours| detours.get(&peer).copied() != via).await;
+    }
+
+    pub(crate) fn set_detour(&self, peer: u64, via: Option<u64>) {
+        self.detours.send_modify(|detours| match via {
+            Some(via) => drop(detours.insert(peer, via)),
+            None => drop(detours.remove(&peer)),
+        });
     }
 
     pub(super) fn membership(&self) -> Arc<Membership> {

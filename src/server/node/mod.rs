@@ -239,16 +239,26 @@ impl Node {
 
     pub(crate) async fn propose_once(&self, encoded: &mut Encoded, expires: Instant) -> Result<Response, EtcdError> {
         let id = encoded.id;
-        let proposal = Proposal { data: encoded.data.clone(), expires, term: None };
         self.telemetry.metrics.proposals_pending.inc();
         let _pending = Pending(&self.telemetry.metrics.proposals_pending);
         let passage = encoded.span.take().map(|span| passage::Proposal::send(span, id));
         let registry = self.registries.current();
-        let answer = match encoded.waits_for {
-            None => registry.propose(id, proposal, expires).await,
-            Some(revision) => {
-                let compacting = registry.propose(id, proposal, Instant(u64::MAX));
-                Box::pin(self.wait_for_compaction(revision, compacting)).await
+        let answer = loop {
+            let proposal = Proposal { data: encoded.data.clone(), expires, term: None };
+            let answer = match encoded.waits_for {
+                None => registry.propose(id, proposal, expires).await,
+                Some(revision) => {
+                    let compacting = registry.propose(id, proposal, Instant(u64::MAX));
+                    Box::pin(self.wait_for_compaction(revision, compacting)).await
+                }
+            };
+            // Consensus knows that the proposal is lost. If the client has left, this future is gone.
+            match answer {
+                Err(EtcdError::LeaderChanged) if self.now() < expires => {
+                    self.telemetry.metrics.proposals_repeated.inc()
+                }
+                Err(EtcdError::LeaderChanged) => break Err(EtcdError::Timeout),
+                answer => break answer,
             }
         };
         // Only a proposal without a result counts as failed in the metrics. A request that was applied and returned

@@ -54,7 +54,10 @@ impl Node {
     }
 
     fn release(self: &Arc<Node>, (passed, holds): (Passed, Holds), error: Option<EtcdError>) {
-        self.end_turn(passed, !matches!(error, Some(EtcdError::Timeout | EtcdError::Stopped)));
+        self.end_turn(
+            passed,
+            !matches!(error, Some(EtcdError::Timeout | EtcdError::Stopped | EtcdError::LeaderChanged)),
+        );
         if let (Some(EtcdError::Timeout), Some(space)) = (error, holds.tenants) {
             let node = self.clone();
             tokio::spawn(async move {

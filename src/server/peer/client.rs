@@ -142,9 +142,19 @@ pub(super) async fn get(
     path: &str,
     limit: Duration,
 ) -> Result<(HeaderMap, Bytes), RequestError> {
+    get_with(dialer, url, path, HeaderMap::new(), limit).await
+}
+
+pub(super) async fn get_with(
+    dialer: &Dialer,
+    url: &PeerUrl,
+    path: &str,
+    headers: HeaderMap,
+    limit: Duration,
+) -> Result<(HeaderMap, Bytes), RequestError> {
     within(limit, "the answer", async {
         let mut link = Link::open(dialer, url).await?;
-        let response = link.send(Method::GET, path, HeaderMap::new(), Bytes::new()).await?;
+        let response = link.send(Method::GET, path, headers, Bytes::new()).await?;
         let (status, headers) = (response.status(), response.headers().clone());
         let body = read_body(response).await?;
         if status != StatusCode::OK {
@@ -196,6 +206,22 @@ pub(super) enum RequestError {
 }
 
 impl RequestError {
+    /// Whether nothing listens at the URL. A proxy says so by closing the connection, or by its status.
+    pub(super) fn is_refusal(&self) -> bool {
+        match self {
+            // These are the texts of Go's dialer. A process that is just ending closes what it has accepted.
+            RequestError::Dial(error) => {
+                let text = error.to_string();
+                ["connection refused", "connection reset", "no such file", "EOF"].iter().any(|it| text.contains(it))
+            }
+            RequestError::Http(error) => !error.is_parse() && !error.is_timeout(),
+            RequestError::Refused { status, .. } => {
+                [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE].contains(status)
+            }
+            _ => false,
+        }
+    }
+
     pub(super) fn refused(status: StatusCode, body: &[u8]) -> RequestError {
         const SHOWN: usize = 256;
         let body = String::from_utf8_lossy(&body[..body.len().min(SHOWN)]).trim_end().to_owned();

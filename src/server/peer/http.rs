@@ -35,7 +35,7 @@ use super::identity::{
 use super::outbox::StreamKind;
 use super::snapshot::{self, Failure};
 use super::stream_body::StreamBody;
-use super::{READ_TIMEOUT, Refusal, Shared, client, hash, lease, probe, promote};
+use super::{READ_TIMEOUT, Refusal, Shared, client, hash, lease, probe, promote, relay, relayed_requests};
 use crate::wire::date;
 
 /// A joining etcd asks here whether a downgrade is enabled. If so, it joins only while the cluster version is still one
@@ -133,7 +133,7 @@ async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) ->
         "/raft" => pipeline(&shared, request, remote).await,
         lease::RENEW_PATH | lease::INTERNAL_PATH => lease::serve(&shared, request).await,
         "/raft/probing" => Answer::ok("text/plain; charset=utf-8", probe::answer().into_bytes()),
-        "/raft/snapshot" => snapshot(&shared, request, remote).await,
+        snapshot::PATH => snapshot(&shared, request, remote).await,
         snapshot::WANTED_PATH => match only(Method::GET, request.method()) {
             Err(answer) => *answer,
             Ok(()) => {
@@ -147,6 +147,9 @@ async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) ->
         },
         path if path.starts_with(promote::PREFIX) => promote::serve(&shared, request).await,
         path if path.starts_with(promote::PROGRESS_PREFIX) => promote::serve_progress(&shared, request).await,
+        path if let Some(rest) = path.strip_prefix(relayed_requests::PREFIX) => {
+            relayed_requests::serve(&shared, request, rest).await
+        }
         hash::PATH => match only(Method::GET, request.method()) {
             Err(answer) => *answer,
             Ok(()) => with_cluster_id(&shared, hash::serve(&shared, request).await),
@@ -242,6 +245,7 @@ async fn receive(shared: &Shared, sender: Option<u64>, body: Incoming) -> Result
         peer.counters.received_bytes.fetch_add(length, Ordering::Relaxed);
     }
     if !shared.is_paused() {
+        sender.into_iter().for_each(|from| shared.heard(from));
         shared.handler.message(message);
     }
     Ok(())
@@ -302,7 +306,7 @@ fn open_stream(
         return Err(refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch", from));
     }
     peer.set_release(release(headers, &X_SERVER_VERSION));
-    let stream = StreamBody::attach(shared.clone(), peer.clone(), kind);
+    let stream = StreamBody::attach(shared.clone(), peer.clone(), kind, relay::is_offered(headers));
     // `Transport::set_oldest` may have closed the peer's streams just before this one was attached.
     checked(shared, headers, remote).inspect_err(|_| peer.close_streams())?;
     Ok(stream)

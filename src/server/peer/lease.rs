@@ -25,17 +25,18 @@ use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::Shared;
 use super::client::{Link, RequestError, read_body_up_to, within};
 use super::conn::PeerUrl;
 use super::http::{Answer, BodyError, collect};
+use super::identity::{X_ETCD_CLUSTER_ID, X_SERVER_FROM, hex_value};
 use super::own::Peers;
+use super::{Shared, relayed_requests};
 
 pub(super) const RENEW_PATH: &str = "/leases";
 pub(super) const INTERNAL_PATH: &str = "/leases/internal";
 
 /// The size limit of a request, which contains little more than the id of a lease.
-const MAX_REQUEST_BYTES: usize = 64 * 1024;
+pub(super) const MAX_REQUEST_BYTES: usize = 64 * 1024;
 /// The size limit of a response, which may list every key of a lease.
 const MAX_ANSWER_BYTES: usize = 100 * 1024 * 1024;
 /// Time limit for the handler's answer. etcd has the same limit for applying the entries that the answer depends
@@ -118,7 +119,11 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
 
 /// Asks leaders about leases. Connections are reused, and clones share them.
 #[derive(Clone)]
-pub struct LeaseClient(Arc<Pool>);
+pub struct LeaseClient {
+    pool: Arc<Pool>,
+    /// This member and the leader, if the URLs are those of a third member that relays.
+    relayed: Option<(u64, u64)>,
+}
 
 struct Pool {
     dialer: Dialer,
@@ -149,7 +154,13 @@ impl LeaseClient {
     }
 
     fn with(dialer: Dialer, cluster_id: Option<u64>) -> LeaseClient {
-        LeaseClient(Arc::new(Pool { dialer, cluster_id, idle: Mutex::default(), slots: Semaphore::new(CONNECTIONS) }))
+        let pool = Pool { dialer, cluster_id, idle: Mutex::default(), slots: Semaphore::new(CONNECTIONS) };
+        LeaseClient { pool: Arc::new(pool), relayed: None }
+    }
+
+    /// With the ids of this member and of the leader, a client that asks another member to pass its requests on.
+    pub(crate) fn relayed(&self, relayed: Option<(u64, u64)>) -> LeaseClient {
+        LeaseClient { pool: self.pool.clone(), relayed }
     }
 
     /// Asks the member with these peer URLs to renew a lease, and returns the lease's new TTL.
@@ -189,8 +200,13 @@ impl LeaseClient {
     ) -> Result<Bytes, LeaseError> {
         let body = Bytes::from(body);
         let mut last = "the leader has no peer URL".to_owned();
+        let (mut path, mut headers) = (path.to_owned(), HeaderMap::new());
+        if let Some(((own, leader), cluster_id)) = self.relayed.zip(self.pool.cluster_id) {
+            path = relayed_requests::path(leader, &path);
+            headers.extend([(X_SERVER_FROM, hex_value(own)), (X_ETCD_CLUSTER_ID, hex_value(cluster_id))]);
+        }
         for url in urls {
-            match within(limit, "the answer about a lease", self.post(url, path, body.clone(), limit)).await {
+            match self.post(url, &path, headers.clone(), body.clone(), limit).await {
                 Ok((StatusCode::OK, answer)) => return Ok(answer),
                 Ok((StatusCode::NOT_FOUND, text)) if text.starts_with(NOT_FOUND.as_bytes()) => {
                     return Err(LeaseError::NotFound);
@@ -202,24 +218,35 @@ impl LeaseClient {
         Err(LeaseError::Failed(last))
     }
 
-    async fn post(
+    pub(super) async fn post(
         &self,
         url: &str,
-        path: &'static str,
+        path: &str,
+        headers: HeaderMap,
         body: Bytes,
         limit: Duration,
     ) -> Result<(StatusCode, Bytes), RequestError> {
-        let _slot = self.0.slots.acquire().await.map_err(|_| RequestError::NoUrl)?;
+        within(limit, "the answer about a lease", self.exchange(url, path, headers, body, limit)).await
+    }
+
+    async fn exchange(
+        &self,
+        url: &str,
+        path: &str,
+        mut headers: HeaderMap,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<(StatusCode, Bytes), RequestError> {
+        let _slot = self.pool.slots.acquire().await.map_err(|_| RequestError::NoUrl)?;
         let mut link = match self.idle(url).await {
             Some(link) => link,
             None => self.connect(url, limit).await?,
         };
-        let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/protobuf"));
         let response = link.send(Method::POST, path, headers, body).await?;
         let status = response.status();
         let answer = read_body_up_to(response, MAX_ANSWER_BYTES).await?;
-        let mut idle = self.0.idle.lock();
+        let mut idle = self.pool.idle.lock();
         // Drops the idle connections to other URLs, because these usually belong to a former leader.
         idle.retain(|known, _| known == url);
         idle.entry(url.to_owned()).or_default().push(link);
@@ -228,8 +255,8 @@ impl LeaseClient {
 
     /// The leader of another cluster would say that the lease does not exist, or renew one of its own.
     async fn connect(&self, url: &str, limit: Duration) -> Result<Link, RequestError> {
-        let dialer = &self.0.dialer;
-        if let Some(cluster_id) = self.0.cluster_id {
+        let dialer = &self.pool.dialer;
+        if let Some(cluster_id) = self.pool.cluster_id {
             Peers { dialer, cluster_id }.check(url, limit).await?;
         }
         Link::open(dialer, &url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?).await
@@ -238,7 +265,7 @@ impl LeaseClient {
     /// Returns an idle connection to this URL that the peer has not closed.
     async fn idle(&self, url: &str) -> Option<Link> {
         loop {
-            let mut link = self.0.idle.lock().get_mut(url)?.pop()?;
+            let mut link = self.pool.idle.lock().get_mut(url)?.pop()?;
             if link.is_usable().await {
                 return Some(link);
             }

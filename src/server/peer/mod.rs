@@ -19,6 +19,7 @@
 //! snapshot     POST /raft/snapshot, both ends
 //! lease        a follower asks the leader to renew a lease, or for its remaining time
 //! remote       another member: its URLs, queues and tasks
+//! relay        messages take a detour while a link is dead     relayed_requests  so do keep-alives and snapshots
 //! ```
 //!
 //! [`Transport::send`] never blocks. A message that can be neither sent nor queued is dropped, and raft sends it
@@ -37,6 +38,8 @@ mod pipeline;
 mod probe;
 mod promote;
 mod reader;
+mod relay;
+mod relayed_requests;
 mod remote;
 mod snapshot;
 mod snapshot_metrics;
@@ -45,18 +48,19 @@ mod stream_body;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lockstep_core::member::membership::version::Version;
+use lockstep_core::member::relay::{Envelope, Relay};
 use lockstep_core::mvcc::read::Revision;
 pub use lockstep_host::net::acceptor::Acceptor as Listener;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::raftpb::{Message, MessageType};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tracing::{info, warn};
@@ -144,6 +148,10 @@ pub trait Handler: Send + Sync + 'static {
     fn unreachable(&self, peer: u64);
     /// A stream from or to this peer has ended. Other streams may still be open.
     fn disconnected(&self, _peer: u64) {}
+    /// All streams from and to this peer have ended, and the peer refuses new ones.
+    fn gone(&self, _peer: u64) {}
+    /// From now on the member `via` relays to this peer; with `None`, the direct link is used.
+    fn routed(&self, _peer: u64, _via: Option<u64>) {}
     /// Reports to raft whether the snapshot for this peer was transferred (`report_snapshot`).
     fn snapshot_status(&self, peer: u64, ok: bool);
     /// Returns the database of the snapshot with this index, to be sent to a peer. `None` if that snapshot is no
@@ -224,6 +232,11 @@ struct Shared {
     peers: RwLock<BTreeMap<u64, Arc<Remote>>>,
     /// A permit for each byte of the request bodies that are being read.
     bodies: Semaphore,
+    /// Set if this member relays.
+    relay: OnceLock<Mutex<Relay>>,
+    /// For the requests that this member passes on.
+    leases: LeaseClient,
+    relayed_transfers: Semaphore,
     paused: AtomicBool,
     stopped: watch::Sender<bool>,
 }
@@ -241,6 +254,9 @@ impl Transport {
     pub fn new(config: Config, handler: Arc<dyn Handler>) -> Transport {
         let shared = Arc::new(Shared {
             identity: Identity::new(&config),
+            relay: OnceLock::new(),
+            leases: LeaseClient::of(Peers { dialer: &config.dialer, cluster_id: config.cluster_id }),
+            relayed_transfers: Semaphore::new(relayed_requests::TRANSFERS),
             handler,
             runtime: Handle::current(),
             max_message_bytes: config.max_message_bytes,
@@ -308,9 +324,15 @@ impl Transport {
 
     /// Queues the messages and returns. A message to a peer whose queue is full is dropped, and the peer is
     /// reported as unreachable. A message without a receiver or to an unknown member is dropped.
-    pub fn send(&self, messages: Vec<Message>) {
+    pub fn send(&self, mut messages: Vec<Message>) {
         if self.shared.paused.load(Ordering::Relaxed) {
             return;
+        }
+        if let Some(mut relay) = self.shared.relay() {
+            // A snapshot finds its way when its transfer begins.
+            for message in messages.iter_mut().filter(|message| message.r#type() != MessageType::MsgSnap) {
+                *message = relay.address(std::mem::take(message));
+            }
         }
         // The handler is called only after the lock has been released, because it may add or remove peers.
         let mut failed = Vec::new();
@@ -329,8 +351,9 @@ impl Transport {
                     }
                     continue;
                 };
+                let destination = Envelope::read(&message).map_or(peer.id(), |envelope| envelope.destination);
                 if peer.push(message) == Sent::Dropped {
-                    failed.push((peer.id(), snapshot));
+                    failed.push((destination, snapshot));
                 }
             }
             peers.values().for_each(|peer| peer.wake());
@@ -433,6 +456,7 @@ impl Shared {
     /// Reports a part of a message. `since` is the time of its first part, which sets it.
     fn part_arrived(&self, from: u64, since: &mut Option<Instant>) {
         if since.get_or_insert_with(Instant::now).elapsed() >= SLOW_MESSAGE && !self.is_paused() {
+            self.heard(from);
             self.handler.part_arrived(from);
         }
     }

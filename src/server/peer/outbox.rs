@@ -54,6 +54,8 @@ struct State {
     /// attached, and may drain the queue only while `generation` still has that value.
     generation: u64,
     attached: bool,
+    /// Whether the peer has asked for the envelopes of relays on this connection.
+    takes_envelopes: bool,
     queue: VecDeque<Message>,
     bytes: usize,
     waker: Option<Waker>,
@@ -64,7 +66,7 @@ struct State {
 pub(super) enum Pushed {
     Queued,
     Full,
-    /// No connection is attached, and the message was left with the caller.
+    /// No connection for this message is attached, and the message was left with the caller.
     Detached,
 }
 
@@ -78,10 +80,10 @@ pub(super) struct Attached {
 
 impl Outbox {
     /// Queues a message, which is sent after the next call of [`Outbox::wake`].
-    pub(super) fn push(&self, message: &mut Message) -> Pushed {
+    pub(super) fn push(&self, message: &mut Message, is_envelope: bool) -> Pushed {
         let bytes = weight(message);
         let mut state = self.state.lock();
-        if !state.attached {
+        if !state.attached || (is_envelope && !state.takes_envelopes) {
             return Pushed::Detached;
         }
         if state.queue.len() >= QUEUE_MESSAGES || (state.bytes + bytes > QUEUE_BYTES && !state.queue.is_empty()) {
@@ -103,6 +105,10 @@ impl Outbox {
         }
     }
 
+    pub(super) fn is_attached(&self) -> bool {
+        self.state.lock().attached
+    }
+
     /// Calls `act` if no connection is attached. None can be attached before `act` returns.
     pub(super) fn if_detached(&self, act: impl FnOnce()) {
         let state = self.state.lock();
@@ -120,11 +126,11 @@ impl Outbox {
     }
 
     /// Attaches a new connection, and detaches the previous one, which then ends.
-    pub(super) fn attach(&self) -> Attached {
+    pub(super) fn attach(&self, takes_envelopes: bool) -> Attached {
         let mut state = self.state.lock();
         let (replaced, lost) = (state.attached, !state.queue.is_empty());
         let waker = state.reset();
-        state.attached = true;
+        (state.attached, state.takes_envelopes) = (true, takes_envelopes);
         let generation = state.generation;
         drop(state);
         if let Some(waker) = waker {

@@ -13,6 +13,7 @@ use bytes::BytesMut;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use lockstep_core::member::relay::Envelope;
 use lockstep_host::net::peer_codec::{DecodeError, Decoder, MessageDecoder, MsgAppV2Decoder, is_link_heartbeat};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
@@ -51,7 +52,9 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Remote>, kind: StreamKind
     let mut refused = String::new();
     loop {
         let dialled = Instant::now();
-        match dial(&shared, &peer, kind).await {
+        let opened = dial(&shared, &peer, kind).await;
+        peer.dialled(&shared, kind, opened.is_ok(), opened.as_ref().is_err_and(RequestError::is_refusal));
+        match opened {
             Ok((_link, body)) => {
                 refused.clear();
                 peer.status.activate();
@@ -99,6 +102,7 @@ async fn dial(shared: &Shared, peer: &Remote, kind: StreamKind) -> Result<(Link,
         let mut link = Link::open(&shared.dialer, &url).await?;
         let mut headers = shared.identity.headers();
         headers.insert(X_RAFT_TO, hex_value(peer.id()));
+        shared.offer_relay(&mut headers);
         let path = format!("/raft/stream/{}/{}", kind.path(), shared.identity.member());
         let response = link.send(Method::GET, &path, headers, Default::default()).await?;
         let status = response.status();
@@ -129,15 +133,21 @@ async fn read(shared: &Shared, peer: &Remote, kind: StreamKind, mut body: Incomi
         peer.counters.received_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
         buffer.extend_from_slice(&data);
         let mut batch = Vec::new();
-        let mut is_part = true;
+        let (mut is_part, mut is_heard) = (true, false);
         let end = loop {
             let decoded = decoder.decode(&mut buffer);
             is_part &= matches!(decoded, Ok(None));
             match decoded {
                 Ok(None) => break None,
                 Ok(Some(message)) if is_link_heartbeat(&message) => {}
+                Ok(Some(hop)) if let Some(envelope) = Envelope::read(&hop) => {
+                    batch.extend(shared.open_envelope(peer.id(), envelope));
+                }
                 Ok(Some(message)) => match shared.check(&message) {
-                    Ok(()) => batch.push(message),
+                    Ok(()) => {
+                        is_heard = true;
+                        batch.push(message);
+                    }
                     Err(refusal) => break Some(Lost::Refused(refusal)),
                 },
                 Err(error) => break Some(Lost::Decode(error)),
@@ -147,6 +157,9 @@ async fn read(shared: &Shared, peer: &Remote, kind: StreamKind, mut body: Incomi
             shared.part_arrived(peer.id(), &mut arriving_since);
         } else {
             arriving_since = None;
+        }
+        if is_heard {
+            shared.heard(peer.id());
         }
         if !batch.is_empty() && !shared.is_paused() {
             shared.handler.messages(batch);

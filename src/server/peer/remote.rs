@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::membership::version::Version;
+use lockstep_core::member::relay::{Content, Envelope};
 use lockstep_proto::raftpb::{Message, MessageType};
 use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramOpts, exponential_buckets};
@@ -109,6 +110,9 @@ pub(super) struct Remote {
     pub receives: Transfers,
     msgapp: Outbox,
     message: Outbox,
+    /// For each stream that this member dials, whether its last dial was refused.
+    refused: Mutex<[bool; 2]>,
+    is_reported_gone: AtomicBool,
     /// The release that the peer has named when it last opened a stream.
     release: Mutex<Option<Version>>,
     pipeline: mpsc::Sender<Message>,
@@ -154,6 +158,8 @@ impl Remote {
             receives: Transfers::from(id),
             msgapp: Outbox::default(),
             message: Outbox::default(),
+            refused: Mutex::default(),
+            is_reported_gone: AtomicBool::new(false),
             release: Mutex::default(),
             pipeline,
             snapshots,
@@ -217,10 +223,12 @@ impl Remote {
 
     /// Queues a message as etcd does. Appends use the `msgapp` stream, or the `message` stream if only that one is
     /// attached. Other messages use the `message` stream. If no stream for the message is attached, the pipeline
-    /// sends it.
+    /// sends it, unless it is an envelope.
     pub(super) fn push(&self, mut message: Message) -> Sent {
         let kind = message.r#type();
+        let content = Envelope::read(&message).map(|envelope| envelope.content);
         let streams: &[&Outbox] = match kind {
+            _ if matches!(content, Some(Content::Message { is_append: true, .. })) => &[&self.msgapp, &self.message],
             // A snapshot message is sent with its database, by a POST of its own.
             MessageType::MsgSnap => {
                 return match self.snapshots.try_send(message) {
@@ -235,11 +243,14 @@ impl Remote {
             _ => &[&self.message],
         };
         for stream in streams {
-            match stream.push(&mut message) {
+            match stream.push(&mut message, content.is_some()) {
                 Pushed::Queued => return Sent::Queued,
                 Pushed::Full => return self.dropped(kind, "the queue is full"),
                 Pushed::Detached => {}
             }
+        }
+        if content.is_some() {
+            return Sent::Dropped;
         }
         match self.pipeline.try_send(message) {
             Ok(()) => Sent::Queued,
@@ -290,6 +301,21 @@ impl Remote {
     pub(super) fn lost_messages(&self, shared: &Shared) {
         self.counters.sent_failures.fetch_add(1, Ordering::Relaxed);
         shared.handler.unreachable(self.id);
+    }
+
+    /// Notes how a dial of a stream has ended.
+    pub(super) fn dialled(&self, shared: &Shared, kind: StreamKind, is_open: bool, is_refused: bool) {
+        self.refused.lock()[kind as usize] = is_refused;
+        self.is_reported_gone.fetch_and(!is_open, Ordering::Relaxed);
+        self.report_if_gone(shared);
+    }
+
+    /// Tells the member once that all four streams have ended, and that the peer refuses new ones.
+    pub(super) fn report_if_gone(&self, shared: &Shared) {
+        let is_gone = *self.refused.lock() == [true; 2] && !self.msgapp.is_attached() && !self.message.is_attached();
+        if is_gone && !self.is_reported_gone.swap(true, Ordering::Relaxed) {
+            shared.handler.gone(self.id);
+        }
     }
 
     pub(super) fn release(&self) -> Option<Version> {

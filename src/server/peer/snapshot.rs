@@ -31,11 +31,11 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::client::{RequestError, get, read_body, within};
+use super::client::{RequestError, get_with, read_body, within};
 use super::conn::{PeerUrl, connect, request};
 use super::identity::hex;
 use super::remote::Remote;
-use super::{READ_TIMEOUT, Refusal, Shared};
+use super::{READ_TIMEOUT, Refusal, Shared, relayed_requests};
 
 /// The database of a snapshot in chunks. An error ends the transfer.
 pub type Chunks = mpsc::Receiver<io::Result<Bytes>>;
@@ -59,12 +59,13 @@ pub enum Wanted {
     Later,
 }
 
+pub(super) const PATH: &str = "/raft/snapshot";
 pub(super) const WANTED_PATH: &str = "/lockstep/snapshot";
 /// The maximum number of snapshots that wait to be sent to one peer. One is enough, because raft waits for the
 /// result of a snapshot before it sends the next one.
 pub(super) const QUEUE_MESSAGES: usize = 1;
 /// A transfer is given up when it has made no progress for this long.
-const STALL_LIMIT: Duration = Duration::from_secs(30);
+pub(super) const STALL_LIMIT: Duration = Duration::from_secs(30);
 /// Time limit for the response once the whole snapshot is sent. Before the receiver responds, it converts the
 /// database into a store, which takes a while.
 const ANSWER_LIMIT: Duration = Duration::from_secs(300);
@@ -109,8 +110,12 @@ fn index_of(message: &Message) -> u64 {
 async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u64, RequestError> {
     let index = index_of(&message);
     let failed = |why: String| RequestError::Dial(io::Error::other(why));
-    let url = peer.urls.pick().ok_or(RequestError::NoUrl)?;
-    let chunks = match ask(shared, &url).await.inspect_err(|_| peer.urls.unreachable(&url))? {
+    let via = shared.relay().and_then(|relay| relay.via(peer.id()));
+    let via = via.and_then(|via| shared.peer(via));
+    let path = |path: &str| if via.is_some() { relayed_requests::path(peer.id(), path) } else { path.to_owned() };
+    let urls = &via.as_deref().unwrap_or(peer).urls;
+    let url = urls.pick().ok_or(RequestError::NoUrl)?;
+    let chunks = match ask(shared, &url, &path(WANTED_PATH)).await.inspect_err(|_| urls.unreachable(&url))? {
         Wanted::Later => return Err(failed("the peer is still receiving another snapshot".to_owned())),
         Wanted::Rows { main, sub } => {
             if main > 0 {
@@ -144,7 +149,7 @@ async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u6
         let mut headers = shared.identity.headers();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         let body = ChunksBody { begin, chunks, progress };
-        let request = request(Method::POST, url.host(), "/raft/snapshot", headers, body);
+        let request = request(Method::POST, url.host(), &path(PATH), headers, body);
 
         let mut answer = std::pin::pin!(connection.send(request));
         loop {
@@ -168,14 +173,14 @@ async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u6
         let bytes = *moved.borrow();
         judge(response, bytes).await
     };
-    sent.await.inspect_err(|_| peer.urls.unreachable(&url))
+    sent.await.inspect_err(|_| urls.unreachable(&url))
 }
 
 /// An etcd, an older release, or a proxy before the peer port does not know the question.
-async fn ask(shared: &Shared, url: &PeerUrl) -> Result<Wanted, RequestError> {
-    match get(&shared.dialer, url, WANTED_PATH, READ_TIMEOUT).await {
+async fn ask(shared: &Shared, url: &PeerUrl, path: &str) -> Result<Wanted, RequestError> {
+    match get_with(&shared.dialer, url, path, shared.identity.headers(), READ_TIMEOUT).await {
         Ok((_, body)) => Ok(serde_json::from_slice(&body).unwrap_or(Wanted::Database)),
-        Err(RequestError::Refused { .. }) => Ok(Wanted::Database),
+        Err(RequestError::Refused { .. }) if path == WANTED_PATH => Ok(Wanted::Database),
         Err(error) => Err(error),
     }
 }

@@ -42,8 +42,13 @@ pub(super) struct StreamBody {
 
 impl StreamBody {
     /// Attaches a connection to the peer's queue.
-    pub(super) fn attach(shared: Arc<Shared>, peer: Arc<Remote>, kind: StreamKind) -> StreamBody {
-        let Attached { generation, replaced, lost } = peer.outbox(kind).attach();
+    pub(super) fn attach(
+        shared: Arc<Shared>,
+        peer: Arc<Remote>,
+        kind: StreamKind,
+        takes_envelopes: bool,
+    ) -> StreamBody {
+        let Attached { generation, replaced, lost } = peer.outbox(kind).attach(takes_envelopes);
         let (local, remote) = (shared.identity.member(), peer.hex());
         if replaced {
             warn!(
@@ -102,6 +107,7 @@ impl Drop for StreamBody {
         let current = self.peer.outbox(self.kind).detach(self.generation);
         if current.is_some() {
             self.shared.handler.disconnected(self.peer.id());
+            self.peer.report_if_gone(&self.shared);
             warn!(
                 "stream-writer-type" = self.kind.name(), "local-member-id" = %self.shared.identity.member(),
                 "remote-peer-id" = %self.peer.hex(), "lost TCP streaming connection with remote peer"

@@ -34,6 +34,7 @@ pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Opti
         log: member.log.clone(),
         transport: member.transport.clone(),
         archive_settings: config.archive_settings.iter().cloned().collect(),
+        searched: Default::default(),
     };
     pages = pages.merge(recovery.router());
     if config.enable_status_page {

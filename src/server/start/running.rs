@@ -95,6 +95,8 @@ impl Running {
         let nonce = Nonce(random_seed());
         booted.consensus.set_nonce(nonce);
         booted.consensus.set_priority(config.leader_priority);
+        booted.consensus.set_early_election(config.early_election);
+        booted.consensus.set_propose_again(config.propose_again);
         space::log_quota(config.quota_backend_bytes);
         booted.applier.set_quota(space::quota(config.quota_backend_bytes));
         booted.applier.set_max_learners(Some(config.max_learners));
@@ -163,6 +165,9 @@ impl Running {
             },
             handler.clone(),
         );
+        if config.peer_relay {
+            transport.relay(config.election_ms / config.heartbeat_ms);
+        }
         for remote in remotes {
             transport.add_remote(remote.id, remote.peer_urls);
         }

@@ -94,6 +94,9 @@ fn members(html: &mut Html, report: &Report) {
         html.raw("</bdi><small>").text(&member.id).raw("</small></td><td>").text(member.role).raw("</td><td>");
         match member.unreachable_ms {
             _ if is_local => html.raw("this member"),
+            _ if let Some(via) = &member.relayed_by => {
+                html.raw("<strong>only through</strong> <bdi>").text(via).raw("</bdi>")
+            }
             _ if member.is_reachable => html.raw("reachable"),
             Some(age) => html.raw("<strong>unreachable</strong> for ").text(span(age)),
             None => html.raw("<strong>unreachable</strong>"),

@@ -81,6 +81,9 @@ pub(super) fn problems(report: &Report, audit: &Audit, backup_interval: Option<D
         add(Severity::Warning, format!("{} {is}.{warning}", shown(member)));
     }
     for member in report.members.iter().filter(|member| member.is_reachable) {
+        if let Some(via) = &member.relayed_by {
+            add(Severity::Warning, format!("The direct link to {} is dead, and {via} relays.", shown(member)));
+        }
         if let Some(lag) = member.lag_entries.filter(|lag| *lag > HIGH_LAG_ENTRIES) {
             add(Severity::Warning, format!("{} is {lag} log entries behind.", shown(member)));
         }
@@ -108,7 +111,10 @@ pub(super) fn problems(report: &Report, audit: &Audit, backup_interval: Option<D
             add(Severity::Warning, format!("The archive lacks the writes of the last {}.", span(lag_ms)));
         }
         if archive.is_failing && !archive.is_broken {
-            add(Severity::Warning, "The last request to the archive has failed: see the log.".to_owned());
+            add(
+                Severity::Warning,
+                "A request to the archive has failed, or was not encrypted: see the log.".to_owned(),
+            );
         }
     }
     found.sort_by_key(|problem| std::cmp::Reverse(problem.severity));

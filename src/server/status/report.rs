@@ -56,6 +56,8 @@ pub(super) struct MemberReport {
     pub client_urls: Vec<String>,
     pub is_reachable: bool,
     pub unreachable_ms: Option<u64>,
+    /// The member that relays to this one, while the direct link is dead.
+    pub relayed_by: Option<String>,
     pub lag_entries: Option<u64>,
 }
 
@@ -174,9 +176,9 @@ impl Status {
         let (node, raft) = (&self.node, self.node.status());
         let leads = raft.leader == node.member_id;
         let report = |member: &Member| {
-            let is_local = member.id == node.member_id;
+            let (is_local, via) = (member.id == node.member_id, node.cluster.via(member.id));
             let (is_reachable, since) = match self.transport.activity(member.id) {
-                _ if is_local => (true, None),
+                _ if is_local || via.is_some() => (true, None),
                 Some((is_reachable, since)) => (is_reachable, Some(since)),
                 None => (false, None),
             };
@@ -200,6 +202,7 @@ impl Status {
                 client_urls: member.client_urls.clone(),
                 is_reachable,
                 unreachable_ms: since.filter(|_| !is_reachable).map(|since| ms(since.elapsed())),
+                relayed_by: via.map(|via| membership.member(via).map_or_else(|| hex(via), Member::shown)),
                 lag_entries,
             }
         };

@@ -1,6 +1,7 @@
 //! Members among each other: discovery, membership, the peer protocol and leadership.
 
 pub mod discovery;
+pub mod failover;
 pub mod membership;
 pub mod other_cluster;
 pub mod peer;

@@ -2,7 +2,7 @@
 //!
 //! A member is obliged while it belongs to a healthy majority: voters that are all healthy, that all reach each other
 //! by healthy links, and that are a majority in the membership of each of them. The other members may be in any
-//! state. The time begins anew
+//! state. If members relay, a link that is cut counts as healthy while a third member bridges it. The time begins anew
 //!
 //! * when a fault of the leader or of one of its links begins or ends, because recovery from it begins then. While
 //!   there is no leader, any fault counts;
@@ -17,11 +17,17 @@ use lockstep_core::member::raft::{Role, Status};
 use crate::check::voters::Newest;
 use crate::check::{Seen, is_majority};
 use crate::health::{Condition, Health, LinkState};
+use crate::knobs::Knobs;
 
 #[derive(Debug)]
 pub(super) struct Majorities {
     health: Health,
     cluster: Newest,
+    /// Whether some members relay, and whether all do.
+    some_relay: bool,
+    all_relay: bool,
+    /// When the state of any member or link, or the voters of a member, changed last.
+    changed_us: u64,
     /// The members that run, and have made a step.
     members: BTreeMap<u64, Member>,
     /// When the state of each link changed last.
@@ -43,10 +49,13 @@ struct Member {
 }
 
 impl Majorities {
-    pub(super) fn new(members: u64) -> Majorities {
+    pub(super) fn new(knobs: &Knobs) -> Majorities {
         Majorities {
             health: Health::default(),
-            cluster: Newest::initial(members),
+            cluster: Newest::initial(knobs.members),
+            some_relay: knobs.relay > 0,
+            all_relay: knobs.relay > 0 && knobs.plain_member == 0,
+            changed_us: 0,
             members: BTreeMap::new(),
             link_changed_us: BTreeMap::new(),
             disturbed_us: 0,
@@ -121,13 +130,42 @@ impl Majorities {
             }
             since_us = since_us.max(member.changed_us);
             for to in some {
-                if self.health.link(*id, *to) != LinkState::Healthy {
+                if self.is_bridged(*id, *to) {
+                    since_us = since_us.max(self.changed_us);
+                } else if self.health.link(*id, *to) != LinkState::Healthy {
                     return None;
                 }
                 since_us = since_us.max(self.link_changed_us.get(&(*id, *to)).copied().unwrap_or(0));
             }
         }
         Some(since_us)
+    }
+
+    /// Whether no message passes between two members, in one direction at least.
+    fn is_cut(&self, one: u64, other: u64) -> bool {
+        self.health.link(one, other) == LinkState::Cut || self.health.link(other, one) == LinkState::Cut
+    }
+
+    /// The running members whose links to these two are not cut.
+    fn between(&self, one: u64, other: u64) -> impl Iterator<Item = (&u64, &Member)> {
+        let ends = [one, other];
+        self.members.iter().filter(move |(via, _)| ends.iter().all(|end| end != *via && !self.is_cut(*end, **via)))
+    }
+
+    /// Whether the link between two members is cut, and each detour that they could choose is sound.
+    fn is_bridged(&self, one: u64, other: u64) -> bool {
+        let is_sound = |(via, member): (&u64, &Member)| {
+            self.health.of(*via) != Condition::Faulty
+                && self.is_newest(&member.voters)
+                && self.cluster.present().any(|id| id == *via)
+                && [one, other].iter().all(|end| self.health.connects(*end, *via) && member.voters.contains(end))
+        };
+        let is_known = |end: &u64| self.members.get(end).is_some_and(|member| self.is_newest(&member.voters));
+        self.all_relay
+            && self.is_cut(one, other)
+            && [one, other].iter().all(is_known)
+            && self.between(one, other).any(|(via, _)| self.cluster.voters.contains(via))
+            && self.between(one, other).all(is_sound)
     }
 
     fn health_changed(&mut self, now_us: u64, new: &Health) {
@@ -146,8 +184,13 @@ impl Majorities {
     }
 
     fn fault_changed(&mut self, now_us: u64, ids: &[u64], is_stall: bool) {
+        self.changed_us = now_us;
         let leads = |status: &Status| status.role == Role::Leader && ids.contains(&status.id);
-        if self.leader().is_none() || self.statuses().any(leads) {
+        // Any member or link may be a part of the leader's detours.
+        let has_detours = |status: &Status| {
+            self.some_relay && status.role == Role::Leader && self.members.keys().any(|id| self.is_cut(status.id, *id))
+        };
+        if self.leader().is_none() || self.statuses().any(|status| leads(status) || has_detours(status)) {
             self.disturbed_us = now_us;
             self.leader_failed_us = if is_stall { self.leader_failed_us } else { now_us };
         }
@@ -166,16 +209,18 @@ impl Majorities {
         }
         let (health, leader) = (&self.health, status.id);
         let are_majority = |is: &dyn Fn(u64) -> bool| 2 * voters.iter().filter(|id| is(**id)).count() > voters.len();
-        let is_heard = |id| health.link(leader, id) != LinkState::Cut && health.link(id, leader) != LinkState::Cut;
-        let works = status.commit > before.commit || (status.commit == status.last_index && are_majority(&is_heard));
+        let connects = |id| health.connects(leader, id) || self.is_bridged(leader, id);
+        let is_heard = |id| !self.is_cut(leader, id) || self.is_bridged(leader, id);
+        let may_be_heard = |id| is_heard(id) || (self.some_relay && self.between(leader, id).next().is_some());
+        let works =
+            status.commit > before.commit || (status.commit == status.last_index && are_majority(&may_be_heard));
         let is_faulty = health.of(leader) == Condition::Faulty;
-        let has_majority = are_majority(&|id| health.of(id) == Condition::Healthy && health.connects(leader, id));
+        let has_majority = are_majority(&|id| health.of(id) == Condition::Healthy && connects(id));
         let sees_successors = are_majority(&|id| id != leader && health.of(id) == Condition::Healthy && is_heard(id));
-        let is_blind = !has_majority && !sees_successors && are_majority(&is_heard);
-        for (id, member) in &mut self.members {
-            if is_faulty || is_blind || (works && !(has_majority && health.connects(leader, *id))) {
-                member.excused_us = now_us;
-            }
+        let is_blind = !has_majority && !sees_successors && are_majority(&may_be_heard);
+        let is_excused = |id: &u64| is_faulty || is_blind || (works && !(has_majority && connects(*id)));
+        for id in Vec::from_iter(self.members.keys().copied().filter(is_excused)) {
+            self.members.entry(id).and_modify(|member| member.excused_us = now_us);
         }
     }
 }

@@ -66,12 +66,7 @@ struct Bounds {
 
 impl Availability {
     pub fn new(knobs: &Knobs) -> Availability {
-        let late_us = |permille, most_us| if permille > 0 { most_us } else { 0 };
-        let hop_us = knobs.delay_us + knobs.fsync_us + 2 * knobs.stage_us;
-        let worst_hop_us = hop_us
-            + late_us(knobs.late_permille, knobs.late_most_us)
-            + late_us(knobs.slow_fsync_permille, knobs.slow_fsync_most_us)
-            + late_us(knobs.late_stage_permille, knobs.late_stage_most_us);
+        let (hop_us, worst_hop_us) = (knobs.hop_us(), knobs.worst_hop_us());
         // Timers for retries and leases do not shrink with the election timeout.
         let election_us = knobs.election_ms.max(1_000) * 1_000;
         Availability {
@@ -82,7 +77,7 @@ impl Availability {
                 worst_round_trip_us: HOPS * worst_hop_us,
                 patience_us: knobs.request_timeout_ms * 1_000,
             },
-            majorities: Majorities::new(knobs.members),
+            majorities: Majorities::new(knobs),
             requests: Requests::default(),
             leases: Leases::default(),
             elections: Elections::default(),

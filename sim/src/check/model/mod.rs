@@ -58,6 +58,7 @@ pub enum Served<'a> {
 pub(super) struct Model {
     log: Log,
     has_quota: bool,
+    proposes_again: bool,
     of: PerMember<Process>,
     /// The highest index that any member has published.
     published: u64,
@@ -81,8 +82,8 @@ struct Process {
 
 impl Model {
     pub(super) fn new(knobs: &Knobs) -> Model {
-        let (log, has_quota) = (Log::new(knobs), knobs.quota_bytes > 0);
-        Model { log, has_quota, of: PerMember::default(), published: 0, sent: BTreeMap::new() }
+        let (log, has_quota, proposes_again) = (Log::new(knobs), knobs.quota_bytes > 0, knobs.propose_again > 0);
+        Model { log, has_quota, proposes_again, of: PerMember::default(), published: 0, sent: BTreeMap::new() }
     }
 
     fn committed(&mut self, member: u64, entry: &Entry) {
@@ -229,6 +230,10 @@ impl Model {
         view: Option<&View>,
         is_damaged: bool,
     ) -> Result<(), Objection> {
+        // The member gives the write up, and leaves open whether it counts.
+        if self.proposes_again && matches!(result, Err(EtcdError::Timeout)) {
+            return Ok(());
+        }
         let Some(expected) = self.log.answers.remove(&id) else {
             let Ok(Response::Put(_) | Response::DeleteRange(_) | Response::Txn(_)) = result else { return Ok(()) };
             return object("answer without an entry", format!("member {member} answers request {id:x}: {result:?}"));

@@ -19,8 +19,8 @@ use crate::figures::Figures;
 use crate::program::read_scenario;
 
 const MARKER: &str = "<!-- make gallery writes the rest -->";
-const COLUMNS: &str = "longest gap, s | answered at each member, % | elections | verdict |\n\
-                       | --- | ---: | --- | ---: | --- |\n";
+const COLUMNS: &str = "longest gap, s | failed requests | slowest request, s | answered at each member, % | elections | \
+                       verdict |\n| --- | ---: | ---: | ---: | --- | ---: | --- |\n";
 
 pub struct Page {
     path: PathBuf,
@@ -105,10 +105,11 @@ impl Section {
 
 /// A row of a table. A run that has ended early has no figures that could be compared with the others.
 pub fn row(program: &str, figures: Option<&Figures>, verdict: &str) -> String {
-    let Some(figures) = figures else { return format!("| {program} | | | | {verdict} |\n") };
+    let Some(figures) = figures else { return format!("| {program} | | | | | | {verdict} |\n") };
     let shares: Vec<String> =
         figures.members.values().map(|served| (served.answered_permille() / 10).to_string()).collect();
-    let gap_s = figures.all.longest_gap_us() as f64 / 1e6;
+    let [gap_s, slowest_s] = [figures.all.longest_gap_us(), figures.all.slowest_us].map(|us| us as f64 / 1e6);
+    let (failed, shares, elections) = (figures.all.asked - figures.all.answered, shares.join(", "), figures.elections);
     let lost = if figures.leases_lost > 0 { "; a lease is lost" } else { "" };
-    format!("| {program} | {gap_s:.1} | {} | {} | {verdict}{lost} |\n", shares.join(", "), figures.elections)
+    format!("| {program} | {gap_s:.2} | {failed} | {slowest_s:.2} | {shares} | {elections} | {verdict}{lost} |\n")
 }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::{Confirmed, Job, Notice, Output, Received, Snapshots, ToApply, ToConsensus, ToLog, Turn};
-use crate::member::apply;
-use crate::member::raft::{Consensus, Effect, Input};
+use crate::member::apply::{self, Reply};
+use crate::member::error::EtcdError;
+use crate::member::raft::{Consensus, Effect, Input, Outcome};
 use crate::mvcc::DamageSignal;
 use crate::ports::clock::Instant;
 
@@ -60,6 +61,10 @@ impl ConsensusStage {
             self.consensus.store_commits();
         }
         out.extend(self.consensus.take_yielded().map(|yielded| Output::Clients(Notice::Yielded(yielded))));
+        let replies: Vec<Reply> = self.consensus.take_outcomes().into_iter().map(reply).collect();
+        if !replies.is_empty() {
+            out.push(Output::Clients(Notice::Replies(replies)));
+        }
         self.installing.take_if(|(index, _)| *index <= self.consensus.status().applied);
     }
 
@@ -88,4 +93,14 @@ impl ConsensusStage {
             Effect::Stop(reason) => Output::Fatal(reason),
         })
     }
+}
+
+/// No entry is ever answered with `LeaderChanged`. The caller proposes such a request again, if its client still
+/// waits.
+fn reply((id, outcome): (u64, Outcome)) -> Reply {
+    let error = match outcome {
+        Outcome::Lost => EtcdError::LeaderChanged,
+        Outcome::Doubtful => EtcdError::Timeout,
+    };
+    Reply { id, result: Err(error) }
 }

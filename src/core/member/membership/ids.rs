@@ -5,12 +5,26 @@
 //! reads a clock: the member that proposes the `ConfChange` passes the time, and the others take the id from the
 //! `ConfChange`.
 
+use prost::Message;
 use sha1::{Digest, Sha1};
 
 /// The number of low bits in a request id that name its lane. Each thread that makes ids has a lane and a count of its
 /// own, and the reply finds the thread by the lane.
 const LANE_BITS: u32 = 6;
 pub const LANES: usize = 1 << LANE_BITS;
+
+/// An `InternalRaftRequest` of which only the request id is decoded.
+#[derive(Clone, PartialEq, Message)]
+struct OnlyHeader {
+    #[prost(message, optional, tag = "100")]
+    header: Option<OnlyId>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct OnlyId {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+}
 
 /// The id of a member with these peer URLs in a cluster bootstrapped with `token`: the first eight bytes, big-endian,
 /// of SHA-1 over the sorted URLs and the token.
@@ -61,6 +75,11 @@ pub fn first_request_id(member_id: u64, epoch: u64) -> u64 {
 /// [`Nonce::first_request_id`](crate::member::nonce::Nonce::first_request_id).
 pub fn request_id(first: u64, lane: u64, count: u64) -> u64 {
     (first.wrapping_add(count) << LANE_BITS) | lane
+}
+
+/// The id of the request in the data of a log entry. The rest of the request is skipped.
+pub fn of_request(data: &[u8]) -> Option<u64> {
+    Some(OnlyHeader::decode(data).ok()?.header?.id).filter(|id| *id != 0)
 }
 
 /// The lane in which this request id was made.

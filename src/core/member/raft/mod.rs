@@ -48,6 +48,7 @@ mod stamp;
 mod translate;
 mod wrong;
 
+pub(crate) use consensus::Outcome;
 pub use consensus::{
     Config, Consensus, Effect, Input, Lag, Persist, Proposal, ReadRequest, Reason, Recovered, Role, SnapshotMeta,
     Standing, Status, Yielded,

@@ -27,6 +27,6 @@ impl Metrics {
     /// The page `/metrics` of a member, in Prometheus' text format.
     pub fn page(&self, node: &Node, transport: &Transport) -> Vec<u8> {
         let peers = page::peers(&format!("{:x}", node.member_id), &transport.reports());
-        self.page_with([page::member(node), peers].concat())
+        self.page_with([page::member(node), peers, page::detours(node)].concat())
     }
 }

@@ -186,6 +186,19 @@ fn lagging(lag: Option<Lag>) -> Families {
     gauges.collect()
 }
 
+/// For each peer, whether another member relays to it, and which.
+pub(super) fn detours(node: &Node) -> Families {
+    let help = "Whether the direct link to a peer is dead, and the member in Via relays.";
+    let relayed = IntGaugeVec::new(Opts::new("lockstep_peer_relayed", help), &["To", "Via"]);
+    let relayed = relayed.expect("the name is well-formed");
+    for peer in node.membership().members().filter(|member| member.id != node.member_id) {
+        let via = node.cluster.via(peer.id);
+        let labels = [format!("{:x}", peer.id), via.map(|via| format!("{via:x}")).unwrap_or_default()];
+        relayed.with_label_values(&labels).set(via.is_some().into());
+    }
+    relayed.collect()
+}
+
 /// Metrics of the traffic with each peer. As in etcd, a member without peers does not export these metrics.
 pub(super) fn peers(local: &str, reports: &[PeerReport]) -> Families {
     let counters = |name: &str, help: &str, label: &str, value: fn(&PeerReport) -> u64| {

@@ -54,6 +54,9 @@ impl steps::Machine for Machine {
         self.out.drain(..).for_each(|output| self.wires.deliver(output));
         let consensus = self.stage.consensus();
         node.cluster.set_status(consensus.status());
+        if tick.is_some() {
+            self.wires.network.tick(consensus.status().leader);
+        }
         if shows_progress {
             node.cluster.set_followers(consensus.progress(), consensus.damaged_followers());
             node.cluster.set_standing(consensus.standing());

@@ -79,6 +79,10 @@ macro_rules! metrics {
 metrics! {
     pub leader_changes: counter("etcd_server_leader_changes_seen_total", "The number of leader changes seen.");
     pub proposals_failed: counter("etcd_server_proposals_failed_total", "The total number of failed proposals seen.");
+    pub(crate) proposals_repeated: counter(
+        "lockstep_proposals_repeated_total",
+        "The number of writes that were lost with a leader, and proposed again.",
+    );
     pub proposals_pending: gauge(
         "etcd_server_proposals_pending",
         "The current number of pending proposals to commit.",
@@ -257,7 +261,7 @@ metrics! {
         "The age of the oldest write that the archive cannot restore yet.",
     );
     pub archive_revision: gauge("lockstep_archive_revision", "The newest revision that is known to be archived.");
-    pub archive_failing: gauge("lockstep_archive_failing", "Whether the last request to the archive has failed.");
+    pub archive_failing: gauge("lockstep_archive_failing", "Whether the last request to the archive has failed, or lacked encryption.");
     pub archive_failures: counter("lockstep_archive_failures_total", "Total number of failed steps of the archiver.");
     pub archive_gaps: counter("lockstep_archive_gaps_total", "Total number of gaps left in the archive.");
     pub archive_bytes: counter("lockstep_archive_bytes_total", "Total number of archived bytes, before compression.");

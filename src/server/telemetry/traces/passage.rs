@@ -14,10 +14,9 @@ use std::time::Instant;
 
 use lockstep_core::member::apply::Reply;
 use lockstep_core::member::error::EtcdError;
-use lockstep_proto::etcdserverpb::RequestHeader;
+use lockstep_core::member::membership::ids;
 use lockstep_proto::raftpb::Entry;
 use parking_lot::Mutex;
-use prost::Message;
 
 use super::Span;
 use super::messages::Attribute;
@@ -126,13 +125,6 @@ impl Drop for Proposal {
     }
 }
 
-/// An `InternalRaftRequest` of which only the request id is decoded.
-#[derive(Clone, PartialEq, Message)]
-struct OnlyHeader {
-    #[prost(message, optional, tag = "100")]
-    header: Option<RequestHeader>,
-}
-
 fn request_id(entry: &Entry) -> Option<u64> {
-    Some(OnlyHeader::decode(entry.data.as_deref()?).ok()?.header?.id)
+    ids::of_request(entry.data())
 }

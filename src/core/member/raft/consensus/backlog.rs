@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Consensus, Effect, Proposal};
+use super::{Consensus, Effect, Queued};
 use crate::member::fair::SMALL_BYTES;
 
 /// The size of a full backlog.
@@ -64,8 +64,9 @@ impl Consensus {
     }
 
     /// Removes the proposals that must wait for their size from the queue. Those of a term keep their order.
-    pub(super) fn set_large_aside(&mut self) -> VecDeque<Proposal> {
-        let is_large = |proposal: &Proposal| proposal.term.is_none() && proposal.data.len() as u64 > SMALL_BYTES;
+    pub(super) fn set_large_aside(&mut self) -> VecDeque<Queued> {
+        let is_large =
+            |Queued { proposal, .. }: &Queued| proposal.term.is_none() && proposal.data.len() as u64 > SMALL_BYTES;
         let mut large = VecDeque::new();
         if self.proposals.iter().any(is_large) {
             if self.holds_large() {

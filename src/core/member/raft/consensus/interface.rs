@@ -96,6 +96,8 @@ pub enum Input {
     Unreachable(u64),
     /// A connection with this member has ended, so its process may have ended, too.
     Disconnected(u64),
+    /// All connections with this member have ended, and a new one was refused. Its process has probably ended.
+    Gone(u64),
     /// The result of [`Effect::TakeSnapshot`].
     Snapshot(SnapshotMeta),
     /// The transfer of a snapshot to the member `to` has ended.

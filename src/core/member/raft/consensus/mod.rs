@@ -14,11 +14,14 @@ mod early;
 mod forwarded;
 mod handover;
 mod interface;
+mod outcomes;
 mod pair;
+mod proposals;
 mod release;
 mod standing;
 mod status;
 mod transit;
+mod vacancy;
 
 use std::collections::VecDeque;
 
@@ -31,10 +34,14 @@ use self::early::Early;
 use self::handover::Handover;
 pub use self::handover::{Reason, Yielded};
 pub use self::interface::{Config, Effect, Input, Persist, Proposal, Recovered, SnapshotMeta};
+pub(crate) use self::outcomes::Outcome;
+use self::outcomes::Outcomes;
+use self::proposals::Queued;
 use self::standing::Chase;
 pub use self::standing::{Lag, Standing};
 pub use self::status::{Role, Status};
 use self::transit::Transit;
+use self::vacancy::Signs;
 use super::changes::Changes;
 use super::followers::Followers;
 use super::inbound;
@@ -52,10 +59,6 @@ use crate::ports::clock::Instant;
 use crate::tunable::Tunable;
 use crate::wal::SnapshotMark;
 
-/// The maximal total size of the proposals in one message. A larger proposal is sent in a message of its own.
-const PROPOSE_BYTES: Tunable = Tunable::new(4 << 20, 128);
-/// A forwarded proposal that this member cannot append at once is dropped after this time.
-const PASS_ON_MS: u64 = 30_000;
 const MAX_MESSAGE_BYTES: Tunable = Tunable::new(1 << 20, 4 << 10);
 const MAX_INFLIGHT_MESSAGES: Tunable = Tunable::new(512, 32);
 
@@ -69,7 +72,8 @@ pub struct Consensus {
     sequence: u64,
     accepted_stamps: AcceptedStamps,
     reads: Reads,
-    proposals: VecDeque<Proposal>,
+    proposals: VecDeque<Queued>,
+    outcomes: Outcomes,
     changes: Changes,
     /// The `Ready`s of raft-rs that are not complete yet, oldest first.
     unpersisted: VecDeque<UnpersistedReady>,
@@ -107,6 +111,7 @@ pub struct Consensus {
     standing: Standing,
     handover: Handover,
     transit: Transit,
+    signs: Signs,
     damaged: Option<Damaged>,
     stopped: bool,
 }
@@ -181,6 +186,7 @@ impl Consensus {
             accepted_stamps: AcceptedStamps::default(),
             reads: Reads::default(),
             proposals: VecDeque::new(),
+            outcomes: Outcomes::default(),
             changes: Changes::new(recovered.removed),
             unpersisted: VecDeque::new(),
             latest_vote: (recovered.hard_state.term(), recovered.hard_state.vote()),
@@ -206,6 +212,7 @@ impl Consensus {
             standing: Standing::default(),
             handover: Handover::default(),
             transit: Transit::default(),
+            signs: Signs::default(),
             damaged: None,
             stopped: false,
             config,
@@ -248,6 +255,7 @@ impl Consensus {
         self.bypass_slow_log(&mut effects);
         self.handle_readies(&mut effects);
         self.pass_early(&mut effects);
+        self.outcomes.follow(&effects);
         // Entries that were applied early may have become durable in this step.
         self.report_applied();
         effects
@@ -298,7 +306,7 @@ impl Consensus {
         match input {
             Input::Tick => self.tick(now, effects),
             Input::Message(message) => self.receive(now, *message, effects),
-            Input::Propose(proposal) => self.proposals.push_back(proposal),
+            Input::Propose(proposal) => self.proposals.push_back(Queued::own(proposal)),
             Input::ProposeConfChange(change) => self.changes.push(change),
             Input::Read(read) => self.reads.push(read),
             Input::Persisted(number) => self.persisted(number, effects),
@@ -346,8 +354,16 @@ impl Consensus {
                     self.node.mut_store().drop_fetched();
                 }
             }
-            Input::Unreachable(peer) => self.node.report_unreachable(peer),
-            Input::Disconnected(peer) => self.leader_is_lost |= peer == self.node.raft.leader_id,
+            Input::Unreachable(peer) => {
+                self.node.report_unreachable(peer);
+                self.lost_messages_to(peer);
+            }
+            Input::Disconnected(peer) => {
+                self.leader_is_lost |= peer == self.node.raft.leader_id;
+                self.lost_messages_to(peer);
+                self.connection_broke(peer);
+            }
+            Input::Gone(peer) => self.peer_is_gone(peer),
             Input::Snapshot(meta) => {
                 self.snapshot_requested = false;
                 let log = self.node.mut_store();
@@ -373,6 +389,7 @@ impl Consensus {
         // raft-rs asserts that the only voter of a cluster has persisted its whole log when it campaigns. So such a
         // voter waits until its log is persisted.
         let raft = &self.node.raft;
+        let followed = raft.leader_id;
         let is_persisted = raft.raft_log.persisted == raft.raft_log.last_index();
         let is_sole_voter = raft.prs().is_singleton() && raft.promotable();
         if self.must_not_campaign() {
@@ -400,16 +417,15 @@ impl Consensus {
             // The only voter campaigns at once, because there is no other leader to wait for.
             let _ = self.node.campaign();
         }
+        self.watch_leader(followed);
         if let Some(to) = self.changes.next_transferee(&self.node.raft) {
             self.node.raft.abort_leader_transfer();
             self.node.transfer_leader(to);
         }
         let patience_ticks = (self.config.election_ticks / 2).max(1) as u64;
         self.reads.tick(now, patience_ticks);
-        let waiting = self.proposals.len();
-        self.proposals.retain(|p| p.expires > now);
-        sometimes!(self.proposals.len() < waiting, "proposal expired before there was a leader");
-        self.held_bytes = self.proposals.iter().map(|proposal| proposal.data.len() as u64).sum();
+        self.expire_proposals(now);
+        self.age_proposals(now);
     }
 
     fn receive(&mut self, now: Instant, message: raftpb::Message, effects: &mut Vec<Effect>) {
@@ -430,6 +446,9 @@ impl Consensus {
         if is_leaders && inbound.from == self.node.raft.leader_id {
             self.leader_is_lost = false;
         }
+        if is_leaders {
+            self.leader_spoke(&inbound);
+        }
         if self.has_no_room_for(&inbound) {
             sometimes!("message dropped because the backlog was full");
             return;
@@ -443,6 +462,7 @@ impl Consensus {
             MessageType::MsgRequestPreVote if mutation!(OldPreVoteIgnored) && inbound.term < self.node.raft.term => {
                 return;
             }
+            MessageType::MsgRequestPreVote if !self.admits_pre_vote(&inbound) => return,
             MessageType::MsgPropose if !mutation!(ProposalTwice) && !self.accept_stamp(&inbound.context) => {
                 sometimes!("proposal dropped as a repeat");
                 return;
@@ -529,19 +549,6 @@ impl Consensus {
         }
     }
 
-    /// Queues forwarded proposals, because they are large, or this leader's backlog is full, or it transfers its
-    /// leadership, or has just lost it. Nobody has appended them: they were sent only to this member, which knows all
-    /// stamps of the term that it has led.
-    fn pass_on(&mut self, now: Instant, message: eraftpb::Message) {
-        let expires = Instant(now.0 + PASS_ON_MS);
-        for entry in
-            message.entries.into_iter().filter(|entry| entry.get_entry_type() == eraftpb::EntryType::EntryNormal)
-        {
-            self.held_bytes += entry.data.len() as u64;
-            self.proposals.push_back(Proposal { data: entry.data, expires, term: None });
-        }
-    }
-
     /// Handles a `MsgSnap`. The caller has already written the received store to a separate file. The caller passes
     /// on the next snapshot only after this one is installed or refused.
     fn receive_snapshot(&mut self, message: eraftpb::Message, effects: &mut Vec<Effect>) {
@@ -600,46 +607,6 @@ impl Consensus {
         stamp.member == self.config.id && (stamp.epoch == self.config.epoch || mutation!(PreviousBootAnswers))
     }
 
-    /// Appends all waiting proposals to the log, or forwards them to the leader, in as few messages as possible.
-    /// While there is no leader, or no connection to it, the proposals stay in the queue.
-    fn propose(&mut self, now: Instant) {
-        self.drop_proposals_of_other_terms();
-        sometimes!(!self.proposals.is_empty() && self.node.raft.leader_id == 0, "proposal waited for a leader");
-        let mut large = self.set_large_aside();
-        while !self.proposals.is_empty() && self.node.raft.leader_id != 0 && !self.leader_is_lost && !self.stopped {
-            if self.holds_proposals() {
-                sometimes!("proposal waited because the backlog was full");
-                break;
-            }
-            let mut bytes = 0;
-            let mut count = 0;
-            let mut message = eraftpb::Message::default();
-            for proposal in &self.proposals {
-                bytes += proposal.data.len();
-                if count > 0 && bytes > PROPOSE_BYTES.get() {
-                    break;
-                }
-                count += 1;
-                message.entries.push(eraftpb::Entry { data: proposal.data.clone(), ..Default::default() });
-            }
-            message.set_msg_type(MessageType::MsgPropose);
-            message.from = self.config.id;
-            message.context = self.stamp().encode();
-            if self.node.raft.step(message).is_err() {
-                // There is no leader any more, or leadership is being transferred. The proposals wait for the next
-                // leader.
-                sometimes!("proposal refused by raft waited for its next chance");
-                self.proposals.retain(|p| p.expires > now);
-                break;
-            }
-            self.proposals.drain(..count);
-            sometimes!(count > 1, "several proposals went into one message");
-            sometimes!(self.node.raft.leader_id != self.config.id, "proposal forwarded to the leader");
-        }
-        self.proposals.append(&mut large);
-        self.after_raft();
-    }
-
     /// Appends queued membership changes to the log, or forwards them to the leader, one at a time.
     fn propose_changes(&mut self, now: Instant) {
         if self.leader_is_lost {
@@ -655,14 +622,6 @@ impl Consensus {
 
     fn apply_conf_change(&mut self, change: &eraftpb::ConfChange) {
         self.node.apply_conf_change(change).expect("raft can make every change that apply accepts");
-    }
-
-    fn drop_proposals_of_other_terms(&mut self) {
-        let raft = &self.node.raft;
-        let led = (raft.state == StateRole::Leader).then_some(raft.term);
-        let waiting = self.proposals.len();
-        self.proposals.retain(|p| p.term.is_none() || p.term == led || mutation!(RevokedAfterStall));
-        sometimes!(self.proposals.len() < waiting, "proposal dropped that was bound to another term");
     }
 
     fn start_read_round(&mut self) {
@@ -767,6 +726,7 @@ impl Consensus {
                 if let Some(mark) = snapshot {
                     sometimes!("snapshot accepted from the leader");
                     self.drop_snapshot(effects);
+                    self.outcomes.skipped_entries();
                     self.installing = Some(mark.index);
                     self.early = Early::at(mark.index);
                     self.node.mut_store().restart_after(mark);
@@ -862,9 +822,16 @@ impl Consensus {
                 mark_answer(message);
                 match message.get_msg_type() {
                     // This member's own proposals are forwarded at the end of a step, in which the term stays.
-                    MessageType::MsgPropose if message.term == 0 => out.term = Some(term),
+                    MessageType::MsgPropose if message.term == 0 => {
+                        out.term = Some(term);
+                        self.outcomes.mark(&mut out);
+                    }
+                    MessageType::MsgAppend => self.outcomes.mark(&mut out),
                     // Raft does not use the index of a heartbeat; see `standing`.
-                    MessageType::MsgHeartbeat => out.index = Some(self.applied),
+                    MessageType::MsgHeartbeat => {
+                        out.index = Some(self.applied);
+                        self.outcomes.mark(&mut out);
+                    }
                     MessageType::MsgHeartbeatResponse => self.report().write(&mut out),
                     MessageType::MsgReadIndexResp => forwarded::remove_added_stamp(&mut out),
                     _ => {}

@@ -1,0 +1,81 @@
+//! Early elections, writes that are proposed again, and relays: their figures in scenarios, and the relay's envelopes.
+
+use lockstep_core::member::relay::{Content, Effect, Envelope, Relay};
+use lockstep_sim::report::Verdict;
+use lockstep_sim::scenario::Scenario;
+use lockstep_sim::world::{self, Options, Script};
+use lockstep_testing::soak;
+use proptest::prelude::*;
+
+const ALL_ON: &str = "knob early_election 1; knob propose_again 1; knob relay 1";
+const ALL_SERVED: &str = "expect answered above 99.9%";
+
+/// The members, and the lines of a scenario, separated by `;`. `served` stands for [`ALL_SERVED`].
+#[rustfmt::skip]
+const PASSING: &[(u64, &str)] = &[
+    (3, "load put every 5ms at 2,3; 2s kill 1 for 5s; expect gap below 20ms; expect elections below 2; served"),
+    (5, "load put every 5ms at 2,3,4,5; 2s kill 1 for 5s; expect gap below 20ms; expect elections below 2; served"),
+    (3, "load get every 5ms at 2,3; 2s kill 1 for 5s; expect gap below 20ms; served"),
+    (3, "load put every 10ms at 2,3; 2s pause 1 for 5s; expect gap above 1s; expect gap below 1.2s; served"),
+    (3, "load put every 10ms at 2,3; 2s crash 1 for 5s; expect gap below 1.2s; served"),
+    (3, "load put every 5ms; 2s move-leader 2; expect gap below 20ms; served"),
+    // Wrong signs.
+    (3, "load put every 10ms; 2s disconnect 1->2 for 50ms; 4s disconnect 2->1 for 50ms; expect elections below 1; served"),
+    (3, "load put every 10ms; 2s reset for 30ms; 4s reset for 170ms; 6s reset for 450ms; expect elections below 1; served"),
+    // Dead links.
+    (3, "load put every 50ms; 2s split 1|2 for 6s; expect elections below 1; expect gap below 600ms at 2; served"),
+    (3, "load put every 50ms; 2s half-open 1->2 for 3s; 6s half-open 3->1 for 3s; expect elections below 1; served"),
+    (3, "load put every 50ms at 2,3; 1s split 2|3 for 8s; 2s pause 1 for 1s; served"),
+    (5, "load put every 50ms; 2s split 1|2,4,5 for 7s; 2s split 2|4,5 for 7s; 2s split 4|5 for 7s; expect elections below 1; served"),
+    (5, "load put every 50ms at 2; 1s split 1|2 for 8s; 3s kill 3 for 6s; 5s kill 4 for 4s; expect elections below 1; served"),
+    // Each mechanism needs all members that take part in it.
+    (3, "knob plain_member 3; load put every 50ms; 2s split 1|2 for 6s; expect gap above 5s at 2"),
+    (3, "knob plain_member 3; load put every 10ms at 2,3; 2s kill 1 for 5s; expect gap above 800ms"),
+    (3, "knob pre_vote 0; load put every 10ms at 2,3; 2s kill 1 for 5s; expect gap above 800ms"),
+    (3, "knob plain_member 1; knob request_timeout_ms 7000; load put every 10ms at 2,3; 2s pause 1 for 7s; expect answered below 95%"),
+];
+
+#[test]
+fn clients_hardly_notice_a_failure() {
+    for (members, lines) in PASSING {
+        let text = format!("members {members}; until 10s; {ALL_ON}; {lines}").replace("served", ALL_SERVED);
+        for draw_seed in 0..3 {
+            let mut scenario = Scenario::parse(&text.replace(';', "\n")).expect(lines);
+            scenario.knobs.draw_seed = draw_seed;
+            let report = world::run(Script::Scenario(scenario), Options::default());
+            assert_eq!(report.verdict, Verdict::Ok, "seed {draw_seed}: {lines}");
+        }
+    }
+}
+
+fn envelopes() -> impl Strategy<Value = Envelope> {
+    let message = (any::<Vec<u8>>(), any::<bool>())
+        .prop_map(|(bytes, is_append)| Content::Message { bytes: bytes.into(), is_append });
+    let probe = any::<u64>().prop_map(|tick| Content::Probe { tick });
+    let echo = any::<u64>().prop_map(|tick| Content::Echo { tick });
+    (0..6u64, 0..6u64, prop_oneof![message, probe, echo]).prop_map(|(origin, destination, content)| Envelope {
+        origin,
+        destination,
+        content,
+    })
+}
+
+proptest! {
+    #![proptest_config(soak::property(256, 1))]
+
+    /// Member 1 of the members 1 to 4 gets any envelopes, also from and for strangers.
+    #[test]
+    fn an_envelope_takes_one_hop_between_members(arrivals in prop::collection::vec((0..6u64, envelopes()), 0..40)) {
+        let (mut relay, members) = (Relay::new(1, 10), [1, 2, 3, 4]);
+        for (from, envelope) in arrivals {
+            relay.tick(&members, 2);
+            prop_assert_eq!(&Envelope::read(&envelope.clone().hop(from, 1)), &Some(envelope.clone()));
+            let Some(effect) = relay.receive(from, envelope.clone()) else { continue };
+            prop_assert!([from, envelope.origin, envelope.destination].iter().all(|id| members.contains(id)));
+            if envelope.destination != 1 {
+                prop_assert_eq!(from, envelope.origin);
+                prop_assert_eq!(effect, Effect::Send(envelope.clone().hop(1, envelope.destination)));
+            }
+        }
+    }
+}
