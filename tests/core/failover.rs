@@ -23,7 +23,7 @@ const PASSING: &[(u64, &str)] = &[
     (3, "load put every 10ms; 2s disconnect 1->2 for 50ms; 4s disconnect 2->1 for 50ms; expect elections below 1; served"),
     (3, "load put every 10ms; 2s reset for 30ms; 4s reset for 170ms; 6s reset for 450ms; expect elections below 1; served"),
     // Dead links.
-    (3, "load put every 50ms; 2s split 1|2 for 6s; expect elections below 1; expect gap below 600ms at 2; served"),
+    (3, "load put every 50ms; 2s split 1|2 for 6s; expect elections below 1; expect gap below 700ms at 2; served"),
     (3, "load put every 50ms; 2s half-open 1->2 for 3s; 6s half-open 3->1 for 3s; expect elections below 1; served"),
     (3, "load put every 50ms at 2,3; 1s split 2|3 for 8s; 2s pause 1 for 1s; served"),
     (5, "load put every 50ms; 2s split 1|2,4,5 for 7s; 2s split 2|4,5 for 7s; 2s split 4|5 for 7s; expect elections below 1; served"),
@@ -74,7 +74,7 @@ proptest! {
             prop_assert!([from, envelope.origin, envelope.destination].iter().all(|id| members.contains(id)));
             if envelope.destination != 1 {
                 prop_assert_eq!(from, envelope.origin);
-                prop_assert_eq!(effect, Effect::Send(envelope.clone().hop(1, envelope.destination)));
+                prop_assert_eq!(effect, Effect::Send(envelope.clone().hop(1, envelope.destination).into()));
             }
         }
     }

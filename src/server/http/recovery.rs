@@ -84,10 +84,9 @@ impl Recovery {
         let search = run_blocking(move || {
             let (mut next, last) = (status.applied + 1, log.last_index());
             let end = (log.term(last).unwrap_or_default(), last);
-            while end != known.0
-                && next <= last
-                && let Ok(entries) = log.read(next, last + 1, SEARCH_BYTES)
-            {
+            while end != known.0 && next <= last {
+                // A log that cannot be read cannot become a cluster either. The next question tries it again.
+                let Ok(entries) = log.read(next, last + 1, SEARCH_BYTES) else { return (Default::default(), true) };
                 if boot::removes(&entries, status.id) {
                     return (end, true);
                 }

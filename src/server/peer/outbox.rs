@@ -86,7 +86,9 @@ impl Outbox {
         if !state.attached || (is_envelope && !state.takes_envelopes) {
             return Pushed::Detached;
         }
-        if state.queue.len() >= QUEUE_MESSAGES || (state.bytes + bytes > QUEUE_BYTES && !state.queue.is_empty()) {
+        // A member that catches up through this peer must not hold back the peer's own appends.
+        let most_bytes = if is_envelope { QUEUE_BYTES / 8 } else { QUEUE_BYTES };
+        if state.queue.len() >= QUEUE_MESSAGES || (state.bytes + bytes > most_bytes && !state.queue.is_empty()) {
             return Pushed::Full;
         }
         state.bytes += bytes;

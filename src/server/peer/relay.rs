@@ -74,7 +74,7 @@ impl Shared {
             }
             Effect::Send(hop) => {
                 let peer = self.peer(hop.to()).filter(|_| !self.is_paused())?;
-                peer.push(hop);
+                peer.push(*hop);
                 peer.wake();
             }
             Effect::Routed { peer, via } => {

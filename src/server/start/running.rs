@@ -52,6 +52,8 @@ use crate::telemetry::log::FATAL;
 const STOP_LIMIT: Duration = Duration::from_millis(1_800);
 /// Time limit for the leadership transfer at shutdown.
 const TRANSFER_LIMIT: Duration = Duration::from_millis(1_000);
+/// A former leader stays this long, so that its last fsyncs do not delay the first commits of its successor.
+const AFTER_TRANSFER: Duration = Duration::from_millis(100);
 /// The request timeout is this time plus two election timeouts, as in etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -272,9 +274,13 @@ impl Running {
         info!("local-member-id" = %hex(local), "transferee-member-id" = %hex(to), "leadership transfer starting");
         self.node.mailbox.consensus(Input::Transfer(to));
         let mut leader = self.node.watch_leader();
-        let moved = tokio::time::timeout(TRANSFER_LIMIT, leader.wait_for(|id| *id != local && *id != 0)).await;
+        let moved =
+            tokio::time::timeout(TRANSFER_LIMIT, leader.wait_for(|id| *id != local && *id != 0)).await.map(drop);
         match moved {
-            Ok(_) => info!("local-member-id" = %hex(local), "leadership transfer finished"),
+            Ok(()) => {
+                info!("local-member-id" = %hex(local), "leadership transfer finished");
+                tokio::time::sleep(AFTER_TRANSFER).await;
+            }
             Err(_) => warn!("local-member-id" = %hex(local), "leadership transfer took too long; stopping without it"),
         }
     }

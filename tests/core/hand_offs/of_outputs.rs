@@ -22,11 +22,11 @@ fn take(outbox: &Outbox, generation: u64) -> Option<VecDeque<Message>> {
 fn a_connection_wakes_for_its_messages() {
     check(|| {
         let outbox = Outbox::default();
-        let generation = outbox.attach().generation;
+        let generation = outbox.attach(false).generation;
         scope(|scope| {
             for _ in 0..3 {
                 scope.spawn(|| {
-                    assert_eq!(outbox.push(&mut Message::default()), Pushed::Queued);
+                    assert_eq!(outbox.push(&mut Message::default(), false), Pushed::Queued);
                     outbox.wake();
                 });
             }
@@ -40,11 +40,11 @@ fn a_connection_wakes_for_its_messages() {
 
 #[test]
 fn a_connection_wakes_when_it_is_closed_or_replaced() {
-    let ends: [fn(&Outbox); 2] = [Outbox::close, |outbox| _ = outbox.attach()];
+    let ends: [fn(&Outbox); 2] = [Outbox::close, |outbox| _ = outbox.attach(false)];
     for end in ends {
         check(move || {
             let outbox = Outbox::default();
-            let generation = outbox.attach().generation;
+            let generation = outbox.attach(false).generation;
             scope(|scope| {
                 scope.spawn(|| end(&outbox));
                 assert!(take(&outbox, generation).is_none());

@@ -1,8 +1,8 @@
 //! Decides which way a message takes to a peer: the direct link, or one hop through a third member.
 //!
 //! A healthy cluster sends nothing for this. When a peer leaves a message unanswered, or a leader falls silent, the
-//! member *checks* the link: it sends probes, first directly and then through each other peer. If only a relayed probe
-//! is echoed, that peer carries all messages from then on. The probes continue, and a direct echo ends the detour.
+//! member *checks* the link: it sends probes, first directly and then through each other peer. If only relayed probes
+//! are echoed, that peer carries all messages from then on. The probes continue, and a direct echo ends the detour.
 //!
 //! An echo proves both directions, and that all members on its path relay. So members need no other knowledge of each
 //! other, and a link that is cut in one direction counts as dead.
@@ -41,7 +41,7 @@ pub struct Relay {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// An envelope for the direct link to its receiver. Drop it unless that peer is known to relay.
-    Send(Message),
+    Send(Box<Message>),
     /// An encoded message for this member. Check it like one that has arrived directly.
     Deliver(Bytes),
     /// Messages to `peer` take another way from now on. The last ones may have been lost.
@@ -56,6 +56,8 @@ struct Link {
     checked: Option<u64>,
     /// Until then, a relayed probe of this peer is no reason for a check. Otherwise checks would cause each other.
     trusted_until: u64,
+    /// The first probe whose echo came through another member. The direct echo may be only a moment behind.
+    first_relayed: Option<u64>,
     detour: Option<Detour>,
 }
 
@@ -134,7 +136,7 @@ impl Relay {
             };
             let probe = Envelope { origin: self.id, destination: peer, content: Content::Probe { tick: now } };
             let hops = members.iter().filter(|_| is_due).filter(is_tried);
-            effects.extend(hops.map(|hop| Effect::Send(probe.clone().hop(self.id, *hop))));
+            effects.extend(hops.map(|hop| Effect::Send(probe.clone().hop(self.id, *hop).into())));
         }
         effects
     }
@@ -157,10 +159,11 @@ impl Relay {
                     link.checked.get_or_insert(now);
                 }
                 let echo = Envelope { origin: self.id, destination: origin, content: Content::Echo { tick } };
-                Some(Effect::Send(echo.hop(self.id, from)))
+                Some(Effect::Send(echo.hop(self.id, from).into()))
             }
             Content::Echo { tick } if link.checked.is_none_or(|since| tick < since) => None,
             Content::Echo { .. } if from == origin => link.works(origin, now, self.election_ticks),
+            Content::Echo { tick } if link.detour.is_none() && *link.first_relayed.get_or_insert(tick) >= tick => None,
             Content::Echo { .. } => link.echoed_through(origin, from, now),
         }
     }
@@ -174,7 +177,7 @@ impl Relay {
         if let Content::Echo { .. } = envelope.content {
             self.carried.insert((to, from), self.now);
         }
-        Some(Effect::Send(envelope.hop(self.id, to)))
+        Some(Effect::Send(envelope.hop(self.id, to).into()))
     }
 }
 

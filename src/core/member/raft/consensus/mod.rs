@@ -356,11 +356,11 @@ impl Consensus {
             }
             Input::Unreachable(peer) => {
                 self.node.report_unreachable(peer);
-                self.lost_messages_to(peer);
+                self.outcomes.may_have_lost_messages();
             }
             Input::Disconnected(peer) => {
                 self.leader_is_lost |= peer == self.node.raft.leader_id;
-                self.lost_messages_to(peer);
+                self.outcomes.may_have_lost_messages();
                 self.connection_broke(peer);
             }
             Input::Gone(peer) => self.peer_is_gone(peer),

@@ -83,6 +83,7 @@ impl Outcomes {
         self.open.insert(id, Open { term, expires: proposal.expires, forwarded, is_promised, doubted: None });
     }
 
+    /// A connection has failed. That with any peer counts, because the peer may relay to the leader.
     pub(super) fn may_have_lost_messages(&mut self) {
         self.must_resend = !self.open.is_empty();
     }

@@ -100,13 +100,6 @@ impl Consensus {
         self.held_bytes = self.proposals.iter().map(|queued| queued.proposal.data.len() as u64).sum();
     }
 
-    pub(super) fn lost_messages_to(&mut self, peer: u64) {
-        // A member that has given up its leader may yet hear from it again.
-        if [0, peer].contains(&self.node.raft.leader_id) {
-            self.outcomes.may_have_lost_messages();
-        }
-    }
-
     fn drop_proposals_of_other_terms(&mut self) {
         let raft = &self.node.raft;
         let led = (raft.state == StateRole::Leader).then_some(raft.term);
