@@ -126,10 +126,10 @@ fn the_gallery_passes() {
 #[test]
 fn a_sweep_shows_what_check_quorum_is_for_and_a_seed_repeats_its_run() {
     let file = gallery("howard-abraham-stuck-leader.scenario");
-    let csv = program("sweep", &file, "--knob check_quorum=0,1 --knob relay=0 --seeds 1..2 --csv");
-    assert!(csv.starts_with("check_quorum,relay,seed,verdict,member,asked,answered,longest_gap_ms,"), "{csv}");
+    let csv = program("sweep", &file, "--knob check_quorum=0,1 --seeds 1..2 --csv");
+    assert!(csv.starts_with("check_quorum,seed,verdict,member,asked,answered,longest_gap_ms,"), "{csv}");
     let rows = csv.lines().filter(|row| row.contains(",ok,all,"));
-    let gaps_ms: Vec<u64> = rows.map(|row| row.split(',').nth(7).unwrap().parse().unwrap()).collect();
+    let gaps_ms: Vec<u64> = rows.map(|row| row.split(',').nth(6).unwrap().parse().unwrap()).collect();
     assert!(gaps_ms[0] > gaps_ms[2] && gaps_ms[1] > gaps_ms[3] && gaps_ms[2] != gaps_ms[3], "{csv}");
     assert!(program("replay", &file, "--seeds 1..2 --json").ends_with(&program("replay", &file, "--seed 2 --json")));
 }

@@ -196,7 +196,8 @@ pub(super) fn detours(node: &Node) -> Families {
         let labels = [format!("{:x}", peer.id), via.map(|via| format!("{via:x}")).unwrap_or_default()];
         relayed.with_label_values(&labels).set(via.is_some().into());
     }
-    relayed.collect()
+    // A family without samples cannot be encoded.
+    relayed.collect().into_iter().filter(|family| !family.get_metric().is_empty()).collect()
 }
 
 /// Metrics of the traffic with each peer. As in etcd, a member without peers does not export these metrics.
