@@ -56,8 +56,8 @@ impl Parts<'_> {
         }
         let bytes = written?;
         let kind = Kind::Snapshot { attempt: self.attempt, parts: self.count, bytes };
-        let created =
-            self.bucket.create(&snapshot.name(timeline.number), &Header { kind, end: self.end }.encode(), &[]);
+        let header = self.writer.encode(Header { kind, end: self.end });
+        let created = self.bucket.create(&snapshot.name(timeline.number), &header, &[]);
         // After an error the parts stay, because the snapshot may be complete all the same.
         if mutation!(PartsRemovedAfterError) && created.is_err() {
             self.bucket.delete(&[self.name(0)])?;
