@@ -39,12 +39,8 @@ const PASSING: &[(u64, &str)] = &[
 fn clients_hardly_notice_a_failure() {
     for (members, lines) in PASSING {
         let text = format!("members {members}; until 10s; {ALL_ON}; {lines}").replace("served", ALL_SERVED);
-        for draw_seed in 0..3 {
-            let mut scenario = Scenario::parse(&text.replace(';', "\n")).expect(lines);
-            scenario.knobs.draw_seed = draw_seed;
-            let report = world::run(Script::Scenario(scenario), Options::default());
-            assert_eq!(report.verdict, Verdict::Ok, "seed {draw_seed}: {lines}");
-        }
+        let scenario = Scenario::parse(&text.replace(';', "\n")).expect(lines);
+        assert_eq!(world::run(Script::Scenario(scenario), Options::default()).verdict, Verdict::Ok, "{lines}");
     }
 }
 

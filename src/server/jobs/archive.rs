@@ -39,8 +39,8 @@ const SURVEY_MS: u64 = 60_000;
 const DOUBT_ELECTIONS: u64 = 3;
 /// How often the log is told what to keep.
 const KEEP_INTERVAL: Duration = Duration::from_secs(1);
-const CLEAR_TEXT: &str = "the leader writes to the archive in clear text, although other members or earlier objects have \
-                          a key; give every member --archive-recipient";
+const CLEAR_TEXT: &str = "the leader writes to the archive in clear text, although other members or earlier objects \
+                          have a key; give every member --archive-recipient";
 /// How long a shutdown waits for the archive, each time.
 const FLUSH_LIMIT: Duration = Duration::from_secs(1);
 

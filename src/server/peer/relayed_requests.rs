@@ -1,7 +1,7 @@
 //! Passes a peer's requests about leases, and its snapshots, on to a member that the peer cannot reach.
 //!
-//! `/lockstep/relay/ID/PATH` is the request `PATH` for the member `ID`. It is served only while the sender's messages of
-//! Raft take the same detour, so a healthy cluster serves none. A snapshot passes through chunk by chunk.
+//! `/lockstep/relay/ID/PATH` is the request `PATH` for the member `ID`. It is served only while the sender's messages
+//! of Raft take the same detour, so a healthy cluster serves none. A snapshot passes through chunk by chunk.
 
 use std::sync::Arc;
 use std::time::Duration;

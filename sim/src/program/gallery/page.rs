@@ -19,7 +19,8 @@ use crate::figures::Figures;
 use crate::program::read_scenario;
 
 const MARKER: &str = "<!-- make gallery writes the rest -->";
-const COLUMNS: &str = "longest gap, s | failed requests | slowest request, s | answered at each member, % | elections | \
+const COLUMNS: &str = "longest gap, s | failed requests | slowest request, s | \
+                       answered at each member, % | elections | \
                        verdict |\n| --- | ---: | ---: | ---: | --- | ---: | --- |\n";
 
 pub struct Page {

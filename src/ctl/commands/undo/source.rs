@@ -188,8 +188,8 @@ impl<'a> Sources<'a> {
         // A cluster that is built anew with the same flags has the same ID.
         if must_be_own && self.timeline_of(archive, revision).is_some_and(|own| own.timeline.number != timeline) {
             return Err(failed(format!(
-                "the old state is of timeline {timeline}, and this cluster has used revision {revision} for other writes \
-                 since. `--from URL --timeline {timeline}` instead of --archive-url takes it anyway"
+                "the old state is of timeline {timeline}, and this cluster has used revision {revision} for other \
+                 writes since. `--from URL --timeline {timeline}` instead of --archive-url takes it anyway"
             )));
         }
         let flags = format!("--from {} --timeline {timeline} --to-index {index}", archive.words);

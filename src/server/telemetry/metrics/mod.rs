@@ -261,7 +261,10 @@ metrics! {
         "The age of the oldest write that the archive cannot restore yet.",
     );
     pub archive_revision: gauge("lockstep_archive_revision", "The newest revision that is known to be archived.");
-    pub archive_failing: gauge("lockstep_archive_failing", "Whether the last request to the archive has failed, or lacked encryption.");
+    pub archive_failing: gauge(
+        "lockstep_archive_failing",
+        "Whether the last request to the archive has failed, or lacked encryption.",
+    );
     pub archive_failures: counter("lockstep_archive_failures_total", "Total number of failed steps of the archiver.");
     pub archive_gaps: counter("lockstep_archive_gaps_total", "Total number of gaps left in the archive.");
     pub archive_bytes: counter("lockstep_archive_bytes_total", "Total number of archived bytes, before compression.");
