@@ -256,7 +256,7 @@ fn a_survivor_whose_log_removes_it_is_not_restarted() {
         ctl.attempt("put a 1").ok()?;
         let id = ctl.json("endpoint status")[0]["Status"]["header"]["member_id"].as_u64().expect("an id");
         cluster.members[1 - leader].signal(libc::SIGSTOP);
-        ctl.run(&format!("member remove {id:x} --command-timeout 3s"));
+        ctl.with("ETCDCTL_COMMAND_TIMEOUT", "2s").run(&format!("member remove {id:x}"));
         wait_for_no_leader(&cluster, leader);
         let page = http_get(&cluster.members[leader].client_url(), "/lockstep/recovery");
         if page.is_some_and(|(_, page)| page.contains("\"is_leaving\":true")) {
