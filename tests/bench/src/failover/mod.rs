@@ -162,7 +162,7 @@ fn print_row(row: &str, both: &[Option<Measured>; 2], name_of_a: &str) -> bool {
             Goal::Any => (String::new(), None),
             Goal::Zero => ("none".to_owned(), Some(b == 0.0)),
             Goal::AtMostMs(most) => (format!("at most {} ms", whole(most)), Some(b <= most)),
-            Goal::AtLeastPercent(least) => (format!("at least {least} % at each"), Some(b >= least)),
+            Goal::AtLeastPercent(least) => (format!("at least {least} % at each that has a link"), Some(b >= least)),
             Goal::NoMoreThanA => (format!("no more than {name_of_a}"), Some(b <= a)),
         };
         is_good &= is_held != Some(false);

@@ -32,7 +32,7 @@ const LARGE_EVERY: Duration = Duration::from_secs(3);
 
 /// The leader loses its link to one of two followers.
 pub(super) fn chained(run: &Run) -> Result<Measured, String> {
-    partition(run, 3, async |relays, _| {
+    partition(run, 3, None, async |relays, _| {
         relays.cut(0, 1);
         Ok(())
     })
@@ -40,7 +40,7 @@ pub(super) fn chained(run: &Run) -> Result<Measured, String> {
 
 /// The leader loses its quorum, but the hub still hears from it, and so has no reason to campaign.
 pub(super) fn quorum_loss(run: &Run) -> Result<Measured, String> {
-    partition(run, 5, async |relays, _| {
+    partition(run, 5, None, async |relays, _| {
         cut_spokes(relays);
         Ok(())
     })
@@ -48,7 +48,7 @@ pub(super) fn quorum_loss(run: &Run) -> Result<Measured, String> {
 
 /// Only the hub reaches a quorum, and its log is too short to win an election.
 pub(super) fn constrained(run: &Run) -> Result<Measured, String> {
-    partition(run, 5, async |relays, leader| {
+    partition(run, 5, Some(0), async |relays, leader| {
         relays.cut(0, HUB);
         sleep(Duration::from_millis(200)).await;
         let put = PutRequest { key: "unknown to the hub".into(), ..Default::default() };
@@ -97,10 +97,12 @@ fn behind_relays(run: &Run, members: usize) -> Result<(Relays, Cluster), String>
     Ok((relays, Cluster::start_at(&ports, &run.side.program, &vec![0; members], &run.plan.dir, &[])?))
 }
 
-/// Measures the share of puts that each member answers after `cut`, which gets the leader's endpoint.
+/// Measures the share of puts that each member answers after `cut`, which gets the leader's endpoint. The
+/// goal does not apply to the member that is left without any link.
 fn partition(
     run: &Run,
     members: usize,
+    isolated: Option<usize>,
     cut: impl AsyncFnOnce(&Relays, &str) -> Result<(), String>,
 ) -> Result<Measured, String> {
     let (relays, cluster) = behind_relays(run, members)?;
@@ -128,7 +130,7 @@ fn partition(
     };
     let shares: Vec<f64> = (0..members).map(percent).collect();
     let text = shares.iter().map(|share| whole(share.floor())).collect::<Vec<_>>().join(" / ") + " %";
-    let value = shares.into_iter().fold(100.0, f64::min);
+    let value = (0..members).filter(|member| Some(*member) != isolated).map(percent).fold(100.0, f64::min);
     let figure = Figure { what: "puts answered at each member", value, text, goal: Goal::AtLeastPercent(90.0) };
     Ok(Measured::new(vec![figure], Vec::new(), &puts))
 }
