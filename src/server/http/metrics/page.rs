@@ -168,7 +168,7 @@ pub(super) fn member(node: &Node) -> Families {
     }
     let by_member = known.collect().into_iter().chain(alarms.collect());
     plain
-        .chain(by_member.filter(|family| !family.get_metric().is_empty()))
+        .chain(by_member)
         .chain(lagging(node.lag()))
         .chain(now)
         .chain(counted)
@@ -196,8 +196,7 @@ pub(super) fn detours(node: &Node) -> Families {
         let labels = [format!("{:x}", peer.id), via.map(|via| format!("{via:x}")).unwrap_or_default()];
         relayed.with_label_values(&labels).set(via.is_some().into());
     }
-    // A family without samples cannot be encoded.
-    relayed.collect().into_iter().filter(|family| !family.get_metric().is_empty()).collect()
+    relayed.collect()
 }
 
 /// Metrics of the traffic with each peer. As in etcd, a member without peers does not export these metrics.
@@ -275,5 +274,5 @@ pub(super) fn peers(local: &str, reports: &[PeerReport]) -> Families {
     let histograms =
         [histogram(|r| Some(&r.round_trips)), histogram(|r| r.sends.any()), histogram(|r| r.receives.any())];
     let families = families.into_iter().chain(snapshots.into_iter().flatten()).flatten();
-    families.chain(histograms.into_iter().flatten()).filter(|family| !family.get_metric().is_empty()).collect()
+    families.chain(histograms.into_iter().flatten()).collect()
 }

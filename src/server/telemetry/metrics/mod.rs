@@ -431,10 +431,10 @@ impl Metrics {
         let mut families = self.registry.gather();
         families.extend(more);
         families.extend(process::process());
+        // Encoding fails only at an empty family, and would cut the page off there.
+        families.retain(|family| !family.get_metric().is_empty());
         families.sort_by(|a, b| a.name().cmp(b.name()));
         let mut page = Vec::new();
-        // Encoding fails only if a metric family is empty. `gather` and the callers leave out such
-        // families.
         let _ = TextEncoder::new().encode(&families, &mut page);
         self.scrapes.with_label_values(&["200"]).inc();
         self.scrapes_in_flight.dec();
