@@ -24,6 +24,8 @@ const RECOVERY_US: u64 = 3_500_000;
 /// The time for a survey and an upload of the log, and for a snapshot, in units of `delay_us`.
 const LOG_DELAYS: u64 = 200;
 const SNAPSHOT_DELAYS: u64 = 1_000;
+/// The time for reading one part back before a removal. That takes turns with snapshots and with the other reading.
+const PART_DELAYS: u64 = 100;
 
 pub(super) struct ArchiveUpkeep {
     knobs: Knobs,
@@ -192,6 +194,8 @@ impl ArchiveUpkeep {
         if member.due_since_us.is_some_and(|since_us| since_us + patience_us < now_us) {
             return object("snapshot is not taken", format!("{:?} has {:?}", timeline.end, timeline.base()));
         }
+        let parts = timeline.snapshots.values().map(|(_, parts)| parts.len() as u64).max().unwrap_or(0);
+        let patience_us = patience_us + parts * PART_DELAYS * knobs.delay_us;
         // A long pause between two snapshots does not count for their ages.
         let needed = timeline.oldest_needed(now_us.saturating_sub(patience_us), knobs);
         let is_recent = |name: &&String| timeline.snapshots[*name].0.moment.unix_ms > unix_ms(member.troubled_until_us);
