@@ -1,5 +1,5 @@
 //! Checks what members promise beyond plain Raft, if their knobs switch it on: a quick election, no election without a
-//! cause, an answer to each write of a lost leader, and detours only while they are needed.
+//! cause, an answer to each write of a lost leader, and detours exactly while they are needed.
 //!
 //! These bounds are milliseconds, so each rule applies only while nothing else is wrong, and only if the knobs make no
 //! message or step late by much. [`super::availability`] has the wider bounds that hold in every run.
@@ -11,11 +11,13 @@ use lockstep_proto::raftpb::{EntryType, MessageType};
 
 use super::{Checker, Objection, Seen, object};
 use crate::facts::Fact;
-use crate::health::{Condition, Health};
+use crate::health::{Condition, Health, LinkState};
 use crate::knobs::Knobs;
 
 /// The messages, each with an fsync, from the last sign until there is a leader.
 const HOPS: u64 = 6;
+/// A dead link costs up to six ticks.
+const DETOUR_TICKS: u64 = 6;
 /// If a message and its fsync may take longer, no rule applies.
 const LONGEST_HOP_US: u64 = 40_000;
 
@@ -24,6 +26,7 @@ pub(super) struct Failover {
     is_on: bool,
     elects_early: bool,
     proposes_again: bool,
+    relays: bool,
     hop_us: u64,
     tick_us: u64,
     election_us: u64,
@@ -38,6 +41,8 @@ pub(super) struct Failover {
     disturbed_us: u64,
     /// When the link between two members, or one of them, last changed.
     changed_us: BTreeMap<(u64, u64), u64>,
+    /// The first and the last of the heartbeats that a leader has sent in vain, by the link.
+    in_vain_us: BTreeMap<(u64, u64), (u64, u64)>,
     /// The member and the time of each write without an answer.
     writes: BTreeMap<u64, (u64, u64)>,
 }
@@ -72,6 +77,7 @@ impl Failover {
             is_on: hop_us <= LONGEST_HOP_US && knobs.early_election + knobs.relay > 0,
             elects_early: all_have(knobs.early_election) && knobs.pre_vote > 0 && knobs.check_quorum > 0,
             proposes_again: all_have(knobs.propose_again) && knobs.backlog_bytes == 0,
+            relays: all_have(knobs.relay),
             hop_us,
             tick_us: knobs.heartbeat_ms * 1_000,
             election_us: knobs.election_ms * 1_000,
@@ -113,6 +119,7 @@ impl Failover {
             let state = |health: &Health| (health.of(one), health.of(other), health.connects(one, other));
             if state(&old) != state(health) {
                 self.changed_us.insert((one, other), now_us);
+                self.in_vain_us.clear();
             }
         }
         if self.find_calm(now_us).is_none() {
@@ -211,6 +218,38 @@ impl Failover {
             format!("member {from} relays to {to}, although their link has worked since {} ms", since_us / 1_000);
         object("needless detour", story)
     }
+
+    /// Whether the direct link is cut, while a third voter could carry the messages.
+    fn needs_detour(&self, from: u64, to: u64) -> bool {
+        let Some((_, voters)) = self.members.get(&from) else { return false };
+        let is_sound = |id: &u64| {
+            voters.contains(id)
+                && self.health.of(*id) == Condition::Healthy
+                && self.members.get(id).is_some_and(|(_, its)| its == voters)
+        };
+        let carries = |id: &u64| is_sound(id) && [from, to].iter().all(|end| self.health.connects(*id, *end));
+        self.health.link(from, to) == LinkState::Cut && [from, to].iter().all(is_sound) && voters.iter().any(carries)
+    }
+
+    fn heartbeat(&mut self, now_us: u64, from: u64, to: u64) -> Result<(), Objection> {
+        if !self.relays || now_us <= self.disturbed_us + self.election_us || !self.needs_detour(from, to) {
+            self.in_vain_us.remove(&(from, to));
+            return Ok(());
+        }
+        let (first_us, last_us) = self.in_vain_us.entry((from, to)).or_insert((now_us, now_us));
+        if now_us > *last_us + 2 * self.tick_us {
+            *first_us = now_us;
+        }
+        *last_us = now_us;
+        // A link that has long been silent on all paths is probed only now and then.
+        if now_us <= *first_us + self.election_us + DETOUR_TICKS * self.tick_us {
+            return Ok(());
+        }
+        let since_ms = *first_us / 1_000;
+        let story =
+            format!("leader {from} has sent into the cut link to {to} since {since_ms} ms, beside a way around");
+        object("detour is missing", story)
+    }
 }
 
 impl Checker for Failover {
@@ -241,9 +280,12 @@ impl Checker for Failover {
             }
             Seen::Sent { message, .. } => match message.r#type() {
                 MessageType::MsgTimeoutNow | MessageType::MsgSnap => self.disturb(now_us),
-                _ => {
+                kind => {
                     let upset = self.upset.iter_mut().filter(|upset| upset.calm.leader == message.from());
                     upset.for_each(|upset| upset.spoke_us = now_us);
+                    if kind == MessageType::MsgHeartbeat {
+                        return self.heartbeat(now_us, message.from(), message.to());
+                    }
                 }
             },
             Seen::Within { member, fact: Fact::Gone(peer) } => {
@@ -256,7 +298,10 @@ impl Checker for Failover {
                 }
             }
             Seen::Within { fact: Fact::Straggler { until_us }, .. } => self.disturb(*until_us),
-            Seen::Within { member, fact: Fact::Detour(to) } => return self.detour(now_us, *member, *to),
+            Seen::Within { member, fact: Fact::Detour(to) } => {
+                self.in_vain_us.remove(&(*member, *to));
+                return self.detour(now_us, *member, *to);
+            }
             Seen::Asked { number, member, operation, .. } if operation.shows_progress() && !operation.is_read() => {
                 self.writes.insert(*number, (*member, now_us));
             }

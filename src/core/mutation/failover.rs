@@ -122,7 +122,7 @@ rows! {
         checkers: &["availability", "failover"],
         trigger: &[],
         members: 3,
-        knobs: [("relay", 1), ("plain_member", 0), ("fault_every_ms", 15_000), ("fault_most_ms", 20_000)],
+        knobs: QUICK,
         faults: ["bridge"],
     }
 
