@@ -51,6 +51,11 @@ const FAILOVER_PERMILLE: u64 = 850;
 /// This many in a thousand runs have one member without all three.
 const PLAIN_MEMBER_PERMILLE: u64 = 200;
 
+/// This many in a thousand runs have punctual machines, and only a few of [`SUDDEN_FAULTS`]. The bounds of a failover
+/// are milliseconds, and only such a run can judge them often.
+const PUNCTUAL_PERMILLE: u64 = 120;
+const SUDDEN_FAULTS: [&str; 7] = ["kill", "pause", "isolate", "bridge", "disconnect", "reset", "move-leader"];
+
 impl Knobs {
     /// The longest interval between commits of the store with which a small backlog is drawn.
     pub(crate) const SMALL_BACKLOG_COMMIT_MS: u64 = 300;
@@ -208,6 +213,7 @@ impl Knobs {
         drawn.plain_member = if r.permille(PLAIN_MEMBER_PERMILLE) { r.between(1, members) } else { 0 };
         drawn.faults.extend(r.permille(500).then(|| fault::reset::KIND.name.to_owned()));
         match profile {
+            Profile::Swarm if r.permille(PUNCTUAL_PERMILLE) => drawn.punctual(r),
             Profile::Swarm => drawn,
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },
             Profile::Lite => Knobs {
@@ -217,6 +223,23 @@ impl Knobs {
                 faults: faults_without_stalls,
                 ..plain
             },
+        }
+    }
+
+    fn punctual(self, random: &mut Random) -> Knobs {
+        Knobs {
+            late_permille: 0,
+            slow_fsync_permille: 0,
+            late_stage_permille: 0,
+            backlog_bytes: 0,
+            early_election: 1,
+            propose_again: 1,
+            relay: 1,
+            request_timeout_ms: 5_000,
+            fault_every_ms: 2_000,
+            fault_most_ms: 4_000,
+            faults: some_of(random, SUDDEN_FAULTS.into_iter()),
+            ..self
         }
     }
 }
