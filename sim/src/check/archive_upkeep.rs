@@ -24,7 +24,8 @@ const RECOVERY_US: u64 = 3_500_000;
 /// The time for a survey and an upload of the log, and for a snapshot, in units of `delay_us`.
 const LOG_DELAYS: u64 = 200;
 const SNAPSHOT_DELAYS: u64 = 1_000;
-/// The time for reading one part back before a removal. That takes turns with snapshots and with the other reading.
+/// The time for reading one part back before a removal. That takes turns with snapshots and with the other reading,
+/// and each part waits for the archiver's next poll.
 const PART_DELAYS: u64 = 100;
 
 pub(super) struct ArchiveUpkeep {
@@ -43,6 +44,8 @@ struct Timeline {
     end: End,
     /// The snapshots and their parts, by name, without those that were completed after a newer one.
     snapshots: BTreeMap<String, (Snapshot, Vec<String>)>,
+    /// Those others, with their times. A deposed leader completes them, and they can take the place of older ones.
+    late: BTreeMap<String, u64>,
 }
 
 #[derive(Default)]
@@ -115,6 +118,9 @@ impl ArchiveUpkeep {
                 timeline.snapshots.insert(name.to_owned(), (snapshot, (0..parts).map(part).collect()));
                 self.members.0.iter_mut().for_each(|member| member.due_since_us = None);
             }
+            (Kind::Snapshot { .. }, Some(snapshot)) => {
+                timeline.late.insert(name.to_owned(), snapshot.moment.unix_ms);
+            }
             _ => {}
         }
         if let Some(base) = timeline.base() {
@@ -128,7 +134,11 @@ impl ArchiveUpkeep {
             return Ok(());
         }
         for (number, timeline) in &mut self.timelines {
-            let has_expired = timeline.oldest_needed(now_us, &self.knobs).is_some_and(|needed| name < needed);
+            let is_old = |at_ms: &u64| at_ms + self.knobs.archive_retention_ms <= unix_ms(now_us);
+            timeline.late.remove(name);
+            let has_expired = timeline.oldest_needed(now_us, &self.knobs).is_some_and(|needed| name < needed)
+                || self.knobs.archive_retention_ms > 0
+                    && timeline.late.iter().any(|(late, at_ms)| name < late && is_old(at_ms));
             if timeline.snapshots.remove(name).is_some() && !has_expired {
                 return object("removed within the retention", format!("{name} is removed at {} ms", now_us / 1_000));
             }
@@ -195,7 +205,7 @@ impl ArchiveUpkeep {
             return object("snapshot is not taken", format!("{:?} has {:?}", timeline.end, timeline.base()));
         }
         let parts = timeline.snapshots.values().map(|(_, parts)| parts.len() as u64).max().unwrap_or(0);
-        let patience_us = patience_us + parts * PART_DELAYS * knobs.delay_us;
+        let patience_us = patience_us + parts * (PART_DELAYS * knobs.delay_us + 1_000 * knobs.archive_ms);
         // A long pause between two snapshots does not count for their ages.
         let needed = timeline.oldest_needed(now_us.saturating_sub(patience_us), knobs);
         let is_recent = |name: &&String| timeline.snapshots[*name].0.moment.unix_ms > unix_ms(member.troubled_until_us);

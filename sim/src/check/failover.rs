@@ -41,6 +41,9 @@ pub(super) struct Failover {
     disturbed_us: u64,
     /// When the link between two members, or one of them, last changed.
     changed_us: BTreeMap<(u64, u64), u64>,
+    /// By sender: until when a late message may be on its way. Unlike one over TCP, it can arrive after the sender was
+    /// found gone, and make the receiver follow that leader again.
+    late_until_us: BTreeMap<u64, u64>,
     /// The first and the last of the heartbeats that a leader has sent in vain, by the link.
     in_vain_us: BTreeMap<(u64, u64), (u64, u64)>,
     /// The member and the time of each write without an answer.
@@ -278,9 +281,12 @@ impl Checker for Failover {
             Seen::Persist { persist, .. } if persist.entries.iter().any(|e| e.r#type() != EntryType::EntryNormal) => {
                 self.disturb(now_us);
             }
-            Seen::Sent { message, .. } => match message.r#type() {
+            Seen::Sent { message, in_time } => match message.r#type() {
                 MessageType::MsgTimeoutNow | MessageType::MsgSnap => self.disturb(now_us),
                 kind => {
+                    if !in_time {
+                        self.late_until_us.insert(message.from(), now_us + self.hop_us);
+                    }
                     let upset = self.upset.iter_mut().filter(|upset| upset.calm.leader == message.from());
                     upset.for_each(|upset| upset.spoke_us = now_us);
                     if kind == MessageType::MsgHeartbeat {
@@ -290,7 +296,7 @@ impl Checker for Failover {
             },
             Seen::Within { member, fact: Fact::Gone(peer) } => {
                 if let Some(upset) = self.upset.as_mut().filter(|upset| upset.calm.voters.contains(member)) {
-                    if *peer != upset.calm.leader {
+                    if *peer != upset.calm.leader || self.late_until_us.get(peer) > Some(&now_us) {
                         self.disturb(now_us);
                     } else if upset.finders.insert(*member) {
                         upset.found_us = now_us;

@@ -22,6 +22,7 @@ use lockstep_core::member::raft::{Role, Status};
 use super::voters::Newest;
 use super::{Checker, Objection, PerMember, Seen, object};
 use crate::history::{Operation, Outcome};
+use crate::knobs::Knobs;
 use crate::notation;
 
 /// A member has stalled if at least this many of its linearizable reads have timed out, and none was answered.
@@ -32,6 +33,8 @@ pub struct Progress {
     cluster: Newest,
     bound_us: u64,
     has_pre_vote: bool,
+    /// False if messages may be so late that clients give up on a member that works.
+    judges_reads: bool,
     core: Option<Core>,
     of: PerMember<Member>,
     open: BTreeMap<u64, Open>,
@@ -92,6 +95,7 @@ impl Progress {
             cluster: Newest::initial(members),
             bound_us: bound_ms * 1_000,
             has_pre_vote: true,
+            judges_reads: true,
             core: None,
             of: PerMember::default(),
             open: BTreeMap::new(),
@@ -99,8 +103,9 @@ impl Progress {
         }
     }
 
-    pub(super) fn with_pre_vote(self, has_pre_vote: bool) -> Progress {
-        Progress { has_pre_vote, ..self }
+    pub(super) fn with_knobs(self, knobs: &Knobs) -> Progress {
+        let judges_reads = knobs.request_timeout_ms * 1_000 > knobs.latest_message_us();
+        Progress { has_pre_vote: knobs.pre_vote > 0, judges_reads, ..self }
     }
 
     fn watch(&mut self, now_us: u64, seen: &Seen) {
@@ -196,6 +201,7 @@ impl Progress {
         }
         let is_stalled = |(_, reads): &(&u64, &Reads)| reads.answered == 0 && reads.given_up >= READS_GIVEN_UP;
         if stuck.is_empty()
+            && self.judges_reads
             && let Some((member, reads)) = core.reads.iter().find(is_stalled)
         {
             let mut story = format!(

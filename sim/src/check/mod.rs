@@ -356,7 +356,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(archive_health::ArchiveHealth::new(knobs)),
         Box::new(fairness::Fairness::new(knobs)),
         Box::new(model::Model::new(knobs)),
-        Box::new(liveness::Progress::new(members, knobs.core_ms).with_pre_vote(knobs.pre_vote > 0)),
+        Box::new(liveness::Progress::new(members, knobs.core_ms).with_knobs(knobs)),
         Box::new(availability::Availability::new(knobs)),
         Box::new(failover::Failover::new(knobs)),
     ]

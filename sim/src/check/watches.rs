@@ -27,7 +27,8 @@
 //! received all matching events.
 //!
 //! The checker does not check how fast events arrive. It ignores the events of revisions that were compacted before
-//! any member showed them. An event may lack its previous value if a compaction may have removed that value.
+//! any member showed them. An event may lack its previous value if a compaction may have removed that value. As in
+//! etcd, a compaction keeps only the last change of a key in its own revision, so a watch from there lacks others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -227,7 +228,14 @@ impl Watches {
             return None;
         }
         let changes = self.made.range(watcher.next.max(self.known_from)..).flat_map(|(_, changes)| changes);
-        changes.into_iter().find(|change| wanted(&watcher.spec, &change.kv))
+        changes.into_iter().find(|change| wanted(&watcher.spec, &change.kv) && !self.is_compacted(watcher, change))
+    }
+
+    /// Whether the same transaction has changed the key again, and a compaction may have removed this change.
+    fn is_compacted(&self, watcher: &Watcher, change: &Change) -> bool {
+        let (revision, key) = (change.kv.mod_revision, &change.kv.key);
+        let last = || self.made[&revision].iter().rfind(|other| other.kv.key == *key);
+        self.compacted.get(&watcher.member) >= Some(&revision) && last().is_some_and(|last| last.kv != change.kv)
     }
 
     fn events(&mut self, name: u64, revision: i64, events: &[Event]) -> Result<(), Objection> {
@@ -241,6 +249,9 @@ impl Watches {
             .range(begin..)
             .flat_map(|(_, changes)| changes)
             .filter(|change| wanted(&watcher.spec, &change.kv))
+            .filter(|change| {
+                !self.is_compacted(watcher, change) || events.iter().any(|it| it.kv.as_ref() == Some(&change.kv))
+            })
             .peekable();
         for event in events {
             let kv = event.kv.clone().unwrap_or_default();
