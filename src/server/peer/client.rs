@@ -209,10 +209,12 @@ impl RequestError {
     /// Whether nothing listens at the URL. A proxy says so by closing the connection, or by its status.
     pub(super) fn is_refusal(&self) -> bool {
         match self {
-            // These are the texts of Go's dialer. A process that is just ending closes what it has accepted.
+            // These are the texts of Go's dialer, and of the system during a handshake. A process that is just ending
+            // closes what it has accepted.
             RequestError::Dial(error) => {
                 let text = error.to_string();
-                ["connection refused", "connection reset", "no such file", "EOF"].iter().any(|it| text.contains(it))
+                let signs = ["connection refused", "connection reset", "broken pipe", "no such file"];
+                text.contains("EOF") || signs.iter().any(|sign| text.to_lowercase().contains(sign))
             }
             RequestError::Http(error) => !error.is_parse() && !error.is_timeout(),
             RequestError::Refused { status, .. } => {
