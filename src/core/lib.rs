@@ -15,7 +15,7 @@
 //! ports     Clock, Network, Disk, Dice, Bucket: a member's interfaces to its environment
 //! ```
 //!
-//! Every module may use [`calendar`] for dates, [`base64`], and three modules for the simulator:
+//! Every module may use [`calendar`] for dates, [`base64`], [`bit_flip`], and three modules for the simulator:
 //! [`mod@mutation`], [`marks`] and `tunable`. Without the feature `simulation`, no mutation is compiled in.
 #![forbid(unsafe_code)]
 
@@ -25,6 +25,7 @@ pub mod mutation;
 pub mod marks;
 
 pub mod base64;
+pub mod bit_flip;
 pub mod calendar;
 pub mod interop;
 pub mod member;

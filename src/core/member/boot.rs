@@ -92,18 +92,19 @@ pub enum Error {
     Io(#[from] std::io::Error),
     #[error(
         "{STORE_PATH} exists, but there is no write-ahead log in {0}: the log was lost or --wal-dir points \
-         elsewhere; bring it back, or restore the member from a backup"
+         elsewhere; bring it back, restore the member from a backup, or use `lockstepctl salvage`"
     )]
     LogMissing(String),
     #[error(
         "the write-ahead log ends at entry {last}, but the store is at entry {applied}: the log was truncated or \
-         belongs to another member; restore the member from a backup, or remove it from the cluster and add it again"
+         belongs to another member; restore the member from a backup, or remove it from the cluster and add it again; \
+         without other members, use `lockstepctl salvage`"
     )]
     LogTooShort { last: u64, applied: u64 },
     #[error(
         "the write-ahead log begins after entry {before}, but the store {STORE_PATH} is only at entry {applied}: it \
          was lost, is an old copy, or its last commits are damaged (nothing was changed); restore the member from a \
-         backup, or remove it from the cluster and add it again"
+         backup, or remove it from the cluster and add it again; without other members, use `lockstepctl salvage`"
     )]
     LogTooLate { before: u64, applied: u64 },
     #[error(

@@ -41,6 +41,8 @@ pub mod queue;
 pub mod raft;
 #[doc(hidden)]
 pub mod relay;
+#[doc(hidden)]
+pub mod repair;
 pub mod snapshot;
 #[doc(hidden)]
 pub mod tenants;

@@ -6,6 +6,7 @@
 
 use std::any::Any;
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -82,7 +83,8 @@ pub enum OpenError {
     Bbolt { path: String },
     #[error(
         "{path} is not a lockstep store ({detail}); move the file away, then restore the member from a snapshot, or \
-         remove it from the cluster and add it again with another data directory"
+         remove it from the cluster and add it again with another data directory; without other members, use \
+         `lockstepctl salvage`"
     )]
     NotAStore { path: String, detail: String },
     #[error(
@@ -92,7 +94,8 @@ pub enum OpenError {
     Newer { path: String, found: u32, known: u32 },
     #[error(
         "the store {path} is damaged ({detail}); keep the file for inspection, then restore the member from a \
-         snapshot, or remove it from the cluster and add it again with another data directory"
+         snapshot, or remove it from the cluster and add it again with another data directory; without other \
+         members, use `lockstepctl salvage`"
     )]
     Damaged { path: String, detail: String },
 }
@@ -187,6 +190,9 @@ pub struct Backend {
     pub(super) live: Live,
     damage: Option<Damage>,
     is_damage_news: bool,
+    /// The rows that compactions have deleted since the file is damaged. The file or a gap may still have them, so a
+    /// defragmentation leaves them out.
+    pub(super) compacted: BTreeSet<Revision>,
     pub(super) failed: bool,
     /// The damaged parts of the file that reads have found. Every reader holds a reference, so the reference count
     /// also tells whether the file still has readers.
@@ -340,7 +346,12 @@ impl Backend {
         let mut around = LEFT_AROUND;
         loop {
             let (at, error) = match self.attempt(batch, &packed, &deletes)? {
-                Ok(live) => return Ok(live),
+                Ok(live) => {
+                    if self.damage.is_some() || self.readers.mended.expects_gaps() {
+                        self.compacted.extend(&batch.deletes);
+                    }
+                    return Ok(live);
+                }
                 Err(met) => met,
             };
             sometimes!("rows left by a compaction because of a damaged page");
@@ -456,7 +467,7 @@ impl Backend {
     }
 
     pub(super) fn forget_damage(&mut self) {
-        (self.damage, self.is_damage_news) = (None, false);
+        (self.damage, self.is_damage_news, self.compacted) = (None, false, BTreeSet::new());
     }
 
     /// Whether this row is a tombstone that must be kept. Once a compaction has left any row in the file, all
@@ -554,7 +565,12 @@ pub(super) fn guard_damage<T>(path: &str, f: impl FnOnce() -> Result<T, OpenErro
     opened
 }
 
-fn set(table: &mut BucketWriter<'_>, key: &[u8], value: Option<&[u8]>, live: &mut Live) -> Result<(), redb::Error> {
+pub(super) fn set(
+    table: &mut BucketWriter<'_>,
+    key: &[u8],
+    value: Option<&[u8]>,
+    live: &mut Live,
+) -> Result<(), redb::Error> {
     let old = match value {
         Some(value) => {
             live.add(key.len(), value.len());
@@ -676,6 +692,7 @@ fn open_file(
             live: Live::default(),
             damage: None,
             is_damage_news: false,
+            compacted: BTreeSet::new(),
             failed: false,
             readers: Arc::default(),
             signal: DamageSignal::default(),

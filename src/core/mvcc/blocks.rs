@@ -57,6 +57,9 @@ const GROWTH_BYTES: u64 = 8 << 20;
 /// The error of a read that was not allowed to wait for the disk. It says nothing about damage.
 pub(super) const NOT_CACHED: &str = "the data is not cached";
 
+/// Stands in each error about bytes that are wrong or unreadable.
+pub(crate) const IS_DAMAGED: &str = "is damaged: the";
+
 /// A switch that makes every further access to the file fail. The simulator, for example, sets it when it simulates
 /// the crash of a process. Otherwise redb would still write to the file while its database is dropped, which a
 /// crashed process cannot do.
@@ -374,9 +377,9 @@ impl Shared {
 
     fn damaged(&self, bytes: usize, from: u64, why: &str) -> String {
         format!(
-            "{} is damaged: the {bytes} bytes at offset {from} {why}; the disk may be failing: keep the file for \
+            "{} {IS_DAMAGED} {bytes} bytes at offset {from} {why}; the disk may be failing: keep the file for \
              inspection, then restore the member from a snapshot, or remove it from the cluster and add it again \
-             with another data directory",
+             with another data directory; without other members, use `lockstepctl salvage`",
             self.path.read()
         )
     }

@@ -15,9 +15,10 @@
 //! Rows are packed anew, with new dictionaries. So the copy has no trace of values that were compacted before.
 //!
 //! If anything fails before the rename, only the copy is abandoned, and the old file stays in use. An unreadable
-//! page in the old file is such a failure, so an incomplete copy never replaces the store. After the rename, the
-//! old file stays open until its last reader is done.
+//! page in the old file is such a failure, unless its rows are [mended](super::mended). So an incomplete copy never
+//! replaces the store. After the rename, the old file stays open until its last reader is done.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
 use std::ops::Bound;
@@ -27,8 +28,8 @@ use parking_lot::Mutex;
 use redb::{Database, Durability, ReadableDatabase};
 
 use super::backend::{
-    Backend, Batch, META_CONSISTENT_INDEX, META_TERM, ROWS, Trouble, create_tables, guarded, read_bucket, read_guarded,
-    table, write_bucket,
+    Backend, Batch, Live, META_CONSISTENT_INDEX, META_TERM, ROWS, Trouble, create_tables, guarded, read_bucket,
+    read_guarded, set, table, write_bucket,
 };
 use super::blocks::{Blocks, Poison, directory};
 use super::findings::Place;
@@ -38,7 +39,7 @@ use super::overlay::Bucket;
 use super::read::{Error, Revision};
 use super::reader::Reader;
 use super::row::{ROW_KEY_LEN, parse_row_key, row_key};
-use super::values::{Source, Stored, Values};
+use super::values::{Stored, Values};
 use super::view::after;
 use crate::ports::disk::Disk;
 use crate::tunable::Tunable;
@@ -73,6 +74,7 @@ pub(super) struct Copy {
     db: Database,
     file: Blocks,
     values: Values,
+    live: Live,
     progress: Progress,
     unsynced_bytes: usize,
 }
@@ -185,7 +187,8 @@ impl Backend {
             file.check_space(self.packed_size_bytes())?;
             let shared = StoreFile::new(file.clone());
             let db = create_tables(shared.clone(), self.options.cache_bytes_for(self.live.size_bytes()))?;
-            Ok(Copy { db, file, values: Values::new(shared), progress: Progress::default(), unsynced_bytes: 0 })
+            let (values, live) = (Values::new(shared), Live::default());
+            Ok(Copy { db, file, values, live, progress: Progress::default(), unsynced_bytes: 0 })
         });
         match begun {
             Ok(copy) => self.copy = Some(copy),
@@ -229,7 +232,12 @@ impl Backend {
             copy.values.packs = self.values.packs;
             // Steps count rows before compression, and each ends with a block that is partly filled.
             let gain = (self.live.size_bytes() / self.packed_size_bytes().max(1)).clamp(1, MOST_GAIN) as usize;
-            if !copy.step(self.db(), &self.values.source(), times.max(gain) * self.options.copy_step_bytes)? {
+            if !copy.step(
+                self.db(),
+                &self.reader()?,
+                &self.compacted,
+                times.max(gain) * self.options.copy_step_bytes,
+            )? {
                 return Ok(None);
             }
             if tight || copy.file.len().map_err(redb::Error::Io)? <= SMALL_BYTES.get_u64() {
@@ -314,9 +322,9 @@ impl Backend {
 
     /// Makes the copy the store's file, after the copy was renamed.
     fn take_over(&mut self, copy: Copy) -> Result<(), Error> {
-        let Copy { db, file, values, .. } = copy;
+        let Copy { db, file, values, live, .. } = copy;
         file.renamed(&self.path);
-        (self.file, self.values) = (file, values);
+        (self.file, self.values, self.live) = (file, values, live);
         // The new file has no damaged pages: everything in it was read from the old file and then written.
         self.forget_damage();
         let old = self.db.replace(db).expect("the store is open");
@@ -372,7 +380,13 @@ impl Copy {
     }
 
     /// Copies the next entries of `from`, the old file. Returns `true` if all entries are copied and durable.
-    fn step(&mut self, from: &Database, values: &Source, bytes: usize) -> Result<bool, Trouble> {
+    fn step(
+        &mut self,
+        from: &Database,
+        reader: &Reader,
+        compacted: &BTreeSet<Revision>,
+        bytes: usize,
+    ) -> Result<bool, Trouble> {
         let mut txn = self.db.begin_write()?;
         self.values.reclaim();
         let mut budget = Budget { bytes, entries: STEP_ENTRIES.get() };
@@ -391,7 +405,7 @@ impl Copy {
             if !chunk.is_empty() {
                 let mut target = write_bucket(&txn, bucket)?;
                 for (key, value) in chunk {
-                    target.insert(&*key, &*value)?;
+                    set(&mut target, &key, Some(&value), &mut self.live)?;
                 }
             }
             if budget.is_left() {
@@ -400,18 +414,18 @@ impl Copy {
         }
         let mut is_done = false;
         if budget.is_left() {
-            let last: Option<[u8; ROW_KEY_LEN]> = self.progress.key.as_deref().and_then(|key| key.try_into().ok());
-            let start = last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-            let chunk = read_guarded(|| {
-                let source = from.begin_read()?.open_table(ROWS)?;
-                let entries = source.range::<&[u8; ROW_KEY_LEN]>((start, Bound::Unbounded))?;
-                let mut scan = values.scan();
-                budget.fill(entries.map(|entry| {
-                    let (key, stored) = entry?;
-                    Ok((*key.value(), scan.row(Stored::parse(stored.value())).map_err(Trouble::Ours)?.into_owned()))
-                }))
+            let start = self.progress.key.as_deref().and_then(parse_row_key).map_or_else(Revision::default, after);
+            let (mut scan, mut rows) = (reader.values().scan(), Vec::new());
+            let read = reader.for_each_stored(start, i64::MAX, |revision, stored| {
+                if !compacted.contains(&revision) {
+                    let row = scan.row(Stored::parse(stored))?.into_owned();
+                    budget.spend(ROW_KEY_LEN + row.len());
+                    rows.push((row_key(revision), row));
+                }
+                Ok(budget.is_left())
             });
-            let rows = self.progress.follow(chunk).map_err(Trouble::Ours)?;
+            let rows = self.progress.follow(read.map(|()| rows)).map_err(Trouble::Ours)?;
+            rows.iter().for_each(|(_, row)| self.live.add(ROW_KEY_LEN, row.len()));
             self.values.append(&txn, rows.iter().map(|(key, value)| (*key, &**value)))?;
             is_done = budget.is_left();
         }
@@ -436,17 +450,14 @@ impl Copy {
         for (bucket, entries) in batch.overlay.buckets() {
             let mut target = write_bucket(&txn, bucket)?;
             for (key, value) in entries.iter().filter(|(key, _)| self.progress.is_past(bucket as usize, key)) {
-                match value {
-                    Some(value) => drop(target.insert(&**key, &**value)?),
-                    None => drop(target.remove(&**key)?),
-                }
+                set(&mut target, key, value.as_deref(), &mut self.live)?;
             }
         }
         if !mutation!(DefragmentedIndexStale) {
             let mut meta = txn.open_table(table(Bucket::Meta))?;
             let index = [(META_CONSISTENT_INDEX, batch.consistent_index), (META_TERM, batch.term)];
             for (key, value) in index.iter().filter(|(key, _)| self.progress.is_past(Bucket::Meta as usize, key)) {
-                meta.insert(*key, &*value.to_be_bytes().to_vec())?;
+                set(&mut meta, key, Some(&value.to_be_bytes()), &mut self.live)?;
             }
         }
         let rows = Bucket::EVERY.len();
@@ -459,6 +470,7 @@ impl Copy {
                 if self.progress.is_past(rows, &key)
                     && let Some(old) = target.remove(&key)?
                 {
+                    self.live.remove(ROW_KEY_LEN, Stored::parse(old.value()).row_len());
                     self.values.remove(old.value());
                 }
             }
@@ -485,14 +497,17 @@ impl Budget {
         let mut chunk = Vec::new();
         for entry in entries {
             let (key, value) = entry?;
-            self.bytes = self.bytes.saturating_sub(key.as_ref().len() + value.len());
-            self.entries -= 1;
+            self.spend(key.as_ref().len() + value.len());
             chunk.push((key, value));
             if !self.is_left() {
                 break;
             }
         }
         Ok(chunk)
+    }
+
+    fn spend(&mut self, entry_bytes: usize) {
+        (self.bytes, self.entries) = (self.bytes.saturating_sub(entry_bytes), self.entries - 1);
     }
 
     fn is_left(&self) -> bool {

@@ -37,6 +37,12 @@ pub(super) struct Findings(Mutex<BTreeSet<Place>>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DamageSignal(Arc<Mutex<Weak<Lost>>>);
 
+impl Findings {
+    pub(super) fn places(&self) -> BTreeSet<Place> {
+        self.0.lock().clone()
+    }
+}
+
 impl DamageSignal {
     pub(crate) fn is_raised(&self) -> bool {
         self.0.lock().upgrade().is_some_and(|file| !file.findings.0.lock().is_empty())
@@ -58,8 +64,7 @@ impl View {
     pub fn review_damage(&self) -> Option<Error> {
         let reader = &self.base().reader;
         let (findings, mut first) = (&reader.lost().findings.0, None);
-        let places = findings.lock().clone();
-        for place in places {
+        for place in reader.lost().findings.places() {
             let has_ended = match place {
                 Place::Row(revision) if revision.main > self.stamp().rev => false,
                 _ if first.is_none() => {

@@ -28,11 +28,11 @@ use super::backend::{FORMAT, OpenError};
 use super::blocks::{BLOCK_BYTES, Blocks, SECTOR_BYTES};
 use crate::ports::disk::read_with_retry;
 
-const MAGIC: &[u8] = b"LSTPSTOR";
+pub(super) const MAGIC: &[u8] = b"LSTPSTOR";
 const REDB_MAGIC: &[u8] = b"redb\x1a\x0a\xa9\x0d\x0a";
 /// The offset of the magic number in bbolt's first meta page.
-const BBOLT_MAGIC_AT: usize = 16;
-const BBOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
+pub(super) const BBOLT_MAGIC_AT: usize = 16;
+pub(super) const BBOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 /// So many extents fit into the sector. Each adds at least half of all before it, so they are never used up.
 const MOST_EXTENTS: usize = 61;
 
@@ -49,11 +49,11 @@ pub(super) struct StoreFile {
 }
 
 #[derive(Clone, Debug)]
-struct Layout {
+pub(super) struct Layout {
     /// The length of redb's file. The extents may have more room.
     len: u64,
     /// Ranges of bytes, in ascending order.
-    extents: Vec<Range<u64>>,
+    pub extents: Vec<Range<u64>>,
 }
 
 /// Whether a file that begins with these bytes is a store. 16 bytes are enough to tell.
@@ -211,7 +211,7 @@ impl Layout {
         out.try_into().ok()
     }
 
-    fn decode(sector: &Sector, path: &str) -> Result<Layout, OpenError> {
+    pub(super) fn decode(sector: &Sector, path: &str) -> Result<Layout, OpenError> {
         let damaged = |detail: &str| Err(OpenError::Damaged { path: path.to_string(), detail: detail.to_owned() });
         let (checked, mut checksum) = sector.split_at(SECTOR_BYTES - 4);
         if crc32fast::hash(checked) != checksum.get_u32_le() {

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::blocks::NOT_CACHED;
 use super::findings::{Findings, Place};
 use super::index::Index;
+use super::mended::Mended;
 use super::read::{Error, Revision};
 use super::reader::Reader;
 use super::view::Base;
@@ -28,6 +29,7 @@ const NAMED_BYTES: usize = 1_000;
 pub(super) struct Lost {
     parts: Mutex<Vec<Arc<Part>>>,
     pub(super) findings: Findings,
+    pub(super) mended: Mended,
 }
 
 /// A range of unreadable revisions, and the keys whose values were written at these revisions, in key order.

@@ -13,6 +13,7 @@
 //!          online defragmentation                                            defrag.rs
 //!          damaged pages: which requests fail, which keys are unreadable     damage.rs lost.rs verify.rs
 //!          whether the file is known to be damaged                           findings.rs
+//!          copies of unreadable rows, from other members                     mended.rs
 //! ```
 //!
 //! A change is in memory at once, and readers see it after the next `Store::publish`. To make changes durable,
@@ -37,6 +38,7 @@ mod index;
 mod key_index;
 mod layout;
 mod lost;
+mod mended;
 mod overlay;
 mod pages;
 pub(crate) mod prefixes;
@@ -44,6 +46,7 @@ pub mod read;
 mod reader;
 mod restored;
 mod row;
+pub mod salvage;
 mod scan;
 mod sorter;
 mod store;
@@ -56,6 +59,7 @@ mod view;
 #[doc(hidden)]
 pub use backend::BUG;
 pub use backend::{Backend, Batch, Committed, FORMAT, META_CONSISTENT_INDEX, META_TERM, OpenError};
+pub(crate) use blocks::IS_DAMAGED;
 pub use blocks::Poison;
 pub use bulk::Loader;
 pub use compact::{CompactProgress, Pass};
@@ -65,6 +69,8 @@ pub use hash::{HashKv, Survivors};
 pub use index::{Meter, Size};
 pub(crate) use index::{Meters, Reach, Span};
 pub use layout::is_store;
+#[doc(hidden)]
+pub use mended::{LostRows, Unmendable};
 pub use overlay::{Bucket, BucketEntry};
 pub(crate) use row::without_value;
 pub use row::{Header, Row, Rows, decode_row, header, is_tombstone, parse_row_key, row_key};

@@ -43,11 +43,20 @@ impl Error {
 /// An error of a read. It tells whether the read should be repeated on a fresh view.
 pub trait Overtaken {
     fn is_overtaken(&self) -> bool;
+
+    /// Whether the read has met damage, and should be repeated after a repair.
+    fn is_unreadable(&self) -> bool {
+        false
+    }
 }
 
 impl Overtaken for Error {
     fn is_overtaken(&self) -> bool {
         matches!(self, Error::Overtaken)
+    }
+
+    fn is_unreadable(&self) -> bool {
+        matches!(self, Error::Storage(_))
     }
 }
 

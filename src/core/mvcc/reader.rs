@@ -13,6 +13,9 @@ use super::overlay::{Bucket, BucketEntry};
 use super::read::{Error, Revision};
 use super::row::{ROW_KEY_LEN, Row, Rows, header, parse_row_key, row_key};
 use super::values::{Source, Stored};
+use super::view::after;
+
+type Visitor<'a> = dyn FnMut(Revision, &[u8]) -> Result<bool, Error> + 'a;
 
 /// A redb read transaction with its tables open. redb cannot reuse the pages of the transaction's snapshot, so a
 /// reader should be short-lived.
@@ -50,6 +53,20 @@ impl Reader {
         &self.file
     }
 
+    pub(super) fn shared_lost(&self) -> Arc<Lost> {
+        self.file.clone()
+    }
+
+    /// Whether a scan of the file can begin with this row. A lookup would not tell, because redb keeps the root for it.
+    pub(super) fn has_in_file(&self, revision: Revision) -> bool {
+        let mut first = None;
+        let scanned = self.scan_file(revision, i64::MAX, |found, _| {
+            first = Some(found);
+            Ok(false)
+        });
+        scanned.is_ok() && first == Some(revision)
+    }
+
     pub(super) fn row(&self, revision: Revision) -> Result<Option<Bytes>, Error> {
         let row = self.with_stored(revision, |stored| match stored {
             Stored::Row(row) => Ok(Bytes::copy_from_slice(row)),
@@ -64,6 +81,9 @@ impl Reader {
         revision: Revision,
         f: impl FnOnce(Stored<'_>) -> T,
     ) -> Result<Option<T>, Error> {
+        if let Some(row) = self.file.mended.row(revision) {
+            return Ok(Some(f(Stored::Row(&row))));
+        }
         read_guarded(|| {
             let found = self.rows.get(&row_key(revision))?;
             Ok(found.map(|stored| f(Stored::parse(stored.value()))))
@@ -82,6 +102,35 @@ impl Reader {
 
     /// Calls `f` with every row or stub from `from` on, up to the main revision `upto`, until `f` returns `false`.
     pub(super) fn for_each_stored(
+        &self,
+        from: Revision,
+        upto: i64,
+        mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        if self.file.mended.is_used() { self.scan_mended(from, upto, &mut f) } else { self.scan_file(from, upto, f) }
+    }
+
+    #[cold]
+    fn scan_mended(&self, mut from: Revision, upto: i64, f: &mut Visitor<'_>) -> Result<(), Error> {
+        let mended = &self.file.mended;
+        loop {
+            let mut is_refused = false;
+            let scanned = self.scan_file(from, upto, |revision, stored| {
+                from = after(revision);
+                f(revision, mended.row(revision).as_deref().unwrap_or(stored)).inspect_err(|_| is_refused = true)
+            });
+            let Err(error) = scanned else { return Ok(()) };
+            let gap = mended.gap_at(from, self).filter(|_| !is_refused).ok_or(error)?;
+            for &revision in &gap.revisions[gap.revisions.partition_point(|at| *at < from)..] {
+                if revision.main > upto || !f(revision, &mended.row(revision).expect("a gap has all its rows"))? {
+                    return Ok(());
+                }
+            }
+            from = gap.to;
+        }
+    }
+
+    fn scan_file(
         &self,
         from: Revision,
         upto: i64,

@@ -3,7 +3,7 @@
 //! A cursor only reports that a record is invalid. The module `recovery` decides whether such a record is torn or
 //! corrupt.
 
-use super::error::Error;
+use super::error::{Error, WRONG_MAGIC};
 use super::format::{HEADER_BYTES, Header, HeaderError, Kind, PREFIX_BYTES, Position, Prefix, VERSION, verify_record};
 use super::sectors::Sectors;
 use crate::tunable::Tunable;
@@ -92,9 +92,7 @@ impl Cursor {
         };
         let bytes = bytes.try_into().expect("a header's length");
         Header::decode(bytes).map_err(|error| match error {
-            HeaderError::Magic => {
-                Error::NotOurs { file: path, what: "its magic number is wrong (or its first sector is damaged)".into() }
-            }
+            HeaderError::Magic => Error::NotOurs { file: path, what: WRONG_MAGIC.into() },
             HeaderError::Version(version) => Error::NewerFormat { file: path, version, known: VERSION },
             HeaderError::Older(version) => Error::OlderFormat { file: path, version, known: VERSION },
             HeaderError::Check => Error::corrupt(&path, 0, "the checksum of its header is wrong"),

@@ -9,7 +9,10 @@ use super::sectors::file_offset;
 /// The advice in every error about damaged or missing data: get the data from the other members or from a backup.
 const REBUILD: &str = "do not edit or delete files; if the other members have a quorum, remove this member, move its \
     data directory aside and add it again; a single member is restored from a snapshot or from a backup of the \
-    directory";
+    directory, or with `lockstepctl salvage`";
+pub(super) const WRONG_MAGIC: &str = "its magic number is wrong (or its first sector is damaged)";
+/// `EIO`, for which the standard library has no kind.
+const INPUT_OUTPUT_ERROR: i32 = 5;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -71,6 +74,16 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether data of the log is lost, so that no further attempt can help.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Error::Corrupt { .. } | Error::MissingSegment { .. } => true,
+            Error::NotOurs { what, .. } => what == WRONG_MAGIC,
+            Error::Io { doing, source, .. } => *doing == "read" && source.raw_os_error() == Some(INPUT_OUTPUT_ERROR),
+            _ => false,
+        }
+    }
+
     pub(super) fn io(doing: &'static str, path: &str) -> impl FnOnce(io::Error) -> Error {
         move |source| {
             let path = path.to_owned();

@@ -61,6 +61,7 @@ mod error;
 mod format;
 mod index;
 mod recovery;
+pub mod salvage;
 mod sectors;
 mod segment;
 mod writer;

@@ -39,7 +39,7 @@ pub(super) fn file_offset(offset: u64) -> u64 {
 }
 
 /// Whether a sector has a correct checksum, or was never written.
-fn verifies(raw: &[u8]) -> bool {
+pub(super) fn verifies(raw: &[u8]) -> bool {
     let (data, checksum) = raw.split_at(DATA);
     raw == [0; SECTOR] || crc32fast::hash(data).to_le_bytes() == *checksum || mutation!(CorruptRecordAccepted)
 }

@@ -32,6 +32,10 @@ impl read::Overtaken for KvError {
     fn is_overtaken(&self) -> bool {
         matches!(self, KvError::Overtaken)
     }
+
+    fn is_unreadable(&self) -> bool {
+        matches!(self, KvError::Storage(_))
+    }
 }
 
 impl From<read::Error> for KvError {

@@ -6,6 +6,7 @@ use super::{Confirmed, Job, Notice, Output, Received, Snapshots, ToApply, ToCons
 use crate::member::apply::{self, Reply};
 use crate::member::error::EtcdError;
 use crate::member::raft::{Consensus, Effect, Input, Outcome};
+use crate::member::repair::AFTER_RESTORE;
 use crate::mvcc::DamageSignal;
 use crate::ports::clock::Instant;
 
@@ -90,6 +91,10 @@ impl ConsensusStage {
             }
             Effect::Install { index } => Output::Apply(ToApply::Install(index)),
             Effect::SnapshotRefused { index } => Output::Job(Job::Remove(self.installing.take()?.1.refused(index))),
+            // A log that ends in term 1 is that of a restore. Its member must not give it up for the former cluster.
+            Effect::Stop(reason) if self.consensus.term_at(self.consensus.status().last_index) == Some(1) => {
+                Output::Fatal(format!("{reason}; {AFTER_RESTORE}"))
+            }
             Effect::Stop(reason) => Output::Fatal(reason),
         })
     }

@@ -314,9 +314,20 @@ impl Index {
     }
 
     /// Calls `f` with every mark from revision `first` to `last`, and with its key.
-    pub(super) fn for_each_change(&self, first: i64, last: i64, mut f: impl FnMut(&[u8], Mark)) -> Result<(), Pruned> {
+    pub(super) fn for_each_change(&self, first: i64, last: i64, f: impl FnMut(&[u8], Mark)) -> Result<(), Pruned> {
+        self.for_each_kept_change(first, first, last, f)
+    }
+
+    /// Like [`Index::for_each_change`], but fails only if a compaction beyond `compacted` has begun.
+    pub(super) fn for_each_kept_change(
+        &self,
+        compacted: i64,
+        first: i64,
+        last: i64,
+        mut f: impl FnMut(&[u8], Mark),
+    ) -> Result<(), Pruned> {
         self.sweep_up_to(last);
-        self.walk(KeyRange::From(b""), following(first), |_, block, from, to| {
+        self.walk(KeyRange::From(b""), following(compacted), |_, block, from, to| {
             for entry in &block.entries[from..to] {
                 let mut next = following(last);
                 while let Some(mark) = entry.index.mark_before(next).filter(|mark| mark.main >= first) {

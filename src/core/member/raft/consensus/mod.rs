@@ -55,6 +55,7 @@ use super::translate as tr;
 use super::wrong;
 use crate::member::fair::SMALL_BYTES;
 use crate::member::nonce::Nonce;
+use crate::member::repair::OLD_COPY;
 use crate::ports::clock::Instant;
 use crate::tunable::Tunable;
 use crate::wal::SnapshotMark;
@@ -512,9 +513,8 @@ impl Consensus {
             {
                 self.stop(
                     format!(
-                        "leader {:x} says that this member has acknowledged entry {}, but its log ends at {}: was \
-                         the data directory truncated, lost or restored from an old copy? remove the member from the \
-                         cluster and add it again",
+                        "leader {:x} says that this member has acknowledged entry {}, but its log ends at {}: \
+                         {OLD_COPY} remove the member from the cluster and add it again",
                         inbound.from,
                         inbound.commit,
                         self.node.raft.raft_log.last_index()

@@ -1,0 +1,108 @@
+//! How a member repairs itself with the help of its peers. `docs/internals/repair.md` explains why each way is safe.
+//!
+//! ```text
+//! rows     unreadable rows are fetched while the member runs
+//! store    a member with a sound log keeps its ID, and fetches a store before it boots
+//! rejoin   a member without a sound log has itself replaced, under a new ID
+//! files    what a repair keeps in the data directory
+//! ```
+
+pub mod files;
+pub mod rejoin;
+pub mod rows;
+pub mod store;
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+
+use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
+use serde::{Deserialize, Serialize};
+
+use super::boot;
+use crate::mvcc::{self, OpenError};
+use crate::ports::clock::Instant;
+
+/// A member gives one peer so many stores, or new IDs, in a row, and then one in each pause.
+const BURST: u64 = 6;
+const PAUSE_MS: u64 = 600_000;
+
+/// These stand in the reasons for which consensus stops.
+pub(super) const OLD_COPY: &str = "was the data directory truncated, lost or restored from an old copy?";
+pub(super) const AFTER_RESTORE: &str = "after a restore, stop all members of the former cluster instead";
+
+/// What a member has lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Part {
+    Store,
+    Log,
+}
+
+/// Limits how often a member helps each peer. A dying disk would otherwise keep the cluster busy.
+#[derive(Debug, Default)]
+pub struct Allowance {
+    /// By peer URLs: when all its repairs so far are forgotten.
+    clear_at: BTreeMap<Vec<String>, u64>,
+}
+
+impl Part {
+    /// The damage that has ended a running member. Its stages give the reason only as a text.
+    pub fn of_fatal(reason: &str) -> Option<Part> {
+        match reason.contains(mvcc::IS_DAMAGED) {
+            true => Some(Part::Store),
+            false => (reason.contains(OLD_COPY) && !reason.contains(AFTER_RESTORE)).then_some(Part::Log),
+        }
+    }
+
+    /// `None` if the error is no damage, such as a newer format, a wrong permission or a full disk.
+    pub fn of(error: &boot::Error) -> Option<Part> {
+        use boot::Error::*;
+        let is_store = match error {
+            Wal(error) => return error.is_damage().then_some(Part::Log),
+            LogMissing(_) | LogTooShort { .. } | OtherInitialMembers { .. } => return Some(Part::Log),
+            LogTooLate { .. } | Store(OpenError::NotAStore { .. }) => true,
+            Store(OpenError::Damaged { detail, .. }) => !detail.contains(mvcc::BUG),
+            Store(OpenError::Io { source, .. }) => {
+                source.kind() == ErrorKind::UnexpectedEof || source.to_string().contains(mvcc::IS_DAMAGED)
+            }
+            _ => false,
+        };
+        is_store.then_some(Part::Store)
+    }
+}
+
+impl Allowance {
+    /// The error says when the peer may ask again.
+    pub fn check(&self, now: Instant, peer_urls: &[String]) -> Result<(), String> {
+        let clear_at = self.clear_at.get(peer_urls).copied().unwrap_or(0);
+        match clear_at.saturating_sub(now.0 + (BURST - 1) * PAUSE_MS) {
+            0 => Ok(()),
+            wait_ms => Err(format!(
+                "this member was repaired {BURST} times in a row, so its disk may be dying; the next repair is \
+                 allowed in {} min",
+                wait_ms.div_ceil(60_000)
+            )),
+        }
+    }
+
+    pub fn spend(&mut self, now: Instant, peer_urls: &[String]) {
+        self.clear_at.retain(|_, at| *at > now.0);
+        *self.clear_at.entry(peer_urls.to_vec()).or_insert(now.0) += PAUSE_MS;
+    }
+}
+
+/// A member whose data may differ from that of the others must not spread it.
+pub fn check_alarms(member_id: u64, alarms: &[AlarmMember]) -> Result<(), &'static str> {
+    let accuses =
+        |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt && [0, member_id].contains(&alarm.member_id);
+    if alarms.iter().any(accuses) { Err("the alarm CORRUPT is raised for it") } else { Ok(()) }
+}
+
+/// Whether a member helps those who reach its peer port. A repair hands out all data, or changes the members. With
+/// users, both are rights of `root`, so the port must demand certificates.
+pub fn check_access(has_users: bool, demands_certificates: bool) -> Result<(), &'static str> {
+    match has_users && !demands_certificates {
+        true => Err("the cluster has users, so repairs need --peer-client-cert-auth on all peer URLs"),
+        false => Ok(()),
+    }
+}

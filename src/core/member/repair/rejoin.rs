@@ -1,0 +1,209 @@
+//! `--auto-rejoin`: how a member without a sound log finds its place.
+//!
+//! Such a member, the *applicant*, may have forgotten votes and acknowledged entries, so it must not return under its
+//! former ID. It first [surveys](plan) the members in its flags. If that does not settle the matter, a running member,
+//! the *sponsor*, [decides](Sponsor::decide): it removes the former ID and adds a learner. Each step follows from the
+//! membership alone, so either side may crash at any point.
+
+use serde::{Deserialize, Serialize};
+
+use crate::member::membership::guard::Local;
+use crate::member::membership::reconfigure::{Change, newcomer};
+use crate::member::membership::{Member, Membership, ids};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Applicant {
+    pub name: String,
+    pub peer_urls: Vec<String>,
+    /// `--initial-cluster-token`, unless the flags say `existing`.
+    pub token: Option<String>,
+    /// Differs for each process. The sponsor expects it at `peer_urls`.
+    pub nonce: u64,
+    /// Whether damaged files are still in place.
+    pub has_files: bool,
+    /// Whose files these are or were; 0 if that is not known.
+    pub lost_id: u64,
+    pub cluster_id: u64,
+    /// An operator has made this member a learner, and it stays one.
+    pub stays_learner: bool,
+}
+
+/// What an applicant tells those who ask at its peer URLs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Presence {
+    pub nonce: u64,
+    /// The cluster that it would found with the other initial members; `None` if it knows of an earlier life.
+    pub founds: Option<u64>,
+}
+
+/// What an applicant hears from another member of its flags.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Heard {
+    Silent,
+    Applicant(Presence),
+    Cluster { cluster_id: u64, members: Vec<Member> },
+}
+
+/// The identity with which a new member starts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Place {
+    pub member_id: u64,
+    pub cluster_id: u64,
+    pub members: Vec<Member>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Plan {
+    /// Start as an initial member of a new cluster.
+    Found,
+    Enter(Place),
+    /// Ask a sponsor.
+    Apply,
+    Wait(String),
+}
+
+/// A sponsor's answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Verdict {
+    /// The cluster has a quorum and wants this member: put the files aside, and apply again.
+    PutAside,
+    Enter(Place),
+    /// The member must not return, for this reason.
+    Refused(String),
+    Wait(String),
+}
+
+/// What a running member knows, after a linearizable read.
+#[derive(Clone, Copy, Debug)]
+pub struct Sponsor<'a> {
+    pub local: Local,
+    pub token: &'a str,
+    pub membership: &'a Membership,
+    /// The peers with which it has a connection.
+    pub connected: &'a [u64],
+    pub max_learners: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    Say(Verdict),
+    /// Make this change, and decide again.
+    Change(Change),
+}
+
+impl Applicant {
+    /// The member that has one of this applicant's URLs.
+    pub fn among<'a>(&self, members: impl IntoIterator<Item = &'a Member>) -> Option<&'a Member> {
+        members.into_iter().find(|member| member.peer_urls.iter().any(|url| self.peer_urls.contains(url)))
+    }
+
+    /// Whether a process may have voted or acknowledged entries as this member.
+    pub fn has_run(&self, member: &Member) -> bool {
+        !member.client_urls.is_empty() || member.id == self.lost_id
+    }
+}
+
+/// What an applicant with an empty directory does. `heard` has all other members of its flags, by name. `founds` is
+/// that of its own [`Presence`].
+pub fn plan(applicant: &Applicant, founds: Option<u64>, heard: &[(String, Heard)]) -> Plan {
+    let is_new = |heard: &Heard| matches!(heard, Heard::Applicant(other) if other.founds.is_some());
+    let places = heard.iter().filter_map(|(_, heard)| match heard {
+        Heard::Cluster { cluster_id, members } => Some((*cluster_id, members, applicant.among(members))),
+        _ => None,
+    });
+    let places = Vec::from_iter(places);
+    let Some(&(cluster_id, members, listed)) = places.first() else {
+        let agrees = |heard: &Heard| matches!(heard, Heard::Applicant(other) if other.founds == founds);
+        return match (founds, heard.iter().find(|(_, heard)| !agrees(heard))) {
+            (Some(_), None) => Plan::Found,
+            (Some(_), Some((name, Heard::Silent))) => Plan::Wait(format!(
+                "{name} does not answer, and may have the cluster's data: a new cluster starts when all members of \
+                 --initial-cluster run"
+            )),
+            (Some(_), Some((name, other))) if is_new(other) => {
+                Plan::Wait(format!("{name} has another --initial-cluster or --initial-cluster-token: make them equal"))
+            }
+            _ => Plan::Wait("no member of the cluster runs with its data".to_owned()),
+        };
+    };
+    if places.iter().any(|(other, ..)| *other != cluster_id) {
+        return Plan::Wait("the members of --initial-cluster belong to different clusters: list only one".to_owned());
+    }
+    // A member that is silent or damaged may be the only one that knows of an earlier start.
+    let have_all_answered = heard.iter().all(|(_, heard)| is_new(heard) || matches!(heard, Heard::Cluster { .. }));
+    let unstarted =
+        |listed: Option<&Member>| listed.filter(|member| !applicant.has_run(member)).map(|member| member.id);
+    match unstarted(listed) {
+        Some(member_id) if have_all_answered && places.iter().all(|place| unstarted(place.2) == Some(member_id)) => {
+            Plan::Enter(Place { member_id, cluster_id, members: members.clone() })
+        }
+        _ => Plan::Apply,
+    }
+}
+
+impl Sponsor<'_> {
+    /// The caller has found the applicant's nonce at its peer URLs. `unix_s` is for the ID of a lasting learner.
+    pub fn decide(&self, applicant: &Applicant, unix_s: u64) -> Decision {
+        let (Local { member_id, cluster_id }, name) = (self.local, &applicant.name);
+        let wait = |reason: String| Decision::Say(Verdict::Wait(reason));
+        let refuse = |reason: String| Decision::Say(Verdict::Refused(reason));
+        if ![0, cluster_id].contains(&applicant.cluster_id) {
+            return refuse(format!("the data directory is of cluster {:x}, not {cluster_id:x}", applicant.cluster_id));
+        }
+        if applicant.cluster_id == 0 && applicant.token.as_ref().is_some_and(|token| token != self.token) {
+            return wait(format!(
+                "cluster {cluster_id:x} has another --initial-cluster-token: use that token or \
+                 --initial-cluster-state=existing to join it, or stop its members to start a new one"
+            ));
+        }
+        let listed = applicant.among(self.membership.members());
+        let namesake = self.membership.members().find(|member| member.name == *name && Some(*member) != listed);
+        if let Some(Member { id, peer_urls, .. }) = namesake.or(listed.filter(|it| !has_same_urls(it, applicant))) {
+            return wait(format!(
+                "member {id:x} has this name or URL, with the peer URLs {}: correct the flags, or use `lockstepctl \
+                 member update` or `member remove`",
+                peer_urls.join(",")
+            ));
+        }
+        match listed {
+            Some(Member { id, .. }) if *id == member_id || self.connected.contains(id) => {
+                wait(format!("member {id:x} is running: stop it, or give this process another name and other URLs"))
+            }
+            None if applicant.has_files => {
+                refuse("it has been removed from the cluster; to add it again, empty its data directory".to_owned())
+            }
+            Some(_) if applicant.has_files => Decision::Say(Verdict::PutAside),
+            Some(member) if !applicant.has_run(member) => {
+                let members = self.membership.members().cloned().collect();
+                Decision::Say(Verdict::Enter(Place { member_id: member.id, cluster_id, members }))
+            }
+            Some(member) => Decision::Change(Change::Remove { id: member.id }),
+            None => {
+                let peer_urls = applicant.peer_urls.clone();
+                let mut member = newcomer(self.membership, peer_urls, true, unix_s);
+                if !applicant.stays_learner {
+                    let mut ids = rejoined_ids(cluster_id, &applicant.peer_urls);
+                    member.id = ids.find(|id| !self.membership.is_removed(*id)).unwrap_or_default();
+                }
+                Decision::Change(Change::Add { member, max_learners: Some(self.max_learners) })
+            }
+        }
+    }
+}
+
+/// Whether a sponsor has added this member to become a voter. The ID says so, and outlasts the loss of any file.
+pub fn is_to_be_promoted(cluster_id: u64, member: &Member) -> bool {
+    member.is_learner && rejoined_ids(cluster_id, &member.peer_urls).any(|id| id == member.id)
+}
+
+fn rejoined_ids(cluster_id: u64, peer_urls: &[String]) -> impl Iterator<Item = u64> {
+    const MOST_LIVES: u64 = 10_000;
+    (0..MOST_LIVES).map(move |life| ids::member_id(peer_urls, &format!("rejoined-{cluster_id:x}-{life}")))
+}
+
+fn has_same_urls(member: &Member, applicant: &Applicant) -> bool {
+    let (own, listed) = (&applicant.peer_urls, &member.peer_urls);
+    own.iter().all(|url| listed.contains(url)) && listed.iter().all(|url| own.contains(url))
+}
