@@ -344,6 +344,17 @@ groups:
             may not start again. Replace it while it runs.
           runbook: docs/operating/alerts.md#datadamaged
 
+      - alert: MemberRepaired
+        expr: time() - max by (job, instance) (lockstep_last_repair_timestamp_seconds > 0) < 86400
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A member has repaired itself
+          description: >-
+            {{ $labels.instance }} has lost data, and has fetched it from other members. Its disk may be dying.
+          runbook: docs/operating/alerts.md#memberrepaired
+
   - name: lockstep-backups-and-certificates
     rules:
       # The time is 0 without scheduled backups. The maximum of a week also covers a leader that is gone.

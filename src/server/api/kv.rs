@@ -10,6 +10,7 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{SMALL_BYTES, cost, work};
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Overtaken;
 use lockstep_host::os::cached_reads;
 use lockstep_proto::etcdserverpb::request_op::Request as Op;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, kv_server};
@@ -338,7 +339,8 @@ impl Kv {
             let is_inline = request.range_end.is_empty() || !is_crowded;
             short = is_inline
                 .then(|| cached_reads::only(|| read_from(&self.node, clearance, view.clone(), read)))
-                .flatten();
+                .flatten()
+                .filter(|read| !read.as_ref().is_err_and(Overtaken::is_unreadable));
         }
         match short.transpose().map_err(store_status)? {
             Some(Some(mut response)) => {

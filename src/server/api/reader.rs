@@ -14,6 +14,7 @@ use lockstep_host::os::cached_reads;
 use lockstep_proto::etcdserverpb as pb;
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::budget::{self, Budget, Permit};
@@ -55,8 +56,8 @@ impl Reader {
         read: impl Fn(&Arc<View>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, Status> {
         match cached_reads::only(|| read_from(&self.node, self.clearance, view.clone(), &read)) {
-            Some(result) => result.map_err(store_status),
-            None => self.read(cost::REQUEST, view, read).await?.map_err(store_status),
+            Some(result) if !result.as_ref().is_err_and(Overtaken::is_unreadable) => result.map_err(store_status),
+            _ => self.read(cost::REQUEST, view, read).await?.map_err(store_status),
         }
     }
 
@@ -89,18 +90,23 @@ impl Reader {
         request: Arc<pb::TxnRequest>,
     ) -> Result<Permit, Status> {
         let cost = cost::of_reads(&self.newest(), Command::Txn(&request));
-        let examine = move |reader: &Reader| {
-            let (view, command) = (reader.newest(), Command::Txn(&request));
-            let rows = work::of_answer(&view, command).map_err(excess_status)?;
-            check_length(rows.bytes)?;
-            if !txn::is_readonly(&request) && txn::depends_on_rows(&request) {
-                work::check_applied(&view, command, reader.node.max_request_bytes).map_err(excess_status)?;
-                let read = |view: &Arc<View>| txn::check_readable(&**view, &request);
-                read_from(&reader.node, reader.clearance, view, read).map_err(kv_status)?;
+        let max_request_bytes = self.node.max_request_bytes;
+        let examine = move |view: &Arc<View>| {
+            let (command, reads) =
+                (Command::Txn(&request), !txn::is_readonly(&request) && txn::depends_on_rows(&request));
+            let rows = work::of_answer(view, command).map_err(excess_status).and_then(|rows| {
+                check_length(rows.bytes)?;
+                if reads {
+                    work::check_applied(view, command, max_request_bytes).map_err(excess_status)?;
+                }
+                Ok(rows)
+            });
+            if reads && rows.is_ok() {
+                txn::check_readable(&**view, &request)?;
             }
-            Ok::<_, Status>(rows)
+            Ok::<_, kv::KvError>(rows)
         };
-        let rows = self.run(cost, examine).await??;
+        let rows = self.read(cost, self.newest(), examine).await?.map_err(kv_status)??;
         self.budget.answer(self.flow, rows, account).await
     }
 
@@ -169,14 +175,29 @@ impl Reader {
         answer
     }
 
-    /// Runs [`read_from`] on the blocking pool.
+    /// Runs [`read_from`] on the blocking pool. If that meets damage, it is repeated when a peer has sent the rows.
     pub(super) async fn read<T: Send + 'static, E: Overtaken + Send + 'static>(
         &self,
         cost: u64,
         view: Arc<View>,
         read: impl Fn(&Arc<View>) -> Result<T, E> + Send + 'static,
     ) -> Result<Result<T, E>, Status> {
-        self.run(cost, move |reader| read_from(&reader.node, reader.clearance, view, read)).await
+        let (mut job, mut deadline) = ((view, read), None);
+        loop {
+            let progress = self.node.mending.progress();
+            // The view is kept only for another attempt.
+            let attempt = move |reader: &Reader| {
+                let result = read_from(&reader.node, reader.clearance, job.0.clone(), &job.1);
+                (result.as_ref().is_err_and(E::is_unreadable).then_some(job), result)
+            };
+            let (again, result) = self.run(cost, attempt).await?;
+            let Some(again) = again else { return Ok(result) };
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.node.request_timeout);
+            if !self.node.mending.wait(progress, deadline).await {
+                return Ok(result);
+            }
+            job = again;
+        }
     }
 
     async fn run<T: Send + 'static>(

@@ -4,8 +4,10 @@
 //! reconfigure    changes members and transfers leadership
 //! peer_handler   answers peers, and passes their messages to the member
 //! guard          asks peers whether this member has lost its data directory
+//! helper         gives damaged peers rows, a store or a new ID
 //! ```
 
 pub(crate) mod guard;
+pub(crate) mod helper;
 pub(crate) mod peer_handler;
 pub(crate) mod reconfigure;

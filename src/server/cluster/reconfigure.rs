@@ -222,7 +222,7 @@ impl Reconfigure {
         })
     }
 
-    async fn change(&self, change: Change) -> Members {
+    pub(super) async fn change(&self, change: Change) -> Members {
         self.check(|checks| checks.change(&change)).map_err(|refusal| self.refuse(&change, refusal))?;
         let proposal = change.to_conf_change();
         let (kind, id) = (proposal.r#type(), change.id());

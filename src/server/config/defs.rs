@@ -140,6 +140,8 @@ pub const SECTIONS: &[Section] = &[
         flag("early-election", Bool, "true", Works, "Lockstep only: elect a new leader as soon as a majority finds the old one gone, without a random wait."),
         flag("propose-again", Bool, "true", Works, "Lockstep only: propose a write again once it is certain that a failure has lost it."),
         flag("peer-relay", Bool, "true", Works, "Lockstep only: reach a peer through a third member while the direct link is dead, and relay for others."),
+        flag("auto-repair", Bool, "true", Works, "Lockstep only: fetch damaged rows, or a whole store, from a peer, and give them to peers."),
+        flag("auto-rejoin", Bool, "false", Works, "Lockstep only: a member with a damaged log or an empty directory has itself replaced, or added; and peers may ask this member for that."),
         flag("max-learners", Int, "1", Works, "Maximum number of learners in the cluster."),
         flag("auto-promote-learners", Bool, "false", Works, "Lockstep only: the leader promotes a learner automatically once it has caught up."),
         flag("leader-priority", Uint, "0", Works, "Lockstep only: the leadership moves to the member with the highest priority that is healthy and has caught up."),

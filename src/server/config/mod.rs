@@ -84,6 +84,8 @@ pub struct Config {
     pub(crate) early_election: bool,
     pub(crate) propose_again: bool,
     pub(crate) peer_relay: bool,
+    pub(crate) auto_repair: bool,
+    pub(crate) auto_rejoin: bool,
     /// `--force-new-cluster-bump-amount`
     pub(crate) bump_amount: u64,
     pub force_new_cluster: bool,
@@ -338,6 +340,8 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         early_election: flags.bool("early-election"),
         propose_again: flags.bool("propose-again"),
         peer_relay: flags.bool("peer-relay"),
+        auto_repair: flags.bool("auto-repair"),
+        auto_rejoin: flags.bool("auto-rejoin"),
         bump_amount: flags.u64("force-new-cluster-bump-amount"),
         force_new_cluster: flags.bool("force-new-cluster"),
         heartbeat_ms: flags.u64("heartbeat-interval"),

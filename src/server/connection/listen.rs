@@ -97,6 +97,10 @@ impl Listener {
         &self.address
     }
 
+    pub(crate) fn socket(&self) -> &Acceptor {
+        &self.socket
+    }
+
     /// Returns the socket, for those who serve another protocol than HTTP. Keep the [`SocketFile`] as long as the
     /// socket, because dropping it removes the file.
     pub fn into_socket(self) -> (Acceptor, Option<SocketFile>) {

@@ -10,6 +10,7 @@
 //! backups       takes scheduled backups
 //! corruption    compares hashes between members
 //! scrub         verifies the store's rows
+//! mend          fetches unreadable rows from peers
 //! v2_expiry     removes keys of the v2 API whose TTL is over
 //! first_election  shortens the wait for the first leader
 //! ```
@@ -21,6 +22,7 @@ pub mod compactor;
 pub(crate) mod corruption;
 pub(crate) mod defrag;
 pub(crate) mod first_election;
+pub(crate) mod mend;
 pub(crate) mod quota;
 pub(crate) mod scrub;
 pub(crate) mod v2_expiry;

@@ -23,11 +23,12 @@ async fn review(node: &Node) {
         tokio::time::sleep(REVIEW_INTERVAL).await;
         let view = node.newest(Clearance::MEMBER);
         if view.known_damage() == 0 && reported == 0 {
+            show_damage(node);
             continue;
         }
         let reviewed = run_blocking(move || (view.review_damage(), view.known_damage(), view.lost()));
         let Ok((error, count, lost)) = reviewed.await else { return };
-        node.telemetry.metrics.store_damaged_rows.set(count as i64);
+        show_damage(node);
         match error {
             Some(error) if count > reported => error!(%error, "damaged-rows" = count, lost, "the store is damaged"),
             None if count == 0 => info!("the store has no known damage any more"),
@@ -37,6 +38,12 @@ async fn review(node: &Node) {
     }
 }
 
+/// A file stays damaged until it is rewritten, even if the member has copies of its rows.
+fn show_damage(node: &Node) {
+    let view = node.newest(Clearance::MEMBER);
+    node.telemetry.metrics.store_damaged_rows.set(view.known_damage().max(view.is_mended().into()) as i64);
+}
+
 async fn verify(node: &Node) {
     let (mut scrub, mut pause_ms) = (Scrub::default(), FIRST_PAUSE_MS);
     while !node.is_stopping() {
@@ -44,7 +51,7 @@ async fn verify(node: &Node) {
         let view = node.newest(Clearance::MEMBER);
         let Ok((step, next)) = run_blocking(move || (scrub.step(&view), scrub)).await else { return };
         (scrub, pause_ms) = (next, step.pause_ms);
-        node.telemetry.metrics.store_damaged_rows.set(node.newest(Clearance::MEMBER).known_damage() as i64);
+        show_damage(node);
         if let Some(error) = step.error {
             error!(%error, "found damage while verifying the store");
         }

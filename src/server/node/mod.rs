@@ -19,6 +19,7 @@
 //! leases        renews leases, and revokes expired ones
 //! attachments   notices when the keys of a lease may have changed
 //! snapshots     snapshots to and from other members
+//! mending       the reads that wait for rows from a peer
 //! admission     the checks before a request, and the header of its answer
 //! clearance     the check of rights that each view needs
 //! fairness      whose turn it is, and the limits of tenants
@@ -38,6 +39,7 @@ mod doubts;
 mod fairness;
 pub(crate) mod leases;
 pub(crate) mod lifecycle;
+mod mending;
 mod published;
 pub(crate) mod registries;
 pub(crate) mod registry;
@@ -77,6 +79,7 @@ use self::cluster_state::ClusterState;
 use self::fairness::Fairness;
 use self::leases::Leases;
 use self::lifecycle::Lifecycle;
+use self::mending::Mending;
 use self::registries::Registries;
 use self::registry::Granted;
 use self::releases::Programs;
@@ -113,6 +116,7 @@ pub struct Node {
     pub(crate) leases: Leases,
     pub(crate) fairness: Fairness,
     pub(crate) v2: V2,
+    pub(crate) mending: Mending,
     registries: Registries,
     programs: Programs,
 }
@@ -185,6 +189,7 @@ impl Node {
             registries: parts.registries,
             fairness: Fairness::default(),
             v2: V2::default(),
+            mending: Mending::default(),
             programs: Programs::default(),
         }
     }

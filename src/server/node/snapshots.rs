@@ -49,28 +49,16 @@ impl Snapshots {
     /// `None` if its view is no longer kept. With `from` it is a [`transfer`], otherwise an etcd database.
     pub(crate) fn open(&self, index: u64, from: Option<Revision>) -> Option<Chunks> {
         let view = self.driver.view(index)?;
-        let (chunks, body) = mpsc::channel(CHUNKS);
         let metrics = self.metrics.clone();
-        let write = move || {
-            let mut out = ToChunks { chunks, buffer: Vec::with_capacity(CHUNK_BYTES) };
+        // If no thread can be started, raft asks for the snapshot again.
+        stream(move |out| {
             let started = Instant::now();
-            let written = match from {
-                Some(from) => snapshot::write_store(&view, from, &mut out),
-                None => snapshot::write(&view, &mut out).map_err(io::Error::other),
-            };
-            match written.and_then(|()| out.flush()) {
-                Ok(()) => metrics.snapshot_seconds.observe(started.elapsed().as_secs_f64()),
-                Err(error) => {
-                    if error.kind() != io::ErrorKind::BrokenPipe {
-                        warn!(%error, index, "failed to write a snapshot for a lagging member");
-                    }
-                    drop(out.chunks.blocking_send(Err(error)));
-                }
+            match from {
+                Some(from) => snapshot::write_store(&view, from, out)?,
+                None => snapshot::write(&view, out).map_err(io::Error::other)?,
             }
-        };
-        // If no thread can be started, this method returns `None`, and raft asks for the snapshot again.
-        std::thread::Builder::new().name("snapshot".into()).spawn(write).ok()?;
-        Some(body)
+            out.flush().inspect(|()| metrics.snapshot_seconds.observe(started.elapsed().as_secs_f64()))
+        })
     }
 
     /// Receives a snapshot from a peer. When the snapshot's store is durable, `hand_over` passes it to consensus.
@@ -94,6 +82,21 @@ impl Snapshots {
     }
 }
 
+/// Starts a thread that writes a snapshot, and returns its chunks. `None` if no thread can be started.
+pub(crate) fn stream(write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static) -> Option<Chunks> {
+    let (chunks, body) = mpsc::channel(CHUNKS);
+    let write = move || {
+        let mut out = ToChunks { chunks, buffer: Vec::with_capacity(CHUNK_BYTES) };
+        if let Err(error) = write(&mut out).and_then(|()| out.flush()) {
+            if error.kind() != io::ErrorKind::BrokenPipe {
+                warn!(%error, "failed to write a snapshot for a lagging member");
+            }
+            drop(out.chunks.blocking_send(Err(error)));
+        }
+    };
+    std::thread::Builder::new().name("snapshot".into()).spawn(write).ok().map(|_| body)
+}
+
 /// Stores a body of either kind.
 fn take(
     disk: &dyn Disk,
@@ -103,8 +106,7 @@ fn take(
     message: Message,
     chunks: Chunks,
 ) -> io::Result<Received> {
-    let (started, mut rest, mut start) =
-        (Instant::now(), FromChunks { chunks, chunk: Bytes::new(), bytes: 0 }, Vec::new());
+    let (started, mut rest, mut start) = (Instant::now(), FromChunks::new(chunks), Vec::new());
     rest.by_ref().take(transfer::MAGIC.len() as u64).read_to_end(&mut start)?;
     let mut body = io::Read::chain(&start[..], &mut rest);
     let received = match start == transfer::MAGIC {
@@ -169,11 +171,17 @@ impl ReadAt for Image<'_> {
     }
 }
 
-struct FromChunks {
+pub(crate) struct FromChunks {
     chunks: Chunks,
     /// What is left of the last chunk.
     chunk: Bytes,
     bytes: u64,
+}
+
+impl FromChunks {
+    pub(crate) fn new(chunks: Chunks) -> FromChunks {
+        FromChunks { chunks, chunk: Bytes::new(), bytes: 0 }
+    }
 }
 
 impl io::Read for FromChunks {

@@ -33,9 +33,9 @@ use super::identity::{
     X_ETCD_CLUSTER_ID, X_PEER_URLS, X_RAFT_TO, X_SERVER_FROM, X_SERVER_VERSION, hex, parse_hex, release, text,
 };
 use super::outbox::StreamKind;
-use super::snapshot::{self, Failure};
+use super::snapshot::{self, Chunks, Failure};
 use super::stream_body::StreamBody;
-use super::{READ_TIMEOUT, Refusal, Shared, client, hash, lease, probe, promote, relay, relayed_requests};
+use super::{READ_TIMEOUT, Refusal, Shared, client, hash, lease, probe, promote, relay, relayed_requests, repair};
 use crate::wire::date;
 
 /// A joining etcd asks here whether a downgrade is enabled. If so, it joins only while the cluster version is still one
@@ -150,6 +150,7 @@ async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) ->
         path if let Some(rest) = path.strip_prefix(relayed_requests::PREFIX) => {
             relayed_requests::serve(&shared, request, rest).await
         }
+        path if path.starts_with(repair::PREFIX) => repair::serve(&shared, request, remote).await,
         hash::PATH => match only(Method::GET, request.method()) {
             Err(answer) => *answer,
             Ok(()) => with_cluster_id(&shared, hash::serve(&shared, request).await),
@@ -412,6 +413,8 @@ async fn collect_with(
 pub(super) enum Answer {
     Full(Bytes),
     Stream(Box<StreamBody>),
+    /// An error ends the body. Its reader must know by the content whether it is complete.
+    Chunks(Chunks),
 }
 
 impl Answer {
@@ -446,6 +449,7 @@ impl Body for Answer {
             Answer::Full(bytes) if bytes.is_empty() => Poll::Ready(None),
             Answer::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             Answer::Stream(stream) => stream.poll_next(cx).map(|frame| frame.map(Ok)),
+            Answer::Chunks(chunks) => chunks.poll_recv(cx).map(|chunk| Some(Ok(Frame::data(chunk?.ok()?)))),
         }
     }
 
@@ -456,7 +460,7 @@ impl Body for Answer {
     fn size_hint(&self) -> SizeHint {
         match self {
             Answer::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Answer::Stream(_) => SizeHint::default(),
+            Answer::Stream(_) | Answer::Chunks(_) => SizeHint::default(),
         }
     }
 }

@@ -18,6 +18,7 @@
 //! own          makes sure that the process at a peer's URL belongs to this cluster
 //! snapshot     POST /raft/snapshot, both ends
 //! lease        a follower asks the leader to renew a lease, or for its remaining time
+//! repair       a damaged member asks for rows, a store or a new ID
 //! remote       another member: its URLs, queues and tasks
 //! relay        messages take a detour while a link is dead     relayed_requests  so do keep-alives and snapshots
 //! ```
@@ -41,6 +42,7 @@ mod reader;
 mod relay;
 mod relayed_requests;
 mod remote;
+pub(crate) mod repair;
 mod snapshot;
 mod snapshot_metrics;
 mod status;
@@ -49,7 +51,7 @@ mod stream_body;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -237,6 +239,7 @@ struct Shared {
     /// For the requests that this member passes on.
     leases: LeaseClient,
     relayed_transfers: Semaphore,
+    helper: OnceLock<Weak<dyn repair::Helper>>,
     paused: AtomicBool,
     stopped: watch::Sender<bool>,
 }
@@ -257,6 +260,7 @@ impl Transport {
             relay: OnceLock::new(),
             leases: LeaseClient::of(Peers { dialer: &config.dialer, cluster_id: config.cluster_id }),
             relayed_transfers: Semaphore::new(relayed_requests::TRANSFERS),
+            helper: OnceLock::new(),
             handler,
             runtime: Handle::current(),
             max_message_bytes: config.max_message_bytes,

@@ -7,6 +7,9 @@ use lockstep_core::member::boot::{self, Booted};
 use lockstep_core::member::bump;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::{ForeignCluster, Local, took_part};
+use lockstep_core::member::repair::Part;
+use lockstep_core::member::repair::files::{Damage, Files};
+use lockstep_core::member::repair::rejoin::Place;
 use lockstep_core::ports::dice::SeededDice;
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::{ETCD_VERSION, VERSION, mvcc, wal};
@@ -14,6 +17,7 @@ use lockstep_host::net::dialer::Dialer;
 use tracing::{info, warn};
 
 use super::disks::Disks;
+use super::repair::{self, Repairs};
 use super::running::request_timeout;
 use crate::cluster::guard::ask_peers;
 use crate::config::Config;
@@ -27,21 +31,41 @@ const LOG_CACHE_BYTES: u64 = 8 << 20;
 /// When this member joins a cluster: the time limit for each peer URL to return the cluster's members.
 const JOIN_LIMIT: Duration = Duration::from_secs(10);
 
-/// Boots the member. If it joins a cluster, also returns the other members of that cluster.
-pub(super) async fn boot_member(
-    config: &Config,
-    dialer: &Dialer,
-    disks: &mut Disks,
-) -> Result<(Booted, Vec<RemoteMember>), Error> {
-    let (disk, wal_disk) = (disks.data.clone(), disks.wal.clone());
-    let wal_dir = match &config.wal_dir {
-        Some(dir) => {
-            let name = dir.file_name().ok_or_else(|| "--wal-dir names no directory".to_owned())?;
-            name.to_string_lossy().into_owned()
-        }
-        None => boot::WAL_DIR.to_owned(),
-    };
+/// The booted member and, if it joins a cluster, the other members of that cluster.
+type Started = (Booted, Vec<RemoteMember>);
+
+/// Boots the member, after the repairs that it needs.
+pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Started, Error> {
+    let (config, files) = (repairs.config, &repairs.files);
+    if files.is_putting_aside() {
+        disks.lock_log(config)?;
+        repairs.blocking(|files| files.finish_putting_aside(), "putting the damaged files aside").await?;
+    }
+    if let Some(damage) = files.damage() {
+        disks.lock_log(config)?;
+        let is_tried = repair::is_on(config, damage.part) && !config.force_new_cluster;
+        let repaired = if is_tried { repairs.repair(damage, None).await } else { Ok(()) };
+        repairs.blocking(|files| files.forget_damage(), "removing the note about damage").await?;
+        repaired?;
+    }
+    loop {
+        let error = match boot_once(repairs, disks).await? {
+            Ok(started) => return Ok(started),
+            Err(error) => error,
+        };
+        let (part, reason) = (Part::of(&error), error.to_string());
+        disks.lock_log(config)?;
+        repairs.repair(Damage { part: part.ok_or_else(|| reason.clone())?, reason }, Some(&error)).await?;
+    }
+}
+
+async fn boot_once(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Result<Started, boot::Error>, Error> {
+    let (config, dialer) = (repairs.config, repairs.dialer);
+    let Files { disk, wal_disk, wal_dir } = repairs.files.clone();
     let is_new = !wal::Wal::exists(&*wal_disk, &wal_dir).map_err(|e| e.to_string())?;
+    if is_new && config.auto_rejoin && repairs.files.peers().is_some_and(|noted| !noted.is_aside) {
+        return Ok(Err(boot::Error::LogMissing(wal_dir)));
+    }
     let mut boot_config = boot::Config {
         member_id: 0,
         cluster_id: 0,
@@ -64,7 +88,7 @@ pub(super) async fn boot_member(
     };
     let mut remotes = Vec::new();
     if is_new {
-        remotes = identify_cluster(config, dialer, &mut boot_config).await?;
+        remotes = identify_cluster(repairs, None, &mut boot_config).await?;
         ask_remotes(dialer, &boot_config, &remotes).await?;
     }
     disks.lock_log(config)?;
@@ -73,14 +97,18 @@ pub(super) async fn boot_member(
     let mut booted = boot_blocking(&disk, &wal_disk, &boot_config).await?;
     if matches!(booted, Err(boot::Error::NotBootstrapped)) {
         // An earlier boot created the log, but crashed before it wrote the first entries.
-        remotes = identify_cluster(config, dialer, &mut boot_config).await?;
+        let owner = wal::Wal::owner(&*wal_disk, &boot_config.wal_dir).ok().map(|owner| owner.member_id);
+        remotes = identify_cluster(repairs, owner, &mut boot_config).await?;
         booted = boot_blocking(&disk, &wal_disk, &boot_config).await?;
         // A joining member may have followed a leader, and published its attributes, before it got its first entry.
         if booted.as_ref().is_ok_and(|booted| !took_part(&booted.consensus.status())) {
             ask_remotes(dialer, &boot_config, &remotes).await?;
         }
     }
-    let mut booted = booted.map_err(|e| e.to_string())?;
+    let mut booted = match booted {
+        Ok(booted) => booted,
+        Err(error) => return Ok(Err(error)),
+    };
     if config.bump_amount > 0 && !booted.is_new {
         let amount = config.bump_amount as i64;
         let raised = tokio::task::spawn_blocking(move || bump::raise_revision(booted, amount)).await;
@@ -104,18 +132,23 @@ pub(super) async fn boot_member(
         "etcd-version" = ETCD_VERSION,
         "starting local member"
     );
-    Ok((booted, remotes))
+    Ok(Ok((booted, remotes)))
 }
 
 /// Sets the ids of this member and of the cluster in `boot_config`. For a new cluster, the ids and the initial
 /// members come from the flags or from discovery, and the returned list is empty. If this member joins a cluster, the
-/// ids come from the running members, and the other members are returned.
+/// ids come from the running members, and the other members are returned. `owner` is that of an empty log.
 async fn identify_cluster(
-    config: &Config,
-    dialer: &Dialer,
+    repairs: &Repairs<'_>,
+    owner: Option<u64>,
     boot_config: &mut boot::Config,
 ) -> Result<Vec<RemoteMember>, Error> {
-    let config = &discovery::find_members(config, dialer).await?;
+    let dialer = repairs.dialer;
+    let config = &discovery::find_members(repairs.config, dialer).await?;
+    let rejoins = config.auto_rejoin && !config.force_new_cluster;
+    if rejoins && let Some(Place { member_id, cluster_id, members }) = repairs.find_place(config, owner).await? {
+        return enter(dialer, Local { member_id, cluster_id }, members.into_iter().map(remote), boot_config).await;
+    }
     if !config.joins {
         identify_initial_members(config, dialer, boot_config).await?;
         return Ok(Vec::new());
@@ -128,12 +161,25 @@ async fn identify_cluster(
     })?;
     let (asked, of) = (config.clone(), existing.clone());
     let joined = tokio::task::spawn_blocking(move || asked.join(&of)).await;
-    boot_config.member_id = joined.map_err(|e| e.to_string())??;
-    boot_config.cluster_id = existing.cluster_id;
-    boot_config.joins = true;
-    let others: Vec<RemoteMember> = existing.members.into_iter().filter(|m| m.id != boot_config.member_id).collect();
-    versions::check_versions(peer::Peers { dialer, cluster_id: boot_config.cluster_id }, &others).await?;
+    let local = Local { member_id: joined.map_err(|e| e.to_string())??, cluster_id: existing.cluster_id };
+    enter(dialer, local, existing.members.into_iter(), boot_config).await
+}
+
+/// Makes `boot_config` that of a member which joins these members, and returns the others.
+async fn enter(
+    dialer: &Dialer,
+    Local { member_id, cluster_id }: Local,
+    members: impl Iterator<Item = RemoteMember>,
+    boot_config: &mut boot::Config,
+) -> Result<Vec<RemoteMember>, Error> {
+    (boot_config.member_id, boot_config.cluster_id, boot_config.joins) = (member_id, cluster_id, true);
+    let others: Vec<RemoteMember> = members.filter(|m| m.id != member_id).collect();
+    versions::check_versions(peer::Peers { dialer, cluster_id }, &others).await?;
     Ok(others)
+}
+
+fn remote(Member { id, peer_urls, is_learner, name, client_urls }: Member) -> RemoteMember {
+    RemoteMember { id, peer_urls, name, client_urls, is_learner }
 }
 
 /// Asks the other members of the cluster that this member joins whether it has ever run. If so, its votes and

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use lockstep_core::member::boot;
+use lockstep_core::member::repair::files::Files;
 use lockstep_core::ports::disk::Disk;
 use lockstep_host::os::disk::{DirLock, LogLock, RealDisk};
 use tracing::warn;
@@ -25,8 +26,18 @@ impl Disks {
     /// Locks the directory of the log, and creates it if it is missing. Call this just before the boot: a start that
     /// ends earlier must leave no directory that stands in the way of a restore or an import.
     pub(super) fn lock_log(&mut self, config: &Config) -> Result<(), String> {
-        self.log_lock = Some(LogLock::to_write(&config.wal_path()).map_err(|error| error.to_string())?);
+        if self.log_lock.is_none() {
+            self.log_lock = Some(LogLock::to_write(&config.wal_path()).map_err(|error| error.to_string())?);
+        }
         Ok(())
+    }
+
+    pub(super) fn files(&self, config: &Config) -> Result<Files, String> {
+        let wal_dir = match &config.wal_dir {
+            Some(dir) => dir.file_name().ok_or("--wal-dir names no directory")?.to_string_lossy().into_owned(),
+            None => boot::WAL_DIR.to_owned(),
+        };
+        Ok(Files { disk: self.data.clone(), wal_disk: self.wal.clone(), wal_dir })
     }
 }
 

@@ -7,6 +7,7 @@
 //! context        the member's telemetry and limits
 //! disks          opens and locks the directories
 //! boot           boots the member, and finds its cluster
+//! repair         fetches a store before the boot, or has the member replaced
 //! running        the member's threads, transport and jobs
 //! routes         the services and pages of each port
 //! clients        the ports for clients
@@ -23,6 +24,7 @@ mod disks;
 pub mod embed;
 mod owner;
 mod recovery;
+mod repair;
 mod routes;
 mod run;
 mod running;

@@ -15,16 +15,25 @@ const VARIABLE: &str = "LOCKSTEP_RECOVERY";
 
 /// Returns only if that fails.
 pub(super) fn restart(bump_amount: u64) -> String {
+    format!(
+        "restarting for the recovery: {}; start this member once with --force-new-cluster \
+         --force-new-cluster-bump-amount={bump_amount}",
+        start_again(Some(bump_amount))
+    )
+}
+
+/// Replaces the process, for a recovery if there is an amount. Returns only if that fails.
+pub(super) fn start_again(bump_amount: Option<u64>) -> std::io::Error {
     log::flush();
     let mut args = std::env::args_os();
     let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     let mut command = Command::new(program);
     command.arg0(args.next().unwrap_or_default()).args(args);
-    let error = command.env(VARIABLE, format!("{}:{bump_amount}", std::process::id())).exec();
-    format!(
-        "restarting for the recovery: {error}; start this member once with --force-new-cluster \
-         --force-new-cluster-bump-amount={bump_amount}"
-    )
+    match bump_amount {
+        Some(amount) => command.env(VARIABLE, format!("{}:{amount}", std::process::id())).exec(),
+        // This process may itself be that of a recovery.
+        None => command.env_remove(VARIABLE).exec(),
+    }
 }
 
 pub(super) fn continue_in(config: &mut Config) {

@@ -16,11 +16,13 @@ use super::certificates::Certificates;
 use super::clients::Clients;
 use super::context::Context;
 use super::owner::Owner;
+use super::repair::Repairs;
 use super::routes::{client_routes, metrics_routes};
 use super::running::{Running, Shell};
 use super::signals::{Signals, end_by_signal};
 use super::systemd::{self, Systemd};
 use super::{disks, recovery};
+use crate::cluster::helper;
 use crate::cluster::peer_handler::REMOVED;
 use crate::config::Config;
 use crate::connection::app::App;
@@ -118,10 +120,14 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
     let mut disks = disks::open(&config, &owner)?;
     let driver = Arc::new(driver::Snapshots::new(disks.data.clone(), mvcc::Options::default()));
     let snapshots = Arc::new(Snapshots { driver, metrics: context.telemetry.metrics.clone() });
+    let (ports, telemetry) = (peer_listeners.iter().map(Listener::socket).collect(), &context.telemetry);
+    let repairs =
+        Repairs { config: &config, dialer: &dialer, files: disks.files(&config)?, ports, systemd: &systemd, telemetry };
     let (mut booted, remotes) = tokio::select! {
-        booted = boot_member(&config, &dialer, &mut disks) => booted?,
+        booted = boot_member(&repairs, &mut disks) => booted?,
         has_failed = owner.ended() => return Ok(Stopped::Embedded { has_failed }),
     };
+    let Repairs { files, .. } = repairs;
     let peers = peer::Peers { dialer: &dialer, cluster_id: booted.cluster_id };
     if !booted.is_new {
         check_peers(peers, &booted).await?;
@@ -132,7 +138,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
     if config.initial_corrupt_check {
         check_initially(&config, peers, &booted).await?;
     }
-    let member = Running::start(&config, dialer, booted, remotes, snapshots, shell, &context.telemetry);
+    let member = Running::start(&config, dialer, (booted, remotes), files, snapshots, shell, &context.telemetry);
     let mut signals = is_process.then(Signals::listen).transpose()?;
     let mut asked_to_stop = async || match &mut signals {
         Some(signals) => Stopped::Signal(signals.next().await),
@@ -223,6 +229,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
             member.peers.guard.published();
             let (name, urls) = (config.name.clone(), client_urls.clone());
             tokio::spawn(versions::publish_when_asked(node.clone(), name, urls, asked_before));
+            tokio::spawn(helper::complete_rejoin(member.reconfigure.clone()));
             info!("ready to serve client requests");
             clients.begin();
             if let Owner::Program(link) = &owner {

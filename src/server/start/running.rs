@@ -13,27 +13,33 @@ use lockstep_core::member::membership::guard::{Guard, Local};
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Input;
+use lockstep_core::member::repair::Part;
+use lockstep_core::member::repair::files::{Damage, Files};
 use lockstep_core::member::watch::Options as WatchOptions;
 use lockstep_core::ports::network::Network;
 use lockstep_host::archive::Archive;
 use lockstep_host::net::dialer::Dialer;
-use lockstep_host::net::url::strings;
+use lockstep_host::net::url::{Url, strings};
 use lockstep_host::os::open_files::Connections;
 use tracing::{info, warn};
 
 use super::boot::{disk_root, hex, random_seed};
 use super::owner::Owner;
+use super::repair;
 use crate::api;
 use crate::auth::denied::Denials;
 use crate::auth::tokens::Tokens;
 use crate::auth::users::Users;
 use crate::cluster::guard::GuardDriver;
+use crate::cluster::helper::{Aid, Rules};
 use crate::cluster::peer_handler::{PeerHandler, follow_membership};
 use crate::cluster::reconfigure::Reconfigure;
 use crate::config::Config;
 use crate::jobs::archive::{self, Archiving};
 use crate::jobs::backups::Backups;
-use crate::jobs::{cluster_version, compactor, corruption, defrag, first_election, quota, scrub, v2_expiry, versions};
+use crate::jobs::{
+    cluster_version, compactor, corruption, defrag, first_election, mend, quota, scrub, v2_expiry, versions,
+};
 use crate::node::cluster_state::ClusterState;
 use crate::node::leases::Leases;
 use crate::node::lifecycle::Lifecycle;
@@ -43,6 +49,7 @@ use crate::node::space::Space;
 use crate::node::threads::{self, Inbox, Mailbox, MemberThreads, Pace, RealClock};
 use crate::node::views::Views;
 use crate::node::{self, Node, releases, space, watching};
+use crate::peer::repair::Helper;
 use crate::peer::{self, RemoteMember};
 use crate::pool::workers::Workers;
 use crate::telemetry::Telemetry;
@@ -81,14 +88,17 @@ pub(super) struct Running {
     pub archive: Option<Arc<Archiving>>,
     pub log: lockstep_core::wal::Reader,
     threads: MemberThreads,
+    files: Files,
+    restart: Option<mend::Restart>,
+    _helper: Arc<dyn Helper>,
 }
 
 impl Running {
     pub(super) fn start(
         config: &Config,
         dialer: Dialer,
-        mut booted: Booted,
-        remotes: Vec<RemoteMember>,
+        (mut booted, remotes): (Booted, Vec<RemoteMember>),
+        files: Files,
         snapshots: Arc<Snapshots>,
         shell: Shell,
         telemetry: &Arc<Telemetry>,
@@ -141,9 +151,13 @@ impl Running {
         }));
         watching::serve_watching(&workers, &node, watch_inboxes);
         let data_dir = disk_root(config);
+        let restart = repair::restart(config, files.clone(), owner.clone());
         let fatal = |message: &'static str| -> threads::Fatal {
-            let (data_dir, owner) = (data_dir.clone(), owner.clone());
-            Arc::new(move |reason| {
+            let (data_dir, owner, restart) = (data_dir.clone(), owner.clone(), restart.clone());
+            Arc::new(move |reason: String| {
+                if let Some(part) = Part::of_fatal(&reason) {
+                    restart(Damage { part, reason: reason.clone() });
+                }
                 tracing::error!(target: FATAL, { "data-dir" = data_dir, reason }, "{message}");
                 owner.fail(format!("{message}: {reason}"));
             })
@@ -181,6 +195,8 @@ impl Running {
             tick: Duration::from_millis(config.heartbeat_ms),
         });
         handler.set_reconfigure(&reconfigure);
+        let helper: Arc<dyn Helper> = Arc::new(Aid::new(reconfigure.clone(), rules(config)));
+        transport.set_helper(Arc::downgrade(&helper));
         let network: Arc<dyn Network> = Arc::new(transport.clone());
         let pace = Pace {
             tick: Duration::from_millis(config.heartbeat_ms),
@@ -205,7 +221,20 @@ impl Running {
             };
             Archiving::start(setup, bucket, node.clone(), log, (config.election_ms, random_seed()))
         });
-        Running { node, transport, peers: handler, reconfigure, backups, archive, log, threads }
+        let restart = matches!(owner, Owner::Process).then_some(restart);
+        Running {
+            node,
+            transport,
+            peers: handler,
+            reconfigure,
+            backups,
+            archive,
+            log,
+            threads,
+            files,
+            restart,
+            _helper: helper,
+        }
     }
 
     pub(super) async fn flush_archive(&self) {
@@ -237,6 +266,13 @@ impl Running {
         }
         tokio::spawn(node.clone().keep_turns());
         tokio::spawn(scrub::run(node.clone()));
+        node.telemetry.last_repair_unix_s();
+        if config.auto_repair {
+            tokio::spawn(mend::run(node.clone(), self.transport.clone(), self.files.clone(), self.restart.clone()));
+        }
+        if config.auto_repair || config.auto_rejoin {
+            tokio::spawn(mend::note_peers(node.clone(), self.files.clone()));
+        }
         tokio::spawn(v2_expiry::run(node.clone()));
         tokio::spawn(releases::look_after(node.clone()));
         let ticks = (config.election_ms / config.heartbeat_ms, config.initial_election_tick_advance);
@@ -302,6 +338,17 @@ fn transferee(node: &Node, transport: &peer::Transport) -> Option<u64> {
     let voters = membership.members().filter(|m| m.id != node.member_id && !m.is_learner);
     let ranked = voters.filter_map(|m| Some((node.cluster.is_damaged(m.id), transport.active_since(m.id)?, m.id)));
     ranked.min().map(|(.., id)| id)
+}
+
+fn rules(config: &Config) -> Rules {
+    // As in etcd, a trusted CA makes a port demand certificates, with or without `--peer-client-cert-auth`.
+    let has_ca = !config.peer_tls.trusted_ca_file.is_empty();
+    Rules {
+        repairs: config.auto_repair,
+        rejoins: config.auto_rejoin,
+        demands_certificates: has_ca && config.listen_peer_urls.iter().all(Url::is_tls),
+        token: config.initial_cluster_token.clone(),
+    }
 }
 
 fn watch_setup(config: &Config, booted: &Booted) -> watching::Setup {

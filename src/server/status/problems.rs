@@ -28,6 +28,8 @@ pub(super) struct Problem {
 const HIGH_PERCENT: u64 = 80;
 /// A member that lags further behind may need a snapshot to catch up.
 const HIGH_LAG_ENTRIES: u64 = 5_000;
+/// As in the alert `MemberRepaired`.
+const RECENT_REPAIR_MS: u64 = 24 * 3_600_000;
 const HIGH_ARCHIVE_LAG_MS: u64 = 5_000;
 /// As in the alert `ArchiveUnrestorable`.
 const HIGH_ARCHIVE_AGE_MS: u64 = 300_000;
@@ -55,8 +57,11 @@ pub(super) fn problems(report: &Report, audit: &Audit, backup_interval: Option<D
         add(Severity::Critical, format!("Alarm {} of {}: {advice}.", alarm.alarm, alarm.member_name));
     }
     if report.damaged_rows > 0 {
-        let advice = "The log names the keys. Do not restart this member: replace it while it runs.";
+        let advice = "The log names the keys, and says why no peer has helped. Replace this member while it runs.";
         add(Severity::Critical, format!("The store is damaged, and requests that need the lost data fail. {advice}"));
+    }
+    if let Some(age_ms) = report.repair_age_ms.filter(|age_ms| *age_ms < RECENT_REPAIR_MS) {
+        add(Severity::Warning, format!("This member has repaired itself {} ago. Check its disk.", span(age_ms)));
     }
     if let Some(place) = &report.full_disk {
         add(Severity::Critical, format!("The disk is full: {place} cannot be written, and the member refuses writes."));

@@ -38,6 +38,8 @@ pub(super) struct Report {
     pub quota_bytes: Option<u64>,
     pub full_disk: Option<String>,
     pub damaged_rows: usize,
+    /// Since this process has last repaired the member.
+    pub repair_age_ms: Option<u64>,
     #[serde(serialize_with = "name_of_lag")]
     pub lag_reason: Option<Lag>,
     pub alarms: Vec<AlarmReport>,
@@ -146,6 +148,9 @@ impl Report {
             quota_bytes: node.quota_bytes(),
             full_disk: node.space.disk().lacking().map(|(_, place)| place),
             damaged_rows: node.newest(Clearance::MEMBER).known_damage(),
+            repair_age_ms: Some(node.telemetry.last_repair_unix_s())
+                .filter(|unix_s| *unix_s > 0)
+                .map(|unix_s| lockstep_host::text::time::unix_ms().saturating_sub(unix_s * 1_000)),
             lag_reason: node.lag(),
             alarms: alarms.collect(),
             backups: status.backups.as_ref().map(|backups| BackupReport::of(metrics, now_s, backups.is_failing())),

@@ -31,6 +31,7 @@ mod log_queue;
 pub mod metrics;
 pub mod process;
 pub(crate) mod profile;
+pub(crate) mod repairs;
 pub mod request_text;
 pub(crate) mod slow;
 pub(crate) mod slow_requests;

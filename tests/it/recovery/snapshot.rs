@@ -531,6 +531,7 @@ fn a_whole_cluster_is_restored_at_once() {
     // with an empty store.
     next.members[2].kill();
     std::fs::remove_file(output.join("m2/member/snap/db")).expect("the store");
+    next.members[2].add_flags(&["--auto-repair=false"]);
     next.members[2].spawn();
     assert!(!next.members[2].wait_end().success());
     let expected = "but the store member/snap/db is only at entry 0: it was lost, ";

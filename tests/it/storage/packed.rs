@@ -89,7 +89,7 @@ fn damage(cluster: &Cluster, i: usize, keys: &[&str]) {
 
 #[test]
 fn a_damaged_member_says_so_and_does_not_lead_until_the_row_is_compacted() {
-    let cluster = Cluster::lockstep(3, &[]);
+    let cluster = Cluster::lockstep(3, &["--auto-repair=false"]);
     cluster.members.iter().for_each(|member| member.wait_for_version());
     let status = |i: usize| cluster.client(i).status(StatusRequest {}).expect("a status");
     let id = |i| status(i).header.expect("a header").member_id;

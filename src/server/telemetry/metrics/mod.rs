@@ -199,6 +199,16 @@ metrics! {
         "lockstep_store_damaged_rows",
         "The number of rows or pages of the store that are known to be unreadable.",
     );
+    pub(crate) repairs: counters(
+        "lockstep_repairs_total",
+        "Total number of times that this member has repaired itself with the help of a peer.",
+        &["kind"],
+    );
+    pub(crate) last_repair_s: gauges(
+        "lockstep_last_repair_timestamp_seconds",
+        "The unix time of this process's last repair, 0 if there was none.",
+        &["kind"],
+    );
     /// By port, file and name of the certificate.
     pub certificate_expiry_s: gauges(
         "lockstep_certificate_expiry_timestamp_seconds",

@@ -1,0 +1,211 @@
+//! Helps damaged peers: with rows, with a store, or with a new ID. The core decides; this module collects the facts.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures_util::future::BoxFuture;
+use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::guard::Local;
+use lockstep_core::member::membership::reconfigure::Change;
+use lockstep_core::member::repair::rejoin::{self, Applicant, Decision, Heard, Sponsor, Verdict};
+use lockstep_core::member::repair::{self, Allowance, rows, store};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::Semaphore;
+use tracing::{debug, info};
+
+use super::reconfigure::Reconfigure;
+use crate::node::{Clearance, Node, snapshots};
+use crate::peer::repair::{Asker, Declined, Given, Help, Helper, Plea};
+use crate::pool::blocking::run_blocking;
+use crate::telemetry::{Who, audit};
+
+const PROMOTION_PAUSE: Duration = Duration::from_millis(200);
+const MOST_URLS: usize = 16;
+
+/// The flags that say whom a member helps.
+#[derive(Clone, Debug)]
+pub(crate) struct Rules {
+    pub repairs: bool,
+    pub rejoins: bool,
+    pub demands_certificates: bool,
+    pub token: String,
+}
+
+pub(crate) struct Aid {
+    reconfigure: Arc<Reconfigure>,
+    rules: Rules,
+    allowance: Arc<Mutex<Allowance>>,
+    /// Rows and stores are each given to one peer at a time, and one applicant is judged at a time.
+    rows: Semaphore,
+    stores: Arc<Semaphore>,
+    applicants: Semaphore,
+}
+
+impl Helper for Aid {
+    fn help(&self, plea: Plea) -> BoxFuture<'_, Result<Given, Declined>> {
+        Box::pin(async move {
+            self.admit(&plea)?;
+            match plea.help {
+                Help::Rows => self.give_rows(&plea).await,
+                Help::Store => self.give_store(&plea),
+                Help::Rejoin => {
+                    let applicant = serde_json::from_slice(&plea.body).map_err(never)?;
+                    let verdict = self.sponsor(&plea, &applicant).await.unwrap_or_else(Verdict::Wait);
+                    Ok(Given::Whole(serde_json::to_vec(&verdict).expect("strings and numbers")))
+                }
+            }
+        })
+    }
+}
+
+impl Aid {
+    pub(crate) fn new(reconfigure: Arc<Reconfigure>, rules: Rules) -> Aid {
+        let (rows, stores, applicants) = (Semaphore::new(1), Arc::new(Semaphore::new(1)), Semaphore::new(1));
+        Aid { reconfigure, rules, allowance: Arc::default(), rows, stores, applicants }
+    }
+
+    fn node(&self) -> &Arc<Node> {
+        &self.reconfigure.node
+    }
+
+    fn admit(&self, plea: &Plea) -> Result<(), Declined> {
+        match plea.help {
+            Help::Rejoin if !self.rules.rejoins => return Err(never("it runs without --auto-rejoin")),
+            Help::Rows | Help::Store if !self.rules.repairs => return Err(never("it runs with --auto-repair=false")),
+            _ => {}
+        }
+        let access = repair::check_access(self.node().auth().is_enabled(), self.rules.demands_certificates);
+        access
+            .inspect_err(|why| self.node().telemetry.audit.denial(who(plea), plea.help.path(), String::new, why))
+            .map_err(never)
+    }
+
+    /// The member that has asked for data.
+    fn sender(&self, plea: &Plea) -> Result<Member, Declined> {
+        repair::check_alarms(self.node().member_id, &self.node().raised_alarms()).map_err(later)?;
+        let (id, membership) =
+            (plea.from.ok_or_else(|| never("it belongs to another cluster"))?, self.node().membership());
+        match membership.member(id) {
+            Some(member) => Ok(member.clone()),
+            None if membership.is_removed(id) => Err(never(format!("member {id:x} has been removed"))),
+            None => Err(later(format!("it does not know member {id:x}"))),
+        }
+    }
+
+    async fn give_rows(&self, plea: &Plea) -> Result<Given, Declined> {
+        let (node, peer) = (self.node(), self.sender(plea)?);
+        let question = rows::Question::decode(plea.body.clone()).map_err(never)?;
+        let _turn = self.rows.acquire().await;
+        let view = node.newest(Clearance::MEMBER);
+        let mut answer = run_blocking(move || question.answer(&view)).await.map_err(later)?;
+        answer.is_sound &= self.allowance.lock().check(node.now(), &peer.peer_urls).is_ok();
+        node.telemetry.audit.note(who(plea), plea.help.path(), || format!("ID:{:x}", peer.id), audit::OK);
+        Ok(Given::Whole(answer.encode_to_vec()))
+    }
+
+    fn give_store(&self, plea: &Plea) -> Result<Given, Declined> {
+        let (node, peer) = (self.node().clone(), self.sender(plea)?);
+        let question = store::Question::decode(plea.body.clone()).map_err(never)?;
+        self.allowance.lock().check(node.now(), &peer.peer_urls).map_err(later)?;
+        let turn =
+            self.stores.clone().try_acquire_owned().map_err(|_| later("it is giving its store to another peer"))?;
+        let view = node.newest(Clearance::MEMBER);
+        let gift = question.grant(view, &node.status()).map_err(later)?;
+        info!("remote-peer-id" = %format_args!("{:x}", peer.id), "sending the store to a damaged member");
+        node.telemetry.audit.note(who(plea), plea.help.path(), || format!("ID:{:x}", peer.id), audit::OK);
+        let allowance = self.allowance.clone();
+        let chunks = snapshots::stream(move |out| {
+            let _turn = turn;
+            gift.write(out).inspect(|()| allowance.lock().spend(node.now(), &peer.peer_urls))
+        });
+        chunks.map(Given::Chunks).ok_or_else(|| later("it cannot start a thread"))
+    }
+
+    /// The error says what the applicant waits for.
+    async fn sponsor(&self, plea: &Plea, applicant: &Applicant) -> Result<Verdict, String> {
+        let (node, urls) = (self.node(), &applicant.peer_urls);
+        let _turn = self.applicants.try_acquire().map_err(|_| "it is busy with another member")?;
+        self.find_at_its_urls(applicant).await?;
+        if node.status().leader == 0 || node.confirm().await.is_err() {
+            return Err("its cluster has no quorum".to_owned());
+        }
+        loop {
+            let membership = node.membership();
+            let ids = membership.members().map(|member| member.id);
+            let connected = Vec::from_iter(ids.filter(|id| self.reconfigure.transport.active_since(*id).is_some()));
+            let sponsor = Sponsor {
+                local: Local { member_id: node.member_id, cluster_id: node.cluster_id },
+                token: &self.rules.token,
+                membership: &membership,
+                connected: &connected,
+                max_learners: self.reconfigure.max_learners,
+            };
+            let unix_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+            let change = match sponsor.decide(applicant, unix_s) {
+                Decision::Say(Verdict::PutAside) => {
+                    return self.allowance.lock().check(node.now(), urls).map(|()| Verdict::PutAside);
+                }
+                Decision::Say(verdict) => return Ok(verdict),
+                Decision::Change(change) => change,
+            };
+            let is_removal = matches!(change, Change::Remove { .. });
+            if is_removal {
+                self.allowance.lock().check(node.now(), urls)?;
+            }
+            let what = format!(
+                "{} member {:x} for {}",
+                if is_removal { "remove" } else { "add" },
+                change.id(),
+                urls.join(",")
+            );
+            let mut entry = node.telemetry.audit.begin(who(plea), plea.help.path(), || what.clone());
+            let changed = self.reconfigure.change(change).await;
+            entry.end(None, changed.as_ref().map_or_else(|error| error.message(), |_| audit::OK));
+            changed.map_err(|error| format!("it cannot {what} yet: {error}"))?;
+            if is_removal {
+                self.allowance.lock().spend(node.now(), urls);
+            }
+        }
+    }
+
+    /// Only the process that has a member's URLs may have that member replaced.
+    async fn find_at_its_urls(&self, applicant: &Applicant) -> Result<(), String> {
+        let asker = Asker { dialer: &self.node().dialer, local: None };
+        let urls = &applicant.peer_urls[..applicant.peer_urls.len().min(MOST_URLS)];
+        match asker.listen_to(urls).await {
+            Heard::Applicant(presence) if presence.nonce == applicant.nonce => Ok(()),
+            Heard::Silent => Err("it cannot reach this member: check --initial-advertise-peer-urls".to_owned()),
+            _ => Err("another process runs at this member's peer URLs: stop one of the two".to_owned()),
+        }
+    }
+}
+
+/// Has this member promoted if it is a learner that has rejoined. Call this once it has published its attributes.
+pub(crate) async fn complete_rejoin(reconfigure: Arc<Reconfigure>) {
+    let node = &reconfigure.node;
+    let is_due = |member: &Member| rejoin::is_to_be_promoted(node.cluster_id, member);
+    if !node.membership().member(node.member_id).is_some_and(is_due) {
+        return;
+    }
+    while node.is_learner() && !node.is_stopping() {
+        match reconfigure.promote(node.member_id, None).await {
+            Ok(_) => return info!("this member has rejoined its cluster as a voter"),
+            Err(error) => debug!(%error, "this member is not promoted yet"),
+        }
+        tokio::time::sleep(PROMOTION_PAUSE).await;
+    }
+}
+
+fn who(plea: &Plea) -> Who<'_> {
+    let address = plea.remote.rsplit_once(':').map_or(&plea.remote[..], |(address, _)| address);
+    Who { user: "", remote: &plea.remote, address }
+}
+
+fn never(why: impl ToString) -> Declined {
+    Declined::Never(why.to_string())
+}
+
+fn later(why: impl ToString) -> Declined {
+    Declined::Later(why.to_string())
+}

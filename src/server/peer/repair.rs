@@ -1,0 +1,238 @@
+//! `POST /lockstep/repair/{rows,store,rejoin}`: a damaged member asks a peer for help. Both ends are here.
+//!
+//! `GET /lockstep/repair/presence` is all that a member answers while it waits for a repair before its boot. Other
+//! requests get 503 then. No refusal is a 403, from which an etcd would conclude that it was removed.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, select_all};
+use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::guard::Local;
+use lockstep_core::member::repair::rejoin::{Heard, Presence};
+use lockstep_host::net::acceptor::{Accepted, Acceptor};
+use lockstep_host::net::dialer::Dialer;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::client::{Link, RequestError, get, read_body, read_body_up_to, within};
+use super::conn::PeerUrl;
+use super::http::{Answer, collect, only};
+use super::identity::{X_ETCD_CLUSTER_ID, X_SERVER_FROM, hex_value, parse_hex, text};
+use super::snapshot::{Chunks, STALL_LIMIT};
+use super::{DEFAULT_MAX_MESSAGE_BYTES, READ_TIMEOUT, Shared, Transport};
+
+pub(super) const PREFIX: &str = "/lockstep/repair/";
+const PRESENCE_PATH: &str = "/lockstep/repair/presence";
+const MOST_QUESTION_BYTES: usize = 256 << 10;
+const MOST_VISITORS: usize = 64;
+const LOOK_LIMIT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Help {
+    Rows,
+    Store,
+    Rejoin,
+}
+
+/// A request for help, as it has arrived.
+pub(crate) struct Plea {
+    pub help: Help,
+    /// The ID that the sender claims in this cluster.
+    pub from: Option<u64>,
+    pub remote: String,
+    pub body: Bytes,
+}
+
+pub(crate) enum Given {
+    Whole(Vec<u8>),
+    Chunks(Chunks),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Declined {
+    /// Asking again is of no use: the peer is an etcd or an earlier release, or its flags do not allow it.
+    #[error("{0}")]
+    Never(String),
+    #[error("{0}")]
+    Later(String),
+}
+
+/// The part of a running member that answers pleas.
+pub(crate) trait Helper: Send + Sync {
+    fn help(&self, plea: Plea) -> BoxFuture<'_, Result<Given, Declined>>;
+}
+
+/// Asks peers for help. An applicant has no IDs.
+#[derive(Clone, Copy)]
+pub(crate) struct Asker<'a> {
+    pub dialer: &'a Dialer,
+    pub local: Option<Local>,
+}
+
+impl Help {
+    pub(crate) fn path(self) -> &'static str {
+        match self {
+            Help::Rows => "/lockstep/repair/rows",
+            Help::Store => "/lockstep/repair/store",
+            Help::Rejoin => "/lockstep/repair/rejoin",
+        }
+    }
+
+    fn limit(self) -> Duration {
+        match self {
+            Help::Rows => Duration::from_secs(2),
+            Help::Store => READ_TIMEOUT,
+            Help::Rejoin => Duration::from_secs(30),
+        }
+    }
+}
+
+impl Transport {
+    /// The reference is weak, because the helper has this transport.
+    pub(crate) fn set_helper(&self, helper: Weak<dyn Helper>) {
+        let _ = self.shared.helper.set(helper);
+    }
+}
+
+impl Asker<'_> {
+    pub(crate) async fn whole(self, url: &str, help: Help, question: Vec<u8>) -> Result<Bytes, Declined> {
+        let answer = within(help.limit(), "the answer", async {
+            let (_link, response) = self.send(url, help, question).await?;
+            read_body_up_to(response, 2 * DEFAULT_MAX_MESSAGE_BYTES).await
+        });
+        answer.await.map_err(declined)
+    }
+
+    /// The chunks end with an error if the peer stalls.
+    pub(crate) async fn chunks(self, url: &str, help: Help, question: Vec<u8>) -> Result<Chunks, Declined> {
+        let (link, response) =
+            within(help.limit(), "the answer", self.send(url, help, question)).await.map_err(declined)?;
+        let (sender, chunks) = mpsc::channel(8);
+        tokio::spawn(async move {
+            let (_link, mut body) = (link, response.into_body());
+            loop {
+                let chunk = match timeout(STALL_LIMIT, body.frame()).await {
+                    Ok(None) => return,
+                    Ok(Some(frame)) => {
+                        frame.map(|frame| frame.into_data().unwrap_or_default()).map_err(io::Error::other)
+                    }
+                    Err(elapsed) => Err(elapsed.into()),
+                };
+                let has_failed = chunk.is_err();
+                if sender.send(chunk).await.is_err() || has_failed {
+                    return;
+                }
+            }
+        });
+        Ok(chunks)
+    }
+
+    /// What runs at the first of a member's URLs that answers.
+    pub(crate) async fn listen_to(self, urls: &[String]) -> Heard {
+        for url in urls.iter().filter_map(|url| url.parse::<PeerUrl>().ok()) {
+            let heard = match get(self.dialer, &url, "/members", LOOK_LIMIT).await {
+                Ok((headers, body)) => {
+                    let members = serde_json::from_slice::<Vec<Member>>(&body).ok().filter(|all| !all.is_empty());
+                    let cluster_id = text(&headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex);
+                    cluster_id.zip(members).map(|(cluster_id, members)| Heard::Cluster { cluster_id, members })
+                }
+                Err(RequestError::Refused { .. }) => {
+                    let answer = get(self.dialer, &url, PRESENCE_PATH, LOOK_LIMIT).await.ok();
+                    answer.and_then(|(_, body)| serde_json::from_slice(&body).ok()).map(Heard::Applicant)
+                }
+                Err(_) => None,
+            };
+            if let Some(heard) = heard {
+                return heard;
+            }
+        }
+        Heard::Silent
+    }
+
+    async fn send(self, url: &str, help: Help, question: Vec<u8>) -> Result<(Link, Response<Incoming>), RequestError> {
+        let mut link = Link::open(self.dialer, &url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?).await?;
+        let ids = self.local.map(|local| [(X_SERVER_FROM, local.member_id), (X_ETCD_CLUSTER_ID, local.cluster_id)]);
+        let headers = HeaderMap::from_iter(ids.into_iter().flatten().map(|(name, id)| (name, hex_value(id))));
+        let response = link.send(Method::POST, help.path(), headers, question.into()).await?;
+        match response.status() {
+            StatusCode::OK => Ok((link, response)),
+            status => Err(RequestError::refused(status, &read_body(response).await?)),
+        }
+    }
+}
+
+fn declined(error: RequestError) -> Declined {
+    match error {
+        RequestError::Refused { status: StatusCode::NOT_FOUND, .. } => {
+            Declined::Never("it is an etcd, or an earlier release".to_owned())
+        }
+        RequestError::Refused { status: StatusCode::NOT_IMPLEMENTED, body } => Declined::Never(body),
+        RequestError::Refused { status: StatusCode::SERVICE_UNAVAILABLE, body } => Declined::Later(body),
+        other => Declined::Later(other.to_string()),
+    }
+}
+
+pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>, remote: &str) -> Response<Answer> {
+    let help = [Help::Rows, Help::Store, Help::Rejoin].into_iter().find(|help| help.path() == request.uri().path());
+    let Some((help, helper)) = help.zip(shared.helper.get().and_then(Weak::upgrade)) else {
+        return Answer::refuse(StatusCode::NOT_FOUND, "404 page not found");
+    };
+    if let Err(answer) = only(Method::POST, request.method()) {
+        return *answer;
+    }
+    let id_in = |name: HeaderName| text(request.headers(), &name).and_then(parse_hex);
+    let from = id_in(X_SERVER_FROM).filter(|_| id_in(X_ETCD_CLUSTER_ID) == Some(shared.identity.cluster_id));
+    let Ok(body) = collect(shared, request.into_body(), MOST_QUESTION_BYTES).await else {
+        return Answer::refuse(StatusCode::BAD_REQUEST, "error reading body");
+    };
+    match helper.help(Plea { help, from, remote: remote.to_owned(), body }).await {
+        Ok(Given::Whole(bytes)) => Answer::ok("application/octet-stream", bytes),
+        Ok(Given::Chunks(chunks)) => Response::new(Answer::Chunks(chunks)),
+        Err(Declined::Never(why)) => Answer::refuse(StatusCode::NOT_IMPLEMENTED, &why),
+        Err(Declined::Later(why)) => Answer::refuse(StatusCode::SERVICE_UNAVAILABLE, &why),
+    }
+}
+
+/// Answers at the peer ports of a member that has not booted, until this future is dropped.
+pub(crate) async fn show_presence(ports: &[&Acceptor], presence: &watch::Sender<Presence>) -> Infallible {
+    let mut visitors = JoinSet::new();
+    loop {
+        if ports.is_empty() {
+            return std::future::pending().await;
+        }
+        let (accepted, ..) = select_all(ports.iter().map(|port| Box::pin(port.accept()))).await;
+        while visitors.try_join_next().is_some() {}
+        match accepted {
+            Ok(accepted) if visitors.len() < MOST_VISITORS => {
+                visitors.spawn(timeout(READ_TIMEOUT, tell_visitor(accepted, *presence.borrow())));
+            }
+            _ => sleep(Duration::from_millis(50)).await,
+        }
+    }
+}
+
+async fn tell_visitor(accepted: Accepted, presence: Presence) {
+    let Ok(stream) = accepted.open().await else { return };
+    let service = service_fn(move |request: Request<Incoming>| {
+        std::future::ready(Ok::<_, Infallible>(match request.uri().path() {
+            PRESENCE_PATH => Answer::ok("application/json", serde_json::to_vec(&presence).expect("numbers")),
+            _ => Answer::refuse(StatusCode::SERVICE_UNAVAILABLE, "it has no sound data, and waits for other members"),
+        }))
+    });
+    let _ = http1::Builder::new()
+        .auto_date_header(false)
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
+}
