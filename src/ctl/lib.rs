@@ -371,6 +371,7 @@ static OFFLINE: &[Command] = &[
     SNAPSHOT,
     HASHKV,
     VERIFY,
+    commands::salvage::COMMAND,
     LOG,
     IMPORT,
     EXPORT,
@@ -447,6 +448,7 @@ static CHILDREN: &[Command] = &[
         long: top::LONG,
         ..leaf("top", "[options]", "Shows the status of members, live", Action::Run(top::run))
     },
+    commands::doctor::COMMAND,
     du::COMMAND,
     tenant::COMMAND,
     leaf(
@@ -547,6 +549,7 @@ static CHILDREN: &[Command] = &[
     EXPORT,
     HASHKV,
     VERIFY,
+    commands::salvage::COMMAND,
     LOG,
     PKI,
     MIGRATE,

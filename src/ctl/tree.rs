@@ -87,7 +87,7 @@ pub fn find(root: &'static Command, program: &str, args: &[Vec<u8>]) -> Result<F
 /// otherwise in etcdctl. Such commands cannot be abbreviated, so that every abbreviation means the same as there.
 fn is_ours(command: &str, program: &str) -> bool {
     matches!(command, "archive" | "backups" | "cluster" | "diff" | "export" | "history" | "import" | "log" | "pki")
-        || matches!(command, "du" | "tenant" | "top" | "undo" | "verify")
+        || matches!(command, "doctor" | "du" | "salvage" | "tenant" | "top" | "undo" | "verify")
         || matches!(command, "hashkv" | "migrate") && program != "etcdutl"
 }
 

@@ -37,9 +37,9 @@ pub enum Error {
 /// The data directory of a stopped member. The member cannot be started while this value exists.
 #[derive(Debug)]
 pub struct Stopped {
-    disk: Arc<dyn Disk>,
-    wal_disk: Arc<dyn Disk>,
-    wal_dir: String,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) wal_disk: Arc<dyn Disk>,
+    pub(super) wal_dir: String,
     lock: Option<File>,
     _log_lock: Option<LogLock>,
 }

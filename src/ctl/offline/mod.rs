@@ -6,6 +6,7 @@
 //! file.rs        random access to a snapshot file, for `interop/`
 //! directory.rs   creates a member's data directory atomically
 //! restore.rs     creates a data directory from a snapshot
+//! salvage/       creates a data directory from a damaged one
 //! alarms.rs      names or removes the alarms of a restored store
 //! import.rs      creates a data directory from that of a stopped etcd
 //! prepared.rs    converts the data of a running etcd for a later import
@@ -41,6 +42,7 @@ pub mod pki;
 pub mod prepared;
 pub mod replay;
 pub mod restore;
+pub(crate) mod salvage;
 pub mod transformer;
 
 pub use file::Snapshot;

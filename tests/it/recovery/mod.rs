@@ -3,8 +3,11 @@
 pub mod after_loss;
 pub mod archive;
 pub mod backups;
+pub mod doctor;
 pub mod one_command;
 pub mod recover;
+pub mod repair;
 pub mod replace;
+pub mod salvage;
 pub mod snapshot;
 pub mod undo;

@@ -14,9 +14,12 @@ use crate::client::{Client, Log, Settings};
 use crate::flags::Flags;
 use crate::security;
 
+/// The hint for a user who may not open the status page.
+pub(crate) const NEEDS_ROOT: &str = "use --user with a user that has the role root";
+
 /// What the member at an endpoint has answered: the fields of `/status.json`, or as many as are known.
 #[derive(Clone, Debug)]
-pub(super) struct Answer {
+pub(crate) struct Answer {
     pub endpoint: String,
     pub status: Result<Value, String>,
 }
@@ -36,24 +39,31 @@ impl Answer {
 }
 
 /// The members to ask.
-pub(super) struct Members<'a> {
+pub(crate) struct Members<'a> {
     settings: Settings,
     flags: &'a Flags,
-    /// With `--cluster`, URLs of members at none of the given endpoints.
+    /// Whether to ask the members that the answers name, too.
+    finds_all: bool,
+    /// With `finds_all`, URLs of members at none of the given endpoints.
     found: Vec<String>,
 }
 
 impl Members<'_> {
-    pub(super) fn new(settings: Settings, flags: &Flags) -> Members<'_> {
-        Members { settings, flags, found: Vec::new() }
+    pub(crate) fn new(settings: Settings, flags: &Flags, finds_all: bool) -> Members<'_> {
+        Members { settings, flags, finds_all, found: Vec::new() }
     }
 
-    /// Asks all members. With `--cluster`, these are also those that the answers name. A list of members from the
+    /// The settings, with the certificates for the members that were found.
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Asks all members. With `finds_all`, these are also those that the answers name. A list of members from the
     /// log would need a quorum.
-    pub(super) async fn ask(&mut self, limit: Duration) -> Vec<Answer> {
+    pub(crate) async fn ask(&mut self, limit: Duration) -> Vec<Answer> {
         let known = [&self.settings.endpoints[..], &self.found].concat();
         let mut answers = self.ask_at(&known, limit).await;
-        if self.flags.bool("cluster") {
+        if self.finds_all {
             let others = others(&answers);
             if !others.is_empty() {
                 // Their URLs may need certificates, and the given endpoints may not. An error of the files shows when
@@ -128,7 +138,7 @@ pub(super) fn texts(list: &Value) -> impl Iterator<Item = &str> + Clone {
     list.as_array().map_or(&[][..], Vec::as_slice).iter().filter_map(Value::as_str)
 }
 
-pub(super) fn without_scheme(url: &str) -> &str {
+pub(crate) fn without_scheme(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, rest)| rest)
 }
 
@@ -146,7 +156,7 @@ async fn status(settings: &Settings, endpoint: &str, deadline: Instant) -> Resul
     let hint = match page {
         Ok((200, body)) if body.starts_with('{') => return serde_json::from_str(&body).map_err(|why| why.to_string()),
         Err(why) if why.starts_with("dial ") => return Err(why),
-        Ok((401 | 403, _)) => "use --user with a user that has the role root",
+        Ok((401 | 403, _)) => NEEDS_ROOT,
         Ok(_) => "is this the member's client URL?",
         Err(_) => return status_call(settings, endpoint, deadline).await,
     };
@@ -188,6 +198,7 @@ async fn status_call(settings: &Settings, endpoint: &str, deadline: Instant) -> 
     let problems: Vec<Value> = errors.iter().map(|text| json!({ "severity": "critical", "text": text })).collect();
     Ok(json!({
         "problems": problems,
+        "cluster_id": format!("{:x}", header.as_ref().map_or(0, |header| header.cluster_id)),
         "member_id": format!("{id:x}"),
         "member_name": name.unwrap_or_default(),
         "leader_id": (*leader != 0).then(|| format!("{leader:x}")),

@@ -7,7 +7,7 @@
 //! screen   the terminal: drawing, keys, and how it was before
 //! ```
 
-mod ask;
+pub(super) mod ask;
 mod callers;
 mod screen;
 mod table;
@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::ask::{Answer, Members};
 use self::screen::Screen;
+pub(super) use self::table::plain;
 use crate::client::{Settings, block_on};
 use crate::flags::{Flag, Kind, flag};
 use crate::printer::Format;
@@ -50,7 +51,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     // A warning would spoil the table, which tells the same.
     settings.report = |_: &str| {};
     let limit = settings.command_timeout;
-    let mut members = Members::new(settings, &context.flags);
+    let mut members = Members::new(settings, &context.flags, context.flags.bool("cluster"));
     let format = context.printer.format;
     let of_callers = context.flags.bool("callers");
     let lines = if of_callers { callers::lines } else { table::lines };

@@ -218,7 +218,7 @@ pub(super) fn text(value: &Value) -> String {
 }
 
 /// Escapes control characters and others that do not print, which a terminal could obey.
-fn plain(text: &str) -> String {
+pub(crate) fn plain(text: &str) -> String {
     let escaped = |c: char| match c {
         '"' | '\\' => c.to_string(),
         c => {

@@ -16,7 +16,13 @@ pub(super) fn connection(flags: &Flags) -> String {
     if !flags.changed("endpoints") && !flags.changed("discovery-srv") {
         text += &format!(" --endpoints={}", flags.list("endpoints").join(","));
     }
-    for flag in GLOBAL.iter().filter(|flag| !UNPRINTED.contains(&flag.name)) {
+    text + &global_flags(flags, &[])
+}
+
+/// The global flags that are set, without secrets and without those in `omitted`. Each has a blank before it.
+pub(crate) fn global_flags(flags: &Flags, omitted: &[&str]) -> String {
+    let mut text = String::new();
+    for flag in GLOBAL.iter().filter(|flag| !UNPRINTED.contains(&flag.name) && !omitted.contains(&flag.name)) {
         let given = flags.texts(flag.name);
         for value in &given[if flag.kind == Kind::List { 0 } else { given.len().saturating_sub(1) }..] {
             // With --password, a colon is a part of the user's name.
@@ -55,7 +61,7 @@ pub(super) fn absolute(path: &[u8]) -> Vec<u8> {
 }
 
 /// One word for a shell. Control characters and invalid UTF-8 need a shell that knows `$'…'`, such as bash.
-pub(super) fn word(bytes: &[u8]) -> String {
+pub(crate) fn word(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/-_.:,".contains(byte);
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.is_empty() && bytes.iter().all(is_plain) => text.to_owned(),

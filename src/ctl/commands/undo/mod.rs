@@ -36,6 +36,7 @@ use lockstep_host::golang::quote;
 use lockstep_host::text::time;
 
 use self::archived::Archived;
+pub(super) use self::commands::{global_flags, word};
 pub(crate) use self::look::{DIFF, HISTORY};
 use self::plan::Plan;
 use self::selection::Selection;

@@ -1,0 +1,163 @@
+//! Tables of facts, each with the findings that it must lead to. Every printed command must parse.
+
+use serde_json::{Value, json};
+
+use super::finding::{Finding, Shell};
+use super::inspect::{Directory, Fault};
+use super::survey::{Cluster, Member};
+use super::{cluster, directory};
+use crate::flags::Flags;
+
+const NOW_S: u64 = 1_000_000;
+
+/// How the facts differ from healthy ones; severity, area and member of each finding; and a part of the output.
+type Case<T> = (fn(&mut T), &'static str, &'static str);
+
+/// What the members `a`, `b` and `c` answer. `a` leads. A page that is `null` is a member that does not answer.
+struct Answers {
+    pages: [Value; 3],
+    metrics: [&'static str; 3],
+}
+
+impl Answers {
+    fn healthy() -> Answers {
+        let listed = ["a", "b", "c"]
+            .map(|id| json!({ "id": id, "name": id, "client_urls": [format!("http://{id}")], "is_reachable": true }));
+        let page = |id: &str| {
+            json!({
+                "version": "1", "cluster_id": "1", "member_id": id, "leader_id": "a", "members": listed,
+                "quota_bytes": 1_000, "backups": {},
+            })
+        };
+        Answers { pages: ["a", "b", "c"].map(page), metrics: ["etcd_server_has_leader 1"; 3] }
+    }
+
+    fn set_all(&mut self, field: &str, value: Value) {
+        self.pages.iter_mut().filter(|page| !page.is_null()).for_each(|page| page[field] = value.clone());
+    }
+
+    fn kill(&mut self, at: usize) {
+        self.pages[at] = Value::Null;
+        for page in self.pages.iter_mut().filter(|page| !page.is_null()) {
+            page["members"][at]["is_reachable"] = json!(false);
+        }
+    }
+
+    fn report(&mut self, at: usize, text: &str) {
+        self.pages[at]["problems"] = json!([{ "severity": "warning", "text": text }]);
+    }
+
+    fn judge(self, shell: &Shell) -> Vec<Finding> {
+        let mut facts = Cluster::default();
+        for ((page, metrics), id) in self.pages.into_iter().zip(self.metrics).zip(["a", "b", "c"]) {
+            let endpoint = format!("http://{id}");
+            if page.is_null() {
+                facts.silent.push((endpoint, "refused".to_owned()));
+                continue;
+            }
+            let status = serde_json::from_value(page).expect("a status");
+            facts.members.push(Member { endpoint, status, metrics: metrics.to_owned() });
+        }
+        cluster::judge(&facts, shell, NOW_S)
+    }
+}
+
+#[rustfmt::skip]
+const CLUSTERS: &[Case<Answers>] = &[
+    (|_| {}, "", ""),
+    (|c| c.kill(2), "warning quorum c", "lockstepctl --endpoints=http://a member replace c"),
+    (|c| c.pages[2] = Value::Null, "warning access c", "Its peers reach it"),
+    (|c| { c.kill(1); c.kill(2); c.set_all("leader_id", Value::Null) }, "critical quorum, warning quorum b, warning quorum c", "cluster recover"),
+    (|c| c.set_all("leader_id", Value::Null), "critical quorum", "running: 3 of 3"),
+    (|c| c.pages[1]["leader_id"] = Value::Null, "critical quorum b", "member list"),
+    (|c| c.pages[1]["members"][2]["relayed_by"] = json!("a"), "warning quorum b", "link to c is dead, and a relays"),
+    (|c| c.pages[2]["cluster_id"] = json!("2"), "critical quorum, warning access c", "belongs to cluster 2"),
+    (|c| c.pages[0]["members"][1]["lag_entries"] = json!(5_000), "", ""),
+    (|c| c.pages[0]["members"][1]["lag_entries"] = json!(5_001), "warning lag b", "5001 log entries"),
+    (|c| c.pages[0]["lag_reason"] = json!("log"), "critical lag a", "move-leader b"),
+    (|c| c.pages[1]["full_disk"] = json!("/d"), "critical disks b", "--endpoints=http://b endpoint health"),
+    (|c| c.pages[1]["latencies"] = json!([{ "fsync_p99_ms": 900 }, { "fsync_p99_ms": 2 }]), "", ""),
+    (|c| c.pages[1]["latencies"] = json!([{ "fsync_p99_ms": 900 }, {}]), "warning disks b", "900 ms"),
+    (|c| c.pages[0]["damaged_rows"] = json!(1), "critical damage a", "--endpoints=http://c member replace a"),
+    (|c| { c.pages[0]["damaged_rows"] = json!(1); c.kill(2) }, "critical damage a, warning quorum c", "--endpoints=http://b snapshot save"),
+    (|c| c.set_all("damaged_rows", json!(1)), "critical damage a, critical damage b, critical damage c", "lockstepctl salvage"),
+    (|c| c.metrics[1] = "lockstep_last_repair_timestamp_seconds{kind=\"rows\"} 999000", "warning damage b", "(rows)"),
+    (|c| c.metrics[1] = "lockstep_last_repair_timestamp_seconds{kind=\"rows\"} 9e5", "", ""),
+    (|c| { c.pages[0]["db_size_bytes"] = json!(800); c.metrics[0] = "etcd_debugging_mvcc_current_revision 7" }, "warning space a", "compaction --physical 7"),
+    (|c| c.metrics[1] = "lockstep_store_file_bytes 2e9\nlockstep_store_packed_bytes 1", "info space b", "http://b defrag"),
+    (|c| c.set_all("alarms", json!([{ "alarm": "NOSPACE", "member_id": "b" }])), "critical alarms b", "alarm disarm"),
+    (|c| c.set_all("alarms", json!([{ "alarm": "CORRUPT", "member_id": "b" }])), "critical alarms b", "member replace b"),
+    (|c| { c.kill(2); c.set_all("alarms", json!([{ "alarm": "CORRUPT", "member_id": "b" }])) }, "critical alarms b, warning quorum c", "Do not stop"),
+    (|c| c.set_all("members", json!([])), "warning access", "No answer lists the members"),
+    (|c| { c.set_all("members", json!([])); c.set_all("leader_id", Value::Null) }, "critical quorum", "URL of a voter"),
+    (|c| c.report(1, "This member has repaired itself 1 h ago."), "warning damage b", "smartctl"),
+    (|c| { c.pages[1]["version"] = Value::Null; c.report(1, "memberID:11 alarm:NOSPACE ") }, "critical alarms b, info access b", "no status page"),
+    (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a\"; b"} 1000001"#, "warning certificates a", "pki renew -- 'a\"; b'"),
+    (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a\nb"} 1"#, "critical certificates a", r"renew -- $'a\nb'"),
+    (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a"} 3e6"#, "", ""),
+    (|c| c.pages[2]["version"] = json!("2"), "warning versions", "c runs Lockstep 2"),
+    (|c| { c.pages[2]["version"] = Value::Null; c.metrics[2] = "etcd_server_version{server_version=\"3.5.1\"} 1" }, "warning versions, info access c", "import --check"),
+    (|c| c.report(0, "The last scheduled backup has failed: see the log."), "warning backups a", "backups now"),
+    (|c| c.report(0, "The newest chain in the archive is broken: see the log."), "warning backups a", "archive verify"),
+    (|c| c.set_all("backups", Value::Null), "info backups", "snapshot save"),
+    (|c| { c.pages[1]["member_name"] = json!("\x1b[2J"); c.metrics[1] = "" }, r"warning access \x1b[2J", "/metrics"),
+];
+
+#[rustfmt::skip]
+const DIRECTORIES: &[Case<Directory>] = &[
+    (|_| {}, "", ""),
+    (|d| d.faults = vec![Fault::Running], "warning access a", "running server"),
+    (|d| (d.faults, d.member_id) = (vec![Fault::Empty], None), "warning damage", "member replace NAME"),
+    (|d| d.faults = vec![Fault::Unfinished("x".into())], "critical damage a", "snapshot restore"),
+    (|d| d.faults = vec![Fault::Etcd], "critical versions a", "import --from-etcd /d --data-dir /d.lockstep"),
+    (|d| d.faults = vec![Fault::Format("x".into())], "critical versions a", "Install the release"),
+    (|d| d.faults = vec![Fault::NoStore], "warning damage a", "rebuilds"),
+    (|d| d.faults = vec![Fault::TornTail("x".into())], "info damage a", "cuts off"),
+    (|d| d.faults = vec![Fault::Removed], "critical quorum a", "member add"),
+    (|d| d.faults = vec![Fault::NoLog("x".into())], "critical damage a", "--wal-dir WAL_DIR"),
+    (|d| d.faults = vec![Fault::Store("x".into())], "critical damage a", "--auto-repair"),
+    (|d| d.faults = vec![Fault::Log("x".into())], "critical damage a", "member replace a"),
+    (|d| (d.faults, d.is_alone) = (vec![Fault::Log("x".into())], true), "critical damage a", "x\n  If no peer can help"),
+    (|d| (d.faults, d.wal_dir) = (vec![Fault::Log("x".into())], Some("/w".into())), "critical damage a", "salvage --data-dir /d --wal-dir /w --output /d.salvaged --output-wal-dir /w.salvaged"),
+    (|d| d.alarms = vec!["NOSPACE"], "critical alarms a", "NOSPACE"),
+    (|d| d.free_bytes = vec![("/d".into(), 1)], "critical space a", "1 B free"),
+    (|d| (d.free_bytes, d.store_bytes) = (vec![("/d".into(), 1 << 30), ("/w".into(), 1 << 30)], 1 << 30), "warning space a", "disk of /d"),
+    (|d| d.exposed = vec!["/it's".into()], "warning permissions a", r"chmod o= '/it'\''s'"),
+    (|d| d.unwritable = Some(("/d/member".into(), 7)), "warning permissions a", "chown -R 7 /d"),
+    (|d| d.aside_age_s = Some(60), "warning damage a", "rm -r /d/damaged"),
+    (|d| (d.faults, d.aside_age_s) = (vec![Fault::Empty], Some(60)), "warning damage a, warning damage a", "salvage --data-dir /d/damaged --output /d.salvaged"),
+    (|d| d.aside_age_s = Some(100_000), "info damage a", "27 h ago"),
+];
+
+#[test]
+fn clusters_are_judged() {
+    for (change, expected, part) in CLUSTERS {
+        let mut answers = Answers::healthy();
+        change(&mut answers);
+        check(&answers.judge(&Shell::default()), expected, part);
+    }
+}
+
+#[test]
+fn directories_are_judged() {
+    for (change, expected, part) in DIRECTORIES {
+        let mut facts = Directory { data_dir: "/d".into(), member_id: Some(10), ..Directory::default() };
+        change(&mut facts);
+        check(&directory::judge(&facts, &Shell::default()), expected, part);
+    }
+}
+
+fn check(findings: &[Finding], expected: &str, part: &str) {
+    let output: String = findings.iter().map(Finding::paragraph).collect();
+    let heads: Vec<String> = findings.iter().map(|finding| finding.row()[..3].join(" ").trim().to_owned()).collect();
+    assert_eq!(heads.join(", "), expected, "{output}");
+    assert!(output.contains(part), "{part} is not in:\n{output}");
+    assert!(output.chars().all(|c| c == '\n' || !c.is_control()), "{output:?}");
+    assert!(findings.iter().all(|finding| !finding.cure.is_empty()), "{output}");
+    for line in output.lines().filter_map(|line| line.strip_prefix("    lockstepctl ")) {
+        let words: Vec<Vec<u8>> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
+        let found = crate::tree::find(crate::root(), "lockstepctl", &words).expect(line);
+        assert!(found.command().action.is_some(), "{line}");
+        Flags::new(&found.tables()).parse(&found.rest).expect(line);
+    }
+}

@@ -1,0 +1,201 @@
+//! Collects the facts of a data directory, with the checks of a boot. The directory is opened read-only.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use lockstep_core::member::membership::Membership;
+use lockstep_core::member::repair::Part;
+use lockstep_core::member::repair::files::Damage;
+use lockstep_core::member::{boot, snapshot};
+use lockstep_core::mvcc::{Bucket, OpenError, Store};
+use lockstep_core::wal;
+use lockstep_host::os::disk::free_bytes;
+use lockstep_proto::etcdserverpb::AlarmMember;
+use prost::Message;
+
+use crate::offline::directory::MEMBER;
+use crate::offline::file::reason;
+use crate::offline::inspect::{Error, Stopped, is_in_use, member_of};
+use crate::offline::salvage::ASIDE_DIR;
+
+/// A member writes this file when it stops because of damage that a boot would not find.
+const DAMAGE_PATH: &str = "member/damage.json";
+
+#[derive(Default)]
+pub(super) struct Directory {
+    pub data_dir: PathBuf,
+    pub wal_dir: Option<PathBuf>,
+    pub member_id: Option<u64>,
+    pub faults: Vec<Fault>,
+    /// From the store, if it can be read.
+    pub is_alone: bool,
+    pub alarms: Vec<&'static str>,
+    pub store_bytes: u64,
+    /// The free bytes of the data directory, and of a separate log's.
+    pub free_bytes: Vec<(PathBuf, u64)>,
+    /// The directories that all users of the machine can enter.
+    pub exposed: Vec<PathBuf>,
+    /// A file that the directory's owner cannot write, and the ID of this owner.
+    pub unwritable: Option<(PathBuf, u32)>,
+    /// The time since a repair has last put files aside.
+    pub aside_age_s: Option<u64>,
+}
+
+/// Why a member would not start as it is. The texts are the errors of a boot.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    Running,
+    Empty,
+    /// A restore or an import has not ended.
+    Unfinished(String),
+    Etcd,
+    Format(String),
+    /// The store is missing, and the log is complete.
+    NoStore,
+    /// There is no log of this member where it is expected.
+    NoLog(String),
+    Store(String),
+    Log(String),
+    TornTail(String),
+    Removed,
+}
+
+/// Fails if the files cannot be read for another reason than damage.
+pub(super) fn take(data_dir: PathBuf, wal_dir: Option<PathBuf>) -> Result<Directory, String> {
+    let mut facts = Directory { data_dir: data_dir.clone(), wal_dir: wal_dir.clone(), ..Directory::default() };
+    for dir in [&data_dir].into_iter().chain(&wal_dir) {
+        let free = fs::read_dir(dir).and_then(|_| free_bytes(dir));
+        facts.free_bytes.push((dir.clone(), free.map_err(|why| format!("open {}: {}", dir.display(), reason(&why)))?));
+    }
+    facts.member_id = member_of(&data_dir, wal_dir.as_deref()).ok().map(|owner| owner.member_id);
+    facts.store_bytes = fs::metadata(data_dir.join(boot::STORE_PATH)).map_or(0, |store| store.len());
+    facts.aside_age_s = age_s(&data_dir.join(ASIDE_DIR));
+    facts.read_permissions();
+    match Stopped::open(&data_dir, wal_dir.as_deref()) {
+        Ok(stopped) => facts.read(&stopped)?,
+        Err(Error::Boot(why)) => facts.faults.push(Fault::Unfinished(why.to_string())),
+        Err(_) if is_in_use(&data_dir) => facts.faults.push(Fault::Running),
+        Err(_) if matches!(data_dir.join(MEMBER).try_exists(), Ok(false)) => facts.faults.push(Fault::Empty),
+        Err(why) => return Err(why.to_string()),
+    }
+    facts.faults.extend(noted_damage(&data_dir));
+    Ok(facts)
+}
+
+impl Directory {
+    fn read(&mut self, stopped: &Stopped) -> Result<(), String> {
+        let path = self.data_dir.join(boot::STORE_PATH);
+        let has_store = path.try_exists().map_err(|why| format!("open {}: {}", path.display(), reason(&why)))?;
+        let looked = self.note(has_store.then(|| stopped.store()).transpose())?.flatten();
+        if self.faults.contains(&Fault::Etcd) {
+            return Ok(());
+        }
+        if let Some(looked) = &looked {
+            let read = self.read_store(&looked.store);
+            self.note(read)?;
+        }
+        let log = stopped.log();
+        if !has_store && matches!(log, Err(Error::Log(wal::Error::NotFound { .. }))) {
+            self.faults.push(Fault::Empty);
+            return Ok(());
+        }
+        let Some((_, log)) = self.note(log)? else { return Ok(()) };
+        self.faults.extend(log.repaired.clone().map(Fault::TornTail));
+        // A boot installs a snapshot that was received before a crash.
+        if self.data_dir.join(snapshot::path(log.snapshot.index)).exists() {
+            return Ok(());
+        }
+        match &looked {
+            Some(looked) => _ = self.note(stopped.check(&looked.store, &log))?,
+            None if has_store => {}
+            None if log.first_index <= 1 => self.faults.push(Fault::NoStore),
+            None => self.faults.push(Fault::Store(format!("the store {} is missing", boot::STORE_PATH))),
+        }
+        Ok(())
+    }
+
+    fn read_store(&mut self, store: &Store) -> Result<(), Error> {
+        let membership = Membership::load(store)?;
+        self.is_alone = membership.members().count() == 1;
+        if self.member_id.is_some_and(|id| membership.is_removed(id)) {
+            self.faults.push(Fault::Removed);
+        }
+        for (key, _) in store.bucket_scan(Bucket::Alarm)? {
+            self.alarms.push(AlarmMember::decode(&*key).unwrap_or_default().alarm().as_str_name());
+        }
+        self.alarms.sort_unstable();
+        self.alarms.dedup();
+        // The hash reads every value.
+        store.view().hash()?;
+        Ok(())
+    }
+
+    /// Records an error as a fault. An error that says nothing about the data, such as a missing right, is returned.
+    fn note<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, String> {
+        let error = match result {
+            Ok(value) => return Ok(Some(value)),
+            Err(error) => error,
+        };
+        let text = error.to_string();
+        self.faults.push(match error {
+            Error::Store(OpenError::Io { source, .. }) | Error::Log(wal::Error::Io { source, .. })
+                if !is_damage(&source) =>
+            {
+                return Err(text);
+            }
+            Error::Refused(_) => return Err(text),
+            Error::Store(OpenError::Bbolt { .. }) => Fault::Etcd,
+            Error::Store(OpenError::Newer { .. })
+            | Error::Log(wal::Error::NewerFormat { .. } | wal::Error::OlderFormat { .. }) => Fault::Format(text),
+            Error::Log(wal::Error::NotFound { .. } | wal::Error::NotOurs { .. }) => Fault::NoLog(text),
+            Error::Log(_) | Error::Boot(boot::Error::LogTooShort { .. }) => Fault::Log(text),
+            _ => Fault::Store(text),
+        });
+        Ok(None)
+    }
+
+    fn read_permissions(&mut self) {
+        let member = self.data_dir.join(MEMBER);
+        let is_open = |dir: &Path| fs::metadata(dir).is_ok_and(|found| found.mode() & 0o001 != 0);
+        // A mounted volume is often open, which does no harm while `member` is closed.
+        let open = (is_open(&self.data_dir) && is_open(&member)).then(|| member.clone());
+        self.exposed = open.into_iter().chain(self.wal_dir.clone().filter(|dir| is_open(dir))).collect();
+        // A server that runs as root can write everything.
+        let owner_of = |dir: &Path| fs::metadata(dir).ok().map(|found| found.uid()).filter(|uid| *uid != 0);
+        let Some(owner) = owner_of(&self.data_dir).or_else(|| owner_of(&member)) else { return };
+        let log = self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join(boot::WAL_DIR));
+        let mut paths = Vec::new();
+        for dir in [member, self.data_dir.join(boot::SNAP_DIR), log] {
+            paths.push(dir.clone());
+            let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+            paths.extend(entries.filter(|entry| entry.file_name() != "lost+found").map(|entry| entry.path()));
+        }
+        let is_unwritable = |found: fs::Metadata| {
+            // The owner may be in the file's group, as with `fsGroup` in Kubernetes.
+            let needed = if found.uid() == owner { 0o600 } else { 0o060 };
+            found.mode() & needed != needed
+        };
+        let unwritable = paths.into_iter().find(|path| fs::metadata(path).is_ok_and(is_unwritable));
+        self.unwritable = unwritable.map(|path| (path, owner));
+    }
+}
+
+fn noted_damage(data_dir: &Path) -> Option<Fault> {
+    let Damage { part, reason: why } = serde_json::from_slice(&fs::read(data_dir.join(DAMAGE_PATH)).ok()?).ok()?;
+    let text = format!("The member has stopped because of damage: {why}");
+    Some(if part == Part::Log { Fault::Log(text) } else { Fault::Store(text) })
+}
+
+fn is_damage(error: &io::Error) -> bool {
+    // `EBADMSG` is a checksum error of the file system.
+    matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG))
+        || matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::InvalidData)
+}
+
+/// The time since the last change of a directory. `None` if it is missing or empty.
+fn age_s(dir: &Path) -> Option<u64> {
+    fs::read_dir(dir).ok()?.next()?.ok()?;
+    Some(fs::metadata(dir).ok()?.modified().ok()?.elapsed().unwrap_or_default().as_secs())
+}

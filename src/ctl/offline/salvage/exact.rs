@@ -1,0 +1,132 @@
+//! Builds the newest state of which nothing is lost: a complete copy, with the entries that follow it without a gap.
+//!
+//! A snapshot does not name its cluster, and a restore can repeat ids and indexes. So a copy must share a member with
+//! the damaged directory, and agree with the terms of its log and the rows of its store.
+
+use std::path::Path;
+
+use lockstep_core::interop::store::{self, Everything};
+use lockstep_core::member::archive::catalog::{Target, unseen_revision};
+use lockstep_core::ports::bucket::Bucket;
+use lockstep_host::text::time;
+
+use super::{Damaged, Error, Request, State, Work, follow, merge};
+use crate::offline::archive::{self, Event, Rebuilding};
+use crate::offline::directory::STORE;
+use crate::offline::file::{Snapshot, Watched};
+use crate::offline::replay::Replay;
+
+/// The directory's own data is preferred to a copy that leads no further.
+pub(super) fn newest(damaged: &Damaged, request: &Request<'_>, work: &mut Work<'_>) -> Result<State, Error> {
+    let log = &damaged.log;
+    let intact = damaged.surveys.iter().find(|survey| survey.damage() == 0);
+    let mut reach = log.reach(intact.and_then(|survey| survey.commit.index()).unwrap_or(0));
+    let mut best = None;
+    let backup = request.backup.as_deref().map(|path| of_backup(path, damaged, work)).transpose()?;
+    let archived = request.archive.map(|bucket| of_archive(bucket, request.timeline, damaged, work)).transpose()?;
+    for mut copy in backup.into_iter().chain(archived) {
+        let (name, view) = (copy.sources[0], copy.replay.applier.view());
+        let (index, term) = (view.consistent_index(), view.term());
+        drop(view);
+        if log.term(index).is_some_and(|own| own != term && term != 0) {
+            return Err(other_history(name, &format!("the log has another entry {index}")));
+        }
+        let leads_further = log.reach(index) > reach;
+        if leads_further {
+            follow::until_gap(&mut copy, log, work)?;
+        }
+        compare(&copy, name, damaged)?;
+        if leads_further {
+            (reach, best) = (log.reach(index), Some(copy));
+        }
+    }
+    if let Some(best) = best {
+        return Ok(best);
+    }
+    let (scratch, disk) = work.scratch()?;
+    let mut state = State { replay: Replay::open(disk, STORE)?, sources: Vec::new(), _scratch: scratch };
+    if let Some(survey) = intact {
+        state = merge::merge(survey, state, log, work)?;
+    }
+    follow::until_gap(&mut state, log, work)?;
+    if intact.is_none() {
+        compare(&state, "log", damaged)?;
+    }
+    Ok(state)
+}
+
+fn of_backup(path: &Path, damaged: &Damaged, work: &mut Work<'_>) -> Result<State, Error> {
+    let snapshot = Snapshot::open(path, "open")?;
+    snapshot.verify(false)?;
+    let ((scratch, disk), of) = (work.scratch()?, snapshot.database_bytes());
+    let mut show = |bytes: u64| (work.show)("loading the backup", bytes, of);
+    store::load(&disk, STORE, Watched::new(&snapshot, &mut show), of, &mut Everything)?;
+    let state = State { replay: Replay::open_written(disk, STORE)?, sources: vec!["backup"], _scratch: scratch };
+    check_members(&state, damaged)?;
+    Ok(state)
+}
+
+/// The newest state of the archive, or the last one before a damaged object.
+fn of_archive(bucket: &dyn Bucket, named: Option<u64>, damaged: &Damaged, work: &mut Work<'_>) -> Result<State, Error> {
+    let mut all = archive::contents(bucket, named)?;
+    let unseen = all.iter().map(|one| {
+        let age_ms = time::unix_ms().saturating_sub(one.newest.unix_ms);
+        unseen_revision(one.newest.revision, age_ms)
+    });
+    work.unseen_revision = unseen.max().unwrap_or(0);
+    if let Some(id) = damaged.log.metadata.map(|owner| owner.cluster_id) {
+        let timelines = archive::describe(&all);
+        all.retain(|one| one.timeline.cluster_id == id && named.is_none_or(|named| named == one.timeline.number));
+        if all.is_empty() {
+            let text = format!("the archive is of another cluster: this directory is of {id:x}. It has:{timelines}");
+            return Err(Error::Refused(text));
+        }
+    }
+    let mut target = Target::Newest;
+    let state = loop {
+        let (scratch, disk) = work.scratch()?;
+        let mut say = |event: Event<'_>| match event {
+            Event::Downloading { bytes, of } => (work.show)("downloading", bytes, of),
+            Event::Loading { bytes, of } => (work.show)("loading the archive", bytes, of),
+            Event::Applying { entries, of } => (work.show)("applying the archive's log", entries, of),
+            Event::Note(note) => work.report.notes.push(note.to_owned()),
+        };
+        let rebuilt = archive::plan(bucket, &all, named, target)
+            .and_then(|plan| Rebuilding::load(bucket, &plan, (disk, scratch.0.as_path()), &mut say)?.finish(&mut say));
+        match rebuilt {
+            Err(archive::Error::Broken { source, revision }) if target == Target::Newest => {
+                work.report.notes.push(format!("Warning: {source}. The archive is used up to revision {revision}."));
+                target = Target::Revision(revision);
+            }
+            rebuilt => break State { replay: rebuilt?, sources: vec!["archive"], _scratch: scratch },
+        }
+    };
+    if damaged.log.metadata.is_none() {
+        check_members(&state, damaged)?;
+    }
+    Ok(state)
+}
+
+fn check_members(copy: &State, damaged: &Damaged) -> Result<(), Error> {
+    let theirs = copy.replay.applier.membership();
+    let mut ids = damaged.ids.iter().copied().chain(damaged.log.metadata.map(|owner| owner.member_id));
+    if ids.any(|id| theirs.member(id).is_some() || theirs.is_removed(id)) {
+        return Ok(());
+    }
+    let name = copy.sources[0];
+    Err(Error::Refused(format!("the {name} is of another cluster: the damaged directory knows none of its members")))
+}
+
+fn compare(state: &State, name: &str, damaged: &Damaged) -> Result<(), Error> {
+    let view = state.replay.applier.view();
+    for survey in &damaged.surveys {
+        if !survey.agrees_with(&view)? {
+            return Err(other_history(name, "the store has other revisions"));
+        }
+    }
+    Ok(())
+}
+
+fn other_history(name: &str, why: &str) -> Error {
+    Error::Refused(format!("the {name} is of another cluster, or from before a restore: {why}"))
+}

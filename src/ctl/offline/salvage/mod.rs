@@ -1,0 +1,354 @@
+//! Makes a new data directory from a damaged one, which is only read.
+//!
+//! ```text
+//! survey   what is left of the store, and whether another copy agrees with it
+//! exact    the newest state without loss: an intact commit, a backup, the archive or an empty store, and the log
+//! merge    a damaged store that is newer than that, with the rows that the exact state and the log have for it
+//! follow   applies the log, also behind its gaps
+//! report   what is lost, and what is doubtful
+//! ```
+//!
+//! Each of these states is a store in a temporary folder within the unfinished directory. The last one is copied as by
+//! a restore, without its history.
+
+mod exact;
+mod follow;
+mod merge;
+mod report;
+mod survey;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use lockstep_core::bit_flip::Corrector;
+use lockstep_core::interop::restore::NewCluster;
+use lockstep_core::interop::store;
+use lockstep_core::member::archive::catalog::unseen_revision;
+use lockstep_core::member::boot;
+use lockstep_core::member::membership::Member;
+use lockstep_core::mvcc::read::{self, Write};
+use lockstep_core::mvcc::{self, Bucket, Store, View};
+use lockstep_core::ports::bucket;
+use lockstep_core::ports::disk::Disk;
+use lockstep_core::wal::{self, salvage::Log};
+use lockstep_host::net::initial_cluster::{Bootstrap, bootstrap_of};
+use lockstep_proto::raftpb::HardState;
+
+pub(crate) use self::report::Report;
+use self::survey::Survey;
+use super::archive::{self, Scratch};
+use super::directory::{self, MEMBER, STORE, Unfinished, real_disk};
+use super::inspect::{self, Stopped};
+use super::replay::{self, Replay};
+use super::{alarms, file, interrupt};
+
+/// Where a repair puts damaged files aside, in the data directory and in that of a separate log.
+pub(crate) const ASIDE_DIR: &str = "damaged";
+
+/// The fields are named after the flags. Those of the new member that are `None` come from the damaged directory.
+pub(crate) struct Request<'a> {
+    pub data_dir: PathBuf,
+    pub wal_dir: Option<PathBuf>,
+    pub output: PathBuf,
+    pub output_wal_dir: Option<PathBuf>,
+    pub backup: Option<PathBuf>,
+    pub archive: Option<&'a dyn bucket::Bucket>,
+    pub timeline: Option<u64>,
+    pub name: Option<String>,
+    pub initial_cluster: Option<String>,
+    pub initial_cluster_token: String,
+    pub initial_advertise_peer_urls: Option<String>,
+    pub bump_revision: Option<i64>,
+    pub allow_auth_off: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Look(#[from] inspect::Error),
+    #[error(transparent)]
+    Directory(#[from] directory::Error),
+    #[error("--archive-url: {0}")]
+    Archive(#[from] archive::Error),
+    #[error("--backup: {0}")]
+    Backup(#[from] file::Error),
+    #[error(transparent)]
+    Open(#[from] mvcc::OpenError),
+    #[error(transparent)]
+    Read(#[from] read::Error),
+    #[error(transparent)]
+    Store(#[from] store::Error),
+    #[error(transparent)]
+    Log(#[from] wal::Error),
+    #[error(transparent)]
+    Replay(#[from] replay::Error),
+}
+
+/// What is readable in the damaged directory.
+struct Damaged {
+    log: Log,
+    /// The newest commit first.
+    surveys: Vec<Survey>,
+    /// The members that the store names, and the ids of these and of the removed ones.
+    members: Vec<Member>,
+    ids: Vec<u64>,
+}
+
+/// A store in a temporary folder.
+struct State {
+    replay: Replay,
+    /// What it was made of.
+    sources: Vec<&'static str>,
+    _scratch: Scratch,
+}
+
+/// What all steps share.
+struct Work<'a> {
+    /// The unfinished directory, and the number of temporary folders so far.
+    root: PathBuf,
+    folders: usize,
+    report: Report,
+    /// A revision that no cluster of the archive can have reached.
+    unseen_revision: i64,
+    show: &'a mut dyn FnMut(&str, u64, u64),
+}
+
+/// `show` gets the name of a stage, how much of it is done, and its size. If this fails, everything that was created is
+/// removed.
+pub(crate) fn salvage(request: &Request<'_>, show: &mut dyn FnMut(&str, u64, u64)) -> Result<Report, Error> {
+    let (wal_dir, output_wal_dir) = (request.wal_dir.as_deref(), request.output_wal_dir.as_deref());
+    let stopped = Stopped::open(&request.data_dir, wal_dir)?;
+    let created = [("--output", Some(request.output.as_path())), ("--output-wal-dir", output_wal_dir)];
+    directory::check_apart(created, [Some(request.data_dir.as_path()), wal_dir], "the damaged member")?;
+    Unfinished::check_named(["--output", "--output-wal-dir"], &request.output, output_wal_dir)?;
+    let unfinished = Unfinished::begin(&request.output, output_wal_dir)?;
+    let mut work = Work { root: unfinished.root(), folders: 0, report: Report::default(), unseen_revision: 0, show };
+    // Store and log have a budget each, so that damage in one does not prevent corrections in the other.
+    let correctors = [Corrector::default(), Corrector::default()];
+    let damaged = Damaged::read(&stopped, request, &correctors, &mut work)?;
+    let state = rebuild(&damaged, request, &mut work)?;
+    write(&unfinished, state, &damaged, request, &mut work)?;
+    interrupted()?;
+    unfinished.finish()?;
+    Ok(Report { corrected_bits: correctors.iter().map(Corrector::corrected_bits).sum(), ..work.report })
+}
+
+impl Damaged {
+    fn read(
+        stopped: &Stopped,
+        request: &Request<'_>,
+        [of_store, of_log]: &[Corrector; 2],
+        work: &mut Work<'_>,
+    ) -> Result<Damaged, Error> {
+        let surveys = Survey::all(mvcc::salvage::commits(&*stopped.disk, boot::STORE_PATH, of_store)?, work)?;
+        let mut show = |done: u64, of: u64| (work.show)("reading the log", done, of);
+        let log = Log::read(&*stopped.wal_disk, &stopped.wal_dir, of_log, &mut show)?;
+        if log.metadata.is_none() && request.wal_dir.is_none() {
+            work.report.notes.push("Warning: no log is readable. If the member had a --wal-dir, give it.".to_owned());
+        }
+        let entries = |bucket: Bucket| surveys.iter().flat_map(move |survey| &survey.commit.table(bucket).entries);
+        let members = entries(Bucket::Members).filter_map(|(_, json)| serde_json::from_slice(json).ok());
+        let mut members: Vec<Member> = members.collect();
+        members.sort_by_key(|member| member.id);
+        members.dedup_by_key(|member| member.id);
+        let ids = entries(Bucket::Members).chain(entries(Bucket::MembersRemoved));
+        let ids: Vec<u64> =
+            ids.filter_map(|(hex, _)| u64::from_str_radix(str::from_utf8(hex).ok()?, 16).ok()).collect();
+        let is_foreign = |owner: &wal::Metadata| !members.is_empty() && !ids.contains(&owner.member_id);
+        if let Some(owner) = log.metadata.filter(is_foreign).filter(|_| request.wal_dir.is_some()) {
+            let id = owner.member_id;
+            return Err(Error::Refused(format!(
+                "--wal-dir has the log of member {id:x}, which the store does not know"
+            )));
+        }
+        if surveys.is_empty() && log.last_index == 0 {
+            return Err(nothing_left(request));
+        }
+        let damaged = Damaged { log, surveys, members, ids };
+        // Wrong flags should fail before the long work.
+        let own = damaged.own(&damaged.members, request);
+        if own.is_some() || request.name.is_some() && request.initial_advertise_peer_urls.is_some() {
+            bootstrap(request, own, "")?;
+        }
+        Ok(damaged)
+    }
+
+    /// The member whose directory this is.
+    fn own<'a>(&self, members: &'a [Member], request: &Request<'_>) -> Option<&'a Member> {
+        members.iter().find(|member| match self.log.metadata {
+            Some(owner) => member.id == owner.member_id,
+            None => members.len() == 1 || request.name.as_ref() == Some(&member.name),
+        })
+    }
+}
+
+impl Work<'_> {
+    /// A temporary folder for a store at [`STORE`].
+    fn scratch(&mut self) -> Result<(Scratch, Arc<dyn Disk>), Error> {
+        self.folders += 1;
+        let scratch = Scratch(self.root.join(format!("salvage-{}", self.folders)));
+        real_disk(&scratch.0.join("snap"))?;
+        let disk = real_disk(&scratch.0)?;
+        Ok((scratch, disk))
+    }
+
+    /// Shows the progress, and fails after a signal.
+    fn at(&mut self, doing: &str, done: u64, of: u64) -> Result<(), Error> {
+        (self.show)(doing, done, of);
+        interrupted()
+    }
+}
+
+/// The newest state that can be reached, with or without loss.
+fn rebuild(damaged: &Damaged, request: &Request<'_>, work: &mut Work<'_>) -> Result<State, Error> {
+    let Damaged { log, surveys, .. } = damaged;
+    let mut state = exact::newest(damaged, request, work)?;
+    let exact_index = state.replay.applier.applied();
+    let newer = Survey::best_after(surveys, &state.replay.applier.view(), log);
+    if let Some(survey) = newer {
+        state = merge::merge(survey, state, log, work)?;
+    } else if exact_index == 0 && log.entries(1, 0)?.is_empty() {
+        return Err(nothing_left(request));
+    }
+    let index = match newer.map_or(Some(exact_index), |survey| survey.commit.index()) {
+        Some(index) => follow::over_gaps(&mut state, log, index, work)?,
+        None => {
+            let note = "Warning: the store's position in the log is lost, so the log is not applied to it. It has an \
+                        unknown part of the entries that count as lost.";
+            work.report.notes.push(note.to_owned());
+            exact_index
+        }
+    };
+    let known = surveys.iter().filter_map(|survey| survey.commit.index()).fold(index, u64::max);
+    let last = (!log.is_cut && log.last_index >= known).then_some(log.last_index);
+    if last != Some(index) {
+        work.report.lose_entries(index + 1, last, &state.replay.applier.view());
+    }
+    let is_in_state = surveys.first().and_then(|survey| survey.commit.index()).is_some_and(|own| own <= exact_index);
+    if newer.is_none() && !is_in_state && !work.report.lost_entries.is_empty() {
+        work.report.damaged_tables = dropped_tables(surveys.first(), &state.replay.applier.view())?;
+    }
+    Ok(state)
+}
+
+/// The tables of a state that was built without the newest commit, except those that this commit confirms.
+fn dropped_tables(newest: Option<&Survey>, view: &View) -> Result<Vec<&'static str>, Error> {
+    let mut dropped = Vec::new();
+    for bucket in Bucket::EVERY.into_iter().filter(|bucket| *bucket != Bucket::Meta) {
+        let entries: BTreeMap<Vec<u8>, Vec<u8>> = view.bucket_scan(bucket)?.into_iter().collect();
+        let table = newest.map(|survey| survey.commit.table(bucket));
+        if table.is_none_or(|table| !table.holes.is_empty() || table.entries != entries) {
+            dropped.push(bucket.name());
+        }
+    }
+    Ok(dropped)
+}
+
+/// Refuses a result that may be open to all clients, or may repeat revisions, unless the flags decide that.
+fn check_safety(report: &Report, damaged: &Damaged, request: &Request<'_>) -> Result<(), Error> {
+    let (has_all_entries, mut reasons) = (report.lost_entries.is_empty(), Vec::new());
+    let was_auth_off = damaged.surveys.first().is_some_and(Survey::shows_auth_off)
+        || has_all_entries && !report.damaged_tables.contains(&Bucket::Auth.name());
+    if !report.is_auth_enabled && !was_auth_off && !request.allow_auth_off {
+        reasons.push(
+            "authentication would be off, although it may have been on: give a recent --backup or --archive-url, or \
+             accept that with --allow-auth-off",
+        );
+    }
+    // A bump is not an entry of the log, so a partial log can be behind by any number of revisions.
+    let has_revision = has_all_entries
+        || report.sources.iter().any(|source| *source != "log")
+        || damaged.surveys.iter().any(Survey::shows_revision);
+    if !has_revision && request.bump_revision.is_none() {
+        reasons.push(
+            "neither a store nor a copy tells the revision: give a --bump-revision above every revision that clients \
+             have seen",
+        );
+    }
+    if reasons.is_empty() { Ok(()) } else { Err(Error::Refused(reasons.join("; and "))) }
+}
+
+/// Writes the store and the log of the new member.
+fn write(
+    unfinished: &Unfinished<'_>,
+    state: State,
+    damaged: &Damaged,
+    request: &Request<'_>,
+    work: &mut Work<'_>,
+) -> Result<(), Error> {
+    let State { mut replay, sources, _scratch } = state;
+    let Work { report, show, unseen_revision: unseen, .. } = work;
+    replay.apply(Vec::new())?;
+    report.settle(&replay.applier.view())?;
+    (report.sources, report.is_auth_enabled) = (sources, replay.applier.auth().is_enabled());
+    check_safety(report, damaged, request)?;
+    let members: Vec<Member> = replay.applier.membership().members().cloned().collect();
+    if members.len() > 1 {
+        let note = "Warning: the cluster had other members. If they have a quorum, use `member replace` instead of the \
+                    new directory. Otherwise stop them.";
+        report.notes.push(note.to_owned());
+    }
+    let (notes, (mut store, _backend)) = replay.change(|store: &mut Store| {
+        for (key, _) in &report.lost_keys {
+            store.write().delete_range(key, b"");
+        }
+        let known = damaged.surveys.iter().map(Survey::revision).fold(store.revision(), i64::max);
+        let safe = unseen_revision(known, 0).max(*unseen);
+        store.raise_revision(request.bump_revision.map_or(safe, |amount| known + amount))?;
+        Ok::<_, Error>(alarms::disarm(store)?)
+    })?;
+    report.notes.extend(notes);
+    report.new_revision = store.revision();
+    let view = store.publish(store.consistent_index());
+
+    // The ids depend on the state. So old members are rejected, and so are members that were salvaged differently.
+    let own = damaged.own(&members, request).or(damaged.own(&damaged.members, request));
+    let new = bootstrap(request, own, &format!("/salvaged/{}/{:x}", report.new_revision, view.hash()?))?;
+    let start = boot::restored_at(new.members.len());
+    let rows = new.members.into_iter();
+    report.members =
+        rows.map(|m| Member { id: m.id, name: m.name, peer_urls: m.peer_urls, ..Member::default() }).collect();
+    report.cluster_id = new.cluster_id;
+    let rows = report.members.iter().map(|member| (member.id, member.to_json().into())).collect();
+    let (mut keep, of) = (NewCluster::new(0, (start.index, start.term), rows), view.size_bytes());
+    store::copy(&unfinished.disk()?, STORE, &view, &mut |bytes: u64| show("writing the store", bytes, of), &mut keep)?;
+    let metadata = wal::Metadata { member_id: new.local_id, cluster_id: new.cluster_id };
+    let hard_state = HardState { term: Some(start.term), vote: Some(0), commit: None };
+    Ok(unfinished.log_behind(start, metadata, hard_state)?.sync()?)
+}
+
+/// The new cluster. Without flags, it has only the member `own`.
+fn bootstrap(request: &Request<'_>, own: Option<&Member>, state: &str) -> Result<Bootstrap, Error> {
+    let name = request.name.clone().or(own.filter(|own| own.is_started()).map(|own| own.name.clone()));
+    let urls = request.initial_advertise_peer_urls.clone().or(own.map(|own| own.peer_urls.join(",")));
+    let Some((name, urls)) = name.zip(urls) else {
+        let text = "the directory does not tell which member it is: give --name and --initial-advertise-peer-urls";
+        return Err(Error::Refused(text.to_owned()));
+    };
+    let alone = Vec::from_iter(urls.split(',').map(|url| format!("{name}={url}"))).join(",");
+    let token = format!("{}{state}", request.initial_cluster_token);
+    bootstrap_of(&name, &urls, request.initial_cluster.as_ref().unwrap_or(&alone), &token).map_err(Error::Refused)
+}
+
+fn nothing_left(request: &Request<'_>) -> Error {
+    let aside = request.data_dir.join(ASIDE_DIR);
+    let advice = if aside.join(MEMBER).is_dir() {
+        let log = request.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}", dir.join(ASIDE_DIR).display()));
+        format!(
+            "a repair has put files aside, so use `salvage --data-dir {}{}`",
+            aside.display(),
+            log.unwrap_or_default()
+        )
+    } else {
+        "check --wal-dir, or use `snapshot restore` or `archive restore`".to_owned()
+    };
+    let dir = request.data_dir.display();
+    Error::Refused(format!("neither keys nor entries of the log are readable in {dir}: {advice}"))
+}
+
+fn interrupted() -> Result<(), Error> {
+    interrupt::check().map_err(|error| Error::Refused(error.to_string()))
+}
