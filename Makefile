@@ -30,7 +30,7 @@ OLD_ETCD ?= /usr/bin/etcd
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -86,6 +86,8 @@ soak: ## all that is long or random, for some hours: all cases, fresh seeds, all
 	.ci/oracles h2spec
 	$(CARGO) build --workspace --bin lockstepd
 	python3 tests/h2spec/run.py --server $(BUILT)/debug/lockstepd
+	$(MAKE) test-power ARGS="--seed $$(date +%s)"
+	$(MAKE) test-power ARGS=--unsafe-no-fsync
 	$(MAKE) conformance ARGS="--proxies --kill-members"
 	$(MAKE) conformance-full conformance-kubernetes skips
 
@@ -115,6 +117,11 @@ conformance-kubernetes: ## run a real control plane of Kubernetes on lockstepd, 
 test-monitoring: ## load the alert rules and the dashboard into a real Prometheus (ARGS="--etcd DIR": watch etcds)
 	$(CARGO) build --workspace --bin lockstepd
 	python3 tests/monitoring/run.py --server $(BUILT)/debug/lockstepd $(ARGS)
+
+# Not a part of CI: it needs root, loop devices and xfsprogs.
+test-power: ## cut a member's power 300 times on ext4 and XFS, in some minutes (ARGS="--cuts 20")
+	$(CARGO) build --workspace --bin lockstepd
+	python3 tests/power/run.py --server $(BUILT)/debug/lockstepd $(ARGS)
 
 fmt: ## format the code
 	$(CARGO) fmt --all
