@@ -623,6 +623,8 @@ proptest! {
     fn keys_and_flags_have_the_same_effect(chosen in vec((0..1_000_usize, select(VALUES)), 1..4)) {
         let defs: Vec<_> = config::defs::by_name().into_iter().filter(|def| def.status == Status::Works).collect();
         let flags = chosen.iter().map(|(number, value)| (defs[number % defs.len()].name, value));
+        // As in etcd, the file cannot tell this key's 0 from a missing key.
+        prop_assume!(flags.clone().all(|flag| flag != ("self-signed-cert-validity", &"0")));
         let args: Vec<String> = flags.clone().map(|(name, value)| format!("--{name}={value}")).collect();
         let Ok(loaded) = config::load(&args, &[]) else { return Ok(()) };
         let text: String = flags.map(|(name, value)| format!("{name}: \"{value}\"\n")).collect();
