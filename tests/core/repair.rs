@@ -324,7 +324,8 @@ fn sponsored(applicant: &Applicant, connected: &[u64]) -> (Verdict, Membership) 
     apply(&mut membership, Change::Remove { id: 4 });
     loop {
         let local = Local { member_id: 1, cluster_id: 7 };
-        match (Sponsor { local, token: "t", membership: &membership, connected, max_learners: 1 }).decide(applicant, 0)
+        match (Sponsor { local, has_quorum: true, token: "t", membership: &membership, connected, max_learners: 1 })
+            .decide(applicant, 0)
         {
             Decision::Say(verdict) => return (verdict, membership),
             Decision::Change(change) => apply(&mut membership, change),

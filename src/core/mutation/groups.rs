@@ -82,6 +82,21 @@ pub(crate) const QUICK: [(&str, u64); 13] = [
     ("think_most_ms", 50),
 ];
 
+/// Members repair themselves, many of their values are packed, and there are spare IDs.
+pub(crate) const REPAIRS: [(&str, u64); 7] = [
+    ("auto_repair", 1),
+    ("auto_rejoin", 1),
+    ("spares", 6),
+    ("padding_bytes", 3_000),
+    ("quota_bytes", 0),
+    ("backlog_bytes", 0),
+    ("fault_every_ms", 1_000),
+];
+
+/// Faults after which a member may have to repair itself.
+pub(crate) const DAMAGES: &[&str] =
+    &["wipe", "rot-wal", "rot-store", "corrupt", "misdirect", "fsync-error", "error-once"];
+
 /// Faults by which a disk loses unsynced data: power cuts, and `force-new-cluster`, which simulates a power cut.
 pub(crate) const POWER: &[&str] = &[
     "crash",

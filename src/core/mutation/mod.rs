@@ -119,6 +119,7 @@ mod failover;
 mod fairness;
 mod groups;
 mod leases;
+mod repair;
 mod requests;
 mod restarts;
 mod stalls;
@@ -127,7 +128,9 @@ mod users;
 mod v2;
 mod watches;
 
-collect! { [durability restarts consensus requests watches users v2 leases stalls archive upkeep fairness failover] [] }
+collect! {
+    [durability restarts consensus requests watches users v2 leases stalls archive upkeep fairness failover repair] []
+}
 
 impl Mutation {
     /// The id of the mutation on the command line and in scenarios, such as `ack-before-fsync`.

@@ -147,16 +147,22 @@ impl Maintenance {
         Maintenance { node, reconfigure, snapshots: Snapshots::default() }
     }
 
-    /// Reads from the newest view on the blocking pool, because computing a hash takes long.
+    /// Reads from the newest view on the blocking pool, because computing a hash takes long. After damage, it reads
+    /// again when a peer has sent the rows.
     async fn read_blocking<T: Send + 'static>(
         &self,
         clearance: Clearance,
-        read: impl Fn(&View) -> Result<T, StoreError> + Send + 'static,
+        read: impl Fn(&View) -> Result<T, StoreError> + Clone + Send + 'static,
     ) -> Result<T, Status> {
-        let node = self.node.clone();
-        let reading = run_blocking(move || read_newest(|| node.newest(clearance), |view| read(view)));
-        let read = reading.await.map_err(|e| Status::internal(format!("the read did not complete: {e}")))?;
-        read.map_err(|error| damage::for_root(store_status(error)))
+        loop {
+            let (node, read, progress) = (self.node.clone(), read.clone(), self.node.mending.progress());
+            let reading = run_blocking(move || read_newest(|| node.newest(clearance), |view| read(view)));
+            let read = reading.await.map_err(|e| Status::internal(format!("the read did not complete: {e}")))?;
+            let deadline = tokio::time::Instant::now() + self.node.request_timeout;
+            if !matches!(read, Err(StoreError::Storage(_))) || !self.node.mending.wait(progress, deadline).await {
+                return read.map_err(|error| damage::for_root(store_status(error)));
+            }
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::membership::reconfigure::Change;
-use lockstep_core::member::repair::rejoin::{self, Applicant, Decision, Heard, Sponsor, Verdict};
+use lockstep_core::member::repair::rejoin::{self, Applicant, Decision, Sponsor, Verdict};
 use lockstep_core::member::repair::{self, Allowance, rows, store};
 use parking_lot::Mutex;
 use prost::Message;
@@ -126,16 +126,16 @@ impl Aid {
     async fn sponsor(&self, plea: &Plea, applicant: &Applicant) -> Result<Verdict, String> {
         let (node, urls) = (self.node(), &applicant.peer_urls);
         let _turn = self.applicants.try_acquire().map_err(|_| "it is busy with another member")?;
-        self.find_at_its_urls(applicant).await?;
-        if node.status().leader == 0 || node.confirm().await.is_err() {
-            return Err("its cluster has no quorum".to_owned());
-        }
+        let has_quorum = node.status().leader != 0 && node.confirm().await.is_ok();
         loop {
             let membership = node.membership();
+            // In this order: an applicant that has got its place from another sponsor meanwhile must not be removed.
+            self.find_at_its_urls(applicant).await?;
             let ids = membership.members().map(|member| member.id);
             let connected = Vec::from_iter(ids.filter(|id| self.reconfigure.transport.active_since(*id).is_some()));
             let sponsor = Sponsor {
                 local: Local { member_id: node.member_id, cluster_id: node.cluster_id },
+                has_quorum,
                 token: &self.rules.token,
                 membership: &membership,
                 connected: &connected,
@@ -169,15 +169,10 @@ impl Aid {
         }
     }
 
-    /// Only the process that has a member's URLs may have that member replaced.
     async fn find_at_its_urls(&self, applicant: &Applicant) -> Result<(), String> {
         let asker = Asker { dialer: &self.node().dialer, local: None };
         let urls = &applicant.peer_urls[..applicant.peer_urls.len().min(MOST_URLS)];
-        match asker.listen_to(urls).await {
-            Heard::Applicant(presence) if presence.nonce == applicant.nonce => Ok(()),
-            Heard::Silent => Err("it cannot reach this member: check --initial-advertise-peer-urls".to_owned()),
-            _ => Err("another process runs at this member's peer URLs: stop one of the two".to_owned()),
-        }
+        Ok(applicant.check_presence(&asker.listen_to(urls).await)?)
     }
 }
 

@@ -21,7 +21,7 @@ use crate::pool::blocking::run_blocking;
 use crate::telemetry::repairs::Repair;
 
 /// Reads of clients wake the job. Damage that watchers and other jobs find waits for this interval.
-const INTERVAL: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after no peer has helped doubles between these bounds.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);

@@ -42,6 +42,8 @@ pub struct Setup {
     pub seed: u64,
     /// If the member has had no leader for this time, it ends the watch streams that require a leader.
     pub leaderless_ms: u64,
+    /// `--auto-repair`.
+    pub repairs_rows: bool,
 }
 
 /// While more than this number of changes wait for a thread, the apply thread sends no further changes to it.
@@ -120,8 +122,12 @@ impl Watching {
         let mut rng = ChaCha8Rng::seed_from_u64(setup.seed);
         rng.set_stream(number as u64);
         let (published, inbox) = mpsc::unbounded_channel();
+        let mut watchers = Watchers::new(setup.options, rng);
+        if setup.repairs_rows {
+            watchers.wait_for_repairs();
+        }
         let state = State {
-            watchers: Watchers::new(setup.options, rng),
+            watchers,
             outboxes: HashMap::new(),
             opened: 0,
             is_catch_up_due: false,

@@ -43,7 +43,7 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
     }
     if let Some(damage) = files.damage() {
         disks.lock_log(config)?;
-        let is_tried = repair::is_on(config, damage.part) && !config.force_new_cluster;
+        let is_tried = repair::flags(config).cover(damage.part) && !config.force_new_cluster;
         let repaired = if is_tried { repairs.repair(damage, None).await } else { Ok(()) };
         repairs.blocking(|files| files.forget_damage(), "removing the note about damage").await?;
         repaired?;
@@ -63,7 +63,7 @@ async fn boot_once(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Result<St
     let (config, dialer) = (repairs.config, repairs.dialer);
     let Files { disk, wal_disk, wal_dir } = repairs.files.clone();
     let is_new = !wal::Wal::exists(&*wal_disk, &wal_dir).map_err(|e| e.to_string())?;
-    if is_new && config.auto_rejoin && repairs.files.peers().is_some_and(|noted| !noted.is_aside) {
+    if is_new && repair::flags(config).miss_log(&repairs.files) {
         return Ok(Err(boot::Error::LogMissing(wal_dir)));
     }
     let mut boot_config = boot::Config {

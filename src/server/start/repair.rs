@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use lockstep_core::member::boot;
 use lockstep_core::member::membership::guard::Local;
-use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::files::{Damage, Files};
-use lockstep_core::member::repair::rejoin::{self, Applicant, Heard, Place, Plan, Presence, Verdict};
+use lockstep_core::member::repair::rejoin::{Applicant, Heard, Place, Plan, Presence, Search, Verdict};
 use lockstep_core::member::repair::store::Fetcher;
+use lockstep_core::member::repair::{Cure, Flags, Part};
 use lockstep_core::wal;
 use lockstep_host::net::acceptor::Acceptor;
 use lockstep_host::net::dialer::Dialer;
@@ -65,22 +65,17 @@ impl Repairs<'_> {
         error: Option<&boot::Error>,
     ) -> Result<(), String> {
         let (config, urls) = (self.config, self.known_urls(&self.config.initial_cluster));
-        // The flags of a member that was forced into a cluster of its own still name those of its former cluster.
-        let knows_peers = config.auto_rejoin || self.files.peers().is_some();
-        if urls.is_empty() || !knows_peers || config.force_new_cluster || !is_on(config, part) {
+        if urls.is_empty() || config.force_new_cluster || !flags(config).ask_peers(&self.files, part) {
             return Err(reason);
         }
         error!(error = reason, "the data of this member is damaged; asking its peers for help");
-        let presence = watch::Sender::new(Presence { nonce: random_seed(), founds: None });
+        let nonce = random_seed();
+        let presence = watch::Sender::new(Presence { nonce, founds: None });
         let repaired = async {
-            if part == Part::Store && config.auto_repair && self.files.peers().is_some() {
-                match self.open_log().await? {
-                    Ok(fetcher) => return self.fetch_store(fetcher, &urls, error).await,
-                    Err(error) if config.auto_rejoin && Part::of(&error) == Some(Part::Log) => {}
-                    Err(error) => return Err(error.to_string()),
-                }
+            if let Cure::Store(fetcher) = self.cure(part).await? {
+                return self.fetch_store(*fetcher, &urls, error).await;
             }
-            let applicant = Applicant { has_files: true, ..self.applicant(&presence) };
+            let applicant = Applicant { has_files: true, ..self.applicant(nonce) };
             let mut waiting = Waiting::default();
             loop {
                 match self.apply(&applicant, &urls).await? {
@@ -100,55 +95,36 @@ impl Repairs<'_> {
         let (is_initial, asked) = (others.remove(&config.name).is_some() && !config.joins, config.clone());
         let initial = tokio::task::spawn_blocking(move || is_initial.then(|| asked.bootstrap()).transpose());
         let initial = initial.await.map_err(|error| error.to_string())??.map(|it| (it.local_id, it.cluster_id));
-        let founds = initial.map(|(_, cluster_id)| cluster_id).filter(|_| self.files.peers().is_none());
+        let (founds, noted) = (initial.map(|(_, cluster_id)| cluster_id), self.files.peers());
+        let search = Search::new(self.applicant(random_seed()), noted.as_ref(), founds, owner);
         let others = Vec::from_iter(others.into_iter().map(|(name, urls)| (name, strings(&urls))));
-        let (presence, urls) =
-            (watch::Sender::new(Presence { nonce: random_seed(), founds }), self.known_urls(&config.initial_cluster));
-        let place = self.present(&presence, self.search(&presence, &others, urls, owner)).await?;
+        let (presence, urls) = (watch::Sender::new(search.presence()), self.known_urls(&config.initial_cluster));
+        let place = self.present(&presence, self.search(search, &presence, &others, urls)).await?;
         Ok(place.filter(|place| Some((place.member_id, place.cluster_id)) != initial))
     }
 
     async fn search(
         &self,
+        mut search: Search,
         presence: &watch::Sender<Presence>,
         others: &[(String, Vec<String>)],
         mut urls: BTreeSet<String>,
-        owner: Option<u64>,
     ) -> Result<Option<Place>, String> {
-        let (mut applicant, mut waiting) = (self.applicant(presence), Waiting::default());
-        let mut is_replaced = self.files.peers().is_some();
-        let asker = Asker { dialer: self.dialer, local: None };
+        let (asker, mut waiting) = (Asker { dialer: self.dialer, local: None }, Waiting::default());
         let place = loop {
             let answers = join_all(others.iter().map(|(_, urls)| asker.listen_to(urls))).await;
-            let heard = Vec::from_iter(others.iter().map(|(name, _)| name.clone()).zip(answers));
-            for (_, heard) in &heard {
-                let Heard::Cluster { cluster_id, members } = heard else { continue };
+            for heard in &answers {
+                let Heard::Cluster { members, .. } = heard else { continue };
                 urls.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
-                urls.retain(|url| !applicant.peer_urls.contains(url));
-                match applicant.among(members) {
-                    // An empty log has forgotten nothing.
-                    Some(own) if Some(own.id) == owner => {
-                        return Ok(Some(Place {
-                            member_id: own.id,
-                            cluster_id: *cluster_id,
-                            members: members.clone(),
-                        }));
-                    }
-                    Some(own) if applicant.has_run(own) => {
-                        applicant.stays_learner = own.is_learner && !rejoin::is_to_be_promoted(*cluster_id, own);
-                        is_replaced = true;
-                        presence.send_modify(|presence| presence.founds = None);
-                    }
-                    _ => {}
-                }
             }
-            let founds = presence.borrow().founds;
-            let why = match rejoin::plan(&applicant, founds, &heard) {
+            urls.retain(|url| !search.applicant.peer_urls.contains(url));
+            let plan = search.hear(&Vec::from_iter(others.iter().map(|(name, _)| name.clone()).zip(answers)));
+            presence.send_replace(search.presence());
+            let why = match plan {
                 Plan::Found => return Ok(None),
                 Plan::Enter(place) => break place,
-                Plan::Wait(why) if applicant.cluster_id == 0 => why,
-                // A member that knows its cluster may also ask the peers that its flags do not name.
-                Plan::Apply | Plan::Wait(_) => match self.apply(&applicant, &urls).await {
+                Plan::Wait(why) => why,
+                Plan::Apply => match self.apply(&search.applicant, &urls).await {
                     Ok(Verdict::Enter(place)) => break place,
                     Ok(Verdict::Wait(why)) => why,
                     Ok(other) => return Err(format!("a peer has answered {other:?}")),
@@ -162,7 +138,7 @@ impl Repairs<'_> {
             };
             waiting.pause(self.systemd, &why).await;
         };
-        if is_replaced {
+        if search.is_replaced {
             self.telemetry.repaired(Repair::Member, &format!("rejoined as member {:x}", place.member_id));
         }
         Ok(Some(place))
@@ -234,10 +210,11 @@ impl Repairs<'_> {
         }
     }
 
-    async fn open_log(&self) -> Result<Result<Fetcher, boot::Error>, String> {
-        let (files, options) =
-            (self.files.clone(), wal::Options { sync: !self.config.unsafe_no_fsync, ..Default::default() });
-        tokio::task::spawn_blocking(move || Fetcher::open(files, options)).await.map_err(|error| error.to_string())
+    async fn cure(&self, part: Part) -> Result<Cure, String> {
+        let (flags, files) = (flags(self.config), self.files.clone());
+        let options = wal::Options { sync: !self.config.unsafe_no_fsync, ..Default::default() };
+        let cure = tokio::task::spawn_blocking(move || flags.cure(&files, part, options)).await;
+        cure.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
     pub(super) async fn blocking(
@@ -257,13 +234,13 @@ impl Repairs<'_> {
         }
     }
 
-    fn applicant(&self, presence: &watch::Sender<Presence>) -> Applicant {
+    fn applicant(&self, nonce: u64) -> Applicant {
         let (config, known) = (self.config, self.files.peers().unwrap_or_default());
         Applicant {
             name: config.name.clone(),
             peer_urls: strings(&config.initial_advertise_peer_urls),
             token: (!config.joins).then(|| config.initial_cluster_token.clone()),
-            nonce: presence.borrow().nonce,
+            nonce,
             lost_id: known.member_id,
             cluster_id: known.cluster_id,
             ..Applicant::default()
@@ -295,13 +272,10 @@ impl Waiting {
 
 /// What a running member does about damage that it cannot repair while it runs.
 pub(super) fn restart(config: &Config, files: Files, owner: Owner) -> Restart {
-    let parts = Vec::from_iter([Part::Store, Part::Log].into_iter().filter(|part| is_on(config, *part)));
+    let flags = flags(config);
     Arc::new(move |damage| {
         let has_peers = files.peers().is_some_and(|noted| !noted.peer_urls.is_empty());
-        if parts.contains(&damage.part)
-            && has_peers
-            && files.set_damage(&damage).is_ok()
-            && matches!(owner, Owner::Process)
+        if flags.cover(damage.part) && has_peers && files.set_damage(&damage).is_ok() && matches!(owner, Owner::Process)
         {
             error!(error = damage.reason, "the data of this member is damaged; restarting for a repair");
             error!(error = %recovery::start_again(None), "failed to restart; the next start repairs the damage");
@@ -309,8 +283,8 @@ pub(super) fn restart(config: &Config, files: Files, owner: Owner) -> Restart {
     })
 }
 
-pub(super) fn is_on(config: &Config, part: Part) -> bool {
-    config.auto_rejoin || config.auto_repair && part == Part::Store
+pub(super) fn flags(config: &Config) -> Flags {
+    Flags { auto_repair: config.auto_repair, auto_rejoin: config.auto_rejoin }
 }
 
 /// Fails if no peer will ever help.

@@ -362,6 +362,7 @@ fn watch_setup(config: &Config, booted: &Booted) -> watching::Setup {
         // same member.
         seed: booted.member_id ^ booted.epoch,
         leaderless_ms: LEADERLESS_ELECTIONS * config.election_ms,
+        repairs_rows: config.auto_repair,
     }
 }
 

@@ -13,6 +13,7 @@ use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::noise;
 use crate::util::release::{LOG_RELEASES, write_until_released};
+use crate::util::request::{put, watch_of};
 use crate::util::search::positions;
 use crate::util::wait::eventually;
 
@@ -98,6 +99,24 @@ fn members_that_are_damaged_in_different_rows_serve_all_of_them() {
     for (i, value) in values.iter().enumerate().take(3) {
         assert_eq!(cluster.value(i, format!("large{i}")).as_deref(), Some(&value[..]));
     }
+}
+
+#[test]
+fn a_watch_and_a_hash_wait_for_their_rows() {
+    let (cluster, _) = filled(&[]);
+    let value = noise(2_000);
+    let start_revision = cluster.client(0).put(put("large", &value)).expect("a put").header.expect("a header").revision;
+    for member in &cluster.members[..2] {
+        await_stored(member, &value);
+        flip(&member.data_dir.join(STORE_PATH), &value);
+    }
+    let client = cluster.client(0);
+    let mut watch = client.watch(WatchCreateRequest { start_revision, ..watch_of("large") });
+    let response = std::iter::repeat_with(|| watch.next().expect("a response")).find(|it| !it.created);
+    assert_eq!(response.expect("a response").events[0].kv.as_ref().expect("a value").value, value);
+    let hash = |i| cluster.client(i).hash_kv(HashKvRequest::default()).expect("a hash").hash;
+    assert_eq!(hash(1), hash(2));
+    cluster.members[..2].iter().for_each(|member| assert_eq!(repairs(member, "rows"), 1.0));
 }
 
 #[test]

@@ -18,9 +18,12 @@ use std::io::ErrorKind;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 use serde::{Deserialize, Serialize};
 
+use self::files::Files;
+use self::store::Fetcher;
 use super::boot;
 use crate::mvcc::{self, OpenError};
 use crate::ports::clock::Instant;
+use crate::wal;
 
 /// A member gives one peer so many stores, or new IDs, in a row, and then one in each pause.
 const BURST: u64 = 6;
@@ -36,6 +39,19 @@ pub(super) const AFTER_RESTORE: &str = "after a restore, stop all members of the
 pub enum Part {
     Store,
     Log,
+}
+
+/// `--auto-repair` and `--auto-rejoin`.
+#[derive(Clone, Copy, Debug)]
+pub struct Flags {
+    pub auto_repair: bool,
+    pub auto_rejoin: bool,
+}
+
+/// How a member that cannot boot is repaired.
+pub enum Cure {
+    Store(Box<Fetcher>),
+    Rejoin,
 }
 
 /// Limits how often a member helps each peer. A dying disk would otherwise keep the cluster busy.
@@ -58,16 +74,45 @@ impl Part {
     pub fn of(error: &boot::Error) -> Option<Part> {
         use boot::Error::*;
         let is_store = match error {
-            Wal(error) => return error.is_damage().then_some(Part::Log),
+            Wal(error) => return (error.is_damage() || mutation!(AnyErrorIsDamage)).then_some(Part::Log),
             LogMissing(_) | LogTooShort { .. } | OtherInitialMembers { .. } => return Some(Part::Log),
             LogTooLate { .. } | Store(OpenError::NotAStore { .. }) => true,
             Store(OpenError::Damaged { detail, .. }) => !detail.contains(mvcc::BUG),
             Store(OpenError::Io { source, .. }) => {
                 source.kind() == ErrorKind::UnexpectedEof || source.to_string().contains(mvcc::IS_DAMAGED)
             }
-            _ => false,
+            _ => mutation!(AnyErrorIsDamage),
         };
         is_store.then_some(Part::Store)
+    }
+}
+
+impl Flags {
+    pub fn cover(self, part: Part) -> bool {
+        self.auto_rejoin || self.auto_repair && part == Part::Store
+    }
+
+    /// Whether a member that cannot boot asks for help. The flags of a member that was forced into a cluster of its own
+    /// still name its former cluster, so `--auto-repair` asks only noted peers.
+    pub fn ask_peers(self, files: &Files, part: Part) -> bool {
+        self.cover(part) && (self.auto_rejoin || files.peers().is_some())
+    }
+
+    /// Whether a directory without a log has lost it, as when its volume is not mounted.
+    pub fn miss_log(self, files: &Files) -> bool {
+        self.auto_rejoin && files.peers().is_some_and(|noted| !noted.is_aside)
+    }
+
+    /// Reads the log, if [`Flags::ask_peers`] has agreed. The error is one of the log that these flags do not cover.
+    pub fn cure(self, files: &Files, part: Part, options: wal::Options) -> Result<Cure, boot::Error> {
+        if part == Part::Log || !self.auto_repair || files.peers().is_none() {
+            return Ok(Cure::Rejoin);
+        }
+        match Fetcher::open(files.clone(), options) {
+            Ok(fetcher) => Ok(Cure::Store(Box::new(fetcher))),
+            Err(error) if self.auto_rejoin && Part::of(&error) == Some(Part::Log) => Ok(Cure::Rejoin),
+            Err(error) => Err(error),
+        }
     }
 }
 

@@ -1,12 +1,13 @@
 //! `--auto-rejoin`: how a member without a sound log finds its place.
 //!
 //! Such a member, the *applicant*, may have forgotten votes and acknowledged entries, so it must not return under its
-//! former ID. It first [surveys](plan) the members in its flags. If that does not settle the matter, a running member,
+//! former ID. It first [surveys](Search) the members in its flags. If that does not settle the matter, a running member,
 //! the *sponsor*, [decides](Sponsor::decide): it removes the former ID and adds a learner. Each step follows from the
 //! membership alone, so either side may crash at any point.
 
 use serde::{Deserialize, Serialize};
 
+use super::files::Peers;
 use crate::member::membership::guard::Local;
 use crate::member::membership::reconfigure::{Change, newcomer};
 use crate::member::membership::{Member, Membership, ids};
@@ -63,6 +64,16 @@ pub enum Plan {
     Wait(String),
 }
 
+/// An applicant with an empty directory, from its start until it has a [`Place`].
+#[derive(Clone, Debug)]
+pub struct Search {
+    pub applicant: Applicant,
+    /// Whether it is known to have been a member.
+    pub is_replaced: bool,
+    founds: Option<u64>,
+    owner: Option<u64>,
+}
+
 /// A sponsor's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -75,10 +86,12 @@ pub enum Verdict {
     Wait(String),
 }
 
-/// What a running member knows, after a linearizable read.
+/// What a running member knows, after it has tried a linearizable read.
 #[derive(Clone, Copy, Debug)]
 pub struct Sponsor<'a> {
     pub local: Local,
+    /// Whether that read has succeeded.
+    pub has_quorum: bool,
     pub token: &'a str,
     pub membership: &'a Membership,
     /// The peers with which it has a connection.
@@ -101,7 +114,53 @@ impl Applicant {
 
     /// Whether a process may have voted or acknowledged entries as this member.
     pub fn has_run(&self, member: &Member) -> bool {
-        !member.client_urls.is_empty() || member.id == self.lost_id
+        (!member.client_urls.is_empty() || member.id == self.lost_id) && !mutation!(WipedMemberKeepsId)
+    }
+
+    /// Only the process that has a member's URLs may have that member replaced. `heard` is the answer at these URLs.
+    pub fn check_presence(&self, heard: &Heard) -> Result<(), &'static str> {
+        match heard {
+            Heard::Applicant(presence) if presence.nonce == self.nonce => Ok(()),
+            _ if mutation!(TwinReplacesMember) => Ok(()),
+            Heard::Silent => Err("it cannot reach this member: check --initial-advertise-peer-urls"),
+            _ => Err("another process runs at this member's peer URLs: stop one of the two"),
+        }
+    }
+}
+
+impl Search {
+    /// `founds` is the cluster that the flags describe, if they make this an initial member. `owner` is the member
+    /// whose empty log is in the directory.
+    pub fn new(applicant: Applicant, noted: Option<&Peers>, founds: Option<u64>, owner: Option<u64>) -> Search {
+        Search { applicant, is_replaced: noted.is_some(), founds: founds.filter(|_| noted.is_none()), owner }
+    }
+
+    pub fn presence(&self) -> Presence {
+        Presence { nonce: self.applicant.nonce, founds: self.founds }
+    }
+
+    /// `heard` has all other members of the flags, by name.
+    pub fn hear(&mut self, heard: &[(String, Heard)]) -> Plan {
+        for (_, heard) in heard {
+            let Heard::Cluster { cluster_id, members } = heard else { continue };
+            match self.applicant.among(members) {
+                // An empty log has forgotten nothing.
+                Some(own) if Some(own.id) == self.owner => {
+                    self.is_replaced = false;
+                    return Plan::Enter(Place { member_id: own.id, cluster_id: *cluster_id, members: members.clone() });
+                }
+                Some(own) if self.applicant.has_run(own) => {
+                    self.applicant.stays_learner = own.is_learner && !is_to_be_promoted(*cluster_id, own);
+                    (self.is_replaced, self.founds) = (true, None);
+                }
+                _ => {}
+            }
+        }
+        match plan(&self.applicant, self.founds, heard) {
+            // A member that knows its cluster may also ask the peers that its flags do not name.
+            Plan::Wait(_) if self.applicant.cluster_id != 0 => Plan::Apply,
+            plan => plan,
+        }
     }
 }
 
@@ -118,6 +177,7 @@ pub fn plan(applicant: &Applicant, founds: Option<u64>, heard: &[(String, Heard)
         let agrees = |heard: &Heard| matches!(heard, Heard::Applicant(other) if other.founds == founds);
         return match (founds, heard.iter().find(|(_, heard)| !agrees(heard))) {
             (Some(_), None) => Plan::Found,
+            (Some(_), Some((_, Heard::Silent))) if mutation!(SilenceFounds) => Plan::Found,
             (Some(_), Some((name, Heard::Silent))) => Plan::Wait(format!(
                 "{name} does not answer, and may have the cluster's data: a new cluster starts when all members of \
                  --initial-cluster run"
@@ -144,11 +204,14 @@ pub fn plan(applicant: &Applicant, founds: Option<u64>, heard: &[(String, Heard)
 }
 
 impl Sponsor<'_> {
-    /// The caller has found the applicant's nonce at its peer URLs. `unix_s` is for the ID of a lasting learner.
+    /// The caller has [checked](Applicant::check_presence) the applicant. `unix_s` is for the ID of a lasting learner.
     pub fn decide(&self, applicant: &Applicant, unix_s: u64) -> Decision {
         let (Local { member_id, cluster_id }, name) = (self.local, &applicant.name);
         let wait = |reason: String| Decision::Say(Verdict::Wait(reason));
         let refuse = |reason: String| Decision::Say(Verdict::Refused(reason));
+        if !self.has_quorum && !mutation!(SponsorWithoutQuorum) {
+            return wait("its cluster has no quorum".to_owned());
+        }
         if ![0, cluster_id].contains(&applicant.cluster_id) {
             return refuse(format!("the data directory is of cluster {:x}, not {cluster_id:x}", applicant.cluster_id));
         }
@@ -171,6 +234,7 @@ impl Sponsor<'_> {
             Some(Member { id, .. }) if *id == member_id || self.connected.contains(id) => {
                 wait(format!("member {id:x} is running: stop it, or give this process another name and other URLs"))
             }
+            None if applicant.has_files && mutation!(RemovedMemberRejoins) => Decision::Say(Verdict::PutAside),
             None if applicant.has_files => {
                 refuse("it has been removed from the cluster; to add it again, empty its data directory".to_owned())
             }

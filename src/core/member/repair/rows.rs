@@ -90,7 +90,7 @@ impl Mender {
             return Step::Continue;
         }
         let since_ms = now.saturating_since(self.rewritten);
-        if !view.is_mended() || since_ms < self.pause_ms {
+        if !view.is_mended() || since_ms < self.pause_ms || mutation!(MendedRowsNotWritten) {
             return Step::Rest;
         }
         let pause_ms = if since_ms > QUIET_MS { 0 } else { 2 * self.pause_ms };

@@ -129,11 +129,11 @@ impl Fetcher {
         if keeps_old {
             self.files.put_store_aside()?;
         }
-        if peer_term > own.term() {
+        if peer_term > own.term() && !mutation!(FetchedStoreKeepsTerm) {
             let adopted = HardState { term: Some(peer_term), vote: Some(0), ..own };
             self.wal.append(Some(&adopted), &[]).and_then(|()| self.wal.sync()).map_err(io::Error::other)?;
         }
-        if !has_entry {
+        if !has_entry || mutation!(FetchedStoreCutsLog) {
             self.mark = SnapshotMark { index, term };
             self.wal.append_snapshot(self.mark).and_then(|()| self.wal.sync()).map_err(io::Error::other)?;
         }

@@ -51,10 +51,10 @@ impl Watchers {
             Ok(Some(read)) => read,
             Ok(None) => return self.cursors.end_turn(from),
             Err(error) => {
-                // Only the watchers whose next revision is `from` are canceled. Watchers that are further ahead may
+                // Only the watchers whose next revision is `from` are stuck. Watchers that are further ahead may
                 // not need the unreadable revisions.
                 let stuck: Vec<usize> = self.cursors.within(from, from).collect();
-                stuck.into_iter().for_each(|watcher| self.cancel_lost(watcher, &error));
+                stuck.into_iter().for_each(|watcher| self.meet_damage(watcher, from, &error));
                 return self.cursors.end_turn(from);
             }
         };
@@ -76,7 +76,7 @@ impl Watchers {
                     self.fall_behind(watcher, next);
                 }
                 Ok(None) => self.advance(watcher, last + 1),
-                Err(error) => self.cancel_lost(watcher, &error),
+                Err(error) => self.meet_damage(watcher, self.watchers[watcher].next, &error),
             }
         }
         self.chunks_made = round.chunks_made();

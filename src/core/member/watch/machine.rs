@@ -132,6 +132,8 @@ const RESPONSE_CHARGE: usize = 64;
 const PREVIOUS_BYTES: Tunable = Tunable::new(64 << 20, 8);
 /// A stream gets early progress notifications for this long after its last progress request.
 const EAGER_MS: u64 = 60_000;
+/// How long a watcher waits for the repair of a row.
+const REPAIR_MS: u64 = 3_000;
 /// The watch id in a response that is for all watchers of a stream together, or for a watcher that was not created.
 const NO_WATCHER: i64 = -1;
 
@@ -152,6 +154,11 @@ pub struct Watchers {
     pub(super) long: BTreeMap<i64, Long>,
     pub(super) shielded: Shielded,
     catch_up_asked: bool,
+    /// See [`Watchers::wait_for_repairs`].
+    patience_ms: u64,
+    /// A watcher has met damage, so catching up pauses until the next tick.
+    is_resting: bool,
+    now: Instant,
     /// (revision, watcher): the watcher must not receive progress notifications before this revision is published.
     early: BTreeSet<(i64, usize)>,
     /// Streams with a progress request that cannot be answered yet: this machine has not received the view that was
@@ -209,6 +216,8 @@ pub(super) struct Watcher {
     progress_notify: bool,
     /// Whether no events were sent to this watcher since the stream's last progress tick.
     is_idle: bool,
+    /// The revision at which it has last met damage, and since when.
+    stuck: Option<(i64, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -238,6 +247,9 @@ impl Watchers {
             long: BTreeMap::new(),
             shielded: Shielded::default(),
             catch_up_asked: false,
+            patience_ms: 0,
+            is_resting: false,
+            now: Instant(0),
             early: BTreeSet::new(),
             awaited: BTreeSet::new(),
             ticks: BTreeSet::new(),
@@ -249,8 +261,19 @@ impl Watchers {
         }
     }
 
+    /// From now on, a watcher whose events cannot be read tries again for a few seconds, in which a peer may send them.
+    pub fn wait_for_repairs(&mut self) {
+        self.patience_ms = REPAIR_MS;
+    }
+
+    /// Whether catching up goes on at the next tick.
+    pub fn is_resting(&self) -> bool {
+        self.is_resting
+    }
+
     /// Processes one input and returns the resulting effects, in order.
     pub fn step(&mut self, now: Instant, input: Input) -> Vec<Effect> {
+        self.now = now;
         match input {
             Input::Open { stream } => self.open(now, stream),
             Input::Close { stream } => self.close(stream),
@@ -271,7 +294,7 @@ impl Watchers {
             Input::CatchUp(view) => {
                 self.catch_up_asked = false;
                 self.catch_up(&view);
-                if self.cursors.first().is_some_and(|(next, _)| *next <= view.rev()) {
+                if !self.is_resting && self.cursors.first().is_some_and(|(next, _)| *next <= view.rev()) {
                     self.ask_for_catch_up();
                 }
             }
@@ -421,6 +444,7 @@ impl Watchers {
             progress_from: request.start_revision.max(newest),
             progress_notify: request.progress_notify,
             is_idle: true,
+            stuck: None,
         };
         let progress_from = watcher.progress_from;
         let watcher = self.watchers.insert(watcher);
@@ -522,7 +546,8 @@ impl Watchers {
             self.fall_behind(watcher, next);
         }
         for (watcher, error) in lost {
-            self.cancel_lost(watcher, &error);
+            let next = self.watchers[watcher].next.max(changes[0].revision);
+            self.meet_damage(watcher, next, &error);
         }
     }
 
@@ -601,6 +626,9 @@ impl Watchers {
     }
 
     fn tick(&mut self, now: Instant) {
+        if std::mem::take(&mut self.is_resting) {
+            self.ask_for_catch_up();
+        }
         self.shielded.tick(now, |watcher| self.watchers[watcher].state == State::Stalled);
         while let Some(&(due, stream)) = self.ticks.first().filter(|(due, _)| *due <= now) {
             self.ticks.remove(&(due, stream));
@@ -728,9 +756,16 @@ impl Watchers {
         self.effects.push(Effect::Send { stream: s.id, response });
     }
 
-    /// Cancels a watcher whose events cannot be read, because a watcher must never miss an event without notice.
-    /// Watchers that do not need these events continue.
-    pub(super) fn cancel_lost(&mut self, watcher: usize, error: &StoreError) {
+    /// The events of a watcher from the revision `next` on cannot be read. If that lasts, the watcher is canceled,
+    /// because it must never miss an event without notice. Watchers that do not need these events continue.
+    pub(super) fn meet_damage(&mut self, watcher: usize, next: i64, error: &StoreError) {
+        let stuck = &mut self.watchers[watcher].stuck;
+        let (_, since) = *stuck.insert(stuck.filter(|(at, _)| *at == next).unwrap_or((next, self.now)));
+        if self.now.saturating_since(since) < self.patience_ms {
+            sometimes!("watcher waited for a repair");
+            self.is_resting = true;
+            return self.fall_behind(watcher, next);
+        }
         sometimes!("watcher canceled because its events cannot be read");
         let (stream, id) = (self.watchers[watcher].stream, self.watchers[watcher].id);
         self.streams[stream].watchers.remove(&id);
