@@ -84,6 +84,49 @@ pub enum Fact<'a> {
     WipedHears {
         from: u64,
     },
+    Repair(RepairFact<'a>),
+    /// The run ends, and the final states follow. The member is 0.
+    RestIsOver,
+}
+
+pub enum RepairFact<'a> {
+    /// The member has damage that nobody else will repair.
+    Needed,
+    /// A process that cannot boot asks its peers. `is_harmed`: a fault has made data on its disk wrong or unreadable.
+    Begins {
+        reason: &'a str,
+        is_harmed: bool,
+    },
+    /// A peer in `peer_term` sends the store of the entry with this index and term.
+    Offered {
+        index: u64,
+        term: u64,
+        peer_term: u64,
+    },
+    /// The store of a peer in this term is in place.
+    Fetched {
+        term: u64,
+    },
+    /// The member has damaged files, and asks a sponsor.
+    Applies,
+    /// A sponsor tells the member to put its files aside.
+    Dismissed {
+        has_quorum: bool,
+    },
+    /// A sponsor proposes the removal of the member.
+    Removes,
+    /// The member has lost its log, and starts under its ID.
+    Returns {
+        founds: bool,
+    },
+    /// The member goes on under this ID.
+    Enters {
+        id: u64,
+        stays_learner: bool,
+    },
+    Sound,
+    /// The machine is out of the cluster for good.
+    GivenUp,
 }
 
 pub enum KeeperFact {

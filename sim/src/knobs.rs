@@ -73,6 +73,10 @@ knobs! {
     relay,
     /// If this is not 0, this member has none of the three, like an earlier release.
     plain_member,
+    /// `--auto-repair`. It is on in a server, but off in a scenario that does not set it.
+    auto_repair,
+    /// `--auto-rejoin`. Each member that rejoins takes the ID of one of the `spares`.
+    auto_rejoin,
 
     /// The time that a message takes if it is not delayed further.
     delay_us,
@@ -319,6 +323,8 @@ impl Knobs {
             propose_again: 0,
             relay: 0,
             plain_member: 0,
+            auto_repair: 0,
+            auto_rejoin: 0,
             delay_us: 1_000,
             late_permille: 0,
             late_most_us: 0,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use lockstep_core::member::boot::RaftConfig;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Role;
+use lockstep_core::member::repair::Part;
 use lockstep_core::member::{lease, watch};
 use lockstep_proto::etcdserverpb::AlarmMember;
 
@@ -43,6 +44,14 @@ pub struct Machine {
     /// The number of a boot in which the process met a disk error. The fault that caused the error is over, but
     /// until the next boot, the member may still stop because of the error. 0: there is no such boot.
     pub(crate) excused: u64,
+    /// What the member repairs itself, until it is sound again.
+    pub(crate) needs: Option<Part>,
+    /// Flipped bits whose fault has ended meanwhile: path, offset and mask.
+    pub(crate) neglected: Vec<(String, u64, u8)>,
+    /// A fault has made data on this disk wrong or unreadable.
+    pub(crate) is_harmed: bool,
+    /// The machine whose peer URL this one has.
+    pub(crate) home: u64,
     pub(crate) ended_by: String,
     /// Counts the boots. Events that belong to an earlier boot are dropped.
     pub(crate) boot: u64,
@@ -123,6 +132,7 @@ impl Machine {
             member: SimMember::new(id, setup)
                 .with_limits(knobs)
                 .with_failover(knobs)
+                .with_repairs(knobs.auto_repair > 0)
                 .with_slow_transfers(knobs.transfer_most_ms > 0),
             clock: Clock::default(),
             paused_until_us: 0,
@@ -137,6 +147,10 @@ impl Machine {
             stored: 0,
             damaged: 0,
             excused: 0,
+            needs: None,
+            neglected: Vec::new(),
+            is_harmed: false,
+            home: id,
             ended_by: "never started".into(),
             boot: 0,
             starting: id <= knobs.members,
@@ -159,7 +173,11 @@ impl Machine {
 
     /// Whether a disk fault allows this member to fail.
     pub(crate) fn may_fail(&self) -> bool {
-        self.damaged > 0 || (self.excused == self.boot && self.boot > 0)
+        self.has_damage() || (self.excused == self.boot && self.boot > 0)
+    }
+
+    pub(crate) fn has_damage(&self) -> bool {
+        self.damaged > 0 || self.needs.is_some()
     }
 }
 
@@ -169,6 +187,8 @@ pub(crate) enum Place {
     /// The machine has no member yet.
     Spare,
     Member,
+    /// The ID of this machine has been added for a member that rejoins, which does not know that yet.
+    Awaited,
     /// The member of this machine was removed.
     Gone,
     /// The machine is lost permanently, with its disk.

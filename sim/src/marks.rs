@@ -35,6 +35,11 @@ pub const REQUIRED: &[&str] = &[
     "token refused",
     "write proposed again after a change of users",
     "read of an old revision overtaken by a compaction",
+    // Repairs.
+    "rows fetched",
+    "store fetched",
+    "member rejoined",
+    "power cut during a repair",
     // Fairness.
     "write waited for its turn",
     "gate opened because no write returned",
@@ -197,6 +202,10 @@ pub const OTHERS: &[&str] = &[
     "read met a key that was not swept yet",
     "put overtook the sweep of its key",
     "guard found that the member ran before",
+    // An operator must remove a member between the damage of its log and its repair.
+    "applicant refused",
+    // The events of a watcher that is behind must be damaged.
+    "watcher waited for a repair",
     // Snapshots.
     "boot put a received snapshot in place",
     "boot removed a snapshot that was on its way",

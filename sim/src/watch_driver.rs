@@ -49,6 +49,13 @@ pub struct Watching {
 }
 
 impl Watching {
+    pub(crate) fn with_repairs(mut self, is_on: bool) -> Watching {
+        if is_on {
+            self.watchers.wait_for_repairs();
+        }
+        self
+    }
+
     pub fn new(options: Options, member: u64) -> Watching {
         Watching {
             watchers: Watchers::new(options, ChaCha8Rng::seed_from_u64(member)),
@@ -172,7 +179,8 @@ impl Watching {
         }
         let Some(steps) = &mut self.steps else { return };
         let sent = self.told[before..].iter().map(|told| (told.stream, told.response.clone())).collect();
-        let is_idle = self.published.is_empty() && !self.has_missed && !self.is_catch_up_due;
+        let is_idle =
+            self.published.is_empty() && !self.has_missed && !self.is_catch_up_due && !self.watchers.is_resting();
         steps.push(WatchStep {
             now,
             input,

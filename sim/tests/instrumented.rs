@@ -100,6 +100,8 @@ fn scenarios_fail_with_the_bugs_that_they_are_about() {
         ("etcd-19179", "lone-tombstone-compacted", "watch-streams"),
         ("figure-8", "commit-of-old-term", "leader-completeness"),
         ("appends-lost-heartbeats-pass", "idle-leader-stays", "availability"),
+        ("members-rejoin", "twin-replaces-member", "healing"),
+        ("two-empty-members", "silence-founds", "healing"),
         ("hung-leader-disk", "stalled-leader-stays", "availability"),
         ("hung-leader-disk-loses-leases", "stalled-leader-stays", "availability"),
         ("hung-leader-disk-stops-writes", "stalled-leader-stays", "availability"),

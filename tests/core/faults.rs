@@ -126,6 +126,7 @@ fn lines_are_read() {
         "wipe 3 for 2s",
         "wipe 3 first for 2s",
         "wipe 3 twice for 3s",
+        "twin 3 at 1",
         "bucket 2 fails next request for 3s",
         "bucket 2 loses next snapshot for 3s",
         "bucket 2 answers SlowDown for 3s",

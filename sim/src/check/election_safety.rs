@@ -15,6 +15,7 @@ use lockstep_core::member::raft::{Role, Status};
 use lockstep_proto::raftpb::HardState;
 
 use super::{Checker, Objection, PerMember, Seen, is_majority, object};
+use crate::facts::{Fact, RepairFact};
 
 #[derive(Debug, Default)]
 pub struct ElectionSafety {
@@ -163,6 +164,13 @@ impl Checker for ElectionSafety {
             Seen::Booted { member, hard_state, .. } => self.booted(*member, hard_state.into()),
             Seen::Persist { member, persist } => self.write(*member, persist.number, (&persist.hard_state).into()),
             Seen::Synced { member, number } => self.synced(*member, *number),
+            Seen::Within { member, fact: Fact::Repair(RepairFact::Offered { peer_term, .. }) } => {
+                // The member may adopt that term before its next boot.
+                let this = self.of.of(*member);
+                let adopted = Hard { term: *peer_term, vote: 0, ..this.durable };
+                this.written.extend((adopted.term > this.durable.term).then_some((u64::MAX, adopted)));
+                Ok(())
+            }
             Seen::Stepped { status, voters } => self.stepped(status, voters),
             _ => Ok(()),
         }

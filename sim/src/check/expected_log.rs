@@ -28,6 +28,8 @@ pub struct Mirror {
     persists: VecDeque<(u64, usize)>,
     /// The unsynced writes, in order.
     unsynced: VecDeque<Written>,
+    /// The entries, by index and term, whose stores peers have offered since the last boot.
+    offers: Vec<(u64, u64)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -134,6 +136,11 @@ impl Mirror {
         self.persists.push_back((persist.number, self.unsynced.len() - before));
     }
 
+    /// If the log lacks this entry, it may begin anew behind it.
+    pub(super) fn offered(&mut self, index: u64, term: u64) {
+        self.offers.push((index, term));
+    }
+
     pub fn synced(&mut self, number: u64) {
         while let Some((_, count)) = self.persists.pop_front_if(|persist| persist.0 <= number) {
             for written in self.unsynced.drain(..count) {
@@ -152,18 +159,23 @@ impl Mirror {
         self.written = found;
         self.persists.clear();
         self.unsynced.clear();
+        self.offers.clear();
         outcome
     }
 
     fn fits(&self, found: &Terms) -> Result<(), Misfit> {
         let mut possible = self.durable.clone();
+        let is_possible = |log: &Terms| {
+            let is_behind = |&(index, term): &(u64, u64)| found.first == index + 1 && !log.holds(index, term);
+            log.agrees(found) || found.terms.is_empty() && self.offers.iter().any(is_behind)
+        };
         // A member's first boot creates the log, so there is nothing to compare with.
-        if possible.last() == 0 || possible.agrees(found) {
+        if possible.last() == 0 || is_possible(&possible) {
             return Ok(());
         }
         for written in &self.unsynced {
             possible.write(*written);
-            if possible.agrees(found) {
+            if is_possible(&possible) {
                 return Ok(());
             }
         }

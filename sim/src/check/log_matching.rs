@@ -14,6 +14,7 @@ use lockstep_proto::raftpb::Entry;
 use super::digest::Digest;
 use super::expected_log::{Mirror, Misfit};
 use super::{Checker, Objection, PerMember, Seen, object};
+use crate::facts::{Fact, RepairFact};
 
 #[derive(Debug, Default)]
 pub struct LogMatching {
@@ -140,6 +141,10 @@ impl Checker for LogMatching {
         match seen {
             Seen::Booted { member, first, log, hard_state, .. } => self.booted(*member, *first, log, hard_state.term()),
             Seen::Persist { member, persist } => self.persist(*member, persist),
+            Seen::Within { member, fact: Fact::Repair(RepairFact::Offered { index, term, .. }) } => {
+                self.mirrors.of(*member).offered(*index, *term);
+                Ok(())
+            }
             Seen::Synced { member, number } => {
                 self.mirrors.of(*member).synced(*number);
                 Ok(())

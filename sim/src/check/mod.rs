@@ -30,6 +30,7 @@
 //! the archive loses nothing without a cause  archive_upkeep.rs       the manual
 //! compactions and alarms follow the flags    housekeeping.rs         the manual
 //! only fit members take part                 admission.rs            the manual
+//! a damaged minority heals, without harm     healing.rs              Alagappan et al., FAST 2018
 //! users see and do what they have a right to  rights.rs               etcd's CVEs of 2026
 //! the v2 API does what a model of it does    v2/                     etcd 3.4
 //! members have the same alarms               alarm_agreement.rs      etcd's alarms are replicated
@@ -91,6 +92,7 @@ mod failover;
 pub(crate) mod fairness;
 pub mod fresh_ids;
 pub mod hash_kv;
+mod healing;
 mod housekeeping;
 pub mod invariant_sum;
 pub mod leader_completeness;
@@ -349,6 +351,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(archive_upkeep::ArchiveUpkeep::new(knobs)),
         Box::new(housekeeping::Housekeeping::new(knobs)),
         Box::new(admission::Admission::default()),
+        Box::new(healing::Healing::new(knobs)),
         Box::new(v2::V2::new(knobs)),
         Box::new(appends::Appends::new(knobs)),
         Box::new(archive::Archive::new(knobs)),

@@ -110,7 +110,7 @@ impl StateMachineSafety {
         let having: Vec<u64> = self.of.iter().filter(|of| durable(&of)).map(|(id, _)| id).collect();
         let voters = &self.of.of(member).voters;
         // There are no voters yet: this is an initial member that has not applied the bootstrap entries.
-        if voters.iter().all(Vec::is_empty) {
+        if voters[1].is_empty() {
             return Ok(());
         }
         if !voters.iter().any(|voters| is_majority(&having, voters)) {

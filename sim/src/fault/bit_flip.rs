@@ -2,7 +2,7 @@
 //!
 //! Model: one or a few bits are flipped on the medium, in a file of the log or in the store. They stay wrong after
 //! a crash, until their byte is overwritten. When the fault ends, the correct bits are restored, as if an operator
-//! had restored a good copy of the file.
+//! had restored a good copy of the file. But nobody helps a member that can repair the file itself.
 //!
 //! As long as the member does not read the wrong bits, it may run. When it reads them, it must stop, or refuse to
 //! start, with an error that names the file. It must never serve, send or apply corrupt data, nor lose data that it
@@ -71,8 +71,14 @@ fn draw(kind: &'static str, random: &mut Random, sight: &DrawContext) -> Option<
         return None;
     }
     let count = if random.permille(700) { 1 } else { random.between(2, 4) };
+    let aims_at_values = is_store && sight.knobs.auto_repair > 0 && random.permille(500);
+    let values = if aims_at_values { places_of_values(&contents) } else { Vec::new() };
+    // Most places of a store are unused.
+    let count = if is_store && sight.knobs.auto_repair > 0 { count * random.between(1, 6) } else { count };
     let bits = (0..count).map(|_| {
-        let offset = if is_store && random.permille(200) {
+        let offset = if !values.is_empty() {
+            *random.pick(&values)
+        } else if is_store && random.permille(200) {
             random.below(STORE_HEADER.min(contents.len() as u64))
         } else if is_at_end {
             let last = contents.iter().rposition(|byte| *byte != 0).unwrap_or(0);
@@ -90,6 +96,12 @@ fn draw(kind: &'static str, random: &mut Random, sight: &DrawContext) -> Option<
 fn used_pages(contents: &[u8]) -> Vec<usize> {
     let pages = contents.chunks(PAGE).enumerate();
     pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0)).map(|(number, _)| number).collect()
+}
+
+/// The offsets of a store that may belong to packed values. A page of redb's trees begins with 1 or 2.
+fn places_of_values(contents: &[u8]) -> Vec<u64> {
+    let may_be_value = |at: &usize| contents[*at] != 0 && !matches!(contents[*at / PAGE * PAGE], 1 | 2);
+    (2 * PAGE..contents.len()).filter(may_be_value).map(|at| at as u64).collect()
 }
 
 fn place_in(random: &mut Random, used: &[usize], contents: &[u8]) -> u64 {
@@ -154,6 +166,10 @@ impl Effect for BitFlips {
     }
 
     fn undo(&self, world: &mut dyn Target, member: u64) {
+        let flips = Vec::from_iter(self.bits.iter().map(|(offset, bit)| (*offset, 1 << bit)));
+        if world.leave_damage(member, &self.path, &flips) {
+            return;
+        }
         // The process is stopped before the disk is repaired, because the files of a running process must not
         // change.
         if world.is_up(member) {

@@ -52,6 +52,11 @@ pub fn is_one(kind: &str) -> bool {
     [ADD, LEARNER, PROMOTE, REMOVE, UPDATE, REPLACE, MOVE_LEADER].iter().any(|change| change.name == kind)
 }
 
+/// The peer URL with which a member is added.
+pub(crate) fn peer_url(member: u64) -> String {
+    format!("http://m{member}:{PEER_PORT}")
+}
+
 /// A change of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {

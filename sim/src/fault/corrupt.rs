@@ -4,6 +4,7 @@
 //! spare segment, the store, or a snapshot that is being received. The rest of the sector is intact. The bytes are
 //! wrong on the medium: a crash does not restore them, but overwriting a byte repairs it. When the fault ends, the
 //! member is stopped and the original bytes are restored, as if an operator had restored a good copy of the file.
+//! But nobody helps a member that can repair the file itself.
 //!
 //! As long as the member does not read the wrong bytes, it may run. When it reads them, it must stop, or refuse to
 //! start, with an error that names the file. It must never serve, send or apply corrupt data, nor lose data that it
@@ -96,6 +97,9 @@ impl Effect for Corrupt {
     }
 
     fn undo(&self, world: &mut dyn Target, member: u64) {
+        if world.leave_damage(member, &self.path, &Vec::from_iter(self.bytes())) {
+            return;
+        }
         // Stop the process before the repair: while a process runs, nobody else may change its files.
         if world.is_up(member) {
             world.stop(member, REPAIR_US);

@@ -70,6 +70,7 @@ mod stall;
 mod target;
 mod timed;
 mod timed_links;
+pub(crate) mod twin;
 pub mod wipe;
 
 /// A fault with all its parameters. `Display` prints the fault as in a scenario, but without the time at which it
@@ -219,6 +220,7 @@ pub const KINDS: &[Kind] = &[
     misdirect::KIND,
     error_once::KIND,
     wipe::KIND,
+    twin::KIND,
     bucket::KIND,
     // Membership changes by the operator.
     change::ADD,

@@ -25,6 +25,8 @@ pub trait Target {
     fn plan_power_cut(&mut self, id: u64, loss: Loss, down_us: u64);
     fn stop(&mut self, id: u64, down_us: u64);
     fn wipe(&mut self, id: u64, down_us: u64);
+    fn start_twin(&mut self, member: u64, sponsor: u64);
+    fn leave_damage(&mut self, id: u64, path: &str, flips: &[(u64, u8)]) -> bool;
     fn lose(&mut self, id: u64);
     fn put_out(&mut self, id: u64, dead: bool);
     fn put_in(&mut self, id: u64);

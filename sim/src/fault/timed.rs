@@ -7,6 +7,9 @@ use super::links::exists;
 use super::{Fault, Target};
 use crate::words::print_time;
 
+/// The kinds that make data wrong or unreadable.
+const HARMS: [&str; 6] = ["rot-wal", "rot-store", "corrupt", "misdirect", "read-error", "error-once"];
+
 /// The effect of a fault on its member, and how the effect is undone.
 pub(super) trait Effect: fmt::Display + fmt::Debug + 'static {
     /// Whether the member's disk counts as faulty while the fault lasts. If so, the member may stop, or refuse to
@@ -56,7 +59,9 @@ impl<E: Effect> Fault for Timed<E> {
     fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
         exists(world, self.member)?;
         self.effect.begin(world, self.member)?;
-        world.machine(self.member).damaged += u64::from(E::DAMAGES_DISK);
+        let machine = world.machine(self.member);
+        machine.damaged += u64::from(E::DAMAGES_DISK);
+        machine.is_harmed |= HARMS.contains(&self.kind());
         Ok(())
     }
 

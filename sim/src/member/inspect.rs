@@ -26,7 +26,8 @@ impl SimMember {
 
     /// Lets apply and the store finish their work, and commits it. The events are lost.
     pub(crate) fn finish_store(&mut self) {
-        for _ in 0..2 {
+        // The first commit may be skipped, because it meets one that has waited for the log.
+        for _ in 0..3 {
             for _ in 0..MOST_STEPS {
                 let queues = self.queues();
                 if queues.apply + queues.batches + queues.jobs == 0 && !queues.defragments && !queues.compaction {

@@ -224,6 +224,7 @@ pub struct SimMember {
     limits: turns::Limits,
     failover: failover::Flags,
     has_slow_transfers: bool,
+    repairs_rows: bool,
     /// A compaction has met a damaged page, in this process or an earlier one.
     may_have_left_rows: bool,
     disk: MemDisk,
@@ -313,11 +314,16 @@ impl SimMember {
             limits: Default::default(),
             failover: Default::default(),
             has_slow_transfers: false,
+            repairs_rows: false,
             may_have_left_rows: false,
             process: None,
             events: Vec::new(),
             now: Instant(0),
         }
+    }
+
+    pub(crate) fn with_repairs(self, repairs_rows: bool) -> SimMember {
+        SimMember { repairs_rows, ..self }
     }
 
     pub fn id(&self) -> u64 {
@@ -376,10 +382,14 @@ impl SimMember {
 
     /// Starts the process, and returns the events of its boot.
     pub fn boot(&mut self) -> Result<Vec<Event>, String> {
+        self.try_boot().map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn try_boot(&mut self) -> Result<Vec<Event>, boot::Error> {
         assert!(self.process.is_none(), "member {} is running", self.id);
         let disk = Arc::new(self.disk.clone());
         let snapshots = Arc::new(Snapshots::new(disk.clone(), self.setup.store_options()));
-        let mut booted = boot::boot(disk.clone(), disk, &self.setup.boot_config(self.id)).map_err(|e| e.to_string())?;
+        let mut booted = boot::boot(disk.clone(), disk, &self.setup.boot_config(self.id))?;
         assert_eq!(booted.member_id, self.id, "the disk is this member's");
         if let Some(bytes) = self.setup.log_slack_bytes {
             booted.consensus.set_log_slack_bytes(bytes);
@@ -428,7 +438,7 @@ impl SimMember {
             proposed: BTreeMap::new(),
             relay: self.failover.relay.then(|| Relay::new(self.id, self.setup.raft.election_ticks as u64)),
             turns: turns::Turns::new(self.limits),
-            watching: Watching::new(self.setup.watch, self.id),
+            watching: Watching::new(self.setup.watch, self.id).with_repairs(self.repairs_rows),
             keeping: Keeping::new(self.setup.lease),
             v2_expiry: Expiry::default(),
             compaction_hashes: CompactionHashes::default(),

@@ -475,6 +475,7 @@ pub(crate) fn check_knob(name: &str, value: u64) -> Result<(), String> {
         "restored_puts" | "former_clients" => (0, MOST_PUTS),
         "heartbeat_ms" | "election_ms" => (1, 50_000),
         "pre_vote" | "check_quorum" | "early_election" | "propose_again" | "relay" => (0, 1),
+        "auto_repair" | "auto_rejoin" => (0, 1),
         "draw_seed" => (0, u64::MAX),
         "flood_writes" => (0, 1_000),
         "padding_bytes" | "sweep_keys" | "tenant_keys" => (0, 1 << 16),

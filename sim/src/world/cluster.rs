@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::membership::Membership;
+use lockstep_core::member::membership::{Membership, reconfigure};
 use lockstep_proto::raftpb::{ConfChange, Entry, EntryType};
 use prost::Message;
 
@@ -22,7 +22,7 @@ use super::site::{Failure, Site};
 use crate::check::Seen;
 use crate::fault::budget::Standing;
 use crate::fault::change::{self, Change};
-use crate::machine::Place;
+use crate::machine::{Machine, Place};
 
 /// The delay before the machine of an added member starts, counted from the first report of the addition.
 const JOIN_US: u64 = 100_000;
@@ -107,6 +107,12 @@ impl Site {
     pub(super) fn standing(&self) -> Standing {
         let newest = self.cluster.newest();
         let of = |place| self.machines.iter().filter(move |(_, m)| m.place == place).map(|(id, _)| *id);
+        // With `--auto-rejoin`, a member that has never run cannot start beside a damaged one.
+        let is_missing = |machine: &Machine| match machine.place {
+            Place::Spare => false,
+            Place::Member => machine.needs.is_some() || self.knobs.auto_rejoin > 0 && machine.boot == 0,
+            Place::Awaited | Place::Gone | Place::Lost | Place::Wiped => true,
+        };
         // `oldest` is the log index up to which the stores of all voters are durable. A configuration that was
         // replaced at or before this index is no longer in use. Voters whose store does not contain their own
         // addition yet are ignored: they know no configuration, and are unlikely to be elected.
@@ -121,7 +127,7 @@ impl Site {
         Standing {
             voters: self.cluster.history[first..].iter().map(|config| config.voters.clone()).collect(),
             learners: newest.learners.clone(),
-            lost: of(Place::Gone).chain(of(Place::Lost)).chain(of(Place::Wiped)).collect(),
+            lost: self.machines.iter().filter(|(_, machine)| is_missing(machine)).map(|(id, _)| *id).collect(),
             open: self.cluster.open.iter().map(|open| open.change).collect(),
             least: (self.knobs.members as usize).div_ceil(2),
         }
@@ -163,7 +169,12 @@ impl Site {
 impl World {
     /// Proposes a membership change at the member `by`. A proposal that fails is not repeated.
     pub fn change_membership(&mut self, by: u64, change: Change) {
-        if let Err(error) = self.connections.check_change(&mut self.site, by, &change.request()) {
+        self.propose_change(by, change, &change.request());
+    }
+
+    /// `request` has the details of `change`.
+    pub(super) fn propose_change(&mut self, by: u64, change: Change, request: &reconfigure::Change) {
+        if let Err(error) = self.connections.check_change(&mut self.site, by, request) {
             self.note_refusal(by, change, &error);
             return self.site.say(&format!("{by:x} refuses the change: {}", error.message()));
         }
@@ -171,7 +182,7 @@ impl World {
         let machine = self.site.machine(by);
         let mut expires = machine.clock.now(now_us);
         expires.0 += patience_ms;
-        if let Some(id) = machine.member.propose_conf_change(change.to_conf_change(), expires) {
+        if let Some(id) = machine.member.propose_conf_change(request.to_conf_change(), expires) {
             self.site.cluster.open.push(Open { id, change, index: None });
             self.site.cluster.asked.insert((by, id), change);
         }
@@ -219,6 +230,11 @@ impl World {
         self.site.cluster.history.push(Config { index, voters, learners });
         for id in coming {
             if let Some(machine) = self.site.machines.get_mut(&id).filter(|machine| machine.place == Place::Spare) {
+                let has_own_url = |url: &String| url.starts_with(&format!("http://m{id}:"));
+                if membership.member(id).is_some_and(|member| !member.peer_urls.iter().any(has_own_url)) {
+                    machine.place = Place::Awaited;
+                    continue;
+                }
                 machine.place = Place::Member;
                 self.site.start_after(id, JOIN_US);
             }
@@ -228,6 +244,10 @@ impl World {
 
     /// Stops a machine for good. `place` says whether its member was removed or the machine was lost.
     pub(super) fn retire(&mut self, id: u64, place: Place, why: &str) {
+        self.dismiss_patient(id);
+        if place != Place::Wiped {
+            self.site.give_up_repair(id);
+        }
         let machine = self.site.machine(id);
         machine.place = place;
         machine.member.disk().crash_after(u64::MAX);
@@ -237,14 +257,18 @@ impl World {
         }
     }
 
-    /// Stops removed members that do not know of their removal, and wiped members, as an operator would. Called when
-    /// the rest phase begins.
+    /// Stops removed members that do not know of their removal, and wiped members that cannot rejoin, as an operator
+    /// would. Called when the rest phase begins.
     pub(super) fn retire_removed(&mut self) {
+        // Beside a voter that is lost for good, the strict checks may refuse each change.
+        let is_lost = |id: &u64| self.site.cluster.is_voter(*id) && self.site.machines[id].place == Place::Lost;
+        let is_blocked = self.site.knobs.strict_reconfig > 0 && self.site.ids().iter().any(is_lost);
+        let rejoins = self.site.knobs.auto_rejoin > 0 && !is_blocked;
         for id in self.site.ids() {
             if self.site.takes_part(id) && !self.site.cluster.belongs(id) {
                 self.site.say(&format!("{id:x} was removed, and is taken out"));
                 self.retire(id, Place::Gone, "removed");
-            } else if self.site.machines[&id].place == Place::Wiped {
+            } else if self.site.machines[&id].place == Place::Wiped && !rejoins {
                 self.retire(id, Place::Lost, "wiped");
             }
         }

@@ -8,7 +8,7 @@ use lockstep_core::member::watch::Response;
 use lockstep_core::mvcc::View;
 use lockstep_proto::raftpb::Message;
 
-use super::{archive, guard, jobs, leases, locks, wiped};
+use super::{archive, guard, jobs, leases, locks, repair, wiped};
 use crate::choices::Stage;
 use crate::fault::Fault;
 use crate::history::Operation;
@@ -63,6 +63,7 @@ pub(super) enum What {
     LockCall(locks::Step),
     Job(jobs::Step),
     Archive(archive::Step),
+    Chore(repair::Chore),
     /// The member stops, because it has applied its own removal.
     Leave,
     /// A pause of the member's process is over.
@@ -122,6 +123,7 @@ pub(super) enum What {
         round: u64,
     },
     Replace(wiped::Replacement),
+    Repair(repair::Step),
     PollConnections,
     Direct,
     FirstElection,

@@ -62,7 +62,7 @@ impl Guards {
     pub(super) fn guard_boot(&mut self, site: &mut Site, id: u64) -> Result<bool, Stop> {
         let member = &site.machines[&id].member;
         let Some(status) = member.status().filter(|_| self.is_on) else { return Ok(true) };
-        let (local, joins) = (local(site, id), member.setup().joins);
+        let (local, joins) = (site.local(id), member.setup().joins);
         if !took_part(&status) && (joins || member.epoch() == Some(1)) {
             let peers = site.ids().into_iter().filter(|peer| *peer != id && (joins || *peer <= site.knobs.members));
             let answers: Vec<(u64, Answer)> = peers.map(|peer| (peer, answer_of(site, peer, id))).collect();
@@ -194,9 +194,11 @@ fn answer_of(site: &Site, peer: u64, by: u64) -> Answer {
     if members.is_empty() {
         return Answer::NoMembers;
     }
-    Answer::Cluster { cluster_id: local(site, peer).cluster_id, members }
+    Answer::Cluster { cluster_id: site.local(peer).cluster_id, members }
 }
 
-fn local(site: &Site, id: u64) -> Local {
-    Local { member_id: id, cluster_id: site.machines[&id].member.setup().boot_config(id).cluster_id }
+impl Site {
+    pub(super) fn local(&self, id: u64) -> Local {
+        Local { member_id: id, cluster_id: self.machines[&id].member.setup().boot_config(id).cluster_id }
+    }
 }

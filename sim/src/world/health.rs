@@ -92,7 +92,7 @@ fn condition(site: &Site, id: u64) -> Condition {
     let (machine, now_us) = (&site.machines[&id], site.now_us);
     let is_kept = |condition| site.monitor.until_us.get(&(id, condition)).is_some_and(|until| *until > now_us);
     let runs = machine.member.is_up() && machine.paused_until_us <= now_us && machine.client_cuts == 0;
-    if !runs || machine.damaged > 0 || !machine.clock.is_steady(now_us) || is_kept(Condition::Faulty) {
+    if !runs || machine.has_damage() || !machine.clock.is_steady(now_us) || is_kept(Condition::Faulty) {
         Condition::Faulty
     } else if site.stalls.affects(id) || machine.extra_fsync_us > 0 || is_kept(Condition::Stalled) {
         Condition::Stalled

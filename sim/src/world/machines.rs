@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use lockstep_core::member::raft::{Input, Role, Yielded};
 use lockstep_core::member::relay::{Effect, Envelope};
+use lockstep_core::member::repair::Part;
 use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::mvcc::{Row, View};
 use lockstep_core::ports::clock::Instant;
@@ -143,6 +144,10 @@ impl World {
             What::Archive(step) => {
                 self.archives.archive_step(&mut self.site, id, step);
                 return Ok(());
+            }
+            What::Chore(chore) => {
+                self.do_chore(id, chore);
+                self.site.machine(id).member.take_events()
             }
             What::Stage(stage) => return self.work(id, stage),
             What::Fsync => {
@@ -377,6 +382,12 @@ impl World {
                 }
                 Event::Yielded(Yielded { to, reason }) => self.site.say(&format!("{id:x} yields to {to:x}: {reason}")),
                 Event::Died(reason) => {
+                    // A death without a fault is a failure, whatever its words.
+                    let may_fail = self.site.machines[&id].may_fail();
+                    let is_noted = may_fail && self.note_damage(id, Part::of_fatal(&reason), &reason);
+                    if is_noted {
+                        self.site.start_after(id, OPERATOR_US);
+                    }
                     let machine = self.site.machine(id);
                     if !machine.member.disk().crashed() || reason.contains(BUG) {
                         return self.ends_itself(id, format!("stops: {reason}"), "a member stops");

@@ -38,6 +38,7 @@ mod machines;
 mod operator;
 mod process;
 mod reconfigure;
+mod repair;
 mod restored;
 mod schedule;
 mod site;
@@ -66,6 +67,7 @@ use self::jobs::Jobs;
 use self::leases::LeaseCalls;
 use self::locks::LockCalls;
 use self::reconfigure::Connections;
+use self::repair::Repairs;
 use self::schedule::FaultSchedule;
 use self::site::{Counted, Failure, Phase, Site};
 use self::stalls::Stalls;
@@ -76,6 +78,7 @@ use self::wiped::Wiped;
 use crate::check::{self, Checker, Seen};
 use crate::choices::{Choices, ElectionDice, Point};
 use crate::director::{self, Director};
+use crate::facts::Fact;
 use crate::fault::wipe;
 use crate::knobs::Knobs;
 pub use crate::machine::{Machine, PowerCut};
@@ -147,6 +150,7 @@ pub struct World {
     lock_calls: LockCalls,
     jobs: Jobs,
     archives: Archives,
+    repairs: Repairs,
     /// The newest revision that was shown to the checkers.
     made: i64,
     schedule: FaultSchedule,
@@ -203,7 +207,8 @@ impl World {
             let example = line.what.step().and_then(director::Step::example);
             matches!(example.as_ref().unwrap_or(&line.what), scenario::What::Fault(f) if f.kind() == wipe::KIND.name)
         };
-        let guards = Guards::new(knobs.publish > 0 || knobs.strict_reconfig > 0 || lines.iter().any(wipes));
+        let guards =
+            Guards::new(knobs.publish + knobs.strict_reconfig + knobs.auto_rejoin > 0 || lines.iter().any(wipes));
         let site = Site {
             now_us: 0,
             end_us: (knobs.safety_ms + knobs.core_ms + knobs.rest_ms) * 1_000,
@@ -245,6 +250,7 @@ impl World {
             lock_calls: LockCalls::default(),
             jobs: Jobs::default(),
             archives: Archives::default(),
+            repairs: Repairs::default(),
             made: 1,
             schedule: FaultSchedule::new(seed),
             traps: Traps::default(),
@@ -421,6 +427,7 @@ impl World {
                 self.replace(work);
                 Ok(())
             }
+            What::Repair(step) => self.repair_step(step),
             What::PollConnections => {
                 self.connections.poll_connections(&mut self.site);
                 Ok(())
@@ -458,6 +465,7 @@ impl World {
     }
 
     fn check_the_end(&mut self) -> Result<(), Failure> {
+        self.site.show(&Seen::Within { member: 0, fact: &Fact::RestIsOver })?;
         let members = self.site.members();
         let end = self.site.machines.values().filter(|m| members.contains(&m.member.id()));
         let end: Vec<_> = end.map(|m| (m.member.id(), m.member.status(), m.member.view())).collect();

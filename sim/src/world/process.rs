@@ -21,6 +21,7 @@ impl World {
     /// The power fails now, and is back after `down_us`. If nothing is lost, only the process was killed.
     pub fn crash(&mut self, id: u64, loss: Loss, down_us: u64) {
         self.site.say(&format!("{id:x} crashes, {}, back in {}", loss_name(loss), print_time(down_us)));
+        self.dismiss_patient(id);
         let machine = self.site.machines.get_mut(&id).expect("a member of this world");
         machine.crashes += 1;
         machine.fuse = None;
@@ -49,21 +50,30 @@ impl World {
     }
 
     pub(super) fn start(&mut self, id: u64) -> Result<(), Failure> {
-        let now_us = self.site.now_us;
         if self.site.must_stay_down(id) || !matches!(self.site.machines[&id].place, Place::Member | Place::Wiped) {
             self.site.machine(id).starting = false;
             return Ok(());
         }
-        let machine = self.site.machines.get_mut(&id).expect("a member of this world");
-        machine.starting = false;
-        if machine.member.is_up() {
+        self.site.machine(id).starting = false;
+        if self.site.is_running(id) || !self.prepare_boot(id) {
             return Ok(());
         }
+        self.boot_member(id)
+    }
+
+    pub(super) fn boot_member(&mut self, id: u64) -> Result<(), Failure> {
+        let now_us = self.site.now_us;
+        let machine = self.site.machines.get_mut(&id).expect("a member of this world");
         machine.member.set_clock(machine.clock.now(now_us));
         if self.site.knobs.audit_seed > 0 {
             machine.member.disk().sample_syncs(self.site.knobs.audit_seed << 8 | id);
         }
-        match machine.member.boot() {
+        let booted = machine.member.try_boot();
+        let is_cut = machine.member.disk().crashed();
+        if booted.as_ref().is_err_and(|error| !is_cut && self.repairs_after(id, error)) {
+            return Ok(());
+        }
+        match booted.map_err(|error| error.to_string()) {
             Ok(events) => {
                 match self.guards.guard_boot(&mut self.site, id) {
                     Ok(true) => {}
@@ -99,6 +109,7 @@ impl World {
                 v2::show_v2_tree(&mut self.site, id)?;
                 self.jobs.start_jobs(&mut self.site, id);
                 self.archives.start_archiver(&mut self.site, id);
+                self.start_chores(id);
                 self.happened(id, events)?;
                 let point = Point::FirstTick { member: id, boot };
                 let tick_us =
@@ -110,9 +121,9 @@ impl World {
                 Ok(())
             }
             Err(reason) if reason.contains(BUG) => self.ends_itself(id, reason, "a member does not start"),
-            Err(_) if machine.member.disk().crashed() => {
+            Err(_) if is_cut => {
                 self.site.trace.line(now_us, format_args!("{id:x} dies starting"));
-                let (loss, down_us) = machine.fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
+                let (loss, down_us) = self.site.machine(id).fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
                 self.crash(id, loss, down_us);
                 Ok(())
             }

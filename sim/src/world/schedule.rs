@@ -242,7 +242,8 @@ impl World {
     }
 
     pub(super) fn core_stands(&mut self) -> Result<(), Failure> {
-        let members: Vec<u64> = self.site.members().into_iter().filter(|id| !self.site.is_out(*id)).collect();
+        let is_fit = |id: &u64| !self.site.is_out(*id) && self.site.machines[id].needs.is_none();
+        let members: Vec<u64> = self.site.members().into_iter().filter(is_fit).collect();
         // The fault budget does not limit a scenario, so a scenario may leave out too many members.
         if !self.site.has_quorum_of(&members) {
             self.site.say("too few are left for a majority");

@@ -56,6 +56,11 @@ const PLAIN_MEMBER_PERMILLE: u64 = 200;
 const PUNCTUAL_PERMILLE: u64 = 120;
 const SUDDEN_FAULTS: [&str; 7] = ["kill", "pause", "isolate", "bridge", "disconnect", "reset", "move-leader"];
 
+/// This many in a thousand runs have members that repair themselves.
+const REPAIR_PERMILLE: u64 = 400;
+/// Such a run has some of these faults, and mostly few others.
+const REPAIRED_FAULTS: [&str; 4] = ["rot-store", "rot-wal", "corrupt", "wipe"];
+
 impl Knobs {
     /// The longest interval between commits of the store with which a small backlog is drawn.
     pub(crate) const SMALL_BACKLOG_COMMIT_MS: u64 = 300;
@@ -214,7 +219,7 @@ impl Knobs {
         drawn.faults.extend(r.permille(500).then(|| fault::reset::KIND.name.to_owned()));
         match profile {
             Profile::Swarm if r.permille(PUNCTUAL_PERMILLE) => drawn.punctual(r),
-            Profile::Swarm => drawn,
+            Profile::Swarm => drawn.with_repairs(&mut Random::new(seed.rotate_left(32), Purpose::Knobs)),
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },
             Profile::Lite => Knobs {
                 spares: drawn.spares,
@@ -224,6 +229,29 @@ impl Knobs {
                 ..plain
             },
         }
+    }
+
+    fn with_repairs(mut self, random: &mut Random) -> Knobs {
+        if self.members < 3 || !random.permille(REPAIR_PERMILLE) {
+            return self;
+        }
+        (self.auto_repair, self.auto_rejoin) = *random.pick(&[(1, 0), (1, 1), (1, 1), (1, 1), (1, 1), (0, 1)]);
+        if random.permille(700) {
+            self.faults.retain(|_| random.permille(200));
+            self.faults.insert("crash".to_owned());
+        }
+        // Only a packed value is read from the disk soon after it was written.
+        if self.quota_bytes == 0 && self.backlog_bytes == 0 {
+            self.padding_bytes = self.padding_bytes.max(1_000);
+        }
+        self.faults.extend(some_of(random, REPAIRED_FAULTS.into_iter()));
+        if self.auto_rejoin > 0 {
+            self.spares += 4;
+            self.faults.extend(random.permille(500).then(|| fault::twin::KIND.name.to_owned()));
+            // A member is known by the URL in its flags.
+            self.faults.remove(fault::change::UPDATE.name);
+        }
+        self
     }
 
     fn punctual(self, random: &mut Random) -> Knobs {
@@ -248,7 +276,7 @@ impl Knobs {
 fn is_drawn_alone(name: &str) -> bool {
     !fault::change::is_one(name)
         && !fault::STALLS.contains(&name)
-        && ![fault::bucket::KIND.name, fault::reset::KIND.name].contains(&name)
+        && ![fault::bucket::KIND.name, fault::reset::KIND.name, fault::twin::KIND.name].contains(&name)
 }
 
 /// Draws a subset of the names that is never empty. It contains each name with a probability of one half.

@@ -135,6 +135,14 @@ impl Target for World {
         World::wipe(self, id, down_us);
     }
 
+    fn start_twin(&mut self, member: u64, sponsor: u64) {
+        World::start_twin(self, member, sponsor);
+    }
+
+    fn leave_damage(&mut self, id: u64, path: &str, flips: &[(u64, u8)]) -> bool {
+        World::leave_damage(self, id, path, flips)
+    }
+
     fn lose(&mut self, id: u64) {
         World::lose(self, id);
     }

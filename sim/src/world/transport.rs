@@ -156,7 +156,7 @@ pub(super) fn end_transfer(site: &mut Site, mut message: Box<Message>) -> Option
 }
 
 /// After the safety phase nothing takes longer than it must.
-fn duration_us(site: &mut Site, most_us: u64) -> u64 {
+pub(super) fn duration_us(site: &mut Site, most_us: u64) -> u64 {
     let left_us = (site.knobs.safety_ms * 1_000).saturating_sub(site.now_us);
     if most_us == 0 || site.phase != Phase::Safety {
         return 0;

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_core::member::membership::Membership;
+use lockstep_core::member::repair::Part;
 
 use super::World;
 use super::events::What;
@@ -47,7 +48,9 @@ impl Wiped {
     /// Whether this is a report of a wiped member about itself.
     pub(super) fn hides(&self, seen: &Seen) -> bool {
         let member = match seen {
-            Seen::Within { fact: Fact::WipedIsUnknown | Fact::WipedHears { .. }, .. } => return false,
+            Seen::Within { fact: Fact::WipedIsUnknown | Fact::WipedHears { .. } | Fact::Repair(_), .. } => {
+                return false;
+            }
             // The request of an earlier process may reach the bucket late.
             Seen::Within { fact: Fact::Archiver(ArchiverFact::Removed(_) | ArchiverFact::Lost(_)), .. } => {
                 return false;
@@ -89,12 +92,20 @@ impl World {
     /// Replaces a member's disk by an empty one, and starts the member after `down_us`.
     pub(super) fn wipe(&mut self, id: u64, down_us: u64) {
         self.site.say(&format!("{id:x} loses its data directory"));
-        self.retire(id, Place::Wiped, "wiped");
+        self.forget_member(id, "wiped");
+        self.site.machine(id).member.replace_disk(MemDisk::new());
+        self.site.start_after(id, down_us);
+    }
+
+    /// The member has lost its log and its store.
+    pub(super) fn forget_member(&mut self, id: u64, why: &str) {
+        self.retire(id, Place::Wiped, why);
         let shown = self.site.show(&Seen::Lost { member: id });
         self.site.note(shown);
         self.site.wiped.members.insert(id);
-        self.site.machine(id).member.replace_disk(MemDisk::new());
-        self.site.start_after(id, down_us);
+        if self.site.knobs.auto_rejoin > 0 {
+            self.site.needs_repair(id, Part::Log);
+        }
     }
 
     /// The process of a wiped member has ended by its own decision. The operator takes the machine out.

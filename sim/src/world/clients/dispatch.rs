@@ -216,6 +216,7 @@ impl World {
         let Some(client) = self.clients.waiting.remove(&(member, read)) else {
             self.lock_calls.lock_view(&mut self.site, &mut self.clients, member, read, &view);
             self.jobs.job_answered(&mut self.site, member, read, Ok(()));
+            self.repairs.read_confirmed(&mut self.site, member, read);
             return Ok(());
         };
         if self.clients.calls.contains_key(&client) {
