@@ -1,6 +1,10 @@
 //! Which lines of a scenario can be played for real, and how.
 
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::os::unix::process::ExitStatusExt;
+use std::path::{Component, Path};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,7 +26,7 @@ use crate::play::Lab;
 /// The knobs that have the same meaning for real members.
 const KNOBS: &str = "spares clients safety_ms core_ms rest_ms heartbeat_ms election_ms pre_vote delay_us late_permille \
                      late_most_us request_timeout_ms strict_reconfig publish replay_seed draw_seed early_election \
-                     propose_again relay plain_member";
+                     propose_again relay plain_member auto_repair auto_rejoin";
 
 enum Action {
     Network(Vec<Impairment>),
@@ -32,6 +36,14 @@ enum Action {
         down_us: u64,
     },
     Pause,
+    Wipe {
+        down_us: u64,
+    },
+    /// Flips the bits of each mask at its offset. Nobody restores them.
+    Damage {
+        path: String,
+        flips: Vec<(u64, u8)>,
+    },
     /// Of the fault's members, or of all.
     Disk(Slowness),
     Change {
@@ -61,7 +73,7 @@ pub(crate) fn check(scenario: &Scenario) -> Result<bool, String> {
     }
     let mut slows_disks = false;
     for event in &scenario.events {
-        match check_line(&event.what) {
+        match check_line(&event.what, &scenario.knobs) {
             Ok(is_disk) => slows_disks |= is_disk,
             Err(why) => return refuse(&event.what, why),
         }
@@ -69,12 +81,17 @@ pub(crate) fn check(scenario: &Scenario) -> Result<bool, String> {
     Ok(slows_disks)
 }
 
-fn check_line(what: &What) -> Result<bool, &'static str> {
+fn check_line(what: &What, knobs: &Knobs) -> Result<bool, &'static str> {
     const CLIENTS: &str = "real clients use keys, leases without `keys`, and watchers without `beside`";
     match (what, what.step()) {
         (_, Some(step)) if matches!(step.workload(), Some("lock" | "election")) => Err(CLIENTS),
-        (_, Some(step)) => step.example().map_or(Ok(false), |example| check_line(&example)),
-        (What::Fault(fault), None) => Ok(matches!(Action::of(&**fault, &[])?, Action::Disk(_))),
+        (_, Some(step)) => step.example().map_or(Ok(false), |example| check_line(&example, knobs)),
+        (What::Fault(fault), None) => match Action::of(&**fault, &[])? {
+            Action::Wipe { .. } | Action::Damage { .. } if knobs.auto_rejoin == 0 => {
+                Err("no operator comes; add `knob auto_repair 1` and `knob auto_rejoin 1`")
+            }
+            action => Ok(matches!(action, Action::Disk(_))),
+        },
         (What::Client { operation, .. }, None) => match operation {
             Operation::Lock(_) | Operation::User(_) | Operation::V2(_) | Operation::Api(_) => Err(CLIENTS),
             Operation::Lease(LeaseOp::Keys { .. }) | Operation::Watch(WatchOp::Create { beside: Some(_), .. }) => {
@@ -96,14 +113,26 @@ impl Action {
             None => {}
         }
         let time = |word: &str| parse_time_us(word).expect("a fault prints times");
-        let id = |word: &str| word.parse().expect("a fault prints numbers");
+        let id = |word: &str| word.parse::<u64>().expect("a fault prints numbers");
         let change = |change, member, by| Action::Change { change, member: id(member), by: id(by) };
+        let damage = |path: &str, flips| match Path::new(path).components().all(|it| matches!(it, Component::Normal(_)))
+        {
+            true => Ok(Action::Damage { path: path.to_owned(), flips }),
+            false => Err("the path must lie within the data directory"),
+        };
         let line = fault.to_string();
         Ok(match line.split(' ').collect::<Vec<_>>()[..] {
             ["cut-clients", ..] => Action::CutClients,
             ["kill", _, "for", down] => Action::End { signal: libc::SIGKILL, down_us: time(down) },
             ["restart", _, "for", down] => Action::End { signal: libc::SIGTERM, down_us: time(down) },
             ["pause", ..] => Action::Pause,
+            ["wipe", _, "for", down] => Action::Wipe { down_us: time(down) },
+            ["rot-wal" | "rot-store", _, path, ref bits @ .., "for", _] => {
+                damage(path, bits.chunks(3).map(|words| (id(words[0]), 1 << id(words[2]))).collect())?
+            }
+            ["corrupt", _, path, offset, "by", masks, ..] => {
+                damage(path, (id(offset)..).zip(masks.split(',').map(|mask| id(mask) as u8)).collect())?
+            }
             ["stall", _, files, ..] => {
                 Action::Disk(Slowness { log: files != "store", store: files != "log", by: Duration::MAX })
             }
@@ -170,6 +199,24 @@ async fn carry_out(lab: &Rc<Lab>, fault: &dyn Fault) -> Result<(), String> {
                 return Err("the member did not stop in time, and was killed".to_owned());
             }
         }
+        Action::Wipe { down_us } => {
+            lab.has_changes.set(true);
+            member.is_held.set(true);
+            kill(lab, named[0]).await;
+            let removed = std::fs::remove_dir_all(lab.data_dir(named[0]));
+            wait(down_us).await;
+            member.is_held.set(false);
+            removed.map_err(|error| format!("cannot remove the data directory: {error}"))?;
+        }
+        Action::Damage { path, flips } => {
+            lab.has_changes.set(true);
+            flip(&lab.data_dir(named[0]).join(&path), &flips).map_err(|error| format!("{path}: {error}"))?;
+            wait(lasts_us).await;
+            // A running member seldom reads its files again.
+            let was_held = member.is_held.replace(true);
+            kill(lab, named[0]).await;
+            member.is_held.update(|is_held| is_held && was_held);
+        }
         Action::Pause => {
             let process = member.process.borrow().clone().ok_or("the member is down")?;
             process.pause(1);
@@ -190,4 +237,19 @@ async fn carry_out(lab: &Rc<Lab>, fault: &dyn Fault) -> Result<(), String> {
         Action::Defragment => lab.admin(named[0], "Maintenance/Defragment", DefragmentRequest::default()).await?,
     }
     Ok(())
+}
+
+async fn kill(lab: &Lab, member: u64) {
+    if let Some(process) = lab.member(member).process.take() {
+        process.end(libc::SIGKILL).await;
+        lab.record().process_ends(member, "kill");
+    }
+}
+
+fn flip(path: &Path, flips: &[(u64, u8)]) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(path)?;
+    flips.iter().try_for_each(|(offset, mask)| {
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, *offset).and_then(|()| file.write_all_at(&[byte[0] ^ mask], *offset))
+    })
 }

@@ -1,5 +1,6 @@
 //! Draws scenarios from seeds, and plays them. A seed fixes the scenario, but not the timing of real processes.
 
+use std::path::PathBuf;
 use std::time::Instant;
 
 use lockstep_sim::program::Seeds;
@@ -39,6 +40,9 @@ const FAULTS: &[&str] = &[
     "after MsgVote kill receiver",
     "when leader changes isolate leader",
 ];
+/// A seed has at most one of these, because no fault budget protects real members.
+const DAMAGES: [&str; 4] =
+    ["wipe $", "wipe $", "corrupt $ member/wal/0000000000000001.seg 700 by 16", "corrupt $ member/snap/db 20 by 1"];
 
 pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
     let began = Instant::now();
@@ -57,7 +61,9 @@ pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
         if !setup.flags.is_empty() {
             options += &format!(" -- {}", setup.flags.join(" "));
         }
-        let text = format!("# lockstep-sim real --seeds {seed}{options}\n{}", draw(seed));
+        let is_lockstepd = |server: &PathBuf| server.ends_with("lockstepd");
+        let can_repair = setup.servers.iter().all(is_lockstepd) && (setup.tls || !setup.users);
+        let text = format!("# lockstep-sim real --seeds {seed}{options}\n{}", draw(seed, can_repair));
         let played = play::play(&Scenario::parse(&text)?.with_knobs(&args.knobs)?, &setup, false)?;
         let (run, word) = (&played.run, played.run.report.verdict.word());
         if let Some(folder) = args.save.as_ref().filter(|_| word != "ok") {
@@ -86,7 +92,7 @@ pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
     Ok(failed == 0 && unknown * 100 <= verdicts.len())
 }
 
-fn draw(seed: u64) -> String {
+fn draw(seed: u64, can_repair: bool) -> String {
     let random = &mut Random::new(seed, Purpose::Process);
     let members = *random.pick(&[3, 3, 5]);
     let mut text = format!("members {members}\nuntil {UNTIL_MS}ms\nknob draw_seed {seed}\nknob spares 1\n");
@@ -110,6 +116,9 @@ fn draw(seed: u64) -> String {
     if random.permille(400) {
         let (spare, gone) = (members + 1, random.between(1, members));
         text += &format!("3s learner {spare} by leader\n9s promote {spare} by leader\n14s remove {gone} by leader\n");
+    } else if can_repair && random.permille(700) {
+        let damage = random.pick(&DAMAGES).replace('$', &random.between(1, members).to_string());
+        text += &format!("knob auto_repair 1\nknob auto_rejoin 1\n{}s {damage} for 1s\n", random.between(2, 10));
     }
     text
 }

@@ -126,6 +126,10 @@ impl Lab {
         knob.members.iter().for_each(|number| knob.set(&mut self.member(*number).knobs.borrow_mut()));
     }
 
+    pub(crate) fn data_dir(&self, number: u64) -> PathBuf {
+        self.folder.join(format!("data-{number}"))
+    }
+
     pub(crate) fn log_path(&self, number: u64) -> PathBuf {
         self.folder.join(format!("member-{number}.log"))
     }
@@ -185,7 +189,7 @@ impl Lab {
                 command.env_remove(name);
             }
         }
-        command.arg("--data-dir").arg(self.folder.join(format!("data-{number}"))).args([
+        command.arg("--data-dir").arg(self.data_dir(*number)).args([
             format!("--name=m{number}"),
             format!("--listen-client-urls={client_url}"),
             format!("--advertise-client-urls={client_url}"),
@@ -200,12 +204,12 @@ impl Lab {
             "--bcrypt-cost=4".to_owned(),
         ]);
         // These are variables, because an etcd or an earlier release would refuse the flags.
-        let Knobs { early_election, propose_again, relay, plain_member, .. } = self.knobs;
-        for (flag, knob) in
-            [("early-election", early_election), ("propose-again", propose_again), ("peer-relay", relay)]
-        {
-            if (knob == 0 || plain_member == *number) && !self.setup.flags.iter().any(|given| given.contains(flag)) {
-                command.env(format!("ETCD_{}", flag.to_uppercase().replace('-', "_")), "false");
+        let Knobs { early_election, propose_again, relay, plain_member, auto_repair, auto_rejoin, .. } = self.knobs;
+        let failover = [("early-election", early_election), ("propose-again", propose_again), ("peer-relay", relay)];
+        let failover = failover.map(|(flag, knob)| (flag, if plain_member == *number { 0 } else { knob }));
+        for (flag, knob) in failover.into_iter().chain([("auto-repair", auto_repair), ("auto-rejoin", auto_rejoin)]) {
+            if !self.setup.flags.iter().any(|given| given.contains(flag)) {
+                command.env(format!("ETCD_{}", flag.to_uppercase().replace('-', "_")), (knob > 0).to_string());
             }
         }
         command.args(self.tls.iter().flat_map(|tls| &tls.flags)).args(&self.setup.flags);

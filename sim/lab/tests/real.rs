@@ -142,6 +142,17 @@ fn a_server_that_forgets_is_found() {
 }
 
 #[test]
+fn real_members_repair_a_wipe_and_damage() {
+    for fault in
+        ["wipe 3", "corrupt 3 member/wal/0000000000000001.seg 700 by 16", "rot-store 3 member/snap/db 20 bit 0"]
+    {
+        let lines = format!("members 3; until 4s; load put every 100ms at 1,2; 2s {fault} for 100ms");
+        Bench::new(&lines).check(&[lockstepd()], "file", 2, "`knob auto_rejoin 1`");
+        Bench::new(&lines).check(&[lockstepd()], "file --knob auto_repair=1 --knob auto_rejoin=1", 0, "ok");
+    }
+}
+
+#[test]
 fn what_cannot_be_played_is_refused_by_name() {
     for line in ["crash leader for 1s", "clock-jump 1 ahead 5s", "client 1 at 1 v2-get /a", "load lock every 1s"] {
         let bench = Bench::new(&format!("members 3; until 9s; 1s {line}"));
