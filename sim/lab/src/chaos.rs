@@ -118,7 +118,8 @@ fn draw(seed: u64, can_repair: bool) -> String {
         text += &format!("3s learner {spare} by leader\n9s promote {spare} by leader\n14s remove {gone} by leader\n");
     } else if can_repair && random.permille(700) {
         let damage = random.pick(&DAMAGES).replace('$', &random.between(1, members).to_string());
-        text += &format!("knob auto_repair 1\nknob auto_rejoin 1\n{}s {damage} for 1s\n", random.between(2, 10));
+        text = text.replace("knob relay 1\n", "knob relay 1\nknob auto_repair 1\nknob auto_rejoin 1\n");
+        text += &format!("{}s {damage} for 1s\n", random.between(2, 10));
     }
     text
 }
