@@ -1,5 +1,5 @@
-//! Members that repair themselves, in runs with the knobs `auto_repair` and `auto_rejoin`. The core decides; this module
-//! asks the peers, and waits.
+//! Members that repair themselves, in runs with the knobs `auto_repair` and `auto_rejoin`. The core decides; this
+//! module asks the peers, and waits.
 //!
 //! ```text
 //! patient    a member that cannot boot fetches a store, puts its files aside, or looks for its place
