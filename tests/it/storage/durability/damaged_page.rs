@@ -156,6 +156,8 @@ fn a_damaged_page_fails_only_requests_that_need_it() {
 fn a_key_on_a_damaged_page_can_be_written_again() {
     let mut cluster = prepare(1);
     let member = &mut cluster.members[0];
+    // A repair would rewrite the file once the damaged rows are compacted.
+    member.add_flags(&["--auto-repair=false"]);
     member.spawn();
     runtime().block_on(async {
         let mut kv = filled(member).await;
