@@ -337,13 +337,18 @@ fn damage_is_reported_with_its_place_and_the_remedy() {
     );
     check(
         |disk| disk.flip_bit("member/wal/0000000000000003.seg", 9, 0).unwrap(),
+        &["0000000000000003.seg is damaged at offset 0: the version in its header is wrong", "salvage"],
+    );
+    // The header of another format has another checksum.
+    check(
+        |disk| [9, 124].into_iter().for_each(|at| disk.flip_bit("member/wal/0000000000000003.seg", at, 0).unwrap()),
         &["0000000000000003.seg has format version 258", "start the newer release that wrote it"],
     );
     check(
         |disk| {
             let path = "member/wal/0000000000000003.seg";
             let mut bytes = disk.contents(path).unwrap();
-            bytes[8] = 1;
+            (bytes[8], bytes[124]) = (1, !bytes[124]);
             disk.plant(path, &bytes).unwrap();
         },
         &["0000000000000003.seg has format version 1", "snapshot"],

@@ -90,8 +90,15 @@ impl Cursor {
         let Some(bytes) = self.bytes(0, HEADER_BYTES)? else {
             return Err(Error::corrupt(&path, 0, "the file is shorter than a segment's header"));
         };
-        let bytes = bytes.try_into().expect("a header's length");
-        Header::decode(bytes).map_err(|error| match error {
+        let bytes = *bytes.first_chunk().expect("a header's length");
+        Header::decode(&bytes).map_err(|error| match error {
+            // Another format may have other checksums, so a wrong one alone is no proof of damage.
+            HeaderError::Version(_) | HeaderError::Older(_)
+                if Header::is_sound_but_for_version(bytes)
+                    && matches!(self.file.corrupt_sector(0, HEADER_BYTES), Ok(Some(_))) =>
+            {
+                Error::corrupt(&path, 0, "the version in its header is wrong")
+            }
             HeaderError::Magic => Error::NotOurs { file: path, what: WRONG_MAGIC.into() },
             HeaderError::Version(version) => Error::NewerFormat { file: path, version, known: VERSION },
             HeaderError::Older(version) => Error::OlderFormat { file: path, version, known: VERSION },

@@ -10,7 +10,8 @@ use super::sectors::file_offset;
 const REBUILD: &str = "do not edit or delete files; if the other members have a quorum, remove this member, move its \
     data directory aside and add it again; a single member is restored from a snapshot or from a backup of the \
     directory, or with `lockstepctl salvage`";
-pub(super) const WRONG_MAGIC: &str = "its magic number is wrong (or its first sector is damaged)";
+pub(super) const WRONG_MAGIC: &str =
+    "its magic number is wrong (if its first sector is damaged, `lockstepctl salvage` may help)";
 /// `EIO`, for which the standard library has no kind.
 const INPUT_OUTPUT_ERROR: i32 = 5;
 

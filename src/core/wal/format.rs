@@ -141,6 +141,11 @@ impl Header {
         out
     }
 
+    pub(super) fn is_sound_but_for_version(mut bytes: [u8; HEADER_BYTES as usize]) -> bool {
+        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        Header::decode(&bytes).is_ok()
+    }
+
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES as usize]) -> Result<Header, HeaderError> {
         if bytes[..8] != MAGIC {
             return Err(HeaderError::Magic);
