@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::Local;
-use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::files::{Damage, Files, Peers};
 use lockstep_core::member::repair::rows::{Answer, Mender, Question, Step, may_restart};
+use lockstep_core::member::repair::{Part, rejoin};
 use lockstep_core::mvcc::LostRows;
 use prost::Message;
 use tokio::task::JoinHandle;
@@ -80,6 +81,17 @@ pub(crate) async fn note_peers(node: Arc<Node>, files: Files) {
             _ = memberships.changed() => {}
             _ = stopping.wait_for(|stopping| *stopping) => return,
         }
+    }
+}
+
+/// `--auto-rejoin`, for a member that finds itself removed. Does not return if its directory is only an old copy.
+pub(crate) async fn rejoin_if_superseded(node: &Node, restart: &Restart) {
+    let (membership, asker) = (node.membership(), Asker { dialer: &node.dialer, local: None });
+    let Some(own) = membership.member(node.member_id) else { return };
+    let heard = join_all(membership.members().filter(|peer| *peer != own).map(|peer| asker.listen_to(&peer.peer_urls)));
+    if heard.await.iter().any(|heard| rejoin::is_superseded(node.cluster_id, own, heard)) {
+        let reason = "this member has rejoined under another ID since it last ran on this data directory".to_owned();
+        restart(Damage { part: Part::Log, reason });
     }
 }
 

@@ -171,14 +171,25 @@ impl Node {
         memory_bytes: u64,
     ) -> Result<Response, EtcdError> {
         let cost = deferred.cost();
-        if let Some(answer) = (cost <= INLINE_COST).then(|| cached_reads::only(|| deferred.read())).flatten() {
+        if let Some(answer) = (cost <= INLINE_COST).then(|| cached_reads::only(|| deferred.read())).flatten()
+            && answer.is_ok()
+        {
             return answer;
         }
-        let read = move || match work::of_deferred(&deferred) {
-            Ok(rows) if work::memory_bytes(rows) <= memory_bytes => deferred.read(),
-            _ => Ok(Response::Deferred(deferred)),
-        };
-        run_in_turn(Share { flow, cost }, read).await.unwrap_or(Err(EtcdError::AnswerLost))
+        let (mut deferred, deadline) = (deferred, tokio::time::Instant::now() + self.request_timeout);
+        loop {
+            let progress = self.mending.progress();
+            let read = move || match work::of_deferred(&deferred) {
+                Ok(rows) if work::memory_bytes(rows) <= memory_bytes => deferred.read().map_err(|_| deferred),
+                _ => Ok(Response::Deferred(deferred)),
+            };
+            match run_in_turn(Share { flow, cost }, read).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                // A peer may send the unreadable rows.
+                Ok(Err(unread)) if self.mending.wait(progress, deadline).await => deferred = unread,
+                _ => return Err(EtcdError::AnswerLost),
+            }
+        }
     }
 
     /// Keeps the time for the gates and for the statistics of callers, until the runtime ends.

@@ -3,6 +3,7 @@
 //! `GET /lockstep/repair/presence` is all that a member answers while it waits for a repair before its boot. Other
 //! requests get 503 then. No refusal is a 403, from which an etcd would conclude that it was removed.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Weak};
@@ -21,14 +22,15 @@ use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::repair::rejoin::{Heard, Presence};
 use lockstep_host::net::acceptor::{Accepted, Acceptor};
 use lockstep_host::net::dialer::Dialer;
-use tokio::sync::{mpsc, watch};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::client::{Link, RequestError, get, read_body, read_body_up_to, within};
 use super::conn::PeerUrl;
 use super::http::{Answer, collect, only};
-use super::identity::{X_ETCD_CLUSTER_ID, X_SERVER_FROM, hex_value, parse_hex, text};
+use super::identity::{X_ETCD_CLUSTER_ID, X_PEER_URLS, X_SERVER_FROM, hex_value, parse_hex, text};
 use super::snapshot::{Chunks, STALL_LIMIT};
 use super::{DEFAULT_MAX_MESSAGE_BYTES, READ_TIMEOUT, Shared, Transport};
 
@@ -36,6 +38,7 @@ pub(super) const PREFIX: &str = "/lockstep/repair/";
 const PRESENCE_PATH: &str = "/lockstep/repair/presence";
 const MOST_QUESTION_BYTES: usize = 256 << 10;
 const MOST_VISITORS: usize = 64;
+const MOST_CALLERS: usize = 16;
 const LOOK_LIMIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,8 +207,29 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>, remo
     }
 }
 
+/// What a member that has not booted tells at its peer ports, and learns there.
+pub(crate) struct Porch {
+    pub presence: Presence,
+    /// The peer URLs of members that have called in the name of the cluster that this one would found.
+    pub callers: BTreeSet<String>,
+}
+
+impl Porch {
+    pub(crate) fn shared(presence: Presence) -> Arc<Mutex<Porch>> {
+        Arc::new(Mutex::new(Porch { presence, callers: BTreeSet::new() }))
+    }
+
+    fn note_caller(&mut self, headers: &HeaderMap) {
+        let is_ours =
+            text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex).is_some_and(|id| self.presence.founds == Some(id));
+        let urls = text(headers, &X_PEER_URLS).filter(|_| is_ours).into_iter().flat_map(|urls| urls.split(','));
+        let room = MOST_CALLERS.saturating_sub(self.callers.len());
+        self.callers.extend(urls.filter(|url| url.parse::<PeerUrl>().is_ok()).take(room).map(str::to_owned));
+    }
+}
+
 /// Answers at the peer ports of a member that has not booted, until this future is dropped.
-pub(crate) async fn show_presence(ports: &[&Acceptor], presence: &watch::Sender<Presence>) -> Infallible {
+pub(crate) async fn show_presence(ports: &[&Acceptor], porch: &Arc<Mutex<Porch>>) -> Infallible {
     let mut visitors = JoinSet::new();
     loop {
         if ports.is_empty() {
@@ -215,18 +239,20 @@ pub(crate) async fn show_presence(ports: &[&Acceptor], presence: &watch::Sender<
         while visitors.try_join_next().is_some() {}
         match accepted {
             Ok(accepted) if visitors.len() < MOST_VISITORS => {
-                visitors.spawn(timeout(READ_TIMEOUT, tell_visitor(accepted, *presence.borrow())));
+                visitors.spawn(timeout(READ_TIMEOUT, tell_visitor(accepted, porch.clone())));
             }
             _ => sleep(Duration::from_millis(50)).await,
         }
     }
 }
 
-async fn tell_visitor(accepted: Accepted, presence: Presence) {
+async fn tell_visitor(accepted: Accepted, porch: Arc<Mutex<Porch>>) {
     let Ok(stream) = accepted.open().await else { return };
     let service = service_fn(move |request: Request<Incoming>| {
+        let mut porch = porch.lock();
+        porch.note_caller(request.headers());
         std::future::ready(Ok::<_, Infallible>(match request.uri().path() {
-            PRESENCE_PATH => Answer::ok("application/json", serde_json::to_vec(&presence).expect("numbers")),
+            PRESENCE_PATH => Answer::ok("application/json", serde_json::to_vec(&porch.presence).expect("numbers")),
             _ => Answer::refuse(StatusCode::SERVICE_UNAVAILABLE, "it has no sound data, and waits for other members"),
         }))
     });

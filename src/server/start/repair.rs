@@ -17,8 +17,8 @@ use lockstep_host::net::acceptor::Acceptor;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_host::net::initial_cluster;
 use lockstep_host::net::url::strings;
+use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::watch;
 use tracing::{error, warn};
 
 use super::boot::random_seed;
@@ -28,13 +28,15 @@ use super::systemd::Systemd;
 use crate::config::Config;
 use crate::jobs::mend::Restart;
 use crate::node::snapshots::FromChunks;
-use crate::peer::repair::{Asker, Declined, Help, show_presence};
+use crate::peer::repair::{Asker, Declined, Help, Porch, show_presence};
 use crate::telemetry::Telemetry;
 use crate::telemetry::repairs::Repair;
 
 const PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a failed transfer doubles up to this.
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+/// A member whose flags name nobody else listens so long for the dials of members that were added later.
+const LISTENING: Duration = Duration::from_secs(3);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// A member whose store may still open waits only so long for another one.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -70,7 +72,7 @@ impl Repairs<'_> {
         }
         error!(error = reason, "the data of this member is damaged; asking its peers for help");
         let nonce = random_seed();
-        let presence = watch::Sender::new(Presence { nonce, founds: None });
+        let porch = Porch::shared(Presence { nonce, founds: None });
         let repaired = async {
             if let Cure::Store(fetcher) = self.cure(part).await? {
                 return self.fetch_store(*fetcher, &urls, error).await;
@@ -84,7 +86,7 @@ impl Repairs<'_> {
                 }
             }
         };
-        self.present(&presence, repaired).await.map_err(|why| format!("{reason}; it is not repaired: {why}"))
+        self.present(&porch, repaired).await.map_err(|why| format!("{reason}; it is not repaired: {why}"))
     }
 
     /// `--auto-rejoin`, for a member without entries. `config` has the members that discovery has found, and `owner` is
@@ -98,28 +100,46 @@ impl Repairs<'_> {
         let (founds, noted) = (initial.map(|(_, cluster_id)| cluster_id), self.files.peers());
         let search = Search::new(self.applicant(random_seed()), noted.as_ref(), founds, owner);
         let others = Vec::from_iter(others.into_iter().map(|(name, urls)| (name, strings(&urls))));
-        let (presence, urls) = (watch::Sender::new(search.presence()), self.known_urls(&config.initial_cluster));
-        let place = self.present(&presence, self.search(search, &presence, &others, urls)).await?;
+        let (porch, urls) = (Porch::shared(search.presence()), self.known_urls(&config.initial_cluster));
+        let place = self.present(&porch, self.search(search, &porch, others, urls)).await?;
         Ok(place.filter(|place| Some((place.member_id, place.cluster_id)) != initial))
     }
 
     async fn search(
         &self,
         mut search: Search,
-        presence: &watch::Sender<Presence>,
-        others: &[(String, Vec<String>)],
+        porch: &Mutex<Porch>,
+        mut others: Vec<(String, Vec<String>)>,
         mut urls: BTreeSet<String>,
     ) -> Result<Option<Place>, String> {
         let (asker, mut waiting) = (Asker { dialer: self.dialer, local: None }, Waiting::default());
+        let began = Instant::now();
+        while others.is_empty() && porch.lock().callers.is_empty() && began.elapsed() < LISTENING {
+            tokio::time::sleep(PAUSE).await;
+        }
         let place = loop {
+            // Members that were added later are not in the flags.
+            for url in porch.lock().callers.clone() {
+                if !others.iter().any(|(_, known)| known.contains(&url)) {
+                    others.push((url.clone(), vec![url]));
+                }
+            }
             let answers = join_all(others.iter().map(|(_, urls)| asker.listen_to(urls))).await;
-            for heard in &answers {
+            let mut running = BTreeSet::new();
+            for ((_, at), heard) in others.iter().zip(&answers) {
                 let Heard::Cluster { members, .. } = heard else { continue };
+                running.extend(at.first().cloned());
                 urls.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
             }
             urls.retain(|url| !search.applicant.peer_urls.contains(url));
-            let plan = search.hear(&Vec::from_iter(others.iter().map(|(name, _)| name.clone()).zip(answers)));
-            presence.send_replace(search.presence());
+            let heard = Vec::from_iter(others.iter().map(|(name, _)| name.clone()).zip(answers));
+            let plan = search.hear(&heard);
+            porch.lock().presence = search.presence();
+            if let (Plan::Apply, Some(place)) = (&plan, search.unsponsored_place(&heard))
+                && self.apply(&search.applicant, &running).await.is_err()
+            {
+                break place;
+            }
             let why = match plan {
                 Plan::Found => return Ok(None),
                 Plan::Enter(place) => break place,
@@ -227,10 +247,10 @@ impl Repairs<'_> {
         done.map_err(|error| format!("{doing}: {error}; check the disk and the permissions of the data directory"))
     }
 
-    async fn present<T>(&self, presence: &watch::Sender<Presence>, work: impl Future<Output = T>) -> T {
+    async fn present<T>(&self, porch: &Arc<Mutex<Porch>>, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
-            never = show_presence(&self.ports, presence) => match never {},
+            never = show_presence(&self.ports, porch) => match never {},
         }
     }
 

@@ -28,7 +28,7 @@ use crate::config::Config;
 use crate::connection::app::App;
 use crate::connection::listen::{self, Listener, ServeOptions, SocketOptions};
 use crate::discovery::Error;
-use crate::jobs::{archive, versions};
+use crate::jobs::{archive, mend, versions};
 use crate::node::releases;
 use crate::node::snapshots::Snapshots;
 use crate::node::threads::{self, RealClock};
@@ -175,12 +175,16 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         Clients::start(&config, context, node, client_routes(&config, &member), ports, connections.clients, workers);
 
     let (leaver, transport) = (node.clone(), member.transport.clone());
+    let restart = member.restart.clone().filter(|_| config.auto_rejoin);
     let removed = async move {
         let mut recovery = leaver.lifecycle.watch_recovery();
         let stopped = tokio::select! {
             () = leaver.removed() => Stopped::Removed,
             Ok(amount) = recovery.wait_for(Option::is_some) => Stopped::Recovery(amount.unwrap_or_default()),
         };
+        if let (Stopped::Removed, Some(restart)) = (&stopped, &restart) {
+            mend::rejoin_if_superseded(&leaver, restart).await;
+        }
         // Former members that return after a recovery could elect a leader among themselves, and acknowledge writes.
         if leaver.status().leader == 0 {
             transport.pause();

@@ -89,7 +89,7 @@ pub(super) struct Running {
     pub log: lockstep_core::wal::Reader,
     threads: MemberThreads,
     files: Files,
-    restart: Option<mend::Restart>,
+    pub restart: Option<mend::Restart>,
     _helper: Arc<dyn Helper>,
 }
 

@@ -12,6 +12,7 @@ use crate::util::cluster::{Cluster, Kind, Member as Process};
 use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::noise;
+use crate::util::oracle::Etcd;
 use crate::util::release::{LOG_RELEASES, write_until_released};
 use crate::util::request::{put, watch_of};
 use crate::util::search::positions;
@@ -102,21 +103,25 @@ fn members_that_are_damaged_in_different_rows_serve_all_of_them() {
 }
 
 #[test]
-fn a_watch_and_a_hash_wait_for_their_rows() {
+fn a_watch_a_hash_and_the_answer_to_a_write_wait_for_their_rows() {
     let (cluster, _) = filled(&[]);
     let value = noise(2_000);
     let start_revision = cluster.client(0).put(put("large", &value)).expect("a put").header.expect("a header").revision;
-    for member in &cluster.members[..2] {
-        await_stored(member, &value);
-        flip(&member.data_dir.join(STORE_PATH), &value);
+    let other = noise(2_000);
+    cluster.set(0, "other", &other);
+    for (member, value) in cluster.members.iter().zip([&value, &value, &other]) {
+        await_stored(member, value);
+        flip(&member.data_dir.join(STORE_PATH), value);
     }
+    let replace = PutRequest { prev_kv: true, ..put("other", "new") };
+    assert_eq!(cluster.client(2).put(replace).expect("a put").prev_kv.expect("the value before").value, other);
     let client = cluster.client(0);
     let mut watch = client.watch(WatchCreateRequest { start_revision, ..watch_of("large") });
     let response = std::iter::repeat_with(|| watch.next().expect("a response")).find(|it| !it.created);
     assert_eq!(response.expect("a response").events[0].kv.as_ref().expect("a value").value, value);
     let hash = |i| cluster.client(i).hash_kv(HashKvRequest::default()).expect("a hash").hash;
     assert_eq!(hash(1), hash(2));
-    cluster.members[..2].iter().for_each(|member| assert_eq!(repairs(member, "rows"), 1.0));
+    cluster.members.iter().for_each(|member| assert_eq!(repairs(member, "rows"), 1.0));
 }
 
 #[test]
@@ -254,6 +259,75 @@ fn a_new_member_adds_itself_and_a_removed_one_stays_out() {
         assert_eq!(members(&cluster).len(), 3);
         assert!(cluster.members[new].data_dir.join(STORE_PATH).exists());
     }
+}
+
+#[test]
+fn the_founder_of_a_grown_cluster_rejoins_although_its_flags_name_nobody() {
+    let mut cluster = Cluster::lockstep(1, &[REJOIN, "--strict-reconfig-check=false"]);
+    cluster.set(0, "key", "value");
+    for _ in 0..2 {
+        let new = cluster.newcomer(&[0], &[REJOIN]);
+        cluster.members[new].spawn();
+        await_whole(&mut cluster);
+    }
+    let id = cluster.member_id(0);
+    wipe(&mut cluster.members[0]);
+    cluster.members[0].spawn();
+    await_whole(&mut cluster);
+    assert!(cluster.member_id(0) != id && cluster.value(0, "key").is_some());
+}
+
+#[test]
+fn a_volume_that_was_missing_at_one_start_is_an_old_copy() {
+    let (mut cluster, value) = filled(&[REJOIN]);
+    let (dir, volume) = (cluster.members[2].data_dir.clone(), cluster.dir().join("volume"));
+    cluster.members[2].terminate();
+    std::fs::rename(&dir, &volume).expect("the directory");
+    cluster.members[2].spawn();
+    await_whole(&mut cluster);
+    wipe(&mut cluster.members[2]);
+    std::fs::rename(&volume, &dir).expect("the directory");
+    cluster.members[2].spawn();
+    cluster.members[2].wait_for_log("has rejoined under another ID");
+    eventually("the repair", || dir.join("damaged").join(STORE_PATH).exists());
+    await_whole(&mut cluster);
+    assert_eq!(cluster.value(2, "key").as_deref(), Some(&value[..]));
+}
+
+#[test]
+fn a_member_stops_and_keeps_its_files_if_the_others_have_lost_its_committed_entries() {
+    let (mut cluster, _) = filled(&[REJOIN]);
+    let (dir, copy) = (cluster.members[0].data_dir.clone(), cluster.dir().join("copy"));
+    cluster.members[2].terminate();
+    cluster.members[0].terminate();
+    assert!(Command::new("cp").arg("-a").arg(&dir).arg(&copy).status().expect("cp").success());
+    cluster.members[0].restart();
+    (0..20).for_each(|n| cluster.set(1, "forgotten", n.to_string()));
+    cluster.members[1].terminate();
+    wipe(&mut cluster.members[0]);
+    std::fs::rename(&copy, &dir).expect("the copy");
+    [0, 2].into_iter().for_each(|i| cluster.members[i].spawn());
+    [0, 2].into_iter().for_each(|i| cluster.members[i].wait_ready());
+    cluster.members[1].spawn();
+    assert_eq!(cluster.members[1].wait_end().code(), Some(1));
+    assert!(cluster.members[1].log().contains("the other members have lost acknowledged writes"));
+    assert!(!cluster.members[1].data_dir.join("damaged").exists());
+}
+
+#[test]
+fn an_added_member_starts_beside_etcds_of_which_one_is_down() {
+    let Some(mut cluster) = Cluster::start_with(Kind::Etcd(Etcd::V37), 3, &["--strict-reconfig-check=false"]) else {
+        return;
+    };
+    let new = cluster.newcomer(&[0, 1, 2], &[REJOIN]);
+    let data_dir = cluster.members[new].data_dir.clone();
+    cluster.members[new].switch_to(Kind::Lockstepd, &data_dir);
+    let add = MemberAddRequest { peer_ur_ls: vec![cluster.members[new].peer_url()], is_learner: true };
+    eventually("the addition", || cluster.client(0).member_add(add.clone()));
+    eventually("all know it", || cluster.client(1).member_list(MemberListRequest { linearizable: true }));
+    cluster.members[2].terminate();
+    cluster.members[new].spawn();
+    cluster.members[new].wait_ready();
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! `--auto-rejoin`: how a member without a sound log finds its place.
 //!
 //! Such a member, the *applicant*, may have forgotten votes and acknowledged entries, so it must not return under its
-//! former ID. It first [surveys](Search) the members in its flags. If that does not settle the matter, a running member,
-//! the *sponsor*, [decides](Sponsor::decide): it removes the former ID and adds a learner. Each step follows from the
-//! membership alone, so either side may crash at any point.
+//! former ID. It first [surveys](Search) the members in its flags. If that does not settle the matter, a running
+//! member, the *sponsor*, [decides](Sponsor::decide): it removes the former ID and adds a learner. Each step follows
+//! from the membership alone, so either side may crash at any point.
 
 use serde::{Deserialize, Serialize};
 
@@ -162,6 +162,19 @@ impl Search {
             plan => plan,
         }
     }
+
+    /// The place that the applicant would take without `--auto-rejoin`: all running members list it as new. It may do
+    /// so if none of them will ever be a sponsor. The guard then protects the cluster.
+    pub fn unsponsored_place(&self, heard: &[(String, Heard)]) -> Option<Place> {
+        let mut places = heard.iter().filter_map(|(_, heard)| {
+            let Heard::Cluster { cluster_id, members } = heard else { return None };
+            let own = self.applicant.among(members).filter(|own| !self.applicant.has_run(own));
+            Some(own.map(|own| Place { member_id: own.id, cluster_id: *cluster_id, members: members.clone() }))
+        });
+        let first = places.next()??;
+        let ids = |place: &Place| (place.member_id, place.cluster_id);
+        places.all(|other| other.is_some_and(|other| ids(&other) == ids(&first))).then_some(first)
+    }
 }
 
 /// What an applicant with an empty directory does. `heard` has all other members of its flags, by name. `founds` is
@@ -255,6 +268,14 @@ impl Sponsor<'_> {
             }
         }
     }
+}
+
+/// Whether a removed member has only been replaced by a later life of its own, as when its volume was missing at one
+/// start. Its directory is then an old copy. `own` is its entry, and `heard` the answer of a peer.
+pub fn is_superseded(cluster_id: u64, own: &Member, heard: &Heard) -> bool {
+    let Heard::Cluster { cluster_id: theirs, members } = heard else { return false };
+    let successor = members.iter().find(|member| member.id != own.id && member.peer_urls == own.peer_urls);
+    *theirs == cluster_id && successor.is_some_and(|it| rejoined_ids(cluster_id, &it.peer_urls).any(|id| id == it.id))
 }
 
 /// Whether a sponsor has added this member to become a voter. The ID says so, and outlasts the loss of any file.

@@ -44,6 +44,7 @@ pub(super) fn judge(cluster: &Cluster, shell: &Shell, now_s: u64) -> Vec<Finding
         let list = shell.at(endpoint, "member list");
         found.add(Critical, "quorum", "", &text).cure("Correct the endpoints, or stop the other cluster", list);
     }
+    judge.split(&mut found);
     judge.quorum(&mut found);
     judge.absent(&mut found, &cluster.silent);
     judge.alarms(&mut found);
@@ -63,6 +64,28 @@ pub(super) fn judge(cluster: &Cluster, shell: &Shell, now_s: u64) -> Vec<Finding
 }
 
 impl Judge<'_> {
+    /// A member that has lost its data may have started a second cluster with the same ID. A deposed leader, in
+    /// contrast, still lists the others.
+    fn split(&self, found: &mut Findings) {
+        let lists = |member: &Member, id: &str| member.status.members.iter().any(|listed| listed.id == id);
+        for loner in self.members.iter().filter(|member| member.leads() && !member.status.members.is_empty()) {
+            let is_stranger = |other: &&&Member| {
+                other.leads() && lists(other, &loner.status.member_id) && !lists(loner, &other.status.member_id)
+            };
+            let Some(other) = self.members.iter().find(is_stranger) else { continue };
+            let text = format!(
+                "It leads a second cluster, which does not know {}. Writes to one of the two are missing in the other.",
+                other.name()
+            );
+            let finding = found.add(Critical, "quorum", loner.name(), &text);
+            finding.advise("Stop it, and save the keys that only it has");
+            finding.cure(
+                "Then replace it",
+                self.shell.at(&other.endpoint, &format!("member replace {}", quoted(&loner.status.member_id))),
+            );
+        }
+    }
+
     fn quorum(&self, found: &mut Findings) {
         // A learner without a status page does not tell about the others.
         if self.listed().is_empty() {

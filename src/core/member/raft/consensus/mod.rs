@@ -508,6 +508,18 @@ impl Consensus {
                     self.followers.reported(inbound.from, Report::read(&inbound));
                 }
             }
+            MessageType::MsgAppend
+                if inbound.term >= self.node.raft.term
+                    && let Some(index) = self.contradicted_by(&inbound.entries) =>
+            {
+                let reason = format!(
+                    "leader {:x} has another entry {index} than the one that this member has committed: the other \
+                     members have lost acknowledged writes, as after a start from an old copy of a data directory. \
+                     Keep this directory, which has these writes; `lockstepctl salvage` makes a cluster of it",
+                    inbound.from
+                );
+                return self.stop(reason, effects);
+            }
             MessageType::MsgHeartbeat
                 if inbound.term >= self.node.raft.term && inbound.commit > self.node.raft.raft_log.last_index() =>
             {
@@ -839,6 +851,15 @@ impl Consensus {
                 out
             })
             .collect()
+    }
+
+    /// The first of a leader's entries that differs from a committed one. raft-rs would ignore such an append for ever.
+    fn contradicted_by(&self, entries: &[eraftpb::Entry]) -> Option<u64> {
+        let log = &self.node.raft.raft_log;
+        let mut committed = entries.iter().take_while(|entry| entry.index <= log.committed);
+        committed
+            .find(|entry| entry.index >= log.first_index() && !log.match_term(entry.index, entry.term))
+            .map(|it| it.index)
     }
 
     fn stop(&mut self, reason: String, effects: &mut Vec<Effect>) {
