@@ -49,8 +49,8 @@ const DIRECTION: &[(&str, &[&str])] = &[
     ("src/bin/lockstepd.rs", &["proxy", "server"]),
     ("src/bin/lockstepctl.rs", &["ctl"]),
     ("src/proxy/", &["server", "client", "net", "os", "text", "pflag", "golang", "member", "mvcc"]),
-    ("src/server/", &["archive", "client", "net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"]),
-    ("src/ctl/offline/", &["archive", "net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"]),
+    ("src/server/", &["datadir", "archive", "client", "net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"]),
+    ("src/ctl/offline/", &["datadir", "archive", "net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"]),
     (
         "src/ctl/",
         &[
@@ -59,6 +59,7 @@ const DIRECTION: &[(&str, &[&str])] = &[
         ],
     ),
     ("src/host/archive/", &["os", "text", "ports"]),
+    ("src/host/datadir/", &["os", "golang", "member", "interop", "mvcc", "wal", "ports"]),
     ("src/host/command/", &["client", "os", "text", "pflag", "golang"]),
     ("src/host/client/", &["net", "os", "golang", "mvcc"]),
     ("src/host/net/", &["os", "member"]),
@@ -74,7 +75,7 @@ const DIRECTION: &[(&str, &[&str])] = &[
 ];
 const MODULES: &[&str] = &[
     "proxy", "server", "ctl", "command", "client", "net", "os", "pflag", "golang", "member", "interop", "mvcc", "wal",
-    "ports", "archive", "text",
+    "ports", "archive", "text", "datadir",
 ];
 
 /// The modules of a crate from top to bottom. A module uses only modules that come later, or stand in the same string.

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! archive   the bucket of an archive: object stores, compression, encryption
+//! datadir   creates data directories, and converts those of etcd
 //! command   from the flags of a command to its client
 //! client    a client of etcd's API
 //! net       addresses, connections and TLS
@@ -16,6 +17,7 @@
 pub mod archive;
 pub mod client;
 pub mod command;
+pub mod datadir;
 pub mod golang;
 pub mod net;
 pub mod os;

@@ -66,14 +66,16 @@ impl Replay {
     }
 
     /// Like [`Replay::apply`], for a long log in many pieces: commits only now and then, and carries out compactions.
-    pub(crate) fn follow(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub fn follow(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
         self.open_bytes += entries.iter().map(|entry| entry.data().len()).sum::<usize>();
         let commit = (self.open_bytes >= BATCH_BYTES).then_some(Input::Commit);
         self.run([Input::Entries(entries), Input::CompactStep].into_iter().chain(commit).collect(), true)
     }
 
     /// Makes a change that no entry describes, and commits it. All entries must be committed.
-    pub(crate) fn change<T, E: From<Error>>(
+    #[doc(hidden)]
+    pub fn change<T, E: From<Error>>(
         self,
         change: impl FnOnce(&mut Store) -> Result<T, E>,
     ) -> Result<(T, (Store, Backend)), E> {

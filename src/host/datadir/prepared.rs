@@ -23,8 +23,8 @@ use lockstep_core::interop::store::{self, Keep};
 use lockstep_core::member::boot::PREPARED_DIR;
 use lockstep_core::mvcc::{Bucket, META_CONSISTENT_INDEX, META_TERM};
 use lockstep_core::ports::disk::{Disk, DiskFile, Open};
-use lockstep_host::os::background::Background;
-use lockstep_host::os::disk::DirLock;
+use crate::os::background::Background;
+use crate::os::disk::DirLock;
 use serde::{Deserialize, Serialize};
 
 use super::directory::{self, Unfinished, real_disk};

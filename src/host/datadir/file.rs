@@ -129,5 +129,5 @@ impl ReadAt for Watched<'_> {
 
 /// The error text that Go prints for the same errno.
 pub fn reason(error: &io::Error) -> String {
-    lockstep_host::os::errno_text(error)
+    crate::os::errno_text(error)
 }

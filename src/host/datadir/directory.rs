@@ -18,7 +18,7 @@ use std::sync::Arc;
 use lockstep_core::member::boot;
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::wal::{self, Metadata, SnapshotMark, Wal};
-use lockstep_host::os::disk::{DirLock, RealDisk};
+use crate::os::disk::{DirLock, RealDisk};
 use lockstep_proto::raftpb::HardState;
 
 use super::file::reason;

@@ -1,0 +1,17 @@
+//! Creates data directories, and converts those of etcd. The server and the offline commands both do that.
+//!
+//! ```text
+//! import      creates a data directory from that of a stopped etcd
+//! etcd_dir    reads etcd's data directories and the folders of `etcdctl backup`
+//! prepared    converts the data of a running etcd for a later import
+//! replay      applies log entries to a store
+//! directory   creates a member's data directory atomically
+//! file        random access to a snapshot file, for `interop/`
+//! ```
+
+pub mod directory;
+pub mod etcd_dir;
+pub mod file;
+pub mod import;
+pub mod prepared;
+pub mod replay;
