@@ -14,8 +14,7 @@ use std::sync::Arc;
 
 use lockstep_core::ports::disk::{Disk, DiskFile, Open};
 use parking_lot::Mutex;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
-use rustix::io::{Errno, retry_on_intr};
+use rustix::fs::statvfs;
 
 use super::cached_reads;
 use super::disk_space::{retried, retried_at};
@@ -352,7 +351,15 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
+#[cfg(not(target_os = "linux"))]
+fn reserve(_: &File, _: u64, _: u64) -> io::Result<()> {
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
 fn reserve(file: &File, offset: u64, len: u64) -> io::Result<()> {
+    use rustix::fs::{FallocateFlags, fallocate};
+    use rustix::io::{Errno, retry_on_intr};
     if i64::try_from(offset.max(len)).is_err() {
         return Err(io::ErrorKind::FileTooLarge.into());
     }

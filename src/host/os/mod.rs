@@ -21,7 +21,14 @@ pub mod cached_reads;
 pub mod disk;
 pub mod disk_space;
 pub mod host_name;
+#[cfg(target_os = "linux")]
 pub mod memory_lock;
+#[cfg(not(target_os = "linux"))]
+pub mod memory_lock {
+    pub fn lock() -> Result<(), String> {
+        Err("--memory-mlock works on Linux only: omit the flag".to_owned())
+    }
+}
 pub mod open_files;
 pub mod queue;
 pub mod replace;

@@ -66,6 +66,9 @@ fn threads_within(limit: u64) -> u64 {
 /// The soft limit of this process for a resource, or `u64::MAX` if there is none.
 pub fn limit(of: Resource) -> io::Result<u64> {
     use process::Resource::*;
+    #[cfg(not(target_os = "linux"))]
+    let all = [As, Core, Cpu, Data, Fsize, Memlock, Nofile, Nproc, Stack];
+    #[cfg(target_os = "linux")]
     let all = [
         As, Core, Cpu, Data, Fsize, Locks, Memlock, Msgqueue, Nice, Nofile, Nproc, Rss, Rtprio, Rttime, Sigpending,
         Stack,
@@ -77,7 +80,10 @@ pub fn limit(of: Resource) -> io::Result<u64> {
 /// Raises the soft limit of open files if it can, and returns it.
 fn raise() -> u64 {
     let Rlimit { current, maximum } = getrlimit(process::Resource::Nofile);
-    let most = Rlimit { current: maximum, maximum };
-    let is_raised = current != maximum && setrlimit(process::Resource::Nofile, most).is_ok();
-    (if is_raised { maximum } else { current }).unwrap_or(u64::MAX)
+    // macOS has no hard limit, and refuses a soft one above `kern.maxfilesperproc`, which is at least this.
+    let fallback = cfg!(target_os = "macos").then_some(Some(10_240)).filter(|wanted| *wanted > current);
+    let is_granted = |wanted: &Option<u64>| {
+        *wanted == current || setrlimit(process::Resource::Nofile, Rlimit { current: *wanted, maximum }).is_ok()
+    };
+    [maximum].into_iter().chain(fallback).find(is_granted).unwrap_or(current).unwrap_or(u64::MAX)
 }

@@ -122,8 +122,13 @@ impl Recording {
         let at = self.next.fetch_add(1, Ordering::Relaxed);
         let Some(sample) = self.words.chunks_exact(SAMPLE_WORDS).nth(at) else { return };
         let mut name = [0_u8; NAME_WORDS * size_of::<usize>()];
-        // SAFETY: PR_GET_NAME writes at most 16 bytes.
-        unsafe { libc::prctl(libc::PR_GET_NAME, name.as_mut_ptr()) };
+        // SAFETY: both calls write at most 16 bytes.
+        unsafe {
+            #[cfg(target_os = "linux")]
+            libc::prctl(libc::PR_GET_NAME, name.as_mut_ptr());
+            #[cfg(target_os = "macos")]
+            libc::pthread_getname_np(libc::pthread_self(), name.as_mut_ptr().cast(), name.len());
+        }
         for (word, bytes) in sample[1..].iter().zip(name.chunks_exact(size_of::<usize>())) {
             word.store(usize::from_ne_bytes(bytes.try_into().unwrap_or_default()), Ordering::Relaxed);
         }
@@ -156,9 +161,13 @@ impl Recording {
 }
 
 extern "C" fn on_profiling_signal(_: libc::c_int) {
+    #[cfg(target_os = "linux")]
+    use libc::__errno_location as errno_location;
+    #[cfg(target_os = "macos")]
+    use libc::__error as errno_location;
     // SAFETY: errno belongs to this thread, and is restored for the code that was interrupted.
     unsafe {
-        let errno = *libc::__errno_location();
+        let errno = *errno_location();
         IN_HANDLER.fetch_add(1, Ordering::SeqCst);
         // `halt` waits until `IN_HANDLER` is zero, so a recording that is loaded here is not freed while it is in
         // use.
@@ -166,7 +175,7 @@ extern "C" fn on_profiling_signal(_: libc::c_int) {
             recording.take();
         }
         IN_HANDLER.fetch_sub(1, Ordering::SeqCst);
-        *libc::__errno_location() = errno;
+        *errno_location() = errno;
     }
 }
 
@@ -182,7 +191,7 @@ fn install_handler() -> std::io::Result<()> {
 }
 
 fn set_timer(micros: i64) -> std::io::Result<()> {
-    let every = libc::timeval { tv_sec: 0, tv_usec: micros };
+    let every = libc::timeval { tv_sec: 0, tv_usec: micros as libc::suseconds_t };
     let timer = libc::itimerval { it_interval: every, it_value: every };
     // SAFETY: setitimer reads the struct it is given.
     let result = unsafe { libc::setitimer(libc::ITIMER_PROF, &timer, ptr::null_mut()) };

@@ -498,8 +498,10 @@ fn sync_dir(dir: &Path) -> Result<(), Error> {
 }
 
 /// Drops the file from the page cache, as far as the system allows, so that the verification reads the disk.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn forget_pages(file: &File) {
     // The call is only advice, so its result does not matter.
+    #[cfg(target_os = "linux")]
     let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
