@@ -303,11 +303,19 @@ fn a_member_stops_and_keeps_its_files_if_the_others_have_lost_its_committed_entr
     assert!(Command::new("cp").arg("-a").arg(&dir).arg(&copy).status().expect("cp").success());
     cluster.members[0].restart();
     (0..20).for_each(|n| cluster.set(1, "forgotten", n.to_string()));
+    let term = cluster.status(1).raft_term;
     cluster.members[1].terminate();
     wipe(&mut cluster.members[0]);
     std::fs::rename(&copy, &dir).expect("the copy");
-    [0, 2].into_iter().for_each(|i| cluster.members[i].spawn());
-    [0, 2].into_iter().for_each(|i| cluster.members[i].wait_ready());
+    // The copy has also forgotten its votes, so it may use the terms of the lost entries again.
+    loop {
+        [0, 2].into_iter().for_each(|i| cluster.members[i].spawn());
+        [0, 2].into_iter().for_each(|i| cluster.members[i].wait_ready());
+        if cluster.status(0).raft_term > term {
+            break;
+        }
+        [0, 2].into_iter().for_each(|i| cluster.members[i].kill());
+    }
     cluster.members[1].spawn();
     assert_eq!(cluster.members[1].wait_end().code(), Some(1));
     assert!(cluster.members[1].log().contains("the other members have lost acknowledged writes"));

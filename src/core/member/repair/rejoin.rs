@@ -143,6 +143,10 @@ impl Search {
     pub fn hear(&mut self, heard: &[(String, Heard)]) -> Plan {
         for (_, heard) in heard {
             let Heard::Cluster { cluster_id, members } = heard else { continue };
+            // The cluster's ID derives from its token, which members that were added later may lack.
+            if self.founds == Some(*cluster_id) {
+                self.applicant.token = None;
+            }
             match self.applicant.among(members) {
                 // An empty log has forgotten nothing.
                 Some(own) if Some(own.id) == self.owner => {
