@@ -78,7 +78,9 @@ pub fn run(program: &str, args: impl IntoIterator<Item = OsString>) -> u8 {
 /// behaves like the one with the returned name.
 pub fn program_name(argv0: Option<OsString>) -> String {
     let name = argv0.as_deref().and_then(|path| Path::new(path).file_name()).map(|name| name.to_string_lossy());
-    let theirs = ["etcdctl", "etcdutl"].into_iter().find(|theirs| name.as_deref() == Some(theirs));
+    let theirs = ["etcdctl", "etcdutl"]
+        .into_iter()
+        .find(|theirs| name.as_ref().is_some_and(|name| lockstep_host::text::is_called(name, theirs)));
     theirs.unwrap_or("lockstepctl").into()
 }
 
@@ -506,6 +508,7 @@ static CHILDREN: &[Command] = &[
             },
             leaf("promote", "<memberID>", "Promotes a learner to a voting member", Action::Run(member::promote)),
             commands::replace::COMMAND,
+            commands::replace::retain::COMMAND,
         ],
     ),
     SNAPSHOT,

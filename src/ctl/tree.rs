@@ -61,7 +61,7 @@ pub fn find(root: &'static Command, program: &str, args: &[Vec<u8>]) -> Result<F
         let Some(word) = words.first() else { return Ok(found) };
         let is_top = found.path.len() == 1;
         match child(found.command(), word, |name| {
-            if is_top { is_ours(name, program) } else { matches!(name, "replace" | "recover") }
+            if is_top { is_ours(name, program) } else { matches!(name, "replace" | "retain" | "recover") }
         }) {
             Some(next) => {
                 let at = found.rest.iter().position(|arg| arg == word).expect("the word came from the rest");

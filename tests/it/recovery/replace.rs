@@ -89,3 +89,22 @@ fn errors_name_their_cause() {
     ["user add root:secret", "user grant-role root root", "auth enable"].iter().for_each(|line| _ = ctl.ok(line));
     assert!(!ctl.fails("member replace m0", "user name is empty").contains("cluster recover"));
 }
+
+#[test]
+fn a_cluster_shrinks_to_the_retained_members_without_losing_its_quorum() {
+    let mut cluster = Cluster::lockstep(5, &[]);
+    cluster.set(0, "a", "1");
+    let leader = cluster.leader();
+    let [kept, dead, ..] = Vec::from_iter((0..5).filter(|i| *i != leader))[..] else { unreachable!("there are four") };
+    let (ctl, url) = (at(&cluster, kept), cluster.members[kept].peer_url());
+    cluster.members[dead].kill();
+    ctl.fails("member retain", "requires the peer URLs");
+    ctl.fails("member retain --yes http://elsewhere:2380", "no voter has one of these peer URLs");
+    ctl.fails(&format!("member retain --yes {url},{}", cluster.members[dead].peer_url()), "only 1 of the 2 voters");
+    ctl.fails(&format!("member retain {url}"), "not confirmed");
+    let said = at(&cluster, leader).ok(&format!("member retain --yes {url} http://elsewhere:2380"));
+    assert!(said.starts_with(&format!("Plan: remove m{dead}, ")), "{said}");
+    assert_eq!(ctl.ok("member list").lines().count(), 1);
+    assert_eq!(ctl.ok(&format!("member retain {url}")), "There is no other member.\n");
+    assert_eq!(ctl.ok("get a"), "a\n1\n");
+}

@@ -188,11 +188,16 @@ impl<'a> Cluster<'a> {
     }
 
     fn status(&self, member: &Member) -> Result<StatusResponse, String> {
+        self.reach(member).map(|(_, status)| status)
+    }
+
+    /// The first client URL at which the member answers, and its answer.
+    pub(super) fn reach(&self, member: &Member) -> Result<(String, StatusResponse), String> {
         let mut why = "It has never started".to_owned();
         for url in &member.client_ur_ls {
             why = match block_on(probe::status(self.settings, url)) {
                 Ok(status) if status.header.is_some_and(|of| (of.cluster_id, of.member_id) == (self.id, member.id)) => {
-                    return Ok(status);
+                    return Ok((url.clone(), status));
                 }
                 Ok(_) => format!("{url}: another member answers"),
                 Err(why) => format!("{url}: {why}"),

@@ -5,6 +5,7 @@
 //! records an earlier run, so a learner is promoted only if it is the one that was named, and runs.
 
 mod cluster;
+pub(crate) mod retain;
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
