@@ -3,10 +3,12 @@
 use lockstep_core::member::membership::version::Version;
 use lockstep_host::golang::human_bytes;
 
+use super::in_place;
 use super::offline::compaction;
 use super::snapshot::{failed, path_of};
 use crate::flags::{Flag, Kind, flag};
-use crate::offline::export::{Request, export};
+use crate::offline::export::{self, Request};
+use crate::offline::swap::Program;
 use crate::progress::Flow;
 use crate::{Context, Failure, code, emit, say_error};
 
@@ -24,6 +26,8 @@ pub static FLAGS: &[Flag] = &[
 pub static LONG: &str = "Keeps ids, members, revisions, leases and the raft state: start etcd with the flags that
 lockstepd had, and --data-dir={the --to-etcd directory}. The members of a cluster can be exported one at a time, while
 the others run. Never start lockstepd with the old directory again: it would forget what the etcd has acknowledged.
+
+If --to-etcd is the --data-dir, it is converted in place, and the command may be repeated.
 ";
 
 pub fn run(context: &mut Context) -> Result<(), Failure> {
@@ -48,10 +52,18 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     };
     let mut writing: Option<Flow> = None;
     let mut database_bytes = 0;
-    let made = export(&request, &mut |bytes, of| {
+    let mut report = |bytes, of| {
         database_bytes = of;
         writing.get_or_insert_with(|| Flow::new(of)).at(bytes);
-    });
+    };
+    let logs = [request.wal_dir.as_deref(), request.to_wal_dir.as_deref()];
+    let place = in_place::place([&request.data_dir, &request.to], logs)?;
+    let made = match &place {
+        None => export::export(&request, &mut report),
+        // The export takes the lock again.
+        Some(place) if in_place::begin(place, Program::Etcd)?.is_none() => return Ok(()),
+        Some(place) => export::in_place(place, &Request { wal_dir: place.wal_dir.clone(), ..request }, &mut report),
+    };
     writing.into_iter().for_each(Flow::finish);
     let made = made.map_err(failed)?;
     let which = if made.has_v2_keys { "the only release with the v2 API" } else { "or later" };
@@ -68,6 +80,9 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         made.oldest.short(),
     );
     emit(text.as_bytes());
+    if let Some(place) = &place {
+        in_place::name_old_files(place, Program::Lockstep);
+    }
     // The data directory does not record the member's quota.
     if database_bytes >= NOTABLE_BYTES {
         say_error(&format!(

@@ -4,9 +4,10 @@
 
 use super::offline::compaction;
 use super::snapshot::{failed, path_of};
-use super::{import_check, import_prepare};
+use super::{import_check, import_prepare, in_place};
 use crate::flags::{Flag, Kind, flag};
-use crate::offline::import::{Event, Request, import};
+use crate::offline::import::{self, Converted, Event, Request};
+use crate::offline::swap::Program;
 use crate::progress::Flow;
 use crate::{Context, Failure, code, emit, say_error};
 
@@ -20,7 +21,8 @@ pub static FLAGS: &[Flag] = &[
     flag("check", Kind::Bool, "false", "import nothing, and check whether the running cluster can be imported"),
 ];
 pub static LONG: &str = "Keeps ids, members, revisions, leases and the raft state: start lockstepd with the flags that
-etcd had, and this --data-dir. The data directory of etcd is not changed.
+etcd had, and this --data-dir. The data directory of etcd is not changed, unless it is also the --data-dir. Then it is
+converted in place, and the command may be repeated.
 
 A cluster of etcd 3.5 or later keeps running if its members are exchanged one after the other. Before the first member,
 and after each of them, this shows the next step, and whether all members have the same data:
@@ -54,7 +56,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         ignore_v2_keys: flags.bool("ignore-v2-keys"),
     };
     let mut loading: Option<Flow> = None;
-    let made = import(&request, &mut |event| match event {
+    let mut say = |event: Event<'_>| match event {
         Event::Loading { bytes, of } => loading.get_or_insert_with(|| Flow::new(of)).at(bytes),
         Event::Note(note) => say_error(note),
         Event::Loaded { rows, revision, consistent_index } => {
@@ -63,8 +65,17 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
                 "loaded {rows} rows up to revision {revision}, which log entry {consistent_index} has produced"
             ));
         }
-    })
-    .map_err(failed)?;
+    };
+    let logs = [request.from_wal_dir.as_deref(), request.wal_dir.as_deref()];
+    let place = in_place::place([&request.from, &request.data_dir], logs)?;
+    let made = match &place {
+        None => import::import(&request, &mut say),
+        Some(place) => {
+            let Some(_lock) = in_place::begin(place, Program::Lockstep)? else { return Ok(()) };
+            import::in_place(place, request.ignore_v2_keys, &mut say).and_then(Converted::commit)
+        }
+    };
+    let made = made.map_err(failed)?;
     let text = format!(
         "Imported member {:x} of cluster {:x}\nrevision {}, {}, hash {}\nentry {} applied, {} more in the log\n",
         made.member_id,
@@ -78,6 +89,9 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     emit(text.as_bytes());
     if made.v2_nodes > 0 {
         emit(format!("{} keys and directories of the v2 API\n", made.v2_nodes).as_bytes());
+    }
+    if let Some(place) = &place {
+        in_place::name_old_files(place, Program::Etcd);
     }
     Ok(())
 }

@@ -24,6 +24,7 @@ pub mod get;
 pub mod import;
 mod import_check;
 mod import_prepare;
+mod in_place;
 pub mod lease;
 pub mod lock;
 pub mod log;

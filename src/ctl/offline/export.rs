@@ -40,6 +40,7 @@ use prost::Message;
 use super::directory::{self, Unfinished, check_apart};
 use super::file::reason;
 use super::inspect::{self, Looked, Stopped, is_store};
+use super::swap::{Place, Program, Swap};
 
 /// The maximum size of the entries that are in memory at a time.
 const CHUNK_BYTES: u64 = 4 << 20;
@@ -114,9 +115,29 @@ pub fn export(request: &Request, writing: &mut dyn FnMut(u64, u64)) -> Result<Ex
     let source = Source::open(request)?;
     let read = [Some(&*request.data_dir), request.wal_dir.as_deref()];
     check_apart([("to-etcd", Some(to)), ("to-wal-dir", to_wal_dir)], read, "lockstepd")?;
-    let (state, oldest) = source.state(request)?;
+    let state = source.state(request)?;
+    write(&source, state, Unfinished::begin(to, to_wal_dir)?, request, writing)
+}
 
-    let unfinished = Unfinished::begin(to, to_wal_dir)?;
+/// Like [`export`], and etcd's files take the place of the member's. The caller has resumed an earlier swap.
+pub(crate) fn in_place(place: &Place, request: &Request, writing: &mut dyn FnMut(u64, u64)) -> Result<Exported, Error> {
+    let source = Source::open(request)?;
+    let state = source.state(request)?;
+    // `write_database` checks the space for the exact length.
+    let swap = Swap::begin(place, Program::Etcd, source.looked.store.size_bytes())?;
+    let (data_dir, wal_dir) = swap.new_directories();
+    let exported = write(&source, state, Unfinished::begin(&data_dir, Some(&wal_dir))?, request, writing)?;
+    swap.commit()?;
+    Ok(exported)
+}
+
+fn write(
+    source: &Source,
+    (state, oldest): (RaftSnapshot, Version),
+    unfinished: Unfinished<'_>,
+    request: &Request,
+    writing: &mut dyn FnMut(u64, u64),
+) -> Result<Exported, Error> {
     let snap_dir = unfinished.root().join("snap");
     source.write_database(&snap_dir, writing)?;
     let has_v2_keys = state.v2.as_ref().is_some_and(|v2| v2.is_used());

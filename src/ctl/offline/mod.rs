@@ -34,5 +34,5 @@ pub(crate) mod salvage;
 pub mod transformer;
 
 pub use file::Snapshot;
-pub use lockstep_host::datadir::{directory, etcd_dir, file, import, prepared, replay};
+pub use lockstep_host::datadir::{directory, etcd_dir, file, import, prepared, replay, swap};
 pub use restore::{Event, Request, restore};

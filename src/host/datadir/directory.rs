@@ -15,10 +15,10 @@ use std::io;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 
+use crate::os::disk::{DirLock, RealDisk};
 use lockstep_core::member::boot;
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::wal::{self, Metadata, SnapshotMark, Wal};
-use crate::os::disk::{DirLock, RealDisk};
 use lockstep_proto::raftpb::HardState;
 
 use super::file::reason;

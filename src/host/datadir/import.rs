@@ -8,12 +8,15 @@
 //! If the new data directory has a [prepared store](super::prepared), that store takes the place of etcd's database.
 //! The result is the same.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use lockstep_core::interop::store::Loaded;
 use lockstep_core::interop::wal::Metadata;
+use lockstep_core::member::auth::Auth;
 use lockstep_core::member::boot::PREPARED_DIR;
+use lockstep_core::member::membership::Membership;
 use lockstep_core::member::v2::KEYS;
 use lockstep_core::mvcc::read::Error as StoreError;
 use lockstep_core::wal::{self, SnapshotMark};
@@ -21,6 +24,7 @@ use lockstep_core::wal::{self, SnapshotMark};
 use super::directory::{self, STORE, Unfinished};
 use super::etcd_dir::{self, EtcdDir};
 use super::prepared::{self, Prepared};
+use super::swap::{Place, Program, Swap};
 
 /// What to import, and the directories to create.
 #[derive(Clone, Debug)]
@@ -69,6 +73,16 @@ pub struct Imported {
     pub v2_nodes: usize,
 }
 
+/// A member that is ready to take the place of etcd's files. Dropping it leaves these as they were.
+pub struct Converted {
+    pub imported: Imported,
+    pub membership: Arc<Membership>,
+    pub auth: Arc<Auth>,
+    swap: Swap,
+    /// Keeps etcd from starting, and from acknowledging writes that the new files lack.
+    source: EtcdDir,
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
@@ -85,6 +99,14 @@ pub enum Error {
     Log(#[from] wal::Error),
 }
 
+impl Converted {
+    pub fn commit(self) -> Result<Imported, Error> {
+        self.swap.commit()?;
+        drop(self.source);
+        Ok(self.imported)
+    }
+}
+
 /// Imports a stopped etcd's data directory. After an error, everything that was created is removed.
 pub fn import(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<Imported, Error> {
     let (data_dir, wal_dir) = (&*request.data_dir, request.wal_dir.as_deref());
@@ -97,13 +119,7 @@ pub fn import(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<Impor
             from.display()
         )));
     }
-    let mut source = EtcdDir::open(from, from_wal_dir, request.ignore_v2_keys, &mut |note| say(Event::Note(note)))?;
-    if source.is_backup() {
-        return Err(Error::Refused(format!(
-            "{} is a backup by `etcdctl backup`, which belongs to no cluster: use `snapshot restore` with this folder",
-            from.display()
-        )));
-    }
+    let mut source = open(from, from_wal_dir, request.ignore_v2_keys, say)?;
     let prepared = match Prepared::find(data_dir)? {
         Some(prepared) => choose(prepared, &mut source, say)?,
         None => None,
@@ -112,6 +128,40 @@ pub fn import(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<Impor
     if let Some(prepared) = prepared {
         prepared.take(&unfinished.root().join(STORE))?;
     }
+    Ok(build(&mut source, unfinished, say)?.0)
+}
+
+/// Converts etcd's files inside their own directories. The caller has locked these, and has resumed an earlier swap.
+pub fn in_place(place: &Place, ignore_v2_keys: bool, say: &mut dyn FnMut(Event<'_>)) -> Result<Converted, Error> {
+    place.check_log()?;
+    let mut source = open(&place.data_dir, place.wal_dir.as_deref(), ignore_v2_keys, say)?;
+    let swap = Swap::begin(place, Program::Lockstep, source.database_bytes())?;
+    let (data_dir, wal_dir) = swap.new_directories();
+    let (imported, membership, auth) = build(&mut source, Unfinished::begin(&data_dir, Some(&wal_dir))?, say)?;
+    Ok(Converted { imported, membership, auth, swap, source })
+}
+
+fn open(
+    from: &Path,
+    wal_dir: Option<&Path>,
+    ignore_v2_keys: bool,
+    say: &mut dyn FnMut(Event<'_>),
+) -> Result<EtcdDir, Error> {
+    let source = EtcdDir::open(from, wal_dir, ignore_v2_keys, &mut |note| say(Event::Note(note)))?;
+    if source.is_backup() {
+        return Err(Error::Refused(format!(
+            "{} is a backup by `etcdctl backup`, which belongs to no cluster: use `snapshot restore` with this folder",
+            from.display()
+        )));
+    }
+    Ok(source)
+}
+
+fn build(
+    source: &mut EtcdDir,
+    unfinished: Unfinished<'_>,
+    say: &mut dyn FnMut(Event<'_>),
+) -> Result<(Imported, Arc<Membership>, Arc<Auth>), Error> {
     let of = source.database_bytes();
     let loading = &mut |bytes| say(Event::Loading { bytes, of });
     let (Loaded { rows, revision }, mut replay) =
@@ -129,10 +179,11 @@ pub fn import(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<Impor
     if let Some(found) = replay.v2_node(KEYS.as_bytes()) {
         found.node.visit(b"", |_, _| v2_nodes += 1);
     }
+    let (membership, auth) = (replay.applier.membership().clone(), replay.applier.auth().clone());
     drop(replay);
-    write_log(&source, &unfinished)?;
+    write_log(source, &unfinished)?;
     unfinished.finish()?;
-    Ok(Imported {
+    let imported = Imported {
         member_id,
         cluster_id,
         committed: source.committed().0,
@@ -142,7 +193,8 @@ pub fn import(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<Impor
         hash: hash.hash,
         // The first one is the directory of all keys.
         v2_nodes: v2_nodes.saturating_sub(1),
-    })
+    };
+    Ok((imported, membership, auth))
 }
 
 /// Makes `source` continue from the prepared store if that is possible. Otherwise removes the preparation, so that the

@@ -5,6 +5,7 @@
 //! etcd_dir    reads etcd's data directories and the folders of `etcdctl backup`
 //! prepared    converts the data of a running etcd for a later import
 //! replay      applies log entries to a store
+//! swap        exchanges the files of one program for those of the other
 //! directory   creates a member's data directory atomically
 //! file        random access to a snapshot file, for `interop/`
 //! ```
@@ -15,3 +16,4 @@ pub mod file;
 pub mod import;
 pub mod prepared;
 pub mod replay;
+pub mod swap;

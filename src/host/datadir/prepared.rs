@@ -16,6 +16,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::os::background::Background;
+use crate::os::disk::DirLock;
 use bytes::Bytes;
 use lockstep_core::interop::bbolt::Db;
 use lockstep_core::interop::etcd::{self, Etcd};
@@ -23,8 +25,6 @@ use lockstep_core::interop::store::{self, Keep};
 use lockstep_core::member::boot::PREPARED_DIR;
 use lockstep_core::mvcc::{Bucket, META_CONSISTENT_INDEX, META_TERM};
 use lockstep_core::ports::disk::{Disk, DiskFile, Open};
-use crate::os::background::Background;
-use crate::os::disk::DirLock;
 use serde::{Deserialize, Serialize};
 
 use super::directory::{self, Unfinished, real_disk};
