@@ -8,9 +8,10 @@ use std::process::Command;
 
 use lockstep::proto::etcdserverpb::*;
 
-use crate::util::cluster::{Cluster, Member, STEADY};
+use crate::util::cluster::{Cluster, Kind, Member, STEADY};
 use crate::util::ctl::Ctl;
 use crate::util::process::{Ended, command, lockstepctl, run_to_end};
+use crate::util::wait::eventually;
 
 fn ctl(words: &[&str]) -> Ended {
     run_to_end(command(&lockstepctl(), &std::env::temp_dir(), words, &[]))
@@ -145,4 +146,21 @@ fn a_removed_member_names_the_way_to_its_data() {
     restore(&kept, member);
     member.restart();
     assert!(cluster.value(removed, "k").is_some());
+}
+
+#[test]
+fn a_restore_if_needed_leaves_a_member_and_a_running_cluster_alone() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd is built");
+    let url = format!("file://{}/archive", cluster.dir().display());
+    cluster.members[0].add_flags(&[&format!("--archive-url={url}")]);
+    cluster.start_all();
+    cluster.set(0, "key", "value");
+    let ctl = Ctl::of(&cluster);
+    eventually("a snapshot", || ctl.attempt(&format!("archive verify {url}")));
+    let restore = |dir: &str| ctl.ok(&format!("archive restore --if-needed {url} --data-dir {dir}"));
+    assert!(restore("new").starts_with("Nothing to restore: a member serves at"));
+    cluster.members[0].terminate();
+    assert!(restore("m0.etcd").ends_with("has a member.\n"));
+    assert!(restore("new").starts_with("Restored revision 2"));
+    assert!(restore("new").ends_with("has a member.\n"));
 }
