@@ -49,8 +49,14 @@ const DIRECTION: &[(&str, &[&str])] = &[
     ("src/bin/lockstepd.rs", &["proxy", "server"]),
     ("src/bin/lockstepctl.rs", &["ctl"]),
     ("src/proxy/", &["server", "client", "net", "os", "text", "pflag", "golang", "member", "mvcc"]),
-    ("src/server/", &["datadir", "archive", "client", "net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"]),
-    ("src/ctl/offline/", &["datadir", "archive", "net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"]),
+    (
+        "src/server/",
+        &["datadir", "archive", "client", "net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"],
+    ),
+    (
+        "src/ctl/offline/",
+        &["datadir", "archive", "net", "os", "text", "golang", "member", "interop", "mvcc", "wal", "ports"],
+    ),
     (
         "src/ctl/",
         &[

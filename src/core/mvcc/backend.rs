@@ -78,7 +78,7 @@ pub enum OpenError {
     Io { path: String, doing: &'static str, source: io::Error },
     #[error(
         "the store {path} is an etcd (bbolt) database; convert it with `lockstepctl import --from-etcd`, or \
-         restore a snapshot of it"
+         in place with --adopt-etcd-data, or restore a snapshot of it"
     )]
     Bbolt { path: String },
     #[error(

@@ -46,6 +46,16 @@ pub(super) fn is_removed(name: &str) -> bool {
     ["experimental-", "proxy"].iter().any(|start| name.starts_with(start)) || REMOVED.contains(&name)
 }
 
+/// Whether etcd has never had the flag, and leaves its variable to the scripts of its users.
+pub(super) fn is_ours(def: &FlagDef) -> bool {
+    def.help.starts_with("Lockstep only")
+}
+
+/// Whether the flag's value stays out of the log.
+pub(super) fn is_secret(name: &str) -> bool {
+    name.ends_with("password") || ["discovery-user", "archive-recipient"].contains(&name)
+}
+
 /// Whether etcd 3.7 starts with any value of this key of a configuration file. The lists of revoked certificates are
 /// ignored there, too, but to start without them would admit their owners.
 pub(super) fn is_unchecked_key(name: &str) -> bool {
@@ -91,7 +101,8 @@ pub const SECTIONS: &[Section] = &[
         flag("max-wals", Uint, "5", SafeNoOp, "Log files to keep (0: all)."),
         flag("quota-backend-bytes", Int, "0", Works, "Size of the store in bytes that raises the NOSPACE alarm (0: 2 GiB; negative: no quota)."),
         flag("quota-auto-heal", Bool, "false", Works, "Lockstep only: compact the oldest history when the quota is nearly used up, and clear the alarm NOSPACE automatically."),
-        flag("auto-defrag", Bool, "false", Works, "Lockstep only: return the unused space of the store automatically, one member at a time."),
+        flag("auto-defrag", Bool, "false", Works, "Lockstep only: return the unused space of the store automatically, one member at a time. On under the name etcd."),
+        flag("adopt-etcd-data", Bool, "false", Works, "Lockstep only: convert a data directory of etcd in place, and go on as the same member. On under the name etcd."),
         flag("backend-bbolt-freelist-type", Text, "map", SafeNoOp, "Type of bbolt's freelist; this store does not use bbolt."),
         flag("backend-batch-interval", Duration, "0s", Works, "Maximum time before the store commits a batch (0: 100ms)."),
         flag("backend-batch-limit", Int, "0", Works, "Maximum number of operations before the store commits a batch (0: 2500)."),
@@ -183,6 +194,7 @@ pub const SECTIONS: &[Section] = &[
     ] },
     Section { title: "Auth", flags: &[
         flag("auth-token", Text, "simple", Works, "Kind of the users' tokens: 'simple', or 'jwt' with its options."),
+        flag("root-password-file", Text, "", Works, "Lockstep only: if authentication is off, add the user root with this password and enable it before serving clients. Has no variable."),
         flag("bcrypt-cost", Uint, "10", Works, "bcrypt cost of password hashes (4 to 31)."),
         flag("auth-token-ttl", Uint, "300", Works, "Seconds without requests after which a simple token expires (0: 300)."),
     ] },

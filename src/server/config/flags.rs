@@ -11,6 +11,10 @@ use lockstep_host::golang::parse_duration;
 
 use super::{defs, value};
 
+const HIDDEN: &str = "***";
+/// Bitnami's scripts have a variable of this flag's name, and enable authentication themselves.
+const WITHOUT_VARIABLE: &str = "root-password-file";
+
 /// Everything about one flag: its type, its default, whether it works, and its help.
 #[derive(Clone, Copy, Debug)]
 pub struct FlagDef {
@@ -137,6 +141,8 @@ pub struct FlagSet {
     entries: BTreeMap<&'static str, Vec<String>>,
     /// Values that a later one has replaced. A key of the configuration file that has no value is here, too.
     dropped: Vec<(&'static str, String)>,
+    /// Whether the program was called by etcd's name.
+    pub(super) is_etcd: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -226,7 +232,7 @@ impl FlagSet {
                 used.insert(name, ());
                 continue;
             }
-            if self.is_set(def.name) || defs::is_forgotten(&def) {
+            if self.is_set(def.name) || defs::is_forgotten(&def) || def.name == WITHOUT_VARIABLE {
                 continue;
             }
             // Scripts for backups use these names, too. Flags are read by name, so the directory is known here.
@@ -239,12 +245,10 @@ impl FlagSet {
             match value::check(def.kind, value) {
                 Ok(()) => {
                     self.values.insert(def.name, (value.clone(), Source::Environment));
-                    let secret =
-                        def.name.ends_with("password") || ["discovery-user", "archive-recipient"].contains(&def.name);
-                    let value = if secret { "***".to_string() } else { value.clone() };
+                    let value = if defs::is_secret(def.name) { HIDDEN.to_owned() } else { value.clone() };
                     notes.push(Note::UsedEnv { name: name.clone(), value });
                 }
-                Err(e) if defs::is_removed(def.name) => {
+                Err(e) if defs::is_removed(def.name) || self.is_etcd && defs::is_ours(&def) => {
                     notes
                         .push(Note::IgnoredEnv { name: name.clone(), reason: format!("invalid value {value:?}: {e}") });
                 }
@@ -254,11 +258,14 @@ impl FlagSet {
         }
         for (key, value) in env {
             let shadowed = self.values.iter().any(|(n, (_, s))| *s == Source::CommandLine && env_name(n) == *key);
-            if shadowed {
+            if shadowed && *key != env_name(WITHOUT_VARIABLE) {
                 return Err(Stop::Shadowed(key.clone()));
             }
             if key.starts_with("ETCD_") && !used.contains_key(key) {
-                notes.push(Note::UnrecognizedEnv(format!("{key}={value}")));
+                // The variable of a script may be a password, whatever its name is.
+                let flag = defs::find(&key["ETCD_".len()..].to_ascii_lowercase().replace('_', "-"));
+                let is_harmless = value.is_empty() || flag.is_some_and(|def| !defs::is_secret(def.name));
+                notes.push(Note::UnrecognizedEnv(format!("{key}={}", if is_harmless { value } else { HIDDEN })));
             }
         }
         match refused {
@@ -421,6 +428,11 @@ impl FlagSet {
         value::parse_bool(self.text(name)).unwrap_or_default()
     }
 
+    /// Like [`FlagSet::bool`], for a flag that is on by default under etcd's name.
+    pub(super) fn bool_or_etcd(&self, name: &str) -> bool {
+        if self.is_set(name) { self.bool(name) } else { self.is_etcd }
+    }
+
     pub fn u64(&self, name: &str) -> u64 {
         value::parse_u64(self.text(name)).unwrap_or_default()
     }
@@ -447,6 +459,17 @@ impl FlagSet {
         list.dedup();
         list
     }
+}
+
+/// A command line as it is logged.
+pub(crate) fn without_secrets(args: &[String]) -> Vec<String> {
+    let is_secret = |flag: &str| flag.starts_with('-') && defs::is_secret(flag.trim_start_matches('-'));
+    let shown = |(arg, before): (&String, &str)| match arg.split_once('=') {
+        _ if is_secret(before) && !before.contains('=') => HIDDEN.to_owned(),
+        Some((flag, _)) if is_secret(flag) => format!("{flag}={HIDDEN}"),
+        _ => arg.clone(),
+    };
+    args.iter().zip(std::iter::once("").chain(args.iter().map(String::as_str))).map(shown).collect()
 }
 
 /// The environment variable of a flag: `listen-client-urls` becomes `ETCD_LISTEN_CLIENT_URLS`.

@@ -32,6 +32,7 @@ use lockstep_host::golang::parse_duration;
 pub use lockstep_host::net::initial_cluster::{Bootstrap, BootstrapMember};
 use lockstep_host::net::url;
 pub use lockstep_host::net::url::{Scheme, Url};
+use lockstep_host::text::is_called;
 
 use self::discovery::Discovery;
 use self::proxy::ProxyFlags;
@@ -123,6 +124,7 @@ pub struct Config {
     pub auth_token: tokens::Settings,
     pub auth_token_ttl: Duration,
     pub bcrypt_cost: u32,
+    pub(crate) root_password_file: Option<PathBuf>,
     /// Allowed CORS origins.
     pub cors: BTreeSet<String>,
     /// The host names that HTTP requests may have in their `Host` header.
@@ -132,6 +134,7 @@ pub struct Config {
     pub quota_backend_bytes: i64,
     pub quota_auto_heal: bool,
     pub(crate) auto_defrag: bool,
+    pub(crate) adopt_etcd_data: bool,
     pub auto_compaction: Option<Retention>,
     pub feature_gates: Gates,
     /// How much the store does at a time, and the pauses in between.
@@ -193,22 +196,28 @@ pub struct Failed {
 
 /// Reads a command line (without the program's name) and an environment.
 pub fn load(args: &[String], env: &[(String, String)]) -> Result<Loaded, Box<Failed>> {
+    load_as("lockstepd", args, env)
+}
+
+/// Like [`load`]. Under etcd's name, the server does by default what managers of etcd rely on.
+pub(crate) fn load_as(program: &str, args: &[String], env: &[(String, String)]) -> Result<Loaded, Box<Failed>> {
     let mut notes = Vec::new();
-    match read(args, env, &mut notes) {
+    match read(is_called(program, "etcd"), args, env, &mut notes) {
         Ok(config) => Ok(Loaded { config, notes }),
         Err(stop) => Err(Box::new(Failed { stop, notes })),
     }
 }
 
-fn read(args: &[String], env: &[(String, String)], notes: &mut Vec<Note>) -> Result<Config, Stop> {
+fn read(is_etcd: bool, args: &[String], env: &[(String, String)], notes: &mut Vec<Note>) -> Result<Config, Stop> {
     let mut flags = FlagSet::parse(args)?;
+    flags.is_etcd = is_etcd;
     if flags.bool("version") {
         return Err(Stop::Version);
     }
     let variable = env.iter().find(|(key, _)| key == "ETCD_CONFIG_FILE").map_or("", |(_, value)| value.as_str());
     let path = [flags.text("config-file"), variable].into_iter().find(|path| !path.is_empty());
     let mut config = match path {
-        Some(path) => read_file(path, notes)?,
+        Some(path) => read_file(is_etcd, path, notes)?,
         None => {
             flags.read_env(env, notes)?;
             notes.extend(flags.drop_leftovers("", refusal));
@@ -229,8 +238,9 @@ fn refusal(flags: &FlagSet) -> Result<(), String> {
 
 /// Reads a configuration file. As in etcd, it replaces all flags and variables. So invalid variables and
 /// contradictory flags do not matter, and are not reported.
-fn read_file(path: &str, notes: &mut Vec<Note>) -> Result<Config, Stop> {
+fn read_file(is_etcd: bool, path: &str, notes: &mut Vec<Note>) -> Result<Config, Stop> {
     let mut flags = file::read(path, notes).map_err(Stop::Refused)?;
+    flags.is_etcd = is_etcd;
     notes.extend(flags.drop_leftovers(path, refusal));
     if flags.is_empty() {
         notes.push(Note::EmptyFile(path.to_string()));
@@ -401,7 +411,9 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         host_whitelist: flags.list("host-whitelist").into_iter().collect(),
         pre_vote: flags.bool("pre-vote"),
         quota_backend_bytes: value::parse_i64(flags.text("quota-backend-bytes")).unwrap_or_default(),
-        auto_defrag: flags.bool("auto-defrag"),
+        auto_defrag: flags.bool_or_etcd("auto-defrag"),
+        adopt_etcd_data: flags.bool_or_etcd("adopt-etcd-data"),
+        root_password_file: Some(path("root-password-file")).filter(|file| !file.as_os_str().is_empty()),
         quota_auto_heal: flags.bool("quota-auto-heal"),
         // `read` sets this field later: like etcd, it parses the retention only after `validate::check`.
         auto_compaction: None,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{RawQuery, State};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use lockstep_core::member::raft::Lag;
@@ -81,6 +81,20 @@ async fn health(State(probed): State<Probed>, method: Method, RawQuery(query): R
     let serializable = query_values(query.as_deref(), "serializable").first().is_some_and(|v| v == "true");
     let outcome = probed.health(&excluded, serializable).await;
     counted_page(&probed.metrics, outcome)
+}
+
+/// All pages of a member that cannot boot yet. `state` tells whether the process makes progress, and what it does. The
+/// probes for liveness succeed while it does.
+pub(crate) fn before_boot(state: impl Fn() -> (bool, String) + Clone + Send + Sync + 'static) -> Router {
+    Router::new().fallback(move |uri: Uri| {
+        let (is_alive, doing) = state();
+        let serializable = query_values(uri.query(), "serializable").first().is_some_and(|v| v == "true");
+        std::future::ready(match uri.path() {
+            "/health" => health_page(if is_alive && serializable { Ok(()) } else { Err(doing) }),
+            "/livez" if is_alive => plain(StatusCode::OK, format!("{doing}\n")),
+            _ => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{doing}\n")),
+        })
+    })
 }
 
 /// The page `/health` of a proxy. If the check has failed, the outcome is the reason.

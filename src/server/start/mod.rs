@@ -5,10 +5,12 @@
 //! embed          members inside another program
 //! owner          what differs between these two
 //! context        the member's telemetry and limits
+//! adopt          converts etcd's directory
 //! disks          opens and locks the directories
 //! boot           boots the member, and finds its cluster
 //! repair         fetches a store before the boot, or has the member replaced
 //! running        the member's threads, transport and jobs
+//! root           enables authentication before the first client
 //! routes         the services and pages of each port
 //! clients        the ports for clients
 //! certificates   the member's certificates, and their reloading
@@ -16,6 +18,7 @@
 //! systemd        reports the state to systemd
 //! ```
 
+mod adopt;
 mod boot;
 pub mod certificates;
 mod clients;
@@ -25,6 +28,7 @@ pub mod embed;
 mod owner;
 mod recovery;
 mod repair;
+mod root;
 mod routes;
 mod run;
 mod running;
@@ -62,7 +66,7 @@ pub fn main_of(
     let env: Vec<(String, String)> =
         env.map(|(key, value)| (key.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())).collect();
     let program = args.first().map_or("lockstepd", |arg| program_name(arg));
-    let Loaded { config, notes } = match config::load(args.get(1..).unwrap_or_default(), &env) {
+    let Loaded { config, notes } = match config::load_as(program, args.get(1..).unwrap_or_default(), &env) {
         Ok(loaded) => loaded,
         Err(failed) => return refuse(program, &args, *failed),
     };
@@ -70,7 +74,7 @@ pub fn main_of(
         return refuse(program, &args, Failed { stop: Stop::Refused(error), notes });
     }
     log::queue_panics();
-    tracing::info!("args" = ?log::json(&args), "Running: ");
+    tracing::info!("args" = ?log::json(&config::flags::without_secrets(&args)), "Running: ");
     log_notes(&notes);
     match run(config) {
         Ok(()) => ExitCode::SUCCESS,
@@ -105,7 +109,7 @@ fn refuse(program: &str, args: &[String], failed: Failed) -> ExitCode {
         Stop::Refused(error) => {
             let _ = log::init(&LogConfig::default());
             log_notes(&failed.notes);
-            tracing::info!("args" = ?log::json(args), "Running: ");
+            tracing::info!("args" = ?log::json(&config::flags::without_secrets(args)), "Running: ");
             tracing::warn!(error, "failed to verify flags");
             (1, String::new(), String::new())
         }

@@ -11,6 +11,7 @@ use lockstep_host::net::url::{Url, strings};
 use lockstep_host::os::{memory_lock, open_files};
 use tracing::{info, warn};
 
+use super::adopt::Adoption;
 use super::boot::{boot_member, check_initially, check_peers};
 use super::certificates::Certificates;
 use super::clients::Clients;
@@ -21,7 +22,7 @@ use super::routes::{client_routes, metrics_routes};
 use super::running::{Running, Shell};
 use super::signals::{Signals, end_by_signal};
 use super::systemd::{self, Systemd};
-use super::{disks, recovery};
+use super::{disks, recovery, root};
 use crate::cluster::helper;
 use crate::cluster::peer_handler::REMOVED;
 use crate::config::Config;
@@ -112,6 +113,11 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
     let dialer = certificates.dialer(local_address(&config));
     info!("listen-peer-urls" = ?log::json(&strings(&config.listen_peer_urls)), "configuring peer listeners");
     let peer_listeners = Listener::bind_all(&config.listen_peer_urls, sockets, certificates.peers.as_ref())?;
+    let root_password = config.root_password_file.as_ref().map(|path| root::read_password(path, config.bcrypt_cost));
+    let root_password = root_password.transpose()?;
+    Adoption { config: &config, certificates: &certificates, dialer: &dialer, systemd: &systemd, workers: &workers }
+        .run()
+        .await?;
     info!("listen-client-urls" = ?log::json(&strings(&config.listen_client_urls)), "configuring client listeners");
     let client_listeners = Listener::bind_all(&config.listen_client_urls, sockets, certificates.clients.as_ref())?;
     let http_listeners = Listener::bind_all(&config.listen_client_http_urls, sockets, certificates.clients.as_ref())?;
@@ -203,7 +209,12 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
     let mut is_ready = false;
     let ready_anyway = tokio::time::sleep(if returns { RETURN_LIMIT } else { Duration::ZERO });
     tokio::pin!(ready_anyway);
-    let mut published = Box::pin(versions::publish(node, &config.name, &client_urls));
+    let mut published = Box::pin(async {
+        versions::publish(node, &config.name, &client_urls).await;
+        if let Some(password) = &root_password {
+            root::require_login(node, password).await;
+        }
+    });
     systemd.status(systemd::WAITING);
     let first = loop {
         tokio::select! {
@@ -236,6 +247,8 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
             tokio::spawn(helper::complete_rejoin(member.reconfigure.clone()));
             info!("ready to serve client requests");
             clients.begin();
+            // Testcontainers waits for this line.
+            info!(service = "", status = "SERVING", "grpc service status changed");
             if let Owner::Program(link) = &owner {
                 (link.ready)();
             }

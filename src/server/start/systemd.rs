@@ -5,6 +5,7 @@
 
 use std::ffi::OsString;
 use std::io;
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -64,6 +65,11 @@ impl Systemd {
         self.report(&format!("STATUS={status}"));
     }
 
+    /// Shows the status, and asks for at least this much more time for the start.
+    pub(super) fn progress(&self, status: &str, time: Duration) {
+        self.report(&format!("STATUS={status}\nEXTEND_TIMEOUT_USEC={}", time.as_micros()));
+    }
+
     pub fn stopping(&self) {
         self.report("STOPPING=1\nSTATUS=stopping");
     }
@@ -117,8 +123,9 @@ impl Systemd {
         let Some(socket) = &self.socket else { return Ok(()) };
         let sent = || -> io::Result<()> {
             let address = match socket.as_bytes().strip_prefix(b"@") {
+                #[cfg(target_os = "linux")]
                 Some(name) => SocketAddr::from_abstract_name(name)?,
-                None => SocketAddr::from_pathname(&**socket)?,
+                _ => SocketAddr::from_pathname(&**socket)?,
             };
             let sender = UnixDatagram::unbound()?;
             if limit.is_zero() {

@@ -360,7 +360,7 @@ fn warnings_about_the_configuration() {
     check(
         "",
         &[("ETCD_FOO", "a=b"), ("ETCDCTL_API", "3"), ("ETCD_", "x"), ("HOME", "/")],
-        &[unknown("ETCD_FOO=a=b"), unknown("ETCD_=x"), default_name(), default_dir()],
+        &[unknown("ETCD_FOO=***"), unknown("ETCD_=***"), default_name(), default_dir()],
     );
     check(
         "",

@@ -2,5 +2,6 @@
 
 pub mod export;
 pub mod import;
+pub mod in_place;
 pub mod interop;
 pub mod mixed;

@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
 
+use crate::migration::in_place::{die_at, named_etcd, starts};
 use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
@@ -160,6 +161,35 @@ impl Move {
         self.interrupt(i, |cluster| _ = cluster.members[i].terminate(), change);
         self.load.progress(10);
         self.compare(&format!("member {i} is now {kind:?}"));
+    }
+
+    /// Changes nothing but the program. Its first two starts are killed at the changes of names with these numbers.
+    fn adopt(&mut self, i: usize, deaths: [usize; 2]) {
+        let ours = named_etcd(self.cluster.dir());
+        let change = |cluster: &mut Cluster| {
+            let member = &mut cluster.members[i];
+            member.run_as(&ours);
+            for change in deaths {
+                die_at(member, change);
+                assert!(!starts(member), "it has outlived change {change}");
+            }
+            die_at(member, 0);
+        };
+        self.interrupt(i, |cluster| _ = cluster.members[i].terminate(), change);
+        self.load.progress(10);
+        self.compare(&format!("member {i} has adopted its directory"));
+    }
+
+    /// Does what a pod does whose init container leads back to etcd.
+    fn return_in_place(&mut self, i: usize, release: Etcd) {
+        let change = |cluster: &mut Cluster| {
+            let dir = cluster.members[i].data_dir.clone();
+            super::export(&dir, &dir);
+            cluster.members[i].switch_to(Kind::Etcd(release), &dir);
+        };
+        self.interrupt(i, |cluster| _ = cluster.members[i].terminate(), change);
+        self.load.progress(10);
+        self.compare(&format!("member {i} is an etcd again"));
     }
 
     /// Kills the leader and a follower, one after the other.
@@ -316,6 +346,31 @@ fn up_and_down(release: Etcd, is_secured: bool, kills: Kills) {
         }
     }
     moved.finish();
+}
+
+fn there_and_back_in_place(release: Etcd, is_secured: bool) {
+    let Some(mut moved) = Move::start(release, is_secured) else { return };
+    // While the new files are built, while they move, and after the store has been replaced.
+    [[5, 3], [11, 2], [16, 2]].into_iter().enumerate().for_each(|(i, deaths)| moved.adopt(i, deaths));
+    (0..3).for_each(|i| moved.return_in_place(i, release));
+    moved.finish();
+}
+
+#[test]
+fn a_live_etcd_3_5_changes_its_program_alone() {
+    let Some(()) = soak_only() else { return };
+    there_and_back_in_place(Etcd::V35Newest, false);
+}
+
+#[test]
+fn a_live_etcd_3_6_changes_its_program_alone() {
+    let Some(()) = soak_only() else { return };
+    there_and_back_in_place(Etcd::V36, true);
+}
+
+#[test]
+fn a_live_etcd_3_7_changes_its_program_alone() {
+    there_and_back_in_place(Etcd::V37, false);
 }
 
 /// This release can lose data by itself when it is killed.

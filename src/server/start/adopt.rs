@@ -1,0 +1,189 @@
+//! `--adopt-etcd-data`: converts etcd's data directory in place before the boot.
+//!
+//! etcd's files are exchanged only after every check that could end the start has passed, so that a manager which goes
+//! back to etcd after a failed start finds them as they were.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lockstep_host::datadir::directory::MEMBER;
+use lockstep_host::datadir::import::{self, Converted, Event};
+use lockstep_host::datadir::swap::{self, Place, Program};
+use lockstep_host::net::dialer::Dialer;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
+
+use super::boot::hex;
+use super::certificates::Certificates;
+use super::systemd::Systemd;
+use crate::config::Config;
+use crate::connection::app::App;
+use crate::connection::early::Early;
+use crate::connection::listen::{self, Listener, ServeOptions, SocketOptions};
+use crate::http::health;
+use crate::jobs::versions;
+use crate::node::releases;
+use crate::peer::Peers;
+use crate::pool::workers::Workers;
+
+/// A conversion that reports nothing for so long counts as hung.
+const STALL_LIMIT: Duration = Duration::from_secs(600);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// Each report gives the start this much more time under systemd.
+const EXTENSION: Duration = Duration::from_secs(30);
+const MOST_PROBES: usize = 32;
+/// The working directories of Lockstep's image and of etcd's.
+const IMAGE_DIRS: [&str; 2] = ["/var/lib/lockstep", "/var/lib/etcd"];
+
+pub(super) struct Adoption<'a> {
+    pub config: &'a Config,
+    pub certificates: &'a Certificates,
+    pub dialer: &'a Dialer,
+    pub systemd: &'a Systemd,
+    pub workers: &'a Workers,
+}
+
+#[derive(Clone, Copy)]
+struct Progress {
+    percent: u64,
+    at: Instant,
+}
+
+impl Adoption<'_> {
+    /// Also settles a conversion that a crash has interrupted, whatever the flags are.
+    pub(super) async fn run(&self) -> Result<(), String> {
+        let config = self.config;
+        check_volume(&config.data_dir)?;
+        let place = Place { data_dir: config.data_dir.clone(), wal_dir: config.wal_dir.clone() };
+        // The boot explains a directory that cannot be read.
+        let is_wanted = || config.adopt_etcd_data && matches!(place.program(), Ok(Some(Program::Etcd)));
+        if !place.is_interrupted() && !is_wanted() {
+            return Ok(());
+        }
+        let dir = config.data_dir.display();
+        let lock = place.lock().map_err(|error| error.to_string())?;
+        swap::resume(&place, &lock).map_err(|error| format!("resuming the conversion of {dir}: {error}"))?;
+        if !is_wanted() {
+            return Ok(());
+        }
+        warn!("data-dir" = %dir, "converting etcd's data directory");
+        let progress = Arc::new(Mutex::new(Progress { percent: 0, at: Instant::now() }));
+        // Clients wait for `serving`, which never comes: they have to connect to the running member.
+        let ((_serving, is_serving), (stop, stopping)) = (watch::channel(false), watch::channel(false));
+        let probes = tokio::spawn(self.answer_probes(progress.clone(), is_serving, stopping)?);
+        let converted = tokio::select! {
+            converted = self.convert(&place, progress.clone()) => converted,
+            never = self.report(&progress) => match never {},
+        };
+        stop.send_replace(true);
+        let _ = probes.await;
+        converted
+    }
+
+    async fn convert(&self, place: &Place, progress: Arc<Mutex<Progress>>) -> Result<(), String> {
+        let (dir, began, own_place) = (place.data_dir.display(), Instant::now(), place.clone());
+        let refused = |why: String| format!("cannot convert {dir}, whose files are still etcd's: {why}");
+        let mut say = move |event: Event<'_>| match event {
+            Event::Note(note) => warn!(note, "converting etcd's data directory"),
+            Event::Loading { bytes, of } => progress.lock().reach(bytes * 100 / of.max(1)),
+            Event::Loaded { .. } => progress.lock().reach(100),
+        };
+        let converted = spawn_blocking(move || import::in_place(&own_place, false, &mut say)).await;
+        let converted = converted.map_err(|error| error.to_string())?.map_err(|error| refused(error.to_string()))?;
+        self.check_peers(&converted).await.map_err(refused)?;
+        let imported = spawn_blocking(move || converted.commit()).await.map_err(|error| error.to_string())?;
+        let imported = imported.map_err(|error| format!("converting {dir}: {error}; the next start tries again"))?;
+        let [log, store] = place.old_files(Program::Etcd);
+        warn!(
+            "local-member-id" = hex(imported.member_id),
+            revision = imported.revision,
+            hash = imported.hash,
+            took = ?began.elapsed(),
+            "outdated-files" = format!("{} {}", store.display(), log.display()),
+            "converted etcd's data directory; only `lockstepctl export` leads back to etcd"
+        );
+        Ok(())
+    }
+
+    async fn check_peers(&self, Converted { imported, membership, auth, .. }: &Converted) -> Result<(), String> {
+        let peers = Peers { dialer: self.dialer, cluster_id: imported.cluster_id };
+        let others = membership.members().filter(|member| member.id != imported.member_id);
+        versions::check_releases(peers, others.cloned()).await?;
+        releases::check_permissions(peers, imported.member_id, auth, membership).await
+    }
+
+    /// Binds the ports for clients and metrics. They are free again when the future has ended.
+    fn answer_probes(
+        &self,
+        progress: Arc<Mutex<Progress>>,
+        is_serving: watch::Receiver<bool>,
+        stopping: watch::Receiver<bool>,
+    ) -> Result<impl Future<Output = ()> + use<>, String> {
+        let (config, Certificates { clients, metrics, .. }) = (self.config, self.certificates);
+        let app = App::of_pages(health::before_boot(move || {
+            let progress = *progress.lock();
+            (progress.is_alive(), progress.text())
+        }));
+        let early = Early::new(app.clone(), watch::channel(0).1, is_serving);
+        let mut listeners = Vec::new();
+        for (urls, tls) in [
+            (&config.listen_client_urls, clients),
+            (&config.listen_client_http_urls, clients),
+            (&config.listen_metrics_urls, metrics),
+        ] {
+            let bound = Listener::bind_all(urls, SocketOptions::from(config), tls.as_ref())?;
+            listeners.extend(bound.into_iter().map(|listener| listener.answering(&early)));
+        }
+        let options = ServeOptions { drain: Duration::from_millis(100), ..ServeOptions::new(config, MOST_PROBES) };
+        Ok(listen::serve(listeners, app, options, self.workers.clone(), stopping))
+    }
+
+    async fn report(&self, progress: &Mutex<Progress>) -> std::convert::Infallible {
+        let mut logged = 0;
+        loop {
+            let progress = *progress.lock();
+            if progress.is_alive() {
+                self.systemd.progress(&progress.text(), EXTENSION);
+            }
+            if std::mem::replace(&mut logged, progress.percent) != progress.percent {
+                info!(percent = progress.percent, "converting etcd's data directory");
+            }
+            tokio::time::sleep(REPORT_INTERVAL).await;
+        }
+    }
+}
+
+impl Progress {
+    fn reach(&mut self, percent: u64) {
+        *self = Progress { percent, at: Instant::now() };
+    }
+
+    fn is_alive(self) -> bool {
+        self.at.elapsed() < STALL_LIMIT
+    }
+
+    fn text(self) -> String {
+        format!("converting etcd's data directory: {} %", self.percent)
+    }
+}
+
+/// A relative data directory is another one in Lockstep's image than in etcd's. The member would be healthy and empty.
+fn check_volume(data_dir: &Path) -> Result<(), String> {
+    let [ours, theirs] = IMAGE_DIRS.map(Path::new);
+    let volume = theirs.join(data_dir);
+    let is_in_image = std::env::current_dir().is_ok_and(|dir| dir == ours);
+    // etcd's directory may be closed to this user.
+    let has_data = volume.try_exists().unwrap_or(false) && volume.join(MEMBER).try_exists().unwrap_or(true);
+    if is_in_image && data_dir.is_relative() && has_data && !data_dir.join(MEMBER).exists() {
+        return Err(format!(
+            "{0} has a member's data, and this image would start an empty store in {1}: pass --data-dir={0}, or \
+             --data-dir={1} if the empty store is meant",
+            volume.display(),
+            ours.join(data_dir).display()
+        ));
+    }
+    Ok(())
+}
