@@ -67,7 +67,8 @@ class Image:
         docker = json.loads((blobs / "manifest.json").read_text())[0]
         assert [path(manifest["config"]), *map(path, manifest["layers"])] == [docker["Config"], *docker["Layers"]]
         self.config = config["config"]
-        self.user, self.group = map(int, self.config["User"].split(":"))
+        user, _, group = self.config["User"].partition(":")
+        self.user, self.group = int(user), int(group or 0)
         self.root = folder / "root"
         self.root.mkdir()
         for layer in manifest["layers"]:
@@ -80,7 +81,7 @@ class Image:
         for name in ["proc", "dev"]:
             (self.root / name).mkdir()
             run("mount", "--rbind", f"/{name}", self.root / name)
-        for volume in [*self.config["Volumes"], "/var/lib/etcd"]:
+        for volume in [*self.config.get("Volumes", []), "/var/lib/etcd"]:
             target = self.root / volume.lstrip("/")
             target.mkdir(exist_ok=True)
             run("mount", "-t", "tmpfs", "-o", f"mode=700,uid={self.user},gid={self.group}", "lockstep", target)
