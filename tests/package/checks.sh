@@ -1,5 +1,6 @@
 # Installs, upgrades and removes the packages in /packages. `run.sh` runs this in a container with systemd, in which
-# Debian's etcd-client is installed. Each check is a command that must succeed.
+# Debian's etcd-client and etcd-server are installed, once at each of two boots. Each check is a command that must
+# succeed.
 
 passed=0 failed=0
 check() {
@@ -32,10 +33,62 @@ profile() {
     for _ in {1..50}; do lockstepctl put busy yes || break; done >/dev/null &
     curl --fail --silent --output profile 'http://127.0.0.1:2379/debug/pprof/profile?seconds=1'
 }
+reset() {
+    dpkg --purge lockstep lockstep-client >/dev/null 2>&1
+    rm -rf /var/lib/lockstep
+}
 user() { stat -c %U "/proc/$(systemctl show --property=MainPID --value lockstepd)"; }
 
 export DEBIAN_FRONTEND=noninteractive
 cd /packages || exit
+
+if [ ! -e counts ]; then
+    check 'the client installs alone' dpkg --install lockstep-client_1.0_*.deb
+    check 'it has no server' fails test -e /usr/bin/lockstepd
+    if systemctl --quiet is-enabled etcd; then
+        check "it writes to Debian's etcd" says OK lockstepctl put before reboot
+        check 'the server installs beside etcd' says 'is not enabled' dpkg --install lockstep_1.0_*.deb
+        check 'in place of the client' fails dpkg --status lockstep-client
+        check 'the service does not run' says inactive systemctl is-active lockstepd
+        check 'it is upgraded' dpkg --install lockstep_1.1_*.deb
+        check 'and is still disabled' says disabled systemctl is-enabled lockstepd
+    fi
+    echo "$passed $failed" >counts
+    exit
+fi
+read -r passed failed <counts
+
+if systemctl --quiet is-enabled etcd; then
+    check 'after a reboot the service does not run' says inactive systemctl is-active lockstepd
+    check 'and etcd has its port' says reboot lockstepctl get before
+    systemctl stop etcd
+    check 'the service can be enabled' systemctl enable --now lockstepd
+    check 'and an upgrade leaves it on' dpkg --install lockstep_1.1_*.deb
+    check 'enabled' systemctl is-enabled lockstepd
+    check 'and running' systemctl is-active lockstepd
+    reset
+    check 'a stopped etcd counts' says 'is not enabled' dpkg --install lockstep_1.0_*.deb
+    reset
+    systemctl disable --quiet etcd
+    systemctl start etcd
+    check 'an etcd that is not enabled runs' systemctl is-active etcd
+    check 'and counts, too' says 'is not enabled' dpkg --install lockstep_1.0_*.deb
+    dpkg --purge etcd-server >/dev/null
+else
+    echo 'skipped the server installs beside etcd: this Debian has no etcd-server'
+fi
+reset
+
+if [ -e released.deb ]; then
+    check 'the released package installs' dpkg --install released.deb
+    check 'and stores a key' says OK lockstepctl put greeting released
+    check 'it is upgraded' dpkg --install lockstep_1.0_*.deb
+    check 'the service is enabled' systemctl is-enabled lockstepd
+    check 'and has the key' says released lockstepctl get greeting
+    reset
+else
+    echo 'skipped the released package is upgraded: name it with --released'
+fi
 
 check 'the package installs' dpkg --install lockstep_1.0_*.deb
 check 'the service runs' systemctl is-active lockstepd
@@ -53,7 +106,7 @@ else
 fi
 check 'requests can be profiled' configure ETCD_ENABLE_PPROF=true
 check 'a CPU profile is taken' profile
-check 'it has the names of functions' says lockstep:: zcat --force profile
+check 'it has the names of functions' zgrep -qa lockstep_server:: profile
 check 'backups go into the prepared directory' configure ETCD_BACKUP_DIR=/var/backups/lockstep
 check 'a backup succeeds' lockstepctl backups now
 install -d -o lockstep /srv/backups

@@ -1,19 +1,21 @@
 #!/bin/sh
 # Installs the Debian packages into a clean Debian that systemd has booted in a container, upgrades and removes them.
 #
-#     tests/package/run.sh [--programs DIR] [--suite SUITE] [--root DIR]
+#     tests/package/run.sh [--programs DIR] [--suite SUITE] [--root DIR] [--released FILE]
 #
 # Needs root, debootstrap and systemd-nspawn. --root is a Debian that was made before, to save the time of debootstrap:
-# a copy of it is used. The container has no network, and nothing remains of it.
+# a copy of it is used. --released is the package `lockstep` of a release, from which an upgrade is tried. The container
+# has no network, and nothing remains of it.
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd)
-programs=$here/../../target/debug suite=bookworm root=''
+programs=$here/../../target/debug suite=bookworm root='' released=''
 while [ $# -gt 0 ]; do
     case ${1#--}=${2:?$1 needs a value} in
     programs=*) programs=$2 ;;
     suite=*) suite=$2 ;;
     root=*) root=$2 ;;
+    released=*) released=$2 ;;
     *) sed -n 's/^# *\(tests.*\)/Usage: \1/p' "$0" >&2; exit 2 ;;
     esac
     shift 2
@@ -36,26 +38,33 @@ if [ -n "$root" ]; then
     cp -a "$root" "$folder/debian"
 else
     # The mounts of debootstrap exist only in this namespace. It leaves the packages in apt's cache.
-    unshare --mount debootstrap --variant=minbase --include=adduser,curl,etcd-client,systemd-sysv "$suite" \
-        "$folder/debian" >"$folder/log" || stop "debootstrap failed: $(tail -n 5 "$folder/log")"
+    unshare --mount debootstrap --variant=minbase --include=adduser,curl,etcd-client,etcd-server,systemd-sysv \
+        "$suite" "$folder/debian" >"$folder/log" || stop "debootstrap failed: $(tail -n 5 "$folder/log")"
 fi
 
+# Debian's etcd listens on this name.
+echo '127.0.0.1 localhost' >"$folder/debian/etc/hosts"
 mv "$folder/packages" "$folder/debian/packages"
 cp "$here/checks.sh" "$folder/debian/packages"
+[ -z "$released" ] || cp "$released" "$folder/debian/packages/released.deb"
 cat >"$folder/debian/etc/systemd/system/checks.service" <<END
+[Unit]
+After=etcd.service lockstepd.service
 [Service]
 Type=oneshot
 Environment=HOME=/tmp
 ExecStart=/bin/bash /packages/checks.sh
-StandardOutput=file:/packages/output
+StandardOutput=append:/packages/output
 StandardError=inherit
-ExecStopPost=/bin/systemctl --no-block poweroff
+ExecStopPost=/bin/systemctl --no-block start poweroff.target
 [Install]
 WantedBy=multi-user.target
 END
 systemctl --root="$folder/debian" --quiet enable checks.service
 # Without this capability of the container, nobody in it may lock memory.
-timeout --kill-after=10 300 systemd-nspawn --quiet --register=no --keep-unit --private-network --boot \
-    --capability=CAP_IPC_LOCK --directory="$folder/debian" >"$folder/log" 2>&1 </dev/null || true
+for _ in first second; do
+    timeout --kill-after=10 300 systemd-nspawn --quiet --register=no --keep-unit --private-network --boot \
+        --capability=CAP_IPC_LOCK --directory="$folder/debian" >"$folder/log" 2>&1 </dev/null || true
+done
 cat "$folder/debian/packages/output" || stop "the container did not start: $(tail -n 5 "$folder/log")"
 tail -n 1 "$folder/debian/packages/output" | grep -q ' 0 failed$'
