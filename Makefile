@@ -10,6 +10,9 @@ ARGS ?=
 FUZZ_SECONDS ?= 60
 # The seeds of `make chaos`, both ends included.
 SEEDS ?= 1..500
+# The architectures and cargo's profile of `make dist`.
+ARCHES ?= amd64 arm64
+DIST_PROFILE ?= dist
 
 # Where cargo leaves the programs.
 BUILT = $(or $(CARGO_TARGET_DIR),target)
@@ -30,7 +33,7 @@ OLD_ETCD ?= /usr/bin/etcd
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image proto fuzz fuzz-check audit clean
+.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist check-macos proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -225,6 +228,20 @@ package: all-programs ## build Debian packages in target/package (needs dpkg-dev
 test-package: ## install the Debian packages in a container with a clean Debian, upgrade and remove them
 	$(CARGO) build --workspace --bin lockstepd --bin lockstepctl
 	tests/package/run.sh --programs $(BUILT)/debug $(ARGS)
+
+# The programs for this machine are always built: they print the manual pages of all packages.
+dist: ## write archives, packages and images with checksums to target/download (ARCHES=amd64, DIST_PROFILE=dev)
+	for arch in $(sort $(ARCHES) $(shell dpkg --print-architecture)); do \
+		CARGO="$(CARGO)" dist/programs --profile $(DIST_PROFILE) --out "$(BUILT)/programs" $$arch || exit; \
+	done
+	dist/release --programs "$(BUILT)/programs" --out "$(BUILT)/download" $(ARGS) $(ARCHES)
+
+# Not a part of CI: it needs root, and qemu-user for the other architecture.
+test-dist: ## check what `make dist` has written, and run its programs
+	tests/dist/run.py "$(BUILT)/download" $(ARGS)
+
+check-macos: ## type-check server, client and simulator for macOS (needs Rust's target aarch64-apple-darwin)
+	CARGO="$(CARGO)" dist/check-macos $(ARGS)
 
 proto: ## generate proto/src/generated from proto/protos
 	$(CARGO) run --release --manifest-path proto/gen/Cargo.toml --target-dir target/proto-gen
