@@ -122,7 +122,7 @@ fn a_crash_at_any_step_of_either_direction_loses_nothing() {
     let mut lives = Lives { cluster, count: 0 };
     assert!(lives.go_on(&etcd));
     let mut has_crashed = true;
-    for change in soak::cases((2..=44).step_by(6), 1..=44) {
+    for change in soak::cases((3..=39).step_by(6), 1..=39) {
         die_at(&mut lives.cluster.members[0], change);
         has_crashed = !lives.go_on(&ours);
         die_at(&mut lives.cluster.members[0], 0);
@@ -131,7 +131,7 @@ fn a_crash_at_any_step_of_either_direction_loses_nothing() {
         has_crashed |= ctl.clone().with("DIES_AT", &change.to_string()).run(export).code.is_none();
         lives.go_on(&etcd);
         // Either program can go on.
-        if change % 4 == 2 {
+        if change % 4 == 3 {
             assert!(lives.go_on(&ours), "change {change}: {}", lives.cluster.members[0].log());
         }
         ctl.ok(export);

@@ -25,7 +25,7 @@ fn run(command: &mut Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The files of both packages, in a folder in place of `/`.
+/// The files of all packages, in a folder in place of `/`.
 struct Installed(TempDir);
 
 impl Installed {
@@ -40,7 +40,7 @@ impl Installed {
         run(build.args(["--compression", "none"]));
         let packages = std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path());
         let packages: Vec<PathBuf> = packages.collect();
-        assert_eq!(packages.len(), 2, "{packages:?}");
+        assert_eq!(packages.len(), 3, "{packages:?}");
         for package in packages {
             run(Command::new("dpkg-deb").arg("--extract").arg(package).arg(folder.path()));
         }
