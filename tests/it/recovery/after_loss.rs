@@ -10,6 +10,7 @@ use lockstep::proto::etcdserverpb::*;
 
 use crate::util::cluster::{Cluster, Kind, Member, STEADY};
 use crate::util::ctl::Ctl;
+use crate::util::http::http_get;
 use crate::util::process::{Ended, command, lockstepctl, run_to_end};
 use crate::util::wait::eventually;
 
@@ -157,8 +158,17 @@ fn a_restore_if_needed_leaves_a_member_and_a_running_cluster_alone() {
     cluster.set(0, "key", "value");
     let ctl = Ctl::of(&cluster);
     eventually("a snapshot", || ctl.attempt(&format!("archive verify {url}")));
-    let restore = |dir: &str| ctl.ok(&format!("archive restore --if-needed {url} --data-dir {dir}"));
-    assert!(restore("new").starts_with("Nothing to restore: a member serves at"));
+    let restore = |dir: &str| ctl.ok(&format!("archive restore --if-needed --wait 0s {url} --data-dir {dir}"));
+    fs::create_dir_all(cluster.dir().join("new/member.restoring")).expect("a folder");
+    assert!(restore("new").starts_with("Nothing to restore: a member of a cluster answers at"));
+    assert!(!cluster.dir().join("new/member.restoring").exists());
+    // A second voter that never starts takes the quorum away.
+    ctl.ok("member add absent --peer-urls http://127.0.0.1:1");
+    cluster.members[0].terminate();
+    cluster.members[0].spawn();
+    eventually("its metrics", || http_get(&cluster.members[0].client_url(), "/metrics"));
+    assert!(restore("new").starts_with("Nothing to restore: a member of a cluster answers at"));
+    Ctl::within(cluster.dir()).fails(&format!("archive restore --if-needed {url}"), "as --endpoints");
     cluster.members[0].terminate();
     assert!(restore("m0.etcd").ends_with("has a member.\n"));
     assert!(restore("new").starts_with("Restored revision 2"));

@@ -2,20 +2,17 @@
 
 use std::path::Path;
 
-use futures_util::future::join_all;
 use lockstep_core::member::archive::catalog::{Contents, Plan, Target};
 use lockstep_host::text::time;
 
+use super::if_needed::why_needless;
 use super::{TO_INDEX, TO_REVISION, TO_TIME};
-use crate::client::{Settings, block_on};
-use crate::commands::recover::probe::{self, Answer};
+use crate::client::Settings;
 use crate::commands::snapshot::{self, bump, failed, path_of};
 use crate::flags::{Flag, Kind, flag};
-use crate::offline::Request;
 use crate::offline::archive::restore::{self, Raise, Restored};
 use crate::offline::archive::{self, Event};
 use crate::offline::interrupt::Deferred;
-use crate::offline::swap::Place;
 use crate::output::Output;
 use crate::progress::Stages;
 use crate::tree::Command;
@@ -36,7 +33,8 @@ const FLAGS: &[Flag] = &[
     flag("keep-revision", Kind::Bool, "false", "keep the revision and the history of that moment"),
     flag("again", Kind::Bool, "false", "also pass the revisions of earlier restores; for one run, not for each member"),
     flag("output", Kind::Text, "", "write this snapshot file instead of a data directory"),
-    flag("if-needed", Kind::Bool, "false", "do nothing if --data-dir has a member, or if one serves at --endpoints"),
+    flag("if-needed", Kind::Bool, "false", "do nothing if --data-dir or one of --endpoints has a member"),
+    flag("wait", Kind::Duration, "20s", "with --if-needed, how long to wait for members that are starting"),
     snapshot::DATA_DIR,
     snapshot::WAL_DIR,
     snapshot::INITIAL_CLUSTER,
@@ -76,7 +74,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         return Err(failed(format!("--output {} exists: remove it, or name another file", path.display())));
     }
     let request = snapshot::member_request(flags, url);
-    if let Some(why) = settings.map(|settings| why_needless(&settings, &request)).transpose()?.flatten() {
+    if let Some(why) = settings.map(|settings| why_needless(flags, &settings, &request)).transpose()?.flatten() {
         emit(format!("Nothing to restore: {why}.\n").as_bytes());
         return Ok(());
     }
@@ -154,27 +152,6 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         say(&format!("All members need the same state. These flags restore it: {same}"));
     }
     Ok(())
-}
-
-/// `--if-needed`, for an init container. A member that has lost its volume must rejoin its cluster, not start another.
-fn why_needless(settings: &Settings, request: &Request) -> Result<Option<String>, Failure> {
-    let place = Place { data_dir: request.data_dir.clone(), wal_dir: request.wal_dir.clone() };
-    // A member that is being repaired has put its files aside.
-    if place.has_files().map_err(failed)? || request.data_dir.join("damaged").exists() {
-        return Ok(Some(format!("{} has a member", request.data_dir.display())));
-    }
-    let ask = async |url: &String| (probe::status(settings, url).await, probe::ask(settings, url).await);
-    let (answers, mut doubt) = (block_on(join_all(settings.endpoints.iter().map(ask))), None);
-    for (url, answer) in settings.endpoints.iter().zip(answers) {
-        match answer {
-            // A member answers calls only after its cluster has had a quorum.
-            (Ok(_), _) => return Ok(Some(format!("a member serves at {url}"))),
-            (Err(why), _) if why.starts_with("etcdserver: ") => return Ok(Some(format!("a member serves at {url}"))),
-            (_, Answer::Unclear(why)) => doubt = Some(format!("cannot tell whether a member serves at {url}: {why}")),
-            _ => {}
-        }
-    }
-    doubt.map_or(Ok(None), |doubt| Err(failed(doubt)))
 }
 
 /// A timeline that ends so shortly before the planned one that its cluster may only have been quiet.
