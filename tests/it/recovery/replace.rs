@@ -99,12 +99,12 @@ fn a_cluster_shrinks_to_the_retained_members_without_losing_its_quorum() {
     let (ctl, url) = (at(&cluster, kept), cluster.members[kept].peer_url());
     cluster.members[dead].kill();
     ctl.fails("member retain", "requires the peer URLs");
-    ctl.fails("member retain --yes http://elsewhere:2380", "no voter has one of these peer URLs");
+    ctl.fails(&format!("member retain --yes {url} http://elsewhere:2380"), "no member has the peer URL");
     ctl.fails(&format!("member retain --yes {url},{}", cluster.members[dead].peer_url()), "only 1 of the 2 voters");
     ctl.fails(&format!("member retain {url}"), "not confirmed");
-    let said = at(&cluster, leader).ok(&format!("member retain --yes {url} http://elsewhere:2380"));
+    let said = at(&cluster, leader).ok(&format!("member retain --yes {url}"));
     assert!(said.starts_with(&format!("Plan: remove m{dead}, ")), "{said}");
     assert_eq!(ctl.ok("member list").lines().count(), 1);
-    assert_eq!(ctl.ok(&format!("member retain {url}")), "There is no other member.\n");
+    assert_eq!(ctl.ok(&format!("member retain {url} http://later:2380")), "There is no other member.\n");
     assert_eq!(ctl.ok("get a"), "a\n1\n");
 }

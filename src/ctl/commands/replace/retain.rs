@@ -16,7 +16,7 @@ use crate::{Action, Context, Failure, code, emit, leaf, say_error};
 pub(crate) const COMMAND: Command = Command {
     flags: &[DRY_RUN, YES],
     long: "Removes the other members one at a time, and the leader last. Refuses unless a majority of the voters that
-stay answer. It can be repeated, and succeeds if there is nothing to remove. URLs of no member are ignored.
+stay answer, and each URL is that of a member. If there is nothing to remove, it succeeds in any case.
 ",
     ..leaf("retain", "<peer URL>... [options]", "Removes all members without one of these URLs", Action::Run(run))
 };
@@ -34,6 +34,10 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     if surplus.is_empty() {
         emit(b"There is no other member.\n");
         return Ok(());
+    }
+    // A misspelled URL would have its member removed.
+    if let Some(url) = urls.iter().find(|url| !kept.iter().any(|it| it.peer_ur_ls.iter().any(|own| own == *url))) {
+        return Err(failed(format!("no member has the peer URL {url}: see `member list`")));
     }
     let voters = Vec::from_iter(kept.into_iter().filter(|member| !member.is_learner));
     if voters.is_empty() {
