@@ -14,13 +14,15 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, MetadataExt, chown};
+use std::os::unix::fs::{FileExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
+use lockstep_core::interop::etcd::Etcd;
 use lockstep_core::member::boot;
 use lockstep_core::{mvcc, wal};
 
 use super::directory::{Error, MEMBER, real_disk};
+use super::file::Snapshot;
 use crate::golang::human_bytes;
 use crate::os::disk::{DirLock, free_bytes};
 
@@ -118,6 +120,21 @@ impl Place {
         self.folders(of, "old")
     }
 
+    /// Puts aside the empty database that an etcd leaves if it has failed to join its cluster. etcd ignores it, too.
+    pub fn discard_unused(&self) -> Result<(), Error> {
+        let (path, has_log) = (self.snap().join(DATABASE), names(&self.wal())?.iter().any(|it| it.ends_with(".wal")));
+        let Some(file) = Snapshot::open(&path, "open").ok().filter(|file| !has_log && file.lock().is_ok()) else {
+            return Ok(());
+        };
+        let progress = file.database().ok().and_then(|database| Etcd::of_backup(database).ok()?.progress().ok());
+        if progress.is_some_and(|progress| progress.consistent_index.unwrap_or(0) == 0) {
+            let [_, old] = self.old_files(Program::Etcd);
+            self.create(&old)?;
+            rename(&path, &old.join("db.unused"))?;
+        }
+        Ok(())
+    }
+
     /// Fails if the log's directory is missing.
     pub fn check_log(&self) -> Result<(), Error> {
         if self.wal().is_dir() {
@@ -152,7 +169,7 @@ impl Place {
     fn give_to_owner(&self, path: &Path) {
         if let Ok(owner) = fs::metadata(self.snap().join(DATABASE)).or_else(|_| fs::metadata(self.snap())) {
             // Only root may do this, and nobody else needs to.
-            let _ = chown(path, Some(owner.uid()), Some(owner.gid()));
+            let _ = lchown(path, Some(owner.uid()), Some(owner.gid()));
         }
     }
 
@@ -164,10 +181,17 @@ impl Place {
 
     fn settle(&self, to: Program) -> Result<(), Error> {
         let [new, moving] = [to.folder("new"), to.other().folder("moving")].map(|name| self.snap().join(name));
-        match (exists(&new)?, exists(&moving)?) {
-            (false, false) => Ok(()),
-            (_, true) if !exists(&self.new_database(to))? => self.check_log().and_then(|()| self.complete(to)),
-            _ => self.check_log().and_then(|()| self.undo(to)),
+        if !exists(&new)? && !exists(&moving)? {
+            return Ok(());
+        }
+        self.check_log()?;
+        match self.program()? {
+            Some(program) if program == to => self.complete(to),
+            Some(_) => self.undo(to),
+            None => Err(Error::Refused(format!(
+                "{} is damaged, so it does not tell how far the interrupted conversion has come: replace the member",
+                self.snap().join(DATABASE).display()
+            ))),
         }
     }
 
@@ -178,7 +202,6 @@ impl Place {
             }
             sync(&dir)?;
         }
-        // While this folder exists, a missing new store would mean that it has replaced the old one.
         remove(&self.snap().join(to.other().folder("moving")))?;
         self.folders(to, "new").iter().try_for_each(|folder| remove(folder))
     }
@@ -277,12 +300,14 @@ fn check_space(place: &Place, database_bytes: u64) -> Result<(), Error> {
     for (dir, needed) in [(place.snap(), database_bytes + shared_bytes), (place.wal(), log_bytes)] {
         let free = free_bytes(&dir).map_err(failed("measuring", &dir))?;
         if free < needed {
+            let outdated = [Program::Etcd, Program::Lockstep].into_iter().flat_map(|of| place.old_files(of));
+            let outdated = outdated.filter(|dir| dir.exists()).map(|dir| format!("delete {}, ", dir.display()));
             return Err(Error::Refused(format!(
-                "the conversion needs about {} in {}, where {} are free: free some space, defragment the member \
-                 first, or convert to another disk",
+                "the conversion needs about {} in {}, where {} are free: {}free some space, or convert to another disk",
                 human_bytes(needed),
                 dir.display(),
-                human_bytes(free)
+                human_bytes(free),
+                String::from_iter(outdated)
             )));
         }
     }

@@ -46,9 +46,10 @@ pub(super) fn is_removed(name: &str) -> bool {
     ["experimental-", "proxy"].iter().any(|start| name.starts_with(start)) || REMOVED.contains(&name)
 }
 
-/// Whether etcd has never had the flag, and leaves its variable to the scripts of its users.
-pub(super) fn is_ours(def: &FlagDef) -> bool {
-    def.help.starts_with("Lockstep only")
+/// Whether etcd has never had the flag, and leaves its variable to the scripts of its users. A misspelled
+/// refusal of the conversion must not be ignored.
+pub(super) fn may_be_of_a_script(def: &FlagDef) -> bool {
+    def.help.starts_with("Lockstep only") && def.name != "adopt-etcd-data"
 }
 
 /// Whether the flag's value stays out of the log.

@@ -245,10 +245,11 @@ impl FlagSet {
             match value::check(def.kind, value) {
                 Ok(()) => {
                     self.values.insert(def.name, (value.clone(), Source::Environment));
-                    let value = if defs::is_secret(def.name) { HIDDEN.to_owned() } else { value.clone() };
+                    let value =
+                        if defs::is_secret(def.name) || has_login(value) { HIDDEN.to_owned() } else { value.clone() };
                     notes.push(Note::UsedEnv { name: name.clone(), value });
                 }
-                Err(e) if defs::is_removed(def.name) || self.is_etcd && defs::is_ours(&def) => {
+                Err(e) if defs::is_removed(def.name) || self.is_etcd && defs::may_be_of_a_script(&def) => {
                     notes
                         .push(Note::IgnoredEnv { name: name.clone(), reason: format!("invalid value {value:?}: {e}") });
                 }
@@ -465,11 +466,16 @@ impl FlagSet {
 pub(crate) fn without_secrets(args: &[String]) -> Vec<String> {
     let is_secret = |flag: &str| flag.starts_with('-') && defs::is_secret(flag.trim_start_matches('-'));
     let shown = |(arg, before): (&String, &str)| match arg.split_once('=') {
-        _ if is_secret(before) && !before.contains('=') => HIDDEN.to_owned(),
-        Some((flag, _)) if is_secret(flag) => format!("{flag}={HIDDEN}"),
+        _ if is_secret(before) && !before.contains('=') || !arg.starts_with('-') && has_login(arg) => HIDDEN.to_owned(),
+        Some((flag, value)) if is_secret(flag) || has_login(value) => format!("{flag}={HIDDEN}"),
         _ => arg.clone(),
     };
     args.iter().zip(std::iter::once("").chain(args.iter().map(String::as_str))).map(shown).collect()
+}
+
+/// Whether a value has a URL with a user and a password.
+fn has_login(value: &str) -> bool {
+    value.split_once("://").and_then(|(_, rest)| rest.split_once('@')).is_some_and(|(login, _)| login.contains(':'))
 }
 
 /// The environment variable of a flag: `listen-client-urls` becomes `ETCD_LISTEN_CLIENT_URLS`.

@@ -1,12 +1,13 @@
 //! `--adopt-etcd-data`: converts etcd's data directory in place before the boot.
 //!
-//! etcd's files are exchanged only after every check that could end the start has passed, so that a manager which goes
-//! back to etcd after a failed start finds them as they were.
+//! etcd's files are exchanged only after the peers have been checked, so that a manager which goes back to etcd after a
+//! failed start finds them as they were. The initial corruption check comes later: it would stop an etcd, too.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lockstep_core::member::boot::RESTORING_DIR;
 use lockstep_host::datadir::directory::MEMBER;
 use lockstep_host::datadir::import::{self, Converted, Event};
 use lockstep_host::datadir::swap::{self, Place, Program};
@@ -59,13 +60,17 @@ impl Adoption<'_> {
         check_volume(&config.data_dir)?;
         let place = Place { data_dir: config.data_dir.clone(), wal_dir: config.wal_dir.clone() };
         // The boot explains a directory that cannot be read.
-        let is_wanted = || config.adopt_etcd_data && matches!(place.program(), Ok(Some(Program::Etcd)));
+        let may_convert = config.adopt_etcd_data && !config.data_dir.join(RESTORING_DIR).exists();
+        let is_wanted = || may_convert && matches!(place.program(), Ok(Some(Program::Etcd)));
         if !place.is_interrupted() && !is_wanted() {
             return Ok(());
         }
         let dir = config.data_dir.display();
         let lock = place.lock().map_err(|error| error.to_string())?;
         swap::resume(&place, &lock).map_err(|error| format!("resuming the conversion of {dir}: {error}"))?;
+        if is_wanted() {
+            place.discard_unused().map_err(|error| error.to_string())?;
+        }
         if !is_wanted() {
             return Ok(());
         }

@@ -136,6 +136,7 @@ impl Repairs<'_> {
             let plan = search.hear(&heard);
             porch.lock().presence = search.presence();
             if let (Plan::Apply, Some(place)) = (&plan, search.unsponsored_place(&heard))
+                && [0, place.cluster_id].contains(&search.applicant.cluster_id)
                 && self.apply(&search.applicant, &running).await.is_err()
             {
                 break place;

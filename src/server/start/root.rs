@@ -37,6 +37,9 @@ pub(super) fn read_password(path: &Path, cost: u32) -> Result<String, String> {
 
 /// Returns once authentication is enabled. A user `root` that exists keeps its password.
 pub(super) async fn require_login(node: &Node, hashed_password: &str) {
+    if !node.auth().is_enabled() && node.auth().user(ROOT).is_some() {
+        warn!("the user root exists, and keeps its password; --root-password-file only enables authentication");
+    }
     while !node.auth().is_enabled() {
         match enable(node, hashed_password).await {
             Ok(()) => return info!("enabled authentication, as --root-password-file asks"),

@@ -172,8 +172,40 @@ fn only_etcds_name_or_the_flag_converts() {
         assert!(!starts(member) && member.log().contains("in place with --adopt-etcd-data"), "{}", member.log());
     }
     assert_eq!(files(&member.data_dir), before);
+    member.args_mut().pop();
+    member.set_env("ETCD_ADOPT_ETCD_DATA", "no");
+    assert!(!starts(member) && files(&member.data_dir) == before);
+    member.set_env("ETCD_ADOPT_ETCD_DATA", "true");
     member.run_as(&lockstepd());
-    member.add_flags(&["--adopt-etcd-data"]);
+    member.restart();
+    assert!(cluster.value(0, "key").is_some());
+}
+
+#[test]
+fn the_database_of_an_etcd_that_has_failed_to_join_is_no_member() {
+    let Some(mut cluster) = Cluster::prepare(ETCD, 1, &["--initial-cluster-state=existing"]) else { return };
+    let (ours, member) = (named_etcd(cluster.dir()), &mut cluster.members[0]);
+    assert!(!starts(member) && member.data_dir.join("member/snap/db").exists());
+    member.run_as(&ours);
+    member.add_flags(&["--initial-cluster-state=new"]);
+    assert!(starts(member), "{}", member.log());
+}
+
+#[test]
+fn deleting_the_new_files_of_an_interrupted_conversion_does_no_harm() {
+    let Some(mut cluster) = stopped_etcd() else { return };
+    let (ours, member) = (named_etcd(cluster.dir()), &mut cluster.members[0]);
+    member.run_as(&ours);
+    // The first crash that leaves this folder is the last but one before the database is replaced.
+    for change in 10.. {
+        die_at(member, change);
+        assert!(!starts(member));
+        if member.data_dir.join("member/snap/etcd.moving").exists() {
+            break;
+        }
+    }
+    fs::remove_dir_all(member.data_dir.join("member/snap/lockstep.new")).expect("the new store");
+    die_at(member, 0);
     member.restart();
     assert!(cluster.value(0, "key").is_some());
 }
