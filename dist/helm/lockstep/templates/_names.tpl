@@ -1,0 +1,85 @@
+{{/* Names, labels and URLs. */}}
+
+{{- define "lockstep.name" -}}
+{{ .Values.nameOverride | default .Chart.Name }}
+{{- end }}
+
+{{/* At most 46 characters: the name of a CronJob may have 52, and that of the drill adds 6. */}}
+{{- define "lockstep.fullname" -}}
+{{- $name := include "lockstep.name" . }}
+{{- $joined := contains $name .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $name) }}
+{{- .Values.fullnameOverride | default $joined | trunc 46 | trimSuffix "-" }}
+{{- end }}
+
+{{/* Selects the members, and not the pods of jobs. */}}
+{{- define "lockstep.selector" -}}
+app.kubernetes.io/name: {{ include "lockstep.name" . | quote }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/component: member
+{{- end }}
+
+{{- define "lockstep.labels" -}}
+app.kubernetes.io/name: {{ include "lockstep.name" . | quote }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- with .Values.commonLabels }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* The metadata of an object. Takes the context and the suffix of its name. Further labels may follow. */}}
+{{- define "lockstep.metadata" -}}
+{{- $ := first . -}}
+name: {{ include "lockstep.fullname" $ }}{{ last . }}
+namespace: {{ $.Release.Namespace | quote }}
+labels:
+  {{- include "lockstep.labels" $ | nindent 2 }}
+{{- end }}
+
+{{- define "lockstep.serviceAccount" -}}
+{{- $account := .Values.serviceAccount }}
+{{- $account.name | default ($account.create | ternary (include "lockstep.fullname" .) "default") }}
+{{- end }}
+
+{{- define "lockstep.token" -}}
+{{ .Values.initialClusterToken | default (printf "%s-%s" .Release.Namespace (include "lockstep.fullname" .)) }}
+{{- end }}
+
+{{- define "lockstep.serviceHost" -}}
+{{ include "lockstep.fullname" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The domain in which each pod has its name. */}}
+{{- define "lockstep.domain" -}}
+{{ include "lockstep.fullname" . }}-headless.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "lockstep.clientScheme" -}}
+{{ .Values.auth.client.secureTransport | ternary "https" "http" }}
+{{- end }}
+
+{{- define "lockstep.peerScheme" -}}
+{{ .Values.auth.peer.secureTransport | ternary "https" "http" }}
+{{- end }}
+
+{{/* Both take the context and the name of a pod. */}}
+{{- define "lockstep.clientUrl" -}}
+{{ include "lockstep.clientScheme" (first .) }}://{{ last . }}.{{ include "lockstep.domain" (first .) }}:2379
+{{- end }}
+
+{{- define "lockstep.peerUrl" -}}
+{{ include "lockstep.peerScheme" (first .) }}://{{ last . }}.{{ include "lockstep.domain" (first .) }}:2380
+{{- end }}
+
+{{- define "lockstep.initialCluster" -}}
+{{- range $ordinal := until (int .Values.replicaCount) }}
+{{- $pod := printf "%s-%d" (include "lockstep.fullname" $) $ordinal }}
+{{- if $ordinal }},{{ end }}{{ $pod }}={{ include "lockstep.peerUrl" (list $ $pod) }}
+{{- end }}
+{{- end }}
+
+{{/* The same of the installed release. Empty at the installation, and under `helm template`. */}}
+{{- define "lockstep.installedCluster" -}}
+{{ lookup "v1" "ConfigMap" .Release.Namespace (include "lockstep.fullname" .) | dig "data" "initial-cluster" "" }}
+{{- end }}

@@ -1,0 +1,40 @@
+{{- /* Refuses combinations of values that cannot work. values.schema.json checks each value alone. */}}
+{{- $auth := .Values.auth }}
+{{- $archive := .Values.archive }}
+
+{{- range $port, $tls := pick $auth "peer" "client" }}
+{{- if and $tls.existingSecret $tls.issuerRef }}
+{{- fail (printf "auth.%s has both existingSecret and issuerRef: set one of them" $port) }}
+{{- end }}
+{{- if and (or $tls.existingSecret $tls.issuerRef $tls.enableAuthentication) (not $tls.secureTransport) }}
+{{- fail (printf "auth.%s has settings for certificates, but no TLS: set auth.%s.secureTransport=true" $port $port) }}
+{{- end }}
+{{- end }}
+
+{{- if and $auth.client.secureTransport (not (or $auth.client.existingSecret $auth.client.issuerRef)) }}
+{{- fail "auth.client.secureTransport needs a certificate: set auth.client.existingSecret or auth.client.issuerRef" }}
+{{- end }}
+{{- if and $auth.client.enableAuthentication (not $auth.client.caFilename) }}
+{{- fail "auth.client.enableAuthentication needs the CA of the clients: set auth.client.caFilename" }}
+{{- end }}
+{{- if and (or $auth.rbac.rootPassword $auth.rbac.existingSecret) (not $auth.rbac.create) }}
+{{- fail "auth.rbac has a password, but authentication is off: set auth.rbac.create=true" }}
+{{- end }}
+{{- if and $auth.rbac.create (not $auth.peer.secureTransport) }}
+{{- fail "auth.rbac.create needs auth.peer.secureTransport: with users, no member rejoins without a peer certificate" }}
+{{- end }}
+
+{{- if and .Values.startFromArchive.enabled (not $archive.url) }}
+{{- fail "startFromArchive.enabled needs archive.url" }}
+{{- end }}
+{{- $isRead := or $archive.drill.enabled .Values.startFromArchive.enabled }}
+{{- if and $archive.url $archive.recipients $isRead (not $archive.identitySecret) }}
+{{- fail "the drill and startFromArchive need the private key: set archive.identitySecret, or switch them off" }}
+{{- end }}
+
+{{- $installed := include "lockstep.installedCluster" . | splitList "," | first }}
+{{- $wanted := include "lockstep.initialCluster" . | splitList "," | first }}
+{{- if and $installed (ne $installed $wanted) }}
+{{- $advice := "keep auth.peer.secureTransport and clusterDomain as they were" }}
+{{- fail (printf "the cluster has stored the member %s, which cannot become %s: %s" $installed $wanted $advice) }}
+{{- end }}

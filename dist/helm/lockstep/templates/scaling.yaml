@@ -1,0 +1,87 @@
+{{- /*
+The hooks that make the cluster smaller. New members need none: they add themselves.
+
+A job removes the surplus members before their pods end, so that the rest keeps its quorum. A removed member stays out
+as long as it has its directory, so its claim is deleted then. The StatefulSet's `whenScaled: Delete` would do that too,
+but it would also delete all data at `kubectl scale --replicas=0`.
+
+An upgrade has hooks only if it needs them, so that it can repair a cluster that is down. A rollback runs the hooks that
+were rendered for its target, when the later size was unknown. So it always has the job, and deletes no claims: the next
+upgrade that needs their names does that.
+*/}}
+{{- $name := include "lockstep.fullname" . }}
+{{- $wanted := int .Values.replicaCount }}
+{{- $listed := include "lockstep.installedCluster" . | splitList "," | compact | len }}
+{{- $pods := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 }}
+{{- $installed := max $listed $pods | int }}
+{{- $kept := min $installed $wanted | int }}
+
+{{- $claims := list }}
+{{- if and .Release.IsUpgrade $installed }}
+{{- range untilStep $kept (max $installed $wanted | int) 1 }}
+{{- $claim := printf "data-%s-%d" $name . }}
+{{- $found := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
+{{- if eq (dig "metadata" "labels" "app.kubernetes.io/instance" "" $found) $.Release.Name }}
+{{- $claims = append $claims $claim }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- $jobs := dict "rollback" $wanted }}
+{{- if or $claims (lt $wanted $installed) }}
+{{- $jobs = set $jobs "upgrade" $kept }}
+{{- end }}
+
+{{- range $event, $count := $jobs }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "lockstep.metadata" (list $ (print "-pre-" $event)) | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-{{ $event }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 2
+  activeDeadlineSeconds: 240 # within Helm's default timeout: a late job would remove members of a failed upgrade
+  template:
+    metadata:
+      labels: {{- include "lockstep.jobLabels" (list $ "scaling") | nindent 8 }}
+    spec:
+      {{- include "lockstep.pod" $ | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: retain
+          {{- include "lockstep.container" $ | nindent 10 }}
+          command: [lockstepctl, member, retain, --yes]
+          args:
+            {{- range until $count }}
+            - {{ include "lockstep.peerUrl" (list $ (printf "%s-%d" $name .)) }}
+            {{- end }}
+          env: {{- include "lockstep.clientEnv" (list $ $count) | nindent 12 }}
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+            limits: {cpu: 500m, memory: 256Mi}
+          volumeMounts: {{- include "lockstep.clientMount" $ | nindent 12 }}
+      volumes: {{- include "lockstep.tlsVolume" (list $ "client") | nindent 8 }}
+{{- end }}
+
+{{- /* Helm deletes the claim to create this hook in its place, and then deletes the hook. It gets no volume. */}}
+{{- range $claims }}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ . }}
+  namespace: {{ quote $.Release.Namespace }}
+  labels: {{- include "lockstep.labels" $ | nindent 4 }}
+  annotations:
+    helm.sh/hook: {{ lt $wanted $installed | ternary "post-upgrade" "pre-upgrade" }}
+    helm.sh/hook-weight: "1" # after the job, which has made sure that the claim is no member's
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+spec:
+  storageClassName: lockstep-no-volume
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests: {storage: 1Mi}
+{{- end }}

@@ -1,0 +1,59 @@
+{{- $name := include "lockstep.fullname" . }}
+{{- $auth := .Values.auth }}
+{{- $pods := printf "*.%s" (include "lockstep.domain" .) }}
+
+{{- if and $auth.peer.secureTransport (not $auth.peer.existingSecret) (not $auth.peer.issuerRef) }}
+{{- $data := (lookup "v1" "Secret" .Release.Namespace (print $name "-peer-tls")).data }}
+{{- if not $data }}
+{{- /* The CA's key is not kept, so it signs no other certificate. Nothing renews this one: it lasts 100 years. */}}
+{{- $ca := genCA (print $name "-peer-ca") 36500 }}
+{{- $peer := genSignedCert (print $name "-peer") nil (list $pods) 36500 $ca }}
+{{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $peer.Cert) "tls.key" (b64enc $peer.Key) }}
+{{- end }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "lockstep.metadata" (list . "-peer-tls") | nindent 2 }}
+type: kubernetes.io/tls
+data: {{- toYaml $data | nindent 2 }}
+{{- end }}
+
+{{- if and $auth.rbac.create (not $auth.rbac.existingSecret) }}
+{{- $key := $auth.rbac.existingSecretPasswordKey }}
+{{- $kept := lookup "v1" "Secret" .Release.Namespace $name | dig "data" $key "" }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "lockstep.metadata" (list . "") | nindent 2 }}
+  annotations:
+    helm.sh/resource-policy: keep # the volumes and the archive outlast the release, and have this password
+data:
+  {{ quote $key }}: {{ coalesce (b64enc $auth.rbac.rootPassword) $kept (randAlphaNum 32 | b64enc) | quote }}
+{{- end }}
+
+{{- range $port, $tls := pick $auth "peer" "client" }}
+{{- if $tls.issuerRef }}
+{{- $hosts := list $pods }}
+{{- if eq $port "client" }}
+{{- /* No wildcard: the peer port accepts each certificate of its CA that has one, and the CA may be the same. */}}
+{{- $short := printf "%s.%s" $name $.Release.Namespace }}
+{{- $hosts = list $name $short (print $short ".svc") (include "lockstep.serviceHost" $) "localhost" }}
+{{- range until 9 }}
+{{- $hosts = printf "%s-%d.%s" $name . (include "lockstep.domain" $) | append $hosts }}
+{{- end }}
+{{- $hosts = concat $hosts $tls.extraDnsNames }}
+{{- end }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  {{- include "lockstep.metadata" (list $ (print "-" $port)) | nindent 2 }}
+spec:
+  secretName: {{ $name }}-{{ $port }}-tls
+  issuerRef: {{ toJson $tls.issuerRef }}
+  usages: [digital signature, key encipherment, server auth, client auth]
+  dnsNames: {{- toYaml $hosts | nindent 4 }}
+{{- end }}
+{{- end }}
