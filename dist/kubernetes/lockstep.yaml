@@ -2,6 +2,7 @@
 #
 # The members reach each other by the names of their pods, and so return by themselves when a pod moves to another node.
 # Everybody in the cluster's network can read and write all keys: see docs/operating/tls.md and docs/operating/users.md.
+# The chart in dist/helm has TLS, a root password, an archive and monitoring.
 apiVersion: v1
 kind: Service
 metadata:
@@ -68,43 +69,55 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {app.kubernetes.io/name: lockstep}
+      topologySpreadConstraints: # the same for zones
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: lockstep}
       containers:
         - name: lockstep
           image: localhost/lockstep:0.4.0
           env:
             - name: ETCD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: ETCD_DATA_DIR
               value: /var/lib/lockstep/data
             - name: ETCD_LISTEN_CLIENT_URLS
               value: http://0.0.0.0:2379
-            - name: ETCD_ADVERTISE_CLIENT_URLS
-              value: http://$(ETCD_NAME).lockstep-members:2379
+            - name: ETCD_ADVERTISE_CLIENT_URLS # resolves in every namespace
+              value: http://$(ETCD_NAME).lockstep-members.$(POD_NAMESPACE).svc:2379
             - name: ETCD_LISTEN_PEER_URLS
               value: http://0.0.0.0:2380
-            - name: ETCD_INITIAL_ADVERTISE_PEER_URLS
+            - name: ETCD_INITIAL_ADVERTISE_PEER_URLS # stored in the membership: do not change it later
               value: http://$(ETCD_NAME).lockstep-members:2380
             - name: ETCD_LISTEN_METRICS_URLS # stays without TLS, for the probes and Prometheus
               value: http://0.0.0.0:2381
-            - name: ETCD_INITIAL_CLUSTER
+            - name: ETCD_INITIAL_CLUSTER # the first members. Further pods ask them to be added
               value: "\
                 lockstep-0=http://lockstep-0.lockstep-members:2380,\
                 lockstep-1=http://lockstep-1.lockstep-members:2380,\
                 lockstep-2=http://lockstep-2.lockstep-members:2380"
             - name: ETCD_INITIAL_CLUSTER_TOKEN # another one for each cluster
               value: lockstep
-            - name: ETCD_INITIAL_CLUSTER_STATE # after the first start: existing
-              value: new
+            - name: ETCD_AUTO_REJOIN # a pod with an empty volume joins the cluster by itself
+              value: "true"
             - name: ETCD_AUTO_PROMOTE_LEARNERS # an added member votes as soon as it has the data
+              value: "true"
+            - name: ETCD_AUTO_COMPACTION_RETENTION # the history to keep; 0 keeps all
+              value: 1h
+            - name: ETCD_AUTO_DEFRAG
               value: "true"
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          startupProbe: # opening a large store takes time: up to 30 minutes
+          startupProbe: # no answer while the member waits for its peers, or opens a large store: up to 30 minutes
             httpGet: {path: /livez, port: metrics}
-            periodSeconds: 5
-            failureThreshold: 360
+            periodSeconds: 2
+            failureThreshold: 900
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
@@ -112,9 +125,9 @@ spec:
             failureThreshold: 8
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 15
-            failureThreshold: 3
+            failureThreshold: 5
           resources:
             requests: {cpu: 250m, memory: 512Mi}
           securityContext:
