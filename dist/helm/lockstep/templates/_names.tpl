@@ -72,6 +72,15 @@ labels:
 {{ include "lockstep.peerScheme" (first .) }}://{{ last . }}.{{ include "lockstep.domain" (first .) }}:2380
 {{- end }}
 
+{{/* The client URLs of the first members. Takes the context and their number. */}}
+{{- define "lockstep.endpoints" -}}
+{{- $ := first . }}
+{{- range $ordinal := until (int (last .)) }}
+{{- $pod := printf "%s-%d" (include "lockstep.fullname" $) $ordinal }}
+{{- if $ordinal }},{{ end }}{{ include "lockstep.clientUrl" (list $ $pod) }}
+{{- end }}
+{{- end }}
+
 {{- define "lockstep.initialCluster" -}}
 {{- range $ordinal := until (int .Values.replicaCount) }}
 {{- $pod := printf "%s-%d" (include "lockstep.fullname" $) $ordinal }}

@@ -77,22 +77,23 @@ app.kubernetes.io/component: {{ last . }}
 {{ include "lockstep.fullname" $ }}-client: "true"
 {{- end }}
 
-{{/* The variables of lockstepctl in a job. Takes the context, and the number of members to connect to. */}}
-{{- define "lockstep.clientEnv" -}}
-{{- $ := first . }}
-{{- $auth := $.Values.auth }}
-{{- $urls := list }}
-{{- range until (int (last .)) }}
-{{- $urls = include "lockstep.clientUrl" (list $ (printf "%s-%d" (include "lockstep.fullname" $) .)) | append $urls }}
-{{- end -}}
-- {name: ETCDCTL_ENDPOINTS, value: {{ join "," $urls | quote }}}
-{{- if and $auth.client.secureTransport $auth.client.caFilename }}
+{{- define "lockstep.clientTlsEnv" -}}
+{{- $client := .Values.auth.client }}
+{{- if and $client.secureTransport $client.caFilename }}
 - {name: ETCDCTL_CACERT, value: /etc/lockstep/client/ca.crt}
 {{- end }}
-{{- if $auth.client.enableAuthentication }}
+{{- if $client.enableAuthentication }}
 - {name: ETCDCTL_CERT, value: /etc/lockstep/client/tls.crt}
 - {name: ETCDCTL_KEY, value: /etc/lockstep/client/tls.key}
 {{- end }}
+{{- end }}
+
+{{/* The variables of lockstepctl in a job. Takes the context, and the number of members to connect to. */}}
+{{- define "lockstep.clientEnv" -}}
+{{- $ := first . }}
+{{- $auth := $.Values.auth -}}
+- {name: ETCDCTL_ENDPOINTS, value: {{ include "lockstep.endpoints" . | quote }}}
+{{- include "lockstep.clientTlsEnv" $ }}
 {{- if $auth.rbac.create }}
 - {name: ETCDCTL_USER, value: root}
 - name: ETCDCTL_PASSWORD

@@ -6,6 +6,7 @@ metadata:
   {{- include "lockstep.metadata" (list . "") | nindent 2 }}
 data:
   initial-cluster: {{ include "lockstep.initialCluster" . }}
+  endpoints: {{ include "lockstep.endpoints" (list . .Values.replicaCount) }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -66,10 +67,14 @@ spec:
           {{- include "lockstep.archiveEnvFrom" . | nindent 10 }}
           env:
             {{- include "lockstep.memberEnv" . | nindent 12 }}
+            - name: ETCDCTL_ENDPOINTS # nothing is restored if one of them serves clients
+              valueFrom: {configMapKeyRef: {name: {{ $name }}, key: endpoints}}
+            {{- include "lockstep.clientTlsEnv" . | nindent 12 }}
             {{- include "lockstep.items" .Values.extraEnvVars | nindent 12 }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/lockstep}
+            {{- include "lockstep.clientMount" . | nindent 12 }}
             {{- include "lockstep.archiveMounts" . | nindent 12 }}
       {{- end }}
       containers:

@@ -19,9 +19,9 @@ upgrade that needs their names does that.
 {{- $claims := list }}
 {{- if and .Release.IsUpgrade $installed }}
 {{- range untilStep $kept (max $installed $wanted | int) 1 }}
-{{- $claim := printf "data-%s-%d" $name . }}
-{{- $found := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
-{{- if eq (dig "metadata" "labels" "app.kubernetes.io/instance" "" $found) $.Release.Name }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .) }}
+{{- $isOurs := eq (dig "metadata" "labels" "app.kubernetes.io/instance" "" $claim) $.Release.Name }}
+{{- if and $isOurs (not $claim.metadata.deletionTimestamp) }}
 {{- $claims = append $claims $claim }}
 {{- end }}
 {{- end }}
@@ -66,22 +66,26 @@ spec:
       volumes: {{- include "lockstep.tlsVolume" (list $ "client") | nindent 8 }}
 {{- end }}
 
-{{- /* Helm deletes the claim to create this hook in its place, and then deletes the hook. It gets no volume. */}}
+{{- /*
+Each claim becomes a hook, which Helm deletes when it has succeeded. A server-side apply takes the claim as it is.
+Otherwise Helm must delete it first, and creates a copy that cannot bind, since its volume was another claim's.
+*/}}
+{{- $policy := "before-hook-creation,hook-succeeded" }}
+{{- range lookup "v1" "ConfigMap" .Release.Namespace $name | dig "metadata" "managedFields" list }}
+{{- if and (eq .operation "Apply") (not (hasPrefix "v3." $.Capabilities.HelmVersion.Version)) }}
+{{- $policy = "hook-succeeded" }}
+{{- end }}
+{{- end }}
 {{- range $claims }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: {{ . }}
+  name: {{ .metadata.name }}
   namespace: {{ quote $.Release.Namespace }}
-  labels: {{- include "lockstep.labels" $ | nindent 4 }}
   annotations:
     helm.sh/hook: {{ lt $wanted $installed | ternary "post-upgrade" "pre-upgrade" }}
     helm.sh/hook-weight: "1" # after the job, which has made sure that the claim is no member's
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-spec:
-  storageClassName: lockstep-no-volume
-  accessModes: [ReadWriteOnce]
-  resources:
-    requests: {storage: 1Mi}
+    helm.sh/hook-delete-policy: {{ $policy }}
+spec: {{ toJson .spec }}
 {{- end }}
