@@ -1,0 +1,133 @@
+# Lockstep with three members. docs/operating/containers.md shows how to start, scale, upgrade and repair it.
+#
+# The members reach each other by the names of their pods, and so return by themselves when a pod moves to another node.
+# Everybody in the cluster's network can read and write all keys: see docs/operating/tls.md and docs/operating/users.md.
+apiVersion: v1
+kind: Service
+metadata:
+  name: lockstep # for clients: any member that is ready
+  labels: {app.kubernetes.io/name: lockstep}
+spec:
+  selector: {app.kubernetes.io/name: lockstep}
+  ports:
+    - {name: client, port: 2379, targetPort: client}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: lockstep-members # a name for each pod, such as lockstep-0.lockstep-members
+  labels: {app.kubernetes.io/name: lockstep}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true # members must find each other before they are ready
+  selector: {app.kubernetes.io/name: lockstep}
+  ports:
+    - {name: peer, port: 2380, targetPort: peer}
+    - {name: metrics, port: 2381, targetPort: metrics}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: lockstep
+  labels: {app.kubernetes.io/name: lockstep}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: lockstep}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: lockstep
+  labels: {app.kubernetes.io/name: lockstep}
+spec:
+  serviceName: lockstep-members
+  replicas: 3
+  podManagementPolicy: Parallel # a member is ready when a majority runs, so none can wait for the one before it
+  selector:
+    matchLabels: {app.kubernetes.io/name: lockstep}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: lockstep}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false # a Service named etcd would set ETCD_ variables
+      terminationGracePeriodSeconds: 30 # a leader transfers its leadership before it stops: a few seconds
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity: # members on one node fail together. A preference, so that fewer nodes do for a trial
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app.kubernetes.io/name: lockstep}
+      containers:
+        - name: lockstep
+          image: localhost/lockstep:0.3.0
+          env:
+            - name: ETCD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: ETCD_DATA_DIR
+              value: /var/lib/lockstep/data
+            - name: ETCD_LISTEN_CLIENT_URLS
+              value: http://0.0.0.0:2379
+            - name: ETCD_ADVERTISE_CLIENT_URLS
+              value: http://$(ETCD_NAME).lockstep-members:2379
+            - name: ETCD_LISTEN_PEER_URLS
+              value: http://0.0.0.0:2380
+            - name: ETCD_INITIAL_ADVERTISE_PEER_URLS
+              value: http://$(ETCD_NAME).lockstep-members:2380
+            - name: ETCD_LISTEN_METRICS_URLS # stays without TLS, for the probes and Prometheus
+              value: http://0.0.0.0:2381
+            - name: ETCD_INITIAL_CLUSTER
+              value: "\
+                lockstep-0=http://lockstep-0.lockstep-members:2380,\
+                lockstep-1=http://lockstep-1.lockstep-members:2380,\
+                lockstep-2=http://lockstep-2.lockstep-members:2380"
+            - name: ETCD_INITIAL_CLUSTER_TOKEN # another one for each cluster
+              value: lockstep
+            - name: ETCD_INITIAL_CLUSTER_STATE # after the first start: existing
+              value: new
+            - name: ETCD_AUTO_PROMOTE_LEARNERS # an added member votes as soon as it has the data
+              value: "true"
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          startupProbe: # opening a large store takes time: up to 30 minutes
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 5
+            failureThreshold: 360
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 15
+            failureThreshold: 8
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 15
+            failureThreshold: 3
+          resources:
+            requests: {cpu: 250m, memory: 512Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/lockstep}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 10Gi # the store of up to 2 GiB, its log, and space to defragment
