@@ -62,7 +62,7 @@ archive:
     resources:
       requests: {cpu: 100m, memory: 256Mi}
 
-# Members without data restore archive.url, unless their cluster still runs.
+# Members without data restore archive.url, unless another one serves clients.
 startFromArchive:
   enabled: false
   extraArgs: [] # of `lockstepctl archive restore`, such as --to-revision=8
