@@ -106,8 +106,8 @@ spec:
               value: "true"
             - name: ETCD_AUTO_PROMOTE_LEARNERS # an added member votes as soon as it has the data
               value: "true"
-            - name: ETCD_AUTO_COMPACTION_RETENTION # the history to keep; 0 keeps all
-              value: 1h
+            - name: ETCD_AUTO_COMPACTION_RETENTION # the history to keep, such as 1h; 0 keeps all
+              value: "0"
             - name: ETCD_AUTO_DEFRAG
               value: "true"
           ports:

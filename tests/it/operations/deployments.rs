@@ -51,6 +51,7 @@ impl Deployment {
         for (nth, member) in self.members.iter().enumerate() {
             for (number, port) in PORTS.iter().zip(&member.ports) {
                 text = text.replace(&format!("http://{}:{number}", member.host), &port.url());
+                text = text.replace(&format!("http://{}.store.svc:{number}", member.host), &port.url());
                 if nth == i {
                     text = text.replace(&format!("http://0.0.0.0:{number}"), &port.url());
                 }
@@ -109,6 +110,7 @@ fn pod_variables(container: &Value, name: &str) -> Variables {
     for entry in list(&container["env"]) {
         let value = match &entry["valueFrom"]["fieldRef"]["fieldPath"] {
             Value::Null => text(&entry["value"]),
+            field if field == "metadata.namespace" => "store",
             field => {
                 assert_eq!(field, "metadata.name");
                 name
@@ -166,18 +168,7 @@ fn the_stateful_set_forms_a_cluster_and_grows() {
 
     // One more member, as `docs/operating/containers.md` adds it. It is ready once it votes.
     deployment.add(host(replicas));
-    let (added, url) = (format!("{name}-{replicas}"), format!("http://{}:2380", host(replicas)));
-    let peer_urls = format!("--peer-urls={}", deployment.adapt(replicas, &url));
-    eventually("a new learner", || deployment.ctl(0).attempt(&format!("member add {added} --learner {peer_urls}")));
-    let mut variables = pod_variables(container, &added);
-    for (name, value) in &mut variables {
-        match name.as_str() {
-            "ETCD_INITIAL_CLUSTER" => value.push_str(&format!(",{added}={url}")),
-            "ETCD_INITIAL_CLUSTER_STATE" => *value = "existing".to_owned(),
-            _ => {}
-        }
-    }
-    deployment.start(replicas, &variables);
+    deployment.start(replicas, &pod_variables(container, &format!("{name}-{replicas}")));
     eventually("the new member is ready", || is_ok(&deployment, replicas, "readinessProbe"));
     deployment.check();
 }
