@@ -33,7 +33,7 @@ OLD_ETCD ?= /usr/bin/etcd
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist check-macos proto fuzz fuzz-check audit clean
+.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-helm check-macos proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -239,6 +239,10 @@ dist: ## write archives, packages and images with checksums to target/download (
 # Not a part of CI: it needs root, and qemu-user for the other architecture.
 test-dist: ## check what `make dist` has written, and run its programs
 	tests/dist/run.py "$(BUILT)/download" $(ARGS)
+
+# Not a part of CI: it needs root, and the programs of Helm and Kubernetes.
+test-helm: ## install the chart into a real control plane, and delete, scale and upgrade its pods
+	tests/helm/run.py $(ARGS)
 
 check-macos: ## type-check server, client and simulator for macOS (needs Rust's target aarch64-apple-darwin)
 	CARGO="$(CARGO)" dist/check-macos $(ARGS)

@@ -14,6 +14,7 @@ const KEEPALIVE_PROBES: u32 = 9;
 
 /// Lets the kernel hold only little that is not sent yet. On a slow link, an event would otherwise wait behind
 /// megabytes of a list. What is sent and not acknowledged does not count, so the throughput stays.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub(super) fn limit_unsent(stream: &TcpStream) {
     #[cfg(target_os = "linux")]
     {
