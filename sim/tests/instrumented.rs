@@ -102,6 +102,7 @@ fn scenarios_fail_with_the_bugs_that_they_are_about() {
         ("appends-lost-heartbeats-pass", "idle-leader-stays", "availability"),
         ("members-rejoin", "twin-replaces-member", "healing"),
         ("two-empty-members", "silence-founds", "healing"),
+        ("failed-fsync-is-no-damage", "any-error-is-damage", "healing"),
         ("hung-leader-disk", "stalled-leader-stays", "availability"),
         ("hung-leader-disk-loses-leases", "stalled-leader-stays", "availability"),
         ("hung-leader-disk-stops-writes", "stalled-leader-stays", "availability"),
