@@ -2,6 +2,7 @@
 
 pub mod conformance;
 pub mod mirror;
+pub mod reference;
 pub mod retries;
 pub mod tls;
 pub mod v2;
