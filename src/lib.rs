@@ -17,6 +17,14 @@
 //!
 //! Both features are on by default. Without them, the library has no clock, socket or thread. The crate `lockstep-sim`
 //! simulates whole clusters.
+//!
+//! # Example
+//!
+//! This is `examples/embed.rs`, which runs with the tests. It also uses the crates `tempfile`, `tokio` and `tonic`.
+//!
+//! ```no_run
+#![doc = include_str!("../examples/embed.rs")]
+//! ```
 
 mod released;
 
