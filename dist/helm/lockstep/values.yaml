@@ -1,4 +1,4 @@
-# docs/operating/helm.md explains these values. Those that Bitnami's chart of etcd has too have its names.
+# docs/operating/helm.md explains these values. Where Bitnami's etcd chart has the same value, it has the same name.
 
 # The number of members. Change it with `helm upgrade`, which removes surplus members before their pods end.
 replicaCount: 3
@@ -11,7 +11,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: [] # names of secrets
 
-# The names and the domain are part of the peer URLs, and cannot change after the installation.
+# These identify the cluster and its members, and cannot change after the installation.
 nameOverride: ""
 fullnameOverride: ""
 clusterDomain: cluster.local
@@ -130,7 +130,7 @@ containerSecurityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
-# For the server, and for the containers that read the archive. Any flag can be set as an ETCD_ variable.
+# For the server, and for the containers that read the archive. Flags are set as ETCD_ variables.
 extraEnvVars: []
 extraVolumes: []
 extraVolumeMounts: []

@@ -19,19 +19,18 @@ app.kubernetes.io/component: member
 {{- end }}
 
 {{- define "lockstep.labels" -}}
-app.kubernetes.io/name: {{ include "lockstep.name" . | quote }}
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
-{{- with .Values.commonLabels }}
-{{ toYaml . }}
-{{- end }}
+{{- $own := dict
+  "app.kubernetes.io/name" (include "lockstep.name" .)
+  "app.kubernetes.io/instance" .Release.Name
+  "app.kubernetes.io/managed-by" .Release.Service
+  "helm.sh/chart" (printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_") }}
+{{- merge $own (.Values.commonLabels | default dict) | toYaml }}
 {{- end }}
 
 {{/* The metadata of an object. Takes the context and the suffix of its name. Further labels may follow. */}}
 {{- define "lockstep.metadata" -}}
 {{- $ := first . -}}
-name: {{ include "lockstep.fullname" $ }}{{ last . }}
+name: {{ print (include "lockstep.fullname" $) (last .) | quote }}
 namespace: {{ $.Release.Namespace | quote }}
 labels:
   {{- include "lockstep.labels" $ | nindent 2 }}
@@ -44,6 +43,11 @@ labels:
 
 {{- define "lockstep.token" -}}
 {{ .Values.initialClusterToken | default (printf "%s-%s" .Release.Namespace (include "lockstep.fullname" .)) }}
+{{- end }}
+
+{{/* The settings of the claims, as the StatefulSet notes them for the checks of an upgrade. */}}
+{{- define "lockstep.persistence" -}}
+{{ .Values.persistence.enabled | ternary .Values.persistence (dict "enabled" false) | toJson }}
 {{- end }}
 
 {{- define "lockstep.serviceHost" -}}

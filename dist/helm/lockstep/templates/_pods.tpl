@@ -40,7 +40,7 @@ securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | 
 - name: ETCD_INITIAL_ADVERTISE_PEER_URLS
   value: {{ include "lockstep.peerUrl" (list . "$(ETCD_NAME)") }}
 - name: ETCD_INITIAL_CLUSTER
-  valueFrom: {configMapKeyRef: {name: {{ include "lockstep.fullname" . }}, key: initial-cluster}}
+  valueFrom: {configMapKeyRef: {name: {{ include "lockstep.fullname" . | quote }}, key: initial-cluster}}
 - name: ETCD_INITIAL_CLUSTER_TOKEN
   value: {{ include "lockstep.token" . | quote }}
 {{- end }}
@@ -53,7 +53,7 @@ securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | 
 {{- if $tls.secureTransport -}}
 - name: {{ $port }}-tls
   secret:
-    secretName: {{ $tls.existingSecret | default (printf "%s-%s-tls" (include "lockstep.fullname" $) $port) }}
+    secretName: {{ $tls.existingSecret | default (printf "%s-%s-tls" (include "lockstep.fullname" $) $port) | quote }}
     {{- if $tls.existingSecret }}
     items:
       - {key: {{ quote $tls.certFilename }}, path: tls.crt}
@@ -71,10 +71,9 @@ securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | 
 
 {{/* The labels of a job's pod. Takes the context and the component. The last one passes the network policy. */}}
 {{- define "lockstep.jobLabels" -}}
-{{- $ := first . -}}
-{{ include "lockstep.labels" $ }}
-app.kubernetes.io/component: {{ last . }}
-{{ include "lockstep.fullname" $ }}-client: "true"
+{{- $ := first . }}
+{{- $own := dict "app.kubernetes.io/component" (last .) (print (include "lockstep.fullname" $) "-client") "true" }}
+{{- include "lockstep.labels" $ | fromYaml | merge $own | toYaml }}
 {{- end }}
 
 {{- define "lockstep.clientTlsEnv" -}}
@@ -99,7 +98,7 @@ app.kubernetes.io/component: {{ last . }}
 - name: ETCDCTL_PASSWORD
   valueFrom:
     secretKeyRef:
-      name: {{ include "lockstep.passwordSecret" $ }}
+      name: {{ include "lockstep.passwordSecret" $ | quote }}
       key: {{ quote $auth.rbac.existingSecretPasswordKey }}
 {{- end }}
 {{- end }}
@@ -117,7 +116,7 @@ app.kubernetes.io/component: {{ last . }}
 - --instance-credentials
 {{- end }}
 {{- if .Values.archive.identitySecret }}
-- --identity=/etc/lockstep/identity/{{ .Values.archive.identitySecretKey }}
+- {{ print "--identity=/etc/lockstep/identity/" .Values.archive.identitySecretKey | quote }}
 {{- end }}
 {{- end }}
 

@@ -32,6 +32,36 @@
 {{- fail "the drill and startFromArchive need the private key: set archive.identitySecret, or switch them off" }}
 {{- end }}
 
+{{- /* All pods get the same variables. With these, each would take another's place or start a cluster of its own. */}}
+{{- $identity := include "lockstep.memberEnv" . | fromYamlArray }}
+{{- range $extra := .Values.extraEnvVars }}
+{{- range $identity }}
+{{- if eq .name $extra.name }}
+{{- fail (printf "extraEnvVars cannot have %s: the chart sets it for each member" .name) }}
+{{- end }}
+{{- end }}
+{{- if and (eq .name "ETCD_FORCE_NEW_CLUSTER") (gt (int $.Values.replicaCount) 1) }}
+{{- fail "ETCD_FORCE_NEW_CLUSTER would split the cluster: use `lockstepctl cluster recover`" }}
+{{- end }}
+{{- end }}
+
+{{- /* Under another name, Helm would delete the cluster and start an empty one. Kubernetes refuses other claims, but
+only after the hooks have removed members. */}}
+{{- $name := include "lockstep.fullname" . }}
+{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace "" | dig "items" list }}
+{{- $noted := .metadata.annotations | default dict }}
+{{- $isOfRelease := eq (get $noted "meta.helm.sh/release-name") $.Release.Name }}
+{{- if and $isOfRelease (eq (get $noted "lockstep/chart-path") $.Template.BasePath) }}
+{{- if ne .metadata.name $name }}
+{{- $advice := "keep nameOverride and fullnameOverride as they were" }}
+{{- fail (printf "the cluster is called %s, and %s would be an empty one: %s" .metadata.name $name $advice) }}
+{{- end }}
+{{- if ne (get $noted "lockstep/persistence") (include "lockstep.persistence" $) }}
+{{- fail (printf "persistence cannot change in an upgrade: keep it as %s" (get $noted "lockstep/persistence")) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- $installed := include "lockstep.installedCluster" . | splitList "," | first }}
 {{- $wanted := include "lockstep.initialCluster" . | splitList "," | first }}
 {{- if and $installed (ne $installed $wanted) }}

@@ -15,7 +15,7 @@ spec:
           labels: {{- include "lockstep.jobLabels" (list . "drill") | nindent 12 }}
         spec:
           {{- include "lockstep.pod" . | nindent 10 }}
-          serviceAccountName: {{ include "lockstep.serviceAccount" . }}
+          serviceAccountName: {{ include "lockstep.serviceAccount" . | quote }}
           restartPolicy: Never
           containers:
             - name: drill

@@ -12,6 +12,9 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "lockstep.metadata" (list . "") | nindent 2 }}
+  annotations: # for checks.yaml. The path tells apart several clusters of one parent chart
+    lockstep/chart-path: {{ quote .Template.BasePath }}
+    lockstep/persistence: {{ include "lockstep.persistence" . | quote }}
 spec:
   serviceName: {{ $name }}-headless
   replicas: {{ int .Values.replicaCount }}
@@ -20,14 +23,15 @@ spec:
     matchLabels: {{- include "lockstep.selector" . | nindent 6 }}
   template:
     metadata:
-      {{- $labels := merge (include "lockstep.selector" . | fromYaml) .Values.podLabels .Values.commonLabels }}
+      {{- $labels := include "lockstep.selector" . | fromYaml }}
+      {{- $labels = merge $labels (.Values.podLabels | default dict) (.Values.commonLabels | default dict) }}
       labels: {{- toYaml $labels | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
       {{- include "lockstep.pod" . | nindent 6 }}
-      serviceAccountName: {{ include "lockstep.serviceAccount" . }}
+      serviceAccountName: {{ include "lockstep.serviceAccount" . | quote }}
       terminationGracePeriodSeconds: 30 # a leader transfers its leadership before it stops: a few seconds
       {{- $members := dict "matchLabels" (include "lockstep.selector" . | fromYaml) }}
       {{- $node := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $members }}
@@ -68,7 +72,7 @@ spec:
           env:
             {{- include "lockstep.memberEnv" . | nindent 12 }}
             - name: ETCDCTL_ENDPOINTS # nothing is restored if one of them serves clients
-              valueFrom: {configMapKeyRef: {name: {{ $name }}, key: endpoints}}
+              valueFrom: {configMapKeyRef: {name: {{ quote $name }}, key: endpoints}}
             {{- include "lockstep.clientTlsEnv" . | nindent 12 }}
             {{- include "lockstep.items" .Values.extraEnvVars | nindent 12 }}
           resources: {{ toJson .Values.resources }}
@@ -124,7 +128,7 @@ spec:
         {{- if $auth.rbac.create }}
         - name: password
           secret:
-            secretName: {{ include "lockstep.passwordSecret" . }}
+            secretName: {{ include "lockstep.passwordSecret" . | quote }}
             items: [{key: {{ quote $auth.rbac.existingSecretPasswordKey }}, path: password}]
         {{- end }}
         {{- if .Values.startFromArchive.enabled }}
@@ -166,7 +170,7 @@ spec:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ include "lockstep.serviceAccount" . }}
+  name: {{ include "lockstep.serviceAccount" . | quote }}
   namespace: {{ quote .Release.Namespace }}
   labels: {{- include "lockstep.labels" . | nindent 4 }}
   annotations: {{ toJson .Values.serviceAccount.annotations }}

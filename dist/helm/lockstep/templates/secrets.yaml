@@ -21,7 +21,9 @@ data: {{- toYaml $data | nindent 2 }}
 
 {{- if and $auth.rbac.create (not $auth.rbac.existingSecret) }}
 {{- $key := $auth.rbac.existingSecretPasswordKey }}
-{{- $kept := lookup "v1" "Secret" .Release.Namespace $name | dig "data" $key "" }}
+{{- /* The password outlasts a change of its key, too: the cluster would not learn of a new one. */}}
+{{- $data := lookup "v1" "Secret" .Release.Namespace $name | dig "data" dict }}
+{{- $kept := get $data $key | default (eq (len $data) 1 | ternary (values $data | first) "") }}
 ---
 apiVersion: v1
 kind: Secret
