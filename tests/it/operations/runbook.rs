@@ -104,6 +104,8 @@ esac
         r#"#!/bin/bash
 # systemd-run --unit=NAME COMMAND...
 unit=${1#--unit=}; shift
+# A unit does not inherit the endpoints of the shell.
+unset ETCDCTL_ENDPOINTS
 "$@" </dev/null >>"$HOST_ROOT/$unit.log" 2>&1 &
 echo $! >"$HOST_ROOT/$unit.pid"
 "#,
@@ -205,7 +207,7 @@ fn etcdctl_3_4_runs_the_commands_of_the_v2_api() {
     };
     std::thread::scope(|scope| {
         scope.spawn(|| play(&["install", "single", "v2-commands"]));
-        scope.spawn(|| play(&["install", "cluster", "v2-members"]));
+        scope.spawn(|| play(&["install", "cluster-settings", "cluster", "v2-members"]));
     });
 }
 
@@ -285,7 +287,7 @@ const COMMANDS: [(&str, &str); 109] = [
     ("keys", "get / --prefix --keys-only"),
     ("keys", "del foo"),
     ("keys", "del web --prefix"),
-    ("cluster", "ETCD_INITIAL_CLUSTER_STATE=\"new\""),
+    ("cluster-settings", "ETCD_INITIAL_CLUSTER_STATE=\"new\""),
     ("cluster", "endpoint --cluster status"),
     ("status", "-w table endpoint status"),
     ("status", "member list -w table"),
@@ -337,7 +339,7 @@ const COMMANDS: [(&str, &str); 109] = [
     ("pki-revoke", "lockstepctl pki revoke"),
     ("pki-check", "lockstepctl pki check"),
     ("tls-cluster", "-w table endpoint --cluster status"),
-    ("tls-replace", "-w table endpoint status"),
+    ("tls-replace", "endpoint health"),
     ("tls-replace", "member add etcd-3 --peer-urls=https://"),
     ("tls-replace", "-w table member list"),
     ("tls-commands", "--dest-cacert="),
