@@ -3,6 +3,7 @@
 
 mod archive_times;
 mod availability;
+mod batches;
 mod calendar;
 mod checkers;
 mod checkers_of_sessions;

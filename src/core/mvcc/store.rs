@@ -298,6 +298,17 @@ impl Store {
         self.pending.ops
     }
 
+    /// Whether the open batch has changes, or a newer consistent index than the batch before it.
+    pub(crate) fn has_pending(&self) -> bool {
+        let sealed = self.committing.as_ref().map_or(self.durable_index, |sealed| sealed.batch.consistent_index);
+        self.pending.ops > 0 || self.stamp.consistent_index > sealed
+    }
+
+    /// Whether the open batch frees space, or changes more than keys and leases.
+    pub(crate) fn has_pending_upkeep(&self) -> bool {
+        !self.pending.deletes.is_empty() || self.pending.overlay.changes_other_than(&[Bucket::Lease, Bucket::V2])
+    }
+
     pub fn is_committing(&self) -> bool {
         self.committing.is_some()
     }

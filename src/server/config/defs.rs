@@ -105,7 +105,7 @@ pub const SECTIONS: &[Section] = &[
         flag("auto-defrag", Bool, "false", Works, "Lockstep only: return the unused space of the store automatically, one member at a time. On under the name etcd."),
         flag("adopt-etcd-data", Bool, "false", Works, "Lockstep only: convert a data directory of etcd in place, and go on as the same member. On under the name etcd."),
         flag("backend-bbolt-freelist-type", Text, "map", SafeNoOp, "Type of bbolt's freelist; this store does not use bbolt."),
-        flag("backend-batch-interval", Duration, "0s", Works, "Maximum time before the store commits a batch (0: 100ms)."),
+        flag("backend-batch-interval", Duration, "0s", Works, "Maximum time before the store commits a batch (0: 100ms; 5s for writes of less than 1 MiB)."),
         flag("backend-batch-limit", Int, "0", Works, "Maximum number of operations before the store commits a batch (0: 2500)."),
         flag("max-txn-ops", Uint, "128", Works, "Maximum number of operations in a transaction."),
         flag("max-request-bytes", Uint, "1572864", Works, "Maximum size of a client request in bytes."),

@@ -139,6 +139,8 @@ pub struct Config {
     pub feature_gates: Gates,
     /// How much the store does at a time, and the pauses in between.
     pub work: Work,
+    /// Zero if `--backend-batch-interval` is set, which holds for every batch.
+    pub(crate) small_batch_wait_ms: u64,
     /// `--bootstrap-defrag-threshold-megabytes`, in bytes. 0 means never.
     pub bootstrap_defrag_bytes: u64,
     pub memory_mlock: bool,
@@ -425,6 +427,7 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
             compaction_pause: or_default(flags.duration("compaction-sleep-interval"), Duration::from_millis(10)),
             compaction_revisions: number_or("compaction-batch-limit", 1_000),
         },
+        small_batch_wait_ms: if flags.duration("backend-batch-interval").is_zero() { 5_000 } else { 0 },
         bootstrap_defrag_bytes: flags.u64("bootstrap-defrag-threshold-megabytes").saturating_mul(1 << 20),
         memory_mlock: flags.bool("memory-mlock"),
         initial_election_tick_advance: flags.bool("initial-election-tick-advance"),

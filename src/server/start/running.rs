@@ -203,6 +203,7 @@ impl Running {
             commit: config.work.batch_interval,
             compact: config.work.compaction_pause,
         };
+        stages.apply.let_small_batches_wait(config.small_batch_wait_ms);
         let threads = MemberThreads::start(
             stages,
             inbox,

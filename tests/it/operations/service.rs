@@ -11,7 +11,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockstep::member::boot::STORE_PATH;
 use lockstep::mvcc::read::Write;
@@ -193,6 +193,29 @@ fn compactions_work_in_portions() {
     }
 }
 
+/// Each commit writes ten times as much as the log does for a put.
+#[test]
+fn a_quiet_member_commits_every_few_seconds_unless_the_interval_is_set() {
+    const COMMITS: &str = "etcd_disk_backend_commit_duration_seconds_count";
+    for flags in [&[][..], &["--backend-batch-interval=100ms"]] {
+        let cluster = Cluster::start_with(Kind::Lockstep, 1, flags).unwrap();
+        let (client, member) = (cluster.client(0), &cluster.members[0]);
+        let commits = || Page::of(&member.client_url()).value(COMMITS);
+        member.wait_for_version();
+        let waits = (0..3).map(|_| {
+            let (before, began) = (commits(), Instant::now());
+            client.set("key", b"value");
+            eventually("the store commits", || commits() > before);
+            began.elapsed()
+        });
+        // The first commits may be those of the start, and a busy machine delays any of them.
+        let waits: Vec<Duration> = waits.collect();
+        let is_late = |wait: &Duration| *wait >= Duration::from_secs(5);
+        let is_right = if flags.is_empty() { waits.iter().any(is_late) } else { !waits.iter().all(is_late) };
+        assert!(is_right, "{flags:?}: {waits:?}");
+    }
+}
+
 /// The store is committed after an interval, or earlier if there are many changes.
 #[test]
 fn the_store_commits_in_batches() {
@@ -206,7 +229,7 @@ fn the_store_commits_in_batches() {
         cluster.members[0].wait_idle();
         let before = commits();
         client.set("key", b"value");
-        // By default, there is a commit every 100 ms.
+        // By default, etcd commits every 100 ms.
         std::thread::sleep(Duration::from_millis(300));
         assert_eq!(commits(), before, "{kind:?}");
         for n in 0..200 {

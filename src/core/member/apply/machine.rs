@@ -227,6 +227,10 @@ impl Applier {
         self.store.pass_to_begin()
     }
 
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// The operations on the store since the last call.
     pub fn take_operations(&mut self) -> Operations {
         std::mem::take(&mut self.operations)

@@ -1,6 +1,6 @@
 //! The thread of the apply stage. It also has the timers for commits of the store and for the steps of a compaction.
 
-use std::time::Instant as StdInstant;
+use std::time::{Duration, Instant as StdInstant};
 
 use lockstep_core::member::apply::{Reply, Timing};
 use lockstep_core::member::driver::{ApplyStage, Notice, Output, ToApply};
@@ -63,20 +63,23 @@ impl ApplyThread {
 
     pub(super) fn run(mut self, inbox: Receiver<ToApply>, first: Vec<Output>) {
         first.into_iter().for_each(|output| self.wires.deliver(output));
-        let mut commit_at = StdInstant::now() + self.pace.commit;
+        let mut changed_at = None;
         let mut compact_at = None;
         let mut waiting = Vec::new();
         while !self.stage.is_stopped() {
             if self.stage.compacts() {
                 compact_at.get_or_insert_with(|| StdInstant::now() + self.pace.compact);
             }
-            if inbox.take(&mut waiting, Some(compact_at.map_or(commit_at, |at| commit_at.min(at)))).is_err() {
+            let wait = self.stage.commit_wait_ms(self.pace.commit.as_millis() as u64).map(Duration::from_millis);
+            changed_at = wait.map(|_| changed_at.unwrap_or_else(StdInstant::now));
+            let commit_at = changed_at.zip(wait).map(|(changed_at, wait)| changed_at + wait);
+            if inbox.take(&mut waiting, commit_at.into_iter().chain(compact_at).min()).is_err() {
                 return;
             }
             let now = StdInstant::now();
-            if now >= commit_at {
+            if commit_at.is_some_and(|at| now >= at) {
                 waiting.push(ToApply::CommitDue);
-                commit_at = now + self.pace.commit;
+                changed_at = None;
             }
             if !waiting.is_empty() {
                 self.step(waiting.drain(..));

@@ -1,0 +1,48 @@
+//! How long a batch waits for its commit.
+
+use std::sync::Arc;
+
+use lockstep_core::member::apply::Input;
+use lockstep_core::member::boot;
+use lockstep_core::member::driver::{Snapshots, Stages, ToApply};
+use lockstep_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest};
+use lockstep_proto::raftpb::Entry;
+use lockstep_sim::disk::MemDisk;
+use lockstep_sim::member::Setup;
+use prost::Message;
+
+const INTERVAL_MS: u64 = 100;
+const SMALL_WAIT_MS: u64 = 5_000;
+
+#[test]
+fn only_a_few_writes_of_keys_and_leases_wait_longer() {
+    let put = |bytes: usize| {
+        let put = Some(PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..Default::default() });
+        InternalRaftRequest { put, ..Default::default() }
+    };
+    let grant = InternalRaftRequest { lease_grant: Some(LeaseGrantRequest { id: 1, ttl: 9 }), ..Default::default() };
+    let compaction = Some(CompactionRequest { revision: 2, physical: false });
+    let compaction = InternalRaftRequest { compaction, ..Default::default() };
+    for (requests, wait_ms) in [
+        (vec![], None),
+        (vec![put(450), grant], Some(SMALL_WAIT_MS)),
+        (vec![put(600_000), put(600_000)], Some(INTERVAL_MS)),
+        (vec![put(450), compaction], Some(INTERVAL_MS)),
+    ] {
+        let (disk, config) = (Arc::new(MemDisk::new()), Setup::default().boot_config(1));
+        let booted = boot::boot(disk.clone(), disk.clone(), &config).unwrap();
+        let mut apply = Stages::start(booted, Arc::new(Snapshots::new(disk, config.store))).apply;
+        apply.let_small_batches_wait(SMALL_WAIT_MS);
+        let entry = |(index, request): (u64, &InternalRaftRequest)| Entry {
+            index: Some(index),
+            term: Some(1),
+            data: Some(request.encode_to_vec().into()),
+            ..Entry::default()
+        };
+        let entries = (1..).zip(&requests).map(entry).collect();
+        apply.step([ToApply::Input(Input::Entries(entries))], &mut (), &mut Vec::new());
+        assert_eq!(apply.commit_wait_ms(INTERVAL_MS), wait_ms, "{} requests", requests.len());
+        apply.step([ToApply::CommitDue], &mut (), &mut Vec::new());
+        assert_eq!(apply.commit_wait_ms(INTERVAL_MS), None, "the backend has the batch");
+    }
+}
