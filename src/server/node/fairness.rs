@@ -22,9 +22,9 @@ use crate::auth::caller::Caller;
 use crate::connection::limits::Account;
 use crate::pool::blocking::{Share, run_in_turn};
 use crate::pool::turns::{Held, Turns};
-use crate::telemetry::load;
 
-const TICK: Duration = Duration::from_millis(100);
+/// How often a write that waits for the store looks again.
+const REWRITE_PAUSE: Duration = Duration::from_millis(10);
 /// The rows of an answer up to this cost are read on the connection's thread, unless that needs the disk.
 const INLINE_COST: u64 = 64 << 10;
 
@@ -61,6 +61,10 @@ impl Fairness {
     pub(crate) fn set_tenants(&self, tenants: Arc<Tenants>) {
         self.has_tenants.store(!tenants.is_empty(), Ordering::Relaxed);
         let _former = std::mem::replace(&mut *self.tenants.write(), tenants);
+    }
+
+    pub(super) fn tick(&self, now: Instant) {
+        self.with_gates(now, |gates| gates.tick(now));
     }
 
     fn with_gates<T>(&self, now: Instant, change: impl FnOnce(&mut Gates) -> T) -> T {
@@ -150,7 +154,7 @@ impl Node {
         let waiting = async {
             let held = self.fairness.rewriting.take(flow, bytes, bytes).await;
             while !work::may_rewrite(&self.newest(clearance)) {
-                tokio::time::sleep(TICK / 10).await;
+                tokio::time::sleep(REWRITE_PAUSE).await;
             }
             held
         };
@@ -188,20 +192,6 @@ impl Node {
                 // A peer may send the unreadable rows.
                 Ok(Err(unread)) if self.mending.wait(progress, deadline).await => deferred = unread,
                 _ => return Err(EtcdError::AnswerLost),
-            }
-        }
-    }
-
-    /// Keeps the time for the gates and for the statistics of callers, until the runtime ends.
-    pub(crate) async fn keep_turns(self: Arc<Node>) {
-        let mut periods = tokio::time::interval(load::PERIOD);
-        loop {
-            tokio::select! {
-                _ = periods.tick() => self.telemetry.load.begin_period(),
-                () = tokio::time::sleep(TICK) => {
-                    self.fairness.with_gates(self.now(), |gates| gates.tick(self.now()));
-                    self.registries.expire_shared();
-                }
             }
         }
     }

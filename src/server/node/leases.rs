@@ -21,6 +21,7 @@ use lockstep_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveRespon
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::threads::timers::TICK;
 use crate::node::Node;
 use crate::telemetry::Who;
 use crate::telemetry::request_text::of_request;
@@ -34,13 +35,13 @@ pub(crate) struct Leases {
     /// and when it stops. A renewal that the keeper has postponed waits for the next increase,
     /// and then tries again.
     news: watch::Sender<u64>,
+    /// The term that this member led when `news` last increased for its leadership.
+    led: Mutex<Option<u64>>,
     /// Wakes the keeper's thread.
     woken: Notify,
     listing_keys: tokio::sync::Mutex<()>,
 }
 
-/// The keeper's thread checks at least this often whether the member's role has changed.
-const TICK: Duration = Duration::from_millis(100);
 /// The maximum number of leases that are processed before the lock is released for other threads.
 const LIST_LEASES: usize = 4_096;
 
@@ -50,6 +51,7 @@ impl Leases {
             min_ttl_s: min_ttl_s(election_ms / heartbeat_ms.max(1), heartbeat_ms),
             keeper: Mutex::new(Keeper::new(Settings::new(election_ms))),
             news: watch::Sender::new(0),
+            led: Mutex::default(),
             woken: Notify::new(),
             listing_keys: tokio::sync::Mutex::default(),
         }
@@ -177,6 +179,31 @@ impl Node {
         Ok(Some(LeaseTimeToLiveResponse { keys, ..found }))
     }
 
+    /// Wakes the keeper's thread if that has work before the next tick.
+    pub(super) fn tick_leases(&self) {
+        if self.with_keeper(|_, _| ()).1.is_some() {
+            self.leases.woken.notify_one();
+        }
+    }
+
+    /// Tells the keeper this member's role, and calls `work`. Also returns how soon the keeper has more work, if that
+    /// is before the next tick.
+    fn with_keeper<T>(&self, work: impl FnOnce(&mut Keeper, Instant) -> T) -> (T, Option<Duration>) {
+        let may_have_etcd = self.membership().may_have_etcd();
+        let mut keeper = self.leases.keeper.lock();
+        let now = self.now();
+        keeper.use_checkpoints(!may_have_etcd);
+        // Two threads come here. Read under the lock, a status is never older than the one before it.
+        keeper.observe(now, &self.status());
+        let result = work(&mut keeper, now);
+        // A renewal may have told the keeper of a new term since the last call.
+        if std::mem::replace(&mut *self.leases.led.lock(), keeper.leads()) != keeper.leads() {
+            self.leases.news.send_modify(|count| *count += 1);
+        }
+        let pause = keeper.wake_at(now).map(|at| Duration::from_millis(at.saturating_since(now)));
+        (result, pause.filter(|pause| *pause <= TICK))
+    }
+
     fn keep_leases(self: &Arc<Node>, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
@@ -207,34 +234,17 @@ pub(crate) fn run(node: Arc<Node>) {
 async fn keep(node: Arc<Node>) {
     let mut stopping = node.watch_stopping();
     let mut leader = node.watch_leader();
-    let mut led = None;
     while !node.is_stopping() {
-        let (status, may_have_etcd) = (node.status(), node.membership().may_have_etcd());
-        let (effects, wake_at, is_news) = {
-            let mut keeper = node.leases.keeper.lock();
-            let now = node.now();
-            keeper.use_checkpoints(!may_have_etcd);
-            keeper.observe(now, &status);
-            let effects = keeper.work(now);
-            // A renewal may have told the keeper of a new term while this thread slept. So compare with the previous
-            // iteration, and not with the state before `role`.
-            let is_news = keeper.leads() != led;
-            led = keeper.leads();
-            (effects, keeper.wake_at(now), is_news)
-        };
+        let (effects, pause) = node.with_keeper(|keeper, now| keeper.work(now));
         node.keep_leases(effects);
-        if is_news {
-            node.leases.news.send_modify(|count| *count += 1);
-        }
-        let pause = wake_at.map_or(TICK, |at| Duration::from_millis(at.saturating_since(node.now())).min(TICK));
-        if pause.is_zero() {
+        if pause == Some(Duration::ZERO) {
             // The keeper has more work. Before it continues, other threads may take the lock, and `confirm` tasks
             // may run.
             tokio::task::yield_now().await;
             continue;
         }
         tokio::select! {
-            _ = tokio::time::sleep(pause) => {}
+            _ = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
             _ = node.leases.woken.notified() => {}
             _ = leader.changed() => {}
             _ = stopping.changed() => {}

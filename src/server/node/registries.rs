@@ -67,9 +67,9 @@ impl Registries {
         }
     }
 
-    /// The shared registry has no task that removes the proposals for which nobody waits.
-    pub(super) fn expire_shared(&self) {
-        self.all[0].expire();
+    /// Ends the requests whose time has passed. One periodic check is cheaper than a timer for each request.
+    pub(super) fn expire(&self) {
+        self.all.iter().for_each(|registry| registry.expire());
     }
 
     pub(super) fn cancel_all(&self) {

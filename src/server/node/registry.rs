@@ -59,10 +59,6 @@ struct Entry<T> {
     expires: Instant,
 }
 
-/// The interval at which a registry looks for expired requests. One periodic check is cheaper than a timer for each
-/// request.
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
-
 /// A batch of answers to requests of one registry.
 pub(crate) enum Answers {
     Replies(Vec<Reply>),
@@ -129,8 +125,6 @@ impl Registry {
     /// down.
     pub(crate) async fn run(self: Arc<Registry>, mut inbox: Inbox) {
         HERE.set(Some(self.clone()));
-        let mut expiry = tokio::time::interval(EXPIRY_INTERVAL);
-        expiry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
@@ -139,7 +133,6 @@ impl Registry {
                     Some(answers) => self.complete(answers),
                     None => return,
                 },
-                _ = expiry.tick() => self.expire(),
             }
         }
     }
@@ -218,7 +211,7 @@ impl Registry {
         if self.answers.is_some() {
             return wait.answer().await;
         }
-        // This registry has no task that looks for expired requests, so each of its requests has its own timer.
+        // The member's own requests can have limits below the interval of `expire`, so each has its own timer.
         let limit = Duration::from_millis(wait.expires.saturating_since(self.clock.now()));
         tokio::time::timeout(limit, wait.answer()).await.unwrap_or(Err(EtcdError::Timeout))
     }

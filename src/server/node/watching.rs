@@ -48,7 +48,6 @@ pub struct Setup {
 
 /// While more than this number of changes wait for a thread, the apply thread sends no further changes to it.
 const BACKLOG: usize = 10_000;
-const TICK: Duration = Duration::from_millis(100);
 
 /// The watch streams of one thread.
 pub struct Watching {
@@ -59,8 +58,10 @@ pub struct Watching {
     backlog: AtomicUsize,
     /// Whether the apply thread has omitted changes since the last tick, because the backlog was too long.
     has_missed: AtomicBool,
-    /// Wakes [`Watching::run`] when watchers must catch up, and when a stream is opened while there are no others.
+    /// Wakes [`Watching::run`] when watchers must catch up.
     work: Notify,
+    /// Wakes it for a tick.
+    tick: Notify,
     clock: RealClock,
     leaderless_ms: u64,
     /// `--watch-progress-early-interval`, if it is set.
@@ -143,6 +144,7 @@ impl Watching {
             backlog: AtomicUsize::new(0),
             has_missed: AtomicBool::new(false),
             work: Notify::new(),
+            tick: Notify::new(),
             clock,
             leaderless_ms: setup.leaderless_ms,
             early_progress: OnceLock::new(),
@@ -154,8 +156,6 @@ impl Watching {
     pub async fn run(self: Arc<Watching>, node: Arc<Node>, mut inbox: Inbox) {
         // Whether changes were published since the last early notifications, and when the next ones may be sent.
         let (mut has_news, mut pause) = (false, std::pin::pin!(tokio::time::sleep(Duration::ZERO)));
-        let mut tick = tokio::time::interval(TICK);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             // This `select!` is not `biased`, so watchers that are behind can catch up even while changes are
             // published all the time.
@@ -176,7 +176,7 @@ impl Watching {
                     // The next step is due at once, and must not come before the requests that have arrived.
                     tokio::task::yield_now().await;
                 }
-                _ = tick.tick(), if self.is_subscribed() => self.tick(&node),
+                _ = self.tick.notified() => self.tick(&node),
             }
         }
     }
@@ -192,8 +192,6 @@ impl Watching {
             let view = node.views.subscribe(self);
             state.leaderless_since = None;
             state.step(self, now, Input::Published { view, changes: Arc::default() });
-            // This wakes `run`, which ticks only while there are streams.
-            self.work.notify_one();
         }
         state.opened += 1;
         let stream = state.opened;
@@ -315,6 +313,20 @@ impl Watching {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.is_catch_up_due) {
             state.step(self, self.clock.now(), Input::CatchUp(node.newest(Clearance::MEMBER)));
+        }
+    }
+
+    /// Lets [`Watching::run`] do a tick, unless that would change nothing. Never waits for that thread.
+    pub(super) fn wake_for_tick(&self, node: &Node) {
+        let is_at_rest =
+            |state: &State| state.leaderless_since.is_none() && !state.watchers.needs_tick(self.clock.now());
+        if self.is_subscribed()
+            && (self.has_missed.load(Ordering::Relaxed)
+                || node.status().leader == 0
+                || node.cluster.standing().is_behind
+                || !self.state.try_lock().is_some_and(|state| is_at_rest(&state)))
+        {
+            self.tick.notify_one();
         }
     }
 

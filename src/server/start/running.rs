@@ -265,7 +265,6 @@ impl Running {
         if let Some(interval) = config.early_progress {
             node.views.watching().iter().for_each(|watching| _ = watching.early_progress.set(interval));
         }
-        tokio::spawn(node.clone().keep_turns());
         tokio::spawn(scrub::run(node.clone()));
         node.telemetry.last_repair_unix_s();
         if config.auto_repair {

@@ -304,6 +304,11 @@ impl Watchers {
         std::mem::take(&mut self.effects)
     }
 
+    /// Whether an [`Input::Tick`] has anything to do at this time.
+    pub fn needs_tick(&self, now: Instant) -> bool {
+        self.is_resting || !self.shielded.watchers.is_empty() || self.ticks.first().is_some_and(|(due, _)| *due <= now)
+    }
+
     /// Notifies the streams that have requested progress lately of a new revision, before they ask again. Kubernetes
     /// asks at most every 100 ms, and its reads wait meanwhile. Only watchers with `progress_notify` are notified.
     pub fn notify_early(&mut self, now: Instant) -> Vec<Effect> {

@@ -1,6 +1,6 @@
 //! The threads of one member. Each of the four stages of [`lockstep_core::member::driver`] has a thread that waits for
-//! its messages, measures its steps, and delivers its outputs. Further threads prepare segments of the log, and drive
-//! the lease keeper.
+//! its messages, measures its steps, and delivers its outputs. Further threads prepare segments of the log, drive
+//! the lease keeper, and look at deadlines.
 //!
 //! A thread takes everything that is in its [`queue`] at once. So if one step is slow, the next batch is larger. The
 //! queues have no limit of their own: consensus bounds what is on its way to the disk. A step of consensus is short, so
@@ -11,9 +11,11 @@ mod backend;
 mod consensus;
 mod hashing;
 mod log;
+pub(super) mod timers;
 mod wires;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
@@ -68,7 +70,7 @@ pub type Fatal = Arc<dyn Fn(String) + Send + Sync>;
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     pub tick: Duration,
-    /// The time between two commits of the store.
+    /// How long a change waits for a commit of the store, unless its batch is small and may wait longer.
     pub commit: Duration,
     /// The pause between two steps of a compaction.
     pub compact: Duration,
@@ -136,6 +138,7 @@ pub struct MemberThreads {
     apply: JoinHandle<()>,
     threads: Vec<JoinHandle<()>>,
     backend: Sender<ToBackend>,
+    timers: Sender<Infallible>,
     pub(crate) log: Sender<ToLog>,
 }
 
@@ -168,6 +171,8 @@ impl MemberThreads {
         let steps = mailbox.steps.clone();
         let ends_apply = StopOnDrop(mailbox.apply.clone());
         let apply = spawn("apply", &fatal, move || apply.run(inbox.0, first));
+        let (timers, running) = queue();
+        let timed = node.clone();
         let threads = vec![
             spawn("consensus", &fatal, move || steps.run(pace.tick)),
             spawn("log", &fatal, move || log.run(log_inbox)),
@@ -176,9 +181,10 @@ impl MemberThreads {
                 backend.run(backend_inbox)
             }),
             spawn("leases", &fatal, move || leases::run(node)),
+            spawn("timers", &fatal, move || timers::run(&timed, running)),
             spawn("spares", &fatal, move || spares_inbox.iter().for_each(|spare| drop(spare.prepare()))),
         ];
-        MemberThreads { mailbox, apply, threads, backend: to_backend, log: to_log }
+        MemberThreads { mailbox, apply, threads, backend: to_backend, timers, log: to_log }
     }
 
     /// Stops the threads, and waits until all have ended. Consensus stops first. The log, apply and backend
@@ -193,6 +199,7 @@ impl MemberThreads {
         }
         let _ = self.apply.join();
         self.backend.send(ToBackend::Stop);
+        drop(self.timers);
         for thread in self.threads {
             let _ = thread.join();
         }
