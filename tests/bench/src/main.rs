@@ -77,10 +77,16 @@ compare: starts A and B in turn on the same disk, round after round; prints Mark
 
 kubernetes: the requests of Kubernetes; A and B in turn, a fresh cluster each time; prints Markdown
   --a --b --a-name --b-name --rounds --dir   as above (1 round)
-  --only LIST          of costs-1,costs-3 (CPU, disk and start, with one member or three), replay-1 (memory of a start)
-                       and nodes-1,nodes-3 (the most nodes with a p99 below 100 ms)
+  --only LIST          of quiet-1,quiet-3 (a nearly idle cluster of one member or three; needs Go), costs-1,costs-3
+                       (CPU, disk and start), encrypted-1 (values that do not shrink), large-1 (a light client beside
+                       puts of 1 MiB), replay-1 (memory of a start), nodes-1,nodes-3 (the most nodes with a p99 below
+                       100 ms). Only if named: requests-1,requests-3 (the CPU and disk of the costs), and churn-3
+                       (memory and disk space over --seconds, with 30 compactions)
+  --go-client          send the requests of costs, requests and encrypted through etcd's Go client
+  --shapes VERSION     the requests of Kubernetes 1.37 or 1.38 (1.37)
   --keys N             objects of 2.5 KB, for the costs (200000)   --tenfold: B with these, and with ten times as many
-  --nodes N            where the search begins (8000)   --pods N: for each node (1)   --seconds S: of each try (30)
+  --nodes N            where the search begins (8000)   --pods N: for each node (1)   --seconds S: of each try, and
+                       of the quiet load (30)
 
 neighbours: a light client beside heavy ones; A and B in turn, a fresh cluster each time; prints Markdown
   --a --b --a-name --b-name --rounds --keys --dir   as above   --seconds S: beside each neighbour (10)

@@ -194,6 +194,11 @@ impl Cluster {
         self.members.iter().filter_map(|member| usage::cpu_seconds(member.child.id())).sum()
     }
 
+    /// How often the threads of all members have gone to sleep.
+    pub fn wake_ups(&self) -> u64 {
+        self.members.iter().map(|member| usage::wake_ups(member.child.id())).sum()
+    }
+
     /// The bytes that all members have written to files.
     pub fn written_bytes(&self) -> Result<u64, String> {
         let bytes: Option<u64> = self.members.iter().map(|member| usage::written_bytes(member.child.id())).sum();

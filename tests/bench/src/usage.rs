@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -61,6 +61,23 @@ pub fn written_bytes(pid: u32) -> Option<u64> {
     io.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok()
 }
 
+/// Returns how many bytes have been written to the block device that has `path`, with the file system's journal.
+pub fn device_bytes(path: &Path) -> Option<u64> {
+    let device = std::fs::metadata(path).ok()?.dev();
+    let stat = std::fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", libc::major(device), libc::minor(device)));
+    // The seventh number counts written sectors.
+    Some(512 * stat.ok()?.split_whitespace().nth(6)?.parse::<u64>().ok()?)
+}
+
+/// Returns how often the living threads of a process have gone to sleep.
+pub fn wake_ups(pid: u32) -> u64 {
+    let of_thread = |thread: std::fs::DirEntry| {
+        let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
+        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?.trim().parse::<u64>().ok()
+    };
+    std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(of_thread).sum()
+}
+
 /// Measures how many times per second `fdatasync` can run on a file in `dir` that grows by 300 bytes before each
 /// call.
 pub fn fdatasync_rate(dir: &Path, how_long: Duration) -> std::io::Result<f64> {
@@ -75,6 +92,29 @@ pub fn fdatasync_rate(dir: &Path, how_long: Duration) -> std::io::Result<f64> {
     let rate = count as f64 / start.elapsed().as_secs_f64();
     std::fs::remove_file(path)?;
     Ok(rate)
+}
+
+/// Waits until `fdatasync` in `dir` has been quick for some seconds, or gives up after half a minute. A virtual disk can
+/// stall for hundreds of milliseconds, up to four seconds after gigabytes were written or deleted. That would count in
+/// the p99 of the next measurement.
+pub fn await_calm_disk(dir: &Path) -> Result<(), String> {
+    const CALM: Duration = Duration::from_secs(5);
+    const STALL: Duration = Duration::from_millis(20);
+    let path = dir.join("calm.probe");
+    let probe = || {
+        let (file, began, mut stalled) = (File::create(&path)?, Instant::now(), Instant::now());
+        while stalled.elapsed() < CALM && began.elapsed() < 6 * CALM {
+            let asked = Instant::now();
+            file.write_all_at(&[7; 300], 0)?;
+            file.sync_data()?;
+            if asked.elapsed() > STALL {
+                stalled = Instant::now();
+            }
+            std::thread::sleep(STALL);
+        }
+        std::fs::remove_file(&path)
+    };
+    probe().map_err(|why: std::io::Error| format!("{}: {why}", path.display()))
 }
 
 /// Replaces the previous progress line by `line`. Does nothing when stderr is not a terminal.

@@ -1,8 +1,8 @@
 //! The requests of an API server, in the shapes that Kubernetes gives them. Answers are checked: a guard that fails, a
 //! list that differs from its count, and a watch that misses an event are errors.
 
-use super::Latencies;
 use super::objects::{Objects, due_of};
+use super::{Latencies, Shapes};
 use crate::client::{self, Calls, Stream, frame};
 use crate::load::step;
 use bytes::Bytes;
@@ -30,6 +30,7 @@ pub struct ApiServer(pub Calls);
 /// A resource, and what has been written to it.
 pub struct Resource {
     pub objects: Objects,
+    pub(super) shapes: Shapes,
     /// The revision of each object; 0 if it does not exist.
     revisions: Vec<Cell<i64>>,
     /// The revisions of all acknowledged puts.
@@ -57,7 +58,7 @@ impl ApiServer {
     pub async fn put(&self, resource: &Resource, number: usize, lease: i64, due: Instant) -> Result<(), String> {
         let (key, value) = (resource.objects.key(number), resource.objects.value(number, due));
         let put = Request::RequestPut(PutRequest { key: key.clone(), value, lease, ..Default::default() });
-        let revision = self.guarded(key, resource.revisions[number].get(), put).await?;
+        let revision = self.guarded(key, resource.revisions[number].get(), put, resource.shapes).await?;
         resource.revisions[number].set(revision);
         resource.puts.borrow_mut().push(revision);
         Ok(())
@@ -66,7 +67,7 @@ impl ApiServer {
     pub async fn delete(&self, resource: &Resource, number: usize) -> Result<(), String> {
         let key = resource.objects.key(number);
         let delete = Request::RequestDeleteRange(DeleteRangeRequest { key: key.clone(), ..Default::default() });
-        self.guarded(key, resource.revisions[number].take(), delete).await.map(drop)
+        self.guarded(key, resource.revisions[number].take(), delete, resource.shapes).await.map(drop)
     }
 
     pub async fn revision(&self) -> Result<i64, String> {
@@ -141,10 +142,10 @@ impl ApiServer {
         self.0.unary(client::RANGE, request).await
     }
 
-    async fn guarded(&self, key: Bytes, revision: i64, write: Request) -> Result<i64, String> {
+    async fn guarded(&self, key: Bytes, revision: i64, write: Request, shapes: Shapes) -> Result<i64, String> {
         let op = |request| RequestOp { request: Some(request) };
         let read = || op(Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() }));
-        let failure = Vec::from_iter((revision > 0).then(read));
+        let failure = Vec::from_iter((revision > 0 && shapes == Shapes::Before138).then(read));
         let compare = Compare {
             result: CompareResult::Equal as i32,
             target: CompareTarget::Mod as i32,
@@ -161,8 +162,8 @@ impl ApiServer {
 }
 
 impl Resource {
-    pub fn new(objects: Objects, count: usize) -> Resource {
-        Resource { objects, revisions: vec![Cell::new(0); count], puts: RefCell::default() }
+    pub(super) fn new(objects: Objects, count: usize, shapes: Shapes) -> Resource {
+        Resource { objects, shapes, revisions: vec![Cell::new(0); count], puts: RefCell::default() }
     }
 
     pub fn len(&self) -> usize {

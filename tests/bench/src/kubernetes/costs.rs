@@ -2,12 +2,14 @@
 //! compaction, and a new member. CPU, bytes and memory are those of all members together.
 
 use super::api_server::{ApiServer, Resource};
+use super::go::GoClient;
 use super::objects::Objects;
 use super::{Latencies, Plan};
 use crate::compare::Side;
 use crate::large;
 use crate::servers::Cluster;
 use crate::streams::{Figures, on_this_thread};
+use crate::usage::await_calm_disk;
 use futures_util::future::{try_join, try_join_all};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -19,30 +21,40 @@ const LARGE_VALUE_BYTES: usize = 500_000;
 const LARGE_VALUES: usize = 4_000;
 const MOST_READS: usize = 200_000;
 const API_SERVERS: usize = 3;
-/// Both servers commit their store within this time after the last write.
+/// Both servers commit their store within this time after the last write, except for less than 1 MiB.
 pub const SETTLED: Duration = Duration::from_millis(500);
 const LIGHT_INTERVAL: Duration = Duration::from_millis(10);
 /// The light client runs at least this long, because the p99 of a few requests means little.
 const LIGHT_TIME: Duration = Duration::from_secs(3);
 
+struct Cost {
+    cpu_us: f64,
+    written_kb: f64,
+}
+
 pub fn figures(plan: &Plan, side: &Side, members: usize, keys: usize) -> Result<Figures, String> {
     let mut cluster = plan.start(side, members)?;
-    let pods = Resource::new(Objects::pods(&[VALUE_BYTES]), keys);
-    let mut figures = on_this_thread(requests(&cluster, &pods))?;
-    figures.push(("highest RSS so far, MiB", cluster.memory_mib().1));
+    let pods = plan.resource(Objects::pods(&[VALUE_BYTES]), keys);
+    let mut figures = requests(plan, &cluster, &pods)?;
     (0..members).for_each(|member| cluster.kill(member));
     figures.push(("start after a kill, s", cluster.restart()?.as_secs_f64()));
     figures.push(("highest RSS of that start, MiB", cluster.memory_mib().1));
-    figures.extend(on_this_thread(compaction(&cluster))?);
+    await_calm_disk(cluster.dir())?;
+    figures.extend(on_this_thread(compaction(plan, &cluster))?);
     figures.push(("a new member catches up, s", cluster.add_learner(&side.program, large::QUOTA)?.as_secs_f64()));
     cluster.check()?;
     Ok(figures)
 }
 
+/// The first of the [`figures`], which need neither a restart nor a change of members.
+pub fn of_requests(plan: &Plan, side: &Side, members: usize, objects: Objects) -> Result<Figures, String> {
+    requests(plan, &plan.start(side, members)?, &plan.resource(objects, plan.keys))
+}
+
 /// Kills a member in the middle of large writes, and compares its start with the one after a stop.
 pub fn replay(plan: &Plan, side: &Side) -> Result<Figures, String> {
     let mut cluster = plan.start(side, 1)?;
-    let pods = Resource::new(Objects::pods(&[LARGE_VALUE_BYTES]), LARGE_VALUES);
+    let pods = plan.resource(Objects::pods(&[LARGE_VALUE_BYTES]), LARGE_VALUES);
     on_this_thread(async {
         let servers = ApiServer::connect(&cluster.endpoints(), API_SERVERS).await?;
         pods.put_all(&servers).await?;
@@ -58,45 +70,63 @@ pub fn replay(plan: &Plan, side: &Side) -> Result<Figures, String> {
     Ok(vec![("highest RSS of a start after large writes, MiB", highest_mib()?), ("of the next start", highest_mib()?)])
 }
 
-async fn requests(cluster: &Cluster, pods: &Resource) -> Result<Figures, String> {
+fn requests(plan: &Plan, cluster: &Cluster, pods: &Resource) -> Result<Figures, String> {
+    let reads = pods.len().min(MOST_READS);
+    let [create, update, list, read] = on_this_thread(async {
+        if plan.has_go_client {
+            through_go(&GoClient::start(&plan.go_program(), cluster, pods, reads, plan.seconds)?, cluster).await
+        } else {
+            through_own_client(cluster, pods, reads).await
+        }
+    })?;
+    let (objects, reads) = (pods.len() as f64, reads as f64);
+    Ok(vec![
+        ("CPU for a create, µs", create.cpu_us / objects),
+        ("CPU for an update with its events, µs", update.cpu_us / objects),
+        ("CPU for an object of a list, µs", list.cpu_us / objects),
+        ("CPU for a read of one object, µs", read.cpu_us / reads),
+        ("written to disk for a create, KB", create.written_kb / objects),
+        ("written to disk for an update, KB", update.written_kb / objects),
+        ("size of one store, MB", cluster.store_bytes()? as f64 / 1e6),
+        ("highest RSS so far, MiB", cluster.memory_mib().1),
+    ])
+}
+
+async fn through_own_client(cluster: &Cluster, pods: &Resource, reads: usize) -> Result<[Cost; 4], String> {
     let servers = ApiServer::connect(&cluster.endpoints(), API_SERVERS).await?;
-    let (create_us, create_kb) = cost(cluster, pods.len(), pods.put_all(&servers)).await?;
-    let revision = servers[0].revision().await?;
-    let caches = try_join_all(servers.iter().map(|server| server.watch(pods, revision, true, Rc::default()))).await?;
+    let create = cost(cluster, pods.put_all(&servers)).await?;
+    let (revision, prev_kv) = (servers[0].revision().await?, pods.shapes.has_prev_kv());
+    let caches =
+        try_join_all(servers.iter().map(|server| server.watch(pods, revision, prev_kv, Rc::default()))).await?;
     let update = async {
         pods.put_all(&servers).await?;
         try_join_all(caches.into_iter().map(|cache| cache.finish(pods))).await
     };
-    let (update_us, update_kb) = cost(cluster, pods.len(), update).await?;
-    let (list_us, _) = cost(cluster, pods.len(), servers[0].list(pods)).await?;
-    let reads = pods.len().min(MOST_READS);
-    let (read_us, _) = cost(cluster, reads, pods.get_some(&servers, reads)).await?;
-    Ok(vec![
-        ("CPU for a create, µs", create_us),
-        ("CPU for an update with its events, µs", update_us),
-        ("CPU for an object of a list, µs", list_us),
-        ("CPU for a read of one object, µs", read_us),
-        ("written to disk for a create, KB", create_kb),
-        ("written to disk for an update, KB", update_kb),
-        ("size of one store, MB", cluster.store_bytes()? as f64 / 1e6),
-    ])
+    let update = cost(cluster, update).await?;
+    let list = cost(cluster, servers[0].list(pods)).await?;
+    Ok([create, update, list, cost(cluster, pods.get_some(&servers, reads)).await?])
 }
 
-/// Returns the microseconds of CPU and the kilobytes written, for each object.
-async fn cost<T>(
-    cluster: &Cluster,
-    objects: usize,
-    work: impl Future<Output = Result<T, String>>,
-) -> Result<(f64, f64), String> {
-    let (cpu_s, bytes, count) = (cluster.cpu_seconds(), cluster.written_bytes()?, objects as f64);
+async fn through_go(client: &GoClient, cluster: &Cluster) -> Result<[Cost; 4], String> {
+    let step = async |name| cost(cluster, async { client.run(&[name]) }).await;
+    let create = step("put").await?;
+    client.run(&["watch"; API_SERVERS])?;
+    Ok([create, step("put").await?, step("list").await?, step("get").await?])
+}
+
+async fn cost<T>(cluster: &Cluster, work: impl Future<Output = Result<T, String>>) -> Result<Cost, String> {
+    let (cpu_s, bytes) = (cluster.cpu_seconds(), cluster.written_bytes()?);
     work.await?;
     sleep(SETTLED).await;
-    Ok(((cluster.cpu_seconds() - cpu_s) * 1e6 / count, (cluster.written_bytes()? - bytes) as f64 / 1e3 / count))
+    Ok(Cost {
+        cpu_us: (cluster.cpu_seconds() - cpu_s) * 1e6,
+        written_kb: (cluster.written_bytes()? - bytes) as f64 / 1e3,
+    })
 }
 
-async fn compaction(cluster: &Cluster) -> Result<Figures, String> {
+async fn compaction(plan: &Plan, cluster: &Cluster) -> Result<Figures, String> {
     let server = ApiServer::connect(&cluster.endpoints(), 1).await?.remove(0);
-    let (lease, revision) = (Resource::new(Objects::leases(), 1), server.revision().await?);
+    let (lease, revision) = (plan.resource(Objects::leases(), 1), server.revision().await?);
     let usual = renew_during(&server, &lease, async { Ok(()) }).await?;
     let during = renew_during(&server, &lease, server.compact(revision, true)).await?;
     Ok(vec![("p99 of a light client, ms", usual), ("the same during a compaction, ms", during)])

@@ -3,19 +3,27 @@
 //! ```text
 //! objects     keys and values of node leases, pods and events
 //! api_server  the requests that an API server sends
+//! go          the same requests through etcd's Go client
 //! costs       CPU, disk and time for one kind of request after the other
+//! quiet       the same for a nearly idle cluster
+//! churn       memory and disk space over a long time
 //! nodes       all kinds together at a fixed rate: how many nodes a store carries
 //! neighbours  a light client beside heavy ones
 //! tenants     the same for tenants, and what they and the audit log cost
 //! ```
 
 mod api_server;
+mod churn;
 mod costs;
+mod go;
 pub mod neighbours;
 mod nodes;
 mod objects;
+mod quiet;
 mod tenants;
 
+use self::api_server::Resource;
+use self::objects::Objects;
 use crate::args::Args;
 use crate::compare::{Side, sides};
 use crate::large;
@@ -24,19 +32,34 @@ use crate::streams::in_turns;
 use hdrhistogram::Histogram;
 use std::cell::RefCell;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 /// The number is that of the members.
-const SCENARIOS: [&str; 5] = ["costs-1", "costs-3", "replay-1", "nodes-1", "nodes-3"];
+const SCENARIOS: [&str; 9] =
+    ["quiet-1", "quiet-3", "costs-1", "costs-3", "encrypted-1", "large-1", "replay-1", "nodes-1", "nodes-3"];
+/// These run only if they are named.
+const FURTHER_SCENARIOS: [&str; 3] = ["requests-1", "requests-3", "churn-3"];
 /// With fewer nodes, a run has too few requests for a p99.
 const LEAST_NODES: usize = 500;
 
+#[derive(Default)]
 struct Plan {
     keys: usize,
     first_nodes: usize,
     pods_per_node: usize,
     seconds: Duration,
+    shapes: Shapes,
+    has_go_client: bool,
     dir: PathBuf,
+}
+
+/// Kubernetes up to 1.37 reads the key if an update fails, and watches with previous values. 1.38 does neither.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Shapes {
+    #[default]
+    Before138,
+    Since138,
 }
 
 struct Latencies(RefCell<Histogram<u64>>);
@@ -52,11 +75,14 @@ pub fn main(mut args: Args) -> Result<bool, String> {
         first_nodes: args.value("--nodes", 8_000)?,
         pods_per_node: args.value("--pods", 1)?,
         seconds: args.seconds("--seconds", 30.0)?,
+        shapes: args.value("--shapes", Shapes::Before138)?,
+        has_go_client: args.flag("--go-client"),
         dir: dir.join(format!("kubernetes-{}", std::process::id())),
     };
     args.finish()?;
-    if let Some(unknown) = only.iter().find(|name| !SCENARIOS.contains(&name.as_str())) {
-        return Err(format!("--only {unknown}: there are {}", SCENARIOS.join(",")));
+    let known = [&SCENARIOS[..], &FURTHER_SCENARIOS].concat();
+    if let Some(unknown) = only.iter().find(|name| !known.contains(&name.as_str())) {
+        return Err(format!("--only {unknown}: there are {}", known.join(",")));
     }
     if plan.keys.min(plan.pods_per_node).min(rounds) == 0 || plan.seconds.as_secs() == 0 {
         return Err("--keys, --pods, --rounds and --seconds must be at least 1".to_owned());
@@ -69,11 +95,21 @@ pub fn main(mut args: Args) -> Result<bool, String> {
         (sides[0].name, sides[1].name) = (format!("{} keys", plan.keys), format!("{} keys", 10 * plan.keys));
     }
     let names: Vec<&str> = only.iter().map(String::as_str).collect();
+    if plan.has_go_client || names.iter().any(|name| name.starts_with("quiet")) {
+        go::build(&plan.go_program())?;
+    }
     let (_, good) = in_turns(&sides, &names, rounds, |name, side| {
         let members = if name.ends_with('3') { 3 } else { 1 };
         let keys = if tenfold && side.name == sides[1].name { 10 * plan.keys } else { plan.keys };
         match name {
             "costs-1" | "costs-3" => costs::figures(&plan, side, members, keys),
+            "requests-1" | "requests-3" => {
+                costs::of_requests(&plan, side, members, Objects::pods(&[costs::VALUE_BYTES]))
+            }
+            "encrypted-1" => costs::of_requests(&plan, side, 1, Objects::pods(&[costs::VALUE_BYTES]).encrypted()),
+            "quiet-1" | "quiet-3" => quiet::figures(&plan, side, members),
+            "large-1" => neighbours::large_values(&plan, side),
+            "churn-3" => churn::figures(&plan, side),
             "replay-1" => costs::replay(&plan, side),
             _ => nodes::search(&plan, side, members),
         }
@@ -84,6 +120,33 @@ pub fn main(mut args: Args) -> Result<bool, String> {
 impl Plan {
     fn start(&self, side: &Side, members: usize) -> Result<Cluster, String> {
         Cluster::start(&side.program, &vec![0; members], &self.dir, large::QUOTA)
+    }
+
+    fn resource(&self, objects: Objects, count: usize) -> Resource {
+        Resource::new(objects, count, self.shapes)
+    }
+
+    /// Beside the clusters' directory, which is removed after each run.
+    fn go_program(&self) -> PathBuf {
+        self.dir.with_file_name("go-load")
+    }
+}
+
+impl Shapes {
+    fn has_prev_kv(self) -> bool {
+        self == Shapes::Before138
+    }
+}
+
+impl FromStr for Shapes {
+    type Err = &'static str;
+
+    fn from_str(version: &str) -> Result<Shapes, &'static str> {
+        match version {
+            "1.37" => Ok(Shapes::Before138),
+            "1.38" => Ok(Shapes::Since138),
+            _ => Err("there are 1.37 and 1.38"),
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! The light client has a thread of its own, so that it does not wait for the neighbours in this program. It uses a
 //! follower if there is one. Each neighbour has a connection of its own, and they use all members.
 
-use super::api_server::{ApiServer, Resource, all_of};
+use super::api_server::{ApiServer, all_of};
 use super::costs::{SETTLED, VALUE_BYTES};
 use super::objects::Objects;
 use super::{Latencies, Plan, tenants};
@@ -12,7 +12,7 @@ use crate::client;
 use crate::compare::{Side, sides};
 use crate::load::step;
 use crate::streams::{Figures, in_turns, on_this_thread};
-use crate::usage::Processors;
+use crate::usage::{Processors, await_calm_disk};
 use futures_util::future::{join, join_all, try_join_all};
 use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use lockstep_proto::etcdserverpb::request_op::Request;
@@ -28,6 +28,8 @@ const PODS: &str = "/registry/pods/";
 const INTERVAL: Duration = Duration::from_millis(10);
 /// The light client runs this long beside a single request.
 const LEAST_TIME: Duration = Duration::from_secs(3);
+/// Large puts fill gigabytes in this time.
+const LONGEST_LARGE_PUTS: Duration = Duration::from_secs(10);
 
 pub fn main(mut args: Args) -> Result<bool, String> {
     let (sides, rounds) = (sides(&mut args)?, args.value("--rounds", 1)?);
@@ -39,7 +41,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
         return Err("--keys, --rounds and --seconds must be at least 1".to_owned());
     }
     let dir = dir.join(format!("neighbours-{}", std::process::id()));
-    let plan = Plan { keys, first_nodes: 0, pods_per_node: 0, seconds, dir };
+    let plan = Plan { keys, seconds, dir, ..Plan::default() };
     if only == ["costs"] {
         return tenants::costs(&plan, &sides[1], rounds).map(|()| true);
     }
@@ -61,19 +63,19 @@ pub fn main(mut args: Args) -> Result<bool, String> {
 fn light(plan: &Plan, side: &Side, members: usize) -> Result<Figures, String> {
     let mut cluster = plan.start(side, members)?;
     let endpoints = &cluster.endpoints();
-    let pods = Resource::new(Objects::pods(&[VALUE_BYTES]), plan.keys);
+    let pods = plan.resource(Objects::pods(&[VALUE_BYTES]), plan.keys);
     on_this_thread(async { pods.put_all(&ApiServer::connect(endpoints, 3).await?).await })?;
     let (sort_order, sort_target) = (SortOrder::Descend.into(), SortTarget::Mod.into());
     let sort = RangeRequest { limit: 10, sort_order, sort_target, ..all_of(PODS) };
     let ops = [Request::RequestPut(put("/txn", 100)), Request::RequestRange(sort.clone())];
     let txn = TxnRequest { success: ops.map(|op| RequestOp { request: Some(op) }).into(), ..Default::default() };
     let delete = DeleteRangeRequest { key: PODS.into(), range_end: all_of(PODS).range_end, prev_kv: false };
+    await_calm_disk(cluster.dir())?;
     let idle = beside(endpoints, plan.seconds, async { Ok(0.0) })?;
     let sorts = beside(endpoints, plan.seconds, repeat(endpoints, 16, 1, plan.seconds, client::RANGE, &sort))?;
     let txns = beside(endpoints, plan.seconds, repeat(endpoints, 4, 1, plan.seconds, client::TXN, &txn))?;
     let deletion = beside(endpoints, LEAST_TIME, once(endpoints, client::DELETE, &delete))?;
-    let large = put("/large", 1 << 20);
-    let puts = beside(endpoints, plan.seconds, repeat(endpoints, 32, 1, plan.seconds, client::PUT, &large))?;
+    let puts = beside_large_puts(endpoints, plan.seconds)?;
     cluster.check()?;
     Ok(vec![
         ("p99 alone, ms", idle.0),
@@ -88,17 +90,35 @@ fn light(plan: &Plan, side: &Side, members: usize) -> Result<Figures, String> {
     ])
 }
 
+pub(super) fn large_values(plan: &Plan, side: &Side) -> Result<Figures, String> {
+    let mut cluster = plan.start(side, 1)?;
+    let (endpoints, time) = (&cluster.endpoints(), plan.seconds.min(LONGEST_LARGE_PUTS));
+    await_calm_disk(cluster.dir())?;
+    let (usual_ms, _) = beside(endpoints, time, async { Ok(0.0) })?;
+    let (p99_ms, puts) = beside_large_puts(endpoints, time)?;
+    cluster.check()?;
+    Ok(vec![
+        ("p99 of a light client, ms", usual_ms),
+        ("the same beside 32 clients that put 1 MiB, ms", p99_ms),
+        ("their puts per second", puts),
+    ])
+}
+
+fn beside_large_puts(endpoints: &[String], time: Duration) -> Result<(f64, f64), String> {
+    beside(endpoints, time, repeat(endpoints, 32, 1, time, client::PUT, &put("/large", 1 << 20)))
+}
+
 fn streams(plan: &Plan, side: &Side) -> Result<Figures, String> {
     let cluster = plan.start(side, 1)?;
     let endpoints = &cluster.endpoints();
     let (id, event_ms, lists) = on_this_thread(async {
         let servers = ApiServer::connect(endpoints, 2).await?;
-        let (pods, id) = (Resource::new(Objects::pods(&[VALUE_BYTES]), plan.keys), servers[0].grant(3_600).await?);
+        let (pods, id) = (plan.resource(Objects::pods(&[VALUE_BYTES]), plan.keys), servers[0].grant(3_600).await?);
         for numbers in Vec::from_iter(0..plan.keys).chunks(100) {
             try_join_all(numbers.iter().map(|number| servers[0].put(&pods, *number, id, Instant::now()))).await?;
         }
         let events = plan.seconds.div_duration_f64(INTERVAL) as usize;
-        let (lease, delays) = (Resource::new(Objects::leases(), events), Rc::<Latencies>::default());
+        let (lease, delays) = (plan.resource(Objects::leases(), events), Rc::<Latencies>::default());
         let cache = servers[0].watch(&lease, servers[0].revision().await?, false, delays.clone()).await?;
         let list = RangeRequest { limit: 2_000, ..all_of(PODS) };
         let started = Instant::now();

@@ -108,9 +108,9 @@ impl Run {
             nodes,
             seconds: plan.seconds,
             servers: ApiServer::connect(&cluster.endpoints(), API_SERVERS).await?,
-            leases: Resource::new(Objects::leases(), nodes),
-            pods: Resource::new(Objects::pods(&POD_BYTES), nodes * plan.pods_per_node),
-            events: Resource::new(Objects::events(), Kind::Event.count(nodes, plan.seconds)),
+            leases: plan.resource(Objects::leases(), nodes),
+            pods: plan.resource(Objects::pods(&POD_BYTES), nodes * plan.pods_per_node),
+            events: plan.resource(Objects::events(), Kind::Event.count(nodes, plan.seconds)),
             event_lease: Cell::new(0),
             writes: Latencies::default(),
             reads: Latencies::default(),
@@ -128,7 +128,8 @@ impl Run {
     async fn measure(self: &Rc<Run>, cluster: &Cluster) -> Result<Figures, String> {
         let (revision, mut caches) = (self.servers[0].revision().await?, Vec::new());
         for (number, server) in self.servers.iter().enumerate() {
-            let watch = |resource| server.watch(resource, revision, number < WITH_PREV_KV, self.delays.clone());
+            let prev_kv = number < WITH_PREV_KV && self.pods.shapes.has_prev_kv();
+            let watch = |resource| server.watch(resource, revision, prev_kv, self.delays.clone());
             caches.push(try_join_all(self.resources().map(watch)).await?);
         }
         let (cpu_s, own_cpu_s, start) = (cluster.cpu_seconds(), usage::own_cpu_seconds(), Instant::now());

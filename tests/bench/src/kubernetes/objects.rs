@@ -55,6 +55,7 @@ static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// The objects of one resource, by their number.
 pub struct Objects {
     pub prefix: &'static str,
+    pub are_encrypted: bool,
     deployments: Vec<Template>,
 }
 
@@ -67,7 +68,11 @@ struct Template {
 
 impl Objects {
     pub fn leases() -> Objects {
-        Objects::new("/registry/leases/", [LEASE, LEASE], &[485])
+        Objects::leases_of(485)
+    }
+
+    pub fn leases_of(bytes: usize) -> Objects {
+        Objects::new("/registry/leases/", [LEASE, LEASE], &[bytes])
     }
 
     pub fn events() -> Objects {
@@ -77,6 +82,18 @@ impl Objects {
     /// Equally many pods have each of these sizes.
     pub fn pods(sizes: &[usize]) -> Objects {
         Objects::new("/registry/pods/", [POD, CONTAINER], sizes)
+    }
+
+    /// As an API server stores them with encryption at rest: no version shrinks, or resembles another.
+    pub fn encrypted(self) -> Objects {
+        Objects { are_encrypted: true, ..self }
+    }
+
+    /// The texts with their marks for digits. The digits of a version stand for the stamp.
+    pub fn templates(&self) -> Vec<String> {
+        let text =
+            |template: &Template| format!("{}{}", String::from_utf8_lossy(&template.text), "~".repeat(STAMP_BYTES));
+        self.deployments.iter().map(text).collect()
     }
 
     fn new(prefix: &'static str, [first, further]: [&str; 2], sizes: &[usize]) -> Objects {
@@ -89,7 +106,7 @@ impl Objects {
             draw_digits(&mut text, &of_deployment, !(number as u64));
             Template { text, of_object, of_version }
         };
-        Objects { prefix, deployments: (0..DEPLOYMENTS).map(template).collect() }
+        Objects { prefix, are_encrypted: false, deployments: (0..DEPLOYMENTS).map(template).collect() }
     }
 
     /// The order of keys has nothing to do with that of their numbers.
@@ -102,6 +119,12 @@ impl Objects {
         let mut value = [&template.text, format!("{due_us:0STAMP_BYTES$x}").as_bytes()].concat();
         draw_digits(&mut value, &template.of_object, number as u64);
         draw_digits(&mut value, &template.of_version, due_us);
+        if self.are_encrypted {
+            let random = Cell::new(due_us << 24 ^ number as u64);
+            for eight in value[..template.text.len()].chunks_mut(8) {
+                eight.copy_from_slice(&step(&random).to_le_bytes()[..eight.len()]);
+            }
+        }
         value.into()
     }
 }
