@@ -78,6 +78,7 @@ async fn run(live: &str, c: &mut Client) -> Result<(), Error> {
     watchers.report("the pods", &listed);
     line("watchers hear of progress by themselves", &watchers.wait_for_progress(now).await?);
     events(c).await?;
+    since_1_38(c).await?;
     compaction(live, c, start).await?;
     drop(watchers);
     Ok(())
@@ -244,6 +245,39 @@ async fn events(c: &mut Client) -> Result<(), Error> {
     line("events expire, the first", &gone[0]);
     line("events after the expiry", &count(c, "/registry/events/").await?.to_string());
     Ok(())
+}
+
+/// Kubernetes 1.38 reads nothing if an update fails, and watches without previous values. A consistent GET reads only
+/// the revision, and waits until a progress notification shows that the cache has reached it.
+async fn since_1_38(c: &mut Client) -> Result<(), Error> {
+    let key = "/registry/leases/kube-node-lease/node-0";
+    let mut stream = c.watch("/registry/leases/", Some(WatchOptions::new().with_prefix())).await?;
+    stream.message().await?;
+    create(c, key, "first").await?;
+    let created = revision(c).await?;
+    for value in ["fresh", "stale"] {
+        let guard = Compare::mod_revision(key, CompareOp::Equal, created);
+        let r = c.txn(Txn::new().when([guard]).and_then([TxnOp::put(key, value, None)])).await?;
+        line(
+            &format!("1.38: a {value} update"),
+            &format!("done={}, {} results", r.succeeded(), r.op_responses().len()),
+        );
+    }
+    create(c, "/registry/configmaps/ns-0/other", "not watched").await?;
+    let (wanted, mut seen) = (revision(c).await?, Vec::new());
+    loop {
+        // etcd ignores a request while the watcher is behind.
+        stream.request_progress().await?;
+        let Ok(message) = tokio::time::timeout(Duration::from_millis(100), stream.message()).await else { continue };
+        let r = message?.expect("the watch goes on");
+        seen.extend(
+            r.events().iter().map(|e| format!("{} {}", shown(e.kv().expect("it has one")), e.prev_kv().is_some())),
+        );
+        if r.events().is_empty() && r.header().is_some_and(|header| header.revision() >= wanted) {
+            line("1.38: events before the progress", &seen.join(", "));
+            return Ok(());
+        }
+    }
 }
 
 /// Two API servers compact as `k8s.io/apiserver` does. In each round, each of them tries to write `compact_rev_key`.
