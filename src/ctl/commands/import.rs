@@ -24,7 +24,7 @@ pub static LONG: &str = "Keeps ids, members, revisions, leases and the raft stat
 etcd had, and this --data-dir. The data directory of etcd is not changed, unless it is also the --data-dir. Then it is
 converted in place, and the command may be repeated.
 
-A cluster of etcd 3.5 or later keeps running if its members are exchanged one after the other. Before the first member,
+A cluster of etcd 3.5 or later keeps running if its members are replaced one after the other. Before the first member,
 and after each of them, this shows the next step, and whether all members have the same data:
 $ lockstepctl --endpoints {urls} import --check
 It changes nothing. The exit code is 1 while something stands in the way. With --data-dir, it also checks the free

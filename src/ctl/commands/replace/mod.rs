@@ -40,7 +40,7 @@ caught up. Refuses if the member still answers, or if any other voter does not. 
 the same name. A learner that runs is promoted. A dead learner is replaced by a learner: to go on with that after an
 interruption, add --keep-learner.
 ",
-    ..leaf("replace", "<name or ID> [options]", "Exchanges a dead member for a new one", Action::Run(run))
+    ..leaf("replace", "<name or ID> [options]", "Replaces a dead member with a new one", Action::Run(run))
 };
 
 /// A server refuses changes until it has been connected to its peers for 5 s.
