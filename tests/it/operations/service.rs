@@ -198,7 +198,7 @@ fn compactions_work_in_portions() {
 fn a_quiet_member_commits_every_few_seconds_unless_the_interval_is_set() {
     const COMMITS: &str = "etcd_disk_backend_commit_duration_seconds_count";
     for flags in [&[][..], &["--backend-batch-interval=100ms"]] {
-        let cluster = Cluster::start_with(Kind::Lockstep, 1, flags).unwrap();
+        let cluster = Cluster::start_with(Kind::Lockstepd, 1, flags).unwrap();
         let (client, member) = (cluster.client(0), &cluster.members[0]);
         let commits = || Page::of(&member.client_url()).value(COMMITS);
         member.wait_for_version();
