@@ -21,12 +21,15 @@ fn only_a_few_writes_of_keys_and_leases_wait_longer() {
         InternalRaftRequest { put, ..Default::default() }
     };
     let grant = InternalRaftRequest { lease_grant: Some(LeaseGrantRequest { id: 1, ttl: 9 }), ..Default::default() };
+    let keep = Some(PutRequest { key: "k".into(), ignore_value: true, ..Default::default() });
+    let keep = InternalRaftRequest { put: keep, ..Default::default() };
     let compaction = Some(CompactionRequest { revision: 2, physical: false });
     let compaction = InternalRaftRequest { compaction, ..Default::default() };
     for (requests, wait_ms) in [
         (vec![], None),
         (vec![put(450), grant], Some(SMALL_WAIT_MS)),
         (vec![put(600_000), put(600_000)], Some(INTERVAL_MS)),
+        (vec![put(600_000), keep], Some(INTERVAL_MS)),
         (vec![put(450), compaction], Some(INTERVAL_MS)),
     ] {
         let (disk, config) = (Arc::new(MemDisk::new()), Setup::default().boot_config(1));
@@ -42,7 +45,8 @@ fn only_a_few_writes_of_keys_and_leases_wait_longer() {
         let entries = (1..).zip(&requests).map(entry).collect();
         apply.step([ToApply::Input(Input::Entries(entries))], &mut (), &mut Vec::new());
         assert_eq!(apply.commit_wait_ms(INTERVAL_MS), wait_ms, "{} requests", requests.len());
-        apply.step([ToApply::CommitDue], &mut (), &mut Vec::new());
-        assert_eq!(apply.commit_wait_ms(INTERVAL_MS), None, "the backend has the batch");
+        // The thread must not sleep for good while the batch waits for the log.
+        apply.step([ToApply::Input(Input::LogDurable(0)), ToApply::CommitDue], &mut (), &mut Vec::new());
+        assert_eq!(apply.commit_wait_ms(INTERVAL_MS), wait_ms.and(Some(INTERVAL_MS)));
     }
 }

@@ -181,8 +181,8 @@ impl Overlay {
         buckets.get(&bucket).is_some_and(|entries| entries.values().any(|chain| chain[0].0 <= seq))
     }
 
-    pub(super) fn changes_other_than(&self, these: &[Bucket]) -> bool {
-        self.buckets.read().keys().any(|bucket| !these.contains(bucket))
+    pub(super) fn changes_other_than(&self, this: Bucket) -> bool {
+        self.buckets.read().keys().any(|bucket| *bucket != this)
     }
 
     /// For each bucket that this batch changes, the last change of each changed entry. The buckets are in the order

@@ -298,15 +298,19 @@ impl Store {
         self.pending.ops
     }
 
-    /// Whether the open batch has changes, or a newer consistent index than the batch before it.
+    /// Whether the file lacks a change, or the newest consistent index.
     pub(crate) fn has_pending(&self) -> bool {
-        let sealed = self.committing.as_ref().map_or(self.durable_index, |sealed| sealed.batch.consistent_index);
-        self.pending.ops > 0 || self.stamp.consistent_index > sealed
+        self.committing.is_some() || self.pending.ops > 0 || self.stamp.consistent_index > self.durable_index
+    }
+
+    /// The size of the rows in the open batch.
+    pub(crate) fn pending_bytes(&self) -> u64 {
+        self.pending.added.bytes
     }
 
     /// Whether the open batch frees space, or changes more than keys and leases.
     pub(crate) fn has_pending_upkeep(&self) -> bool {
-        !self.pending.deletes.is_empty() || self.pending.overlay.changes_other_than(&[Bucket::Lease, Bucket::V2])
+        !self.pending.deletes.is_empty() || self.pending.overlay.changes_other_than(Bucket::Lease)
     }
 
     pub fn is_committing(&self) -> bool {

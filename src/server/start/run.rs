@@ -274,6 +274,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         systemd.stopping();
     }
     signals.into_iter().for_each(Signals::exit_on_second);
+    member.commit_store();
     if first.is_none() {
         // The successor may be stopping, too.
         member.flush_archive().await;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::ETCD_VERSION;
+use lockstep_core::member::apply::Input as ApplyInput;
 use lockstep_core::member::apply::Portions;
 use lockstep_core::member::boot::Booted;
 use lockstep_core::member::driver::Stages;
@@ -294,6 +295,12 @@ impl Running {
         if config.corrupt_check_ms > 0 {
             tokio::spawn(corruption::check_every(node.clone(), Duration::from_millis(config.corrupt_check_ms)));
         }
+    }
+
+    /// The last commit of a stop is left out if its newest entry is not durable in the log yet. This earlier one leaves
+    /// little for it.
+    pub(super) fn commit_store(&self) {
+        self.node.mailbox.apply(ApplyInput::Commit);
     }
 
     /// Transfers leadership to the voter that has been connected the longest, so that clients need not wait for an

@@ -16,7 +16,7 @@ use crate::tunable::Tunable;
 /// the backlog at which consensus holds entries back.
 const BATCH_BYTES: Tunable = Tunable::new(16 << 20, 4 << 10);
 /// A commit writes about 50 KB, however small its batch is. Below this size, that is a notable part.
-const SMALL_BATCH_BYTES: usize = 1 << 20;
+const SMALL_BATCH_BYTES: u64 = 1 << 20;
 /// What an entry costs in memory beside its data.
 const ENTRY_BYTES: usize = 128;
 
@@ -98,8 +98,10 @@ impl ApplyStage {
     /// usually wait for `interval_ms`. `None` if there is nothing to commit. The answer can change with each step.
     pub fn commit_wait_ms(&self, interval_ms: u64) -> Option<u64> {
         let store = self.applier.store();
-        let is_small = self.batch_bytes < SMALL_BATCH_BYTES && !store.has_pending_upkeep();
-        store.has_pending().then(|| if is_small { interval_ms.max(self.small_batch_wait_ms) } else { interval_ms })
+        let is_small = store.pending_bytes().max(self.batch_bytes as u64) < SMALL_BATCH_BYTES;
+        // A sealed batch may wait for a report of the log, which does not wake the caller.
+        let may_wait = is_small && !store.has_pending_upkeep() && !store.is_committing();
+        store.has_pending().then(|| if may_wait { interval_ms.max(self.small_batch_wait_ms) } else { interval_ms })
     }
 
     pub fn is_stopped(&self) -> bool {
