@@ -20,6 +20,7 @@ mod report;
 mod s3;
 mod servers;
 mod streams;
+mod svg;
 mod tls;
 mod usage;
 mod users;
@@ -83,6 +84,7 @@ kubernetes: the requests of Kubernetes; A and B in turn, a fresh cluster each ti
                        100 ms). Only if named: requests-1,requests-3 (the CPU and disk of the costs), and churn-3
                        (memory and disk space over --seconds, with 30 compactions)
   --go-client          send the requests of costs, requests and encrypted through etcd's Go client
+  --plot FILE          draw quiet-3 and costs-3, as SVG
   --shapes VERSION     the requests of Kubernetes 1.37 or 1.38 (1.37)
   --keys N             objects of 2.5 KB, for the costs (200000)   --tenfold: B with these, and with ten times as many
   --nodes N            where the search begins (8000)   --pods N: for each node (1)   --seconds S: of each try, and

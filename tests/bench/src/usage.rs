@@ -112,6 +112,9 @@ pub fn await_calm_disk(dir: &Path) -> Result<(), String> {
             }
             std::thread::sleep(STALL);
         }
+        if stalled.elapsed() < CALM {
+            eprintln!("the disk of {} keeps stalling, which counts in the next latencies", dir.display());
+        }
         std::fs::remove_file(&path)
     };
     probe().map_err(|why: std::io::Error| format!("{}: {why}", path.display()))

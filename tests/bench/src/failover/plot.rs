@@ -1,6 +1,7 @@
 //! Plots the gap of each round as a dot on a logarithmic axis, in SVG: one strip for each fault and server.
 
 use crate::report::{median, whole};
+use crate::svg::{self, COLOURS, INK, text};
 use std::fmt::Write;
 
 const WIDTH: f64 = 860.0;
@@ -10,9 +11,6 @@ const RIGHT: f64 = 730.0;
 const TOP: f64 = 64.0;
 const STRIP_HEIGHT: f64 = 34.0;
 const FAULT_HEIGHT: f64 = 2.0 * STRIP_HEIGHT + 14.0;
-/// Of server A and server B. People who are colour-blind can tell them apart.
-const COLOURS: [&str; 2] = ["#d55e00", "#0072b2"];
-const INK: &str = "#222";
 
 /// `faults` has the name of each fault, with the gaps of both servers in milliseconds.
 pub fn svg(servers: [&str; 2], faults: &[(&str, [Vec<f64>; 2])]) -> String {
@@ -22,19 +20,9 @@ pub fn svg(servers: [&str; 2], faults: &[(&str, [Vec<f64>; 2])]) -> String {
     let bottom = TOP + FAULT_HEIGHT * faults.len() as f64;
     let height = bottom + 56.0;
 
-    let mut out = format!(
-        "<svg xmlns='http://www.w3.org/2000/svg' width='{WIDTH}' height='{height}' viewBox='0 0 {WIDTH} {height}' \
-         font-family='sans-serif' font-size='13'>\n<rect width='100%' height='100%' fill='white'/>\n"
-    );
+    let title = "Time without a write when the leader fails";
+    let mut out = svg::begin((WIDTH, height), title, "Each dot is a round. The bar is the median.");
     let bold = "font-weight='bold'";
-    text(
-        &mut out,
-        (16.0, 26.0),
-        INK,
-        "font-size='16' font-weight='bold'",
-        "Time without a write when the leader fails",
-    );
-    text(&mut out, (16.0, 46.0), INK, "", "Each dot is a round. The bar is the median.");
     text(&mut out, (WIDTH - 16.0, TOP - 4.0), INK, "text-anchor='end'", "median / worst, ms");
     for decade in 0..=decades as i32 {
         let ms = 10f64.powi(decade);
@@ -66,11 +54,6 @@ pub fn svg(servers: [&str; 2], faults: &[(&str, [Vec<f64>; 2])]) -> String {
         }
     }
     out + "</svg>\n"
-}
-
-fn text(out: &mut String, (x, y): (f64, f64), colour: &str, attributes: &str, words: &str) {
-    let words = words.replace('&', "&amp;").replace('<', "&lt;");
-    let _ = writeln!(out, "<text x='{x:.1}' y='{y:.1}' fill='{colour}' {attributes}>{words}</text>");
 }
 
 /// Draws a vertical line.

@@ -7,6 +7,7 @@
 //! costs       CPU, disk and time for one kind of request after the other
 //! quiet       the same for a nearly idle cluster
 //! churn       memory and disk space over a long time
+//! plot        the chart of the README
 //! nodes       all kinds together at a fixed rate: how many nodes a store carries
 //! neighbours  a light client beside heavy ones
 //! tenants     the same for tenants, and what they and the audit log cost
@@ -19,6 +20,7 @@ mod go;
 pub mod neighbours;
 mod nodes;
 mod objects;
+mod plot;
 mod quiet;
 mod tenants;
 
@@ -67,6 +69,7 @@ struct Latencies(RefCell<Histogram<u64>>);
 pub fn main(mut args: Args) -> Result<bool, String> {
     let mut sides = sides(&mut args)?;
     let tenfold = args.flag("--tenfold");
+    let plot = args.text("--plot")?;
     let rounds = args.value("--rounds", 1)?;
     let only: Vec<String> = args.list("--only", &SCENARIOS.join(","))?;
     let dir = args.text("--dir")?.map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
@@ -98,7 +101,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
     if plan.has_go_client || names.iter().any(|name| name.starts_with("quiet")) {
         go::build(&plan.go_program())?;
     }
-    let (_, good) = in_turns(&sides, &names, rounds, |name, side| {
+    let (lines, good) = in_turns(&sides, &names, rounds, |name, side| {
         let members = if name.ends_with('3') { 3 } else { 1 };
         let keys = if tenfold && side.name == sides[1].name { 10 * plan.keys } else { plan.keys };
         match name {
@@ -114,6 +117,10 @@ pub fn main(mut args: Args) -> Result<bool, String> {
             _ => nodes::search(&plan, side, members),
         }
     });
+    if let Some(path) = plot {
+        let svg = plot::svg([&sides[0].name, &sides[1].name], &lines)?;
+        std::fs::write(&path, svg).map_err(|why| format!("write {path}: {why}"))?;
+    }
     Ok(good)
 }
 

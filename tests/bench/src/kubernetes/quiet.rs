@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 const KEYS: usize = 1_500;
 const VALUE_BYTES: usize = 450;
-/// A server has finished the work of its start and of the first writes after this time.
-const WARM_UP: Duration = Duration::from_secs(6);
+/// Both servers have committed their store this long after a write.
+const LAST_COMMIT: Duration = Duration::from_secs(6);
 const IDLE_TIME: Duration = Duration::from_secs(10);
 
 /// For each second.
@@ -29,10 +29,11 @@ pub fn figures(plan: &Plan, side: &Side, members: usize) -> Result<Figures, Stri
     let leases = plan.resource(Objects::leases_of(VALUE_BYTES), KEYS);
     let client = GoClient::start(&plan.go_program(), &cluster, &leases, 0, plan.seconds)?;
     client.run(&["put", "watch", "watch-others"])?;
-    std::thread::sleep(WARM_UP);
+    // The measurement begins amid the load, so it has the commit of earlier writes in place of that of its last ones.
+    client.run(&["warm-up"])?;
     let quiet = rates(&cluster, || client.run(&["trickle"]))?;
     let rss_mib = cluster.memory_mib().0;
-    std::thread::sleep(WARM_UP);
+    std::thread::sleep(LAST_COMMIT);
     let idle = rates(&cluster, || {
         std::thread::sleep(IDLE_TIME);
         Ok(())

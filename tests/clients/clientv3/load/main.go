@@ -22,10 +22,11 @@ import (
 )
 
 const (
-	workers      = 100
-	pageKeys     = 500
-	quietWatches = 70
-	quietPause   = 100 * time.Millisecond
+	workers       = 100
+	pageKeys      = 500
+	warmUpSeconds = 8
+	quietWatches  = 70
+	quietPause    = 100 * time.Millisecond
 )
 
 type plan struct {
@@ -68,7 +69,8 @@ func main() {
 		"watch-others": l.watchOthers,
 		"list":         l.list,
 		"get":          func() { inParallel(l.Reads, func(int) { l.get(rand.IntN(l.Keys)) }) },
-		"trickle":      l.trickle,
+		"warm-up":      func() { l.trickle(warmUpSeconds) },
+		"trickle":      func() { l.trickle(l.Seconds) },
 	}
 	for lines.Scan() {
 		steps[lines.Text()]()
@@ -162,9 +164,9 @@ func (l *load) watchOthers() {
 }
 
 // Sends ten updates and ten reads a second, which never meet.
-func (l *load) trickle() {
+func (l *load) trickle(seconds int) {
 	ticks := time.Tick(quietPause / 2)
-	for nth := range int(time.Duration(l.Seconds) * time.Second / quietPause) {
+	for nth := range int(time.Duration(seconds) * time.Second / quietPause) {
 		<-ticks
 		l.put(nth % l.Keys)
 		<-ticks
