@@ -65,6 +65,8 @@ fn a_time_of_an_earlier_cluster_with_the_same_id_is_refused() {
     cluster.members[0].kill();
     std::fs::remove_dir_all(&cluster.members[0].data_dir).expect("a data directory");
     cluster.members[0].restart();
+    // The new timeline begins with a snapshot, which must not have the next puts.
+    wait_archived(&cluster);
     run_all(&ctl, &["put /a 1", "put /a 2", "put /a new", "put /b new"]);
     wait_archived(&cluster);
     ctl.fails(&format!("undo --prefix / --archive-url archive --to-time {then} --yes"), "for other writes");
