@@ -94,9 +94,9 @@ pub fn fdatasync_rate(dir: &Path, how_long: Duration) -> std::io::Result<f64> {
     Ok(rate)
 }
 
-/// Waits until `fdatasync` in `dir` has been quick for some seconds, or gives up after half a minute. A virtual disk can
-/// stall for hundreds of milliseconds, up to four seconds after gigabytes were written or deleted. That would count in
-/// the p99 of the next measurement.
+/// Waits until `fdatasync` in `dir` has been quick for some seconds, or gives up after half a minute. A virtual disk
+/// can stall for hundreds of milliseconds, up to four seconds after gigabytes were written or deleted. That would count
+/// in the p99 of the next measurement.
 pub fn await_calm_disk(dir: &Path) -> Result<(), String> {
     const CALM: Duration = Duration::from_secs(5);
     const STALL: Duration = Duration::from_millis(20);
