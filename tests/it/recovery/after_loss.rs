@@ -162,6 +162,11 @@ fn a_restore_if_needed_leaves_a_member_and_a_running_cluster_alone() {
     fs::create_dir_all(cluster.dir().join("new/member.restoring")).expect("a folder");
     assert!(restore("new").starts_with("Nothing to restore: a member of a cluster answers at"));
     assert!(!cluster.dir().join("new/member.restoring").exists());
+    ctl.ok("user add root:secret");
+    ctl.ok("user grant-role root root");
+    ctl.ok("auth enable");
+    assert!(restore("new").starts_with("Nothing to restore: a member of a cluster answers at"));
+    ctl.ok("--user root:secret auth disable");
     // A second voter that never starts takes the quorum away.
     ctl.ok("member add absent --peer-urls http://127.0.0.1:1");
     cluster.members[0].terminate();

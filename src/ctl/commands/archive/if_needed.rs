@@ -43,8 +43,8 @@ fn find_survivor(settings: &Settings, limit: Duration) -> Result<Option<&String>
         let mut doubt = None;
         for (url, answer) in settings.endpoints.iter().zip(answers) {
             match answer {
-                // This member has just been restored, too.
-                Answer::Page(page) if page.last_term <= boot::restored_at(0).term => {}
+                // This member has just been restored, too. A member with a leader tells its term only to its users.
+                Answer::Page(page) if !page.has_leader && page.last_term <= boot::restored_at(0).term => {}
                 Answer::Page(_) | Answer::Status { .. } => return Ok(Some(url)),
                 Answer::Unclear(why) => doubt = Some(format!("cannot tell whether a member runs at {url}: {why}")),
                 Answer::Silent(_) => {}
