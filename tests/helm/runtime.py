@@ -14,6 +14,8 @@ from typing import IO
 
 CLONE_NEWNS, CLONE_NEWPID, CLONE_NEWNET = 0x20000, 0x20000000, 0x40000000
 MS_RDONLY, MS_REMOUNT, MS_BIND = 1, 32, 4096
+# Every container has these. A static program takes its random numbers from them.
+DEVICES = ["/dev/null", "/dev/random", "/dev/urandom"]
 # A path on the machine, its place in the container, and whether it is read-only.
 Mount = tuple[str, str, bool]
 
@@ -31,7 +33,7 @@ class Image:
 
     def start(self, command: list[str], env: dict[str, str], mounts: list[Mount], network: str, user: int,
               output: IO[bytes] | int) -> subprocess.Popen:
-        mounts = [*mounts, ("/dev/null", "/dev/null", False), ("/dev/urandom", "/dev/urandom", False)]
+        mounts = [*mounts, *((device, device, False) for device in DEVICES)]
         (self.root / "proc").mkdir(exist_ok=True)
         for source, target, _ in mounts:
             place = self.root / target.lstrip("/")
