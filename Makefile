@@ -134,7 +134,7 @@ bench: programs ## compare with etcd 3.7.5 on this disk, about 40 minutes (ARGS=
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench compare $(ARGS)
 
-bench-kubernetes: programs ## compare under the requests of Kubernetes, about 25 minutes (ARGS="--only costs-1": two)
+bench-kubernetes: programs ## compare under the requests of Kubernetes, about 35 minutes (ARGS="--only costs-1": two)
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench kubernetes $(ARGS)
 
