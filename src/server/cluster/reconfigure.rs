@@ -14,6 +14,7 @@ use tracing::{info, warn};
 use crate::auth::caller::ClientAt;
 use crate::node::{Clearance, Node};
 use crate::peer::{self, PromoteAnswer};
+use crate::pool::beat;
 use crate::telemetry::metrics::Metrics;
 
 /// The pause between two attempts to have a learner promoted by the leader.
@@ -193,7 +194,7 @@ impl Reconfigure {
         let mut stopping = self.node.watch_stopping();
         loop {
             tokio::select! {
-                _ = tokio::time::sleep(PROMOTE_INTERVAL) => {}
+                _ = beat::sleep_about(PROMOTE_INTERVAL) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
             for learner in self.check(|checks| checks.learners_to_promote()) {

@@ -13,6 +13,7 @@ use tracing::{error, info};
 use super::versions::VERSION_TIMEOUT;
 use crate::node::Node;
 use crate::peer::Transport;
+use crate::pool::beat;
 
 /// The time between two checks of the members' versions, as in etcd.
 const INTERVAL: Duration = Duration::from_secs(4);
@@ -30,7 +31,7 @@ pub(crate) async fn decide(node: Arc<Node>) {
         before = if leads { decide_once(&node, before).await } else { Decision::Stay };
         tokio::select! {
             _ = leader.changed() => {}
-            _ = tokio::time::sleep(INTERVAL) => {}
+            _ = beat::sleep_about(INTERVAL) => {}
             _ = stopping.changed() => return,
         }
     }

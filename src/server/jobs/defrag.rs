@@ -11,13 +11,14 @@ use tracing::{info, warn};
 
 use crate::auth::caller::Caller;
 use crate::node::{Clearance, Node};
+use crate::pool::beat;
 use crate::pool::blocking::run_blocking;
 
 /// Runs until the member stops. `store` is the path of the store's file, `stops_serving` is `StopGRPCServiceOnDefrag`.
 pub(crate) async fn run(node: Arc<Node>, store: PathBuf, stops_serving: bool) {
     let mut defrag = AutoDefrag::default();
     while !node.is_stopping() {
-        tokio::time::sleep(Duration::from_millis(INTERVAL_MS)).await;
+        beat::sleep_about(Duration::from_millis(INTERVAL_MS)).await;
         let path = store.clone();
         // The file can be longer than the space that it takes.
         let Ok(Ok(file_bytes)) = run_blocking(move || Ok::<_, std::io::Error>(path.metadata()?.blocks() * 512)).await

@@ -12,12 +12,13 @@ use lockstep_core::member::repair::{Part, rejoin};
 use lockstep_core::mvcc::LostRows;
 use prost::Message;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout_at};
 use tracing::warn;
 
 use crate::node::{Clearance, Node};
 use crate::peer::Transport;
 use crate::peer::repair::{Asker, Help};
+use crate::pool::beat;
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::repairs::Repair;
 
@@ -60,7 +61,7 @@ pub(crate) async fn run(node: Arc<Node>, transport: Transport, files: Files, res
         if is_futile {
             sleep(pause).await;
         } else if rests {
-            let _ = timeout(INTERVAL, node.mending.woken()).await;
+            let _ = timeout_at(beat::nearest(tokio::time::Instant::now() + INTERVAL), node.mending.woken()).await;
         }
         pause = if is_futile { LONGEST_PAUSE.min(2 * pause) } else { FIRST_PAUSE };
     }

@@ -9,6 +9,7 @@ use tracing::{info, warn};
 
 use crate::auth::caller::Caller;
 use crate::node::{Clearance, Node};
+use crate::pool::beat;
 
 /// Warns when the quota is nearly used up. With `heals` (`--quota-auto-heal`), the leader also compacts the store,
 /// and disarms a NOSPACE alarm.
@@ -18,7 +19,7 @@ pub(crate) async fn look_after(node: Arc<Node>, heals: bool) {
     let mut quota = Quota::new(quota_bytes, heals);
     loop {
         tokio::select! {
-            _ = tokio::time::sleep(Duration::from_millis(INTERVAL_MS)) => {}
+            _ = beat::sleep_about(Duration::from_millis(INTERVAL_MS)) => {}
             _ = stopping.changed() => return,
         }
         let alarms = node.raised_alarms();

@@ -7,6 +7,7 @@ use lockstep_core::member::jobs::scrub::{FIRST_PAUSE_MS, Scrub};
 use tracing::{error, info};
 
 use crate::node::{Clearance, Node};
+use crate::pool::beat;
 use crate::pool::blocking::run_blocking;
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
@@ -20,7 +21,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 async fn review(node: &Node) {
     let mut reported = 0;
     while !node.is_stopping() {
-        tokio::time::sleep(REVIEW_INTERVAL).await;
+        beat::sleep_about(REVIEW_INTERVAL).await;
         let view = node.newest(Clearance::MEMBER);
         if view.known_damage() == 0 && reported == 0 {
             show_damage(node);

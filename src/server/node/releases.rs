@@ -23,6 +23,7 @@ use tracing::warn;
 
 use super::Node;
 use crate::peer::{self, Peers};
+use crate::pool::beat;
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two looks at the members that have not announced anything.
@@ -159,7 +160,7 @@ pub(crate) async fn look_after(node: Arc<Node>) {
     let mut was_enabled = node.auth().is_enabled();
     loop {
         tokio::select! {
-            _ = tokio::time::sleep(LOOK_INTERVAL) => {}
+            _ = beat::sleep_about(LOOK_INTERVAL) => {}
             _ = stopping.changed() => return,
         }
         let (auth, membership) = (node.auth(), node.membership());

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use lockstep_core::calendar::Civil;
 use serde::Deserialize;
-use tokio::time::sleep;
 use tracing::warn;
 
 use super::client::{RequestError, get};
 use super::remote::Remote;
 use super::{READ_TIMEOUT, Shared};
+use crate::pool::beat;
 
 /// The interval of the probes, as in etcd.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
@@ -39,7 +39,7 @@ pub(super) fn answer() -> String {
 pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Remote>) {
     let mut logged: Option<Instant> = None;
     loop {
-        sleep(PROBE_INTERVAL).await;
+        beat::sleep_about(PROBE_INTERVAL).await;
         if shared.is_paused() {
             continue;
         }

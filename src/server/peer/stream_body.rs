@@ -17,16 +17,17 @@ use lockstep_proto::raftpb::Message;
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 use tracing::{info, warn};
 
+use super::Shared;
 use super::outbox::{Attached, StreamKind};
 use super::remote::Remote;
-use super::{READ_TIMEOUT, Shared};
+use crate::pool::beat;
 
 /// The buffer is passed to hyper when it has reached this size, so that the first messages are sent while the rest
 /// is being encoded.
 const WRITE_BYTES: usize = 256 * 1024;
-/// The interval of the heartbeats: a third of the reader's timeout, so that one late heartbeat does not end the
-/// stream.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(READ_TIMEOUT.as_millis() as u64 / 3);
+/// The interval of the heartbeats: less than a third of the reader's timeout, so that one late heartbeat does not end
+/// the stream, and a whole number of [beats](beat).
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1_500);
 
 /// The body of the response to a stream request. It ends only when the connection is replaced or the peer removed.
 pub(super) struct StreamBody {
@@ -64,7 +65,8 @@ impl StreamBody {
             peer.lost_messages(&shared);
         }
         peer.status.activate();
-        let mut heartbeat = interval_at(tokio::time::Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
+        let first = beat::nearest(tokio::time::Instant::now() + HEARTBEAT_INTERVAL);
+        let mut heartbeat = interval_at(first, HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let encoder = match kind {
             StreamKind::MsgApp => Encoder::MsgAppV2(MsgAppV2Encoder::default()),

@@ -20,6 +20,7 @@ use tracing::{error, info, warn};
 use super::systemd::Systemd;
 use crate::config::Config;
 use crate::config::tls::TlsFlags;
+use crate::pool::beat;
 use crate::telemetry::log;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::process::METRICS;
@@ -198,7 +199,7 @@ impl Certificates {
         let mut warned = Instant::now();
         loop {
             let is_asked = tokio::select! {
-                _ = sleep(CHECK_INTERVAL) => false,
+                _ = beat::sleep_about(CHECK_INTERVAL) => false,
                 Some(()) = async { hangups.as_mut()?.recv().await } => true,
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             };

@@ -16,6 +16,7 @@ use super::{Api, allow, json};
 use crate::node::Node;
 use crate::node::v2::unix_ns;
 use crate::peer::{PeerStats, Transport};
+use crate::pool::beat;
 
 /// The interval over which rates are computed.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -66,7 +67,7 @@ impl Stats {
             tokio::select! {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 _ = leader.changed() => {}
-                _ = tokio::time::sleep_until(measured + INTERVAL) => {
+                _ = tokio::time::sleep_until(beat::nearest(measured + INTERVAL)) => {
                     let (traffic, seconds) = (self.traffic(&node), measured.elapsed().as_secs_f64());
                     let rate = |now: u64, before: u64| now.saturating_sub(before) as f64 / seconds;
                     *self.rates.lock() = Rates {

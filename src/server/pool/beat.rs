@@ -1,0 +1,35 @@
+//! A common beat for periodic jobs. Waking a thread costs more than such a job, so the jobs share their wake-ups.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep_until};
+
+const BEAT: Duration = Duration::from_millis(500);
+
+/// The beat that is nearest to this time.
+pub(crate) fn nearest(time: Instant) -> Instant {
+    static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let latest = time + BEAT / 2;
+    let past_beat = latest.saturating_duration_since(*FIRST).as_nanos() % BEAT.as_nanos();
+    latest - Duration::from_nanos(past_beat as u64)
+}
+
+/// Sleeps for this time, give or take a quarter of a second. The time must be at least half a second.
+pub(crate) fn sleep_about(time: Duration) -> Sleep {
+    debug_assert!(time >= BEAT, "the nearest beat could be in the past");
+    sleep_until(nearest(Instant::now() + time))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_move_to_the_nearest_of_the_same_beats() {
+        let first = nearest(Instant::now() + BEAT);
+        for ms in 0..2_000 {
+            assert_eq!(nearest(first + Duration::from_millis(ms)), first + BEAT * ((ms as u32 + 250) / 500));
+        }
+    }
+}
