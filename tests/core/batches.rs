@@ -45,8 +45,9 @@ fn only_a_few_writes_of_keys_and_leases_wait_longer() {
         let entries = (1..).zip(&requests).map(entry).collect();
         apply.step([ToApply::Input(Input::Entries(entries))], &mut (), &mut Vec::new());
         assert_eq!(apply.commit_wait_ms(INTERVAL_MS), wait_ms, "{} requests", requests.len());
-        // The thread must not sleep for good while the batch waits for the log.
         apply.step([ToApply::Input(Input::LogDurable(Some(0))), ToApply::CommitDue], &mut (), &mut Vec::new());
-        assert_eq!(apply.commit_wait_ms(INTERVAL_MS), wait_ms.and(Some(INTERVAL_MS)));
+        assert_eq!(apply.awaits_log(), wait_ms.is_some());
+        apply.step([ToApply::Input(Input::LogDurable(None))], &mut (), &mut Vec::new());
+        assert!(!apply.awaits_log(), "the backend has the batch");
     }
 }

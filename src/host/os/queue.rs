@@ -30,13 +30,15 @@ struct State<T> {
     messages: Vec<T>,
     /// Whether the receiver sleeps, and nobody has woken it yet.
     sleeps: bool,
+    /// See [`Receiver::set_eager`].
+    is_eager: bool,
     /// Whether one of the two ends is gone.
     is_closed: bool,
 }
 
 /// Creates a queue.
 pub fn queue<T>() -> (Sender<T>, Receiver<T>) {
-    let state = State { messages: Vec::new(), sleeps: false, is_closed: false };
+    let state = State { messages: Vec::new(), sleeps: false, is_eager: false, is_closed: false };
     let shared = Arc::new(Shared { state: Mutex::new(state), wakes: Condvar::new(), senders: AtomicUsize::new(1) });
     (Sender(shared.clone()), Receiver(shared))
 }
@@ -51,7 +53,7 @@ impl<T> Shared<T> {
         let sleeps = {
             let mut state = self.lock();
             change(&mut state);
-            wakes && std::mem::take(&mut state.sleeps)
+            (wakes || state.is_eager) && std::mem::take(&mut state.sleeps)
         };
         if sleeps {
             self.wakes.notify_one();
@@ -109,6 +111,11 @@ impl<T> Receiver<T> {
     /// Appends the messages that have arrived, and does not sleep.
     pub fn take_arrived(&self, into: &mut Vec<T>) {
         self.0.lock().move_to(into);
+    }
+
+    /// While this is set, messages that are sent for later wake the thread, too.
+    pub fn set_eager(&self, is_eager: bool) {
+        self.0.lock().is_eager = is_eager;
     }
 
     /// Wakes the thread for the messages that were sent for later.

@@ -68,6 +68,20 @@ fn a_queue_wakes_its_thread_for_a_message_and_for_those_before_it() {
 }
 
 #[test]
+fn an_eager_receiver_wakes_for_a_message_that_is_sent_for_later() {
+    check(|| {
+        let (sender, receiver) = queue();
+        // The other sender stays, so that the end of the queue wakes nobody.
+        let clone = sender.clone();
+        spawn(move || clone.send_later(()));
+        receiver.set_eager(true);
+        let mut taken = Vec::new();
+        assert_eq!(receiver.take(&mut taken, None), Ok(()));
+        assert_eq!(taken.len(), 1);
+    });
+}
+
+#[test]
 fn a_queue_ends_after_the_last_message_of_its_last_sender() {
     check(|| {
         let (sender, receiver) = queue();

@@ -99,9 +99,13 @@ impl ApplyStage {
     pub fn commit_wait_ms(&self, interval_ms: u64) -> Option<u64> {
         let store = self.applier.store();
         let is_small = store.pending_bytes().max(self.batch_bytes as u64) < SMALL_BATCH_BYTES;
-        // A sealed batch may wait for a report of the log, which does not wake the caller.
-        let may_wait = is_small && !store.has_pending_upkeep() && !store.is_committing();
+        let may_wait = is_small && !store.has_pending_upkeep();
         store.has_pending().then(|| if may_wait { interval_ms.max(self.small_batch_wait_ms) } else { interval_ms })
+    }
+
+    /// Whether a sealed batch waits for the log. The caller must then not delay an [`Output::ApplyLater`].
+    pub fn awaits_log(&self) -> bool {
+        self.applier.store().is_committing() && !self.is_committing
     }
 
     pub fn is_stopped(&self) -> bool {

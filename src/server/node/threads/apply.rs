@@ -66,13 +66,16 @@ impl ApplyThread {
         let mut changed_at = None;
         let mut compact_at = None;
         let mut waiting = Vec::new();
+        // With no interval at all, the thread would spin during each commit.
+        let interval_ms = (self.pace.commit.as_millis() as u64).max(1);
         while !self.stage.is_stopped() {
             if self.stage.compacts() {
                 compact_at.get_or_insert_with(|| StdInstant::now() + self.pace.compact);
             }
-            let wait = self.stage.commit_wait_ms(self.pace.commit.as_millis() as u64).map(Duration::from_millis);
+            let wait = self.stage.commit_wait_ms(interval_ms).map(Duration::from_millis);
             changed_at = wait.map(|_| changed_at.unwrap_or_else(StdInstant::now));
             let commit_at = changed_at.zip(wait).map(|(changed_at, wait)| changed_at + wait);
+            inbox.set_eager(self.stage.awaits_log());
             if inbox.take(&mut waiting, commit_at.into_iter().chain(compact_at).min()).is_err() {
                 return;
             }

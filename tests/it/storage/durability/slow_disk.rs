@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use lockstep::proto::etcdserverpb::DefragmentRequest;
+
 use super::{prepare, strace, strace_works};
 use crate::migration::mixed::start::{clients, lead};
 use crate::util::cluster::STEADY;
@@ -47,4 +49,23 @@ fn writes_wait_for_a_majority_of_disks_and_not_for_the_leaders() {
     eventually("the member answers a read", || cluster.client(0).range(get("up")));
     let found = across_elections(&cluster.members[0].client_url(), || cluster.client(0).range(get_all()));
     assert_eq!(found.count, i64::from(PUTS) + 1);
+}
+
+/// The defragmentation first commits the put, and that commit waits for the log.
+#[test]
+fn a_commit_that_waits_for_the_log_does_not_wait_for_its_interval() {
+    if !strace_works() {
+        return;
+    }
+    let mut cluster = prepare(3);
+    let slowly = strace("--inject=fdatasync:delay_exit=300000");
+    for (member, prefix) in cluster.members.iter_mut().zip([&[][..], &[], &slowly]) {
+        member.add_flags(&[STEADY, "--backend-batch-interval=1h"]);
+        member.run_under(prefix);
+        member.spawn();
+    }
+    lead(&clients(&cluster), 0);
+    let client = cluster.client(2);
+    client.set("k", "v");
+    client.defragment(DefragmentRequest {}).expect("the defragmentation ends");
 }
