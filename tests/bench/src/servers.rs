@@ -10,6 +10,7 @@ use crate::usage;
 use lockstep_proto::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::net::TcpListener;
@@ -194,9 +195,9 @@ impl Cluster {
         self.members.iter().filter_map(|member| usage::cpu_seconds(member.child.id())).sum()
     }
 
-    /// How often the threads of all members have gone to sleep.
-    pub fn wake_ups(&self) -> u64 {
-        self.members.iter().map(|member| usage::wake_ups(member.child.id())).sum()
+    /// How often each thread of all members has gone to sleep.
+    pub fn wake_ups(&self) -> BTreeMap<PathBuf, u64> {
+        self.members.iter().flat_map(|member| usage::wake_ups(member.child.id())).collect()
     }
 
     /// The bytes that all members have written to files.

@@ -1,10 +1,11 @@
 //! Resource usage of a process: CPU seconds with nanosecond resolution, and memory from `/proc`. Also the rate at
 //! which a disk can sync.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Returns the CPU seconds (user and system, including finished threads) that a process has used; `None` if the
@@ -69,13 +70,14 @@ pub fn device_bytes(path: &Path) -> Option<u64> {
     Some(512 * stat.ok()?.split_whitespace().nth(6)?.parse::<u64>().ok()?)
 }
 
-/// Returns how often the living threads of a process have gone to sleep.
-pub fn wake_ups(pid: u32) -> u64 {
+/// Returns how often each living thread of a process has gone to sleep, by the thread's path.
+pub fn wake_ups(pid: u32) -> BTreeMap<PathBuf, u64> {
     let of_thread = |thread: std::fs::DirEntry| {
         let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
-        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?.trim().parse::<u64>().ok()
+        let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
+        Some((thread.path(), count.trim().parse().ok()?))
     };
-    std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(of_thread).sum()
+    std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(of_thread).collect()
 }
 
 /// Measures how many times per second `fdatasync` can run on a file in `dir` that grows by 300 bytes before each

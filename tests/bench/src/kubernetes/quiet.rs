@@ -51,13 +51,15 @@ pub fn figures(plan: &Plan, side: &Side, members: usize) -> Result<Figures, Stri
 }
 
 fn rates(cluster: &Cluster, work: impl FnOnce() -> Result<(), String>) -> Result<Rates, String> {
-    let totals = || -> Result<[f64; 4], String> {
+    let totals = || -> Result<[f64; 3], String> {
         let device_kb = usage::device_bytes(cluster.dir()).map_or(f64::NAN, |bytes| bytes as f64 / 1e3);
-        Ok([cluster.cpu_seconds() * 1e3, cluster.wake_ups() as f64, cluster.written_bytes()? as f64 / 1e3, device_kb])
+        Ok([cluster.cpu_seconds() * 1e3, cluster.written_bytes()? as f64 / 1e3, device_kb])
     };
-    let (before, began) = (totals()?, Instant::now());
+    let (before, woken, began) = (totals()?, cluster.wake_ups(), Instant::now());
     work()?;
     let (after, seconds) = (totals()?, began.elapsed().as_secs_f64());
-    let [cpu_ms, wake_ups, written_kb, device_kb] = std::array::from_fn(|nth| (after[nth] - before[nth]) / seconds);
-    Ok(Rates { cpu_ms, wake_ups, written_kb, device_kb })
+    let [cpu_ms, written_kb, device_kb] = std::array::from_fn(|nth| (after[nth] - before[nth]) / seconds);
+    // A thread that has ended meanwhile is missing.
+    let wake_ups: u64 = cluster.wake_ups().iter().map(|(thread, count)| count - woken.get(thread).unwrap_or(&0)).sum();
+    Ok(Rates { cpu_ms, wake_ups: wake_ups as f64 / seconds, written_kb, device_kb })
 }
