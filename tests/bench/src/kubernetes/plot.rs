@@ -21,7 +21,7 @@ const COLUMNS: [(&str, &str, [Row; 3]); 2] = [
         "Quiet: 10 writes and 10 reads a second",
         [
             ("CPU, ms/s", "CPU time", "ms/s"),
-            ("written to disk, KB/s", "Written to disk", "KB/s"),
+            ("written to the device by all programs, KB/s", "Written to the device", "KB/s"),
             ("RSS, MiB", "Resident memory", "MiB"),
         ],
     ),
@@ -31,7 +31,7 @@ const COLUMNS: [(&str, &str, [Row; 3]); 2] = [
         [
             ("CPU for an update with its events, µs", "CPU time for an update", "µs"),
             ("written to disk for an update, KB", "Written to disk for an update", "KB"),
-            ("highest RSS so far, MiB", "Resident memory, with mapped files", "MiB"),
+            ("highest RSS so far, MiB", "Peak resident memory, with mapped files", "MiB"),
         ],
     ),
 ];
