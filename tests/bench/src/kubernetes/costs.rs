@@ -47,8 +47,8 @@ pub fn figures(plan: &Plan, side: &Side, members: usize, keys: usize) -> Result<
 }
 
 /// The first of the [`figures`], which need neither a restart nor a change of members.
-pub fn of_requests(plan: &Plan, side: &Side, members: usize, objects: Objects) -> Result<Figures, String> {
-    requests(plan, &plan.start(side, members)?, &plan.resource(objects, plan.keys))
+pub fn of_requests(plan: &Plan, side: &Side, members: usize, pods: &Resource) -> Result<Figures, String> {
+    requests(plan, &plan.start(side, members)?, pods)
 }
 
 /// Kills a member in the middle of large writes, and compares its start with the one after a stop.

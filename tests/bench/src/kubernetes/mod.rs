@@ -104,12 +104,11 @@ pub fn main(mut args: Args) -> Result<bool, String> {
     let (lines, good) = in_turns(&sides, &names, rounds, |name, side| {
         let members = if name.ends_with('3') { 3 } else { 1 };
         let keys = if tenfold && side.name == sides[1].name { 10 * plan.keys } else { plan.keys };
+        let pods = || Objects::pods(&[costs::VALUE_BYTES]);
         match name {
             "costs-1" | "costs-3" => costs::figures(&plan, side, members, keys),
-            "requests-1" | "requests-3" => {
-                costs::of_requests(&plan, side, members, Objects::pods(&[costs::VALUE_BYTES]))
-            }
-            "encrypted-1" => costs::of_requests(&plan, side, 1, Objects::pods(&[costs::VALUE_BYTES]).encrypted()),
+            "requests-1" | "requests-3" => costs::of_requests(&plan, side, members, &plan.resource(pods(), keys)),
+            "encrypted-1" => costs::of_requests(&plan, side, 1, &plan.resource(pods().encrypted(), keys)),
             "quiet-1" | "quiet-3" => quiet::figures(&plan, side, members),
             "large-1" => neighbours::large_values(&plan, side),
             "churn-3" => churn::figures(&plan, side),
@@ -117,7 +116,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
             _ => nodes::search(&plan, side, members),
         }
     });
-    if let Some(path) = plot {
+    if let Some(path) = plot.filter(|_| good) {
         let svg = plot::svg([&sides[0].name, &sides[1].name], &lines)?;
         std::fs::write(&path, svg).map_err(|why| format!("write {path}: {why}"))?;
     }
