@@ -13,6 +13,7 @@ import (
 	"log"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -140,9 +141,12 @@ func (l *load) list() {
 	}
 }
 
-// Like an API server, opens a stream for each watch.
+// Like an API server, opens a stream for each watch, and names its first revision. Without one, a member that has not
+// applied the last put yet would send its event, too.
 func (l *load) watch(prefix string) {
 	options := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithCreatedNotify(), clientv3.WithProgressNotify()}
+	seen := slices.Max(l.revisions)
+	options = append(options, clientv3.WithRev(seen+1))
 	if l.Before138 {
 		options = append(options, clientv3.WithPrevKV())
 	}
@@ -151,6 +155,12 @@ func (l *load) watch(prefix string) {
 	go func() {
 		for response := range responses {
 			check(response.Err())
+			for _, event := range response.Events {
+				if event.Kv.ModRevision <= seen {
+					log.Fatalf("the event of revision %d comes after revision %d", event.Kv.ModRevision, seen)
+				}
+				seen = event.Kv.ModRevision
+			}
 			l.awaited.Add(-int64(len(response.Events)))
 		}
 		log.Fatalf("the watch of %s has ended", prefix)
