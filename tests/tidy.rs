@@ -161,7 +161,7 @@ const ASYNCHRONOUS: &[&str] = &[
 #[rustfmt::skip]
 const STATICS: &[&str] = &[
     // Constants.
-    "METHODS", "POLICY",
+    "FIRST_BEAT", "METHODS", "POLICY",
     // Of a thread or a task.
     "CALL", "HERE", "READS", "SHARD", "START", "THREADS",
     // The log and the profiler of the process.

@@ -2,6 +2,7 @@
 //! exact times, in milliseconds since its start, and waits for none of them. `tests/it` checks the same features with
 //! processes, and compares them with etcd.
 
+mod beats;
 mod bodies;
 mod budgets;
 mod client;

@@ -9,9 +9,9 @@ const BEAT: Duration = Duration::from_millis(500);
 
 /// The beat that is nearest to this time.
 pub(crate) fn nearest(time: Instant) -> Instant {
-    static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
+    static FIRST_BEAT: LazyLock<Instant> = LazyLock::new(Instant::now);
     let latest = time + BEAT / 2;
-    let past_beat = latest.saturating_duration_since(*FIRST).as_nanos() % BEAT.as_nanos();
+    let past_beat = latest.saturating_duration_since(*FIRST_BEAT).as_nanos() % BEAT.as_nanos();
     latest - Duration::from_nanos(past_beat as u64)
 }
 
@@ -19,17 +19,4 @@ pub(crate) fn nearest(time: Instant) -> Instant {
 pub(crate) fn sleep_about(time: Duration) -> Sleep {
     debug_assert!(time >= BEAT, "the nearest beat could be in the past");
     sleep_until(nearest(Instant::now() + time))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_move_to_the_nearest_of_the_same_beats() {
-        let first = nearest(Instant::now() + BEAT);
-        for ms in 0..2_000 {
-            assert_eq!(nearest(first + Duration::from_millis(ms)), first + BEAT * ((ms as u32 + 250) / 500));
-        }
-    }
 }
