@@ -178,7 +178,7 @@ fn check_outline(later: &Deferred, view: &View, whole: &Response) {
     assert_eq!(outline.encoded_bytes(), expected.len() as u64);
     let chunks = std::iter::repeat_with(|| outline.chunk(view).expect("a chunk")).take_while(|chunk| !chunk.is_empty());
     assert_eq!(Vec::from_iter(chunks.flatten()), expected);
-    let measured = work::memory_bytes(work::of_deferred(later).expect("a size")) as usize;
+    let measured = work::memory_bytes(work::of_deferred(later, work::Limits::DEFAULT).expect("a size")) as usize;
     assert!(expected.len() <= measured + 4 * later.without_rows().encoded_len());
 }
 

@@ -22,6 +22,7 @@ use proptest::prelude::*;
 use crate::deferring::{Member, adding};
 
 const MIB: usize = 1 << 20;
+const LIMITS: work::Limits = work::Limits::DEFAULT;
 
 fn txn(ops: impl IntoIterator<Item = Request>) -> TxnRequest {
     TxnRequest { success: ops.into_iter().map(|op| RequestOp { request: Some(op) }).collect(), ..Default::default() }
@@ -182,7 +183,7 @@ fn a_read_costs_what_it_finds_at_its_revision() {
         let (view, old) = (member.applier.view(), RangeRequest { revision: 2, ..all() });
         let id = member.apply(entry([Request::RequestRange(old.clone())]));
         let Ok(Response::Deferred(deferred)) = &member.replies[&id] else { panic!("no rows") };
-        let memory = work::of_answer(&view, Command::Range(&old)).expect("a size").bytes;
+        let memory = work::of_answer(&view, Command::Range(&old), LIMITS).expect("a size").bytes;
         let costs =
             [cost::of_ranges(&view, [&old]), cost::of_reads(&view, Command::Range(&old)), deferred.cost(), memory];
         assert!(costs.iter().all(|cost| (1_000_000..1_500_000).contains(cost)), "{costs:?}");
@@ -193,7 +194,7 @@ fn a_read_costs_what_it_finds_at_its_revision() {
 fn an_answer_counts_with_the_puts_of_its_own_txn_and_beside_a_range_that_fails() {
     let failing = Request::RequestRange(RangeRequest { key: "a".into(), revision: 99, ..Default::default() });
     let request = txn([put("k", vec![0; 999]), failing].into_iter().chain(vec![Request::RequestRange(all()); 50]));
-    let size = work::of_answer(&Member::new(None).applier.view(), Command::Txn(&request));
+    let size = work::of_answer(&Member::new(None).applier.view(), Command::Txn(&request), LIMITS);
     assert_eq!(size, Ok(Size { keys: 50, bytes: 50_000 }));
 }
 
@@ -201,6 +202,8 @@ fn an_answer_counts_with_the_puts_of_its_own_txn_and_beside_a_range_that_fails()
 fn only_requests_above_a_limit_are_refused_with_its_name() {
     let (many, large) = (filled(100_001, 1), filled(65, MIB));
     let list = Request::RequestRange(all());
+    let sorted =
+        Request::RequestRange(RangeRequest { sort_target: SortTarget::Value.into(), keys_only: true, ..all() });
     for (member, request, limit) in [
         (&many, txn(vec![compare_all(CompareTarget::Mod); 1_000]), ""),
         (&many, txn(vec![delete_all(); 1_000]), ""),
@@ -209,11 +212,17 @@ fn only_requests_above_a_limit_are_refused_with_its_name() {
         (&many, txn(vec![list; 90]), "keys in ranges"),
         (&large, txn([compare_all(CompareTarget::Lease)]), ""),
         (&large, txn([compare_all(CompareTarget::Value)]), "compared or kept bytes"),
+        (&large, txn(vec![sorted; 128]), "keys in ranges"),
         (&large, txn((0..63).map(keep)), ""),
         (&large, txn((0..65).map(keep)), "compared or kept bytes"),
     ] {
         let (view, command) = (member.applier.view(), Command::Txn(&request));
-        let checked = work::of_answer(&view, command).and_then(|_| work::check_applied(&view, command, MIB));
+        let check =
+            |limits| work::of_answer(&view, command, limits).and(work::check_applied(&view, command, limits, MIB));
+        for most in [0, 1 << 30, u64::MAX] {
+            assert_eq!(check(work::Limits { compared: Size { keys: most, bytes: most }, range_keys: most }), Ok(()));
+        }
+        let checked = check(LIMITS);
         assert_eq!(checked.err().map_or("", |excess| excess.name), limit, "{:?}", request.success[0]);
     }
 }

@@ -71,7 +71,8 @@ impl SimMember {
         request.txn.iter().try_for_each(|txn| check::txn(txn, usize::MAX))?;
         process.auth.may_propose(request.header.as_ref().map(identity).unwrap_or_default(), request)?;
         let command = Command::of(request).expect("a known request");
-        let weighed = work::check_applied(&process.view, command, 0).and(work::of_answer(&process.view, command));
+        let (view, limits) = (&process.view, work::Limits::DEFAULT);
+        let weighed = work::check_applied(view, command, limits, 0).and(work::of_answer(view, command, limits));
         weighed.map_err(|_| EtcdError::TooManyOps)?;
         portable::prepare(request, process).map(drop)
     }
@@ -143,7 +144,7 @@ impl Unread {
             (Unread::Whole, Command::Range(request)) => {
                 let found = range::short(view, request, usize::MAX)?.expect("there is no limit");
                 let bytes = found.kvs.iter().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum();
-                let most = work::of_answer(view, command).expect("a simulated store is small");
+                let most = work::of_answer(view, command, work::Limits::DEFAULT).expect("a simulated store is small");
                 assert!(most.keys >= found.kvs.len() as u64 && most.bytes >= bytes, "an answer exceeds its estimate");
                 return Ok(Response::Range(found));
             }

@@ -172,5 +172,5 @@ pub(crate) fn txn_may_be_long(req: &TxnRequest) -> bool {
 
 /// The size of the rows that a range reads.
 pub(crate) fn rows_bytes(view: &View, req: &RangeRequest) -> u64 {
-    work::of_answer(view, Command::Range(req)).map_or(POOL_BYTES, work::memory_bytes)
+    work::of_answer(view, Command::Range(req), work::Limits::DEFAULT).map_or(POOL_BYTES, work::memory_bytes)
 }

@@ -122,8 +122,9 @@ impl LongAnswer {
         answer: &Deferred,
         failure: fn(Error) -> Status,
     ) -> Result<Result<LongAnswer, Status>, Error> {
-        if let Err(refusal) = work::of_deferred(answer).map_err(excess_status).and_then(|rows| check_length(rows.bytes))
-        {
+        let rows = work::of_deferred(answer, reader.node.txn_limits).map_err(excess_status);
+        let check_returned = |_| check_length(work::returned_by_deferred(answer));
+        if let Err(refusal) = rows.and_then(|rows| check_length(rows.bytes).or_else(check_returned)) {
             return Ok(Err(refusal));
         }
         let outline = Outline::of_deferred(answer, |mut header| {

@@ -269,7 +269,8 @@ impl Kv {
         if !account.is_some_and(Account::is_crowded) {
             return Ok(Permit::default());
         }
-        let rows = work::of_answer(&self.node.newest(clearance), command).map_err(excess_status)?;
+        let rows =
+            work::of_answer(&self.node.newest(clearance), command, self.node.txn_limits).map_err(excess_status)?;
         self.budget.answer(asked.flow, rows, account).await
     }
 

@@ -90,14 +90,14 @@ impl Reader {
         request: Arc<pb::TxnRequest>,
     ) -> Result<Permit, Status> {
         let cost = cost::of_reads(&self.newest(), Command::Txn(&request));
-        let max_request_bytes = self.node.max_request_bytes;
+        let (limits, max_request_bytes) = (self.node.txn_limits, self.node.max_request_bytes);
         let examine = move |view: &Arc<View>| {
             let (command, reads) =
                 (Command::Txn(&request), !txn::is_readonly(&request) && txn::depends_on_rows(&request));
-            let rows = work::of_answer(view, command).map_err(excess_status).and_then(|rows| {
-                check_length(rows.bytes)?;
+            let rows = work::of_answer(view, command, limits).map_err(excess_status).and_then(|rows| {
+                check_length(rows.bytes).or_else(|_| check_length(work::returned_bytes(view, command)))?;
                 if reads {
-                    work::check_applied(view, command, max_request_bytes).map_err(excess_status)?;
+                    work::check_applied(view, command, limits, max_request_bytes).map_err(excess_status)?;
                 }
                 Ok(rows)
             });
@@ -162,7 +162,9 @@ impl Reader {
         let (reader, cost, permit) = (self.clone(), cost::of_reads(&view, Command::Txn(&request)), Mutex::new(permit));
         let read = move |view: &Arc<View>| {
             let (fits, permit) = (|rows| work::memory_bytes(rows) <= memory_bytes, &mut *permit.lock());
-            if !budget::txn_may_be_long(&request) || work::of_answer(view, Command::Txn(&request)).is_ok_and(fits) {
+            if !budget::txn_may_be_long(&request)
+                || work::of_answer(view, Command::Txn(&request), reader.node.txn_limits).is_ok_and(fits)
+            {
                 let (response, operations) = txn::txn_readonly_counted(&**view, &request)?;
                 return Ok((Ok(TxnAnswer::Whole(response, std::mem::take(permit))), operations));
             }

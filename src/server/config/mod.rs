@@ -27,6 +27,8 @@ use std::time::Duration;
 
 pub use flags::{FlagSet, Note, Stop};
 pub use gates::Gates;
+use lockstep_core::member::fair::work::Limits as TxnLimits;
+use lockstep_core::mvcc::Size;
 use lockstep_core::wal::MAX_DATA_BYTES;
 use lockstep_host::golang::parse_duration;
 pub use lockstep_host::net::initial_cluster::{Bootstrap, BootstrapMember};
@@ -96,6 +98,7 @@ pub struct Config {
     pub snapshot_catchup_entries: u64,
     pub max_request_bytes: u64,
     pub max_txn_ops: u64,
+    pub(crate) txn_limits: TxnLimits,
     pub max_concurrent_streams: u32,
     /// 0 means gRPC's default.
     pub grpc_keepalive_min_time_ms: u64,
@@ -362,6 +365,10 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         snapshot_catchup_entries: flags.u64("snapshot-catchup-entries"),
         max_request_bytes: flags.u64("max-request-bytes"),
         max_txn_ops: flags.u64("max-txn-ops"),
+        txn_limits: TxnLimits {
+            compared: Size { keys: flags.u64("max-txn-compared-keys"), bytes: flags.u64("max-txn-compared-bytes") },
+            range_keys: flags.u64("max-txn-range-keys"),
+        },
         // As in gRPC, 0 means no limit.
         max_concurrent_streams: match u32::try_from(flags.u64("max-concurrent-streams")) {
             Ok(0) | Err(_) => u32::MAX,

@@ -182,8 +182,8 @@ impl Node {
         }
         let (mut deferred, deadline) = (deferred, tokio::time::Instant::now() + self.request_timeout);
         loop {
-            let progress = self.mending.progress();
-            let read = move || match work::of_deferred(&deferred) {
+            let (progress, limits) = (self.mending.progress(), self.txn_limits);
+            let read = move || match work::of_deferred(&deferred, limits) {
                 Ok(rows) if work::memory_bytes(rows) <= memory_bytes => deferred.read().map_err(|_| deferred),
                 _ => Ok(Response::Deferred(deferred)),
             };

@@ -60,7 +60,7 @@ use bytes::Bytes;
 use lockstep_core::member::apply::{self, Change, Response};
 use lockstep_core::member::driver::{self, Confirmed};
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::fair::Flow;
+use lockstep_core::member::fair::{Flow, work};
 use lockstep_core::member::lease::Change as LeaseChange;
 use lockstep_core::member::membership::{Member, Membership};
 use lockstep_core::member::portable;
@@ -104,6 +104,7 @@ pub struct Node {
     pub max_request_bytes: usize,
     pub request_timeout: Duration,
     pub users: Users,
+    pub(crate) txn_limits: work::Limits,
     pub(crate) telemetry: Arc<Telemetry>,
     /// Opens connections to other members.
     pub(crate) dialer: Dialer,
@@ -157,6 +158,7 @@ pub(crate) struct Parts {
     pub max_request_bytes: usize,
     pub request_timeout: Duration,
     pub users: Users,
+    pub txn_limits: work::Limits,
     pub telemetry: Arc<Telemetry>,
     pub dialer: Dialer,
     pub mailbox: Mailbox,
@@ -177,6 +179,7 @@ impl Node {
             max_request_bytes: parts.max_request_bytes,
             request_timeout: parts.request_timeout,
             users: parts.users,
+            txn_limits: parts.txn_limits,
             telemetry: parts.telemetry,
             dialer: parts.dialer,
             mailbox: parts.mailbox,

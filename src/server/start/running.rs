@@ -132,6 +132,7 @@ impl Running {
             member_id,
             cluster_id,
             max_request_bytes: config.max_request_bytes as usize,
+            txn_limits: config.txn_limits,
             request_timeout: request_timeout(config),
             telemetry: telemetry.clone(),
             dialer: dialer.clone(),

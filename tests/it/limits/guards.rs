@@ -15,7 +15,7 @@ use lockstep::proto::v3lockpb::UnlockRequest;
 use prost::Message;
 
 use crate::auth::users::{allow, with_alice};
-use crate::util::cluster::Cluster;
+use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::ctl::Ctl;
 use crate::util::metrics::Page;
 use crate::util::request::put;
@@ -180,4 +180,33 @@ fn a_long_revision_arrives_as_one_response() {
     assert!(events.into_iter().flat_map(|event| event.prev_kv).eq(deleted.prev_kvs));
     client.set("k", "v");
     assert_eq!(watch.next().expect("a response").events.len(), 1);
+}
+
+#[test]
+fn a_limit_names_its_flag_and_binds_only_the_member_that_has_it() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 2, &[STEADY]).expect("a cluster");
+    let low = ["--max-txn-compared-keys=9", "--max-txn-compared-bytes=9", "--max-txn-range-keys=9"];
+    cluster.members[0].add_flags(&[&low[..], &["--max-request-bytes=2000"]].concat());
+    cluster.start_all();
+    let (strict, lax) = (cluster.client(0), cluster.client(1));
+    (0..10).for_each(|nth| _ = strict.set(format!("k{nth}"), [7; 1_000]));
+    let keep = |nth| Op::RequestPut(PutRequest { ignore_value: true, ..put(format!("k{nth}"), "") });
+    let requests = [txn((0..10).map(keep)), txn((0..5).map(keep)), txn(vec![Op::RequestRange(all()); 9])];
+    for (request, flag) in requests.into_iter().zip(low) {
+        let refusal = strict.txn(request.clone()).expect_err("a refusal");
+        assert!(refusal.message().ends_with(flag.trim_end_matches("=9")), "{refusal}");
+        lax.txn(request).expect("a txn");
+    }
+    assert_eq!(strict.range(all()).expect("a list").kvs, lax.range(all()).expect("a list").kvs);
+}
+
+#[test]
+fn a_txn_is_not_refused_for_values_that_it_does_not_return() {
+    let cluster = start(1, &["--max-txn-ops=3000"]);
+    let client = cluster.client(0);
+    client.set("k", vec![7; MIB]);
+    let lists = vec![Op::RequestRange(RangeRequest { keys_only: true, ..all() }); 2_100];
+    for write in [None, Some(Op::RequestPut(put("a", "")))] {
+        client.txn(txn(lists.iter().cloned().chain(write))).expect("a short answer");
+    }
 }

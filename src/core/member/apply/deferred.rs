@@ -14,10 +14,10 @@ use lockstep_proto::etcdserverpb::{
 use super::kv::{self, KvError};
 use super::{Response, range};
 use crate::member::error::EtcdError;
-use crate::member::fair::work::{Excess, Scale};
+use crate::member::fair::work::Scale;
 use crate::member::intervals::Intervals;
 use crate::mvcc::read::{Error, Write};
-use crate::mvcc::{Size, Span, View};
+use crate::mvcc::{Span, View};
 
 /// An answer that lacks its rows. Compactions wait until it is dropped.
 #[derive(Clone, Debug)]
@@ -60,12 +60,11 @@ impl Deferred {
         self.weigh(Scale::quick()).cost()
     }
 
-    /// The rows that are read for the answer.
-    pub(crate) fn size(&self) -> Result<Size, Excess> {
-        self.reads.first().map_or(Ok(Size::default()), |first| self.weigh(Scale::thorough(&first.view)).size())
+    pub(crate) fn each_read(&self) -> impl Iterator<Item = (&View, &RangeRequest)> {
+        self.reads.iter().map(|later| (&*later.view, &later.range))
     }
 
-    fn weigh(&self, mut scale: Scale) -> Scale {
+    pub(crate) fn weigh(&self, mut scale: Scale) -> Scale {
         self.reads.iter().for_each(|later| _ = scale.add_range(&later.view, &later.range, true));
         scale
     }

@@ -128,6 +128,19 @@ pub fn short(view: &View, req: &RangeRequest, limit_bytes: usize) -> Result<Opti
     Ok((bytes <= limit_bytes).then_some(RangeResponse { header, kvs, more, count }))
 }
 
+/// An upper bound for the size of the rows in the answer. Reads no values, and so takes the largest rows for a limit.
+pub(crate) fn most_bytes(view: &View, req: &RangeRequest) -> Result<u64, Error> {
+    let (located, _) = view.locate(&req.key, &req.range_end, req.revision, rows_wanted(req))?;
+    let mut lengths = Vec::new();
+    view.with_heads(&located, |revision, head, row_bytes| {
+        let kv = without_value(head, revision)?;
+        lengths.extend(passes(req, &kv).then(|| if req.keys_only { kv.encoded_len() } else { row_bytes } as u64));
+        Ok(true)
+    })?;
+    lengths.sort_unstable();
+    Ok(lengths.iter().rev().take(limit(req).unwrap_or(usize::MAX)).sum())
+}
+
 /// Reads a row of a [`Selection`] and calls `f` with the marshalled `KeyValue` that the answer must contain for
 /// this row.
 pub fn with_selected<T>(
