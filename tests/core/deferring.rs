@@ -37,6 +37,8 @@ pub struct Member {
     due: Vec<Input>,
     pub replies: BTreeMap<u64, Result<Response, EtcdError>>,
     watchers: Watchers,
+    /// How often the member wanted to raise `NOSPACE`.
+    pub alarms: usize,
     is_behind: bool,
     events: BTreeMap<i64, Vec<Event>>,
 }
@@ -53,7 +55,7 @@ impl Member {
         let options = watch::Options { catch_up_rows: 8, stream_bytes: 1 << 28, ..Default::default() };
         let (applier, watchers) = (Applier::new(store).expect("a machine"), Watchers::new(options, Dice::new(0, 0).0));
         let (due, replies, is_behind, events) = Default::default();
-        let mut member = Member { applier, backend, disk, due, replies, watchers, is_behind, events };
+        let mut member = Member { applier, backend, disk, due, replies, watchers, alarms: 0, is_behind, events };
         let effects = member.applier.start();
         member.perform(effects);
         member.watch(watch::Input::Open { stream: 1 });
@@ -89,6 +91,7 @@ impl Member {
                 }
                 Effect::Compacting => self.due.push(Input::CompactStep),
                 Effect::Sweeping => self.due.push(Input::SweepStep),
+                Effect::NoSpace => self.alarms += 1,
                 Effect::Stop(why) => panic!("{why}"),
                 _ => {}
             }
@@ -118,7 +121,7 @@ impl Member {
         }
     }
 
-    fn work(&mut self) {
+    pub fn work(&mut self) {
         std::mem::take(&mut self.due).into_iter().for_each(|input| self.step(input));
     }
 

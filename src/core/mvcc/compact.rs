@@ -41,6 +41,8 @@ pub(super) struct Compaction {
     /// The next pass. If several compactions are requested during the running one, only the last of them gets a pass,
     /// because it includes the others.
     next: Option<Pass>,
+    /// The revision of the last pass that has ended.
+    pub finished: i64,
     /// Shared by the bookmarks since the last compaction.
     pub pin: Arc<()>,
     /// Earlier pins, each with the revision of the first compaction that must wait for it.
@@ -75,7 +77,7 @@ impl Compaction {
         let is_unfinished = scheduled > finished && !mutation!(CompactionNotResumed);
         let pass = is_unfinished.then_some(Pass { revision: scheduled, former: None });
         sometimes!(pass.is_some(), "compaction resumed after a restart");
-        Compaction { running: pass.map(Running::new), ..Compaction::default() }
+        Compaction { running: pass.map(Running::new), finished, ..Compaction::default() }
     }
 
     fn order(&mut self, pass: Pass) {
@@ -149,6 +151,7 @@ impl Store {
         }
         self.bucket_put(Bucket::Meta, META_FINISHED_COMPACT, &row_key(Revision { main: rev, sub: 0 }));
         self.compaction.running = self.compaction.next.take().map(Running::new);
+        self.compaction.finished = rev;
         CompactProgress::Done(rev)
     }
 }

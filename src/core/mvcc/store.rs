@@ -97,6 +97,7 @@ struct Pending {
 struct Committing {
     batch: Arc<Batch>,
     added: Live,
+    freed_rev: i64,
 }
 
 impl Buckets for Store {
@@ -153,8 +154,17 @@ impl Store {
         let base = Arc::new(Base { reader: Arc::new(reader), overlays: vec![Arc::default()] });
         let compact_rev = finished.max(scheduled);
         let applied_index = consistent_index;
-        let stamp =
-            Stamp { rev, compact_rev, seq: 0, applied_index, consistent_index, term, live, uncommitted_bytes: 0 };
+        let stamp = Stamp {
+            rev,
+            compact_rev,
+            freed_rev: finished,
+            seq: 0,
+            applied_index,
+            consistent_index,
+            term,
+            live,
+            uncommitted_bytes: 0,
+        };
         Store {
             view: Arc::new(View::new(base.clone(), index.clone(), stamp)),
             pending: Pending { overlay: base.overlays[0].clone(), ..Pending::default() },
@@ -239,6 +249,16 @@ impl Store {
     /// The revision of the last compaction, finished or not; -1 if there was none.
     pub fn compact_revision(&self) -> i64 {
         self.stamp.compact_rev
+    }
+
+    /// The revision of the last compaction that has deleted all its rows, committed or not.
+    pub(crate) fn finished_revision(&self) -> i64 {
+        self.compaction.finished
+    }
+
+    /// The revision of the last compaction whose rows no longer count in the size.
+    pub(crate) fn freed_revision(&self) -> i64 {
+        self.stamp.freed_rev
     }
 
     /// Like [`View::size_bytes`], but with all changes so far, published or not.
@@ -336,7 +356,8 @@ impl Store {
             seq: self.stamp.seq,
             packs: self.packs,
         });
-        self.committing = Some(Committing { batch: batch.clone(), added: sealed.added });
+        self.committing =
+            Some(Committing { batch: batch.clone(), added: sealed.added, freed_rev: self.compaction.finished });
         self.rebase(self.base.reader.clone());
         Some(batch)
     }
@@ -349,6 +370,7 @@ impl Store {
         self.durable_index = done.consistent_index;
         self.durable_seq = done.seq;
         self.live = done.live;
+        self.stamp.freed_rev = committing.freed_rev;
         self.rebase(done.reader);
         self.measure();
         self.show_durable();

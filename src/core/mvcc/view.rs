@@ -35,6 +35,8 @@ pub(super) struct Base {
 pub(super) struct Stamp {
     pub rev: i64,
     pub compact_rev: i64,
+    /// The last compaction whose deletions are committed, and so have left `live`.
+    pub freed_rev: i64,
     pub seq: Seq,
     pub applied_index: u64,
     pub consistent_index: u64,
@@ -107,6 +109,11 @@ impl View {
     /// from the number and the size of all entries. The quota and `dbSize` use this size.
     pub fn size_bytes(&self) -> u64 {
         self.stamp.live.size_bytes()
+    }
+
+    /// Whether the size still includes rows that a compaction removes.
+    pub(crate) fn is_shrinking(&self) -> bool {
+        self.stamp.freed_rev < self.stamp.compact_rev
     }
 
     /// Like [`View::size_bytes`], with packed rows at their compressed size. It differs between members.

@@ -11,9 +11,17 @@ use crate::auth::caller::Caller;
 use crate::node::{Clearance, Node};
 use crate::pool::beat;
 
+/// Runs until the member stops.
+pub(crate) async fn look_after(node: Arc<Node>, heals: bool) {
+    tokio::select! {
+        () = node.raise_alarms() => {}
+        () = check_size(&node, heals) => {}
+    }
+}
+
 /// Warns when the quota is nearly used up. With `heals` (`--quota-auto-heal`), the leader also compacts the store,
 /// and disarms a NOSPACE alarm.
-pub(crate) async fn look_after(node: Arc<Node>, heals: bool) {
+async fn check_size(node: &Node, heals: bool) {
     let Some(quota_bytes) = node.quota_bytes() else { return };
     let mut stopping = node.watch_stopping();
     let mut quota = Quota::new(quota_bytes, heals);

@@ -6,17 +6,22 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::time::Duration;
 
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::{Input as ApplyInput, Response, alarm};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::alarm_request;
+use lockstep_core::member::jobs::quota::is_shrinking;
+use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::Instant;
 use lockstep_host::golang::human_bytes;
 use lockstep_host::os::disk_space::DiskSpace;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 use tracing::{info, warn};
 
 use super::{Clearance, Node};
@@ -28,6 +33,8 @@ const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 const MAX_QUOTA_BYTES: i64 = 8 << 30;
 /// A defragmented file takes up to this much of the size of its data, because its pages are not full.
 const DEFRAGMENTED_PERCENT: u64 = 160;
+/// How often a write that waits for a compaction looks again.
+const SHRINK_PAUSE: Duration = Duration::from_millis(10);
 
 /// What decides whether the store has room for a write.
 pub(crate) struct Space {
@@ -35,6 +42,10 @@ pub(crate) struct Space {
     quota: i64,
     alarms: RwLock<Arc<[AlarmMember]>>,
     disk: Arc<DiskSpace>,
+    /// An applied entry has exceeded the quota.
+    exceeded: Notify,
+    /// The compaction revision at that time.
+    exceeded_at: AtomicI64,
 }
 
 /// The quota in effect for a value of `--quota-backend-bytes`. A negative value means no quota.
@@ -78,7 +89,8 @@ pub(crate) fn log_quota(flag: i64) {
 
 impl Space {
     pub(crate) fn new(quota: i64) -> Space {
-        Space { quota, alarms: RwLock::default(), disk: Arc::default() }
+        let (alarms, disk, exceeded, exceeded_at) = Default::default();
+        Space { quota, alarms, disk, exceeded, exceeded_at }
     }
 
     pub(crate) fn disk(&self) -> &Arc<DiskSpace> {
@@ -125,15 +137,34 @@ impl Node {
         &self,
         request: &InternalRaftRequest,
     ) -> impl Future<Output = Result<(), EtcdError>> + Send + use<'_> {
-        let fits = |command| alarm::fits_quota(self.quota_bytes(), self.views.peek(|view| view.size_bytes()), command);
-        let fits = Command::of(request).is_none_or(fits);
+        let fits = |request: &InternalRaftRequest, size_bytes| {
+            Command::of(request).is_none_or(|command| alarm::fits_quota(self.quota_bytes(), size_bytes, command))
+        };
+        let excess = (!fits(request, self.views.peek(View::size_bytes))).then(|| Box::new(request.clone()));
         async move {
-            if fits {
+            let Some(request) = excess else { return Ok(()) };
+            Box::pin(self.find_space(move |size_bytes| fits(&request, size_bytes))).await
+        }
+    }
+
+    /// Decides about a request that does not fit at first sight. This member may be behind the one at which the
+    /// operator has freed space, and must not raise the alarm again. So it catches up, and finishes its compaction.
+    pub(super) async fn find_space(&self, fits: impl Fn(u64) -> bool) -> Result<(), EtcdError> {
+        let deadline = tokio::time::Instant::now() + self.request_timeout / 2;
+        self.confirm().await.map_err(|_| EtcdError::NoSpace)?;
+        loop {
+            let (size_bytes, shrinks) = self.views.peek(|view| (view.size_bytes(), is_shrinking(view)));
+            if fits(size_bytes) {
                 return Ok(());
             }
-            // As in etcd, the request is refused whether or not the alarm could be raised.
-            let _ = Box::pin(self.propose(&Caller::Member, self.no_space())).await;
-            Err(EtcdError::NoSpace)
+            if !shrinks {
+                // As in etcd, the request is refused whether or not the alarm could be raised.
+                let _ = self.propose(&Caller::Member, self.no_space()).await;
+            }
+            if !shrinks || tokio::time::Instant::now() >= deadline {
+                return Err(EtcdError::NoSpace);
+            }
+            tokio::time::sleep(SHRINK_PAUSE).await;
         }
     }
 
@@ -146,7 +177,20 @@ impl Node {
             error = %EtcdError::NoSpace,
             "message exceeded backend quota; raising alarm"
         );
-        self.propose_and_forget(self.no_space());
+        self.space.exceeded_at.store(self.compact_revision(), Relaxed);
+        self.space.exceeded.notify_one();
+    }
+
+    /// Carries out [`Node::ask_for_alarm`], and never returns. A member that catches up may exceed the quota with an
+    /// old entry, so it first applies the rest of the log, where a compaction may follow.
+    pub(crate) async fn raise_alarms(&self) {
+        loop {
+            self.space.exceeded.notified().await;
+            let exceeded_at = self.space.exceeded_at.load(Relaxed);
+            if self.confirm().await.is_ok() && self.compact_revision() == exceeded_at {
+                self.propose_and_forget(self.no_space());
+            }
+        }
     }
 
     pub fn quota_bytes(&self) -> Option<u64> {

@@ -487,3 +487,25 @@ fn a_member_with_different_data_is_found_and_raises_an_alarm() {
     let health = http_get(&url, "/health").expect("an answer");
     assert_eq!((health.0, health.1.trim()), (503, r#"{"health":"false","reason":"ALARM CORRUPT"}"#));
 }
+
+/// One member compacts far more slowly than the one that answers the operator.
+#[test]
+fn the_alarm_stays_off_after_its_cure() {
+    let flags = [STEADY, "--quota-backend-bytes=1000000", "--unsafe-no-fsync"];
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 2, &flags).expect("a cluster");
+    cluster.members[1].add_flags(&["--compaction-batch-limit=1", "--compaction-sleep-interval=50ms"]);
+    cluster.start_all();
+    let (fast, slow, large) = (cluster.client(0), cluster.client(1), put("k", vec![7; 200_000]));
+    let alarms = || fast.alarm(AlarmRequest::default()).expect("a list").alarms;
+    for filler in [large.clone(), PutRequest { ignore_value: true, ..put("k", "") }] {
+        let written = (0..9).map_while(|_| fast.put(filler.clone()).ok()?.header);
+        let revision = written.last().expect("a put").revision;
+        let [AlarmMember { member_id, alarm }] = alarms()[..] else { panic!("{:?}", alarms()) };
+        fast.compact(CompactionRequest { revision, physical: true }).expect("a compaction");
+        fast.alarm(AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm }).expect("no alarm");
+        fast.put(large.clone()).expect("a put");
+        eventually("the slow member has space", || slow.put(large.clone()).is_ok());
+        assert_eq!(alarms(), []);
+        eventually("both have compacted", || cluster.status(1).db_size < 700_000);
+    }
+}

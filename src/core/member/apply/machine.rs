@@ -52,7 +52,7 @@ pub struct Applier {
     /// This member's own minimum TTL of a lease; see [`Applier::set_min_lease_ttl`].
     min_lease_ttl_s: i64,
     portions: Portions,
-    /// Answers to requests that exceeded the quota. They are sent once the `NOSPACE` alarm is raised.
+    /// Answers to requests that exceeded the quota. They wait for the `NOSPACE` alarm, or for a compaction.
     out_of_space: Vec<Reply>,
     /// Ids of the requests that wait for the defragmentation in progress.
     defragmenting: Vec<u64>,
@@ -63,8 +63,7 @@ pub struct Applier {
     /// See [`Input::LogDurable`].
     log_durable: Option<u64>,
     held: Option<Held>,
-    /// Physical compactions that have not deleted all superseded rows yet. Each has its revision, and the answer
-    /// that is sent after the deletions.
+    /// Physical compactions whose deletions are not committed yet, each with its revision and its answer.
     compacting: Vec<(i64, Reply)>,
     /// Whether a compaction step has been requested with [`Effect::Compacting`], but has not run yet.
     compact_step_due: bool,
@@ -308,6 +307,7 @@ impl Applier {
                     sometimes!("defragmentation waited for a commit");
                     self.defragment(step);
                 }
+                self.answer_compactions(step);
                 if !waiting.is_empty() || self.rewrites.wants_commit() {
                     self.take(Input::Entries(waiting), step, timing)?;
                 }
@@ -315,12 +315,9 @@ impl Applier {
             Input::CompactStep => {
                 self.compact_step_due = false;
                 let progress = self.store.compact_step(self.portions.compact_revisions);
-                if let CompactProgress::Done(revision) = progress {
+                if let CompactProgress::Done(_) = progress {
                     sometimes!("compaction finished");
-                    let (done, rest) = self.compacting.drain(..).partition(|waiting| waiting.0 <= revision);
-                    self.compacting = rest;
-                    sometimes!(!done.is_empty(), "physical compaction answered after its deletions");
-                    step.after.extend(done.into_iter().map(|waiting: (i64, Reply)| Effect::Reply(waiting.1)));
+                    self.answer_compactions(step);
                 }
                 step.compacting = progress != CompactProgress::Idle;
                 step.visible = true;
@@ -707,6 +704,19 @@ impl Applier {
         Some(Ok(response))
     }
 
+    /// Answers the physical compactions whose space is free. Only a commit recounts the size, so the batch with the
+    /// last deletions does not wait for its interval.
+    fn answer_compactions(&mut self, step: &mut Step) {
+        let (freed, finished) = (self.store.freed_revision(), self.store.finished_revision());
+        for (_, reply) in self.compacting.extract_if(.., |(revision, _)| *revision <= freed) {
+            sometimes!("physical compaction answered after its deletions");
+            step.after.push(Effect::Reply(reply));
+        }
+        if self.compacting.iter().any(|(revision, _)| *revision <= finished) {
+            self.commit(step);
+        }
+    }
+
     /// Starts a defragmentation. If a commit is in progress, the defragmentation starts when the commit is complete.
     /// Pending changes are committed first, so that rows that a compaction has deleted are not copied to the new
     /// file.
@@ -743,7 +753,12 @@ impl Applier {
         }
     }
 
-    fn finish(&mut self, step: Step) -> Vec<Effect> {
+    fn finish(&mut self, mut step: Step) -> Vec<Effect> {
+        // The size is about to fall. A faster member may have told the operator so, who has disarmed the alarm.
+        if self.store.freed_revision() < self.store.compact_revision() {
+            step.after.retain(|effect| !matches!(effect, Effect::NoSpace));
+            step.after.extend(self.out_of_space.drain(..).map(Effect::Reply));
+        }
         let mut effects = Vec::with_capacity(step.after.len() + 4);
         let leases = self.leases.take_changes();
         if !leases.is_empty() {

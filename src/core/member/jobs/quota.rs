@@ -48,6 +48,11 @@ pub enum Effect {
     },
 }
 
+/// Whether a compaction is still freeing space. Until it is done, the size is no reason for an alarm.
+pub fn is_shrinking(view: &View) -> bool {
+    view.is_shrinking()
+}
+
 impl Usage {
     pub fn of(view: &View) -> Usage {
         Usage { size_bytes: view.size_bytes(), revision: view.rev(), compact_revision: view.compact_rev() }
