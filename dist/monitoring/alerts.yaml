@@ -298,6 +298,18 @@ groups:
             not last for a day. Find out which client writes so much, and whether the history is compacted.
           runbook: docs/operating/alerts.md#quotafillssoon
 
+      - alert: TenantOutOfSpace
+        expr: increase(lockstep_tenant_refusals_total{limit="quota"}[10m]) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Writes of a tenant are refused
+          description: >-
+            {{ $labels.instance }} refuses writes of a tenant that has used up its quota, or whose history fills the
+            store. No alarm is raised for that. Compact the history, or raise the tenant's limits.
+          runbook: docs/operating/alerts.md#tenantoutofspace
+
       # The first part is for etcd, whose quota counts free pages, too. The second part is for Lockstep, whose quota
       # does not. Its file can be three times as long as its data without being fragmented.
       - alert: StoreFragmented

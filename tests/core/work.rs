@@ -258,7 +258,8 @@ fn kept_values_count_and_wait_for_the_store() {
 fn tenants_with_history_leave_space_for_the_others() {
     let mut member = Member::new(None);
     for name in ["a", "b", "c", "d"] {
-        member.apply(adding(Tenant { name: name.into(), prefixes: vec![name.into()], ..Default::default() }));
+        let prefixes = vec![name.into()];
+        member.apply(adding(Tenant { name: name.into(), prefixes, max_keys: 9, ..Default::default() }));
     }
     let write = |member: &mut Member, key: &'static str| {
         let space = Space { quota_bytes: MIB as u64, size_bytes: member.applier.view().size_bytes() };
@@ -273,4 +274,58 @@ fn tenants_with_history_leave_space_for_the_others() {
     assert!(write(&mut member, "d") && !write(&mut member, "a"));
     compact(&mut member);
     assert!(member.history_bytes("a") == 0 && write(&mut member, "a"));
+}
+
+#[test]
+fn only_a_tenant_with_a_quota_stops_before_the_alarm() {
+    let plain = Tenant { name: "a".into(), prefixes: vec!["a".into()], weight: 2, write_rate: 9, ..Default::default() };
+    for (max_keys, max_bytes, stops) in [(0, 0, false), (9, 0, true), (0, 9_000, true)] {
+        let (mut member, request) = (Member::new(None), entry([put("a", vec![0; 2_000])]));
+        member.apply(adding(Tenant { max_keys, max_bytes, ..plain.clone() }));
+        (0..5).for_each(|_| _ = member.apply(request.clone()));
+        let (tenants, space) = (member.applier.tenants(), Space { quota_bytes: 100_000, size_bytes: 95_000 });
+        let reserved = history::reserve(tenants, Command::of(&request).expect("a txn"), space, &|_| Size::default());
+        assert_eq!([reserved.is_err(), history::is_pressing(tenants, space)], [stops; 2]);
+    }
+}
+
+#[test]
+fn an_answer_is_as_long_as_the_rows_that_it_returns() {
+    let mut member = filled(10, 10_000);
+    member.apply(entry([keep(0)]));
+    let descending = |target: SortTarget| RangeRequest { sort_target: target.into(), sort_order: 2, ..all() };
+    for (read, values) in [
+        (all(), 10),
+        (RangeRequest { keys_only: true, ..all() }, 0),
+        (RangeRequest { count_only: true, limit: 5, ..all() }, 0),
+        (RangeRequest { min_mod_revision: 3, ..all() }, 1),
+        (RangeRequest { max_mod_revision: 2, ..all() }, 9),
+        (RangeRequest { limit: 2, ..all() }, 2),
+        (RangeRequest { limit: 2, ..descending(SortTarget::Mod) }, 2),
+        (RangeRequest { limit: 3, ..descending(SortTarget::Value) }, 3),
+    ] {
+        let before = work::returned_bytes(&member.applier.view(), Command::Range(&read));
+        let id = member.apply(entry([Request::RequestRange(read.clone())]));
+        let Ok(Response::Deferred(deferred)) = &member.replies[&id] else { panic!("no rows") };
+        assert_eq!([before / 10_000, work::returned_by_deferred(deferred) / 10_000], [values; 2], "{read:?}");
+    }
+}
+
+/// The operator disarms the alarm when the fastest member has answered the compaction.
+#[test]
+fn a_compaction_raises_no_alarm_and_is_answered_when_its_space_is_free() {
+    let mut member = filled(10, 10_000);
+    member.apply(entry([delete_all()]));
+    member.applier.set_quota(Some(80_000));
+    let compaction = Some(CompactionRequest { revision: 3, physical: true });
+    let id = member.apply(InternalRaftRequest { compaction, ..Default::default() });
+    while !member.replies.contains_key(&id) {
+        let early = member.apply(entry([put("a", "")]));
+        assert!(member.replies.contains_key(&early) && early < 100);
+        member.work();
+    }
+    let next = member.apply(entry([put("a", "")]));
+    assert!(member.replies[&next].is_ok() && member.alarms == 0);
+    member.apply(entry([put("a", vec![0; 80_000])]));
+    assert_eq!(member.alarms, 1);
 }

@@ -112,6 +112,7 @@ CASES = [
     ({"QuotaExceeded": 1}, 5, alarm("NOSPACE")),
     ({"QuotaNearlyUsed": 1}, 10, [{"etcd_mvcc_db_total_size_in_bytes": str(GIB * 17 // 10)}]),
     ({"QuotaFillsSoon": 1}, 120, [{"etcd_mvcc_db_total_size_in_bytes": f"{GIB * 11 // 10}+{GIB // 1000}"}]),
+    ({"TenantOutOfSpace": 1}, 10, [{'lockstep_tenant_refusals_total{limit="quota"}': "0+1"}]),
     ({"StoreFragmented": 1}, 90, [{"etcd_mvcc_db_total_size_in_use_in_bytes": str(GIB // 3),
                                    "etcd_mvcc_db_total_size_in_bytes": str(GIB * 12 // 10)}]),
     ({"StoreFragmented": 1}, 90, [{"lockstep_store_file_bytes": str(5 * GIB)}]),

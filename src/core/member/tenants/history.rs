@@ -3,6 +3,8 @@
 //! While the store has space, history is free. In the last tenth of the quota, a tenant may put only while its history
 //! is smaller than the space that is left. So the tenants that have filled the store stop first, and however many they
 //! are, some space remains for the others.
+//!
+//! Only a tenant with a quota has this limit. Any other can fill the store, and then raises the alarm.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -32,7 +34,7 @@ pub struct Writing(Vec<(Arc<Local>, u64)>);
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{}: tenant {name} has {bytes} bytes of history and writes under way, and only {free_bytes} bytes of \
-     --quota-backend-bytes are free; compact the history",
+     --quota-backend-bytes are free; compact the history, or set the tenant's --max-bytes and --max-keys to 0",
     EtcdError::NoSpace
 )]
 pub struct TooLong {
@@ -62,7 +64,7 @@ pub fn reserve(
         if length <= SMALL_BYTES && !put.ignore_value && space.free_bytes() > space.quota_bytes / 2 {
             return;
         }
-        let Some(tenant) = tenants.of_key(&put.key) else { return };
+        let Some(tenant) = tenants.of_key(&put.key).filter(|tenant| is_limited(tenant)) else { return };
         let bytes = ROW_BYTES + if put.ignore_value { size_of(&put.key).bytes } else { own_bytes as u64 };
         let under_way = tenant.local.writing_bytes.fetch_add(bytes, Relaxed) + bytes;
         writing.0.push((tenant.local.clone(), bytes));
@@ -83,7 +85,12 @@ pub fn bytes_of(tenant: &Tenant) -> u64 {
 
 /// Whether a tenant is close to its limit, at which the store would stop growing without an alarm.
 pub fn is_pressing(tenants: &Tenants, space: Space) -> bool {
-    space.free_bytes() < space.quota_bytes / 6 && tenants.all().any(|tenant| bytes_of(tenant) > space.free_bytes() / 2)
+    space.free_bytes() < space.quota_bytes / 6
+        && tenants.all().any(|tenant| is_limited(tenant) && bytes_of(tenant) > space.free_bytes() / 2)
+}
+
+fn is_limited(tenant: &Tenant) -> bool {
+    tenant.quota != Size::default()
 }
 
 impl Drop for Writing {
