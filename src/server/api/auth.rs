@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use lockstep_core::member::apply::Response as Applied;
-use lockstep_core::member::auth::{Auth as Rules, Change, Identity, ROOT};
+use lockstep_core::member::auth::{Auth as Rules, Change, Identity, ROOT, check_grant};
 use lockstep_core::member::error::EtcdError;
 use lockstep_proto::authpb;
 use lockstep_proto::etcdserverpb::{self as pb, InternalAuthenticateRequest, InternalRaftRequest, auth_server};
@@ -54,7 +54,9 @@ macro_rules! change {
 impl auth_server::Auth for Auth {
     async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> Answer<pb::AuthenticateResponse> {
         // A client has no token yet, or one that has expired.
-        self.node.check_leader(&request)?;
+        if self.node.lacks_leader_for(&request) {
+            self.node.await_leader().await?;
+        }
         let login = Login::new(request);
         if self.node.auth().is_enabled() {
             let admitted = self.node.users.logins.admit(login.address, &login.name);
@@ -214,6 +216,13 @@ impl Auth {
             change.check_name().map_err(Status::invalid_argument)?;
         }
         check_knows_users(&self.node).await.map_err(Status::failed_precondition)?;
+        if let Some(grant) = &request.auth_role_grant_permission {
+            self.node.confirm().await?;
+            // Other callers are denied below, and must not learn what a role may do.
+            if self.node.require_root(caller).is_ok() {
+                check_grant(&self.node.auth(), grant).map_err(Status::failed_precondition)?;
+            }
+        }
         match self.node.propose(caller, request).await? {
             Applied::Empty => Ok(self.header()),
             other => Err(unexpected(other)),

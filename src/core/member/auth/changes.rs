@@ -215,13 +215,9 @@ impl Auth {
         }
         let mut role = self.known_role(&request.name)?;
         let permissions = &mut role.key_permission;
-        // As in etcd, only the first permission for this key can be changed. If it has another end, one is added.
-        let at = permissions.partition_point(|known| known.key < given.key);
-        match permissions.get_mut(at) {
-            Some(known) if known.key == given.key && known.range_end == given.range_end => {
-                known.perm_type = given.perm_type;
-            }
-            _ => {
+        match replaced(permissions, given) {
+            Some(at) => permissions[at].perm_type = given.perm_type,
+            None => {
                 permissions.push(given.clone());
                 go_sort::sort(permissions, |a, b| a.key < b.key);
             }
@@ -258,6 +254,32 @@ impl Auth {
             self.users.insert(user, Arc::new(User { record, rights }));
         }
     }
+}
+
+/// Refuses a grant that would seem to take a right away, but leave it in place. Every release and etcd must apply an
+/// entry in the same way, so this check comes before the proposal.
+pub fn check_grant(auth: &Auth, request: &AuthRoleGrantPermissionRequest) -> Result<(), String> {
+    let (Some(role), Some(given)) = (auth.role(&request.name), &request.perm) else { return Ok(()) };
+    let replaced = replaced(&role.key_permission, given);
+    let stays = |(at, known)| Some(at) != replaced && has_same_keys(known, given) && known.perm_type != given.perm_type;
+    if given.perm_type() == authpb::permission::Type::Readwrite || !role.key_permission.iter().enumerate().any(stays) {
+        return Ok(());
+    }
+    Err(format!(
+        "lockstep: role {} has another permission for the same keys, which would stay in force; remove it with \
+         `role revoke-permission`, then grant again",
+        request.name
+    ))
+}
+
+/// The position of the permission that a grant changes. As in etcd, that can only be the first one for its key.
+fn replaced(permissions: &[Permission], given: &Permission) -> Option<usize> {
+    let at = permissions.partition_point(|known| known.key < given.key);
+    has_same_keys(permissions.get(at)?, given).then_some(at)
+}
+
+fn has_same_keys(one: &Permission, other: &Permission) -> bool {
+    one.key == other.key && one.range_end == other.range_end
 }
 
 /// The hash in a request, which the proposing member has computed. etcd before 3.5 wrote the password itself, and let

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use lockstep_proto::authpb;
 use prost::Message;
 
-pub use self::changes::Change;
+pub use self::changes::{Change, check_grant};
 pub use self::decide::Identity;
 use self::rights::Rights;
 pub use self::watches::{Denied, WatchedKeys};

@@ -68,3 +68,22 @@ fn the_v2_api_writes_while_the_v3_api_has_users() {
     let added = send("POST", "members", r#"{"peerURLs":["http://127.0.0.1:1"]}"#);
     assert!(added.status >= 400, "{added:?}");
 }
+
+/// etcd accepts such a grant, and the role keeps its right.
+#[test]
+fn a_narrower_permission_takes_effect_or_is_refused() {
+    use permission::Type::{Read, Readwrite, Write};
+    let cluster = Cluster::lockstep(1, &FLAGS);
+    let (root, alice) = with_alice(&cluster);
+    for (kind, is_refused) in [(Read, false), (Read, false), (Write, true), (Readwrite, false), (Read, true)] {
+        let refusal = error(allow(&root, "r", kind, "b", "c"));
+        assert!(if is_refused { refusal.contains("revoke-permission") } else { refusal.is_empty() }, "{kind:?}");
+    }
+    assert_eq!(error(allow(&alice, "r", Read, "b", "c")), "etcdserver: permission denied");
+    let revoke = AuthRoleRevokePermissionRequest { role: "r".into(), key: "b".into(), range_end: "c".into() };
+    root.role_revoke_permission(revoke).expect("a revocation");
+    for (key, end) in [("b", "c"), ("a", "")] {
+        allow(&root, "r", Read, key, end).expect("a permission");
+        assert_eq!(error(alice.put(put(key, ""))), "etcdserver: permission denied");
+    }
+}
