@@ -8,6 +8,8 @@ mod times;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 
+use lockstep_proto::etcdserverpb::LeaseGrantRequest;
+
 use crate::recovery::archive::now;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
@@ -145,4 +147,21 @@ fn a_namespace_returns_from_an_archive_or_a_snapshot() {
     let as_own = format!("undo --prefix / --archive-url {url} --to-time {then} --yes");
     Ctl::of(&other).fails(&as_own, "--from instead of --archive-url");
     ctl.fails(&format!("archive restore {url} --output old.db"), "old.db exists");
+}
+
+#[test]
+fn locks_are_left_alone_and_other_leased_keys_are_marked() {
+    let cluster = Cluster::lockstep(1, &[]);
+    let ctl = Ctl::of(&cluster);
+    cluster.client(0).lease_grant(LeaseGrantRequest { id: 0x1f, ttl: 500 }).expect("a lease");
+    ["/released/1f", "/leader/1f", "/gone"].iter().for_each(|key| cluster.set_leased(0, key, "old", 0x1f));
+    let undo = format!("undo --prefix / --yes --to-revision {}", ctl.revision());
+    ["/held/1f", "/leader/1f", "/service"].iter().for_each(|key| cluster.set_leased(0, key, "new", 0x1f));
+    run_all(&ctl, &["del /released/1f", "del /gone", "put /plain/1f new"]);
+    let said = ctl.ok(&undo);
+    for part in ["! /held/1f: ", "or elections: 3.", "* /gone: ", "* /service: ", "rely on them: 2.", "3 of 3 keys"] {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+    assert_eq!(keys(&ctl), "/gone old /held/1f new /leader/1f new ");
+    assert!(ctl.ok(&undo).ends_with("are left alone.\n"));
 }

@@ -147,7 +147,7 @@ fn diff(context: &mut Context) -> Result<(), Failure> {
     let read = if context.flags.changed(ARCHIVE.name) { diff_in_archive } else { diff_in_cluster };
     let (changes, last) = read(context, &selection)?;
     let (mut rows, mut list) = (Vec::new(), Vec::new());
-    for Change { key, old, mod_revision } in changes {
+    for Change { key, old, mod_revision, .. } in changes {
         let what = old.map_or("added", |_| if mod_revision == 0 { "deleted" } else { "changed" });
         let (revision, unix_ms) = last.get(&key).copied().unwrap_or((mod_revision, None));
         let time = unix_ms.map(time::show);

@@ -55,7 +55,7 @@ pub(crate) const UNDO: Command = Command {
     flags: FLAGS,
     long:
         "Writes the old values as new revisions, and deletes the keys that did not exist then. A key that changes after
-the plan was made is left alone, and so is one whose lease has ended.
+the plan was made is left alone, and so is one whose lease has ended, or that belongs to a lock or election.
 ",
     ..leaf(
         "undo",
@@ -142,6 +142,7 @@ impl Undo<'_> {
         plan.show(flags.bool("dry-run"), !namespaces.is_empty());
         if plan.changes.is_empty() && newer.is_empty() {
             let why = match plan.ended.is_empty() {
+                _ if !plan.locks.is_empty() => format!("the keys that differ from revision {revision} are left alone"),
                 true => format!("the keys are as they were at revision {revision}"),
                 false => format!("the keys that differ from revision {revision} cannot return without their leases"),
             };

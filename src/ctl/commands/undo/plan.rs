@@ -16,11 +16,14 @@ const SHOWN_KEYS: usize = 20;
 const SHOWN_PREFIXES: usize = 50;
 /// A prefix in the summary has at most this many slashes.
 const MOST_DEPTH: usize = 8;
+const OF_A_LOCK: &str = "it is named after its live lease, like the key of a lock or election";
 
 pub(super) struct Plan {
     pub changes: Vec<Change>,
     /// Keys whose lease has ended. They were meant to go with it, and would now stay for ever.
     pub ended: Vec<Change>,
+    /// Keys of locks and elections. Deleting one admits a second holder, and nobody releases one that returns.
+    pub locks: Vec<Change>,
 }
 
 impl Plan {
@@ -35,22 +38,31 @@ impl Plan {
         }
         stages.clear();
         let ended = changes.extract_if(.., |change| !exists[&lease_of(change)]).collect();
-        Ok(Plan { changes, ended })
+        let locks = changes.extract_if(.., |change| is_lock(change)).collect();
+        Ok(Plan { changes, ended, locks })
     }
 
     pub(super) fn show(&self, all_keys: bool, is_of_namespace: bool) {
-        let (Plan { changes, ended }, most) = (self, if all_keys { usize::MAX } else { SHOWN_KEYS });
+        let (Plan { changes, ended, locks }, most) = (self, if all_keys { usize::MAX } else { SHOWN_KEYS });
         let line = |change: &Change| format!("{} {}\n", ['+', '~', '-'][kind(change)], shown(&change.key));
         let mut text: String = changes.iter().take(most).map(line).collect();
         text.extend(ended.iter().take(most).map(|change| format!("! {}: {LEASE_ENDED}\n", shown(&change.key))));
-        if changes.len().max(ended.len()) > most {
+        text.extend(locks.iter().take(most).map(|change| format!("! {}: {OF_A_LOCK}\n", shown(&change.key))));
+        let leased: Vec<&Change> = changes.iter().filter(|change| leases(change).next().is_some()).collect();
+        text.extend(leased.iter().take(most).map(|change| format!("* {}: it has a live lease\n", shown(&change.key))));
+        if changes.len().max(ended.len()).max(locks.len()) > most {
             text += "… --dry-run shows all keys\n";
         }
         if changes.len() > if is_of_namespace { 0 } else { SHOWN_KEYS } {
             text += &self.summary();
         }
-        if !ended.is_empty() {
-            text += &format!("Keys that are left alone, because their lease has ended: {}.\n", ended.len());
+        let counts = [
+            ("are left alone, because their lease has ended", ended.len()),
+            ("are left alone, because they belong to locks or elections", locks.len()),
+            ("change although they have a live lease, so that a running client may rely on them", leased.len()),
+        ];
+        for (what, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+            text += &format!("Keys that {what}: {count}.\n");
         }
         emit(text.as_bytes());
     }
@@ -80,6 +92,17 @@ impl Plan {
         }
         counts
     }
+}
+
+/// The leases that a key had then, and has now.
+fn leases(change: &Change) -> impl Iterator<Item = i64> {
+    change.old.iter().map(|old| old.lease).chain([change.lease]).filter(|lease| *lease != 0)
+}
+
+/// Locks and elections name each key after its lease. Clients differ in how they write the ID.
+fn is_lock(change: &Change) -> bool {
+    let names = |id: i64| [format!("/{id:x}"), format!("/-{:x}", id.wrapping_neg()), format!("/{id}")];
+    leases(change).flat_map(names).any(|name| change.key.ends_with(name.as_bytes()))
 }
 
 /// 0 for a key that returns, 1 for one that gets its old value, and 2 for one that is deleted.

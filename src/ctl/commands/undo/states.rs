@@ -39,6 +39,8 @@ pub(super) struct Change {
     pub old: Option<KeyValue>,
     /// The revision of its value at the later moment; 0 if it does not exist then.
     pub mod_revision: i64,
+    /// Its lease at the later moment, if values are [kept](Values::Kept).
+    pub lease: i64,
 }
 
 /// Whether changes have their old values.
@@ -137,19 +139,23 @@ pub(super) fn compare(
     let mut candidates = std::mem::take(&mut found.changes).into_iter();
     let is_in_both = |change: &Change| change.old.is_some() && change.mod_revision != 0;
     let needs_old = |change: &Change| is_in_both(change) || (change.old.is_some() && values == Values::Kept);
+    // A list of keys has no leases.
+    let needs_new = |change: &Change| is_in_both(change) || (change.mod_revision != 0 && values == Values::Kept);
     while candidates.len() > 0 {
         let batch: Vec<Change> = candidates.by_ref().take(batch_keys).collect();
         let keys = |picks: &dyn Fn(&Change) -> bool| -> Vec<Bytes> {
             batch.iter().filter(|change| picks(change)).map(|change| change.key.clone()).collect()
         };
-        let (olds, news) = (old.get(&keys(&needs_old))?, new.get(&keys(&is_in_both))?);
+        let (olds, news) = (old.get(&keys(&needs_old))?, new.get(&keys(&needs_new))?);
         let largest = olds.iter().chain(&news).flatten().map(|kv| kv.value.len()).max().unwrap_or(0);
         batch_keys = (BATCH_BYTES / largest.max(1)).clamp(1, BATCH_KEYS.min(2 * batch_keys));
         let (mut olds, mut news) = (olds.into_iter(), news.into_iter());
         for mut change in batch {
+            let now = if needs_new(&change) { news.next().flatten() } else { None };
+            change.lease = now.as_ref().map_or(0, |now| now.lease);
             if needs_old(&change) {
                 let then = olds.next().flatten().ok_or_else(|| failed("a key that was listed cannot be read"))?;
-                if is_in_both(&change) && is_same(Some(&then), news.next().flatten().as_ref()) {
+                if is_same(Some(&then), now.as_ref()) {
                     continue;
                 }
                 found.has_diverged |= then.mod_revision == change.mod_revision;
@@ -190,7 +196,7 @@ fn compare_keys(
             found.namespaces.extend(selection.namespaces.of_key(&key).map(<[u8]>::to_vec));
             if !is_one_history || before != after {
                 let (key, old) = (Bytes::copy_from_slice(&key), old.map(|_| KeyValue::default()));
-                found.changes.push(Change { key, old, mod_revision: after.1 });
+                found.changes.push(Change { key, old, mod_revision: after.1, lease: 0 });
             }
         }
     }

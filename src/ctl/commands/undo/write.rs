@@ -142,7 +142,8 @@ fn write_unguarded(client: &Client, change: &Change) -> Result<bool, Failure> {
     if is_as_planned(&replaced) {
         return Ok(true);
     }
-    let back = Change { key: key.clone(), old: replaced, mod_revision: change.old.as_ref().map_or(0, |_| revision) };
+    let (mod_revision, lease) = change.old.as_ref().map_or((0, 0), |old| (revision, old.lease));
+    let back = Change { key: key.clone(), old: replaced, mod_revision, lease };
     match patiently(|| client.txn(guarded(&back, write_of(&back)))) {
         Ok(answer) if answer.succeeded => Ok(false),
         _ => Err(failed(format!("{OVERWRITTEN}; revision {} has it", revision - 1))),
@@ -154,7 +155,7 @@ fn put(client: &Client, old: &KeyValue) -> Result<i64, Failure> {
     let send = |lease| Ok(client.put(PutRequest { lease, ..put_of(old) })?.header.unwrap_or_default().revision);
     match send(old.lease) {
         Err(failure) if says(&failure, TOO_LARGE) && old.lease != 0 => {
-            let written = Change { key: old.key.clone(), old: None, mod_revision: send(0)? };
+            let written = Change { key: old.key.clone(), old: None, mod_revision: send(0)?, lease: 0 };
             let attach = Request::RequestPut(PutRequest { value: Bytes::new(), ignore_value: true, ..put_of(old) });
             let attached = patiently(|| client.txn(guarded(&written, attach.clone())));
             if attached.as_ref().is_err_and(|failure| says(failure, &[NO_LEASE])) {
