@@ -66,6 +66,7 @@ const PAGE_BYTES: i64 = 4 << 20;
 /// The number of concurrent puts during the initial copy.
 const CONCURRENT_PUTS: usize = 16;
 const PRINT_INTERVAL: Duration = Duration::from_secs(30);
+const START_AGAIN: &str = "mirror it again without --rev, to an empty destination or prefix";
 
 pub fn run(context: &mut Context) -> Result<(), Failure> {
     let [destination] = context.flags.args.as_slice() else {
@@ -80,7 +81,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     let destination = Client::with(&settings, settings.endpoints.clone(), Log::Command)?;
     block_on(destination.log_in()).map_err(|why| Failure::new(code::BAD_CONNECTION, why))?;
     let progress = Progress::default();
-    let mirror = Mirror { source, destination, plan, progress: progress.clone() };
+    let mirror = Mirror { source, destination, plan, progress: progress.clone(), has_begun: false, witness: None };
     block_on(async {
         let printing = tokio::spawn(print_progress(progress.clone()));
         let listen = |kind| signal(kind).expect("a signal can be listened to");
@@ -191,11 +192,15 @@ struct Mirror {
     destination: Client,
     plan: Plan,
     progress: Progress,
+    /// Whether the source was seen at the revision to resume from. `--rev` may name a future one.
+    has_begun: bool,
+    /// The newest change that was copied. A source with the same history still has it.
+    witness: Option<KeyValue>,
 }
 
 impl Mirror {
     /// Copies keys and changes. Returns only when an error occurs that a retry would not fix, and returns this error.
-    async fn run(self) -> Failure {
+    async fn run(mut self) -> Failure {
         // Connects to the destination first. Otherwise each of the concurrent puts would open a connection.
         let mut reported = String::new();
         while let Err(why) = self.destination.probe(self.destination.deadline()).await {
@@ -233,9 +238,8 @@ impl Mirror {
     }
 
     /// Copies all keys as of the newest revision, and returns this revision.
-    async fn copy_all(&self) -> Result<i64, String> {
-        let newest = RangeRequest { key: self.plan.prefix_key(), limit: 1, count_only: true, ..Default::default() };
-        let revision = self.source.range_retrying(newest).await?.header.unwrap_or_default().revision;
+    async fn copy_all(&mut self) -> Result<i64, String> {
+        let revision = self.source_revision().await?;
         let (mut key, range_end) = self.plan.range();
         let mut limit = 64;
         loop {
@@ -244,6 +248,7 @@ impl Mirror {
             limit = (limit * PAGE_BYTES / page.encoded_len().max(1) as i64).clamp(1, PAGE_KEYS_MAX);
             let Some(last) = page.kvs.last() else { return Ok(revision) };
             key = [&last.key, &b"\0"[..]].concat().into();
+            self.witness = page.kvs.iter().chain(&self.witness).max_by_key(|kv| kv.mod_revision).cloned();
             let puts = page.kvs.into_iter().map(|kv| async {
                 self.destination.put_retrying(self.plan.put(kv)).await?;
                 self.progress.copied.fetch_add(1, Ordering::Relaxed);
@@ -258,7 +263,7 @@ impl Mirror {
 
     /// Copies all changes, beginning with the revision to resume from, until the watch fails. Returns the status
     /// with which the watch has failed; `Err` if the mirror cannot continue.
-    async fn follow(&self) -> Result<Status, String> {
+    async fn follow(&mut self) -> Result<Status, String> {
         let (requests, queue) = mpsc::unbounded_channel();
         let (key, range_end) = self.plan.range();
         let create = WatchCreateRequest {
@@ -291,14 +296,16 @@ impl Mirror {
         }
     }
 
-    async fn take(&self, answer: WatchResponse) -> Result<(), String> {
+    async fn take(&mut self, answer: WatchResponse) -> Result<(), String> {
         if answer.compact_revision != 0 {
             return Err("etcdserver: mvcc: required revision has been compacted".into());
         }
         if answer.canceled {
             return Err(answer.cancel_reason);
         }
-        if answer.events.is_empty() && !answer.created {
+        if answer.created {
+            self.check_history(answer.header.unwrap_or_default().revision).await?;
+        } else if answer.events.is_empty() {
             self.reached(answer.header.unwrap_or_default().revision);
         }
         let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
@@ -309,8 +316,46 @@ impl Mirror {
                 self.progress.copied.fetch_add(events.len() as u64, Ordering::Relaxed);
             }
             self.reached(revision(&events[0]));
+            self.witness = events.last().and_then(|event| event.kv.clone());
         }
         Ok(())
+    }
+
+    /// Fails if the source has lost what was copied. A restored cluster uses the same revisions for other changes,
+    /// which the watch would skip. `shown` is the revision at which the watch was created.
+    async fn check_history(&mut self, shown: i64) -> Result<(), String> {
+        let next = self.progress.next.load(Ordering::Relaxed);
+        let copied = next - 1;
+        // The member that serves the watch may only be behind the others.
+        let newest = if shown < copied { self.source_revision().await? } else { shown };
+        self.has_begun |= newest >= copied || next != self.plan.from;
+        if !self.has_begun {
+            say_error(&format!(
+                "Warning: the source is only at revision {newest}, and its changes before --rev={next} will be \
+                 skipped. If it was restored, {START_AGAIN}."
+            ));
+        } else if newest < copied || !self.has_witness(copied).await {
+            self.progress.next.store(0, Ordering::Relaxed);
+            return Err(format!(
+                "the source was restored or replaced: it is at revision {newest}, and lacks changes that were mirrored \
+                 up to revision {copied}; {START_AGAIN}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// A read that fails, as after a compaction, proves nothing.
+    async fn has_witness(&self, revision: i64) -> bool {
+        let Some(witness) = &self.witness else { return true };
+        let request = RangeRequest { key: witness.key.clone(), revision, ..Default::default() };
+        let Ok(found) = self.source.range_retrying(request).await else { return true };
+        // A deletion has version 0.
+        found.kvs.first() == Some(witness).filter(|kv| kv.version > 0)
+    }
+
+    async fn source_revision(&self) -> Result<i64, String> {
+        let newest = RangeRequest { key: self.plan.prefix_key(), limit: 1, count_only: true, ..Default::default() };
+        Ok(self.source.range_retrying(newest).await?.header.unwrap_or_default().revision)
     }
 
     fn reached(&self, revision: i64) {

@@ -234,3 +234,28 @@ fn a_mirror_ends_with_a_refusal() {
     assert_eq!(code, Some(1), "{output}");
     assert!(output.ends_with("Error: etcdserver: request is too large\n"), "{output}");
 }
+
+/// The new history may be shorter or longer than the old one when the mirror finds it.
+#[test]
+fn a_mirror_stops_if_its_source_has_another_history() {
+    for new_puts in [0, 5] {
+        let [mut source, copy] = [(); 2].map(|()| Cluster::lockstep(1, &[]));
+        let (endpoints, destination) = (format!("--endpoints={}", source.endpoints()), copy.endpoints());
+        let mirror = Mirror::start(&lockstepctl(), &["make-mirror", &endpoints, &destination]);
+        for value in ["1", "2"] {
+            source.set(0, "k", value);
+            expect_copy(&destination, "k", value);
+        }
+        mirror.0.signal(libc::SIGSTOP);
+        source.members[0].kill();
+        std::fs::remove_dir_all(&source.members[0].data_dir).unwrap();
+        source.members[0].restart();
+        (0..new_puts).for_each(|_| source.set(0, "k", "other"));
+        mirror.0.signal(libc::SIGCONT);
+        let (code, output) = mirror.end();
+        assert!(code == Some(1) && output.contains("was restored") && !output.contains("resumes"), "{output}");
+
+        let waiting = Mirror::start(&lockstepctl(), &["make-mirror", &endpoints, &destination, "--rev=99"]);
+        eventually("a warning", || waiting.0.log().contains("before --rev=99 will be skipped"));
+    }
+}
