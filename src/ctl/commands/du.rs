@@ -9,7 +9,7 @@ use lockstep_host::golang::{human_bytes, printable};
 use lockstep_proto::locksteppb::SizesRequest;
 use serde_json::json;
 
-use super::snapshot::{failed, path_of};
+use super::snapshot::{failed, path_of, warn_if_damaged};
 use crate::client::Client;
 use crate::flags::{Kind, flag};
 use crate::offline::file::{self, Snapshot};
@@ -49,6 +49,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         context.printer.choose(&flags.text("write-out"), false)?;
         let (path, mut largest) = (path_of(flags.bytes("snapshot")), Largest::new(by, limit as usize));
         let sizes = sizes_in(&path, &prefix).map_err(|why| failed(format!("--snapshot {}: {why}", path.display())))?;
+        warn_if_damaged(&path);
         sizes
             .into_iter()
             .for_each(|(key, bytes)| largest.add_below(&prefix, depth as usize, &key, Size { keys: 1, bytes }));

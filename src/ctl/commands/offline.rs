@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use lockstep_host::golang::human_bytes;
 
-use super::snapshot::{failed, path_of};
+use super::snapshot::{failed, path_of, warn_if_damaged};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::inspect::is_in_use;
 use crate::offline::maintain;
@@ -47,7 +47,9 @@ pub fn hashkv(context: &mut Context) -> Result<(), Failure> {
         wait_for(flags, &path_of(path))?;
     }
     let hash = match (flags.bytes("data-dir"), flags.args.as_slice()) {
-        (b"", [file]) => maintain::hash_kv_of_file(&path_of(file), revision),
+        (b"", [file]) => {
+            maintain::hash_kv_of_file(&path_of(file), revision).inspect(|_| warn_if_damaged(&path_of(file)))
+        }
         (dir, []) if !dir.is_empty() => maintain::hash_kv_of_dir(&path_of(dir), revision),
         (_, args) => {
             let text = format!("accepts 1 arg(s), received {}; or use --data-dir", args.len());

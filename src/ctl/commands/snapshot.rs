@@ -17,6 +17,8 @@ use tonic::Streaming;
 use super::offline::wait_for;
 use crate::client::{Client, block_on, never, stream_error};
 use crate::flags::{Flag, Flags, Kind, flag};
+use crate::offline::file::Snapshot;
+use crate::offline::inspect::is_store;
 use crate::offline::maintain::status_of_file;
 use crate::offline::{self, Event, Request};
 use crate::output::Output;
@@ -121,7 +123,21 @@ pub fn status(context: &mut Context) -> Result<(), Failure> {
     let path = path_of(path);
     wait_for(&context.flags, &path)?;
     let status = status_of_file(&path).map_err(failed)?;
+    warn_if_damaged(&path);
     context.printer.snapshot_status(&status)
+}
+
+/// For commands that read a file whatever its digest, as etcdutl does. A copy of a database has whole pages, and no
+/// digest.
+pub(super) fn warn_if_damaged(path: &Path) {
+    let is_damaged = |file: Snapshot| !file.bytes().is_multiple_of(512) && file.verify(false).is_err();
+    if !is_store(path) && Snapshot::open(path, "open").is_ok_and(is_damaged) {
+        say_error(&format!(
+            "Warning: {} is damaged: its SHA-256 digest is wrong or incomplete, so `snapshot restore` refuses it. Use \
+             another copy, or save a new snapshot.",
+            path.display()
+        ));
+    }
 }
 
 pub fn restore(context: &mut Context) -> Result<(), Failure> {

@@ -571,3 +571,22 @@ fn members_that_join_a_restored_cluster_receive_its_data() {
         assert!(State::of(&next.client(newcomer)) == before, "{initial_members} initial members");
     }
 }
+
+#[test]
+fn commands_that_read_a_damaged_snapshot_warn() {
+    let cluster = Cluster::lockstep(1, &[]);
+    let (ctl, path) = (Ctl::of(&cluster), cluster.dir().join("saved.db"));
+    cluster.set(0, "k", "a value");
+    ctl.ok(&format!("snapshot save {}", path.display()));
+    let sound = std::fs::read(&path).expect("a file");
+    let mut flipped = sound.clone();
+    flipped[sound.windows(7).position(|bytes| bytes == b"a value").expect("the value")] ^= 1;
+    let cut = |bytes| &sound[..sound.len() - bytes];
+    for (content, warns) in [(cut(0), false), (cut(32), false), (cut(1), true), (&flipped[..], true)] {
+        std::fs::write(&path, content).expect("a file");
+        for command in ["snapshot status", "hashkv", "du --snapshot"] {
+            let ended = ctl.run(&format!("{command} {}", path.display()));
+            assert_eq!((ended.code, ended.stderr.contains("is damaged")), (Some(0), warns), "{command}");
+        }
+    }
+}
