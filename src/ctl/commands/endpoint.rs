@@ -115,7 +115,8 @@ pub(super) fn endpoints(context: &Context, settings: &mut Settings) -> Result<Ve
         return Ok(if is_discovered { settings.endpoints.clone() } else { context.flags.list("endpoints") });
     }
     let client = Client::with(settings, settings.endpoints.clone(), Log::Command)?;
-    let members = client.member_list(true).map_err(|failure| {
+    let login = block_on(client.log_in()).map_err(|why| Failure::new(code::ERROR, why));
+    let members = login.and_then(|()| client.member_list(true)).map_err(|failure| {
         let why = failure.message.unwrap_or_default();
         Failure::new(code::ERROR, format!("failed to fetch endpoints from etcd cluster member list: {why}"))
     })?;

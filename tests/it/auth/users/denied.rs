@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{add_user, cluster, error, get, txn, with_alice};
 use crate::util::cluster::{Cluster, Kind};
+use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
 use crate::util::metrics::Page;
 use crate::util::request::put;
@@ -133,4 +134,16 @@ fn few_denials_of_a_user_are_logged() {
     other.log_in(odd, odd).expect("a login");
     assert_eq!(error(other.range(get("c", ""))), DENIED);
     assert_eq!(logged(&cluster).pop().expect("a line")[0], odd);
+}
+
+#[test]
+fn commands_log_in_before_they_ask() {
+    let cluster = Cluster::lockstep(1, &[]);
+    with_alice(&cluster);
+    let ctl = Ctl::of(&cluster).with("ETCDCTL_USER", "root:root");
+    for command in ["endpoint health", "endpoint status", "endpoint hashkv", "defrag", "top --once"] {
+        let ended = ctl.run(&format!("{command} --cluster"));
+        assert!(ended.code == Some(0) && !ended.stderr.contains("warn"), "{command}: {}", ended.stderr);
+        assert_eq!(Page::of(&cluster.members[0].client_url()).sum("lockstep_denied_requests_total"), 0.0, "{command}");
+    }
 }
