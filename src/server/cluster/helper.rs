@@ -16,12 +16,14 @@ use tracing::{debug, info};
 
 use super::reconfigure::Reconfigure;
 use crate::node::{Clearance, Node, snapshots};
-use crate::peer::repair::{Asker, Declined, Given, Help, Helper, Plea};
+use crate::peer::repair::{Declined, Given, Help, Helper, Plea, Tickets, Unproven, listen_to};
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::{Who, audit};
 
 const PROMOTION_PAUSE: Duration = Duration::from_millis(200);
 const MOST_URLS: usize = 16;
+const NO_TICKET: &str = "it gives data only to a member that confirms the request at its peer URL, which release 0.4.0 \
+                         cannot do: upgrade the damaged member, which then repairs itself";
 
 /// The flags that say whom a member helps.
 #[derive(Clone, Debug)]
@@ -48,14 +50,20 @@ impl Helper for Aid {
             self.admit(&plea)?;
             match plea.help {
                 Help::Rows => self.give_rows(&plea).await,
-                Help::Store => self.give_store(&plea),
+                Help::Store => self.give_store(&plea).await,
                 Help::Rejoin => {
                     let applicant = serde_json::from_slice(&plea.body).map_err(never)?;
+                    repair::check_urls(&applicant, &self.node().membership(), self.rules.demands_certificates)
+                        .map_err(|why| never(self.deny(&plea, why)))?;
                     let verdict = self.sponsor(&plea, &applicant).await.unwrap_or_else(Verdict::Wait);
                     Ok(Given::Whole(serde_json::to_vec(&verdict).expect("strings and numbers")))
                 }
             }
         })
+    }
+
+    fn tickets(&self) -> &Tickets {
+        &self.node().mending.tickets
     }
 }
 
@@ -76,13 +84,37 @@ impl Aid {
             _ => {}
         }
         let access = repair::check_access(self.node().auth().is_enabled(), self.rules.demands_certificates);
-        access
-            .inspect_err(|why| self.node().telemetry.audit.denial(who(plea), plea.help.path(), String::new, why))
-            .map_err(never)
+        access.map_err(|why| never(self.deny(plea, why)))
     }
 
-    /// The member that has asked for data.
-    fn sender(&self, plea: &Plea) -> Result<Member, Declined> {
+    /// Writes a refusal to the audit log, and returns its reason.
+    fn deny(&self, plea: &Plea, why: impl Into<String>) -> String {
+        let why = why.into();
+        self.node().telemetry.audit.denial(who(plea), plea.help.path(), String::new, &why);
+        why
+    }
+
+    /// The member that has asked for data, once it has confirmed that at its listed peer URLs.
+    async fn sender(&self, plea: &Plea) -> Result<Member, Declined> {
+        let (node, peer) = (self.node(), self.claimed_sender(plea)?);
+        if plea.ticket.is_none() {
+            return Err(never(self.deny(plea, NO_TICKET)));
+        }
+        let is_own = |url| node.membership().member(node.member_id).is_some_and(|own| own.peer_urls.contains(url));
+        let why = match &plea.prove(&node.dialer, &peer.peer_urls).await {
+            Ok(to) if is_own(to) => return Ok(peer),
+            // Whoever has taken over the address of a former member could pass a ticket on.
+            Ok(to) => format!("the request was sent to {to}, which is not its listed peer URL"),
+            Err(why) => format!(
+                "member {:x} has not confirmed the request (after a move, use `lockstepctl member update`): {}: {why}",
+                peer.id,
+                peer.peer_urls.join(",")
+            ),
+        };
+        Err(later(self.deny(plea, why)))
+    }
+
+    fn claimed_sender(&self, plea: &Plea) -> Result<Member, Declined> {
         repair::check_alarms(self.node().member_id, &self.node().raised_alarms()).map_err(later)?;
         let (id, membership) =
             (plea.from.ok_or_else(|| never("it belongs to another cluster"))?, self.node().membership());
@@ -94,7 +126,7 @@ impl Aid {
     }
 
     async fn give_rows(&self, plea: &Plea) -> Result<Given, Declined> {
-        let (node, peer) = (self.node(), self.sender(plea)?);
+        let (node, peer) = (self.node(), self.sender(plea).await?);
         let question = rows::Question::decode(plea.body.clone()).map_err(never)?;
         let _turn = self.rows.acquire().await;
         let view = node.newest(Clearance::MEMBER);
@@ -104,8 +136,8 @@ impl Aid {
         Ok(Given::Whole(answer.encode_to_vec()))
     }
 
-    fn give_store(&self, plea: &Plea) -> Result<Given, Declined> {
-        let (node, peer) = (self.node().clone(), self.sender(plea)?);
+    async fn give_store(&self, plea: &Plea) -> Result<Given, Declined> {
+        let (node, peer) = (self.node().clone(), self.sender(plea).await?);
         let question = store::Question::decode(plea.body.clone()).map_err(never)?;
         self.allowance.lock().check(node.now(), &peer.peer_urls).map_err(later)?;
         let turn =
@@ -130,7 +162,7 @@ impl Aid {
         loop {
             let membership = node.membership();
             // In this order: an applicant that has got its place from another sponsor meanwhile must not be removed.
-            self.find_at_its_urls(applicant).await?;
+            self.find_at_its_urls(plea, applicant).await?;
             let ids = membership.members().map(|member| member.id);
             let connected = Vec::from_iter(ids.filter(|id| self.reconfigure.transport.active_since(*id).is_some()));
             let sponsor = Sponsor {
@@ -169,10 +201,15 @@ impl Aid {
         }
     }
 
-    async fn find_at_its_urls(&self, applicant: &Applicant) -> Result<(), String> {
-        let asker = Asker { dialer: &self.node().dialer, local: None };
+    async fn find_at_its_urls(&self, plea: &Plea, applicant: &Applicant) -> Result<(), String> {
+        let dialer = &self.node().dialer;
         let urls = &applicant.peer_urls[..applicant.peer_urls.len().min(MOST_URLS)];
-        Ok(applicant.check_presence(&asker.listen_to(urls).await)?)
+        applicant.check_presence(&listen_to(dialer, urls).await)?;
+        // Anybody can read the nonce there. But an applicant of release 0.4.0 has no other proof.
+        match plea.prove(dialer, urls).await {
+            Ok(_) | Err(Unproven::EarlierRelease) => Ok(()),
+            Err(why) => Err(self.deny(plea, format!("the request is not confirmed at this member's peer URLs: {why}"))),
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use tracing::warn;
 
 use crate::node::{Clearance, Node};
 use crate::peer::Transport;
-use crate::peer::repair::{Asker, Help};
+use crate::peer::repair::{Asker, Help, listen_to};
 use crate::pool::beat;
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::repairs::Repair;
@@ -87,9 +87,10 @@ pub(crate) async fn note_peers(node: Arc<Node>, files: Files) {
 
 /// `--auto-rejoin`, for a member that finds itself removed. Does not return if its directory is only an old copy.
 pub(crate) async fn rejoin_if_superseded(node: &Node, restart: &Restart) {
-    let (membership, asker) = (node.membership(), Asker { dialer: &node.dialer, local: None });
+    let membership = node.membership();
     let Some(own) = membership.member(node.member_id) else { return };
-    let heard = join_all(membership.members().filter(|peer| *peer != own).map(|peer| asker.listen_to(&peer.peer_urls)));
+    let others = membership.members().filter(|peer| *peer != own);
+    let heard = join_all(others.map(|peer| listen_to(&node.dialer, &peer.peer_urls)));
     if heard.await.iter().any(|heard| rejoin::is_superseded(node.cluster_id, own, heard)) {
         let reason = "this member has rejoined under another ID since it last ran on this data directory".to_owned();
         restart(Damage { part: Part::Log, reason });
@@ -146,9 +147,10 @@ fn peers(node: &Node, transport: &Transport) -> Vec<Member> {
 
 async fn ask(node: &Node, peer: &Member, question: Question) -> Result<Answer, String> {
     let local = Some(Local { member_id: node.member_id, cluster_id: node.cluster_id });
+    let asker = Asker { dialer: &node.dialer, local, tickets: &node.mending.tickets };
     let mut last = "it has no peer URL".to_owned();
     for url in &peer.peer_urls {
-        match (Asker { dialer: &node.dialer, local }).whole(url, Help::Rows, question.encode_to_vec()).await {
+        match asker.whole(url, Help::Rows, question.encode_to_vec()).await {
             Ok(body) => return Answer::decode(body).map_err(|error| error.to_string()),
             Err(declined) => last = declined.to_string(),
         }

@@ -3,10 +3,13 @@
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
+use crate::peer::repair::Tickets;
+
 #[derive(Default)]
 pub(crate) struct Mending {
     rounds: watch::Sender<Rounds>,
     wake: Notify,
+    pub tickets: Tickets,
 }
 
 /// The attempts of the job that fetches rows.

@@ -1,7 +1,9 @@
 //! `POST /lockstep/repair/{rows,store,rejoin}`: a damaged member asks a peer for help. Both ends are here.
 //!
-//! `GET /lockstep/repair/presence` is all that a member answers while it waits for a repair before its boot. Other
-//! requests get 503 then. No refusal is a 403, from which an etcd would conclude that it was removed.
+//! `GET /lockstep/repair/{presence,ticket}` is all that a member answers while it waits for a repair before its boot.
+//! Other requests get 503 then. No refusal is a 403, from which an etcd would conclude that it was removed.
+
+mod ticket;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -11,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select_all};
-use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -27,6 +29,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::ticket::{Tickets, Unproven};
 use super::client::{Link, RequestError, get, read_body, read_body_up_to, within};
 use super::conn::PeerUrl;
 use super::http::{Answer, collect, only};
@@ -36,6 +39,8 @@ use super::{DEFAULT_MAX_MESSAGE_BYTES, READ_TIMEOUT, Shared, Transport};
 
 pub(super) const PREFIX: &str = "/lockstep/repair/";
 const PRESENCE_PATH: &str = "/lockstep/repair/presence";
+/// Release 0.4.0 is recognised by this answer to a ticket.
+const WAITS: &str = "it has no sound data, and waits for other members";
 const MOST_QUESTION_BYTES: usize = 256 << 10;
 const MOST_VISITORS: usize = 64;
 const MOST_CALLERS: usize = 16;
@@ -53,6 +58,8 @@ pub(crate) struct Plea {
     pub help: Help,
     /// The ID that the sender claims in this cluster.
     pub from: Option<u64>,
+    /// Release 0.4.0 sends none.
+    pub ticket: Option<HeaderValue>,
     pub remote: String,
     pub body: Bytes,
 }
@@ -74,6 +81,9 @@ pub(crate) enum Declined {
 /// The part of a running member that answers pleas.
 pub(crate) trait Helper: Send + Sync {
     fn help(&self, plea: Plea) -> BoxFuture<'_, Result<Given, Declined>>;
+
+    /// Those of this member's own pleas.
+    fn tickets(&self) -> &Tickets;
 }
 
 /// Asks peers for help. An applicant has no IDs.
@@ -81,6 +91,8 @@ pub(crate) trait Helper: Send + Sync {
 pub(crate) struct Asker<'a> {
     pub dialer: &'a Dialer,
     pub local: Option<Local>,
+    /// Those that this member's peer ports confirm.
+    pub tickets: &'a Tickets,
 }
 
 impl Help {
@@ -94,8 +106,8 @@ impl Help {
 
     fn limit(self) -> Duration {
         match self {
-            Help::Rows => Duration::from_secs(2),
-            Help::Store => READ_TIMEOUT,
+            Help::Rows => Duration::from_secs(2) + ticket::LIMIT,
+            Help::Store => READ_TIMEOUT + ticket::LIMIT,
             Help::Rejoin => Duration::from_secs(30),
         }
     }
@@ -141,38 +153,40 @@ impl Asker<'_> {
         Ok(chunks)
     }
 
-    /// What runs at the first of a member's URLs that answers.
-    pub(crate) async fn listen_to(self, urls: &[String]) -> Heard {
-        for url in urls.iter().filter_map(|url| url.parse::<PeerUrl>().ok()) {
-            let heard = match get(self.dialer, &url, "/members", LOOK_LIMIT).await {
-                Ok((headers, body)) => {
-                    let members = serde_json::from_slice::<Vec<Member>>(&body).ok().filter(|all| !all.is_empty());
-                    let cluster_id = text(&headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex);
-                    cluster_id.zip(members).map(|(cluster_id, members)| Heard::Cluster { cluster_id, members })
-                }
-                Err(RequestError::Refused { .. }) => {
-                    let answer = get(self.dialer, &url, PRESENCE_PATH, LOOK_LIMIT).await.ok();
-                    answer.and_then(|(_, body)| serde_json::from_slice(&body).ok()).map(Heard::Applicant)
-                }
-                Err(_) => None,
-            };
-            if let Some(heard) = heard {
-                return heard;
-            }
-        }
-        Heard::Silent
-    }
-
     async fn send(self, url: &str, help: Help, question: Vec<u8>) -> Result<(Link, Response<Incoming>), RequestError> {
         let mut link = Link::open(self.dialer, &url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?).await?;
         let ids = self.local.map(|local| [(X_SERVER_FROM, local.member_id), (X_ETCD_CLUSTER_ID, local.cluster_id)]);
-        let headers = HeaderMap::from_iter(ids.into_iter().flatten().map(|(name, id)| (name, hex_value(id))));
+        let mut headers = HeaderMap::from_iter(ids.into_iter().flatten().map(|(name, id)| (name, hex_value(id))));
+        let ticket = self.tickets.issue(url, help);
+        headers.insert(ticket::HEADER, ticket.value.clone());
         let response = link.send(Method::POST, help.path(), headers, question.into()).await?;
         match response.status() {
             StatusCode::OK => Ok((link, response)),
             status => Err(RequestError::refused(status, &read_body(response).await?)),
         }
     }
+}
+
+/// What runs at the first of a member's URLs that answers.
+pub(crate) async fn listen_to(dialer: &Dialer, urls: &[String]) -> Heard {
+    for url in urls.iter().filter_map(|url| url.parse::<PeerUrl>().ok()) {
+        let heard = match get(dialer, &url, "/members", LOOK_LIMIT).await {
+            Ok((headers, body)) => {
+                let members = serde_json::from_slice::<Vec<Member>>(&body).ok().filter(|all| !all.is_empty());
+                let cluster_id = text(&headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex);
+                cluster_id.zip(members).map(|(cluster_id, members)| Heard::Cluster { cluster_id, members })
+            }
+            Err(RequestError::Refused { .. }) => {
+                let answer = get(dialer, &url, PRESENCE_PATH, LOOK_LIMIT).await.ok();
+                answer.and_then(|(_, body)| serde_json::from_slice(&body).ok()).map(Heard::Applicant)
+            }
+            Err(_) => None,
+        };
+        if let Some(heard) = heard {
+            return heard;
+        }
+    }
+    Heard::Silent
 }
 
 fn declined(error: RequestError) -> Declined {
@@ -187,8 +201,12 @@ fn declined(error: RequestError) -> Declined {
 }
 
 pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>, remote: &str) -> Response<Answer> {
+    let helper = shared.helper.get().and_then(Weak::upgrade);
+    if let (ticket::PATH, Some(helper)) = (request.uri().path(), &helper) {
+        return helper.tickets().confirm(request.headers());
+    }
     let help = [Help::Rows, Help::Store, Help::Rejoin].into_iter().find(|help| help.path() == request.uri().path());
-    let Some((help, helper)) = help.zip(shared.helper.get().and_then(Weak::upgrade)) else {
+    let Some((help, helper)) = help.zip(helper) else {
         return Answer::refuse(StatusCode::NOT_FOUND, "404 page not found");
     };
     if let Err(answer) = only(Method::POST, request.method()) {
@@ -196,10 +214,11 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>, remo
     }
     let id_in = |name: HeaderName| text(request.headers(), &name).and_then(parse_hex);
     let from = id_in(X_SERVER_FROM).filter(|_| id_in(X_ETCD_CLUSTER_ID) == Some(shared.identity.cluster_id));
+    let ticket = request.headers().get(ticket::HEADER).cloned();
     let Ok(body) = collect(shared, request.into_body(), MOST_QUESTION_BYTES).await else {
         return Answer::refuse(StatusCode::BAD_REQUEST, "error reading body");
     };
-    match helper.help(Plea { help, from, remote: remote.to_owned(), body }).await {
+    match helper.help(Plea { help, from, ticket, remote: remote.to_owned(), body }).await {
         Ok(Given::Whole(bytes)) => Answer::ok("application/octet-stream", bytes),
         Ok(Given::Chunks(chunks)) => Response::new(Answer::Chunks(chunks)),
         Err(Declined::Never(why)) => Answer::refuse(StatusCode::NOT_IMPLEMENTED, &why),
@@ -212,11 +231,12 @@ pub(crate) struct Porch {
     pub presence: Presence,
     /// The peer URLs of members that have called in the name of the cluster that this one would found.
     pub callers: BTreeSet<String>,
+    tickets: Arc<Tickets>,
 }
 
 impl Porch {
-    pub(crate) fn shared(presence: Presence) -> Arc<Mutex<Porch>> {
-        Arc::new(Mutex::new(Porch { presence, callers: BTreeSet::new() }))
+    pub(crate) fn shared(presence: Presence, tickets: Arc<Tickets>) -> Arc<Mutex<Porch>> {
+        Arc::new(Mutex::new(Porch { presence, callers: BTreeSet::new(), tickets }))
     }
 
     fn note_caller(&mut self, headers: &HeaderMap) {
@@ -252,8 +272,9 @@ async fn tell_visitor(accepted: Accepted, porch: Arc<Mutex<Porch>>) {
         let mut porch = porch.lock();
         porch.note_caller(request.headers());
         std::future::ready(Ok::<_, Infallible>(match request.uri().path() {
+            ticket::PATH => porch.tickets.confirm(request.headers()),
             PRESENCE_PATH => Answer::ok("application/json", serde_json::to_vec(&porch.presence).expect("numbers")),
-            _ => Answer::refuse(StatusCode::SERVICE_UNAVAILABLE, "it has no sound data, and waits for other members"),
+            _ => Answer::refuse(StatusCode::SERVICE_UNAVAILABLE, WAITS),
         }))
     });
     let _ = http1::Builder::new()

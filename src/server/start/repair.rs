@@ -28,7 +28,7 @@ use super::systemd::Systemd;
 use crate::config::Config;
 use crate::jobs::mend::Restart;
 use crate::node::snapshots::FromChunks;
-use crate::peer::repair::{Asker, Declined, Help, Porch, show_presence};
+use crate::peer::repair::{Asker, Declined, Help, Porch, Tickets, listen_to, show_presence};
 use crate::telemetry::Telemetry;
 use crate::telemetry::repairs::Repair;
 
@@ -50,6 +50,7 @@ pub(super) struct Repairs<'a> {
     pub ports: Vec<&'a Acceptor>,
     pub systemd: &'a Systemd,
     pub telemetry: &'a Telemetry,
+    pub tickets: Arc<Tickets>,
 }
 
 /// Pauses between attempts, and tells the operator why.
@@ -72,7 +73,7 @@ impl Repairs<'_> {
         }
         error!(error = reason, "the data of this member is damaged; asking its peers for help");
         let nonce = random_seed();
-        let porch = Porch::shared(Presence { nonce, founds: None });
+        let porch = Porch::shared(Presence { nonce, founds: None }, self.tickets.clone());
         let repaired = async {
             if let Cure::Store(fetcher) = self.cure(part).await? {
                 return self.fetch_store(*fetcher, &urls, error).await;
@@ -100,7 +101,8 @@ impl Repairs<'_> {
         let (founds, noted) = (initial.map(|(_, cluster_id)| cluster_id), self.files.peers());
         let search = Search::new(self.applicant(random_seed()), noted.as_ref(), founds, owner);
         let others = Vec::from_iter(others.into_iter().map(|(name, urls)| (name, strings(&urls))));
-        let (porch, urls) = (Porch::shared(search.presence()), self.known_urls(&config.initial_cluster));
+        let porch = Porch::shared(search.presence(), self.tickets.clone());
+        let urls = self.known_urls(&config.initial_cluster);
         let place = self.present(&porch, self.search(search, &porch, others, urls)).await?;
         Ok(place.filter(|place| Some((place.member_id, place.cluster_id)) != initial))
     }
@@ -112,8 +114,7 @@ impl Repairs<'_> {
         mut others: Vec<(String, Vec<String>)>,
         mut urls: BTreeSet<String>,
     ) -> Result<Option<Place>, String> {
-        let (asker, mut waiting) = (Asker { dialer: self.dialer, local: None }, Waiting::default());
-        let began = Instant::now();
+        let (mut waiting, began) = (Waiting::default(), Instant::now());
         while others.is_empty() && porch.lock().callers.is_empty() && began.elapsed() < LISTENING {
             tokio::time::sleep(PAUSE).await;
         }
@@ -124,7 +125,7 @@ impl Repairs<'_> {
                     others.push((url.clone(), vec![url]));
                 }
             }
-            let answers = join_all(others.iter().map(|(_, urls)| asker.listen_to(urls))).await;
+            let answers = join_all(others.iter().map(|(_, urls)| listen_to(self.dialer, urls))).await;
             let mut running = BTreeSet::new();
             for ((_, at), heard) in others.iter().zip(&answers) {
                 let Heard::Cluster { members, .. } = heard else { continue };
@@ -167,7 +168,7 @@ impl Repairs<'_> {
 
     /// Returns the first verdict that ends the wait, or all reasons for waiting. Fails if waiting is of no use.
     async fn apply(&self, applicant: &Applicant, urls: &BTreeSet<String>) -> Result<Verdict, String> {
-        let asker = Asker { dialer: self.dialer, local: None };
+        let asker = Asker { dialer: self.dialer, local: None, tickets: &self.tickets };
         let mut refusals = Vec::new();
         for url in urls {
             let answer =
@@ -190,7 +191,7 @@ impl Repairs<'_> {
         error: Option<&boot::Error>,
     ) -> Result<(), String> {
         let wal::Metadata { member_id, cluster_id } = fetcher.owner();
-        let asker = Asker { dialer: self.dialer, local: Some(Local { member_id, cluster_id }) };
+        let asker = Asker { dialer: self.dialer, local: Some(Local { member_id, cluster_id }), tickets: &self.tickets };
         // A boot has put an empty store in the place of a missing one. That must not displace what is aside.
         let keeps_old = !matches!(error, Some(boot::Error::LogTooLate { applied: 0, .. }));
         let (mut waiting, began, mut pause) = (Waiting::default(), Instant::now(), PAUSE);

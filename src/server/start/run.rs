@@ -127,8 +127,8 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
     let driver = Arc::new(driver::Snapshots::new(disks.data.clone(), mvcc::Options::default()));
     let snapshots = Arc::new(Snapshots { driver, metrics: context.telemetry.metrics.clone() });
     let (ports, telemetry) = (peer_listeners.iter().map(Listener::socket).collect(), &context.telemetry);
-    let repairs =
-        Repairs { config: &config, dialer: &dialer, files: disks.files(&config)?, ports, systemd: &systemd, telemetry };
+    let (files, tickets) = (disks.files(&config)?, Default::default());
+    let repairs = Repairs { config: &config, dialer: &dialer, files, ports, systemd: &systemd, telemetry, tickets };
     let (mut booted, remotes) = tokio::select! {
         booted = boot_member(&repairs, &mut disks) => booted?,
         has_failed = owner.ended() => return Ok(Stopped::Embedded { has_failed }),

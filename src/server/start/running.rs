@@ -350,7 +350,7 @@ fn transferee(node: &Node, transport: &peer::Transport) -> Option<u64> {
 
 fn rules(config: &Config) -> Rules {
     // As in etcd, a trusted CA makes a port demand certificates, with or without `--peer-client-cert-auth`.
-    let has_ca = !config.peer_tls.trusted_ca_file.is_empty();
+    let has_ca = !config.peer_tls.trusted_ca_file.is_empty() && !config.peer_tls.makes_certificate();
     Rules {
         repairs: config.auto_repair,
         rejoins: config.auto_rejoin,

@@ -1,5 +1,7 @@
 //! Real members repair themselves: with rows, with a store, and with `--auto-rejoin` under a new ID.
 
+mod rights;
+
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -19,8 +19,10 @@ use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 use serde::{Deserialize, Serialize};
 
 use self::files::Files;
+use self::rejoin::Applicant;
 use self::store::Fetcher;
 use super::boot;
+use super::membership::Membership;
 use crate::mvcc::{self, OpenError};
 use crate::ports::clock::Instant;
 use crate::wal;
@@ -148,6 +150,17 @@ pub fn check_alarms(member_id: u64, alarms: &[AlarmMember]) -> Result<(), &'stat
 pub fn check_access(has_users: bool, demands_certificates: bool) -> Result<(), &'static str> {
     match has_users && !demands_certificates {
         true => Err("the cluster has users, so repairs need --peer-client-cert-auth on all peer URLs"),
+        false => Ok(()),
+    }
+}
+
+/// A new member gets all data. Where peers need certificates, it must therefore show that of a server at its URLs: the
+/// one with which it has called may be a client's.
+pub fn check_urls(applicant: &Applicant, membership: &Membership, demands_certificates: bool) -> Result<(), String> {
+    let has_tls = |url: &String| ["https:", "unixs:"].iter().any(|scheme| url.starts_with(scheme));
+    let is_listed = |url: &String| membership.members().any(|member| member.peer_urls.contains(url));
+    match demands_certificates && !applicant.peer_urls.iter().all(|url| has_tls(url) || is_listed(url)) {
+        true => Err("its peers need certificates, so a new member needs https:// in all its peer URLs".to_owned()),
         false => Ok(()),
     }
 }
