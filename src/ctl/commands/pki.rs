@@ -29,6 +29,10 @@ const WAYS_OUT: [(&str, &str); 5] = [
 /// The default of `--dir`, and of the files to show and to check.
 const DIR: &str = "pki";
 
+/// Keeps clients off the peer port. The common name would not do: with `--name` it differs between members, so a later
+/// member would be refused. This host is in each member's certificate, also in those of earlier releases and kubeadm.
+const MEMBERS_ONLY: &str = "--peer-cert-allowed-hostname=localhost";
+
 const DIR_FLAG: Flag = flag("dir", Of::Text, DIR, "folder for the files");
 const CA: Flag = flag("ca", Of::Text, "", "certificate of the CA (default: ca.pem or ca.crt in the same folder)");
 const CA_KEY: Flag = flag("ca-key", Of::Text, "", "private key of the CA (default: next to its certificate)");
@@ -117,7 +121,8 @@ pub fn ca(context: &mut Context) -> Result<(), Failure> {
     let file = &made.cert_file;
     report(&made);
     let next = format!("{} pki issue server peer client --dir {dir} --hosts NAME,ADDRESS", context.program);
-    emit(format!("use: lockstepd --trusted-ca-file={file} --peer-trusted-ca-file={file}\nnext: {next}\n").as_bytes());
+    let usage = format!("lockstepd --trusted-ca-file={file} --peer-trusted-ca-file={file} {MEMBERS_ONLY}");
+    emit(format!("use: {usage}\nnext: {next}\n").as_bytes());
     Ok(())
 }
 
@@ -157,12 +162,19 @@ pub fn issue(context: &mut Context) -> Result<(), Failure> {
             ),
             Kind::Peer => format!(
                 "lockstepd --peer-cert-file={cert} --peer-key-file={key} --peer-trusted-ca-file={trusted} \
-                 --peer-client-cert-auth\n     with https:// in --listen-peer-urls, --initial-advertise-peer-urls and \
-                 --initial-cluster"
+                 --peer-client-cert-auth {MEMBERS_ONLY}\n     with https:// in --listen-peer-urls, \
+                 --initial-advertise-peer-urls and --initial-cluster\n     the last flag keeps clients out: the \
+                 certificates of all members must name localhost, and those of clients must not"
             ),
             Kind::Client => format!("{} --cert={cert} --key={key} --cacert={trusted}", context.program),
         };
         emit(format!("use: {usage}\n").as_bytes());
+        if kind == Kind::Client && request.hosts.iter().any(|host| host.eq_ignore_ascii_case("localhost")) {
+            eprintln!(
+                "Warning: {cert} names localhost, so a peer port with {MEMBERS_ONLY} takes it for a member's: issue \
+                 it again without --hosts"
+            );
+        }
     }
     Ok(())
 }
@@ -287,8 +299,9 @@ pub fn check(context: &mut Context) -> Result<(), Failure> {
             block_on(check_endpoint(endpoint, &address, &settings.dialing.dialer))
         };
         settings.endpoints.iter().map(connect).collect()
-    } else if let Some(ports) = member(&mut context.flags).map_err(failed)? {
-        let found: Vec<Finding> = ports.iter().flat_map(|port| port.check(&trusted)).collect();
+    } else if let Some([clients, peers]) = member(&mut context.flags).map_err(failed)? {
+        let mut found = Vec::from_iter([&clients, &peers].into_iter().flat_map(|port| port.check(&trusted)));
+        found.extend(peers.check_beside(&clients));
         match found.is_empty() {
             true => vec![Finding::ok("this configuration does not use TLS")],
             false => found,

@@ -49,7 +49,7 @@ const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 /// Returns the ports of the member whose configuration the user has given. `None`: there is none.
-pub(super) fn member(flags: &mut Flags) -> Result<Option<Vec<Port>>, String> {
+pub(super) fn member(flags: &mut Flags) -> Result<Option<[Port; 2]>, String> {
     let mut line =
         flags.before_dash.map(|start| known_flags(&flags.args[start..])).map(|words| parse(&words)).transpose()?;
     let is_line = line.is_some();
@@ -72,8 +72,8 @@ pub(super) fn member(flags: &mut Flags) -> Result<Option<Vec<Port>>, String> {
 }
 
 /// `is_complete`: the member has no other flags, so those that are missing have their defaults.
-fn ports(flags: &Flags, is_complete: bool) -> Result<Vec<Port>, String> {
-    Ok(vec![client_port(flags, is_complete)?, peer_port(flags, is_complete)?])
+fn ports(flags: &Flags, is_complete: bool) -> Result<[Port; 2], String> {
+    Ok([client_port(flags, is_complete)?, peer_port(flags, is_complete)?])
 }
 
 /// The name of a flag's variable.

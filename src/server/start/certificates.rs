@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lockstep_core::calendar::Civil;
 use lockstep_host::net::dialer::Dialer;
-use lockstep_host::net::tls::{Client, LoadedCertificate, Reload, Server, ServerSettings, self_signed};
+use lockstep_host::net::tls::{Client, LoadedCertificate, Reload, Server, ServerSettings, peer_port, self_signed};
 use lockstep_host::net::url::Url;
 use lockstep_host::os::open_files::Connections;
 use prometheus::{IntCounter, IntGaugeVec};
@@ -111,6 +111,10 @@ impl Certificates {
         }
         if is_tls(&urls) {
             announce("starting with client TLS", &clients);
+            let (of_clients, of_peers) = (clients.server().common, peers.server().common);
+            if let Some(warning) = peer_port::warning(&of_clients, &of_peers, &config.listen_peer_urls) {
+                warn!("{warning}");
+            }
             // With ports for HTTP alone, each kind of port gets half of the connections.
             let kinds = 1 + usize::from(!config.listen_client_http_urls.is_empty());
             certificates.clients = server(clients.server(), connections.clients / kinds)?;

@@ -83,7 +83,7 @@ fn a_member_and_both_clients_use_the_certificates() {
     let checked = done(dir, &format!("check -- lockstepd {flags}"));
     assert_eq!(checked.lines().filter(|line| line.starts_with("ok: ")).count(), 2, "{checked}");
     let words: Vec<&str> = flags.split_whitespace().collect();
-    let _member: Process = start(command(&lockstepd(), dir, &words, &[]));
+    let member: Process = start(command(&lockstepd(), dir, &words, &[]));
 
     let client = format!("--endpoints={url} {}", usage(&made, "lockstepctl"));
     let check = || pki(dir, &format!("check {client}"));
@@ -95,6 +95,15 @@ fn a_member_and_both_clients_use_the_certificates() {
         let got = run(&program, dir, &format!("{client} get a"));
         assert_eq!(got.stdout, "a\n1\n", "{}: {}", program.display(), got.stderr);
     }
+
+    // The peer port admits a later member, whatever its name is, and no client.
+    for (kind, name, code) in [("peer", "m4", 0), ("client", "peer", 1)] {
+        done(dir, &format!("issue {kind} --name {name} --ca pki/ca.pem --dir later --hosts 127.0.0.1"));
+        let files = format!("--cert=later/{name}.pem --key=later/{name}-key.pem --cacert=pki/ca.pem");
+        assert_eq!(pki(dir, &format!("check --endpoints={peer_url} {files}")).code, Some(code), "{kind}");
+    }
+    assert!(!checked.contains("warning") && !member.log().contains("the peer port accepts"), "{checked}");
+    assert!(pki(dir, "issue client --name local --hosts localhost").stderr.contains("takes it for a member's"));
 
     // The running member serves the new certificate.
     let renewed = done(dir, "renew --years 3 pki/server.pem");
@@ -345,6 +354,30 @@ fn problems_are_found_with_their_way_out() {
     // The way out.
     done(dir, "renew --years 1 old.pem");
     done(dir, "check old.pem");
+}
+
+#[test]
+fn a_peer_port_that_admits_clients_gets_a_warning() {
+    let dir = folder();
+    let dir = dir.path();
+    done(dir, "ca --name same");
+    done(dir, "ca --name same --dir other");
+    let both = ["other/ca.pem", "pki/ca.pem"].map(|file| fs::read(dir.join(file)).expect("a CA")).concat();
+    fs::write(dir.join("both.pem"), both).expect("a file");
+    let server = usage(&done(dir, "issue server"), "lockstepd");
+    done(dir, "issue peer --dir other");
+    let peer = "--peer-cert-file=other/peer.pem --peer-key-file=other/peer-key.pem --peer-trusted-ca-file";
+    for (flags, warns) in [
+        (format!("{peer}=both.pem"), true),
+        (format!("{peer}=both.pem --peer-cert-allowed-cn=peer"), false),
+        (format!("{peer}=other/ca.pem"), false),
+        ("--listen-peer-urls=http://10.0.0.1:1".to_owned(), true),
+        ("--listen-peer-urls=https://10.0.0.1:1 --peer-auto-tls --peer-trusted-ca-file=other/ca.pem".to_owned(), true),
+        ("--listen-peer-urls=http://localhost:1".to_owned(), false),
+    ] {
+        let checked = done(dir, &format!("check {server} {flags}"));
+        assert_eq!(checked.contains("can read and change all data"), warns, "{flags}: {checked}");
+    }
 }
 
 /// `pki check` reads what `set -a; . lockstepd.conf` leaves behind, by the rules of lockstepd.

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use lockstep_host::net::tls::dry_run::{Role, verify};
-use lockstep_host::net::tls::{Client, ClientSettings, Details, Reload, Server, ServerSettings, Settings};
+use lockstep_host::net::tls::{Client, ClientSettings, Details, Reload, Server, ServerSettings, Settings, peer_port};
 use lockstep_host::net::url::Url;
 
 use super::check::{Finding, Level, describe, way_out};
@@ -78,6 +78,19 @@ impl Port {
             Err(why) => found.push(Finding::error(format!("{name} port: {why}"))),
         }
         found
+    }
+
+    /// Checks that this peer port does not admit those who use the port `clients`.
+    pub(crate) fn check_beside(&self, clients: &Port) -> Option<Finding> {
+        let warning = peer_port::warning(&clients.in_effect(), &self.in_effect(), &self.listen_urls);
+        warning.map(Finding::warning)
+    }
+
+    /// Without TLS, or with an automatic certificate, a port verifies nobody.
+    fn in_effect(&self) -> Settings {
+        let is_plain = !self.listen_urls.is_empty() && !self.listen_urls.iter().any(Url::is_tls);
+        let common = &self.settings.common;
+        if is_plain || common.cert_file.is_empty() { Settings::default() } else { common.clone() }
     }
 
     /// Reads the files as the member does at its start.

@@ -20,6 +20,7 @@
 //! hello           clients that send an invalid server name
 //! dry_run         verifies certificate files without a connection
 //! address         compares a member's address with its certificate
+//! peer_port       whether clients are kept off the peer port
 //! errors          the error texts of handshakes
 //! self_signed     certificates for `--auto-tls`
 //! ```
@@ -34,6 +35,7 @@ mod errors;
 mod hello;
 mod material;
 mod names;
+pub mod peer_port;
 pub mod pem;
 mod reload;
 pub mod self_signed;
