@@ -1,7 +1,7 @@
 //! The `--archive-…` flags.
 //!
-//! By etcd's rules, a repeated flag replaces the earlier one, an empty variable is unset, and a configuration file
-//! replaces both. Here such a slip costs the backup or its encryption, so it gets a warning.
+//! By etcd's rules, a repeated flag replaces the earlier one, and an empty variable is unset. Here such a slip
+//! costs the backup or its encryption, so it gets a warning.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
@@ -17,7 +17,7 @@ use super::Config;
 use super::flags::{FlagSet, Note, env_name};
 use crate::jobs::archive::Setup;
 
-const URL: &str = "archive-url";
+pub(super) const URL: &str = "archive-url";
 pub(super) const RECIPIENT: &str = "archive-recipient";
 const FLAGS: [&str; 7] = [
     "archive-interval",
@@ -92,19 +92,16 @@ pub(super) fn variables(flags: &FlagSet, setup: &Setup) -> Vec<(String, String)>
     set.map(|name| (env_name(name), value(name))).collect()
 }
 
-/// Warnings about settings that have not reached `config`: they are empty, mistyped, or beside a configuration file.
-pub(super) fn ignored(config: &Config, flags: &FlagSet, env: &[(String, String)], notes: &[Note]) -> Vec<String> {
-    let has_file = notes.iter().any(|note| matches!(note, Note::ConfigFile(_)));
+/// Warnings about settings that have not reached `config`: they are empty, mistyped or invalid.
+pub(super) fn ignored(config: &Config, env: &[(String, String)], notes: &[Note]) -> Vec<String> {
     let is_plain = config.archive.as_ref().is_some_and(|setup| setup.recipients.is_empty());
     let mut doubts = Vec::new();
     for name in [URL].into_iter().chain(FLAGS) {
         let variable = env_name(name);
-        let cause = match env.iter().find(|(key, _)| *key == variable).map(|(_, value)| value.as_str()) {
-            _ if has_file && flags.is_set(name) => format!("--{name} is ignored beside a configuration file"),
-            Some(_) if has_file => format!("{variable} is ignored beside a configuration file"),
-            Some("") => format!("{variable} is empty"),
-            _ => continue,
-        };
+        if !env.iter().any(|(key, value)| *key == variable && value.is_empty()) {
+            continue;
+        }
+        let cause = format!("{variable} is empty");
         doubts.push(match name {
             URL if config.archive.is_none() => format!("{cause}, {NO_ARCHIVE}"),
             RECIPIENT if is_plain => format!("{cause}, {NO_ENCRYPTION}"),
@@ -113,7 +110,7 @@ pub(super) fn ignored(config: &Config, flags: &FlagSet, env: &[(String, String)]
     }
     let unknown = notes.iter().filter_map(|note| match note {
         Note::UnrecognizedEnv(pair) => pair.split('=').next().filter(|name| *name != env_name(RECIPIENT)),
-        Note::IgnoredKey { key, .. } => Some(key.as_str()),
+        Note::IgnoredKey { key, .. } | Note::IgnoredEnv { name: key, .. } => Some(key.as_str()),
         _ => None,
     });
     let is_alike = |name: &&str| is_plain && name.to_lowercase().replace('_', "-").contains("archive-rec");

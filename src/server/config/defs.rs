@@ -46,6 +46,17 @@ pub(super) fn is_removed(name: &str) -> bool {
     ["experimental-", "proxy"].iter().any(|start| name.starts_with(start)) || REMOVED.contains(&name)
 }
 
+/// Whether etcd lacks the flag.
+pub(super) fn is_own(def: &FlagDef) -> bool {
+    def.help.starts_with("Lockstep only")
+        || ["client-cert-allowed-cn", "force-new-cluster-bump-amount", "initial-corrupt-check"].contains(&def.name)
+}
+
+/// The flags that etcd lacks, in the order of the table.
+pub fn own() -> impl Iterator<Item = FlagDef> {
+    all().filter(is_own)
+}
+
 /// Whether etcd has never had the flag, and leaves its variable to the scripts of its users. A misspelled
 /// refusal of the conversion must not be ignored.
 pub(super) fn may_be_of_a_script(def: &FlagDef) -> bool {
@@ -123,7 +134,7 @@ pub const SECTIONS: &[Section] = &[
         flag("memory-mlock", Bool, "false", Works, "Lock the process in memory, so that the store is never swapped out."),
         flag("enable-grpc-gateway", Bool, "true", Works, "Serve the JSON gateway."),
         flag("feature-gates", Gates, "", Works, "Features to enable or disable, as comma-separated 'Name=true|false' pairs:"),
-        flag("config-file", Text, "", Works, "Path to a YAML configuration file, which replaces flags and environment variables."),
+        flag("config-file", Text, "", Works, "Path to a YAML configuration file, which replaces etcd's flags and environment variables."),
         flag("version", Bool, "false", Works, "Print the version and exit."),
     ] },
     Section { title: "Clustering", flags: &[
@@ -198,7 +209,7 @@ pub const SECTIONS: &[Section] = &[
     ] },
     Section { title: "Auth", flags: &[
         flag("auth-token", Text, "simple", Works, "Kind of the users' tokens: 'simple', or 'jwt' with its options."),
-        flag("root-password-file", Text, "", Works, "Lockstep only: if authentication is off, add the user root with this password and enable it before serving clients. Has no variable."),
+        flag("root-password-file", Text, "", Works, "Lockstep only: if authentication is off, add the user root with this password and enable it before serving clients. Has no variable under the name etcd."),
         flag("bcrypt-cost", Uint, "10", Works, "bcrypt cost of password hashes (4 to 31)."),
         flag("auth-token-ttl", Uint, "300", Works, "Seconds without requests after which a simple token expires (0: 300)."),
     ] },

@@ -13,7 +13,7 @@ use super::{defs, value};
 
 const HIDDEN: &str = "***";
 /// Bitnami's scripts have a variable of this flag's name, and enable authentication themselves.
-const WITHOUT_VARIABLE: &str = "root-password-file";
+const ROOT_PASSWORD: &str = "root-password-file";
 
 /// Everything about one flag: its type, its default, whether it works, and its help.
 #[derive(Clone, Copy, Debug)]
@@ -99,9 +99,10 @@ pub enum Note {
         new: String,
     },
     NoEffect(String),
-    /// The flags come from this configuration file. All other flags and the environment variables were ignored.
+    /// The flags come from this configuration file. etcd's other flags and their variables were ignored.
     ConfigFile(String),
-    /// A key of the configuration file that sets nothing. `place` is the file and the line.
+    /// A key of the configuration file that sets nothing. `place` is the file and the line, or `command line` for a
+    /// flag.
     IgnoredKey {
         place: String,
         key: String,
@@ -146,7 +147,7 @@ pub struct FlagSet {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Source {
+pub(super) enum Source {
     CommandLine,
     Environment,
     File(Place),
@@ -232,7 +233,12 @@ impl FlagSet {
                 used.insert(name, ());
                 continue;
             }
-            if self.is_set(def.name) || defs::is_forgotten(&def) || def.name == WITHOUT_VARIABLE {
+            if let (ROOT_PASSWORD, Err(reason)) = (def.name, self.check_variable(def.name)) {
+                notes.push(Note::IgnoredEnv { name: name.clone(), reason });
+                used.insert(name, ());
+                continue;
+            }
+            if self.is_set(def.name) || defs::is_forgotten(&def) {
                 continue;
             }
             // Scripts for backups use these names, too. Flags are read by name, so the directory is known here.
@@ -245,9 +251,7 @@ impl FlagSet {
             match value::check(def.kind, value) {
                 Ok(()) => {
                     self.values.insert(def.name, (value.clone(), Source::Environment));
-                    let value =
-                        if defs::is_secret(def.name) || has_login(value) { HIDDEN.to_owned() } else { value.clone() };
-                    notes.push(Note::UsedEnv { name: name.clone(), value });
+                    notes.push(used_env(def.name, value));
                 }
                 Err(e) if defs::is_removed(def.name) || self.is_etcd && defs::may_be_of_a_script(&def) => {
                     notes
@@ -259,7 +263,7 @@ impl FlagSet {
         }
         for (key, value) in env {
             let shadowed = self.values.iter().any(|(n, (_, s))| *s == Source::CommandLine && env_name(n) == *key);
-            if shadowed && *key != env_name(WITHOUT_VARIABLE) {
+            if shadowed && *key != env_name(ROOT_PASSWORD) {
                 return Err(Stop::Shadowed(key.clone()));
             }
             if key.starts_with("ETCD_") && !used.contains_key(key) {
@@ -275,13 +279,28 @@ impl FlagSet {
         }
     }
 
+    /// Fails if a flag's variable does not count beside this command line.
+    pub(super) fn check_variable(&self, name: &str) -> Result<(), String> {
+        match name {
+            _ if self.is_set(name) => Err(format!("--{name} is set, too")),
+            ROOT_PASSWORD if self.is_etcd => {
+                Err(format!("under the name etcd it is left to scripts, and enables no authentication: use --{name}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn source(&self, name: &str) -> Option<&Source> {
+        self.values.get(name).map(|(_, source)| source)
+    }
+
     /// Sets a flag to a value of the configuration file, which has passed its check.
     pub fn set_in_file(&mut self, name: &'static str, value: String, place: Place) {
         self.entries.remove(name);
         self.set(name, value, Source::File(place));
     }
 
-    fn set(&mut self, name: &'static str, value: String, source: Source) {
+    pub(super) fn set(&mut self, name: &'static str, value: String, source: Source) {
         if let Some((former, _)) = self.values.insert(name, (value, source)) {
             self.note_dropped(name, former);
         }
@@ -460,6 +479,11 @@ impl FlagSet {
         list.dedup();
         list
     }
+}
+
+pub(super) fn used_env(flag: &str, value: &str) -> Note {
+    let value = if defs::is_secret(flag) || has_login(value) { HIDDEN } else { value };
+    Note::UsedEnv { name: env_name(flag), value: value.to_owned() }
 }
 
 /// A command line as it is logged.

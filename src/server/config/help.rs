@@ -15,7 +15,7 @@ pub fn usage(program: &str) -> String {
         ("[flags]", "Start a member."),
         ("--version", "Print the version."),
         ("-h | --help", "Print this help and all flags."),
-        ("--config-file FILE", "Start a member from a YAML file, and ignore all other flags and variables."),
+        ("--config-file FILE", "Start a member from a YAML file, and ignore etcd's other flags and variables."),
         ("gateway start", "Forward the connections of clients to the members of a cluster."),
         ("grpc-proxy start", "Answer clients in place of the members, with shared watches and a cache."),
     ] {

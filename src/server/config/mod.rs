@@ -15,6 +15,7 @@ pub mod flags;
 pub mod gates;
 pub mod help;
 mod listeners;
+pub(crate) mod own;
 pub mod proxy;
 mod rotation;
 pub mod tls;
@@ -222,14 +223,15 @@ fn read(is_etcd: bool, args: &[String], env: &[(String, String)], notes: &mut Ve
     let variable = env.iter().find(|(key, _)| key == "ETCD_CONFIG_FILE").map_or("", |(_, value)| value.as_str());
     let path = [flags.text("config-file"), variable].into_iter().find(|path| !path.is_empty());
     let mut config = match path {
-        Some(path) => read_file(is_etcd, path, notes)?,
+        Some(path) => read_file(path, &flags, env, notes)?,
         None => {
             flags.read_env(env, notes)?;
             notes.extend(flags.drop_leftovers("", refusal));
+            notes.extend(own::without_effect(&flags, ""));
             check(&flags, notes)?
         }
     };
-    config.archive_doubts.extend(archive::ignored(&config, &flags, env, notes));
+    config.archive_doubts.extend(archive::ignored(&config, env, notes));
     Ok(config)
 }
 
@@ -241,15 +243,17 @@ fn refusal(flags: &FlagSet) -> Result<(), String> {
     }
 }
 
-/// Reads a configuration file. As in etcd, it replaces all flags and variables. So invalid variables and
+/// Reads a configuration file. As in etcd, it replaces etcd's flags and variables. So invalid variables and
 /// contradictory flags do not matter, and are not reported.
-fn read_file(is_etcd: bool, path: &str, notes: &mut Vec<Note>) -> Result<Config, Stop> {
+fn read_file(path: &str, line: &FlagSet, env: &[(String, String)], notes: &mut Vec<Note>) -> Result<Config, Stop> {
     let mut flags = file::read(path, notes).map_err(Stop::Refused)?;
-    flags.is_etcd = is_etcd;
+    flags.is_etcd = line.is_etcd;
     notes.extend(flags.drop_leftovers(path, refusal));
     if flags.is_empty() {
         notes.push(Note::EmptyFile(path.to_string()));
     }
+    own::add_to_file(&mut flags, line, env, notes);
+    notes.extend(own::without_effect(&flags, path));
     match check(&flags, notes) {
         Ok(config) => {
             notes.push(Note::ConfigFile(path.to_string()));

@@ -154,6 +154,9 @@ fn log_notes(notes: &[Note]) {
                 "loaded server configuration, other configuration command line flags and environment variables will \
                  be ignored if provided"
             ),
+            Note::IgnoredKey { place, key, reason } if place == config::own::COMMAND_LINE => {
+                tracing::warn!(flag = key.as_str(), reason = reason.as_str(), "ignored a value of a flag");
+            }
             Note::IgnoredKey { place, key, reason } => tracing::warn!(
                 place = place.as_str(),
                 key = key.as_str(),
@@ -167,8 +170,8 @@ fn log_notes(notes: &[Note]) {
             ),
             Note::EmptyFile(path) => tracing::warn!(
                 path = path.as_str(),
-                "the configuration file sets nothing, and flags and environment variables are ignored: the member \
-                 starts with the defaults"
+                "the configuration file sets nothing, and etcd's flags and environment variables are ignored: the \
+                 member starts with the defaults"
             ),
             Note::DataDirDefault(dir) => {
                 tracing::warn!("data-dir" = dir.as_str(), "'data-dir' was empty; using default");

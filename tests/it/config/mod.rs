@@ -3,3 +3,4 @@
 pub mod file;
 pub mod flags;
 pub mod odd_settings;
+pub mod own;

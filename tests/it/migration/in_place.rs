@@ -281,10 +281,11 @@ fn under_etcds_name_the_variables_of_scripts_do_no_harm() {
     member.set_env("ETCD_BACKUP_DIR", backups.to_str().expect("a plain path"));
     member.set_env("ETCD_BACKUP_RETENTION", "7");
     member.set_env("ETCD_ROOT_PASSWORD", "in-a-variable");
-    member.set_env("ETCD_ROOT_PASSWORD_FILE", "/nowhere");
     assert!(!starts(member));
+    member.set_env("ETCD_ROOT_PASSWORD_FILE", "/nowhere");
     member.run_as(&ours);
     member.restart();
     member.wait_for_log(r#""status":"SERVING""#);
     assert!(member.log().contains("ignored an environment variable") && !member.log().contains("in-a-"));
+    assert!(member.log().contains("enables no authentication: use --root-password-file"));
 }
