@@ -26,6 +26,8 @@ spec:
     - {name: peer, port: 2380, targetPort: peer}
     - {name: metrics, port: 2381, targetPort: metrics}
 ---
+# The budget counts ready pods. A member that relays for another is ready, but cannot be spared: drain no node while the
+# alert PeerRelayed fires, or `lockstepctl doctor` reports a relay.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -73,7 +73,8 @@ def secured(release: Release) -> None:
     """Certificates from secrets, and a generated password. The hook needs both."""
     folder = release.kubelet.folder / "pki"
     ca, pods = make_ca(folder), f"*.lockstep-headless.{release.namespace}.svc.cluster.local"
-    for name, hosts in [("peers", [pods]), ("clients", ["lockstep", pods])]:
+    each_pod = [pods.replace("*", f"lockstep-{ordinal}") for ordinal in range(4)]
+    for name, hosts in [("peers", [pods]), ("clients", ["lockstep", *each_pod])]:
         cert, key = issue(folder, name, hosts)
         release.kubectl("create", "secret", "generic", name, f"--from-file=ca.crt={ca}", f"--from-file=tls.crt={cert}",
                         f"--from-file=tls.key={key}")
@@ -182,6 +183,8 @@ def values(release: Release) -> None:
         refused(why, lambda settings=settings: render(settings))
     for settings, wanted in [
         ("metrics.podMonitor.enabled=true", f"replacement: lockstep/{release.namespace}/lockstep"),
+        ("replicaCount=1", '{path: "/readyz?exclude=store_intact",'),
+        ("replicaCount=2", "{path: /readyz,"),
         ("metrics.prometheusRule.enabled=true", "alert: NoLeader"),
         ("auth.peer.issuerRef.name=a", "secretName: lockstep-peer-tls\n  issuerRef"),
         ("auth.client.secureTransport=true,auth.client.issuerRef.name=a", "- lockstep-8.lockstep-headless"),

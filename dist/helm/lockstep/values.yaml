@@ -34,7 +34,7 @@ auth:
   client:
     secureTransport: false # needs a secret or an issuer
     enableAuthentication: false # clients need a certificate of the same CA
-    existingSecret: ""
+    existingSecret: "" # without the wildcard of the peers' certificate, which opens the peer port
     issuerRef: {}
     extraDnsNames: [] # for the issuer's certificate
     certFilename: tls.crt
@@ -94,6 +94,8 @@ persistence:
   accessModes: [ReadWriteOnce]
   size: 10Gi # the store of up to 2 GiB, its log, and space to defragment
 
+# The budget counts ready pods. A member that relays for another is ready, but cannot be spared: drain no node while the
+# alert PeerRelayed fires, or `lockstepctl doctor` reports a relay.
 pdb:
   create: true
   maxUnavailable: 1

@@ -106,8 +106,12 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 15
             failureThreshold: 8
+          {{- /* A single member with a damaged row still serves its other keys. An upgrade that scales down to one
+          member leaves the probe to the next upgrade: a change would restart that member. */}}
+          {{- $wasSingle := include "lockstep.installedCluster" . | contains "," | not }}
+          {{- $isSingle := and $wasSingle (eq (int .Values.replicaCount) 1) }}
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: {{ $isSingle | ternary (quote "/readyz?exclude=store_intact") "/readyz" }}, port: metrics}
             periodSeconds: 2
             timeoutSeconds: 15
             failureThreshold: 5
