@@ -27,7 +27,7 @@ use crate::util::port::Port;
 use crate::util::preload;
 
 /// The commits of the released builds that are tested.
-const RELEASES: &[&str] = &["a536095", "6714f38", "00751aa"];
+const RELEASES: &[&str] = &["a536095", "6714f38", "00751aa", "a6aaed5c"];
 /// The members in `three/` of the archive know each other at the ports 45301 to 45303. These are ephemeral ports, which
 /// any client on the machine may hold. So this library redirects connections to the three reserved `PORTS`.
 const REDIRECT: &str = "
