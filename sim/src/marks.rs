@@ -148,7 +148,7 @@ pub const REQUIRED: &[&str] = &[
     "lease request left a former leader",
     "lock changed hands",
     "contender found its key created again",
-    "canceled contender found the key of another call",
+    "contender gave up when no key was older",
     "lease id granted again",
     "watcher of a large deletion outlived a compaction",
     "snapshot for the archive begun",

@@ -1,7 +1,9 @@
 //! A contender in the queue of a lock or an election: which request follows which response.
 
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::ops::op;
 use lockstep_core::member::queue::{self, Contender, Effects, Goal, Input, Place, Request};
+use lockstep_proto::etcdserverpb::request_op::Request as Op;
 use lockstep_proto::etcdserverpb::{
     RangeResponse, ResponseHeader, ResponseOp, TxnResponse, WatchResponse, response_op,
 };
@@ -19,28 +21,26 @@ const LOCKS: &[&str] = &[
     "found > won 9",
     "created-behind > look, key > watch, put >, delete > look, key > watch, delete > look, none > check, own > won 9",
     "created-behind > look, key > watch, compacted > look, none > check, own > won 9",
-    "created-behind > look, none > check, none > leave, refused > mutex: session is expired",
-    "created-behind > look, none > check, recreated > leave, refused > mutex: session is expired",
+    "created-behind > look, none > check, none > mutex: session is expired",
+    "created-behind > look, none > check, recreated > mutex: session is expired",
     // Timeouts cost no place while there is a leader.
     "busy > enter, found-behind > look, busy > look, none > check, busy > check, own > won 9",
     "leaderless > etcdserver: request timed out",
     "created-behind > look, leaderless > leave, applied > etcdserver: request timed out",
     "created-behind > look, key > watch, denied > leave, busy > leave denied, busy >",
-    // A canceled call deletes only a key that it has created or waited with.
-    "cancel >, created > leave, applied >",
-    "cancel >, busy > enter, found >",
-    "cancel >, denied >",
+    // A canceled call leaves the queue only if it has begun to wait.
+    "cancel >",
     "created-behind > look, key > watch, cancel > leave, applied >",
     "created-behind > look, denied > leave, cancel >, applied >",
 ];
 
 const CAMPAIGNS: &[&str] = &[
     "created > look, key > watch, delete > look, none > check, own > won 5",
-    "created > look, none > check, none > leave, refused > election: not leader",
-    "created > look, none > check, recreated > leave, refused > election: not leader",
+    "created > look, none > check, none > election: not leader",
+    "created > look, none > check, recreated > election: not leader",
     "found > look, none > check, busy > check, own > won 9",
     "found-other-value > proclaim, applied > look, none > check, own > won 9",
-    "found-other-value > proclaim, refused > leave, refused > election: not leader",
+    "found-other-value > proclaim, refused > election: not leader",
     "found-other-value > proclaim, busy > leave, applied > etcdserver: request timed out",
     "found-other-value > proclaim, cancel >",
     "created > look, key > watch, denied > leave denied, cancel >, applied >",
@@ -80,6 +80,29 @@ fn calls_at_different_members_share_a_queue() {
     let mut heard: Vec<_> = trace.lines().filter_map(|line| Some(line.split_once(" hears of #")?.1)).collect();
     heard.sort_unstable();
     assert_eq!(heard, ["5: owns rev:2", "7: unknown: mutex: session is expired", "8: owns rev:8"], "{trace}");
+}
+
+/// The first call is canceled at each moment around its own txn, and around the end of its predecessor.
+#[test]
+fn a_repeated_call_keeps_the_key_that_it_has_won() {
+    for (room, value) in [("lock/a", ""), ("elect/a", "v")] {
+        for canceled_ms in (2_301..2_310).chain(2_497..2_508) {
+            let trace = played(&format!(
+                "members 3\nuntil 4s
+                2000ms client 1 at 1 grant 1 60
+                2000ms client 2 at 2 grant 2 60
+                2000ms client 4 at 3 grant 4 60
+                2200ms client 1 at 1 contend {room} 1 {value}
+                2300ms client 2 at 2 contend {room} 2 {value}
+                {canceled_ms}ms client 2 at 2 abandon {room} 2
+                2301ms client 3 at 1 contend {room} 2 {value}
+                2400ms client 4 at 3 contend {room} 4 {value}
+                2500ms client 1 at 1 exit {room} 1\n"
+            ));
+            let owns = |client| trace.lines().any(|line| line.contains(client) && line.contains(": owns"));
+            assert_ne!(owns("client 3 hears"), owns("client 4 hears"), "{room}, canceled at {canceled_ms} ms");
+        }
+    }
 }
 
 fn place() -> Place {
@@ -128,9 +151,12 @@ fn describe(goal: &Goal, Effects { request, answer }: Effects) -> String {
         ("look", Request::Range(place().predecessor(OWN))),
         ("watch", Request::Watch { key: Default::default(), start_revision: 9 }),
         ("check", Request::Range(place().own())),
-        ("leave", Request::Txn(queue::leave(key(), OWN))),
     ];
-    let name = |request| known.iter().find(|known| known.1 == request).map_or(format!("{request:?}"), |k| k.0.into());
+    let deletion = [op(Op::RequestTxn(queue::leave(key(), OWN)))];
+    let name = |request| match &request {
+        Request::Txn(txn) if txn.success.is_empty() && txn.failure == deletion => "leave".to_owned(),
+        _ => known.iter().find(|known| known.1 == request).map_or(format!("{request:?}"), |known| known.0.into()),
+    };
     let answer = answer.map(|answer| match answer {
         Ok(won) => {
             assert_eq!(won.revision, OWN);

@@ -3,17 +3,22 @@
 //! etcd's client libraries use the same keys, so clients that use these libraries can wait in the same queue.
 //!
 //! Each contender watches only the next older key. So there is no polling, and the deletion of a key wakes only one
-//! contender. A contender whose call fails or is canceled leaves the queue.
+//! contender.
+//!
+//! A contender whose call fails or is canceled leaves the queue, but only while an older key exists. All calls with the
+//! same lease share one key, so a repeated call may have won with the oldest key, at any member.
 //!
 //! A [`Contender`] is one call of `Lock` or `Campaign`. It has one [`Request`] in progress, which the caller makes on
 //! behalf of the client. A new request replaces the former one, whose responses are then ignored. The caller continues
 //! until [`Contender::is_done`], also after the client has been answered or has disconnected.
 
 use bytes::Bytes;
+use lockstep_proto::etcdserverpb::compare::CompareResult;
 use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use lockstep_proto::etcdserverpb::request_op::Request as Op;
 use lockstep_proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse, WatchResponse,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+    WatchResponse,
 };
 use lockstep_proto::mvccpb::event::EventType;
 
@@ -100,9 +105,7 @@ pub struct Won {
 #[derive(Debug, PartialEq, Eq)]
 enum State {
     /// The txn that creates or finds the key.
-    Entering {
-        is_canceled: bool,
-    },
+    Entering,
     /// The txn that changes the value of a key that was found.
     Proclaiming,
     /// The read of the next older key.
@@ -153,6 +156,17 @@ impl Place {
         RangeRequest { key: self.key.clone(), ..Default::default() }
     }
 
+    /// Deletes the key that was created at `revision`, unless it is the oldest one.
+    fn stop_waiting(&self, revision: i64) -> TxnRequest {
+        let none_is_older = Compare {
+            result: CompareResult::Greater.into(),
+            range_end: prefix_end(&self.prefix),
+            ..created_at(&self.prefix, if mutation!(CanceledCallTakesKey) { revision } else { revision - 1 })
+        };
+        let failure = vec![op(Op::RequestTxn(leave(self.key.clone(), revision)))];
+        TxnRequest { compare: vec![none_is_older], success: Vec::new(), failure }
+    }
+
     /// A contender needs no values of the others, so a damaged one does not fail it.
     fn owner(&self) -> RangeRequest {
         RangeRequest { keys_only: true, ..oldest(&self.prefix) }
@@ -163,7 +177,7 @@ impl Contender {
     /// Returns the contender and its first request.
     pub fn begin(place: Place, goal: Goal) -> (Contender, Request) {
         let request = Request::Txn(place.enter(&goal));
-        (Contender { place, goal, state: State::Entering { is_canceled: false }, revision: 0, header: None }, request)
+        (Contender { place, goal, state: State::Entering, revision: 0, header: None }, request)
     }
 
     pub fn is_done(&self) -> bool {
@@ -175,28 +189,22 @@ impl Contender {
             (State::Done, _) => Effects::default(),
             (_, Input::Canceled) => self.canceled(),
             (_, Input::Failed { message, has_leader }) => self.failed(message, has_leader),
-            (&State::Entering { is_canceled }, Input::Txn(response)) => self.entered(&response, is_canceled),
+            (State::Entering, Input::Txn(response)) => self.entered(&response),
             (State::Proclaiming, Input::Txn(response)) if response.succeeded => self.look(),
-            (State::Proclaiming, Input::Txn(_)) => self.leave(Some(NOT_LEADER.to_owned())),
+            (State::Proclaiming, Input::Txn(_)) => self.lose(),
             (State::Looking, Input::Range(response)) => self.looked(&response),
             (State::Watching, Input::Watched(response)) => self.watched(&response),
             (State::Checking, Input::Range(own)) => self.checked(&own),
-            (State::Leaving { error, .. }, Input::Txn(_)) => self.end(error.clone().map(Err)),
+            (State::Leaving { error, .. }, Input::Txn(response)) => {
+                sometimes!(response.succeeded, "contender gave up when no key was older");
+                self.end(error.clone().map(Err))
+            }
             (state, input) => unreachable!("{input:?} is no response to the request of {state:?}"),
         }
     }
 
-    fn entered(&mut self, response: &TxnResponse, is_canceled: bool) -> Effects {
+    fn entered(&mut self, response: &TxnResponse) -> Effects {
         (self.header, self.revision) = (response.header, create_revision(response));
-        if is_canceled {
-            // A key that was found belongs to an earlier call, which may hold the lock.
-            sometimes!(!response.succeeded, "canceled contender found the key of another call");
-            return if response.succeeded || mutation!(CanceledCallTakesKey) {
-                self.leave(None)
-            } else {
-                self.end(None)
-            };
-        }
         let found = first_pair(response.responses.first());
         let owner = first_pair(response.responses.get(1));
         match &self.goal {
@@ -242,8 +250,7 @@ impl Contender {
         match (&self.goal, is_own || mutation!(LockKeyByName) && is_queued(own)) {
             (Goal::Lock, true) => self.win(own.header),
             (Goal::Lead(_), true) => self.win(self.header),
-            (Goal::Lock, false) => self.leave(Some(SESSION_EXPIRED.to_owned())),
-            (Goal::Lead(_), false) => self.leave(Some(NOT_LEADER.to_owned())),
+            (_, false) => self.lose(),
         }
     }
 
@@ -252,13 +259,12 @@ impl Contender {
         // place because of that. If the txn that enters is carried out after its timeout, the next one finds the key.
         let is_busy = has_leader && message == EtcdError::Timeout.message();
         match &mut self.state {
-            State::Entering { .. } if is_busy => {
+            State::Entering if is_busy => {
                 Effects { request: Some(Request::Txn(self.place.enter(&self.goal))), answer: None }
             }
             State::Looking if is_busy => self.look(),
             State::Checking if is_busy => self.check(),
-            State::Entering { is_canceled: true } => self.end(None),
-            State::Entering { is_canceled: false } => self.end(Some(Err(message))),
+            State::Entering => self.end(Some(Err(message))),
             // `Campaign` reports a failed wait at once, and `Lock` after it has left.
             State::Looking | State::Watching | State::Checking if self.goal != Goal::Lock => {
                 Effects { answer: Some(Err(message)), ..self.leave(None) }
@@ -272,9 +278,8 @@ impl Contender {
 
     fn canceled(&mut self) -> Effects {
         match &mut self.state {
-            // Only the response of the txn tells whether this call has created the key.
-            State::Entering { is_canceled } => *is_canceled = true,
-            State::Proclaiming => self.state = State::Done,
+            // As in etcd, a key that this txn creates stays. A repeated call may be waiting with it.
+            State::Entering | State::Proclaiming => self.state = State::Done,
             State::Looking | State::Watching | State::Checking => {
                 sometimes!("canceled contender leaves its queue");
                 return self.leave(None);
@@ -285,10 +290,16 @@ impl Contender {
         Effects::default()
     }
 
-    /// Deletes the key. If a client waits for `error`, it waits for one attempt, and a second one may follow.
+    /// Leaves the queue. If a client waits for `error`, it waits for one attempt, and a second one may follow.
     fn leave(&mut self, error: Option<String>) -> Effects {
-        let txn = leave(self.place.key.clone(), self.revision);
+        let txn = self.place.stop_waiting(self.revision);
         self.request(State::Leaving { may_retry: error.is_some(), error }, Request::Txn(txn))
+    }
+
+    /// The key is gone.
+    fn lose(&mut self) -> Effects {
+        let error = if self.goal == Goal::Lock { SESSION_EXPIRED } else { NOT_LEADER };
+        self.end(Some(Err(error.to_owned())))
     }
 
     fn win(&mut self, header: Option<ResponseHeader>) -> Effects {

@@ -120,7 +120,7 @@ rows! {
 
     /// The earlier call may hold the lock, and loses it. No fault is needed: some clients abandon their calls.
     CanceledCallTakesKey "canceled-call-takes-key" {
-        about: "a canceled call deletes the key of an earlier call with the same lease",
+        about: "a canceled call deletes a key with which another call may have won",
         source: "the key of a lock is named after its lease alone",
         checkers: &["locks"],
         trigger: &[],

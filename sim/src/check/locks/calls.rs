@@ -2,8 +2,9 @@
 //!
 //! * **A loss has a cause.** The call fails, or deletes its key, only if its client has left, its key is gone, or a
 //!   request has failed. A timeout at a member with a leader is no cause. It never deletes a later key of the same
-//!   name, nor that of an earlier call when its own client leaves at once.
-//! * **A call that does not win leaves the queue**, unless the request for that fails.
+//!   name.
+//! * **A key that has won goes only by a client's request or with its lease.** So no call deletes the oldest key.
+//! * **A call that gives up behind an older key leaves the queue**, unless the request for that fails.
 //! * **A winner** has the key with which it has entered, and its value was proclaimed.
 //! * **The wait ends** when the older keys are gone.
 
@@ -13,7 +14,7 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::ops::revision_of;
 use lockstep_core::member::queue::{Effects, Input, Request};
 use lockstep_core::mvcc::read::Read;
-use lockstep_proto::etcdserverpb::request_op;
+use lockstep_proto::etcdserverpb::{TxnResponse, request_op, response_op};
 
 use super::Room;
 use crate::check::{Objection, PerMember, Seen, object_naming};
@@ -40,8 +41,6 @@ struct Call {
     doing: Doing,
     /// The create revision of its key, once it has entered.
     since: Option<i64>,
-    /// It has found the key of an earlier call, and has not begun to wait with it.
-    has_borrowed: bool,
     is_canceled: bool,
     has_failed: bool,
     is_answered: bool,
@@ -120,7 +119,6 @@ impl Call {
             member,
             doing: Doing::Entering,
             since: None,
-            has_borrowed: false,
             is_canceled: false,
             has_failed: false,
             is_answered: false,
@@ -138,8 +136,9 @@ impl Call {
             }
             Input::Txn(response) if self.doing == Doing::Entering => {
                 let own = room.there(revision_of(&response.header)).find(|own| own.key == key);
-                (self.since, self.has_borrowed) = (Some(own.ok_or("entered without a key")?.from), !response.succeeded);
+                self.since = Some(own.ok_or("entered without a key")?.from);
             }
+            Input::Txn(response) if self.doing == Doing::Leaving => return self.left(response, room),
             Input::Txn(response) => {
                 return room.stamped(self.since.unwrap_or(0), revision_of(&response.header), response.succeeded);
             }
@@ -148,23 +147,35 @@ impl Call {
         Ok(())
     }
 
+    fn left(&self, response: &TxnResponse, room: &Room) -> Result<(), &'static str> {
+        let (revision, deleted) = (revision_of(&response.header), has_deleted(response));
+        let has_won = room.first(revision - i64::from(deleted)).is_some_and(|first| Some(first.from) == self.since);
+        match (has_won, deleted) {
+            (true, true) => Err("winning key deleted without a request"),
+            (true, false) => Ok(()),
+            (false, _) => room.stamped(self.since.unwrap_or(0), revision, deleted),
+        }
+    }
+
     fn act(&mut self, input: &Input, effects: &Effects, is_done: bool, room: &Room) -> Result<(), &'static str> {
         let own = room.contenders.iter().rfind(|own| Some(own.from) == self.since);
         let is_gone = own.is_some_and(|own| own.to < i64::MAX);
         let has_lost = self.has_failed || is_gone;
         if let Some(request) = &effects.request {
             (self.doing, self.first_since_us) = (self.purpose_of(request), None);
-            self.has_borrowed &= self.doing != Doing::Reading;
-            let may_leave = has_lost || self.is_canceled && !self.has_borrowed;
-            if self.doing == Doing::Leaving && !may_leave {
+            if self.doing == Doing::Leaving && !has_lost && !self.is_canceled {
                 return Err("key deleted without a cause");
             }
         }
         self.is_answered |= effects.answer.is_some();
         let has_value = |wanted: &String| own.is_some_and(|own| own.values.iter().any(|(_, value)| value == wanted));
-        let may_stay = self.has_borrowed && self.is_canceled
-            || self.has_failed && self.doing == Doing::Entering
-            || matches!(input, Input::Failed { .. }) && self.doing == Doing::Leaving;
+        let may_stay = match self.doing {
+            Doing::Entering => self.is_canceled || self.has_failed,
+            Doing::Proclaiming => self.is_canceled,
+            // `left` has judged the response, if there is one.
+            Doing::Leaving => !matches!(input, Input::Canceled),
+            Doing::Reading | Doing::Watching => false,
+        };
         match (&effects.answer, &self.ask) {
             (Some(Ok(_)), _) if self.is_canceled => Err("canceled call stays in the queue"),
             (Some(Ok(won)), _) if Some(won.revision) != self.since => Err("winner has another key"),
@@ -187,9 +198,17 @@ impl Call {
             return if matches!(request, Request::Range(_)) { Doing::Reading } else { Doing::Watching };
         };
         match txn.success.first().and_then(|op| op.request.as_ref()) {
-            Some(request_op::Request::RequestDeleteRange(_)) => Doing::Leaving,
-            _ if self.since.is_none() => Doing::Entering,
-            _ => Doing::Proclaiming,
+            Some(request_op::Request::RequestPut(_)) if self.since.is_none() => Doing::Entering,
+            Some(request_op::Request::RequestPut(_)) => Doing::Proclaiming,
+            _ => Doing::Leaving,
         }
     }
+}
+
+fn has_deleted(response: &TxnResponse) -> bool {
+    response.responses.iter().any(|answer| match &answer.response {
+        Some(response_op::Response::ResponseDeleteRange(deletion)) => deletion.deleted > 0,
+        Some(response_op::Response::ResponseTxn(nested)) => has_deleted(nested),
+        _ => false,
+    })
 }
