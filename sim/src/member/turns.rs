@@ -8,7 +8,7 @@ use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::driver::admission;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost};
-use lockstep_core::member::raft::Proposal;
+use lockstep_core::member::raft::{Proposal, withdrawal};
 use lockstep_core::member::tenants::{Reserved, Tenants};
 use lockstep_core::mutation;
 use lockstep_core::mvcc::View;
@@ -97,10 +97,12 @@ impl SimMember {
         self.process.as_mut()?.turns.deferred.remove(&id)?
     }
 
-    /// The client of a write has left. A proposal cannot be taken back, so it keeps its turn and its room in the quota.
+    /// The client of a write has left. A proposal that was sent keeps its turn and its space in the quota.
     pub(crate) fn give_up(&mut self, id: u64) {
         let Some(process) = &mut self.process else { return };
-        process.proposed.remove(&id);
+        if process.proposed.remove(&id).is_some() {
+            process.input(withdrawal(id));
+        }
         let Some(write) = process.turns.open.get_mut(&id) else { return };
         if write.place.is_err() {
             process.leave(self.now, id, false, &mut self.events);

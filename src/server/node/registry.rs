@@ -17,7 +17,7 @@ use std::time::Duration;
 use lockstep_core::member::apply::{self, Reply, Response};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::ids;
-use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
+use lockstep_core::member::raft::{Input, Proposal, ReadRequest, withdrawal};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::{Clock, Instant};
 use parking_lot::Mutex;
@@ -156,7 +156,7 @@ impl Registry {
         let mut wait = Wait::new(&self.requests, id, until);
         wait.leaves_entry = until != Instant(u64::MAX);
         self.submit(Input::Propose(proposal));
-        self.wait(wait).await
+        self.wait_or_withdraw(wait).await
     }
 
     /// Goes on waiting for a proposal whose first waiter was dropped. `None` if the proposal has ended.
@@ -170,7 +170,7 @@ impl Registry {
     pub(crate) async fn propose_conf_change(&self, id: u64, change: Proposal) -> Result<Response> {
         let wait = Wait::new(&self.requests, id, change.expires);
         self.submit(Input::ProposeConfChange(change));
-        self.wait(wait).await
+        self.wait_or_withdraw(wait).await
     }
 
     /// Sends a request directly to the apply thread, without a log entry. Waits until it is answered or the time
@@ -205,6 +205,15 @@ impl Registry {
     pub(crate) fn cancel_all(&self) {
         self.requests.lock().clear();
         self.reads.lock().clear();
+    }
+
+    async fn wait_or_withdraw(&self, wait: Wait<'_, Response>) -> Result<Response> {
+        let unanswered = WithdrawOnDrop { registry: self, id: wait.id };
+        let answer = self.wait(wait).await;
+        if !matches!(answer, Err(EtcdError::Timeout)) {
+            std::mem::forget(unanswered);
+        }
+        answer
     }
 
     async fn wait<T>(&self, wait: Wait<'_, T>) -> Result<T> {
@@ -257,6 +266,17 @@ impl Registry {
 fn expire<T>(waiting: &mut HashMap<u64, Entry<T>, BuildHasherDefault<IdHasher>>, now: Instant) {
     for (_, entry) in waiting.extract_if(|_, entry| entry.expires <= now) {
         let _ = entry.sender.send(Err(EtcdError::Timeout));
+    }
+}
+
+struct WithdrawOnDrop<'a> {
+    registry: &'a Registry,
+    id: u64,
+}
+
+impl Drop for WithdrawOnDrop<'_> {
+    fn drop(&mut self) {
+        self.registry.submit(withdrawal(self.id));
     }
 }
 

@@ -1,7 +1,7 @@
 //! What a client's write holds, from its admission until it is applied or known to be lost.
 //!
-//! A proposal cannot be taken back. So when a client gives up, or its request times out, a task keeps the write's turn
-//! and its space in the quotas.
+//! A proposal that was sent cannot be taken back. So when a client gives up, or its request times out, a task keeps the
+//! write's turn and its space in the quotas.
 
 use std::sync::Arc;
 

@@ -14,6 +14,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use lockstep_proto::raftpb;
+use prost::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
 use raft::{Raft, StateRole};
 
@@ -63,6 +65,11 @@ impl Changes {
         if self.waiting.len() < MAX_WAITING {
             self.waiting.push_back(change);
         }
+    }
+
+    pub(super) fn withdraw(&mut self, request_ids: &BTreeSet<u64>) {
+        let is_withdrawn = |change: raftpb::ConfChange| request_ids.contains(&change.id());
+        self.waiting.retain(|change| !raftpb::ConfChange::decode(change.data.clone()).is_ok_and(is_withdrawn));
     }
 
     /// If this member leads, appends to the log the queued changes that may be proposed now. Otherwise forwards all

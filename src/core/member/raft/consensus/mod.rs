@@ -23,7 +23,7 @@ mod status;
 mod transit;
 mod vacancy;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use lockstep_proto::raftpb;
 use raft::eraftpb::{self, MessageType};
@@ -37,6 +37,7 @@ pub use self::interface::{Config, Effect, Input, Persist, Proposal, Recovered, S
 pub(crate) use self::outcomes::Outcome;
 use self::outcomes::Outcomes;
 use self::proposals::Queued;
+pub use self::proposals::withdrawal;
 use self::standing::Chase;
 pub use self::standing::{Lag, Standing};
 pub use self::status::{Role, Status};
@@ -74,6 +75,8 @@ pub struct Consensus {
     accepted_stamps: AcceptedStamps,
     reads: Reads,
     proposals: VecDeque<Queued>,
+    /// The request ids of this step's withdrawals.
+    withdrawn: BTreeSet<u64>,
     outcomes: Outcomes,
     changes: Changes,
     /// The `Ready`s of raft-rs that are not complete yet, oldest first.
@@ -187,6 +190,7 @@ impl Consensus {
             accepted_stamps: AcceptedStamps::default(),
             reads: Reads::default(),
             proposals: VecDeque::new(),
+            withdrawn: BTreeSet::new(),
             outcomes: Outcomes::default(),
             changes: Changes::new(recovered.removed),
             unpersisted: VecDeque::new(),
@@ -252,6 +256,7 @@ impl Consensus {
         }
         self.propose(now);
         self.propose_changes(now);
+        self.drop_withdrawn();
         self.start_read_round();
         self.bypass_slow_log(&mut effects);
         self.handle_readies(&mut effects);
@@ -307,6 +312,7 @@ impl Consensus {
         match input {
             Input::Tick => self.tick(now, effects),
             Input::Message(message) => self.receive(now, *message, effects),
+            Input::Propose(proposal) if let Some(id) = proposal.withdraws() => drop(self.withdrawn.insert(id)),
             Input::Propose(proposal) => self.proposals.push_back(Queued::own(proposal)),
             Input::ProposeConfChange(change) => self.changes.push(change),
             Input::Read(read) => self.reads.push(read),

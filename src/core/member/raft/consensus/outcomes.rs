@@ -55,7 +55,7 @@ pub(super) struct Outcomes {
 struct Open {
     term: u64,
     expires: Instant,
-    /// The stamp of its message and its data, if it was forwarded.
+    /// The stamp of its message and its data, if it was forwarded and its client still waits.
     forwarded: Option<(Stamp, Bytes)>,
     is_promised: bool,
     doubted: Option<u64>,
@@ -81,6 +81,14 @@ impl Outcomes {
         let is_promised = stamp.is_none() || self.promised_term == term || mutation!(UnpromisedLeaderTrusted);
         let forwarded = stamp.map(|stamp| (stamp, proposal.data));
         self.open.insert(id, Open { term, expires: proposal.expires, forwarded, is_promised, doubted: None });
+    }
+
+    pub(super) fn never_sent(&mut self, id: u64) {
+        self.settled.push((id, Outcome::Lost));
+    }
+
+    pub(super) fn do_not_resend(&mut self, id: u64) {
+        self.open.entry(id).and_modify(|open| open.forwarded = None);
     }
 
     /// A connection has failed. That with any peer counts, because the peer may relay to the leader.

@@ -3,7 +3,8 @@
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-use super::{Consensus, Proposal};
+use super::{Consensus, Input, Proposal};
+use crate::member::membership::ids;
 use crate::ports::clock::Instant;
 use crate::tunable::Tunable;
 
@@ -24,6 +25,21 @@ enum Source {
     Bound(u64),
     /// Any other peer. The proposal may go on to the next leader.
     Unbound,
+}
+
+/// Tells consensus that nobody waits for this request or membership change any more. Sent later, the request could
+/// undo what its client has done since.
+///
+/// [`Input`] is released, and can gain no variant. So this is a proposal for term 0, which no member leads.
+pub fn withdrawal(request_id: u64) -> Input {
+    Input::Propose(Proposal { data: request_id.to_be_bytes().to_vec().into(), expires: Instant(0), term: Some(0) })
+}
+
+impl Proposal {
+    /// The request id, if this is a [`withdrawal`].
+    pub(super) fn withdraws(&self) -> Option<u64> {
+        self.data[..].try_into().ok().filter(|_| self.term == Some(0)).map(u64::from_be_bytes)
+    }
 }
 
 impl Queued {
@@ -92,10 +108,26 @@ impl Consensus {
         self.after_raft();
     }
 
+    /// Drops this member's copies of the proposals that were withdrawn in this step.
+    pub(super) fn drop_withdrawn(&mut self) {
+        if self.withdrawn.is_empty() {
+            return;
+        }
+        let withdrawn = std::mem::take(&mut self.withdrawn);
+        self.proposals.retain(|Queued { proposal, source }| {
+            let id = ids::of_request(&proposal.data).filter(|id| *source == Source::Own && withdrawn.contains(id));
+            id.inspect(|id| self.outcomes.never_sent(*id)).is_none()
+        });
+        self.changes.withdraw(&withdrawn);
+        withdrawn.into_iter().for_each(|id| self.outcomes.do_not_resend(id));
+    }
+
     /// Handles a tick.
     pub(super) fn expire_proposals(&mut self, now: Instant) {
         let waiting = self.proposals.len();
-        self.proposals.retain(|queued| queued.proposal.expires > now);
+        // A peer cannot withdraw what it has forwarded, so its proposals wait for one election only.
+        let has_leader = self.recent_leader.is_some();
+        self.proposals.retain(|queued| queued.proposal.expires > now && (has_leader || queued.source == Source::Own));
         sometimes!(self.proposals.len() < waiting, "proposal expired before there was a leader");
         self.held_bytes = self.proposals.iter().map(|queued| queued.proposal.data.len() as u64).sum();
     }
