@@ -18,11 +18,12 @@ use super::lease_rights::permit_lease;
 use super::{keep_alive, status};
 use crate::auth::caller::{Caller, Source};
 use crate::node::Node;
-use crate::peer::LeaseClient;
+use crate::peer::{LeaseClient, Transport};
 use crate::pool::blocking::run_blocking;
 
 pub(super) struct Lease {
     pub node: Arc<Node>,
+    pub transport: Transport,
     pub leader: LeaseClient,
 }
 
@@ -39,7 +40,7 @@ impl Lease {
     }
 
     pub(super) fn forwarder(&self) -> Forwarder {
-        Forwarder { node: self.node.clone(), leader: self.leader.clone() }
+        Forwarder { node: self.node.clone(), transport: self.transport.clone(), leader: self.leader.clone() }
     }
 }
 

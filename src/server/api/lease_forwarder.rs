@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
 use futures_util::{FutureExt, TryFutureExt};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease::route::{Input, Route, Step};
@@ -16,7 +16,7 @@ use lockstep_proto::etcdserverpb as pb;
 use tokio::sync::watch;
 
 use crate::node::Node;
-use crate::peer::{LeaseClient, LeaseError};
+use crate::peer::{LeaseAnswer, LeaseClient, LeaseError, LeaseQuestion, Transport};
 
 /// Maximum number of keep-alives of one stream that are forwarded to the leader at a time.
 const FORWARDED: usize = 16;
@@ -25,6 +25,7 @@ const FORWARDED: usize = 16;
 #[derive(Clone)]
 pub(super) struct Forwarder {
     pub node: Arc<Node>,
+    pub transport: Transport,
     pub leader: LeaseClient,
 }
 
@@ -112,41 +113,61 @@ impl Forwarder {
     }
 
     async fn forward_to(&self, leader: u64, limit: Duration, request: &LeaseRequest<'_>) -> Result<LeaseReply, Input> {
-        let membership = self.node.membership();
-        let via = self.node.cluster.via(leader);
-        let next = membership.member(via.unwrap_or(leader)).ok_or(Input::Unanswered)?;
-        let client = self.leader.relayed(via.map(|_| (self.node.member_id, leader)));
+        let forwarded = async {
+            match request {
+                LeaseRequest::Renew(ids) => {
+                    let mut ttls = Vec::with_capacity(ids.len());
+                    for some in ids.chunks(FORWARDED) {
+                        let asked = some.iter().map(|&id| self.ask(leader, limit, LeaseQuestion::Renew { id }));
+                        let ttl = |answer| if let LeaseAnswer::Renewed { ttl_s } = answer { ttl_s } else { 0 };
+                        ttls.extend(try_join_all(asked).await?.into_iter().map(ttl));
+                    }
+                    Ok(LeaseReply::Renewed(ttls))
+                }
+                LeaseRequest::TimeToLive(request) => {
+                    match self.ask(leader, limit, LeaseQuestion::TimeToLive(*request)).await? {
+                        LeaseAnswer::TimeToLive(found) => Ok(LeaseReply::TimeToLive(Some(found))),
+                        _ => Ok(LeaseReply::TimeToLive(None)),
+                    }
+                }
+            }
+        };
         tokio::select! {
-            answer = Self::forward(&client, &next.peer_urls, limit, request) => answer.map_err(|error| {
-                tracing::debug!(%error, "failed to forward a lease request to the leader");
-                Input::Unanswered
-            }),
+            reply = forwarded => reply,
             // The request may hang in a dead link.
-            () = self.node.cluster.rerouted(leader, via) => Err(Input::Unanswered),
+            () = self.node.cluster.rerouted(leader, self.node.cluster.via(leader)) => Err(Input::Unanswered),
         }
     }
 
-    async fn forward(
-        client: &LeaseClient,
-        urls: &[String],
-        limit: Duration,
-        request: &LeaseRequest<'_>,
-    ) -> Result<LeaseReply, LeaseError> {
-        match request {
-            LeaseRequest::Renew(ids) => {
-                let mut ttls = Vec::with_capacity(ids.len());
-                for some in ids.chunks(FORWARDED) {
-                    let asked = some.iter().map(|id| client.renew(urls, *id, limit));
-                    for answer in join_all(asked).await {
-                        ttls.push(or_not_found(answer)?.unwrap_or(0));
-                    }
-                }
-                Ok(LeaseReply::Renewed(ttls))
-            }
-            LeaseRequest::TimeToLive(request) => {
-                or_not_found(client.time_to_live(urls, *request, limit).await).map(LeaseReply::TimeToLive)
-            }
+    /// Returns the answer that fits the question, or `NotFound`.
+    async fn ask(&self, leader: u64, limit: Duration, question: LeaseQuestion) -> Result<LeaseAnswer, Input> {
+        match self.transport.ask_about_lease(leader, question).await {
+            Some(LeaseAnswer::NotPrimary | LeaseAnswer::NotReady) => Err(Input::Unanswered),
+            Some(answer) => Ok(answer),
+            None => Box::pin(self.post(leader, limit, question)).await,
         }
+    }
+
+    async fn post(&self, leader: u64, limit: Duration, question: LeaseQuestion) -> Result<LeaseAnswer, Input> {
+        let membership = self.node.membership();
+        let via = self.node.cluster.via(leader);
+        let urls = &membership.member(via.unwrap_or(leader)).ok_or(Input::Unanswered)?.peer_urls;
+        let client = self.leader.relayed(via.map(|_| (self.node.member_id, leader)));
+        let answer = match question {
+            LeaseQuestion::Renew { id } => {
+                client.renew(urls, id, limit).await.map(|ttl_s| LeaseAnswer::Renewed { ttl_s })
+            }
+            LeaseQuestion::TimeToLive(request) => {
+                client.time_to_live(urls, request, limit).await.map(LeaseAnswer::TimeToLive)
+            }
+        };
+        answer.or_else(|error| match error {
+            LeaseError::NotFound => Ok(LeaseAnswer::NotFound),
+            LeaseError::Failed(error) => {
+                tracing::debug!(error, "failed to forward a lease request to the leader");
+                Err(Input::Unanswered)
+            }
+        })
     }
 }
 
@@ -182,13 +203,5 @@ impl<'a> Call<'a> {
 
     fn until(&self, at: Instant) -> Duration {
         Duration::from_millis(at.saturating_since(self.node.now()))
-    }
-}
-
-fn or_not_found<T>(answer: Result<T, LeaseError>) -> Result<Option<T>, LeaseError> {
-    match answer {
-        Ok(reply) => Ok(Some(reply)),
-        Err(LeaseError::NotFound) => Ok(None),
-        Err(error) => Err(error),
     }
 }

@@ -90,7 +90,11 @@ pub fn services(node: Arc<Node>, reconfigure: Arc<Reconfigure>, max_txn_ops: usi
     }
     let budget = budget::Budget::new(node.request_timeout);
     let kv = Arc::new(kv::Kv { node: node.clone(), max_txn_ops, budget });
-    let lease = Arc::new(lease::Lease { node: node.clone(), leader: LeaseClient::of(node.peers()) });
+    let lease = Arc::new(lease::Lease {
+        node: node.clone(),
+        transport: reconfigure.transport.clone(),
+        leader: LeaseClient::of(node.peers()),
+    });
     let queues = queue::Queues { node: node.clone(), kv: kv.clone(), lease: lease.clone() };
     let served = serve!(KvServer, kv.clone());
     let router = tonic::service::Routes::new(served.clone())

@@ -35,7 +35,9 @@ use super::identity::{
 use super::outbox::StreamKind;
 use super::snapshot::{self, Chunks, Failure};
 use super::stream_body::StreamBody;
-use super::{READ_TIMEOUT, Refusal, Shared, client, hash, lease, probe, promote, relay, relayed_requests, repair};
+use super::{
+    READ_TIMEOUT, Refusal, Shared, client, hash, lease, lease_messages, probe, promote, relay, relayed_requests, repair,
+};
 use crate::wire::date;
 
 /// A joining etcd asks here whether a downgrade is enabled. If so, it joins only while the cluster version is still one
@@ -176,7 +178,7 @@ async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) ->
 /// POST /raft: the body is one raft message.
 async fn pipeline(shared: &Arc<Shared>, request: Request<Incoming>, remote: &str) -> Response<Answer> {
     let sender = text(request.headers(), &X_SERVER_FROM).and_then(parse_hex);
-    take_message(shared, request, remote, async |shared, body| receive(shared, sender, body).await).await
+    take_message(shared, request, remote, async |_, body| receive(shared, sender, body).await).await
 }
 
 /// Handles a POST whose body begins with a raft message. Checks the method and the headers, then passes the body to
@@ -213,7 +215,7 @@ async fn take_message(
     with_cluster_id(shared, answer)
 }
 
-async fn receive(shared: &Shared, sender: Option<u64>, body: Incoming) -> Result<(), Failure> {
+async fn receive(shared: &Arc<Shared>, sender: Option<u64>, body: Incoming) -> Result<(), Failure> {
     let (sender, mut since) = (sender.filter(|id| shared.peer(*id).is_some()), None);
     let on_part = || {
         if let Some(from) = sender {
@@ -245,7 +247,9 @@ async fn receive(shared: &Shared, sender: Option<u64>, body: Incoming) -> Result
     if let Some(peer) = &peer {
         peer.counters.received_bytes.fetch_add(length, Ordering::Relaxed);
     }
-    if !shared.is_paused() {
+    if lease_messages::is_one(&message) {
+        lease_messages::receive(shared, message);
+    } else if !shared.is_paused() {
         sender.into_iter().for_each(|from| shared.heard(from));
         shared.handler.message(message);
     }
@@ -306,6 +310,7 @@ fn open_stream(
     if text(headers, &X_RAFT_TO) != Some(&shared.identity.member()) {
         return Err(refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch", from));
     }
+    peer.questions.connected(headers);
     peer.set_release(release(headers, &X_SERVER_VERSION));
     let stream = StreamBody::attach(shared.clone(), peer.clone(), kind, relay::is_offered(headers));
     // `Transport::set_oldest` may have closed the peer's streams just before this one was attached.

@@ -1,6 +1,6 @@
 //! Requests about leases between members. A follower asks the leader to renew a lease (`POST /leases`), or for the
 //! remaining time of a lease (`POST /leases/internal`). Bodies, status codes and texts are etcd's, in requests and
-//! in responses.
+//! in responses. Members of this release prefer [`super::lease_messages`].
 //!
 //! The [`Handler`](super::Handler) must answer within [`ANSWER_LIMIT`], and every body has a size limit. The
 //! handler ensures that only the leader renews a lease or reports its remaining time.
@@ -42,6 +42,8 @@ const MAX_ANSWER_BYTES: usize = 100 * 1024 * 1024;
 /// Time limit for the handler's answer. etcd has the same limit for applying the entries that the answer depends
 /// on.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// A question on an open connection is taken for lost after this time.
+pub(super) const SILENCE_LIMIT: Duration = Duration::from_secs(2);
 /// How many requests to the leader may be in flight at a time. Further requests wait.
 const CONNECTIONS: usize = 32;
 
@@ -98,8 +100,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
     let Some(question) = question else {
         return Answer::refuse(StatusCode::BAD_REQUEST, "error unmarshalling request");
     };
-    let answer = timeout(ANSWER_LIMIT, shared.handler.lease(question)).await.unwrap_or(LeaseAnswer::NotReady);
-    let body = match (question, answer) {
+    let body = match (question, answer(shared, question).await) {
         (LeaseQuestion::Renew { id }, LeaseAnswer::Renewed { ttl_s: ttl }) => {
             LeaseKeepAliveResponse { header: None, id, ttl }.encode_to_vec()
         }
@@ -115,6 +116,10 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
         _ => return Answer::say(StatusCode::INTERNAL_SERVER_ERROR, NOT_PRIMARY),
     };
     Answer::ok("application/protobuf", body)
+}
+
+pub(super) async fn answer(shared: &Shared, question: LeaseQuestion) -> LeaseAnswer {
+    timeout(ANSWER_LIMIT, shared.handler.lease(question)).await.unwrap_or(LeaseAnswer::NotReady)
 }
 
 /// Asks leaders about leases. Connections are reused, and clones share them.
@@ -238,12 +243,14 @@ impl LeaseClient {
         limit: Duration,
     ) -> Result<(StatusCode, Bytes), RequestError> {
         let _slot = self.pool.slots.acquire().await.map_err(|_| RequestError::NoUrl)?;
-        let mut link = match self.idle(url).await {
-            Some(link) => link,
-            None => self.connect(url, limit).await?,
+        let (mut link, limit) = match self.idle(url).await {
+            Some(link) => (link, SILENCE_LIMIT),
+            None => (self.connect(url, limit).await?, limit),
         };
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/protobuf"));
-        let response = link.send(Method::POST, path, headers, body).await?;
+        let response = within(limit, "the answer about a lease", link.send(Method::POST, path, headers, body)).await;
+        // The peer may have a new address, and then the other connections are dead too.
+        let response = response.inspect_err(|_| drop(self.pool.idle.lock().remove(url)))?;
         let status = response.status();
         let answer = read_body_up_to(response, MAX_ANSWER_BYTES).await?;
         let mut idle = self.pool.idle.lock();

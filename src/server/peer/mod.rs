@@ -18,9 +18,10 @@
 //! own          makes sure that the process at a peer's URL belongs to this cluster
 //! snapshot     POST /raft/snapshot, both ends
 //! lease        a follower asks the leader to renew a lease, or for its remaining time
+//! lease_messages  the same between Lockstep members, in Raft's streams
 //! repair       a damaged member asks for rows, a store or a new ID
 //! remote       another member: its URLs, queues and tasks
-//! relay        messages take a detour while a link is dead     relayed_requests  so do keep-alives and snapshots
+//! relay        messages take a detour while a link is dead     relayed_requests  so do snapshots
 //! ```
 //!
 //! [`Transport::send`] never blocks. A message that can be neither sent nor queued is dropped, and raft sends it
@@ -33,6 +34,7 @@ mod hash;
 mod http;
 mod identity;
 mod lease;
+mod lease_messages;
 mod outbox;
 mod own;
 mod pipeline;
@@ -328,46 +330,8 @@ impl Transport {
 
     /// Queues the messages and returns. A message to a peer whose queue is full is dropped, and the peer is
     /// reported as unreachable. A message without a receiver or to an unknown member is dropped.
-    pub fn send(&self, mut messages: Vec<Message>) {
-        if self.shared.paused.load(Ordering::Relaxed) {
-            return;
-        }
-        if let Some(mut relay) = self.shared.relay() {
-            // A snapshot finds its way when its transfer begins.
-            for message in messages.iter_mut().filter(|message| message.r#type() != MessageType::MsgSnap) {
-                *message = relay.address(std::mem::take(message));
-            }
-        }
-        // The handler is called only after the lock has been released, because it may add or remove peers.
-        let mut failed = Vec::new();
-        {
-            let peers = self.shared.peers.read();
-            for message in messages {
-                let snapshot = message.r#type() == MessageType::MsgSnap;
-                let Some(peer) = peers.get(&message.to()) else {
-                    if message.to() != 0 {
-                        tracing::debug!("remote-peer-id" = %hex(message.to()), "ignored message to an unknown peer");
-                    }
-                    // Raft waits for the result of a snapshot, so the failure is reported, and raft tries again
-                    // later. The receiver may be a new member that has not been added as a peer yet.
-                    if snapshot {
-                        failed.push((message.to(), true));
-                    }
-                    continue;
-                };
-                let destination = Envelope::read(&message).map_or(peer.id(), |envelope| envelope.destination);
-                if peer.push(message) == Sent::Dropped {
-                    failed.push((destination, snapshot));
-                }
-            }
-            peers.values().for_each(|peer| peer.wake());
-        }
-        for (peer, snapshot) in failed {
-            self.shared.handler.unreachable(peer);
-            if snapshot {
-                self.shared.handler.snapshot_status(peer, false);
-            }
-        }
+    pub fn send(&self, messages: Vec<Message>) {
+        self.shared.send(messages);
     }
 
     /// The time at which this peer became active, that is, reachable. `None` while it is unreachable.
@@ -420,6 +384,48 @@ impl Transport {
 impl Shared {
     fn peer(&self, id: u64) -> Option<Arc<Remote>> {
         self.peers.read().get(&id).cloned()
+    }
+
+    fn send(&self, mut messages: Vec<Message>) {
+        if self.paused.load(Ordering::Relaxed) {
+            return;
+        }
+        if let Some(mut relay) = self.relay() {
+            // A snapshot finds its way when its transfer begins.
+            for message in messages.iter_mut().filter(|message| message.r#type() != MessageType::MsgSnap) {
+                *message = relay.address(std::mem::take(message));
+            }
+        }
+        // The handler is called only after the lock has been released, because it may add or remove peers.
+        let mut failed = Vec::new();
+        {
+            let peers = self.peers.read();
+            for message in messages {
+                let snapshot = message.r#type() == MessageType::MsgSnap;
+                let Some(peer) = peers.get(&message.to()) else {
+                    if message.to() != 0 {
+                        tracing::debug!("remote-peer-id" = %hex(message.to()), "ignored message to an unknown peer");
+                    }
+                    // Raft waits for the result of a snapshot, so the failure is reported, and raft tries again
+                    // later. The receiver may be a new member that has not been added as a peer yet.
+                    if snapshot {
+                        failed.push((message.to(), true));
+                    }
+                    continue;
+                };
+                let destination = Envelope::read(&message).map_or(peer.id(), |envelope| envelope.destination);
+                if peer.push(message) == Sent::Dropped {
+                    failed.push((destination, snapshot));
+                }
+            }
+            peers.values().for_each(|peer| peer.wake());
+        }
+        for (peer, snapshot) in failed {
+            self.handler.unreachable(peer);
+            if snapshot {
+                self.handler.snapshot_status(peer, false);
+            }
+        }
     }
 
     fn add(self: &Arc<Self>, id: u64, urls: Vec<String>, streams: bool) {
@@ -484,6 +490,7 @@ impl Shared {
         }
         match message.r#type.map_or(Ok(MsgHup), MessageType::try_from) {
             Err(_) => Err(Refusal::UnknownType),
+            Ok(MsgUnreachable) if lease_messages::is_one(message) => Ok(()),
             Ok(MsgHup | MsgBeat | MsgUnreachable | MsgSnapStatus | MsgCheckQuorum) => Err(Refusal::Local),
             Ok(MsgSnap) => Err(Refusal::Snapshot),
             Ok(MsgApp) => check_entries(message),

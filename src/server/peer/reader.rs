@@ -20,6 +20,7 @@ use tracing::{info, warn};
 
 use super::client::{Link, RequestError, chain, read_body, within};
 use super::identity::{X_RAFT_TO, hex_value};
+use super::lease_messages::{self, X_LEASES};
 use super::outbox::StreamKind;
 use super::remote::Remote;
 use super::{READ_TIMEOUT, Refusal, Shared};
@@ -63,7 +64,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Remote>, kind: StreamKind
                     "established TCP streaming connection with remote peer"
                 );
                 let lost = read(&shared, &peer, kind, body).await;
-                shared.handler.disconnected(peer.id());
+                peer.disconnected(&shared);
                 warn!(
                     "stream-reader-type" = kind.name(), "local-member-id" = %local, "remote-peer-id" = %remote,
                     error = %lost, "lost TCP streaming connection with remote peer"
@@ -102,6 +103,7 @@ async fn dial(shared: &Shared, peer: &Remote, kind: StreamKind) -> Result<(Link,
         let mut link = Link::open(&shared.dialer, &url).await?;
         let mut headers = shared.identity.headers();
         headers.insert(X_RAFT_TO, hex_value(peer.id()));
+        headers.insert(X_LEASES, 1.into());
         shared.offer_relay(&mut headers);
         let path = format!("/raft/stream/{}/{}", kind.path(), shared.identity.member());
         let response = link.send(Method::GET, &path, headers, Default::default()).await?;
@@ -115,7 +117,7 @@ async fn dial(shared: &Shared, peer: &Remote, kind: StreamKind) -> Result<(Link,
 }
 
 /// Reads messages until the stream ends, and returns why it ended.
-async fn read(shared: &Shared, peer: &Remote, kind: StreamKind, mut body: Incoming) -> Lost {
+async fn read(shared: &Arc<Shared>, peer: &Remote, kind: StreamKind, mut body: Incoming) -> Lost {
     let limit = shared.max_message_bytes;
     let mut decoder = match kind {
         StreamKind::MsgApp => Decoder::MsgAppV2(MsgAppV2Decoder::new(shared.identity.member_id, peer.id(), limit)),
@@ -161,6 +163,8 @@ async fn read(shared: &Shared, peer: &Remote, kind: StreamKind, mut body: Incomi
         if is_heard {
             shared.heard(peer.id());
         }
+        let about_leases = batch.extract_if(.., |message| lease_messages::is_one(message));
+        about_leases.for_each(|message| lease_messages::receive(shared, message));
         if !batch.is_empty() && !shared.is_paused() {
             shared.handler.messages(batch);
         }

@@ -16,6 +16,7 @@ use tracing::{info, warn};
 
 use super::conn::PeerUrl;
 use super::identity::hex;
+use super::lease_messages::{self, Questions};
 use super::outbox::{Outbox, Pushed, StreamKind};
 use super::snapshot_metrics::{TransferReport, Transfers};
 use super::status::PeerStatus;
@@ -108,6 +109,7 @@ pub(super) struct Remote {
     /// Snapshots sent to the peer.
     pub sends: Transfers,
     pub receives: Transfers,
+    pub questions: Questions,
     msgapp: Outbox,
     message: Outbox,
     /// For each stream that this member dials, whether its last dial was refused.
@@ -156,6 +158,7 @@ impl Remote {
             probes: Mutex::default(),
             sends: Transfers::to(id),
             receives: Transfers::from(id),
+            questions: Questions::new(),
             msgapp: Outbox::default(),
             message: Outbox::default(),
             refused: Mutex::default(),
@@ -229,6 +232,8 @@ impl Remote {
         let content = Envelope::read(&message).map(|envelope| envelope.content);
         let streams: &[&Outbox] = match kind {
             _ if matches!(content, Some(Content::Message { is_append: true, .. })) => &[&self.msgapp, &self.message],
+            // A follower has no appends, but its other stream may be full of proposals.
+            _ if lease_messages::is_question(&message) => &[&self.msgapp, &self.message],
             // A snapshot message is sent with its database, by a POST of its own.
             MessageType::MsgSnap => {
                 return match self.snapshots.try_send(message) {
@@ -301,6 +306,12 @@ impl Remote {
     pub(super) fn lost_messages(&self, shared: &Shared) {
         self.counters.sent_failures.fetch_add(1, Ordering::Relaxed);
         shared.handler.unreachable(self.id);
+    }
+
+    /// A stream from or to this peer has ended.
+    pub(super) fn disconnected(&self, shared: &Shared) {
+        self.questions.disconnected();
+        shared.handler.disconnected(self.id);
     }
 
     /// Notes how a dial of a stream has ended.

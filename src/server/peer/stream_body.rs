@@ -108,7 +108,7 @@ impl Drop for StreamBody {
     fn drop(&mut self) {
         let current = self.peer.outbox(self.kind).detach(self.generation);
         if current.is_some() {
-            self.shared.handler.disconnected(self.peer.id());
+            self.peer.disconnected(&self.shared);
             self.peer.report_if_gone(&self.shared);
             warn!(
                 "stream-writer-type" = self.kind.name(), "local-member-id" = %self.shared.identity.member(),
