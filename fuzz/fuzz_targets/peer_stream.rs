@@ -8,6 +8,7 @@
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
 use lockstep_core::member::relay::{Envelope, Relay};
+use lockstep_core::ports::clock::Instant;
 use lockstep_host::net::peer_codec::{Decoder, Encoder, MessageDecoder, MsgAppV2Decoder, decode_message};
 use prost::Message as _;
 
@@ -31,8 +32,8 @@ fuzz_target!(|data: &[u8]| {
                     Encoder::Message.encode(&message, &mut again);
                     let read = Decoder::Message(MessageDecoder::new(2 * LIMIT)).decode(&mut again);
                     assert_eq!(read.ok().flatten().as_ref(), Some(&message));
-                    relay.tick(&[1, 2, 3], 2);
-                    Envelope::read(&message).and_then(|envelope| relay.receive(2, envelope));
+                    relay.tick(Instant(0), &[1, 2, 3], 2);
+                    Envelope::read(&message).and_then(|envelope| relay.receive(Instant(0), 2, envelope));
                 }
                 Err(_) => return,
             }

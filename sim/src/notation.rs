@@ -37,7 +37,7 @@ pub fn message(m: &Message) -> String {
     let mut out = format!("{:x}->{:x} {} Term:{}", m.from(), m.to(), m.r#type().as_str_name(), m.term());
     if carries_log_position(m.r#type()) {
         push(&mut out, format_args!(" Log:{}/{}", m.log_term(), m.index()));
-    } else if m.index() != 0 && m.r#type() != MessageType::MsgHeartbeat {
+    } else if m.index() != 0 && !matches!(m.r#type(), MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResp) {
         push(&mut out, format_args!(" Index:{}", m.index()));
     }
     if m.reject() {

@@ -99,7 +99,7 @@ priority ID N                  the leader priority of a member that is down
 flip ID TEXT                   flip a bit after each TEXT in the store's file; the member then verifies its store
 put ID K V, delete ID K, cas ID K OLD NEW, compact ID REV; the value x*9 is nine x
 read ID K, get ID K            a linearizable read; a serializable read
-transfer FROM TO               transfer leadership
+transfer FROM TO|any           transfer leadership
 disconnect ID FROM             ID notices that a connection with FROM has ended
 add ID NEW, learner ID NEW     ask ID to add a voter or a learner; `join NEW` then boots it with an empty disk
 promote ID WHO, remove ID WHO, update ID WHO  ask ID for another membership change
@@ -261,7 +261,7 @@ quiet COMMAND                  without output";
                 Ok(())
             }
             ("transfer", [from, to]) => {
-                let to = self.id(to)?;
+                let to = if *to == "any" { 0 } else { self.id(to)? };
                 self.stage(from, |slot| {
                     slot.member.input(Input::Transfer(to));
                     Vec::new()

@@ -138,6 +138,7 @@ scripts! {
     stalled_appends
     stalled_backlog
     stalled_leader
+    successor
     transfer
     vote_durable
     wiped

@@ -1,6 +1,7 @@
 //! A member's part in a quick failover: its flags, the way of its messages, and the writes that it proposes again.
 
 use lockstep_core::member::apply::Reply;
+use lockstep_core::member::driver::Failover;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::raft::{Input, Proposal};
 use lockstep_core::member::relay::{Effect, Envelope, Relay};
@@ -63,11 +64,18 @@ impl SimMember {
     pub(crate) fn tick_relay(&mut self) -> Vec<Effect> {
         let Some(Process { relay: Some(relay), apply, consensus, .. }) = &mut self.process else { return Vec::new() };
         let members = Vec::from_iter(apply.applier().membership().members().map(|member| member.id));
-        relay.tick(&members, consensus.consensus().status().leader)
+        let effects = relay.tick(self.now, &members, consensus.consensus().status().leader);
+        consensus.set_links(relay.links());
+        effects
     }
 
-    pub(crate) fn open_envelope(&mut self, from: u64, envelope: Envelope) -> Option<Effect> {
-        self.relay()?.receive(from, envelope)
+    pub(crate) fn open_envelope(&mut self, now: Instant, from: u64, envelope: Envelope) -> Option<Effect> {
+        let Some(Process { relay: Some(relay), consensus, .. }) = &mut self.process else { return None };
+        let effect = relay.receive(now, from, envelope);
+        if let Some(Effect::Routed { .. }) = effect {
+            consensus.set_links(relay.links());
+        }
+        effect
     }
 }
 

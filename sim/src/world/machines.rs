@@ -181,9 +181,12 @@ impl World {
     }
 
     fn arrive(&mut self, id: u64, hop: Box<Message>) -> Result<(), Failure> {
+        let now = self.site.clock_of(id);
         let member = &mut self.site.machine(id).member;
         let message = match Envelope::read(&hop) {
-            Some(envelope) => member.open_envelope(hop.from(), envelope).and_then(|effect| self.carry_out(id, effect)),
+            Some(envelope) => {
+                member.open_envelope(now, hop.from(), envelope).and_then(|effect| self.carry_out(id, effect))
+            }
             None => {
                 member.relay().into_iter().for_each(|relay| relay.heard(hop.from()));
                 Some(hop)

@@ -6,7 +6,19 @@
 //! never delivered to the process that replaces it.** TCP does not duplicate messages, but a member must tolerate
 //! duplicates: the simulator delivers some messages twice to a receiver that has not restarted in between.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use lockstep_proto::raftpb;
+
+/// What a member knows about its links. It is empty in a healthy cluster.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Links {
+    /// The peers whose messages pass through a third member.
+    pub relayed: BTreeSet<u64>,
+    /// The shortest round trip on each direct link that is known to work.
+    pub round_trips_ms: BTreeMap<u64, u64>,
+}
 
 /// Sends raft messages to other members. Never blocks: a message that cannot be sent now is dropped, and raft sends
 /// it again.
@@ -15,4 +27,9 @@ pub trait Network: Send + Sync {
 
     /// Consensus has handled a tick, and knows this leader; 0 if it knows none.
     fn tick(&self, _leader: u64) {}
+
+    /// Consensus asks at each tick, and when a peer is reported unreachable.
+    fn links(&self) -> Links {
+        Links::default()
+    }
 }

@@ -11,7 +11,7 @@ use lockstep_core::member::lease::serve::Unable;
 use lockstep_core::member::membership::Membership;
 use lockstep_core::member::raft::Input;
 use lockstep_core::mvcc::read::Revision;
-use lockstep_core::ports::network::Network;
+use lockstep_core::ports::network::{Links, Network};
 use lockstep_core::wal::MAX_DATA_BYTES;
 use lockstep_proto::raftpb;
 
@@ -145,6 +145,14 @@ impl peer::Handler for PeerHandler {
         self.snapshots.open(index, Some(from))
     }
 
+    fn quorum_round(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(node) = self.node.get() {
+                let _ = node.confirm().await;
+            }
+        })
+    }
+
     fn wanted_snapshot(&self) -> peer::Wanted {
         let wanted = self.snapshots.driver.wanted();
         wanted.map_or(peer::Wanted::Later, |Revision { main, sub }| peer::Wanted::Rows { main, sub })
@@ -273,6 +281,10 @@ impl Network for peer::Transport {
 
     fn tick(&self, leader: u64) {
         peer::Transport::tick(self, leader);
+    }
+
+    fn links(&self) -> Links {
+        peer::Transport::links(self)
     }
 }
 

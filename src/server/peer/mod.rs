@@ -165,6 +165,10 @@ pub trait Handler: Send + Sync + 'static {
     fn open_transfer(&self, index: u64, _from: Revision) -> Option<Chunks> {
         self.open_snapshot(index)
     }
+    /// Completes when a quorum has answered this leader's next heartbeat. A snapshot on a detour waits for that.
+    fn quorum_round(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
     /// In which form this member takes its next snapshot.
     fn wanted_snapshot(&self) -> Wanted {
         Wanted::Database
@@ -229,6 +233,7 @@ struct Shared {
     identity: Identity,
     handler: Arc<dyn Handler>,
     runtime: Handle,
+    started: Instant,
     max_message_bytes: usize,
     max_connections: usize,
     dialer: Dialer,
@@ -265,6 +270,7 @@ impl Transport {
             helper: OnceLock::new(),
             handler,
             runtime: Handle::current(),
+            started: Instant::now(),
             max_message_bytes: config.max_message_bytes,
             max_connections: config.max_connections,
             dialer: config.dialer,

@@ -1,5 +1,5 @@
 //! Carries out what the core's [`Relay`] decides: Raft's messages take a detour through a third member while a direct
-//! link is dead. [`super::relayed_requests`] does the same for keep-alives and snapshots.
+//! link is dead. [`super::relayed_requests`] does the same for snapshots.
 //!
 //! Envelopes travel only in streams, and only to a peer that has sent [`X_RELAY`] when it opened its stream. So an etcd
 //! or an earlier release never gets one. A stream is dialled by its reader, so an envelope comes from the member at a
@@ -7,6 +7,8 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use lockstep_core::member::relay::{Effect, Envelope, Relay};
+use lockstep_core::ports::clock::Instant;
+use lockstep_core::ports::network::Links;
 use lockstep_host::net::peer_codec::decode_message;
 use lockstep_proto::raftpb::Message;
 use parking_lot::{Mutex, MutexGuard};
@@ -28,11 +30,20 @@ impl Transport {
         let _ = self.shared.relay.set(Mutex::new(Relay::new(self.shared.identity.member_id, election_ticks)));
     }
 
+    pub(crate) fn links(&self) -> Links {
+        self.shared.relay().map(|relay| relay.links()).unwrap_or_default()
+    }
+
+    /// See [`Relay::stranded_without`].
+    pub(crate) fn stranded_without(&self, removed: u64, voters: &[u64]) -> Vec<u64> {
+        self.shared.relay().map(|relay| relay.stranded_without(removed, voters)).unwrap_or_default()
+    }
+
     /// Handles a tick of consensus.
     pub(crate) fn tick(&self, leader: u64) {
         let shared = &self.shared;
         let peers = Vec::from_iter(shared.peers.read().values().filter(|it| it.has_streams()).map(|peer| peer.id()));
-        let effects = shared.relay().map(|mut relay| relay.tick(&peers, leader));
+        let effects = shared.relay().map(|mut relay| relay.tick(shared.now(), &peers, leader));
         effects.into_iter().flatten().for_each(|effect| drop(shared.carry_out(effect)));
     }
 }
@@ -60,8 +71,12 @@ impl Shared {
         if self.is_paused() || [from, envelope.origin].into_iter().any(|id| self.handler.is_removed(id)) {
             return None;
         }
-        let effect = self.relay()?.receive(from, envelope)?;
+        let effect = self.relay()?.receive(self.now(), from, envelope)?;
         self.carry_out(effect)
+    }
+
+    fn now(&self) -> Instant {
+        Instant(self.started.elapsed().as_millis() as u64)
     }
 
     fn carry_out(&self, effect: Effect) -> Option<Message> {

@@ -14,13 +14,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
+use lockstep_core::member::relay::Throttle;
 use lockstep_core::mvcc::read::Revision;
 use lockstep_host::net::http1::Connection;
 use lockstep_host::net::peer_codec::decode_message;
@@ -35,7 +36,7 @@ use super::client::{RequestError, get_with, read_body, within};
 use super::conn::{PeerUrl, connect, request};
 use super::identity::hex;
 use super::remote::Remote;
-use super::{READ_TIMEOUT, Refusal, Shared, relayed_requests};
+use super::{Handler, READ_TIMEOUT, Refusal, Shared, relayed_requests};
 
 /// The database of a snapshot in chunks. An error ends the transfer.
 pub type Chunks = mpsc::Receiver<io::Result<Bytes>>;
@@ -132,6 +133,10 @@ async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u6
         }
     };
     let mut chunks = chunks.ok_or_else(|| failed("the snapshot is no longer kept".to_owned()))?;
+    if via.is_some() {
+        let (sender, throttled) = mpsc::channel(1);
+        tokio::spawn(throttle(shared.handler.clone(), std::mem::replace(&mut chunks, throttled), sender));
+    }
     // Producing the first chunk takes long for a large store, because the whole store is scanned first. So the
     // connection is opened only when the first chunk exists. Otherwise the peer might time out while it waits for
     // data. If a compaction has already removed something that the snapshot needs, `recv` returns an error here,
@@ -174,6 +179,30 @@ async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u6
         judge(response, bytes).await
     };
     sent.await.inspect_err(|_| urls.unreachable(&url))
+}
+
+/// Passes chunks on as a [`Throttle`] allows, until either end is closed.
+async fn throttle(handler: Arc<dyn Handler>, mut chunks: Chunks, out: mpsc::Sender<io::Result<Bytes>>) -> Option<()> {
+    let mut throttle = Throttle::default();
+    let mut allowed = 0;
+    loop {
+        let mut chunk = match chunks.recv().await? {
+            Ok(chunk) => chunk,
+            failure => return out.send(failure).await.ok(),
+        };
+        while !chunk.is_empty() {
+            if allowed == 0 {
+                let began = Instant::now();
+                handler.quorum_round().await;
+                let rest_ms = throttle.rest_ms(began.elapsed().as_millis() as u64);
+                tokio::time::sleep(Duration::from_millis(rest_ms)).await;
+                allowed = throttle.burst_bytes() as usize;
+            }
+            let part = chunk.split_to(allowed.min(chunk.len()));
+            allowed -= part.len();
+            out.send(Ok(part)).await.ok()?;
+        }
+    }
 }
 
 /// An etcd, an older release, or a proxy before the peer port does not know the question.

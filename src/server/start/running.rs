@@ -304,25 +304,31 @@ impl Running {
         self.node.mailbox.apply(ApplyInput::Commit);
     }
 
-    /// Transfers leadership to the voter that has been connected the longest, so that clients need not wait for an
-    /// election.
+    /// Transfers leadership, so that clients need not wait for an election.
     pub(super) async fn transfer_leadership(&self) {
         let local = self.node.member_id;
         if self.node.status().leader != local {
             return;
         }
-        let Some(to) = transferee(&self.node, &self.transport) else {
+        if self.node.membership().voters().all(|voter| self.transport.active_since(voter.id).is_none()) {
             info!("local-member-id" = %hex(local), "skipped leadership transfer: no other voting member is connected");
             return;
-        };
-        info!("local-member-id" = %hex(local), "transferee-member-id" = %hex(to), "leadership transfer starting");
-        self.node.mailbox.consensus(Input::Transfer(to));
+        }
+        info!("local-member-id" = %hex(local), "leadership transfer starting");
         let mut leader = self.node.watch_leader();
-        let moved =
-            tokio::time::timeout(TRANSFER_LIMIT, leader.wait_for(|id| *id != local && *id != 0)).await.map(drop);
-        match moved {
-            Ok(()) => {
-                info!("local-member-id" = %hex(local), "leadership transfer finished");
+        let moved = async {
+            loop {
+                // Consensus chooses again at each tick, because its first choice may have failed a moment ago.
+                self.node.mailbox.consensus(Input::Transfer(0));
+                let elected = leader.wait_for(|id| *id != local && *id != 0);
+                if let Ok(Ok(to)) = tokio::time::timeout(self.reconfigure.tick, elected).await {
+                    return *to;
+                }
+            }
+        };
+        match tokio::time::timeout(TRANSFER_LIMIT, moved).await {
+            Ok(to) => {
+                info!("local-member-id" = %hex(local), "new-leader-member-id" = %hex(to), "leadership transfer finished");
                 tokio::time::sleep(AFTER_TRANSFER).await;
             }
             Err(_) => warn!("local-member-id" = %hex(local), "leadership transfer took too long; stopping without it"),
@@ -338,14 +344,6 @@ impl Running {
         }
         self.transport.stop();
     }
-}
-
-/// The voter, other than this member, that has been connected the longest. Damaged ones come last.
-fn transferee(node: &Node, transport: &peer::Transport) -> Option<u64> {
-    let membership = node.membership();
-    let voters = membership.members().filter(|m| m.id != node.member_id && !m.is_learner);
-    let ranked = voters.filter_map(|m| Some((node.cluster.is_damaged(m.id), transport.active_since(m.id)?, m.id)));
-    ranked.min().map(|(.., id)| id)
 }
 
 fn rules(config: &Config) -> Rules {

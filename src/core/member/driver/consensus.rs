@@ -9,6 +9,7 @@ use crate::member::raft::{Consensus, Effect, Input, Outcome};
 use crate::member::repair::AFTER_RESTORE;
 use crate::mvcc::DamageSignal;
 use crate::ports::clock::Instant;
+use crate::ports::network::Links;
 
 pub struct ConsensusStage {
     consensus: Consensus,
@@ -17,6 +18,26 @@ pub struct ConsensusStage {
     /// The index of the snapshot that consensus has accepted, and its turn. The turn ends when consensus knows that the
     /// snapshot is installed, because consensus cannot take the next one before that.
     installing: Option<(u64, Turn)>,
+}
+
+/// More methods of [`ConsensusStage`], for server and simulator. The library does not export this trait.
+pub trait Failover {
+    /// Call this before each tick, and when a route has changed.
+    fn set_links(&mut self, links: Links);
+
+    /// The leader that clients are told of, and its term. Raft forgets the leader in each routine election, but clients
+    /// take `no leader` as final. So this is `None` only after an election time-out without a leader.
+    fn recent_leader(&self) -> Option<(u64, u64)>;
+}
+
+impl Failover for ConsensusStage {
+    fn set_links(&mut self, links: Links) {
+        self.consensus.set_links(links);
+    }
+
+    fn recent_leader(&self) -> Option<(u64, u64)> {
+        self.consensus.recent_leader()
+    }
 }
 
 impl ConsensusStage {

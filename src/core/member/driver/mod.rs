@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 pub use self::apply::{ApplyStage, HashJob};
 pub use self::backend::{BackendStage, Done, NeverFull, Space, commit};
-pub use self::consensus::ConsensusStage;
+pub use self::consensus::{ConsensusStage, Failover};
 pub use self::log::LogStage;
 pub use self::messages::{Job, Notice, Output, ToApply, ToBackend, ToConsensus, ToLog};
 pub use self::reads::{Confirmed, WaitingReads};

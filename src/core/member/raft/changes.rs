@@ -129,21 +129,20 @@ impl Changes {
         Some(change)
     }
 
-    /// Handles a tick. Returns the voter to which this member must transfer its leadership now. Returns `None` if
-    /// this member is not a leader that was removed, if it must wait for a transfer in progress, or if no other
-    /// voter knows yet that the removal is committed.
-    pub(super) fn next_transferee(&mut self, raft: &Raft<Log>) -> Option<u64> {
+    /// Handles a tick. Returns the members that know that this leader's removal is committed, so that they can succeed
+    /// it. Returns `None` if this member is not a leader that was removed, or must wait for a transfer in progress.
+    pub(super) fn possible_transferees(&mut self, raft: &Raft<Log>) -> Option<BTreeSet<u64>> {
         let leaving = self.leaving.as_mut().filter(|_| raft.state == StateRole::Leader)?;
         leaving.ticks += 1;
         if !leaving.ticks.is_multiple_of(RETRY_TICKS) && raft.lead_transferee.is_some() {
             return None;
         }
         let assume_committed = leaving.ticks > ASSUME_COMMITTED_TICKS;
-        let voters = raft.prs().conf().voters().ids();
-        let others = raft.prs().iter().filter(|(id, _)| **id != raft.id && voters.contains(**id));
-        let ready = others
+        let ready = raft
+            .prs()
+            .iter()
             .filter(|(_, p)| p.committed_index >= leaving.index || assume_committed && p.matched >= leaving.index);
-        ready.max_by_key(|(id, p)| (p.matched, **id)).map(|(id, _)| *id)
+        Some(ready.map(|(id, _)| *id).collect())
     }
 
     /// This member's own removal, once the member no longer leads. raft-rs must apply it now.

@@ -1,6 +1,6 @@
 //! What a follower tells its leader about itself, in each response to a heartbeat.
 //!
-//! The report is in two fields that Raft does not use there. An etcd, or an older Lockstep, ignores them and sends
+//! The report is in three fields that Raft does not use there. An etcd, or an older Lockstep, ignores them and sends
 //! zeros. That is true of it, too, because it answers a heartbeat only after all its earlier writes.
 
 use lockstep_proto::raftpb;
@@ -15,6 +15,8 @@ const FAILED: u64 = 128;
 const RECEIVING: u64 = 16;
 const NOT_RECEIVING: u64 = 32;
 const FLAG_BITS: u32 = 8;
+/// A successor's quorum may be twice as far away as the leader's, and this much more.
+const NOISE_MS: u32 = 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Report {
@@ -34,6 +36,41 @@ pub(super) struct Report {
     pub(super) work_ticks: u64,
     /// The follower's `--leader-priority` if it is ready to lead, and 0 otherwise.
     pub(super) claim: u64,
+    pub(super) reach: Reach,
+}
+
+/// The direct links of a member. A follower knows them only while it or its leader has a dead one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Reach {
+    voters: u16,
+    learners: u16,
+    /// The round trip to the nearest quorum, at least 1; 0 if these links reach no quorum.
+    quorum_ms: u16,
+}
+
+impl Reach {
+    pub(super) fn new(voters: usize, learners: usize, quorum_ms: Option<u64>) -> Reach {
+        let quorum_ms = quorum_ms.map_or(0, |ms| ms.clamp(1, u16::MAX.into()) as u16);
+        Reach { voters: voters as u16, learners: learners as u16, quorum_ms }
+    }
+
+    pub(super) fn links(self) -> (u16, u16) {
+        (self.voters, self.learners)
+    }
+
+    /// A leader at a distant site would slow every write down, for the sake of one member.
+    pub(super) fn is_better_than(self, leader: Reach) -> bool {
+        let is_near = leader.quorum_ms == 0 || u32::from(self.quorum_ms) <= 2 * u32::from(leader.quorum_ms) + NOISE_MS;
+        self.links() > leader.links() && self.quorum_ms > 0 && is_near
+    }
+
+    fn unpack(field: u64) -> Reach {
+        Reach { voters: field as u16, learners: (field >> 16) as u16, quorum_ms: (field >> 32) as u16 }
+    }
+
+    fn pack(self) -> u64 {
+        u64::from(self.voters) | u64::from(self.learners) << 16 | u64::from(self.quorum_ms) << 32
+    }
 }
 
 impl Report {
@@ -48,6 +85,7 @@ impl Report {
             has_failed: has(FAILED),
             work_ticks: response.reject_hint >> FLAG_BITS,
             claim: response.log_term,
+            reach: Reach::unpack(response.index),
         }
     }
 
@@ -61,5 +99,6 @@ impl Report {
         let link = self.is_receiving.map_or(0, |is_receiving| if is_receiving { RECEIVING } else { NOT_RECEIVING });
         response.reject_hint = Some(flags | link | (self.work_ticks << FLAG_BITS));
         response.log_term = Some(self.claim);
+        response.index = Some(self.reach.pack());
     }
 }

@@ -11,6 +11,8 @@
 //! against wiped members, and below the transport's checks: both see a relayed message like any other.
 
 mod envelope;
+mod survey;
+mod throttle;
 
 use std::collections::BTreeMap;
 
@@ -18,6 +20,10 @@ use bytes::Bytes;
 use lockstep_proto::raftpb::Message;
 
 pub use self::envelope::{Content, Envelope};
+use self::survey::Survey;
+pub use self::throttle::Throttle;
+use crate::ports::clock::Instant;
+use crate::ports::network::Links;
 
 /// A link is checked when an answer has been due for so many ticks, and other peers are tried so many ticks later.
 const PATIENCE_TICKS: u64 = 2;
@@ -27,7 +33,7 @@ const STALE_TICKS: u64 = 4;
 const IDLE_TICKS: u64 = 5;
 
 /// The links of one member. All times are ticks since boot.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Relay {
     id: u64,
     election_ticks: u64,
@@ -35,6 +41,8 @@ pub struct Relay {
     links: BTreeMap<u64, Link>,
     /// When this member last carried an echo to the first peer, from the second.
     carried: BTreeMap<(u64, u64), u64>,
+    leader: u64,
+    survey: Survey,
 }
 
 /// What the caller must do, in the order given.
@@ -70,12 +78,27 @@ struct Detour {
 
 impl Relay {
     pub fn new(id: u64, election_ticks: u64) -> Relay {
-        Relay { id, election_ticks, now: 0, links: BTreeMap::new(), carried: BTreeMap::new() }
+        Relay { id, election_ticks, ..Relay::default() }
     }
 
     /// The member that carries the messages to `peer`, if they do not take the direct link.
     pub fn via(&self, peer: u64) -> Option<u64> {
         self.links.get(&peer)?.detour.map(|detour| detour.via)
+    }
+
+    /// What consensus needs to know.
+    pub fn links(&self) -> Links {
+        let relayed = self.links.keys().copied().filter(|peer| self.via(*peer).is_some()).collect();
+        Links { relayed, round_trips_ms: self.survey.round_trips_ms() }
+    }
+
+    /// The voters that must not be counted on when the member `removed` goes: those that this member reaches only
+    /// through it, or one end of each link that this member itself bridges.
+    pub fn stranded_without(&self, removed: u64, voters: &[u64]) -> Vec<u64> {
+        let bridges = |one, other| removed == self.id && self.carries(one, other) && self.carries(other, one);
+        let is_stranded =
+            |id| self.via(id) == Some(removed) || voters.iter().any(|other| *other < id && bridges(*other, id));
+        voters.iter().copied().filter(|id| is_stranded(*id)).collect()
     }
 
     /// Whether `origin` has lately found its way to `destination` through this member. Only then may it ask this member
@@ -99,7 +122,7 @@ impl Relay {
     }
 
     /// Handles a tick of consensus. `members` may include this one, and `leader` is 0 if none is known.
-    pub fn tick(&mut self, members: &[u64], leader: u64) -> Vec<Effect> {
+    pub fn tick(&mut self, time: Instant, members: &[u64], leader: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.now += 1;
         let (now, election) = (self.now, self.election_ticks);
@@ -107,6 +130,11 @@ impl Relay {
             effects.extend(link.detour.map(|_| Effect::Routed { peer, via: None }));
         }
         self.carried.retain(|_, at| now - *at <= election);
+        self.leader = leader;
+        if self.links.values().any(|link| link.detour.is_some()) {
+            self.survey.until = now + election;
+        }
+        let surveys = self.survey.tick(now, time, election);
         for &peer in members.iter().filter(|peer| **peer != self.id) {
             let link = self.links.entry(peer).or_default();
             let was_heard = link.awaited.is_none();
@@ -123,6 +151,8 @@ impl Relay {
             }
             // A peer that sends messages and never an echo does not relay.
             link.checked.take_if(|since| was_heard && link.detour.is_none() && now - *since > election);
+            let probe = Envelope { origin: self.id, destination: peer, content: Content::Probe { tick: now } };
+            effects.extend(surveys.then(|| Effect::Send(probe.clone().hop(self.id, peer).into())));
             let Some(age) = link.checked.map(|since| now - since) else { continue };
             let fresh = link.detour.filter(|detour| now - detour.echoed < STALE_TICKS);
             let is_due = match link.detour {
@@ -130,11 +160,10 @@ impl Relay {
                 None => age < election || age.is_multiple_of(IDLE_TICKS),
             };
             let is_tried = |hop: &&u64| match fresh {
-                _ if **hop == peer => true,
+                _ if **hop == peer => !surveys,
                 Some(detour) => **hop == detour.via,
                 None => **hop != self.id && age >= PATIENCE_TICKS && !mutation!(DetourNeverTried),
             };
-            let probe = Envelope { origin: self.id, destination: peer, content: Content::Probe { tick: now } };
             let hops = members.iter().filter(|_| is_due).filter(is_tried);
             effects.extend(hops.map(|hop| Effect::Send(probe.clone().hop(self.id, *hop).into())));
         }
@@ -142,7 +171,7 @@ impl Relay {
     }
 
     /// Handles an envelope that has arrived on the direct link from `from`.
-    pub fn receive(&mut self, from: u64, envelope: Envelope) -> Option<Effect> {
+    pub fn receive(&mut self, time: Instant, from: u64, envelope: Envelope) -> Option<Effect> {
         let Envelope { origin, destination, .. } = envelope;
         if !self.links.contains_key(&from) || origin == destination {
             return None;
@@ -151,6 +180,11 @@ impl Relay {
             return self.carry(from, envelope);
         }
         let (now, link) = (self.now, self.links.get_mut(&origin)?);
+        match envelope.content {
+            Content::Probe { .. } if origin == self.leader => self.survey.until = now + self.election_ticks,
+            Content::Echo { tick } if from == origin => self.survey.echoed(origin, tick, now, time),
+            _ => {}
+        }
         match envelope.content {
             Content::Message { bytes, .. } => Some(Effect::Deliver(bytes)),
             Content::Probe { tick } => {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use lockstep_core::member::driver::{ConsensusStage, Output, ToConsensus};
+use lockstep_core::member::driver::{ConsensusStage, Failover, Output, ToConsensus};
 use lockstep_core::member::raft::Input;
 use lockstep_host::os::steps;
 
@@ -50,6 +50,9 @@ impl steps::Machine for Machine {
         // The node learns its standing and the progress of all members at every tick and after every membership change.
         let shows_progress = |message| matches!(message, &ToConsensus::Input(Input::Tick | Input::ConfChange(_)));
         let shows_progress = inputs.iter().any(shows_progress);
+        if inputs.iter().any(|message| matches!(message, ToConsensus::Input(Input::Tick | Input::Unreachable(_)))) {
+            self.stage.set_links(self.wires.network.links());
+        }
         self.stage.step(node.now(), inputs.drain(..), &mut self.out);
         self.out.drain(..).for_each(|output| self.wires.deliver(output));
         let consensus = self.stage.consensus();

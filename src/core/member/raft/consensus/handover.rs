@@ -36,6 +36,7 @@ pub enum Reason {
     NothingCommitted,
     Priority,
     Damaged,
+    Detour,
 }
 
 /// A transfer of the leadership that a leader has begun of its own accord.
@@ -81,6 +82,7 @@ impl fmt::Display for Reason {
             Reason::NothingCommitted => "the followers answer heartbeats, but do not receive entries",
             Reason::Priority => "another member has a higher --leader-priority",
             Reason::Damaged => "the store is damaged",
+            Reason::Detour => "a link is dead, and another member has more direct links",
         })
     }
 }
@@ -90,7 +92,12 @@ impl Handover {
         self.without_quorum
     }
 
+    pub(super) fn ticks_without_leader(&self) -> u64 {
+        self.now - self.led_at
+    }
+
     pub(super) fn leader_changed(&mut self, is_other: bool) {
+        self.led_at = self.now;
         self.steady_since = self.now;
         (self.yielding, self.quorum_index, self.without_quorum, self.unexplained) = (None, 0, 0, 0);
         if is_other {
@@ -119,7 +126,8 @@ impl Consensus {
             is_busy: self.paces.log.waited >= self.limits.slow || self.waits_for_disk(),
             is_installing: self.is_installing(),
             is_receiving: Some(self.is_receiving()),
-            is_damaged: self.damaged.is_some(),
+            is_damaged: self.is_damaged,
+            reach: self.own_reach(),
             has_failed: now < penalty_until,
             work_ticks: self.paces.work_ticks(self.limits),
             claim: if is_ready { priority } else { 0 },
@@ -134,12 +142,12 @@ impl Consensus {
     /// Whether this member leaves the next election to the others.
     pub(super) fn abstains(&self) -> bool {
         let (raft, handover, limits) = (&self.node.raft, &self.handover, self.limits);
-        let is_late = handover.now - handover.led_at < LATE_ELECTIONS * limits.election;
+        let is_late = handover.ticks_without_leader() < LATE_ELECTIONS * limits.election;
         raft.state != StateRole::Leader
             && (handover.now < handover.abstains_until
                 // Its requests for votes would only wait behind the write.
                 || self.paces.log.waited >= limits.stall
-                || (self.paces.longest_wait() >= limits.stall || self.damaged.is_some()) && is_late
+                || (self.paces.longest_wait() >= limits.stall || self.is_damaged) && is_late
                 // A vote takes an fsync at the voter, too.
                 || raft.state == StateRole::Candidate
                     && (self.paces.log.waited >= limits.slow || self.paces.log.may_last_elsewhere(limits)))
@@ -147,6 +155,8 @@ impl Consensus {
 
     /// Handles a tick.
     pub(super) fn consider_handover(&mut self, effects: &mut Vec<Effect>) {
+        self.tick_search();
+        let has_handicap = self.has_handicap();
         let (raft, handover) = (&self.node.raft, &mut self.handover);
         handover.now += 1;
         if raft.leader_id != INVALID_ID {
@@ -154,7 +164,7 @@ impl Consensus {
         }
         let (paces, limits) = (self.paces, self.limits);
         let is_slow = paces.log.is_slow(limits) || paces.work_ticks(limits) >= limits.stall;
-        if is_slow || self.damaged.is_some() || self.standing.lag.is_some() || self.chase.ticks() > limits.slow {
+        if is_slow || has_handicap || self.standing.lag.is_some() || self.chase.ticks() > limits.slow {
             handover.steady_since = handover.now;
         }
         if raft.state != StateRole::Leader {
@@ -168,7 +178,7 @@ impl Consensus {
         }
         handover.penalty_until = 0;
         self.follow_quorum();
-        if let Some(yielded) = self.stall().or_else(|| self.sound_successor()).or_else(|| self.preference()) {
+        if let Some(yielded) = self.stall().or_else(|| self.better_successor()).or_else(|| self.preference()) {
             self.handover.news = Some(yielded);
             self.yield_to(yielded, effects);
         }
@@ -185,7 +195,7 @@ impl Consensus {
         let waits = |id| raft.prs().get(id).is_some_and(|progress| progress.state == ProgressState::Snapshot);
         let receives = |id, report| self.is_in_transit(id, report, self.handover.without_quorum);
         let is_unexplained =
-            self.successor(|id, report| !report.is_busy && !waits(id) && !receives(id, report)).is_some();
+            self.successor_with_quorum(|id, report| !report.is_busy && !waits(id) && !receives(id, report)).is_some();
         let progresses = !is_unexplained && self.reporting_voters().any(|(id, report)| receives(id, report));
         let handover = &mut self.handover;
         if index == last || index != handover.quorum_index {
@@ -203,7 +213,7 @@ impl Consensus {
         if let Some((pace, reason)) = stages.into_iter().find(|(pace, _)| pace.waited >= limit)
             && !mutation!(StalledLeaderStays)
         {
-            let to = self.successor(|_, report| {
+            let to = self.successor_with_quorum(|_, report| {
                 !report.is_slow && !report.is_busy && report.work_ticks <= pace.waited / QUICKER
             });
             sometimes!(to.is_none(), "stalled leader stayed because the others were no better");
@@ -220,7 +230,7 @@ impl Consensus {
         if handover.unexplained < patience || mutation!(IdleLeaderStays) {
             return None;
         }
-        Some(Yielded { to: self.successor(|_, report| !report.is_busy)?, reason: Reason::NothingCommitted })
+        Some(Yielded { to: self.successor_with_quorum(|_, report| !report.is_busy)?, reason: Reason::NothingCommitted })
     }
 
     fn preference(&self) -> Option<Yielded> {
@@ -233,9 +243,12 @@ impl Consensus {
     }
 
     fn yield_to(&mut self, Yielded { to, reason }: Yielded, effects: &mut Vec<Effect>) {
+        let has_direct_quorum = self.has_direct_quorum();
         let (handover, limits) = (&mut self.handover, self.limits);
         match reason {
             Reason::Damaged => {}
+            // Without relays this leader would step down. So it does if the detour is too slow for the transfer.
+            Reason::Detour => handover.yielding = (!has_direct_quorum).then_some((to, handover.now + limits.election)),
             Reason::Priority => {
                 sometimes!("leadership transferred to a preferred member");
                 // Proposals wait during a transfer, so one that fails is not repeated soon.
@@ -267,19 +280,9 @@ impl Consensus {
         self.handover.abstains_until = self.handover.now + ABSTAIN_ELECTIONS * self.limits.election;
     }
 
-    /// Of the voters that are fit, the one with the longest log. `None` unless they are a quorum without this leader.
-    fn successor(&self, is_fit: impl Fn(u64, Report) -> bool) -> Option<u64> {
-        let prs = self.node.raft.prs();
+    /// The best of the voters that are fit. `None` unless they are a quorum without this leader.
+    fn successor_with_quorum(&self, is_fit: impl Fn(u64, Report) -> bool) -> Option<u64> {
         let fit = || self.reporting_voters().filter(|(id, report)| is_fit(*id, *report));
-        let best = fit().max_by_key(|(id, report)| {
-            (prs.get(*id).map(|progress| progress.matched), !report.is_damaged, report.claim, *id)
-        })?;
-        prs.has_quorum(&fit().map(|(id, _)| id).collect()).then_some(best.0)
-    }
-
-    /// The other voters that answer heartbeats, and what they say.
-    pub(super) fn reporting_voters(&self) -> impl Iterator<Item = (u64, Report)> {
-        let within = self.limits.slow.max(2 * self.config.heartbeat_ticks as u64);
-        self.followers.reports(within).filter(|(id, _)| self.node.raft.prs().conf().voters().contains(*id))
+        self.successor(fit()).filter(|_| self.node.raft.prs().has_quorum(&fit().map(|(id, _)| id).collect()))
     }
 }

@@ -105,7 +105,7 @@ pub enum Input {
         to: u64,
         ok: bool,
     },
-    /// Transfer leadership to the member with this id.
+    /// Transfer leadership to the member with this id; with 0, to the best successor.
     Transfer(u64),
 }
 

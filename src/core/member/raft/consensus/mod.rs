@@ -9,7 +9,7 @@
 //! are never called, because they would mark every persist in flight as durable.
 
 mod backlog;
-mod damaged;
+mod detours;
 mod early;
 mod forwarded;
 mod handover;
@@ -20,6 +20,7 @@ mod proposals;
 mod release;
 mod standing;
 mod status;
+mod successor;
 mod transit;
 mod vacancy;
 
@@ -29,7 +30,7 @@ use lockstep_proto::raftpb;
 use raft::eraftpb::{self, MessageType};
 use raft::{INVALID_ID, RawNode, ReadOnlyOption, ReadState, StateRole};
 
-use self::damaged::Damaged;
+use self::detours::Detours;
 use self::early::Early;
 use self::handover::Handover;
 pub use self::handover::{Reason, Yielded};
@@ -41,6 +42,7 @@ pub use self::proposals::withdrawal;
 use self::standing::Chase;
 pub use self::standing::{Lag, Standing};
 pub use self::status::{Role, Status};
+use self::successor::Search;
 use self::transit::Transit;
 use self::vacancy::Signs;
 use super::changes::Changes;
@@ -86,6 +88,8 @@ pub struct Consensus {
     latest_vote: (u64, u64),
     latest_vote_persist: u64,
     leader: u64,
+    /// The last leader and its term, until this member has been without one for an election time-out.
+    recent_leader: Option<(u64, u64)>,
     /// The last term that this member has led since it was started.
     led: u64,
     /// A connection with the leader has ended, and it has not led since. What is forwarded to it now would probably be
@@ -116,7 +120,9 @@ pub struct Consensus {
     handover: Handover,
     transit: Transit,
     signs: Signs,
-    damaged: Option<Damaged>,
+    detours: Detours,
+    search: Search,
+    is_damaged: bool,
     stopped: bool,
 }
 
@@ -197,6 +203,7 @@ impl Consensus {
             latest_vote: (recovered.hard_state.term(), recovered.hard_state.vote()),
             latest_vote_persist: 0,
             leader: 0,
+            recent_leader: None,
             led: 0,
             leader_is_lost: false,
             applied: recovered.applied,
@@ -218,7 +225,9 @@ impl Consensus {
             handover: Handover::default(),
             transit: Transit::default(),
             signs: Signs::default(),
-            damaged: None,
+            detours: Detours::default(),
+            search: Search::default(),
+            is_damaged: false,
             stopped: false,
             config,
         };
@@ -258,6 +267,7 @@ impl Consensus {
         self.propose_changes(now);
         self.drop_withdrawn();
         self.start_read_round();
+        self.send_through_windows(now);
         self.bypass_slow_log(&mut effects);
         self.handle_readies(&mut effects);
         self.pass_early(&mut effects);
@@ -285,6 +295,10 @@ impl Consensus {
             last_index: raft.raft_log.last_index(),
             transferee: raft.lead_transferee.unwrap_or(0),
         }
+    }
+
+    pub(crate) fn recent_leader(&self) -> Option<(u64, u64)> {
+        self.recent_leader
     }
 
     /// The term of a log entry; `None` if the entry is released or beyond the end of the log.
@@ -358,6 +372,7 @@ impl Consensus {
                 if let Some((first, context)) = self.node.mut_store().fetched(id, entries) {
                     self.node.on_entries_fetched(context);
                     self.send_to_followers_at(first);
+                    self.send_through_windows(now);
                     self.node.mut_store().drop_fetched();
                 }
             }
@@ -381,6 +396,9 @@ impl Consensus {
                 }
             }
             Input::SnapshotSent { to, ok } => self.snapshot_sent(now, to, ok, effects),
+            Input::Transfer(INVALID_ID) => {
+                self.any_successor(|_| true).into_iter().for_each(|to| self.node.transfer_leader(to))
+            }
             Input::Transfer(to) => self.node.transfer_leader(to),
         }
         self.after_raft();
@@ -390,6 +408,7 @@ impl Consensus {
         self.followers.tick(now, &self.node.raft, self.catch_up_floor(self.applied));
         self.drop_idle_snapshot(effects);
         self.transit.tick();
+        self.tick_windows();
         self.judge_standing();
         self.answer_heartbeat(effects);
         self.consider_handover(effects);
@@ -425,7 +444,14 @@ impl Consensus {
             let _ = self.node.campaign();
         }
         self.watch_leader(followed);
-        if let Some(to) = self.changes.next_transferee(&self.node.raft) {
+        // A leader that fails its quorum check has been of no use for an election time-out already.
+        let has_lost_quorum = followed == self.config.id && self.node.raft.leader_id == INVALID_ID;
+        if has_lost_quorum || self.handover.ticks_without_leader() > self.limits.election {
+            self.recent_leader = None;
+        }
+        if let Some(informed) = self.changes.possible_transferees(&self.node.raft)
+            && let Some(to) = self.any_successor(|id| informed.contains(&id))
+        {
             self.node.raft.abort_leader_transfer();
             self.node.transfer_leader(to);
         }
@@ -512,6 +538,8 @@ impl Consensus {
                 self.followers.responded(inbound.from);
                 if inbound.get_msg_type() == MessageType::MsgHeartbeatResponse {
                     self.followers.reported(inbound.from, Report::read(&inbound));
+                } else if !inbound.reject {
+                    self.end_empty_probe(inbound.from, inbound.index);
                 }
             }
             MessageType::MsgAppend
@@ -682,6 +710,9 @@ impl Consensus {
             self.led = self.node.raft.term;
         }
         let leader = self.node.raft.leader_id;
+        if leader != INVALID_ID {
+            self.recent_leader = Some((leader, self.node.raft.term));
+        }
         if leader != self.leader {
             sometimes!(leader == self.config.id, "election won");
             sometimes!(self.leader == self.config.id && leader == 0, "leader stepped down and knew no successor");
@@ -844,7 +875,10 @@ impl Consensus {
                         out.term = Some(term);
                         self.outcomes.mark(&mut out);
                     }
-                    MessageType::MsgAppend => self.outcomes.mark(&mut out),
+                    MessageType::MsgAppend => {
+                        self.keep_probe_empty(&mut out);
+                        self.outcomes.mark(&mut out);
+                    }
                     // Raft does not use the index of a heartbeat; see `standing`.
                     MessageType::MsgHeartbeat => {
                         out.index = Some(self.applied);

@@ -1,0 +1,108 @@
+//! Chooses the successor of a leader, whatever its reason to go, and moves the leadership away from a leader that
+//! works, but has a handicap:
+//!
+//! * Its store is damaged, so it cannot send snapshots or take backups.
+//! * It needs a detour, so entries cross one of its links twice.
+//!
+//! Without a better successor such a leader stays. A successor has no damage, and more direct links unless the reason
+//! is damage. So the leadership cannot go round in circles.
+
+use raft::StateRole;
+
+use super::super::report::Report;
+use super::{Consensus, Reason, Yielded};
+
+/// Proposals wait during a transfer. So the pause before the next one doubles, between these election time-outs.
+const FIRST_PAUSE_ELECTIONS: u64 = 4;
+const LONGEST_PAUSE_ELECTIONS: u64 = 64;
+
+/// The search of a leader with a handicap.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    /// The ticks until the next attempt.
+    wait: u64,
+    pause_elections: u64,
+    /// The commit index at the last attempt. A follower that has it keeps up, even if it is never the first.
+    committed: Option<u64>,
+}
+
+impl Consensus {
+    /// The followers that tell this leader of damage.
+    pub fn damaged_followers(&self) -> Vec<u64> {
+        let reports = self.followers.reports(self.limits.election);
+        reports.filter(|(_, report)| report.is_damaged).map(|(id, _)| id).collect()
+    }
+
+    /// Must be called before each tick.
+    pub(crate) fn set_damaged(&mut self, is_damaged: bool) {
+        self.is_damaged = is_damaged;
+    }
+
+    /// The best of these voters: one that has just answered, with the longest log, which makes the transfer short.
+    pub(super) fn successor(&self, candidates: impl Iterator<Item = (u64, Report)>) -> Option<u64> {
+        let rank = |&(id, report): &(u64, Report)| {
+            let is_alive = self.followers.has_responded(id, 2 * self.config.heartbeat_ticks as u64);
+            let is_chosen = self.node.raft.lead_transferee == Some(id);
+            (is_alive, self.matched(id), is_chosen, !report.is_damaged, report.reach.links(), report.claim, id)
+        };
+        candidates.max_by_key(rank).map(|(id, _)| id)
+    }
+
+    /// The successor of a leader that goes in any case. An unsound one is better than an election.
+    pub(super) fn any_successor(&self, is_possible: impl Fn(u64) -> bool) -> Option<u64> {
+        if self.node.raft.state != StateRole::Leader {
+            return None;
+        }
+        let others = self.voters().into_iter().filter(|id| *id != self.config.id && is_possible(*id));
+        self.successor(self.sound_voters().filter(|(id, _)| is_possible(*id)))
+            .or_else(|| self.successor(others.map(|id| (id, Report::default()))))
+    }
+
+    pub(super) fn has_handicap(&self) -> bool {
+        self.is_damaged || self.detours.exist()
+    }
+
+    pub(super) fn tick_search(&mut self) {
+        self.search.wait = self.search.wait.saturating_sub(1);
+        if !self.has_handicap() {
+            self.search = Search::default();
+        }
+    }
+
+    /// The transfer that a leader with a handicap begins at this tick.
+    pub(super) fn better_successor(&mut self) -> Option<Yielded> {
+        let (committed, limits) = (self.node.raft.raft_log.committed, self.limits);
+        if !self.has_handicap() || self.search.wait > 0 || self.node.raft.lead_transferee.is_some() {
+            return None;
+        }
+        let needed = self.search.committed.unwrap_or(committed);
+        // After the first attempt, all members have had time to test their links.
+        let own = self.search.committed.map(|_| self.own_reach());
+        let is_better = |report: &Report| self.is_damaged || own.is_some_and(|own| report.reach.is_better_than(own));
+        let best =
+            self.successor(self.sound_voters().filter(|(id, report)| self.matched(*id) >= needed && is_better(report)));
+        let search = &mut self.search;
+        (search.wait, search.committed) = (limits.slow, best.is_none().then_some(committed));
+        let to = best?;
+        search.pause_elections = (2 * search.pause_elections).clamp(FIRST_PAUSE_ELECTIONS, LONGEST_PAUSE_ELECTIONS);
+        search.wait = search.pause_elections * limits.election;
+        Some(Yielded { to, reason: if self.is_damaged { Reason::Damaged } else { Reason::Detour } })
+    }
+
+    /// The other voters that answer heartbeats, and what they say.
+    pub(super) fn reporting_voters(&self) -> impl Iterator<Item = (u64, Report)> {
+        let within = self.limits.slow.max(2 * self.config.heartbeat_ticks as u64);
+        self.followers.reports(within).filter(|(id, _)| self.node.raft.prs().conf().voters().contains(*id))
+    }
+
+    fn sound_voters(&self) -> impl Iterator<Item = (u64, Report)> {
+        self.reporting_voters().filter(|&(_, report)| {
+            let Report { is_damaged, has_failed, is_slow, is_busy, is_installing, work_ticks, .. } = report;
+            !(is_damaged || has_failed || is_slow || is_busy || is_installing) && work_ticks < self.limits.stall
+        })
+    }
+
+    fn matched(&self, id: u64) -> u64 {
+        self.node.raft.prs().get(id).map_or(0, |progress| progress.matched)
+    }
+}
