@@ -224,7 +224,15 @@ impl Reconfigure {
     }
 
     pub(super) async fn change(&self, change: Change) -> Members {
-        self.check(|checks| checks.change(&change)).map_err(|refusal| self.refuse(&change, refusal))?;
+        let checked = self.check(|mut checks| {
+            if let Change::Remove { id } = change {
+                let voters = Vec::from_iter(checks.membership.voters().map(|voter| voter.id));
+                let stranded = self.transport.stranded_without(id, &voters);
+                checks.connected_ms.retain(|peer, _| !stranded.contains(peer));
+            }
+            checks.change(&change)
+        });
+        checked.map_err(|refusal| self.refuse(&change, refusal))?;
         let proposal = change.to_conf_change();
         let (kind, id) = (proposal.r#type(), change.id());
         let changed = self.node.propose_conf_change(proposal).await;
