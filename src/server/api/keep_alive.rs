@@ -47,7 +47,7 @@ pub(super) async fn answer(
 
 pub(super) async fn open(forwarder: Forwarder, request: Request<Requests>) -> Result<Answers, Status> {
     let node = forwarder.node.clone();
-    let caller = node.admit(&request).await?;
+    let caller = node.admit_stream(&request).await?;
     let caller = Proof::of(&request).name(caller);
     let leaderless: Option<Leaderless> =
         wants_leader(request.metadata().as_ref()).then(|| Box::pin(async move { node.leaderless().await }) as _);

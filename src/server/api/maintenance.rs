@@ -58,7 +58,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let caller = self.node.admit_at_learner(&request).await?;
         let cleared = self.node.clear(&caller, |_, _| self.node.require_user(&caller));
         let view = self.node.newest(cleared.map_err(|error| self.node.users.denials.deny(&caller, &request, error))?);
-        let status = self.node.status();
+        let status = self.node.shown_status();
         let is_learner = self.node.is_learner();
         let membership = self.node.membership();
         let downgrade = membership.downgrade();

@@ -214,7 +214,7 @@ fn once<T>(response: impl Future<Output = T> + Send + 'static) -> BoxStream<'sta
 }
 
 fn failure(node: &Node, message: &str) -> Input {
-    Input::Failed { message: message.to_owned(), has_leader: node.status().leader != 0 }
+    Input::Failed { message: message.to_owned(), has_leader: node.shown_status().leader != 0 }
 }
 
 /// Replaces the code of an error by `Unknown`. In etcd, `Lock` and `Election` call the server through an internal

@@ -307,7 +307,7 @@ async fn open(
     node: Arc<Node>,
     request: Request<Streaming<WatchRequest>>,
 ) -> Result<WatchStream<Streaming<WatchRequest>>, Status> {
-    let caller = match node.admit(&request).await {
+    let caller = match node.admit_stream(&request).await {
         // As in etcd, the stream stays open, and each of its watches is refused with this reason.
         Err(EtcdError::InvalidAuthToken) => Caller::Client,
         admitted => admitted?,

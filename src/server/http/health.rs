@@ -206,16 +206,14 @@ impl Probed {
             self.run(StoreIntact).await.map_err(|why| format!("DATA DAMAGED: {why}"))?;
         }
         let read = async {
-            if !serializable && !self.member.has_leader() {
-                return Err("RAFT NO LEADER".to_string());
-            }
+            let leaderless = || (!serializable && !self.member.has_leader()).then(|| "RAFT NO LEADER".to_string());
             let read = if serializable { self.member.serializable_read() } else { self.member.linearizable_read() };
-            self.limited(read).await.map_err(|e| format!("RANGE ERROR:{e}"))
+            unless(leaderless, self.limited(read)).await?.map_err(|e| format!("RANGE ERROR:{e}"))
         };
         if serializable || KeepsUp.is_in(excluded) {
             return read.await;
         }
-        self.unless_lagging(read).await.unwrap_or_else(|lag| Err(format!("DOES NOT KEEP UP: {lag}")))
+        unless(|| self.member.lag(), read).await.unwrap_or_else(|lag| Err(format!("DOES NOT KEEP UP: {lag}")))
     }
 
     /// The outcomes of these checks. If `keeps_up` fails, the linearizable read is left out, because it could take
@@ -225,7 +223,7 @@ impl Probed {
         for &check in checks {
             match (check, lag) {
                 (LinearizableRead, _) if checks.contains(&KeepsUp) => {
-                    match self.unless_lagging(self.run(check)).await {
+                    match unless(|| self.member.lag(), self.run(check)).await {
                         Ok(outcome) => outcomes.push((check, outcome)),
                         Err(found) => lag = Some(found),
                     }
@@ -235,19 +233,6 @@ impl Probed {
             }
         }
         outcomes
-    }
-
-    /// Abandons `check` as soon as the member lags.
-    async fn unless_lagging<T>(&self, check: impl Future<Output = T>) -> Result<T, Lag> {
-        let mut check = std::pin::pin!(check);
-        loop {
-            if let Some(lag) = self.member.lag() {
-                return Err(lag);
-            }
-            if let Ok(outcome) = tokio::time::timeout(LAG_INTERVAL, &mut check).await {
-                return Ok(outcome);
-            }
-        }
     }
 
     async fn run(&self, check: Check) -> Result<(), String> {
@@ -268,6 +253,19 @@ impl Probed {
         match tokio::time::timeout(self.request_limit, read).await {
             Ok(outcome) => outcome,
             Err(_) => Err("etcdserver: request timed out".to_string()),
+        }
+    }
+}
+
+/// Abandons `check` as soon as there is an obstacle.
+async fn unless<T, E>(obstacle: impl Fn() -> Option<E>, check: impl Future<Output = T>) -> Result<T, E> {
+    let mut check = std::pin::pin!(check);
+    loop {
+        if let Some(found) = obstacle() {
+            return Err(found);
+        }
+        if let Ok(outcome) = tokio::time::timeout(LAG_INTERVAL, &mut check).await {
+            return Ok(outcome);
         }
     }
 }

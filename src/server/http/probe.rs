@@ -13,7 +13,7 @@ use crate::telemetry::metrics::requests::Op;
 
 impl Health for Node {
     fn has_leader(&self) -> bool {
-        self.status().leader != 0
+        self.shown_status().leader != 0
     }
 
     fn alarms(&self) -> Vec<(u64, AlarmType)> {

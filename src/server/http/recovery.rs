@@ -100,7 +100,7 @@ impl Recovery {
 
     /// Without `--early-election`, a learner never forgets a silent leader, and needs other evidence.
     async fn has_leader(&self) -> bool {
-        let (leader, membership) = (self.node.status().leader, self.node.membership());
+        let (leader, membership) = (self.node.shown_status().leader, self.node.membership());
         if leader == 0 || !self.node.is_learner() {
             return leader != 0;
         }

@@ -40,7 +40,7 @@ impl Node {
     }
 
     /// Finds the caller on whose behalf the request is carried out. Refuses the request if this member is a learner, or
-    /// if the request requires a leader and there is none. The service must check what the caller may do.
+    /// if the request requires a leader and none is elected. The service must check what the caller may do.
     pub(crate) fn admit(&self, source: &impl Source) -> Identifying<'_> {
         if self.is_learner() {
             return Either::Left(ready(Err(EtcdError::NotSupportedForLearner)));
@@ -50,16 +50,33 @@ impl Node {
 
     /// [`Node::admit`] for requests that a learner serves as well.
     pub(crate) fn admit_at_learner(&self, source: &impl Source) -> Identifying<'_> {
-        match self.check_leader(source) {
-            Ok(()) => self.identify(source),
-            Err(error) => Either::Left(ready(Err(error))),
+        let caller = self.identify(source);
+        if !self.lacks_leader_for(source) {
+            return caller;
         }
+        Either::Right(Box::pin(async move {
+            self.await_leader().await?;
+            caller.await
+        }))
     }
 
-    /// Refuses a request that requires a leader if there is none.
-    pub(crate) fn check_leader(&self, source: &impl Source) -> Result<(), EtcdError> {
-        let is_missing = wants_leader(source.headers()) && self.status().leader == 0;
-        if is_missing { Err(EtcdError::NoLeader) } else { Ok(()) }
+    /// [`Node::admit`] for streams, which outlast an election, and so need not wait for its result.
+    pub(crate) fn admit_stream(&self, source: &impl Source) -> Identifying<'_> {
+        if self.is_learner() || self.shown_status().leader == 0 { self.admit(source) } else { self.identify(source) }
+    }
+
+    pub(crate) fn lacks_leader_for(&self, source: &impl Source) -> bool {
+        wants_leader(source.headers()) && self.status().leader == 0
+    }
+
+    /// Fails when this member has had no leader for an election timeout.
+    pub(crate) async fn await_leader(&self) -> Result<(), EtcdError> {
+        let mut stopping = self.watch_stopping();
+        tokio::select! {
+            biased;
+            is_elected = self.cluster.await_election() => if is_elected { Ok(()) } else { Err(EtcdError::NoLeader) },
+            _ = stopping.wait_for(|is_stopping| *is_stopping) => Err(EtcdError::Stopped),
+        }
     }
 
     /// [`Node::admit`] for requests that any user may send.

@@ -20,6 +20,8 @@ pub(crate) struct ClusterState {
     standing: RwLock<Standing>,
     /// The leader's id, or 0 while there is no leader.
     leader: watch::Sender<u64>,
+    /// See [`Failover::recent_leader`](lockstep_core::member::driver::Failover::recent_leader).
+    recent_leader: watch::Sender<Option<(u64, u64)>>,
     leader_changes: IntCounter,
     /// A stream that requires a leader ends when the member has had no leader for this long.
     leaderless: Duration,
@@ -46,6 +48,7 @@ impl ClusterState {
             status: RwLock::new(status),
             standing: RwLock::default(),
             leader: watch::Sender::new(status.leader),
+            recent_leader: watch::Sender::new(None),
             leader_changes: metrics.leader_changes.clone(),
             leaderless,
             is_learner: AtomicBool::new(is_learner(&membership, status.id)),
@@ -59,6 +62,20 @@ impl ClusterState {
     /// The status of consensus, whose applied index may be behind that of the newest view.
     pub(super) fn status(&self) -> Status {
         *self.status.read()
+    }
+
+    pub(super) fn recent_leader(&self) -> Option<(u64, u64)> {
+        *self.recent_leader.borrow()
+    }
+
+    /// Waits while an election is under way, for an election timeout at most. Returns whether there is a leader.
+    pub(super) async fn await_election(&self) -> bool {
+        let (mut leader, mut recent) = (self.watch_leader(), self.recent_leader.subscribe());
+        tokio::select! {
+            biased;
+            _ = leader.wait_for(|id| *id != 0) => true,
+            _ = recent.wait_for(Option::is_none) => false,
+        }
     }
 
     pub(crate) fn is_damaged(&self, follower: u64) -> bool {
@@ -123,7 +140,10 @@ impl ClusterState {
         Some((of(id)?, of(self.member_id)?))
     }
 
-    pub(super) fn set_status(&self, status: Status) {
+    pub(super) fn set_status(&self, status: Status, recent_leader: Option<(u64, u64)>) {
+        if self.recent_leader() != recent_leader {
+            self.recent_leader.send_replace(recent_leader);
+        }
         *self.status.write() = status;
         let former = *self.leader.borrow();
         if former != status.leader {

@@ -389,6 +389,19 @@ impl Node {
         self.cluster.status().with_applied(self.views.peek(View::applied_index))
     }
 
+    /// The status for clients, probes and people. During an election it has the former leader and its term.
+    pub(crate) fn shown_status(&self) -> Status {
+        match self.status() {
+            status
+                if status.leader == 0
+                    && let Some((leader, term)) = self.cluster.recent_leader() =>
+            {
+                Status { leader, term, ..status }
+            }
+            status => status,
+        }
+    }
+
     /// Why this member does not keep up with its leader or its clients.
     pub fn lag(&self) -> Option<Lag> {
         self.cluster.standing().lag

@@ -120,7 +120,7 @@ impl Report {
         let node = &status.node;
         let metrics = &node.telemetry.metrics;
         status.largest.clone().refresh(node).await;
-        let (raft, view, membership) = (node.status(), node.newest(Clearance::MEMBER), node.membership());
+        let (raft, view, membership) = (node.shown_status(), node.newest(Clearance::MEMBER), node.membership());
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let name = |id: u64| membership.member(id).map_or_else(|| hex(id), |member| member.shown());
         let alarms = node.raised_alarms();
@@ -178,7 +178,7 @@ impl Status {
     }
 
     fn members(&self, membership: &Membership) -> Vec<MemberReport> {
-        let (node, raft) = (&self.node, self.node.status());
+        let (node, raft) = (&self.node, self.node.shown_status());
         let leads = raft.leader == node.member_id;
         let report = |member: &Member| {
             let (is_local, via) = (member.id == node.member_id, node.cluster.via(member.id));

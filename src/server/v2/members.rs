@@ -63,7 +63,7 @@ impl Api {
         let shown = match name {
             "" => value!({ "members": membership.members().map(shown).collect::<Vec<_>>() }),
             "leader" => {
-                let leader = membership.member(self.node.status().leader);
+                let leader = membership.member(self.node.shown_status().leader);
                 shown(leader.ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, "During election"))?)
             }
             _ => return Err(refuse(StatusCode::NOT_FOUND, "Not found")),

@@ -25,7 +25,7 @@ pub(super) fn member(node: &Node) -> Families {
         (
             "etcd_server_has_leader",
             "Whether or not a leader exists. 1 is existence, 0 is not.",
-            flag(status.leader != 0),
+            flag(node.shown_status().leader != 0),
         ),
         (
             "etcd_server_is_leader",

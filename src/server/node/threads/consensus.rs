@@ -56,7 +56,7 @@ impl steps::Machine for Machine {
         self.stage.step(node.now(), inputs.drain(..), &mut self.out);
         self.out.drain(..).for_each(|output| self.wires.deliver(output));
         let consensus = self.stage.consensus();
-        node.cluster.set_status(consensus.status());
+        node.cluster.set_status(consensus.status(), self.stage.recent_leader());
         if tick.is_some() {
             self.wires.network.tick(consensus.status().leader);
         }
