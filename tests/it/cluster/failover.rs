@@ -3,24 +3,30 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{scope, sleep, spawn};
 use std::time::{Duration, Instant};
 
-use lockstep::proto::etcdserverpb::LeaseGrantRequest;
+use lockstep::proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseTimeToLiveRequest, MemberRemoveRequest, WatchCreateRequest,
+};
 use parking_lot::Mutex;
 
 use crate::util::cluster::{Cluster, Kind, STEADY};
-use crate::util::http::http_get;
+use crate::util::http::{Connection, exchange, http_get};
 use crate::util::metrics::Page;
 use crate::util::port::Port;
 use crate::util::request::{get, put};
 use crate::util::wait::eventually;
+use crate::util::watch::Watch;
 
-/// TCP proxies before the peer ports. They hold back the bytes between the two members of `cut`.
+/// TCP proxies before the peer ports. They hold back the bytes between each pair of members in `cut`.
 #[derive(Default)]
 struct Proxies {
-    cut: Mutex<BTreeSet<u64>>,
+    cut: Mutex<Vec<BTreeSet<u64>>>,
+    /// Open connections stay, as when names stop resolving.
+    refuses_new: AtomicBool,
     ids: OnceLock<Vec<u64>>,
     /// The paths of the requests that a member was asked to pass on, without the ID of their receiver.
     relayed: Mutex<BTreeSet<String>>,
@@ -38,7 +44,7 @@ impl Proxies {
                 .for_each(|flag| *flag = flag.replace(&url, &port.url()));
             let proxies = proxies.clone();
             spawn(move || {
-                for caller in listener.incoming().flatten() {
+                for caller in listener.incoming().flatten().filter(|_| !proxies.refuses_new.load(Ordering::SeqCst)) {
                     let Ok(member) = TcpStream::connect(url.trim_start_matches("http://")) else { continue };
                     let proxies = proxies.clone();
                     spawn(move || proxies.connect(&caller, &member, at));
@@ -63,7 +69,7 @@ impl Proxies {
                 let path = word_after("/lockstep/relay/").and_then(|rest| rest.split_once('/'));
                 self.relayed.lock().extend(path.map(|(_, path)| path.to_owned()));
                 let ends = || Some(BTreeSet::from([*from.get()?, self.ids.get()?[to]]));
-                while ends().is_some_and(|ends| ends == *self.cut.lock()) {
+                while ends().is_some_and(|ends| self.cut.lock().contains(&ends)) {
                     sleep(Duration::from_millis(20));
                 }
                 if writer.write_all(&buffer[..count]).is_err() {
@@ -127,20 +133,106 @@ fn writes_to_a_frozen_leader_are_applied_once_or_time_out_as_the_flag_says() {
     assert_eq!(version(&cluster, leader, "again"), 1);
 }
 
+/// Sends a put with the metadata of a client that requires a leader, and returns the response's body.
+fn put_with_leader(url: &str) -> String {
+    let request =
+        "POST /v3/kv/put HTTP/1.0\r\nGrpc-Metadata-hasleader: true\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
+    exchange(url, request.as_bytes()).expect("a response").body
+}
+
 #[test]
-fn a_member_without_a_link_to_its_leader_serves_through_the_third() {
-    let flags = [STEADY, "--snapshot-count=10", "--snapshot-catchup-entries=1"];
-    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
+fn during_an_election_clients_wait_and_are_not_told_of_a_missing_leader() {
+    let mut cluster = Cluster::lockstep(3, &[STEADY]);
+    let leader = cluster.leader();
+    let [asked, frozen] = [1, 2].map(|step| (leader + step) % 3);
+    cluster.members[asked].add_flags(&["--election-timeout=50000"]);
+    cluster.members[asked].restart();
+    let (before, url) = (cluster.status(asked), cluster.members[asked].client_url());
+    // Connections that have ended just before would make the follower suspect the network.
+    sleep(Duration::from_secs(2));
+    cluster.members[frozen].signal(libc::SIGSTOP);
+    cluster.members[leader].kill();
+    cluster.members[asked].wait_for_log("lost leader");
+    scope(|scope| {
+        let write = scope.spawn(|| put_with_leader(&url));
+        let status = cluster.status(asked);
+        assert_eq!((status.leader, status.raft_term, status.errors), (before.leader, before.raft_term, vec![]));
+        assert_eq!(Page::of(&url).value("etcd_server_has_leader"), 1.0);
+        let mut watch = Watch::open_with(&url, true);
+        watch.create(WatchCreateRequest { key: "a".into(), ..Default::default() });
+        assert!(watch.response().created);
+        cluster.members[frozen].signal(libc::SIGCONT);
+        assert_eq!(watch.response().events.len(), 1);
+        assert!(write.join().expect("no panic").contains("revision"));
+    });
+}
+
+#[test]
+fn a_write_whose_client_has_left_is_withdrawn() {
+    let mut cluster = Cluster::lockstep(2, &[]);
+    let url = cluster.members[0].client_url();
+    cluster.members[1].kill();
+    Page::when(&url, "no leader", |page| page.value("etcd_server_has_leader") == 0.0);
+    assert!(put_with_leader(&url).contains("etcdserver: no leader"));
+    let pending = || Page::of(&url).value("etcd_server_proposals_pending");
+    let (own, mut connection) = (pending(), Connection::open(&url));
+    connection.send("POST", "/v3/kv/put", "application/json", br#"{"key":"YQ=="}"#);
+    eventually("the write waits", || pending() > own);
+    drop(connection);
+    eventually("its client has left", || pending() <= own);
+    cluster.members[1].restart();
+    cluster.set(0, "later", "1");
+    assert_eq!(cluster.value(0, "a"), None);
+}
+
+#[test]
+fn keep_alives_need_no_new_connection_to_the_leader() {
+    let mut cluster =
+        Cluster::prepare(Kind::Lockstepd, 2, &[STEADY, "--peer-relay=false"]).expect("lockstepd is built");
+    let (proxies, _ports) = Proxies::start(&mut cluster);
+    let client = cluster.client(1 - cluster.leader());
+    let id = client.lease_grant(LeaseGrantRequest { ttl: 600, id: -7 }).expect("a lease").id;
+    for member in &cluster.members {
+        eventually("all streams are open", || member.log().matches("established TCP streaming").count() >= 4);
+    }
+    proxies.refuses_new.store(true, Ordering::SeqCst);
+    let answers = client.keep_alive(&[id, 8]).expect("keep-alives");
+    assert_eq!([answers[0].ttl, answers[1].ttl], [600, 0]);
+    let left = client.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false }).expect("the remaining time");
+    assert_eq!((left.id, left.granted_ttl, left.ttl > 300), (id, 600, true));
+}
+
+#[test]
+fn the_member_that_bridges_a_dead_link_leads_and_cannot_be_removed() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[STEADY]).expect("lockstepd is built");
     let (proxies, _ports) = Proxies::start(&mut cluster);
     let leader = cluster.leader();
     let [far, via] = [1, 2].map(|step| (leader + step) % 3);
-    let [leader_id, far_id, via_id] = [leader, far, via].map(|at| cluster.member_id(at));
+    // Until then, no connection counts as healthy, and every removal is refused.
+    sleep(Duration::from_secs(5));
+    *proxies.cut.lock() = vec![[leader, far].map(|at| cluster.member_id(at)).into()];
+    eventually("the leadership moves", || cluster.leader() == via);
+    for at in [via, leader] {
+        let refused = cluster.client(at).member_remove(MemberRemoveRequest { id: cluster.member_id(via) });
+        assert_eq!(refused.expect_err("the others cannot meet").message(), "etcdserver: unhealthy cluster");
+    }
+}
+
+/// Each of four members has a dead link, so the leader stays.
+#[test]
+fn a_member_without_a_link_to_its_leader_serves_through_a_third() {
+    let flags = [STEADY, "--snapshot-count=10", "--snapshot-catchup-entries=1"];
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 4, &flags).expect("lockstepd is built");
+    let (proxies, _ports) = Proxies::start(&mut cluster);
+    let leader = cluster.leader();
+    let [far, via, other] = [1, 2, 3].map(|step| (leader + step) % 4);
+    let [leader_id, far_id, via_id, other_id] = [leader, far, via, other].map(|at| cluster.member_id(at));
     let (client, url, term) = (cluster.client(far), cluster.members[far].client_url(), cluster.status(far).raft_term);
     let lease = client.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).expect("a lease").id;
     let asked = http_get(&cluster.members[via].peer_url(), &format!("/lockstep/relay/{leader_id:x}/lockstep/snapshot"));
     assert_eq!(asked.map(|(status, _)| status), Some(403));
 
-    *proxies.cut.lock() = BTreeSet::from([leader_id, far_id]);
+    *proxies.cut.lock() = vec![[leader_id, far_id].into(), [via_id, other_id].into(), [far_id, other_id].into()];
     client.put(put("a", "1")).expect("a put that has begun on the dead link");
     assert_eq!(client.keep_alive(&[lease]).expect("a keep-alive")[0].ttl, 600);
     assert_eq!(Page::of(&url).value(&format!("lockstep_peer_relayed{{To=\"{leader_id:x}\",Via=\"{via_id:x}\"}}")), 1.0);
@@ -152,7 +244,7 @@ fn a_member_without_a_link_to_its_leader_serves_through_the_third() {
     (0..70).for_each(|_| (cluster.set(leader, "b", "1"), sleep(Duration::from_millis(100))).0);
     cluster.members[far].restart();
     cluster.members[far].wait_for_log("applied snapshot of the leader");
-    assert_eq!(Vec::from_iter(proxies.relayed.lock().clone()), ["leases", "lockstep/snapshot", "raft/snapshot"]);
+    assert_eq!(Vec::from_iter(proxies.relayed.lock().clone()), ["lockstep/snapshot", "raft/snapshot"]);
 
     proxies.cut.lock().clear();
     for at in [far, leader] {
