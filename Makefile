@@ -162,7 +162,7 @@ bench-archive: programs ## the archive's lost time, restore, undo and cost, abou
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench archive $(ARGS)
 
-bench-failover: programs ## compare what clients notice of a lost leader or link, about 12 minutes (ARGS="--only kill")
+bench-failover: programs ## compare what clients notice of a lost leader or link, about 14 minutes (ARGS="--only kill")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench failover $(ARGS)
 

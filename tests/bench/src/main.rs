@@ -11,6 +11,7 @@ mod client;
 mod compare;
 mod echo;
 mod failover;
+mod go;
 mod kubernetes;
 mod large;
 mod load;
@@ -126,13 +127,17 @@ archive: continuous backup to a SeaweedFS on this machine; prints each figure, a
   --megabytes N --revisions N   the snapshot and the log that are restored (2000, 1000000)
   --rounds N --seconds S        of the throughput (7, 3)
 
-failover: what clients notice when the leader or a link fails; A and B in turn, with default flags; prints Markdown with
-the goals that are held (the exit code says so, too), and plots the times without a write
+failover: what etcd's Go client notices when the leader or a link fails, at A, at B with its three mechanisms off, and
+at B; needs Go; prints Markdown that says whether B is worse than either and holds its goals (the exit code says so,
+too), and plots the times without a write
   --a --b --a-name --b-name --dir   as above
-  --only LIST          of kill,freeze,stop (SIGKILL, SIGSTOP or SIGTERM to the leader), chained,constrained,quorum-loss
-                       (partial partitions) and overloaded,slow-link (elections without a fault)
-  --rounds N           of each signal, for both servers (A: 10, 5 and 20; B: 100, 20 and 20)
-  --seconds S          of each partition (15), and of each count of elections (30)
+  --only LIST          of kill,stop,freeze (SIGKILL, SIGTERM or SIGSTOP to the leader), isolate,chained (it loses both
+                       links, or one); these five also with -narrow (20 Mbit/s) or -far (150 ms), as in kill-far;
+                       constrained,quorum-loss,catch-up-narrow,learner-far (further partial partitions); and
+                       overloaded,slow-link (elections without a fault)
+  --rounds N           of each row with a signal (1 to 20)   --cut-rounds N: of each other row (1)
+  --seconds S          of each freeze and partition (15), and of each count of elections (30)
+  --in-turns           one contender at a time in all rows, not only in kill and stop
   --busy N             overloaded: busy threads for each core (64)
   --plot FILE          the plot, as SVG (failover.svg in --dir)
 ";

@@ -82,7 +82,10 @@ impl Cluster {
 
     /// Adds a learner. Returns the time from its start until it serves, for which it must have caught up.
     pub fn add_learner(&mut self, program: &Path, flags: &[&str]) -> Result<Duration, String> {
-        let ports = Ports::free(1)?[0];
+        self.add_learner_at(Ports::free(1)?[0], program, flags)
+    }
+
+    pub fn add_learner_at(&mut self, ports: Ports, program: &Path, flags: &[&str]) -> Result<Duration, String> {
         let add = MemberAddRequest { peer_ur_ls: vec![url(ports.advertised)], is_learner: true };
         on_this_thread(client::unary::<MemberAddResponse>(&self.members[0].client, client::MEMBER_ADD, &add))?;
         self.peers.push(format!("m{}={}", self.members.len(), url(ports.advertised)));
@@ -183,6 +186,10 @@ impl Cluster {
 
     pub fn endpoints(&self) -> Vec<String> {
         self.members.iter().map(|member| member.client.clone()).collect()
+    }
+
+    pub fn pids(&self) -> Vec<u32> {
+        self.members.iter().map(|member| member.child.id()).collect()
     }
 
     /// The directory that holds the members' data.
@@ -410,7 +417,7 @@ pub fn spawn(command: &mut Command, log: &Path) -> Result<Child, String> {
 
 fn die_with_us(command: &mut Command) {
     // SAFETY: `prctl` may be called between fork and exec. The kernel sends the signal when the thread that started
-    // the server ends. Only the main thread starts servers, so the kernel sends the signal when our process ends.
+    // the server ends. So a server must be started by a thread that outlives its use.
     unsafe {
         command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
             0 => Ok(()),

@@ -28,6 +28,7 @@ pub fn own_cpu_seconds() -> f64 {
 #[derive(Clone, Copy)]
 pub struct Processors {
     all: u64,
+    idle: u64,
     /// The time in which a virtual machine had work, and its host ran something else.
     stolen: u64,
 }
@@ -35,9 +36,18 @@ pub struct Processors {
 impl Processors {
     pub fn now() -> Processors {
         let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
-        // The eighth number is the stolen time. The later ones are parts of the first two.
+        // The fourth and fifth numbers are idle time, and the eighth is stolen. Later ones are parts of the first two.
         let ticks: Vec<u64> = stat.split_whitespace().skip(1).take(8).filter_map(|word| word.parse().ok()).collect();
-        Processors { all: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or(0) }
+        Processors {
+            all: ticks.iter().sum(),
+            idle: ticks.iter().skip(3).take(2).sum(),
+            stolen: ticks.get(7).copied().unwrap_or(0),
+        }
+    }
+
+    /// The idle part of the time since `earlier`, from 0 to 1.
+    pub fn idle_since(self, earlier: Processors) -> f64 {
+        self.idle.saturating_sub(earlier.idle) as f64 / self.all.saturating_sub(earlier.all).max(1) as f64
     }
 
     /// The stolen part of the time since `earlier`, from 0 to 1.

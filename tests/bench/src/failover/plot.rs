@@ -6,15 +6,15 @@ use std::fmt::Write;
 
 const WIDTH: f64 = 860.0;
 /// The edges of the area with the dots.
-const LEFT: f64 = 200.0;
+const LEFT: f64 = 250.0;
 const RIGHT: f64 = 730.0;
 const TOP: f64 = 64.0;
 const STRIP_HEIGHT: f64 = 34.0;
-const FAULT_HEIGHT: f64 = 2.0 * STRIP_HEIGHT + 14.0;
+const FAULT_HEIGHT: f64 = 3.0 * STRIP_HEIGHT + 14.0;
 
-/// `faults` has the name of each fault, with the gaps of both servers in milliseconds.
-pub fn svg(servers: [&str; 2], faults: &[(&str, [Vec<f64>; 2])]) -> String {
-    let longest_ms = faults.iter().flat_map(|(_, both)| both.iter().flatten()).copied().fold(10_000.0, f64::max);
+/// `faults` has the name of each fault, with the gaps of each contender in milliseconds.
+pub fn svg(servers: [&str; 3], faults: &[(&str, [Vec<f64>; 3])]) -> String {
+    let longest_ms = faults.iter().flat_map(|(_, all)| all.iter().flatten()).copied().fold(10_000.0, f64::max);
     let decades = longest_ms.log10().ceil();
     let x = |ms: f64| LEFT + (RIGHT - LEFT) * ms.max(1.0).log10() / decades;
     let bottom = TOP + FAULT_HEIGHT * faults.len() as f64;
@@ -36,11 +36,11 @@ pub fn svg(servers: [&str; 2], faults: &[(&str, [Vec<f64>; 2])]) -> String {
     let axis = "longest time between two acknowledged writes (logarithmic; further left is better)";
     text(&mut out, ((LEFT + RIGHT) / 2.0, bottom + 42.0), INK, "text-anchor='middle'", axis);
 
-    for (nth, (fault, both)) in faults.iter().enumerate() {
+    for (nth, (fault, all)) in faults.iter().enumerate() {
         let top = TOP + FAULT_HEIGHT * nth as f64 + 7.0;
-        text(&mut out, (16.0, top + STRIP_HEIGHT + 4.0), INK, bold, fault);
-        for (side, gaps_ms) in both.iter().enumerate().filter(|(_, gaps)| !gaps.is_empty()) {
-            let (y, colour) = (top + STRIP_HEIGHT * (side as f64 + 0.5), COLOURS[side]);
+        text(&mut out, (16.0, top + 1.5 * STRIP_HEIGHT + 4.0), INK, bold, fault);
+        for (side, gaps_ms) in all.iter().enumerate().filter(|(_, gaps)| !gaps.is_empty()) {
+            let (y, colour) = (top + STRIP_HEIGHT * (side as f64 + 0.5), [COLOURS[0], "#777", COLOURS[1]][side]);
             text(&mut out, (LEFT - 10.0, y + 4.0), colour, "text-anchor='end'", servers[side]);
             for (round, gap) in gaps_ms.iter().enumerate() {
                 // Multiples of the golden ratio spread the dots evenly over the height of the strip.

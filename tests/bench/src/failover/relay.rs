@@ -1,8 +1,9 @@
 //! A TCP relay before the peer port of each member, which cuts links between members or makes them slow.
 //!
 //! A cut link behaves like one that drops packets: its connections stall, and not even their end is passed on. All
-//! members dial from the same address, so a relay learns the dialling member from the header `X-Server-From`. A
-//! connection is not cut before one of its requests has that header.
+//! members dial from the same address, so a relay learns the dialling member from the header `X-Server-From`.
+//! etcd forwards keep-alives without it; the owner of such a connection is looked up in `/proc`. Other requests
+//! without it, such as those for versions, pass a cut.
 
 use crate::load;
 use crate::servers::Ports;
@@ -11,18 +12,26 @@ use futures_util::future::{join, select};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::spawn_local;
-use tokio::time::sleep_until;
+use tokio::task::{spawn_blocking, spawn_local};
+use tokio::time::{sleep, sleep_until};
 
 /// The connections of a slow link take turns after at most this many bytes.
 const CHUNK_BYTES: usize = 16_384;
+/// By default, the kernel would queue many seconds of a narrow link's traffic in a relay's socket.
+const RECEIVE_BUFFER_BYTES: u32 = 131_072;
+/// How often a stalled connection checks whether its link is back.
+const RETRANSMIT: Duration = Duration::from_millis(200);
+const READ_AHEAD: Duration = Duration::from_millis(10);
+const HEAD_BYTES: usize = 2_048;
 const SERVER_FROM: &str = "\r\nx-server-from:";
 
 /// Dropping it closes all ports and connections.
@@ -38,6 +47,8 @@ pub struct Slowness {
     /// Each chunk is delayed by a random part of this, too. The order within a connection is kept.
     pub jitter: Duration,
     pub bytes_per_second: f64,
+    /// If set, only the links of this member are slow.
+    pub only_member: Option<usize>,
 }
 
 #[derive(Clone, Default)]
@@ -46,6 +57,7 @@ struct Shared(Arc<Mutex<Network>>);
 #[derive(Default)]
 struct Network {
     member_ids: Vec<u64>,
+    pids: Vec<u32>,
     cut: BTreeSet<Link>,
     slowness: Option<Slowness>,
     /// When each link will have sent all that it was given.
@@ -64,43 +76,44 @@ struct Connection {
 }
 
 impl Relays {
-    /// Starts the relays on a thread of their own. Returns them with the ports that the members must use.
-    pub fn start(members: usize) -> Result<(Relays, Vec<Ports>), String> {
+    /// Starts a relay from each advertised port to its peer port, all on one new thread.
+    pub fn start(ports: &[Ports]) -> Result<Relays, String> {
         let fail = |why: io::Error| format!("start a relay: {why}");
-        let listeners = (0..members).map(|_| std::net::TcpListener::bind("127.0.0.1:0"));
-        let listeners = listeners.collect::<io::Result<Vec<_>>>().map_err(fail)?;
-        let mut ports = Ports::free(members)?;
-        for (ports, listener) in ports.iter_mut().zip(&listeners) {
-            listener.set_nonblocking(true).map_err(fail)?;
-            ports.advertised = listener.local_addr().map_err(fail)?.port();
-        }
+        let bind = |ports: &Ports| {
+            let socket = socket()?;
+            socket.set_reuseaddr(true)?;
+            socket.bind(loopback(ports.advertised)).map(|()| socket)
+        };
+        let listeners = ports.iter().map(bind).collect::<io::Result<Vec<_>>>().map_err(fail)?;
         let (stop, stopped) = oneshot::channel();
         let relays = Relays { network: Shared::default(), _stop: stop };
-        let (network, targets) = (relays.network.clone(), ports.clone());
+        let (network, targets) = (relays.network.clone(), ports.to_vec());
         let serve = async move {
             for (member, listener) in listeners.into_iter().enumerate() {
-                let listener = TcpListener::from_std(listener).map_err(fail)?;
+                let listener = listener.listen(1024).map_err(fail)?;
                 spawn_local(accept(listener, member, targets[member].peer, network.clone()));
             }
             let _ = stopped.await;
             Ok(())
         };
         std::thread::spawn(move || on_this_thread(serve).expect("the relays start"));
-        Ok((relays, ports))
+        Ok(relays)
     }
 
     /// Tells the ids of the members, which are known only after the bootstrap. Needed before a link is changed.
-    pub fn identify(&self, member_ids: &[u64]) {
-        self.network.lock().member_ids = member_ids.to_vec();
+    pub fn identify(&self, member_ids: &[u64], pids: &[u32]) {
+        let mut network = self.network.lock();
+        (network.member_ids, network.pids) = (member_ids.to_vec(), pids.to_vec());
     }
 
-    /// Cuts both directions of a link, for good.
-    pub fn cut(&self, one: usize, other: usize) {
-        self.network.lock().cut.extend([(Some(one), Some(other)), (Some(other), Some(one))]);
+    /// Cuts both directions of these links, and restores all others.
+    pub fn cut_only(&self, links: impl IntoIterator<Item = (usize, usize)>) {
+        let directions = |(one, other)| [(Some(one), Some(other)), (Some(other), Some(one))];
+        self.network.lock().cut = links.into_iter().flat_map(directions).collect();
     }
 
-    pub fn slow_down(&self, slowness: Slowness) {
-        self.network.lock().slowness = Some(slowness);
+    pub fn set_slowness(&self, slowness: Option<Slowness>) {
+        self.network.lock().slowness = slowness;
     }
 }
 
@@ -110,9 +123,18 @@ impl Shared {
     }
 }
 
+impl Network {
+    fn slowness_of(&self, (from, to): Link) -> Option<Slowness> {
+        self.slowness.filter(|slowness| [None, from, to].contains(&slowness.only_member))
+    }
+}
+
 impl Connection {
     async fn relay(self, mut dialler: TcpStream, port: u16) -> io::Result<()> {
-        let mut member = TcpStream::connect(("127.0.0.1", port)).await?;
+        // A handshake, or its refusal, takes a round trip.
+        let slowness = self.network.lock().slowness_of((None, Some(self.member)));
+        wait_for(Instant::now() + slowness.map_or(Duration::ZERO, |slowness| 2 * slowness.latency)).await;
+        let mut member = socket()?.connect(loopback(port)).await?;
         dialler.set_nodelay(true)?;
         member.set_nodelay(true)?;
         let ((from_dialler, to_dialler), (from_member, to_member)) = (dialler.split(), member.split());
@@ -129,13 +151,18 @@ impl Connection {
                 let length = from.read(&mut buffer).await.unwrap_or(0);
                 let chunk = buffer[..length].to_vec();
                 if is_from_dialler && self.dialler_id.get().is_none() {
-                    self.dialler_id.set(server_from(&chunk));
+                    self.dialler_id.set(self.identify(&chunk, &from).await);
                 }
-                let Some((sent, arrives)) = self.schedule(is_from_dialler, length) else {
-                    return std::future::pending().await;
+                let (sent, arrives) = loop {
+                    match self.schedule(is_from_dialler, length) {
+                        Some(times) => break times,
+                        None => sleep(RETRANSMIT).await,
+                    }
                 };
-                wait_for(sent).await;
-                if length == 0 || sender.send((arrives, chunk)).await.is_err() {
+                // Reading ahead keeps the link busy although timers fire late.
+                wait_for(sent - READ_AHEAD).await;
+                // The empty chunk makes the end of a connection travel as long as data.
+                if sender.send((arrives, chunk)).await.is_err() || length == 0 {
                     return;
                 }
             }
@@ -151,6 +178,16 @@ impl Connection {
         join(send, deliver).await;
     }
 
+    async fn identify(&self, chunk: &[u8], dialler: &ReadHalf<'_>) -> Option<u64> {
+        let named = server_from(chunk);
+        if named.is_some() || !chunk.starts_with(b"POST /leases") || self.network.lock().cut.is_empty() {
+            return named;
+        }
+        let (ends, pids) = ([dialler.peer_addr().ok()?, dialler.local_addr().ok()?], self.network.lock().pids.clone());
+        let member = spawn_blocking(move || owner(ends, &pids)).await.ok()??;
+        Some(self.network.lock().member_ids[member])
+    }
+
     /// Returns when a chunk will have been sent, and when it arrives; `None` if its link is cut.
     fn schedule(&self, is_from_dialler: bool, bytes: usize) -> Option<(Instant, Instant)> {
         let (mut network, now) = (self.network.lock(), Instant::now());
@@ -159,7 +196,7 @@ impl Connection {
         if network.cut.contains(&link) {
             return None;
         }
-        let Some(slowness) = network.slowness else { return Some((now, now)) };
+        let Some(slowness) = network.slowness_of(link) else { return Some((now, now)) };
         let jitter = slowness.jitter.mul_f64(load::step(&network.random) as f64 / u64::MAX as f64);
         let sent = network.busy_until.entry(link).or_insert(now);
         *sent = now.max(*sent) + Duration::from_secs_f64(bytes as f64 / slowness.bytes_per_second);
@@ -176,6 +213,15 @@ async fn accept(listener: TcpListener, member: usize, port: u16, network: Shared
     }
 }
 
+fn socket() -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES).map(|()| socket)
+}
+
+fn loopback(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
+}
+
 /// Does not sleep for less than the timer's resolution of 1 ms, which would limit the number of chunks per second.
 async fn wait_for(moment: Instant) {
     if moment > Instant::now() + Duration::from_millis(1) {
@@ -183,9 +229,22 @@ async fn wait_for(moment: Instant) {
     }
 }
 
+/// Finds the index of the process that has the first end of a connection. This takes tens of milliseconds.
+fn owner(ends: [SocketAddr; 2], pids: &[u32]) -> Option<usize> {
+    let [from, to] = ends.map(|address| format!(":{:04X}", address.port()));
+    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
+    let mut rows = table.lines().filter(|row| row.contains(&from)).map(|row| Vec::from_iter(row.split_whitespace()));
+    let inode = rows.find(|row| row[1].ends_with(&from) && row[2].ends_with(&to))?[9];
+    let socket = PathBuf::from(format!("socket:[{inode}]"));
+    pids.iter().position(|pid| {
+        let mut files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        files.any(|file| file.path().read_link().is_ok_and(|target| target == socket))
+    })
+}
+
 /// Finds the sender's id in a chunk with the head of a request. Both servers write a head at once.
 fn server_from(chunk: &[u8]) -> Option<u64> {
-    let text = String::from_utf8_lossy(chunk).to_ascii_lowercase();
+    let text = String::from_utf8_lossy(&chunk[..chunk.len().min(HEAD_BYTES)]).to_ascii_lowercase();
     let (value, _) = text.split_once(SERVER_FROM)?.1.split_once('\r')?;
     u64::from_str_radix(value.trim(), 16).ok()
 }

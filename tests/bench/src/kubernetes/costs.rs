@@ -2,10 +2,10 @@
 //! compaction, and a new member. CPU, bytes and memory are those of all members together.
 
 use super::api_server::{ApiServer, Resource};
-use super::go::GoClient;
 use super::objects::Objects;
-use super::{Latencies, Plan};
+use super::{Latencies, Plan, go};
 use crate::compare::Side;
+use crate::go::GoClient;
 use crate::large;
 use crate::servers::Cluster;
 use crate::streams::{Figures, on_this_thread};
@@ -74,7 +74,7 @@ fn requests(plan: &Plan, cluster: &Cluster, pods: &Resource) -> Result<Figures, 
     let reads = pods.len().min(MOST_READS);
     let [create, update, list, read] = on_this_thread(async {
         if plan.has_go_client {
-            through_go(&GoClient::start(&plan.go_program(), cluster, pods, reads, plan.seconds)?, cluster).await
+            through_go(&go::start(plan, cluster, pods, reads)?, cluster).await
         } else {
             through_own_client(cluster, pods, reads).await
         }

@@ -99,7 +99,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
     }
     let names: Vec<&str> = only.iter().map(String::as_str).collect();
     if plan.has_go_client || names.iter().any(|name| name.starts_with("quiet")) {
-        go::build(&plan.go_program())?;
+        crate::go::build("./load", &plan.go_program())?;
     }
     let (lines, good) = in_turns(&sides, &names, rounds, |name, side| {
         let members = if name.ends_with('3') { 3 } else { 1 };

@@ -1,9 +1,8 @@
 //! What a nearly idle cluster costs: 70 watches, and ten updates and ten reads of 450 B a second, through etcd's Go
 //! client. The figures are those of all members together.
 
-use super::Plan;
-use super::go::GoClient;
 use super::objects::Objects;
+use super::{Plan, go};
 use crate::compare::Side;
 use crate::servers::Cluster;
 use crate::streams::Figures;
@@ -27,7 +26,7 @@ struct Rates {
 pub fn figures(plan: &Plan, side: &Side, members: usize) -> Result<Figures, String> {
     let mut cluster = plan.start(side, members)?;
     let leases = plan.resource(Objects::leases_of(VALUE_BYTES), KEYS);
-    let client = GoClient::start(&plan.go_program(), &cluster, &leases, 0, plan.seconds)?;
+    let client = go::start(plan, &cluster, &leases, 0)?;
     client.run(&["put", "watch", "watch-others"])?;
     // The measurement begins amid the load, so it has the commit of earlier writes in place of that of its last ones.
     client.run(&["warm-up"])?;
