@@ -1,10 +1,10 @@
 """Starts a control plane of Kubernetes on lockstepd, and checks that it works. `run.py` runs this program in
 namespaces of its own.
 
-    checks.py FOLDER LOGS LOCKSTEPD LOCKSTEPCTL KUBERNETES NEXT_KUBEADM ETCD
+    checks.py FOLDER LOGS LOCKSTEPD LOCKSTEPCTL KUBERNETES [NEXT_KUBEADM ETCD]
 
 KUBERNETES is the directory with the programs of one release. NEXT_KUBEADM is the kubeadm of another release, and ETCD is
-a real etcd.
+a real etcd. Without these two, only the failovers run.
 """
 
 import json
@@ -18,6 +18,7 @@ import urllib.request
 
 from clients import SPACE, Kubectl, Store, Watch
 from control_plane import ADDRESS, Broken, Kubeadm, Pod, run, until
+from failover import watches_survive_failovers
 from move import ADDRESSES, a_live_cluster_moves
 
 COUNT = 300
@@ -34,12 +35,17 @@ def main():
     return int(checks.failed > 0)
 
 
-def run_all(checks, folder, logs, server, client, kubernetes, next_kubeadm, etcd):
+def run_all(checks, folder, logs, server, client, kubernetes, next_kubeadm=None, etcd=None):
     # This file system exists only in the namespace, so nothing remains of it, however the script ends.
     run(["mount", "-t", "tmpfs", "tmpfs", folder])
     run(["ip", "link", "set", "lo", "up"])
     for address in ADDRESSES:
         run(["ip", "address", "add", f"{address}/32", "dev", "lo"])
+
+    files = Kubeadm(kubernetes / "kubeadm", folder / "failover", ADDRESSES)
+    watches_survive_failovers(checks, files, logs, server, kubernetes)
+    if not next_kubeadm:
+        return
 
     files = Kubeadm(next_kubeadm, folder / "next")
     member = Pod(files, "etcd", kubernetes, server, logs / "next-etcd.log")

@@ -53,6 +53,8 @@ class Pod:
         patch = ["patch", "--local", "-f", files.folder / f"{name}.yaml", "--type", "merge", "-p", "{}", "-o", "json"]
         self.container = json.loads(run([kubernetes / "kubectl", *patch]))["spec"]["containers"][0]
         self.program, self.log, self.process = program, log, None
+        # A command that runs the program, such as strace.
+        self.wrapper = []
         log.write_bytes(b"")
 
     @property
@@ -60,9 +62,10 @@ class Pod:
         return self.container["command"]
 
     def start(self):
+        command = [*self.wrapper, self.program, *self.command[1:]] if self.wrapper else self.command
         with open(self.log, "ab") as log:
-            self.process = subprocess.Popen(self.command, executable=self.program, stdin=subprocess.DEVNULL, stdout=log,
-                                            stderr=log, env={"PATH": os.environ["PATH"]})
+            self.process = subprocess.Popen(command, executable=None if self.wrapper else self.program, stdout=log,
+                                            stderr=log, stdin=subprocess.DEVNULL, env={"PATH": os.environ["PATH"]})
 
     def end(self, how=signal.SIGTERM):
         self.process.send_signal(how)

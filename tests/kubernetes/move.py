@@ -17,7 +17,8 @@ class Member:
     """A member that runs kubeadm's command line, with its own name, addresses and data directory."""
 
     def __init__(self, files, number, kubernetes, etcd, logs):
-        self.address, self.pod = ADDRESSES[number], Pod(files, "etcd", kubernetes, etcd, logs / f"move-{number}.log")
+        log = logs / f"{files.folder.name}-{number}.log"
+        self.address, self.pod = ADDRESSES[number], Pod(files, "etcd", kubernetes, etcd, log)
         self.data, self.moves = files.folder / f"etcd-{number}", 0
         cluster = ",".join(f"m{n}=https://{address}:2380" for n, address in enumerate(ADDRESSES))
         self.set("name", f"m{number}")
@@ -55,13 +56,14 @@ class Member:
         self.pod.wait(self.is_ready)
 
 
-def a_live_cluster_moves(checks, files, logs, server, client, kubernetes, etcd):
-    members = [Member(files, number, kubernetes, etcd, logs) for number in range(len(ADDRESSES))]
+def start_control_plane(members, files, kubernetes, logs):
+    """Starts the members, and a kube-apiserver with all their endpoints. Returns the latter, and its kubectl."""
     for member in members:
         member.pod.start()
     for member in members:
         member.pod.wait(member.is_ready)
-    apiserver = Pod(files, "kube-apiserver", kubernetes, kubernetes / "kube-apiserver", logs / "move-apiserver.log")
+    log = logs / f"{files.folder.name}-apiserver.log"
+    apiserver = Pod(files, "kube-apiserver", kubernetes, kubernetes / "kube-apiserver", log)
     servers = ",".join(f"https://{address}:2379" for address in ADDRESSES)
     command = [word for word in apiserver.command if not word.startswith("--etcd-servers=")]
     apiserver.container["command"] = [*command, f"--etcd-servers={servers}"]
@@ -69,6 +71,12 @@ def a_live_cluster_moves(checks, files, logs, server, client, kubernetes, etcd):
     kubectl = Kubectl(kubernetes / "kubectl", files.kubeconfig)
     apiserver.wait(lambda: kubectl.is_served("/readyz"))
     kubectl("create", "namespace", SPACE)
+    return apiserver, kubectl
+
+
+def a_live_cluster_moves(checks, files, logs, server, client, kubernetes, etcd):
+    members = [Member(files, number, kubernetes, etcd, logs) for number in range(len(ADDRESSES))]
+    apiserver, kubectl = start_control_plane(members, files, kubernetes, logs)
     watch = Watch(kubectl, files.folder / "watch")
 
     created = []
