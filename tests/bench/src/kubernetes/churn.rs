@@ -10,21 +10,24 @@ use crate::load::step;
 use crate::streams::{Figures, on_this_thread};
 use futures_util::future::try_join_all;
 use std::cell::Cell;
+use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 const KEYS: usize = 20_000;
 /// After each pause, this many objects are written. The first is deleted, and created again.
 const AT_ONCE: usize = 20;
 const PAUSE: Duration = Duration::from_millis(40);
 const COMPACTIONS_IN_A_PART: u32 = 5;
-const PARTS: [[&str; 2]; 6] = [
-    ["RSS after 1/6 of the time, MiB", "one store after 1/6, MB"],
-    ["RSS after 2/6, MiB", "one store after 2/6, MB"],
-    ["RSS after 3/6, MiB", "one store after 3/6, MB"],
-    ["RSS after 4/6, MiB", "one store after 4/6, MB"],
-    ["RSS after 5/6, MiB", "one store after 5/6, MB"],
-    ["RSS at the end, MiB", "one store at the end, MB"],
+const PARTS: [[&str; 3]; 6] = [
+    ["RSS after 1/6 of the time, MiB", "one store after 1/6, MB", "highest packed size after 1/6, MB"],
+    ["RSS after 2/6, MiB", "one store after 2/6, MB", "highest packed size after 2/6, MB"],
+    ["RSS after 3/6, MiB", "one store after 3/6, MB", "highest packed size after 3/6, MB"],
+    ["RSS after 4/6, MiB", "one store after 4/6, MB", "highest packed size after 4/6, MB"],
+    ["RSS after 5/6, MiB", "one store after 5/6, MB", "highest packed size after 5/6, MB"],
+    ["RSS at the end, MiB", "one store at the end, MB", "highest packed size at the end, MB"],
 ];
 
 pub fn figures(plan: &Plan, side: &Side) -> Result<Figures, String> {
@@ -37,7 +40,8 @@ pub fn figures(plan: &Plan, side: &Side) -> Result<Figures, String> {
         let (mut revision, random, mut figures) = (servers[0].revision().await?, Cell::new(0), Vec::new());
         let cache = servers[1].watch(&pods, revision, pods.shapes.has_prev_kv(), Rc::default()).await?;
         let mut pauses = tokio::time::interval(PAUSE);
-        for [memory, store] in PARTS {
+        let mut highest_bytes = f64::NAN;
+        for [memory, store, packed] in PARTS {
             for _ in 0..COMPACTIONS_IN_A_PART {
                 let began = Instant::now();
                 while began.elapsed() < interval {
@@ -47,10 +51,24 @@ pub fn figures(plan: &Plan, side: &Side) -> Result<Figures, String> {
                     let put = |nth: usize| servers[nth % 3].put(&pods, (first + nth) % KEYS, 0, Instant::now());
                     try_join_all((0..AT_ONCE).map(put)).await?;
                 }
+                // The data is largest before a compaction, and the file keeps its highest size. A server without
+                // metrics gets no figure.
+                highest_bytes = highest_bytes.max(packed_bytes(&cluster.endpoints()[0]).await.unwrap_or(f64::NAN));
                 servers[0].compact(std::mem::replace(&mut revision, servers[0].revision().await?), false).await?;
             }
             figures.extend([(memory, cluster.memory_mib().0), (store, cluster.store_bytes()? as f64 / 1e6)]);
+            figures.push((packed, highest_bytes / 1e6));
         }
         cache.finish(&pods).await.map(|()| figures)
     })
+}
+
+/// The live data of a member after compression. etcd does not compress, so its pages in use stand in.
+async fn packed_bytes(endpoint: &str) -> io::Result<f64> {
+    let (mut stream, mut page) = (TcpStream::connect(endpoint).await?, String::new());
+    stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").await?;
+    stream.read_to_string(&mut page).await?;
+    let metric = |name| page.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
+    let names = ["lockstep_store_packed_bytes ", "etcd_mvcc_db_total_size_in_use_in_bytes "];
+    Ok(names.into_iter().find_map(metric).unwrap_or(f64::NAN))
 }
