@@ -41,6 +41,7 @@ pub fn figures(plan: &Plan, side: &Side, members: usize, keys: usize) -> Result<
     figures.push(("highest RSS of that start, MiB", cluster.memory_mib().1));
     await_calm_disk(cluster.dir())?;
     figures.extend(on_this_thread(compaction(plan, &cluster))?);
+    await_calm_disk(cluster.dir())?;
     figures.push(("a new member catches up, s", cluster.add_learner(&side.program, large::QUOTA)?.as_secs_f64()));
     cluster.check()?;
     Ok(figures)
