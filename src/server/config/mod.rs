@@ -252,7 +252,7 @@ fn read_file(path: &str, line: &FlagSet, env: &[(String, String)], notes: &mut V
     if flags.is_empty() {
         notes.push(Note::EmptyFile(path.to_string()));
     }
-    own::add_to_file(&mut flags, line, env, notes);
+    own::add_to_file(&mut flags, line, env, notes).map_err(Stop::Refused)?;
     notes.extend(own::without_effect(&flags, path));
     match check(&flags, notes) {
         Ok(config) => {

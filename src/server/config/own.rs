@@ -10,6 +10,7 @@ use super::{archive, defs, refusal, value};
 pub(crate) const COMMAND_LINE: &str = "command line";
 /// etcd has a key for this flag, which its examples leave empty.
 const ALLOWED_CN: &str = "client-cert-allowed-cn";
+const ADOPT: &str = "adopt-etcd-data";
 const EMPTY: &str = "it is empty";
 
 /// A value beside a configuration file.
@@ -20,22 +21,28 @@ struct Given<'a> {
 }
 
 /// Adds the values of the command line and of variables to those of a file. Releases up to 0.4.0 ignored them, so an
-/// invalid one does not stop the start.
-pub(super) fn add_to_file(flags: &mut FlagSet, line: &FlagSet, env: &[(String, String)], notes: &mut Vec<Note>) {
+/// invalid one stops the start only if nothing else would keep the data safe.
+pub(super) fn add_to_file(
+    flags: &mut FlagSet,
+    line: &FlagSet,
+    env: &[(String, String)],
+    notes: &mut Vec<Note>,
+) -> Result<(), String> {
     let (all, is_complete) = (given(line, env), refusal(flags).is_ok());
     let add = |flags: &FlagSet, given: &Given| {
         let more = given.added_to(flags, line)?;
         if is_complete { refusal(&more).map(|()| more) } else { Ok(more) }
     };
-    let recipient = all.iter().find(|given| given.def.name == archive::RECIPIENT && is_complete);
     for given in &all {
-        let added = add(flags, given).and_then(|more| match recipient {
-            // An archive that is meant to be encrypted must not begin without its keys.
-            Some(recipient) if given.def.name == archive::URL && !flags.is_set(archive::URL) => {
-                add(&more, recipient).map(|_| more)
-            }
-            _ => Ok(more),
-        });
+        // A feature must not begin with a default in place of its key, or of its retention.
+        let mut guards = all.iter().filter(|other| other.guarded(flags, line) == Some(given.def.name));
+        let added =
+            add(flags, given).and_then(|more| guards.try_for_each(|it| add(&more, it).map(drop)).map(|()| more));
+        let is_in_use =
+            |feature| feature == ADOPT && flags.is_etcd || feature != ADOPT && !flags.text(feature).is_empty();
+        if let (Err(reason), true) = (&added, given.guarded(flags, line).is_some_and(is_in_use)) {
+            return Err(format!("--{} or {}: {reason}", given.def.name, env_name(given.def.name)));
+        }
         match added {
             Ok(more) => {
                 *flags = more;
@@ -51,6 +58,7 @@ pub(super) fn add_to_file(flags: &mut FlagSet, line: &FlagSet, env: &[(String, S
             errors => matches!(errors, Some(1 | 2)),
         };
     let _ = FlagSet::default().read_env(&Vec::from_iter(env.iter().filter(sets_nothing).cloned()), notes);
+    Ok(())
 }
 
 /// Warnings about values that are empty, replaced by later ones, or given to a proxy. `file` is the path of the
@@ -79,6 +87,19 @@ pub(super) fn without_effect(flags: &FlagSet, file: &str) -> Vec<Note> {
 }
 
 impl Given<'_> {
+    /// The feature that would delete, expose or convert data without this value. `None` if another value overrides it.
+    fn guarded(&self, flags: &FlagSet, line: &FlagSet) -> Option<&'static str> {
+        let name = self.def.name;
+        match name {
+            _ if flags.place(name).is_some() || self.source == Source::Environment && line.is_set(name) => None,
+            archive::RECIPIENT | "archive-retention" => Some(archive::URL),
+            "backup-retention" => Some("backup-dir"),
+            "audit-log-on-failure" => Some("audit-log"),
+            ADOPT => Some(ADOPT),
+            _ => None,
+        }
+    }
+
     fn added_to(&self, flags: &FlagSet, line: &FlagSet) -> Result<FlagSet, String> {
         let (FlagDef { name, kind, .. }, mut more) = (self.def, flags.clone());
         if self.source == Source::Environment {

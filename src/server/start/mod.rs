@@ -152,7 +152,7 @@ fn log_notes(notes: &[Note]) {
             Note::ConfigFile(path) => tracing::info!(
                 path = path.as_str(),
                 "loaded server configuration, other configuration command line flags and environment variables will \
-                 be ignored if provided"
+                 be ignored if provided, except for those that etcd lacks"
             ),
             Note::IgnoredKey { place, key, reason } if place == config::own::COMMAND_LINE => {
                 tracing::warn!(flag = key.as_str(), reason = reason.as_str(), "ignored a value of a flag");

@@ -10,13 +10,17 @@ const KEY: &str = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8
 
 /// `words` are flags and variables. Without `lines` there is no file.
 fn load(lines: &str, words: &str) -> Loaded {
+    try_load(lines, words).unwrap_or_else(|failed| panic!("{words}: {failed}"))
+}
+
+fn try_load(lines: &str, words: &str) -> Result<Loaded, String> {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, lines).expect("a file");
     let (mut args, env): (Vec<_>, Vec<_>) =
         words.split_whitespace().map(str::to_owned).partition(|it| it.starts_with('-'));
     args.extend((!lines.is_empty()).then(|| format!("--config-file={}", file.path().display())));
     let env = env.iter().filter_map(|word| word.split_once('=')).map(|(name, value)| (name.into(), value.into()));
-    config::load(&args, &Vec::from_iter(env)).unwrap_or_else(|failed| panic!("{words}: {failed:?}"))
+    config::load(&args, &Vec::from_iter(env)).map_err(|failed| format!("{failed:?}"))
 }
 
 fn warnings(loaded: &Loaded) -> String {
@@ -74,6 +78,7 @@ fn a_value_without_effect_gets_a_warning() {
         ("{}", "ETCD_BACKUP_RETENTION=7 --auto-defrag", "--auto-defrag", "ETCD_BACKUP_RETENTION: invalid value"),
         ("{}", "--backup-interval=1h", "", "--backup-interval: --backup-interval needs --backup-dir"),
         ("{}", "--archive-url=/a --archive-recipient=age1typo", "", "--archive-url: --archive-recipient"),
+        ("{}", "ETCD_BACKUP_DIR=/a ETCD_BACKUP_RETENTION=365d", "", "ETCD_BACKUP_DIR: invalid value"),
         ("{}", "ETCD_AUDIT_LOG=", "", "ETCD_AUDIT_LOG="),
         ("{}", "ETCD_AUDIT_LOGS=/a", "", "ETCD_AUDIT_LOGS="),
         ("{}", "--audit-log=/a --audit-log=/b", "--audit-log=/b", "--audit-log: it is repeated"),
@@ -88,6 +93,17 @@ fn a_value_without_effect_gets_a_warning() {
         assert_eq!(loaded.config, load("", same).config, "{lines} {words}");
         let found = warnings(&loaded);
         assert!(found.starts_with(warning) && found.is_empty() == warning.is_empty(), "{lines} {words}: {found}");
+    }
+}
+
+#[test]
+fn an_invalid_value_stops_the_start_if_its_default_would_harm_data() {
+    for (lines, words, flag) in [
+        ("archive-url: /a", "--archive-recipient=age1typo", "--archive-recipient"),
+        ("archive-url: /a", "ETCD_ARCHIVE_RETENTION=long", "ETCD_ARCHIVE_RETENTION"),
+        ("backup-dir: /a", "ETCD_BACKUP_RETENTION=365d", "ETCD_BACKUP_RETENTION"),
+    ] {
+        assert!(try_load(lines, words).is_err_and(|why| why.contains(flag)), "{words}");
     }
 }
 
