@@ -114,6 +114,7 @@ impl Certificates {
             let (of_clients, of_peers) = (clients.server().common, peers.server().common);
             if let Some(warning) = peer_port::warning(&of_clients, &of_peers, &config.listen_peer_urls) {
                 warn!("{warning}");
+                metrics.peer_port_admits_clients.set(1);
             }
             // With ports for HTTP alone, each kind of port gets half of the connections.
             let kinds = 1 + usize::from(!config.listen_client_http_urls.is_empty());

@@ -299,6 +299,11 @@ impl Judge<'_> {
             };
             finding.cure(advice, format!("{program} -- {}", quoted(file)));
         }
+        if member.metric("lockstep_peer_port_admits_clients") > 0 {
+            let text = "Its peer port admits clients, who can read and change all data there.";
+            let finding = found.add(Warning, "certificates", member.name(), text);
+            finding.cure("Restart it with the flags that its log names for the peer port", self.ctl("doctor"));
+        }
         if member.metric("lockstep_certificate_reload_failures_total") > 0 {
             let text = "Since its start, it has failed to load changed certificates at least once.";
             let finding = found.add(Info, "certificates", member.name(), text);

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::{Details, Settings};
 use crate::net::url::Url;
 
-const HARM: &str = "and whoever it admits can read and change all data";
+const HARM: &str = "and its callers can read and change all data";
 
 /// The warning for a member whose clients have certificates, and are admitted at its peer port, too. `urls` are those
 /// on which that port listens, if they are known. A port with an automatic certificate has no trusted CA.

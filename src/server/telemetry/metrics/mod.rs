@@ -219,6 +219,10 @@ metrics! {
         "lockstep_certificate_reload_failures_total",
         "Total number of attempts to reload certificates that failed, so that the old ones stayed in use.",
     );
+    pub(crate) peer_port_admits_clients: gauge(
+        "lockstep_peer_port_admits_clients",
+        "1 if clients need a certificate, but at this member's start the peer port did not keep them out.",
+    );
     pub trace_spans_sent: counter(
         "lockstep_trace_spans_sent_total",
         "Total number of spans that the trace collector has accepted.",
