@@ -81,7 +81,15 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     let destination = Client::with(&settings, settings.endpoints.clone(), Log::Command)?;
     block_on(destination.log_in()).map_err(|why| Failure::new(code::BAD_CONNECTION, why))?;
     let progress = Progress::default();
-    let mirror = Mirror { source, destination, plan, progress: progress.clone(), has_begun: false, witness: None };
+    let mirror = Mirror {
+        source,
+        destination,
+        plan,
+        progress: progress.clone(),
+        has_begun: false,
+        witness: None,
+        witness_until: i64::MAX,
+    };
     block_on(async {
         let printing = tokio::spawn(print_progress(progress.clone()));
         let listen = |kind| signal(kind).expect("a signal can be listened to");
@@ -194,8 +202,10 @@ struct Mirror {
     progress: Progress,
     /// Whether the source was seen at the revision to resume from. `--rev` may name a future one.
     has_begun: bool,
-    /// The newest change that was copied. A source with the same history still has it.
+    /// The newest put that was copied. A source with the same history still has it.
     witness: Option<KeyValue>,
+    /// The revision at which the key of that put was deleted.
+    witness_until: i64,
 }
 
 impl Mirror {
@@ -316,7 +326,15 @@ impl Mirror {
                 self.progress.copied.fetch_add(events.len() as u64, Ordering::Relaxed);
             }
             self.reached(revision(&events[0]));
-            self.witness = events.last().and_then(|event| event.kv.clone());
+            for kv in events.iter().flat_map(|event| &event.kv) {
+                // A deletion has version 0. It is no witness, because another history may lack the key, too.
+                if kv.version > 0 {
+                    self.witness = Some(kv.clone());
+                    self.witness_until = i64::MAX;
+                } else if self.witness.as_ref().is_some_and(|witness| witness.key == kv.key) {
+                    self.witness_until = kv.mod_revision;
+                }
+            }
         }
         Ok(())
     }
@@ -334,7 +352,7 @@ impl Mirror {
                 "Warning: the source is only at revision {newest}, and its changes before --rev={next} will be \
                  skipped. If it was restored, {START_AGAIN}."
             ));
-        } else if newest < copied || !self.has_witness(copied).await {
+        } else if newest < copied || !self.has_witness(copied.min(self.witness_until - 1)).await {
             self.progress.next.store(0, Ordering::Relaxed);
             return Err(format!(
                 "the source was restored or replaced: it is at revision {newest}, and lacks changes that were mirrored \
@@ -349,8 +367,7 @@ impl Mirror {
         let Some(witness) = &self.witness else { return true };
         let request = RangeRequest { key: witness.key.clone(), revision, ..Default::default() };
         let Ok(found) = self.source.range_retrying(request).await else { return true };
-        // A deletion has version 0.
-        found.kvs.first() == Some(witness).filter(|kv| kv.version > 0)
+        found.kvs.first() == Some(witness)
     }
 
     async fn source_revision(&self) -> Result<i64, String> {

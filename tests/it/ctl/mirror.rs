@@ -246,6 +246,10 @@ fn a_mirror_stops_if_its_source_has_another_history() {
             source.set(0, "k", value);
             expect_copy(&destination, "k", value);
         }
+        source.set(0, "gone", "1");
+        expect_copy(&destination, "gone", "1");
+        crate::util::ctl::Ctl::of(&source).ok("del gone");
+        eventually("the deletion is copied", || copy.value(0, "gone").is_none());
         mirror.0.signal(libc::SIGSTOP);
         source.members[0].kill();
         std::fs::remove_dir_all(&source.members[0].data_dir).unwrap();
