@@ -164,4 +164,6 @@ fn locks_are_left_alone_and_other_leased_keys_are_marked() {
     }
     assert_eq!(keys(&ctl), "/gone old /held/1f new /leader/1f new ");
     assert!(ctl.ok(&undo).ends_with("are left alone.\n"));
+    ctl.ok(&format!("{undo} --include-locks"));
+    assert_eq!(keys(&ctl), "/gone old /leader/1f old /released/1f old ");
 }

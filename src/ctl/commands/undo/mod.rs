@@ -80,9 +80,13 @@ const FLAGS: &[Flag] = &[
     INSTANCE,
     TIMELINE,
     flag("planned-at", Kind::Count, "0", "resume the plan that was made at this revision"),
+    INCLUDE_LOCKS,
     DRY_RUN,
     YES,
 ];
+
+const INCLUDE_LOCKS: Flag =
+    flag("include-locks", Kind::Bool, "false", "also undo keys that are named after their live lease, as locks are");
 
 /// One run of `undo`.
 struct Undo<'a> {
@@ -138,7 +142,7 @@ impl Undo<'_> {
             return Ok(());
         }
         let newer: Vec<Change> = changes.extract_if(.., |change| change.mod_revision > self.planned_at).collect();
-        let plan = Plan::new(self.client, changes, &mut stages)?;
+        let plan = Plan::new(self.client, changes, flags.bool(INCLUDE_LOCKS.name), &mut stages)?;
         plan.show(flags.bool("dry-run"), !namespaces.is_empty());
         if plan.changes.is_empty() && newer.is_empty() {
             let why = match plan.ended.is_empty() {
@@ -199,7 +203,8 @@ impl Undo<'_> {
 
     fn print_commands(&self) {
         let (Context { program, flags, .. }, planned_at) = (self.context, self.planned_at);
-        let command = format!("{program} undo{} {}", commands::connection(flags), self.selection.flags());
+        let locks = if flags.bool(INCLUDE_LOCKS.name) { " --include-locks" } else { "" };
+        let command = format!("{program} undo{} {}{locks}", commands::connection(flags), self.selection.flags());
         let unchecked = |is_set| if is_set { format!("--{} ", kubernetes::UNCHECKED.name) } else { String::new() };
         let resume = unchecked(flags.bool(kubernetes::UNCHECKED.name)) + &self.old.flags;
         // The way back may well delete the namespace again.

@@ -16,7 +16,7 @@ const SHOWN_KEYS: usize = 20;
 const SHOWN_PREFIXES: usize = 50;
 /// A prefix in the summary has at most this many slashes.
 const MOST_DEPTH: usize = 8;
-const OF_A_LOCK: &str = "it is named after its live lease, like the key of a lock or election";
+const OF_A_LOCK: &str = "it is named after its live lease, like the key of a lock; --include-locks undoes it";
 
 pub(super) struct Plan {
     pub changes: Vec<Change>,
@@ -27,7 +27,12 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn new(client: &Client, mut changes: Vec<Change>, stages: &mut Stages) -> Result<Plan, Failure> {
+    pub(super) fn new(
+        client: &Client,
+        mut changes: Vec<Change>,
+        includes_locks: bool,
+        stages: &mut Stages,
+    ) -> Result<Plan, Failure> {
         let lease_of = |change: &Change| change.old.as_ref().map_or(0, |old| old.lease);
         let mut exists = BTreeMap::from([(0, true)]);
         for (done, lease) in (0..).zip(changes.iter().map(lease_of)) {
@@ -38,7 +43,7 @@ impl Plan {
         }
         stages.clear();
         let ended = changes.extract_if(.., |change| !exists[&lease_of(change)]).collect();
-        let locks = changes.extract_if(.., |change| is_lock(change)).collect();
+        let locks = changes.extract_if(.., |change| !includes_locks && is_lock(change)).collect();
         Ok(Plan { changes, ended, locks })
     }
 
