@@ -75,7 +75,9 @@ fn a_narrower_permission_takes_effect_or_is_refused() {
     use permission::Type::{Read, Readwrite, Write};
     let cluster = Cluster::lockstep(1, &FLAGS);
     let (root, alice) = with_alice(&cluster);
-    for (kind, is_refused) in [(Read, false), (Read, false), (Write, true), (Readwrite, false), (Read, true)] {
+    for (kind, is_refused) in
+        [(Read, false), (Read, false), (Write, false), (Readwrite, false), (Read, true), (Write, true)]
+    {
         let refusal = error(allow(&root, "r", kind, "b", "c"));
         assert!(if is_refused { refusal.contains("revoke-permission") } else { refusal.is_empty() }, "{kind:?}");
     }
