@@ -150,7 +150,7 @@ impl Node {
     }
 
     /// Waits until the store can take `bytes` of values that are written again, and checks them against the quota.
-    pub(crate) async fn rewrite(&self, clearance: Clearance, flow: Flow, bytes: u64) -> Result<Held, Status> {
+    pub(crate) async fn rewrite(&self, clearance: Clearance, flow: Flow, bytes: u64) -> Result<Held, EtcdError> {
         let waiting = async {
             let held = self.fairness.rewriting.take(flow, bytes, bytes).await;
             while !work::may_rewrite(&self.newest(clearance)) {
@@ -160,17 +160,13 @@ impl Node {
         };
         let held = tokio::time::timeout(self.request_timeout / 2, waiting).await;
         let held = held.map_err(|_| EtcdError::TooManyRequests)?;
-        let quota_bytes = self.quota_bytes().unwrap_or(u64::MAX);
-        let fits = || self.views.peek(View::size_bytes) + bytes < quota_bytes;
-        if !fits() {
-            // The txn might take its other branch, so it raises the alarm only where an ordinary put could.
-            let put_bytes = bytes.min(self.max_request_bytes as u64);
-            self.find_space(|size_bytes| size_bytes + put_bytes < quota_bytes).await?;
+        // As in etcd, a value of ordinary size may exceed the quota, and the next write raises the alarm.
+        let excess = bytes.saturating_sub(self.max_request_bytes as u64);
+        match self.quota_bytes().is_none_or(|quota| self.views.peek(View::size_bytes) + excess < quota) {
+            true => Ok(held),
+            // The txn might take its other branch, so this is no reason for an alarm.
+            false => Err(EtcdError::NoSpace),
         }
-        fits().then_some(held).ok_or_else(|| {
-            let advice = "split it, compact the history, or raise --quota-backend-bytes";
-            Status::resource_exhausted(format!("{}: the txn keeps {bytes} bytes; {advice}", EtcdError::NoSpace))
-        })
     }
 
     /// Reads the rows of an answer. If they would take more than `memory_bytes`, the answer stays deferred.

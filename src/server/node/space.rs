@@ -149,7 +149,7 @@ impl Node {
 
     /// Decides about a request that does not fit at first sight. This member may be behind the one at which the
     /// operator has freed space, and must not raise the alarm again. So it catches up, and finishes its compaction.
-    pub(super) async fn find_space(&self, fits: impl Fn(u64) -> bool) -> Result<(), EtcdError> {
+    async fn find_space(&self, fits: impl Fn(u64) -> bool) -> Result<(), EtcdError> {
         let deadline = tokio::time::Instant::now() + self.request_timeout / 2;
         self.confirm().await.map_err(|_| EtcdError::NoSpace)?;
         loop {

@@ -53,7 +53,7 @@ fn a_denial_comes_before_all_that_depends_on_the_store() {
         (txn([Op::RequestRange(RangeRequest { revision: 999, ..all() })]), "future revision"),
         (TxnRequest { compare: vec![compare], ..txn([write]) }, "compared or kept bytes"),
         (txn((0..65).map(keep)), "compared or kept bytes"),
-        (txn((0..1).map(keep)), "space exceeded"),
+        (txn((0..3).map(keep)), "space exceeded"),
         (txn([Op::RequestPut(put("k", vec![7; MIB]))]), "space exceeded"),
     ];
     for (client, denial) in [(&cluster.client(0), Some("user name is empty")), (&alice, Some("denied")), (&root, None)]
