@@ -103,10 +103,11 @@ impl Aid {
         let is_own = |url| node.membership().member(node.member_id).is_some_and(|own| own.peer_urls.contains(url));
         let why = match &plea.prove(&node.dialer, &peer.peer_urls).await {
             Ok(to) if is_own(to) => return Ok(peer),
-            // Whoever has taken over the address of a former member could pass a ticket on.
+            // A process that has taken over the address of a former member could pass a ticket on.
             Ok(to) => format!("the request was sent to {to}, which is not its listed peer URL"),
             Err(why) => format!(
-                "member {:x} has not confirmed the request (after a move, use `lockstepctl member update`): {}: {why}",
+                "member {:x} has not confirmed the request (check the link to it; after a move, use `lockstepctl \
+                 member update`): {}: {why}",
                 peer.id,
                 peer.peer_urls.join(",")
             ),

@@ -196,8 +196,17 @@ impl Repairs<'_> {
         let keeps_old = !matches!(error, Some(boot::Error::LogTooLate { applied: 0, .. }));
         let (mut waiting, began, mut pause) = (Waiting::default(), Instant::now(), PAUSE);
         loop {
+            // A peer answers only at its listed URLs, which may have changed while this member was down.
+            let mut urls = urls.clone();
+            if waiting.said.is_some()
+                && let Heard::Cluster { cluster_id: theirs, members } =
+                    listen_to(self.dialer, &Vec::from_iter(urls.clone())).await
+                && theirs == cluster_id
+            {
+                urls.extend(members.into_iter().filter(|peer| peer.id != member_id).flat_map(|peer| peer.peer_urls));
+            }
             let mut refusals = Vec::new();
-            for url in urls {
+            for url in &urls {
                 let chunks = match asker.chunks(url, Help::Store, fetcher.question().encode_to_vec()).await {
                     Ok(chunks) => chunks,
                     Err(declined) => {
