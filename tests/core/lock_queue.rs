@@ -63,6 +63,13 @@ fn contenders_wait_win_and_leave() {
 }
 
 #[test]
+fn a_call_whose_lease_no_client_knows_leaves_even_as_the_oldest() {
+    let (mut contender, _) = queue::begin_with_own_lease(place(), Goal::Lock);
+    contender.step(input("created-behind"));
+    assert_eq!(contender.step(Input::Canceled).request, Some(Request::Txn(queue::leave(place().key, OWN))));
+}
+
+#[test]
 fn keys_are_those_of_client_libraries() {
     for (lease, key) in [(255, "a/ff"), (-255, "a/-ff"), (i64::MIN, "a/-8000000000000000")] {
         assert_eq!(Place::of(b"a", lease).key, key);

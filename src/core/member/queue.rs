@@ -53,6 +53,8 @@ pub struct Contender {
     place: Place,
     goal: Goal,
     state: State,
+    /// Whether another call can have the same lease, and so the same key.
+    may_be_repeated: bool,
     /// The revision at which the key was created.
     revision: i64,
     /// The header of the response that created or found the key.
@@ -177,7 +179,7 @@ impl Contender {
     /// Returns the contender and its first request.
     pub fn begin(place: Place, goal: Goal) -> (Contender, Request) {
         let request = Request::Txn(place.enter(&goal));
-        (Contender { place, goal, state: State::Entering, revision: 0, header: None }, request)
+        (Contender { place, goal, state: State::Entering, may_be_repeated: true, revision: 0, header: None }, request)
     }
 
     pub fn is_done(&self) -> bool {
@@ -292,7 +294,10 @@ impl Contender {
 
     /// Leaves the queue. If a client waits for `error`, it waits for one attempt, and a second one may follow.
     fn leave(&mut self, error: Option<String>) -> Effects {
-        let txn = self.place.stop_waiting(self.revision);
+        let txn = match self.may_be_repeated {
+            true => self.place.stop_waiting(self.revision),
+            false => leave(self.place.key.clone(), self.revision),
+        };
         self.request(State::Leaving { may_retry: error.is_some(), error }, Request::Txn(txn))
     }
 
@@ -315,6 +320,12 @@ impl Contender {
         self.state = State::Done;
         Effects { request: None, answer }
     }
+}
+
+/// [`Contender::begin`] for a call whose lease the server has granted. No client knows its key, so it may always go.
+pub fn begin_with_own_lease(place: Place, goal: Goal) -> (Contender, Request) {
+    let (contender, request) = Contender::begin(place, goal);
+    (Contender { may_be_repeated: false, ..contender }, request)
 }
 
 /// The prefix of all keys in the queue of a name.

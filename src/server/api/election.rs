@@ -84,7 +84,7 @@ async fn run_for_leader(session: &Session, request: CampaignRequest) -> Result<C
     let lease = session.lease(request.lease).await?;
     let place = Place::of(&request.name, lease);
     let key = place.key.to_vec();
-    let won = session.contend(place, Goal::Lead(request.value.into())).await?;
+    let won = session.contend(place, Goal::Lead(request.value.into()), request.lease == 0).await?;
     let leader = LeaderKey { name: request.name, key, rev: won.revision, lease };
     Ok(CampaignResponse { header: won.header, leader: Some(leader) })
 }

@@ -28,6 +28,6 @@ impl lock_server::Lock for Lock {
 async fn acquire(session: &Session, request: LockRequest) -> Result<LockResponse, Status> {
     let place = Place::of(&request.name, session.lease(request.lease).await?);
     let key = place.key.to_vec();
-    let won = session.contend(place, Goal::Lock).await?;
+    let won = session.contend(place, Goal::Lock, request.lease == 0).await?;
     Ok(LockResponse { header: won.header, key })
 }

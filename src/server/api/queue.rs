@@ -151,8 +151,9 @@ impl Session {
     }
 
     /// Enters a queue, and waits until the caller holds the lock or leads.
-    pub(super) async fn contend(&self, place: Place, goal: Goal) -> Result<Won, Status> {
-        let (contender, request) = Contender::begin(place, goal);
+    pub(super) async fn contend(&self, place: Place, goal: Goal, has_own_lease: bool) -> Result<Won, Status> {
+        let begin = if has_own_lease { queue::begin_with_own_lease } else { Contender::begin };
+        let (contender, request) = begin(place, goal);
         let mut guard = CancelOnDrop { call: None, runtime: Handle::current() };
         let call = guard.call.insert(Call { session: self.clone(), contender, responses: self.send(request) });
         loop {
