@@ -25,9 +25,9 @@ const PASSING: &[(u64, &str)] = &[
     // Wrong signs.
     (3, "load put every 10ms; 2s disconnect 1->2 for 50ms; 4s disconnect 2->1 for 50ms; expect elections below 1; served"),
     (3, "load put every 10ms; 2s reset for 30ms; 4s reset for 170ms; 6s reset for 450ms; expect elections below 1; served"),
-    // Dead links. The leadership moves once, to the member that has all its links.
-    (3, "load put every 50ms; 2s split 1|2 for 6s; 4s expect 3 leads; expect elections below 2; expect gap below 700ms at 2; served"),
-    (3, "load put every 50ms; 2s half-open 1->2 for 3s; 4s expect 3 leads; 6s half-open 3->1 for 3s; 8s expect 2 leads; expect elections below 3; served"),
+    // Dead links. If they last, the leadership moves once, to the member that has all its links.
+    (3, "load put every 50ms; 2s split 1|2 for 6s; 7s expect 3 leads; expect elections below 2; expect gap below 700ms at 2; served"),
+    (3, "load put every 50ms; 2s half-open 1->2 for 3s; 6s half-open 3->1 for 3s; expect elections below 1; served"),
     (3, "load put every 50ms at 2,3; 1s split 2|3 for 8s; 2s pause 1 for 1s; served"),
     (5, "load put every 50ms; 2s split 1|2,4,5 for 7s; 2s split 2|4,5 for 7s; 2s split 4|5 for 7s; 4s expect 3 leads; expect elections below 2; served"),
     // No member has more links, or only a distant one. Then the leader stays.
@@ -36,6 +36,10 @@ const PASSING: &[(u64, &str)] = &[
     (5, "load put every 50ms at 1; 1s latency 4->* by 60ms for 9s; 2s split 1,2,3|5 for 7s; expect elections below 1; expect p99 below 20ms"),
     // The writes need two thirds of each link, so the detour must yield.
     (4, "knob segment_bytes 1048576; load put every 100ms at 1 bytes 65000; 1s bandwidth 1->* 1000000 bytes/s for 9s; 2s ring 1,2,3,4 for 8s; expect elections below 1; expect p99 below 300ms; served"),
+    // On wide links the member behind the detour keeps up.
+    (4, "knob segment_bytes 1048576; knob delay_us 15000; load put every 100ms at 1 bytes 40000; load get every 100ms at 3; 2s ring 1,2,3,4 for 8s; served"),
+    // A successor whose links are too narrow for a leader hands back.
+    (3, "knob segment_bytes 1048576; knob request_timeout_ms 5000; load put every 100ms at 1 bytes 5000; 1s bandwidth 3->1 25000 bytes/s for 14s; 1s split 1|2 for 14s; 5s expect 3 leads; 13s expect 1 leads; served"),
     // The window of a detour recovers from lost appends.
     (4, "load get every 50ms at 3; load put every 50ms at 1; 1s ring 1,2,3,4 for 9s; 3s drop 1->* * for 150ms; expect elections below 1; served"),
     // Each mechanism needs all members that take part in it.
@@ -48,7 +52,8 @@ const PASSING: &[(u64, &str)] = &[
 #[test]
 fn clients_hardly_notice_a_failure() {
     for (members, lines) in PASSING {
-        let text = format!("members {members}; until 10s; {ALL_ON}; {lines}").replace("served", ALL_SERVED);
+        let until = if lines.contains("for 14s") { 15 } else { 10 };
+        let text = format!("members {members}; until {until}s; {ALL_ON}; {lines}").replace("served", ALL_SERVED);
         let scenario = Scenario::parse(&text.replace(';', "\n")).expect(lines);
         assert_eq!(world::run(Script::Scenario(scenario), Options::default()).verdict, Verdict::Ok, "{lines}");
     }

@@ -6,7 +6,7 @@
 //! never delivered to the process that replaces it.** TCP does not duplicate messages, but a member must tolerate
 //! duplicates: the simulator delivers some messages twice to a receiver that has not restarted in between.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use lockstep_proto::raftpb;
 
@@ -14,8 +14,8 @@ use lockstep_proto::raftpb;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Links {
-    /// The peers whose messages pass through a third member.
-    pub relayed: BTreeSet<u64>,
+    /// The peers whose messages pass through a third member, each with its last round trip in milliseconds.
+    pub relayed: BTreeMap<u64, u64>,
     /// The shortest round trip on each direct link that is known to work.
     pub round_trips_ms: BTreeMap<u64, u64>,
 }

@@ -145,12 +145,9 @@ impl peer::Handler for PeerHandler {
         self.snapshots.open(index, Some(from))
     }
 
-    fn quorum_round(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            if let Some(node) = self.node.get() {
-                let _ = node.confirm().await;
-            }
-        })
+    fn quorum_round(&self) -> Option<BoxFuture<'_, ()>> {
+        let node = self.node.get().filter(|node| node.cluster.commits_directly())?;
+        Some(Box::pin(async move { drop(node.confirm().await) }))
     }
 
     fn wanted_snapshot(&self) -> peer::Wanted {

@@ -32,6 +32,7 @@ pub(crate) struct ClusterState {
     progress: RwLock<Vec<(u64, u64)>>,
     /// The followers that report damage, while this member leads.
     damaged_followers: RwLock<Vec<u64>>,
+    commits_directly: AtomicBool,
     /// The peers that are reached through another member, and that member.
     detours: watch::Sender<BTreeMap<u64, u64>>,
 }
@@ -55,6 +56,7 @@ impl ClusterState {
             membership: watch::Sender::new(membership),
             progress: RwLock::default(),
             damaged_followers: RwLock::default(),
+            commits_directly: AtomicBool::new(false),
             detours: watch::Sender::default(),
         }
     }
@@ -80,6 +82,11 @@ impl ClusterState {
 
     pub(crate) fn is_damaged(&self, follower: u64) -> bool {
         self.damaged_followers.read().contains(&follower)
+    }
+
+    /// Whether this member leads, and can commit without detours.
+    pub(crate) fn commits_directly(&self) -> bool {
+        self.commits_directly.load(Ordering::Relaxed)
     }
 
     /// The member that relays to this peer, while the direct link is dead.
@@ -169,7 +176,8 @@ impl ClusterState {
         self.membership.send_replace(membership);
     }
 
-    pub(super) fn set_followers(&self, progress: Vec<(u64, u64)>, damaged: Vec<u64>) {
+    pub(super) fn set_followers(&self, progress: Vec<(u64, u64)>, damaged: Vec<u64>, commits_directly: bool) {
+        self.commits_directly.store(commits_directly, Ordering::Relaxed);
         *self.progress.write() = progress;
         *self.damaged_followers.write() = damaged;
     }

@@ -1,5 +1,5 @@
 //! Questions about leases between Lockstep members. They travel like Raft's messages, also on a detour, so keep-alives
-//! work whenever Raft does. A connection of their own could fail unnoticed: it needs DNS, and may lead to an old address.
+//! work whenever Raft does. A separate connection can fail unnoticed: it needs DNS, and may lead to an old address.
 //!
 //! Like an envelope of the relay, such a message is a `MsgUnreachable` with its kind in `reject_hint`. Only a peer that
 //! has sent [`X_LEASES`] is asked.

@@ -166,8 +166,9 @@ pub trait Handler: Send + Sync + 'static {
         self.open_snapshot(index)
     }
     /// Completes when a quorum has answered this leader's next heartbeat. A snapshot on a detour waits for that.
-    fn quorum_round(&self) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::ready(()))
+    /// `None` if the quorum itself needs a detour.
+    fn quorum_round(&self) -> Option<BoxFuture<'_, ()>> {
+        None
     }
     /// In which form this member takes its next snapshot.
     fn wanted_snapshot(&self) -> Wanted {

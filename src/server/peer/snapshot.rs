@@ -192,10 +192,12 @@ async fn throttle(handler: Arc<dyn Handler>, mut chunks: Chunks, out: mpsc::Send
         };
         while !chunk.is_empty() {
             if allowed == 0 {
-                let began = Instant::now();
-                handler.quorum_round().await;
-                let rest_ms = throttle.rest_ms(began.elapsed().as_millis() as u64);
-                tokio::time::sleep(Duration::from_millis(rest_ms)).await;
+                if let Some(round) = handler.quorum_round() {
+                    let began = Instant::now();
+                    round.await;
+                    let rest_ms = throttle.rest_ms(began.elapsed().as_millis() as u64);
+                    tokio::time::sleep(Duration::from_millis(rest_ms)).await;
+                }
                 allowed = throttle.burst_bytes() as usize;
             }
             let part = chunk.split_to(allowed.min(chunk.len()));

@@ -328,7 +328,9 @@ impl Running {
         };
         match tokio::time::timeout(TRANSFER_LIMIT, moved).await {
             Ok(to) => {
-                info!("local-member-id" = %hex(local), "new-leader-member-id" = %hex(to), "leadership transfer finished");
+                info!(
+                    "local-member-id" = %hex(local), "new-leader-member-id" = %hex(to), "leadership transfer finished"
+                );
                 tokio::time::sleep(AFTER_TRANSFER).await;
             }
             Err(_) => warn!("local-member-id" = %hex(local), "leadership transfer took too long; stopping without it"),

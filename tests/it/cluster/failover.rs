@@ -9,7 +9,7 @@ use std::thread::{scope, sleep, spawn};
 use std::time::{Duration, Instant};
 
 use lockstep::proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseTimeToLiveRequest, MemberRemoveRequest, WatchCreateRequest,
+    LeaseGrantRequest, LeaseTimeToLiveRequest, MemberRemoveRequest, MoveLeaderRequest, WatchCreateRequest,
 };
 use parking_lot::Mutex;
 
@@ -21,10 +21,10 @@ use crate::util::request::{get, put};
 use crate::util::wait::eventually;
 use crate::util::watch::Watch;
 
-/// TCP proxies before the peer ports. They hold back the bytes between each pair of members in `cut`.
+/// TCP proxies before the peer ports. They hold back the bytes between the two members of `cut`.
 #[derive(Default)]
 struct Proxies {
-    cut: Mutex<Vec<BTreeSet<u64>>>,
+    cut: Mutex<BTreeSet<u64>>,
     /// Open connections stay, as when names stop resolving.
     refuses_new: AtomicBool,
     ids: OnceLock<Vec<u64>>,
@@ -69,7 +69,7 @@ impl Proxies {
                 let path = word_after("/lockstep/relay/").and_then(|rest| rest.split_once('/'));
                 self.relayed.lock().extend(path.map(|(_, path)| path.to_owned()));
                 let ends = || Some(BTreeSet::from([*from.get()?, self.ids.get()?[to]]));
-                while ends().is_some_and(|ends| self.cut.lock().contains(&ends)) {
+                while ends().is_some_and(|ends| ends == *self.cut.lock()) {
                     sleep(Duration::from_millis(20));
                 }
                 if writer.write_all(&buffer[..count]).is_err() {
@@ -204,13 +204,13 @@ fn keep_alives_need_no_new_connection_to_the_leader() {
 
 #[test]
 fn the_member_that_bridges_a_dead_link_leads_and_cannot_be_removed() {
-    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[STEADY]).expect("lockstepd is built");
+    // With long ticks, a busy machine does not make a link seem dead or alive for a moment.
+    let flags = [STEADY, "--heartbeat-interval=250"];
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
     let (proxies, _ports) = Proxies::start(&mut cluster);
     let leader = cluster.leader();
     let [far, via] = [1, 2].map(|step| (leader + step) % 3);
-    // Until then, no connection counts as healthy, and every removal is refused.
-    sleep(Duration::from_secs(5));
-    *proxies.cut.lock() = vec![[leader, far].map(|at| cluster.member_id(at)).into()];
+    *proxies.cut.lock() = [leader, far].map(|at| cluster.member_id(at)).into();
     eventually("the leadership moves", || cluster.leader() == via);
     for at in [via, leader] {
         let refused = cluster.client(at).member_remove(MemberRemoveRequest { id: cluster.member_id(via) });
@@ -218,21 +218,25 @@ fn the_member_that_bridges_a_dead_link_leads_and_cannot_be_removed() {
     }
 }
 
-/// Each of four members has a dead link, so the leader stays.
+/// The leader stays because of its priority.
 #[test]
-fn a_member_without_a_link_to_its_leader_serves_through_a_third() {
+fn a_member_without_a_link_to_its_leader_serves_through_the_third() {
     let flags = [STEADY, "--snapshot-count=10", "--snapshot-catchup-entries=1"];
-    let mut cluster = Cluster::prepare(Kind::Lockstepd, 4, &flags).expect("lockstepd is built");
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &flags).expect("lockstepd is built");
+    let [leader, far, via] = [0, 1, 2];
+    cluster.members[leader].add_flags(&["--leader-priority=1"]);
     let (proxies, _ports) = Proxies::start(&mut cluster);
-    let leader = cluster.leader();
-    let [far, via, other] = [1, 2, 3].map(|step| (leader + step) % 4);
-    let [leader_id, far_id, via_id, other_id] = [leader, far, via, other].map(|at| cluster.member_id(at));
+    let target_id = cluster.member_id(leader);
+    eventually("a transfer", || cluster.client(cluster.leader()).move_leader(MoveLeaderRequest { target_id }));
+    cluster.set(far, "before", "1");
+    let [leader_id, far_id, via_id] = [leader, far, via].map(|at| cluster.member_id(at));
     let (client, url, term) = (cluster.client(far), cluster.members[far].client_url(), cluster.status(far).raft_term);
     let lease = client.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).expect("a lease").id;
     let asked = http_get(&cluster.members[via].peer_url(), &format!("/lockstep/relay/{leader_id:x}/lockstep/snapshot"));
     assert_eq!(asked.map(|(status, _)| status), Some(403));
 
-    *proxies.cut.lock() = vec![[leader_id, far_id].into(), [via_id, other_id].into(), [far_id, other_id].into()];
+    *proxies.cut.lock() = BTreeSet::from([leader_id, far_id]);
+    let cut_at = Instant::now();
     client.put(put("a", "1")).expect("a put that has begun on the dead link");
     assert_eq!(client.keep_alive(&[lease]).expect("a keep-alive")[0].ttl, 600);
     assert_eq!(Page::of(&url).value(&format!("lockstep_peer_relayed{{To=\"{leader_id:x}\",Via=\"{via_id:x}\"}}")), 1.0);
@@ -246,6 +250,8 @@ fn a_member_without_a_link_to_its_leader_serves_through_a_third() {
     cluster.members[far].wait_for_log("applied snapshot of the leader");
     assert_eq!(Vec::from_iter(proxies.relayed.lock().clone()), ["lockstep/snapshot", "raft/snapshot"]);
 
+    // The detour outlasts the three election timeouts after which any other leader would hand over.
+    sleep(Duration::from_secs(20).saturating_sub(cut_at.elapsed()));
     proxies.cut.lock().clear();
     for at in [far, leader] {
         Page::when(&cluster.members[at].client_url(), "no detour", |page| page.sum("lockstep_peer_relayed") == 0.0);

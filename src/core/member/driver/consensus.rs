@@ -28,6 +28,9 @@ pub trait Failover {
     /// The leader that clients are told of, and its term. Raft forgets the leader in each routine election, but clients
     /// take `no leader` as final. So this is `None` only after an election time-out without a leader.
     fn recent_leader(&self) -> Option<(u64, u64)>;
+
+    /// Whether this member leads, and can commit without detours. Only then does a snapshot on a detour yield.
+    fn commits_directly(&self) -> bool;
 }
 
 impl Failover for ConsensusStage {
@@ -37,6 +40,10 @@ impl Failover for ConsensusStage {
 
     fn recent_leader(&self) -> Option<(u64, u64)> {
         self.consensus.recent_leader()
+    }
+
+    fn commits_directly(&self) -> bool {
+        self.consensus.commits_directly()
     }
 }
 

@@ -58,6 +58,10 @@ impl Reach {
         (self.voters, self.learners)
     }
 
+    pub(super) fn lacks_quorum(self) -> bool {
+        self != Reach::default() && self.quorum_ms == 0
+    }
+
     /// A leader at a distant site would slow every write down, for the sake of one member.
     pub(super) fn is_better_than(self, leader: Reach) -> bool {
         let is_near = leader.quorum_ms == 0 || u32::from(self.quorum_ms) <= 2 * u32::from(leader.quorum_ms) + NOISE_MS;

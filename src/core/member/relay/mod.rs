@@ -74,6 +74,7 @@ struct Detour {
     via: u64,
     since: u64,
     echoed: u64,
+    round_trip_ms: u64,
 }
 
 impl Relay {
@@ -88,7 +89,7 @@ impl Relay {
 
     /// What consensus needs to know.
     pub fn links(&self) -> Links {
-        let relayed = self.links.keys().copied().filter(|peer| self.via(*peer).is_some()).collect();
+        let relayed = self.links.iter().filter_map(|(peer, link)| Some((*peer, link.detour?.round_trip_ms))).collect();
         Links { relayed, round_trips_ms: self.survey.round_trips_ms() }
     }
 
@@ -198,7 +199,9 @@ impl Relay {
             Content::Echo { tick } if link.checked.is_none_or(|since| tick < since) => None,
             Content::Echo { .. } if from == origin => link.works(origin, now, self.election_ticks),
             Content::Echo { tick } if link.detour.is_none() && *link.first_relayed.get_or_insert(tick) >= tick => None,
-            Content::Echo { .. } => link.echoed_through(origin, from, now),
+            Content::Echo { tick } => {
+                link.echoed_through(origin, from, now, self.survey.since_ms(tick, time).unwrap_or(u64::MAX))
+            }
         }
     }
 
@@ -227,13 +230,13 @@ impl Link {
         former.detour.map(|_| Effect::Routed { peer, via: None })
     }
 
-    fn echoed_through(&mut self, peer: u64, via: u64, now: u64) -> Option<Effect> {
+    fn echoed_through(&mut self, peer: u64, via: u64, now: u64, round_trip_ms: u64) -> Option<Effect> {
         match &mut self.detour {
-            Some(detour) if detour.via == via => detour.echoed = now,
+            Some(detour) if detour.via == via => *detour = Detour { echoed: now, round_trip_ms, ..*detour },
             Some(detour) if now - detour.echoed < STALE_TICKS => {}
             _ => {
                 sometimes!(self.detour.is_some(), "detour replaced by another");
-                self.detour = Some(Detour { via, since: now, echoed: now });
+                self.detour = Some(Detour { via, since: now, echoed: now, round_trip_ms });
                 return Some(Effect::Routed { peer, via: Some(via) });
             }
         }

@@ -12,8 +12,9 @@ use crate::ports::clock::Instant;
 pub(super) struct Survey {
     /// The tick at which the survey ends.
     pub(super) until: u64,
-    /// The times of the recent probes, by their ticks.
-    sent: BTreeMap<u64, Instant>,
+    next_probes: u64,
+    /// The times of the recent ticks. A probe names its tick.
+    times: BTreeMap<u64, Instant>,
     echoes: BTreeMap<u64, Echoes>,
 }
 
@@ -26,16 +27,23 @@ struct Echoes {
 impl Survey {
     /// Returns whether all peers are probed at this tick.
     pub(super) fn tick(&mut self, tick: u64, time: Instant, election_ticks: u64) -> bool {
-        self.sent.retain(|sent, _| tick - sent <= election_ticks);
+        self.times.remove(&tick.saturating_sub(election_ticks + 1));
+        self.times.insert(tick, time);
         self.echoes.retain(|_, echoes| tick - echoes.last_tick <= STALE_TICKS);
-        let is_due = tick < self.until && self.sent.last_key_value().is_none_or(|(at, _)| tick - at >= PATIENCE_TICKS);
-        self.sent.extend(is_due.then_some((tick, time)));
+        let is_due = (self.next_probes..self.until).contains(&tick);
+        if is_due {
+            self.next_probes = tick + PATIENCE_TICKS;
+        }
         is_due
+    }
+
+    pub(super) fn since_ms(&self, tick: u64, time: Instant) -> Option<u64> {
+        self.times.get(&tick).map(|then| time.saturating_since(*then))
     }
 
     /// The probe of the tick `probed` has returned on the direct link.
     pub(super) fn echoed(&mut self, peer: u64, probed: u64, tick: u64, time: Instant) {
-        let Some(took_ms) = self.sent.get(&probed).map(|sent| time.saturating_since(*sent)) else { return };
+        let Some(took_ms) = self.since_ms(probed, time).filter(|_| tick < self.until) else { return };
         let shortest_ms = self.echoes.get(&peer).map_or(took_ms, |echoes| echoes.shortest_ms.min(took_ms));
         self.echoes.insert(peer, Echoes { last_tick: tick, shortest_ms });
     }

@@ -6,8 +6,8 @@
 /// The smallest burst takes 26 ms at 20 Mbit/s.
 const SMALLEST_BURST_BYTES: u64 = 64 << 10;
 const LARGEST_BURST_BYTES: u64 = 4 << 20;
-/// A round trip that is so much slower than the quickest one has waited in a queue.
-const DELAY_MS: u64 = 10;
+/// Round trips vary by this much, and by a quarter of their length. A longer one has waited in a queue.
+const JITTER_MS: u64 = 20;
 /// A rest is this many times as long as the delay, so relayed traffic gets about a quarter of a narrow link.
 const REST_FACTOR: u64 = 3;
 const LONGEST_REST_MS: u64 = 3_000;
@@ -29,7 +29,7 @@ impl Throttle {
         self.burst_bytes
     }
 
-    /// Notes a round trip with little data.
+    /// Notes how long a round trip may take without a queue.
     pub(crate) fn observe(&mut self, took_ms: u64) {
         self.quickest_ms = self.quickest_ms.min(took_ms);
     }
@@ -37,15 +37,12 @@ impl Throttle {
     /// Takes the round trip that has ended a burst, and returns the rest before the next burst.
     pub fn rest_ms(&mut self, took_ms: u64) -> u64 {
         self.observe(took_ms);
-        let (rest_ms, bytes) = match took_ms - self.quickest_ms {
-            ..DELAY_MS => (0, self.burst_bytes + SMALLEST_BURST_BYTES / 4),
-            delay_ms => (Throttle::rest_after(delay_ms), self.burst_bytes / 2),
-        };
-        self.burst_bytes = bytes.clamp(SMALLEST_BURST_BYTES, LARGEST_BURST_BYTES);
-        rest_ms
-    }
-
-    pub(crate) fn rest_after(delay_ms: u64) -> u64 {
-        (REST_FACTOR * delay_ms).min(LONGEST_REST_MS)
+        let delay_ms = took_ms - self.quickest_ms;
+        if delay_ms < JITTER_MS + self.quickest_ms / 4 {
+            self.burst_bytes = LARGEST_BURST_BYTES.min(self.burst_bytes + self.burst_bytes / 4);
+            return 0;
+        }
+        self.burst_bytes = SMALLEST_BURST_BYTES.max(self.burst_bytes / 2);
+        LONGEST_REST_MS.min(REST_FACTOR * delay_ms)
     }
 }

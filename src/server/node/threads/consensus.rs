@@ -61,7 +61,11 @@ impl steps::Machine for Machine {
             self.wires.network.tick(consensus.status().leader);
         }
         if shows_progress {
-            node.cluster.set_followers(consensus.progress(), consensus.damaged_followers());
+            node.cluster.set_followers(
+                consensus.progress(),
+                consensus.damaged_followers(),
+                self.stage.commits_directly(),
+            );
             node.cluster.set_standing(consensus.standing());
             node.views.doubts().tick(consensus.status(), self.tick, node.request_timeout);
         }

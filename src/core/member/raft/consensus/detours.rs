@@ -19,6 +19,11 @@ use crate::member::relay::Throttle;
 use crate::ports::clock::Instant;
 use crate::ports::network::Links;
 
+/// An append may take this much longer than a probe, because the follower writes it to disk.
+const FSYNC_MS: u64 = 50;
+/// A follower that lacks so much should get it from a leader with a direct link.
+const BACKLOG_BYTES: u64 = 1 << 20;
+
 #[derive(Debug, Default)]
 pub(super) struct Detours {
     links: Links,
@@ -29,8 +34,6 @@ pub(super) struct Detours {
 struct Window {
     in_flight: VecDeque<Append>,
     throttle: Throttle,
-    /// A round trip with little data has been timed.
-    is_calibrated: bool,
     rests_until: Instant,
     /// The commit index in the last append.
     commit: u64,
@@ -46,6 +49,11 @@ struct Append {
 }
 
 impl Detours {
+    /// Whether this member or its leader has a dead link.
+    pub(super) fn are_near(&self) -> bool {
+        !self.links.round_trips_ms.is_empty()
+    }
+
     pub(super) fn exist(&self) -> bool {
         !self.links.relayed.is_empty()
     }
@@ -74,6 +82,20 @@ impl Consensus {
         self.node.raft.prs().has_quorum(&self.direct_followers().chain([self.config.id]).collect())
     }
 
+    /// Whether this member leads, and can commit without its detours. Only then does their traffic yield.
+    pub(crate) fn commits_directly(&self) -> bool {
+        let raft = &self.node.raft;
+        let is_busy = |id| self.reporting_voters().any(|(voter, report)| voter == id && report.is_busy);
+        let takes_entries =
+            |id: &u64| !is_busy(*id) && raft.prs().get(*id).is_some_and(|it| it.state != ProgressState::Snapshot);
+        raft.state == StateRole::Leader
+            && raft.prs().has_quorum(&self.direct_followers().filter(takes_entries).chain([raft.id]).collect())
+    }
+
+    pub(super) fn has_relayed_backlog(&self) -> bool {
+        self.detours.links.relayed.keys().any(|id| self.bytes_missing_at(*id) >= BACKLOG_BYTES)
+    }
+
     /// Must be called at the end of each step, and while fetched entries are readable.
     pub(super) fn send_through_windows(&mut self, now: Instant) {
         if !self.detours.exist() && self.detours.windows.is_empty() {
@@ -81,13 +103,19 @@ impl Consensus {
         }
         let leads = self.node.raft.state == StateRole::Leader;
         // A new leader has no reports yet.
-        let yields = leads && (self.has_direct_quorum() || self.reporting_voters().next().is_none());
+        let yields = leads && (self.commits_directly() || self.reporting_voters().next().is_none());
+        let awaits_successor = yields && self.search.age <= self.limits.election && self.has_relayed_backlog();
         let (raft, Detours { links, windows }) = (&mut self.node.raft, &mut self.detours);
-        for (id, _) in windows.extract_if(.., |id, _| !yields || !links.relayed.contains(id)) {
+        for (id, _) in windows.extract_if(.., |id, _| !yields || !links.relayed.contains_key(id)) {
             allow_appends(raft, id, MAX_INFLIGHT_MESSAGES.get());
         }
-        for &id in links.relayed.iter().filter(|_| yields) {
-            windows.entry(id).or_default().send(raft, id, now);
+        for (&id, round_trip_ms) in links.relayed.iter().filter(|_| yields) {
+            let window = windows.entry(id).or_default();
+            // If all entries are large, even the quickest append includes a delay.
+            window.throttle.observe(round_trip_ms.saturating_add(FSYNC_MS));
+            if !awaits_successor {
+                window.send(raft, id, now);
+            }
             allow_appends(raft, id, 0);
         }
     }
@@ -129,7 +157,7 @@ impl Consensus {
 
     fn direct_followers(&self) -> impl Iterator<Item = u64> {
         let reporting = self.followers.reports(self.limits.election).map(|(id, _)| id);
-        reporting.filter(|id| !self.detours.links.relayed.contains(id))
+        reporting.filter(|id| !self.detours.links.relayed.contains_key(id))
     }
 }
 
@@ -140,14 +168,9 @@ impl Window {
         };
         while let Some(done) = self.in_flight.pop_front_if(|append| append.last_index <= progress.matched) {
             let took_ms = now.saturating_since(done.sent);
+            self.throttle.observe(took_ms);
             if done.ends_burst {
-                // Entries cannot be split. If all are large, the quickest round trip would include its own delay.
-                let rest_ms =
-                    if self.is_calibrated { self.throttle.rest_ms(took_ms) } else { Throttle::rest_after(took_ms) };
-                self.rests_until = Instant(now.0 + rest_ms);
-            } else {
-                self.throttle.observe(took_ms);
-                self.is_calibrated = true;
+                self.rests_until = Instant(now.0 + self.throttle.rest_ms(took_ms));
             }
         }
         // raft-rs has taken the others for lost.
@@ -159,9 +182,7 @@ impl Window {
         let queued = raft.msgs.len();
         let sent_bytes: u64 = self.in_flight.iter().map(|append| append.bytes).sum();
         let usual_bytes = raft.max_msg_size;
-        // A single entry is the quickest way to time the path.
-        raft.max_msg_size =
-            if self.is_calibrated { usual_bytes.min(self.throttle.burst_bytes() - sent_bytes) } else { 0 };
+        raft.max_msg_size = usual_bytes.min(self.throttle.burst_bytes() - sent_bytes);
         allow_appends(raft, to, 1);
         raft.send_append(to);
         raft.max_msg_size = usual_bytes;

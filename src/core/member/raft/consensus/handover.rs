@@ -12,7 +12,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_ID, ProgressState, StateRole};
 
 use super::super::report::Report;
-use super::{Consensus, Effect};
+use super::{Consensus, Effect, Trial};
 
 /// A member that has yielded does not campaign for this many election time-outs, unless it sees another leader first.
 /// It has the longest log, so it would often win.
@@ -23,6 +23,8 @@ const LATE_ELECTIONS: u64 = 2;
 const QUICKER: u64 = 3;
 /// A preferred member claims the leadership when it has kept up with the same leader for this many election time-outs.
 const STEADY_ELECTIONS: u64 = 5;
+/// A leader with slow links gives its successor this many election time-outs to catch up.
+const DRAIN_ELECTIONS: u64 = 4;
 /// A failure that only shows when a member leads, or tries to, counts against it for this many election time-outs.
 const PENALTY_ELECTIONS: u64 = 60;
 
@@ -37,6 +39,7 @@ pub enum Reason {
     Priority,
     Damaged,
     Detour,
+    SlowLinks,
 }
 
 /// A transfer of the leadership that a leader has begun of its own accord.
@@ -83,6 +86,7 @@ impl fmt::Display for Reason {
             Reason::Priority => "another member has a higher --leader-priority",
             Reason::Damaged => "the store is damaged",
             Reason::Detour => "a link is dead, and another member has more direct links",
+            Reason::SlowLinks => "replication is slow since this member took over from one with a dead link",
         })
     }
 }
@@ -167,10 +171,19 @@ impl Consensus {
         if is_slow || has_handicap || self.standing.lag.is_some() || self.chase.ticks() > limits.slow {
             handover.steady_since = handover.now;
         }
+        if let Trial::Failed = self.trial {
+            if self.detours.are_near() {
+                handover.penalty_until = handover.now + PENALTY_ELECTIONS * limits.election;
+            } else if handover.now >= handover.penalty_until {
+                self.trial = Trial::None;
+            }
+        }
         if raft.state != StateRole::Leader {
             return;
         }
         if let Some((to, until)) = handover.yielding {
+            // raft-rs would give the transfer up after an election time-out.
+            self.node.raft.election_elapsed = 0;
             if handover.now >= until {
                 self.step_down(to, effects);
             }
@@ -178,7 +191,8 @@ impl Consensus {
         }
         handover.penalty_until = 0;
         self.follow_quorum();
-        if let Some(yielded) = self.stall().or_else(|| self.better_successor()).or_else(|| self.preference()) {
+        let urgent = self.stall().or_else(|| self.failed_trial());
+        if let Some(yielded) = urgent.or_else(|| self.better_successor()).or_else(|| self.preference()) {
             self.handover.news = Some(yielded);
             self.yield_to(yielded, effects);
         }
@@ -238,8 +252,10 @@ impl Consensus {
         if handover.now < handover.ignores_claims_until || self.node.raft.lead_transferee.is_some() {
             return None;
         }
-        let (claim, to) = self.reporting_voters().map(|(id, report)| (report.claim, id)).max()?;
-        (claim > handover.priority).then_some(Yielded { to, reason: Reason::Priority })
+        let highest =
+            self.reporting_voters().map(|(_, report)| report.claim).max().filter(|it| *it > handover.priority)?;
+        let to = self.successor(self.reporting_voters().filter(|(_, report)| report.claim == highest))?;
+        Some(Yielded { to, reason: Reason::Priority })
     }
 
     fn yield_to(&mut self, Yielded { to, reason }: Yielded, effects: &mut Vec<Effect>) {
@@ -249,6 +265,10 @@ impl Consensus {
             Reason::Damaged => {}
             // Without relays this leader would step down. So it does if the detour is too slow for the transfer.
             Reason::Detour => handover.yielding = (!has_direct_quorum).then_some((to, handover.now + limits.election)),
+            Reason::SlowLinks => {
+                handover.penalty_until = handover.now + PENALTY_ELECTIONS * limits.election;
+                handover.yielding = Some((to, handover.now + DRAIN_ELECTIONS * limits.election));
+            }
             Reason::Priority => {
                 sometimes!("leadership transferred to a preferred member");
                 // Proposals wait during a transfer, so one that fails is not repeated soon.

@@ -42,7 +42,7 @@ pub use self::proposals::withdrawal;
 use self::standing::Chase;
 pub use self::standing::{Lag, Standing};
 pub use self::status::{Role, Status};
-use self::successor::Search;
+use self::successor::{Search, Trial};
 use self::transit::Transit;
 use self::vacancy::Signs;
 use super::changes::Changes;
@@ -122,6 +122,7 @@ pub struct Consensus {
     signs: Signs,
     detours: Detours,
     search: Search,
+    trial: Trial,
     is_damaged: bool,
     stopped: bool,
 }
@@ -227,6 +228,7 @@ impl Consensus {
             signs: Signs::default(),
             detours: Detours::default(),
             search: Search::default(),
+            trial: Trial::None,
             is_damaged: false,
             stopped: false,
             config,
@@ -531,7 +533,10 @@ impl Consensus {
                 sometimes!("leadership refused while a snapshot was installed");
                 return;
             }
-            MessageType::MsgTimeoutNow if inbound.term >= self.node.raft.term => self.asked_to_campaign(),
+            MessageType::MsgTimeoutNow if inbound.term >= self.node.raft.term => {
+                self.asked_to_campaign();
+                self.begin_trial(&inbound);
+            }
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
                 if inbound.term == self.node.raft.term && self.node.raft.state == StateRole::Leader =>
             {
@@ -885,6 +890,7 @@ impl Consensus {
                         self.outcomes.mark(&mut out);
                     }
                     MessageType::MsgHeartbeatResponse => self.report().write(&mut out),
+                    MessageType::MsgTimeoutNow => self.offer_trial(&mut out),
                     MessageType::MsgReadIndexResp => forwarded::remove_added_stamp(&mut out),
                     _ => {}
                 }

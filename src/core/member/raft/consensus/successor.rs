@@ -5,9 +5,14 @@
 //! * It needs a detour, so entries cross one of its links twice.
 //!
 //! Without a better successor such a leader stays. A successor has no damage, and more direct links unless the reason
-//! is damage. So the leadership cannot go round in circles.
+//! is damage.
+//!
+//! Probes do not show how wide a link is. So the successor of a leader that had a direct quorum leads *on trial*: if it
+//! replicates too slowly, it hands the leadership back, and does not take it again while the link is dead.
 
+use lockstep_proto::raftpb;
 use raft::StateRole;
+use raft::eraftpb::Message;
 
 use super::super::report::Report;
 use super::{Consensus, Reason, Yielded};
@@ -15,15 +20,35 @@ use super::{Consensus, Reason, Yielded};
 /// Proposals wait during a transfer. So the pause before the next one doubles, between these election time-outs.
 const FIRST_PAUSE_ELECTIONS: u64 = 4;
 const LONGEST_PAUSE_ELECTIONS: u64 = 64;
+/// A leader with a direct quorum bears a light detour for this long, because each election extends all leases.
+const DETOUR_ELECTIONS: u64 = 3;
+/// The flag in `reject_hint` of `MsgTimeoutNow`. Raft does not use that field there.
+const ON_TRIAL: u64 = 1;
 
 /// The search of a leader with a handicap.
 #[derive(Debug, Default)]
 pub(super) struct Search {
-    /// The ticks until the next attempt.
+    /// The ticks since the handicap began, and until the next attempt.
+    pub(super) age: u64,
     wait: u64,
     pause_elections: u64,
     /// The commit index at the last attempt. A follower that has it keeps up, even if it is never the first.
     committed: Option<u64>,
+    /// The term of the last transfer on trial, and its receiver.
+    offered: Option<(u64, u64)>,
+}
+
+#[derive(Debug)]
+pub(super) enum Trial {
+    None,
+    /// For `ticks`, the entry `awaited` has not reached both a quorum and the predecessor.
+    Running {
+        term: u64,
+        predecessor: u64,
+        awaited: u64,
+        ticks: u64,
+    },
+    Failed,
 }
 
 impl Consensus {
@@ -64,9 +89,42 @@ impl Consensus {
 
     pub(super) fn tick_search(&mut self) {
         self.search.wait = self.search.wait.saturating_sub(1);
+        self.search.age += 1;
         if !self.has_handicap() {
             self.search = Search::default();
         }
+    }
+
+    /// Marks a `MsgTimeoutNow` that this member sends.
+    pub(super) fn offer_trial(&self, request: &mut raftpb::Message) {
+        if self.search.offered == Some((request.term(), request.to())) {
+            request.reject_hint = Some(ON_TRIAL);
+        }
+    }
+
+    pub(super) fn begin_trial(&mut self, request: &Message) {
+        let running = Trial::Running { term: request.term + 1, predecessor: request.from, awaited: 0, ticks: 0 };
+        self.trial = if request.reject_hint & ON_TRIAL != 0 { running } else { Trial::None };
+    }
+
+    /// The transfer with which a leader on trial gives up at this tick.
+    pub(super) fn failed_trial(&mut self) -> Option<Yielded> {
+        let (raft, election) = (&self.node.raft, self.limits.election);
+        let Trial::Running { term, predecessor, awaited, ticks } = self.trial else { return None };
+        let is_slow = ticks >= election;
+        let is_fit = |(id, report): (u64, Report)| id == predecessor && !report.reach.lacks_quorum();
+        if term != raft.term || is_slow && !self.sound_voters().any(is_fit) {
+            self.trial = Trial::None;
+            return None;
+        }
+        if !is_slow {
+            let has_arrived = raft.raft_log.committed.min(self.matched(predecessor)) >= awaited;
+            let (awaited, ticks) = if has_arrived { (raft.raft_log.last_index(), 0) } else { (awaited, ticks + 1) };
+            self.trial = Trial::Running { term, predecessor, awaited, ticks };
+            return None;
+        }
+        self.trial = Trial::Failed;
+        Some(Yielded { to: predecessor, reason: Reason::SlowLinks })
     }
 
     /// The transfer that a leader with a handicap begins at this tick.
@@ -76,14 +134,19 @@ impl Consensus {
             return None;
         }
         let needed = self.search.committed.unwrap_or(committed);
-        // After the first attempt, all members have had time to test their links.
-        let own = self.search.committed.map(|_| self.own_reach());
-        let is_better = |report: &Report| self.is_damaged || own.is_some_and(|own| report.reach.is_better_than(own));
+        let (own, is_optional) = (self.own_reach(), !self.is_damaged && self.has_direct_quorum());
+        let is_better = |report: &Report| {
+            let matters = self.search.age >= DETOUR_ELECTIONS * limits.election || self.has_relayed_backlog();
+            let is_wanted = !is_optional || matters && report.claim >= self.handover.priority;
+            // After the first attempt, all members have had time to test their links.
+            self.is_damaged || is_wanted && self.search.committed.is_some() && report.reach.is_better_than(own)
+        };
         let best =
             self.successor(self.sound_voters().filter(|(id, report)| self.matched(*id) >= needed && is_better(report)));
         let search = &mut self.search;
         (search.wait, search.committed) = (limits.slow, best.is_none().then_some(committed));
         let to = best?;
+        search.offered = is_optional.then_some((self.node.raft.term, to));
         search.pause_elections = (2 * search.pause_elections).clamp(FIRST_PAUSE_ELECTIONS, LONGEST_PAUSE_ELECTIONS);
         search.wait = search.pause_elections * limits.election;
         Some(Yielded { to, reason: if self.is_damaged { Reason::Damaged } else { Reason::Detour } })

@@ -99,7 +99,7 @@ impl Consensus {
         }
     }
 
-    fn bytes_missing_at(&self, follower: u64) -> u64 {
+    pub(super) fn bytes_missing_at(&self, follower: u64) -> u64 {
         let Some(progress) = self.node.raft.prs().get(follower) else { return 0 };
         // A new leader knows no match index yet.
         let has = if progress.state == ProgressState::Probe { progress.next_idx - 1 } else { progress.matched };
