@@ -151,8 +151,9 @@ fn log_notes(notes: &[Note]) {
             Note::NoEffect(flag) => tracing::warn!(flag = flag.as_str(), "flag is accepted and has no effect here"),
             Note::ConfigFile(path) => tracing::info!(
                 path = path.as_str(),
+                exception = "the flags and variables that etcd lacks still apply",
                 "loaded server configuration, other configuration command line flags and environment variables will \
-                 be ignored if provided, except for those that etcd lacks"
+                 be ignored if provided"
             ),
             Note::IgnoredKey { place, key, reason } if place == config::own::COMMAND_LINE => {
                 tracing::warn!(flag = key.as_str(), reason = reason.as_str(), "ignored a value of a flag");
