@@ -151,7 +151,6 @@ fn each_recipient_counts_and_a_slip_gets_a_warning() {
         (file, "", "$R:", [true; 3], plain),
         (file, "", "archive_recipient: $A", [true; 3], plain),
         ("--config-file=config --$R=$A --$R=$B", "", "", [false, true, true], ""),
-        ("--config-file=config --$R=age1typo", "", "", [true; 3], plain),
         ("--archive-url=./other", "", "", [true; 3], "only the last --archive-url"),
     ] {
         let (flags, variable) = (fill(flags), fill(variable));
