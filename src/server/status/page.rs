@@ -37,7 +37,7 @@ pub(super) fn html(report: &Report) -> String {
     html.raw("</title><style>").raw(STYLE).raw("</style></head><body>");
     html.raw("<header class=\"").text(class).raw("\"><h1>").text(state).raw("</h1><p>");
     leader(&mut html, report);
-    html.raw(" Seen by <bdi>").text(&report.member_name).raw("</bdi> at ").text(clock(&report.time));
+    html.raw(" This member: <bdi>").text(&report.member_name).raw("</bdi>. Time: ").text(clock(&report.time));
     html.raw(" UTC.</p></header><main>");
     problems(&mut html, report);
     members(&mut html, report);
@@ -58,13 +58,9 @@ pub(super) fn html(report: &Report) -> String {
 fn leader(html: &mut Html, report: &Report) {
     let age = span(report.leader_age_ms);
     match (report.leader(), &report.leader_id) {
-        (Some(leader), _) => {
-            html.raw("<bdi>").text(shown(leader)).raw("</bdi> has led ");
-            html.text(report.members.len()).raw(if report.members.len() == 1 { " member" } else { " members" });
-            html.raw(" for ").text(age).raw(".")
-        }
+        (Some(leader), _) => html.raw("Leader: <bdi>").text(shown(leader)).raw("</bdi>, for ").text(age).raw("."),
         // A member that has just joined does not know the others yet.
-        (None, Some(id)) => html.raw("Member ").text(id).raw(" has led for ").text(age).raw("."),
+        (None, Some(id)) => html.raw("Leader: ").text(id).raw(", for ").text(age).raw("."),
         (None, None) => html.raw("There has been no leader for ").text(age).raw("."),
     };
 }
@@ -183,8 +179,11 @@ fn backups(html: &mut Html, backups: Option<&BackupReport>) {
 }
 
 fn archive(html: &mut Html, archive: Option<&ArchiveReport>) {
-    let Some(archive) = archive else { return };
     html.raw("<section><h2>Archive</h2><p>");
+    let Some(archive) = archive else {
+        html.raw("Off: this member runs without <code>--archive-url</code></p></section>");
+        return;
+    };
     match &archive.restorable_time {
         Some(time) => html.raw("Restorable up to ").text(time.replace('T', " ").trim_end_matches('Z')).raw(" UTC"),
         None => html.raw("Not known to be restorable"),

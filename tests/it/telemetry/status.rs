@@ -72,6 +72,15 @@ fn documented() -> BTreeSet<String> {
 }
 
 #[test]
+fn the_page_labels_names_and_shows_that_the_archive_is_off() {
+    let cluster = Cluster::lockstep(1, &[]);
+    let (_, _, page) = open(&cluster.members[0], "/status", "");
+    for text in ["Leader: <bdi>m0</bdi>", "This member: <bdi>m0</bdi>", "<h2>Archive</h2><p>Off"] {
+        assert!(page.contains(text), "{text} is not in\n{page}");
+    }
+}
+
+#[test]
 fn page_and_json_tell_the_same_and_text_stays_text() {
     let backups = tempfile::tempdir().expect("a folder");
     let dir = format!("--backup-dir={}", backups.path().display());
@@ -118,7 +127,7 @@ fn page_and_json_tell_the_same_and_text_stays_text() {
     for text in ["&lt;script&gt;alert(1)&lt;/script&gt;", "&lt;i&gt;m0", "NOSPACE", "<h2>Archive</h2>"] {
         assert!(page.contains(text), "{text} is not in\n{page}");
     }
-    for text in ["<script", "<i>", SECRET] {
+    for text in ["<script", "<i>", SECRET, "--archive-url"] {
         assert!(!page.contains(text) && !status.to_string().contains(SECRET), "{text} is in\n{page}");
     }
     let table = Ctl::of(&cluster).ok("top");
@@ -291,7 +300,7 @@ fn requests_whose_client_gives_up_are_among_the_slow_ones() {
 }
 
 /// A terminal of 80 columns: the end of the user, and that of the program.
-fn terminal() -> (File, OwnedFd) {
+pub fn terminal() -> (File, OwnedFd) {
     let (mut user, mut program) = (0, 0);
     let size = libc::winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the call writes both descriptors, and reads the size. The descriptors belong to nobody else.
