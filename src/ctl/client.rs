@@ -11,7 +11,8 @@ use lockstep_host::command::CommandLine;
 use lockstep_host::net::dialer::Dialer;
 use tokio::time::timeout;
 
-use crate::{Context, Failure, code, discovery, login, say_error, security};
+use crate::flags::Flags;
+use crate::{Context, Failure, code, discovery, login, missing, say_error, security};
 
 /// The default maximum message sizes, as in Go's client.
 const SEND_BYTES_MAX: usize = 2 << 20;
@@ -26,6 +27,7 @@ impl CommandLine for Context {
         self.flags.fill_from_environment(&self.inherited, &environment)?;
         let flags = &self.flags;
         if flags.bool("debug") {
+            missing::disable();
             flags.show(&self.inherited).iter().for_each(|line| say_error(line));
         }
         for name in ["cert", "key", "cacert"] {
@@ -34,6 +36,7 @@ impl CommandLine for Context {
             }
         }
         let endpoints = discovery::endpoints(flags)?;
+        missing::require(endpoints.clone(), origin(flags));
         let identity = Identity::read(flags, login::OWN)?;
         self.printer.choose(&flags.text("write-out"), flags.bool("hex"))?;
         let positive = |name: &str| Duration::from_nanos(flags.duration(name).max(0) as u64);
@@ -63,8 +66,17 @@ impl CommandLine for Context {
             identity,
             send_bytes_max: send,
             receive_bytes_max: take,
-            report: say_error,
+            report: missing::warn,
         })
+    }
+}
+
+/// The setting that has named the endpoints. A flag beside its variable would be refused.
+fn origin(flags: &Flags) -> &'static str {
+    match std::env::var_os("ETCDCTL_ENDPOINTS") {
+        _ if !flags.bytes("discovery-srv").is_empty() => "--discovery-srv",
+        Some(value) if !value.is_empty() => "ETCDCTL_ENDPOINTS",
+        _ => "--endpoints",
     }
 }
 

@@ -10,6 +10,8 @@ pub mod complete;
 mod discovery;
 pub mod exec;
 pub mod flags;
+mod guide;
+mod missing;
 pub mod offline;
 pub mod output;
 pub mod printer;
@@ -56,6 +58,7 @@ pub enum Action {
 /// Runs one command line (`args` without the program's name) under the name `program`, and returns the exit code.
 /// `ETCDCTL_API=2` selects the commands in `v2/`.
 pub fn run(program: &str, args: impl IntoIterator<Item = OsString>) -> u8 {
+    missing::begin(program);
     // etcdutl has no v2 commands.
     if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") && program != "etcdutl" {
         return v2::run(program, args);
@@ -63,6 +66,10 @@ pub fn run(program: &str, args: impl IntoIterator<Item = OsString>) -> u8 {
     match execute(program, flags::to_bytes(args)) {
         Ok(()) => code::OK,
         Err(failure) => {
+            // An invalid command line is an error with a server, too.
+            if missing::explain() && ![code::BAD_ARGS, code::BAD_FEATURE].contains(&failure.code) {
+                return failure.code;
+            }
             if let Some(line) = failure.logged {
                 say_error(&line);
             }
@@ -85,7 +92,11 @@ pub fn program_name(argv0: Option<OsString>) -> String {
 }
 
 fn execute(program: &str, args: Vec<Vec<u8>>) -> Result<(), Failure> {
-    let root = if program == "etcdutl" { offline_root() } else { root() };
+    let root = match program {
+        "etcdutl" => offline_root(),
+        "etcdctl" => root(),
+        _ => own_root(),
+    };
     if let Some((name, words)) = args.split_first()
         && name == complete::COMMAND.as_bytes()
     {
@@ -117,6 +128,7 @@ fn execute(program: &str, args: Vec<Vec<u8>>) -> Result<(), Failure> {
     match found.command().action {
         Some(Action::Run(run)) => run(&mut context),
         Some(Action::Help) => tree::help_topic(root, program, &context.flags.args),
+        None if context.flags.changed("version") && context.flags.bool("version") => version_command::run(&mut context),
         None => {
             emit(tree::help(&found.path, program).as_bytes());
             Ok(())
@@ -159,7 +171,7 @@ macro_rules! with_global {
     ($($more:expr),*) => {
         &[
             flag("endpoints", Kind::List, "127.0.0.1:2379", "client URLs of the cluster's members"),
-            flag("debug", Kind::Bool, "false", "print the client's settings"),
+            flag("debug", Kind::Bool, "false", "print the client's settings, and all its warnings"),
             flag_short("write-out", 'w', Kind::Text, "simple", "output format (fields, json, protobuf, simple, table)"),
             flag("hex", Kind::Bool, "false", "print byte strings in hexadecimal"),
             flag("dial-timeout", Kind::Duration, "2s", "time limit of one attempt to connect"),
@@ -206,6 +218,13 @@ fn root() -> &'static Command {
         children: CHILDREN,
         action: None,
     })
+}
+
+/// Adds `--version`. etcdctl accepts it only with the v2 API, so a script can tell the two APIs apart by it.
+fn own_root() -> &'static Command {
+    const FLAGS: &[Flag] = &[flag("version", Kind::Bool, "false", "print the version (without a command)")];
+    static ROOT: OnceLock<Command> = OnceLock::new();
+    ROOT.get_or_init(|| Command { flags: FLAGS, ..*root() })
 }
 
 /// The commands of etcdutl, which contact no server.

@@ -10,7 +10,7 @@ use lockstep_host::golang::quote;
 use lockstep_host::text::lines::distance;
 
 use crate::flags::{Flag, Kind};
-use crate::{Action, Failure, emit};
+use crate::{Action, Failure, emit, guide};
 
 /// A command, or a group of commands.
 #[derive(Debug)]
@@ -181,8 +181,11 @@ pub fn help(path: &[&'static Command], program: &str) -> String {
         collect(command, "", &mut leaves);
         leaves.sort();
         text.push_str("COMMANDS:\n");
-        let rows = leaves.iter().map(|(name, short)| (name.clone(), short.to_string())).collect();
-        columns(&mut text, "\t", rows);
+        if path.len() == 1 {
+            text.push_str(&guide::by_task(leaves));
+        } else {
+            columns(&mut text, "\t", leaves.into_iter().map(|(name, short)| (name, short.to_string())).collect());
+        }
         text.push('\n');
     }
     if !command.long.is_empty() {
@@ -190,6 +193,7 @@ pub fn help(path: &[&'static Command], program: &str) -> String {
         command.long.lines().for_each(|line| text.push_str(&format!("\t{line}\n")));
         text.push('\n');
     }
+    text.push_str(&guide::examples_and_codes(&title, program));
     text.push_str("OPTIONS:\n");
     let own: Vec<&Flag> = command.flags.iter().chain(command.shared).collect();
     let mut rows: Vec<_> = own.iter().map(|flag| option(flag)).collect();

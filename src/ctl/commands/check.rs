@@ -20,7 +20,7 @@ use super::widen;
 use crate::client::{Client, Log, Settings, block_on, never};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::progress::{Bar, REFRESH};
-use crate::{Context, Failure, code, emit};
+use crate::{Context, Failure, code, emit, missing};
 
 pub static PERF_FLAGS: &[Flag] = &[
     flag("load", Kind::Text, "s", "the load: s(small), m(medium), l(large), xl(xLarge)"),
@@ -333,6 +333,7 @@ impl Writers {
         let request = RangeRequest { key, range_end, limit: 1, ..Default::default() };
         let deadline = Instant::now() + Duration::from_secs(PERF_SECONDS);
         self.clients[0].log_in().await.map_err(|why| Failure::new(code::BAD_CONNECTION, why))?;
+        missing::announce_wait();
         let response = self.clients[0].range_until(deadline, request).await;
         response.map(|response| !response.kvs.is_empty()).map_err(|why| Failure::new(code::ERROR, why))
     }

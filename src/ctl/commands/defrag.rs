@@ -10,7 +10,7 @@ use super::offline;
 use super::snapshot::path_of;
 use crate::client::{Client, block_on};
 use crate::flags::{Flag, Kind, flag};
-use crate::{Context, Failure, code, emit, say_error};
+use crate::{Context, Failure, code, emit, missing, say_error};
 
 pub static FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "defragment the data directory of a stopped member, instead of the endpoints"),
@@ -40,7 +40,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
             Ok(_) => emit(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n").as_bytes()),
             Err(why) => {
                 failed = true;
-                say_error(&format!("Failed to defragment etcd member[{endpoint}]. took {took}. ({why})"));
+                missing::say(&endpoint, &format!("Failed to defragment etcd member[{endpoint}]. took {took}. ({why})"));
             }
         }
     }

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use crate::client::{Client, block_on};
 use crate::exec::Signals;
 use crate::flags::{Flag, Kind, flag_short};
-use crate::{Context, Failure, code};
+use crate::{Context, Failure, code, missing};
 
 pub static FLAGS: &[Flag] = &[flag_short("listen", 'l', Kind::Bool, "false", "watch the election only")];
 
@@ -21,6 +21,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         _ => return refuse("elect takes one election name argument and an optional proposal argument"),
     }
     let client = Client::open(context)?;
+    missing::announce_wait();
     context.printer.live = true;
     if listen { block_on(watch(context, &client)) } else { block_on(campaign(context, &client)) }
 }

@@ -9,8 +9,8 @@ use tokio::task::JoinSet;
 
 use crate::client::{Client, Log, Settings, block_on};
 use crate::flags::{Flag, Kind, flag};
-use crate::printer::Health;
-use crate::{Context, Failure, code, say_error, security};
+use crate::printer::{Format, Health};
+use crate::{Context, Failure, code, missing, security};
 
 pub static SHARED: &[Flag] =
     &[flag("cluster", Kind::Bool, "false", "use the endpoints of every member in the cluster's list")];
@@ -23,7 +23,7 @@ raft term, raft index, raft applied index, errors, downgrade target version, dow
 pub fn health(context: &mut Context) -> Result<(), Failure> {
     let mut settings = Settings::read(context)?;
     let endpoints = endpoints(context, &mut settings)?;
-    let list: Vec<Health> = block_on(async {
+    let mut list: Vec<Health> = block_on(async {
         let mut checks = JoinSet::new();
         for endpoint in endpoints {
             let client = Client::with(&settings, vec![endpoint.clone()], Log::Health)?;
@@ -36,8 +36,11 @@ pub fn health(context: &mut Context) -> Result<(), Failure> {
         }
         Ok::<_, Failure>(list)
     })?;
+    let is_unhealthy = list.iter().any(|health| !health.error.is_empty());
+    // Only the simple format prints unhealthy endpoints to standard error.
+    list.retain(|health| !missing::defer(&health.endpoint) || context.printer.format != Format::Simple);
     context.printer.endpoint_health(&list)?;
-    match list.iter().any(|health| !health.error.is_empty()) {
+    match is_unhealthy {
         true => Err(Failure::new(code::ERROR, "unhealthy cluster")),
         false => Ok(()),
     }
@@ -81,7 +84,7 @@ pub fn status(context: &mut Context) -> Result<(), Failure> {
             Ok(response) => list.push((endpoint, response)),
             Err(why) => {
                 failed = true;
-                say_error(&format!("Failed to get the status of endpoint {endpoint} ({why})"));
+                missing::say(&endpoint, &format!("Failed to get the status of endpoint {endpoint} ({why})"));
             }
         }
     }
@@ -98,7 +101,7 @@ pub fn hashkv(context: &mut Context) -> Result<(), Failure> {
         match client.hash_kv(&endpoint, HashKvRequest { revision }) {
             Ok(response) => list.push((endpoint, response)),
             Err(why) => {
-                say_error(&format!("Failed to get the hash of endpoint {endpoint} ({why})"));
+                missing::say(&endpoint, &format!("Failed to get the hash of endpoint {endpoint} ({why})"));
                 last_error = Some(why);
             }
         }
@@ -110,6 +113,7 @@ pub fn hashkv(context: &mut Context) -> Result<(), Failure> {
 /// The endpoints to query. Those of `--endpoints` are returned as the user has written them. etcdctl ignores
 /// `--discovery-srv` here, and queries its default endpoint instead.
 pub(super) fn endpoints(context: &Context, settings: &mut Settings) -> Result<Vec<String>, Failure> {
+    settings.report = missing::warn_of_one;
     if !context.flags.bool("cluster") {
         let is_discovered = !context.flags.bytes("discovery-srv").is_empty();
         return Ok(if is_discovered { settings.endpoints.clone() } else { context.flags.list("endpoints") });

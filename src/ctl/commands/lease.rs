@@ -6,7 +6,7 @@ use lockstep_host::golang::{hex16, parse_int};
 use crate::client::{Client, block_on};
 use crate::flags::{Flag, Kind, flag};
 use crate::printer::Format;
-use crate::{Context, Failure, code, emit};
+use crate::{Context, Failure, code, emit, missing};
 
 pub static TIMETOLIVE_FLAGS: &[Flag] =
     &[flag("keys", Kind::Bool, "false", "show the keys that are attached to the lease")];
@@ -48,6 +48,7 @@ pub fn keepalive(context: &mut Context) -> Result<(), Failure> {
         let answer = block_on(keep_alive_once(&client, id, client.deadline()));
         return context.printer.lease_keep_alive(&answer.map_err(|why| Failure::new(code::BAD_CONNECTION, why))?);
     }
+    missing::announce_wait();
     context.printer.live = true;
     block_on(async {
         let mut kept = keep_alive(&client, id);

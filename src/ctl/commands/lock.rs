@@ -7,7 +7,7 @@ use lockstep_host::golang::now_iso8601;
 use crate::client::{Client, block_on};
 use crate::exec::{self, Signals, Variables};
 use crate::flags::{Flag, Kind, flag};
-use crate::{Context, Failure, code, say_error};
+use crate::{Context, Failure, code, missing, say_error};
 
 pub static FLAGS: &[Flag] =
     &[flag("ttl", Kind::Int, "10", "TTL of the lock's lease in seconds, after which a crashed holder loses the lock")];
@@ -25,6 +25,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         return Err(Failure::new(code::BAD_ARGS, text));
     }
     let client = Client::open(context)?;
+    missing::announce_wait();
     block_on(hold(context, &client))
 }
 

@@ -35,7 +35,7 @@ use crate::client::{Client, Log, RETRY_PAUSE, block_on, is_transient, stream_err
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::interrupt::die_of;
 use crate::progress::REFRESH;
-use crate::{Context, Failure, code, emit_live, say_error};
+use crate::{Context, Failure, code, emit_live, missing, say_error};
 
 pub static FLAGS: &[Flag] = &[
     flag("prefix", Kind::Text, "", "mirror only the keys with this prefix"),
@@ -78,8 +78,10 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     let source = Client::open(context)?;
     let endpoints = destination.split(',').map(|endpoint| endpoint.trim().to_string()).collect();
     let settings = source.settings.for_destination(&context.flags, endpoints)?;
+    missing::require(settings.endpoints.clone(), "the destination");
     let destination = Client::with(&settings, settings.endpoints.clone(), Log::Command)?;
     block_on(destination.log_in()).map_err(|why| Failure::new(code::BAD_CONNECTION, why))?;
+    missing::announce_wait();
     let progress = Progress::default();
     let mirror = Mirror {
         source,
@@ -218,7 +220,7 @@ impl Mirror {
                 return Failure::new(code::ERROR, format!("{why}: the destination needs --dest-user"));
             }
             if why != reported {
-                say_error(&format!("waiting for the destination: {why}"));
+                missing::warn(&format!("waiting for the destination: {why}"));
                 reported = why;
             }
             sleep(RETRY_PAUSE).await;

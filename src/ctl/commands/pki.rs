@@ -15,7 +15,7 @@ use crate::offline::pki::check::{Finding, Level, check as check_files, days_left
 use crate::offline::pki::issue::{self, Kind};
 use crate::offline::pki::{Made, files, renew, revoke};
 use crate::printer::Format;
-use crate::{Context, Failure, code, emit};
+use crate::{Context, Failure, code, emit, missing};
 
 /// Parts of the errors of connections, and what to do about them.
 const WAYS_OUT: [(&str, &str); 5] = [
@@ -108,7 +108,7 @@ $ (set -a; . /etc/lockstep/lockstepd.conf; lockstepctl pki check)
 
 With --endpoints, connects to these servers, with --cacert, --cert and --key.
 
-Prints a line for each finding. The exit code is 1 if something will not work.
+Prints a line for each finding.
 ";
 
 pub fn ca(context: &mut Context) -> Result<(), Failure> {
@@ -293,6 +293,7 @@ pub fn check(context: &mut Context) -> Result<(), Failure> {
     context.printer.choose(&context.flags.text("write-out"), false)?;
     let trusted = context.flags.text("cacert");
     let found = if context.flags.changed("endpoints") {
+        missing::disable();
         let settings = Settings::read(context)?;
         let connect = |endpoint: &String| {
             let address = settings.dialing.address(endpoint);

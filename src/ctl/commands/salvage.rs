@@ -25,8 +25,6 @@ pub(crate) const COMMAND: Command = Command {
     long: "Combines what is readable of the store and the log with a backup and the archive, and names what is lost or
 doubtful. The damaged directory is only read. The result is a new cluster with a raised revision, by default of this
 member alone. If the other members have a quorum, use `member replace` instead: it loses nothing.
-
-The exit code is 0 if nothing is lost, and 10 if the directory was made, but something is lost or doubtful.
 ",
     ..leaf(
         "salvage",

@@ -23,7 +23,7 @@ use crate::offline::maintain::status_of_file;
 use crate::offline::{self, Event, Request};
 use crate::output::Output;
 use crate::progress::Flow;
-use crate::{Context, Failure, code, say_error};
+use crate::{Context, Failure, code, missing, say_error};
 
 pub static STATUS_LONG: &str = "With --write-out=simple it is a line of comma-separated items:
 hash, revision, total keys, total size.
@@ -71,7 +71,8 @@ pub fn save(context: &mut Context) -> Result<(), Failure> {
         return Err(interrupted(format!("snapshot must be requested to one selected node, not multiple [{all}]")));
     };
     let output = Output::create(&path).map_err(interrupted)?;
-    if let Some(part) = output.part() {
+    // On a terminal, no JSON may precede the line about a missing server.
+    if let Some(part) = output.part().filter(|_| !missing::is_enabled()) {
         let shown = log_string(part.to_string_lossy().as_bytes());
         log("snapshot/v3_snapshot.go:83", "created temporary db file", &format!(r#","path":{shown}"#));
     }

@@ -14,7 +14,7 @@ use crate::client::{Client, block_on};
 use crate::exec::{self, Variables};
 use crate::flags::{Flag, Flags, Kind, flag, flag_short};
 use crate::printer::Printer;
-use crate::{Context, Failure, code, emit_live, say_error};
+use crate::{Context, Failure, code, emit_live, missing, say_error};
 
 pub static FLAGS: &[Flag] = &[
     flag_short("interactive", 'i', Kind::Bool, "false", "read watches from standard input, one per line"),
@@ -52,6 +52,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     context.inherited.extend(&VARIABLES);
     if context.flags.bool("interactive") {
         let client = Client::open(context)?;
+        missing::announce_wait();
         return block_on(interactive(&client, &context.printer, &ranges));
     }
     let parsed = WatchArgs::read(&context.flags, &ranges)?;
@@ -63,6 +64,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         return Err(bad_args("bad number of arguments"));
     }
     let client = Client::open(context)?;
+    missing::announce_wait();
     let request = parsed.request(&context.flags).map_err(bad_args)?;
     block_on(async {
         let watches = Watches::of(&client);

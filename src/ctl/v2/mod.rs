@@ -35,7 +35,7 @@ use lockstep_host::client::http;
 use self::client::Error;
 use self::flags::{Flag, Kind, Values, flag};
 use crate::flags::to_bytes;
-use crate::{CHILDREN, emit, say_error_bytes, version};
+use crate::{CHILDREN, emit, missing, say_error_bytes, version};
 
 /// The exit codes of the v2 commands.
 mod code {
@@ -121,7 +121,9 @@ pub(crate) fn run(program: &str, args: impl IntoIterator<Item = OsString>) -> u8
     match execute(program, &to_bytes(args)) {
         Ok(()) => 0,
         Err(Exit { code, text }) => {
-            say_error_bytes(text.as_bytes());
+            if !missing::explain() {
+                say_error_bytes(text.as_bytes());
+            }
             code
         }
     }

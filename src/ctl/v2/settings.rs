@@ -10,7 +10,7 @@ use lockstep_host::net::tls::{self, ClientSettings};
 use super::Exit;
 use super::flags::Values;
 use super::http::{Connector, Endpoint};
-use crate::{discovery, login, say_error};
+use crate::{discovery, login, missing, say_error};
 
 /// The maximum time for connecting, if the whole command may take longer.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,6 +27,10 @@ pub(super) struct Settings {
 impl Settings {
     pub(super) fn read(global: &Values) -> Result<Settings, Exit> {
         let endpoints = endpoints(global)?;
+        match global.is("debug") {
+            true => missing::disable(),
+            false => missing::require(endpoints.iter().map(ToString::to_string).collect(), "--endpoints"),
+        }
         let connector = connector(global, &endpoints).map_err(Exit::plain)?;
         let user = setting(global, "username");
         let authorization = match user.split_once(':') {

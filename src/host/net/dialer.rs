@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::{Request, Version};
@@ -21,6 +21,8 @@ const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// The length of the longest response of an HTTP proxy to `CONNECT`.
 const MAX_PROXY_RESPONSE_BYTES: usize = 16 << 10;
+
+static OBSERVER: OnceLock<fn(&Socket, Progress)> = OnceLock::new();
 
 /// The address of an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +49,19 @@ pub enum Error {
     /// The TLS handshake has failed.
     #[error("{0}")]
     Handshake(String),
+}
+
+/// The state of one dial, before TLS.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Progress {
+    Started,
+    Failed(String),
+    Connected,
+}
+
+/// Reports all later dials of this process to `observer`. Returns false, without effect, if there is one already.
+pub fn observe(observer: fn(&Socket, Progress)) -> bool {
+    OBSERVER.set(observer).is_ok()
 }
 
 impl Address {
@@ -105,10 +120,13 @@ impl Dialer {
     /// Opens one connection. A host name may have several addresses, which are tried in turn. `protocol` is what the
     /// caller will speak. An encrypted connection announces it in the handshake.
     pub async fn dial(&self, address: &Address, protocol: Protocol) -> Result<Stream, Error> {
+        let observer = OBSERVER.get().copied().unwrap_or(|_, _| {});
+        observer(&address.socket, Progress::Started);
         let dialed = match &address.socket {
             Socket::Tcp(text) => dial_tcp(text, self.timeout, self.local_address).await,
             Socket::Unix(path) => dial_unix(path, self.timeout).await,
         };
+        observer(&address.socket, dialed.as_ref().err().cloned().map_or(Progress::Connected, Progress::Failed));
         self.encrypt(dialed.map_err(Error::Dial)?, address, protocol).await
     }
 

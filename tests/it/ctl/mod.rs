@@ -1,7 +1,9 @@
 //! `lockstepctl` as a replacement for etcdctl. Commands that etcdctl lacks are tested with their features.
 
 pub mod conformance;
+pub mod help;
 pub mod mirror;
+pub mod missing;
 pub mod reference;
 pub mod retries;
 pub mod tls;

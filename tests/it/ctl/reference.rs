@@ -34,45 +34,59 @@ fn the_reference_equals_the_help() {
 
 fn page() -> String {
     let overview = help("");
-    let rows = section(&overview, "COMMANDS:").into_iter().map(|row| row.split_once("  ").expect("a summary"));
-    let commands: Vec<(&str, &str)> = rows.map(|(name, summary)| (name, summary.trim())).collect();
+    let commands = commands(&overview);
     assert!(commands.len() > 50, "commands are missing from:\n{overview}");
 
     let mut page = format!("{INTRODUCTION}\nThis page is generated from `--help`, by `{UPDATE}`.\n\n");
-    page += "| command | what it does |\n| --- | --- |\n";
-    for (name, summary) in &commands {
-        page += &format!("| [`{name}`](#{}) | {summary} |\n", name.replace(' ', "-"));
+    page += "| task | command | what it does |\n| --- | --- | --- |\n";
+    let mut last_task = "";
+    for &[task, name, summary] in &commands {
+        let task = if std::mem::replace(&mut last_task, task) == task { String::new() } else { format!("{task} ") };
+        page += &format!("| {task}| [`{name}`](#{}) | {summary} |\n", name.replace(' ', "-"));
     }
     page += &format!("\n{GLOBAL_FLAGS}\n```text\n{}\n```\n\n## Commands\n", flags(&overview));
-    for (name, _) in &commands {
+    for [_, name, _] in &commands {
         page += &format!("\n### {name}\n\n```text\n{}\n```\n", entry(&help(name)));
     }
     page
 }
 
-/// The usage, description and flags of one command, without the global flags.
+/// The task, name and summary of each command in the program's help.
+pub(super) fn commands(overview: &str) -> Vec<[&str; 3]> {
+    let list = overview.split_once("COMMANDS:\n").unwrap().1.split_once("\n\nOPTIONS:").unwrap().0;
+    let mut commands = Vec::new();
+    for (task, rows) in list.split("\n\n").map(|group| group.split_once(":\n").expect("a task")) {
+        let rows = rows.lines().map(|row| row.split_once("  ").expect("a summary"));
+        commands.extend(rows.map(|(name, summary)| [task, name, summary].map(str::trim)));
+    }
+    commands
+}
+
+/// The help of one command, without the global flags.
 fn entry(help: &str) -> String {
     let usage = section(help, "USAGE:").join("\n");
     let description = section(help, "DESCRIPTION:").join("\n");
+    let examples = section(help, "EXAMPLES:").join("\n");
+    let codes = Vec::from_iter(section(help, "EXIT CODES:").iter().map(|row| format!("exit {row}"))).join("\n");
     let flags = flags(help);
-    let parts = [usage.trim_end_matches(" [flags]"), &description, &flags];
+    let parts = [usage.trim_end_matches(" [flags]"), &description, &examples, &flags, &codes];
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n\n")
 }
 
 fn flags(help: &str) -> String {
     let mut rows = section(help, "OPTIONS:");
-    rows.retain(|row| !row.contains("--help[=false]"));
+    rows.retain(|row| !row.contains("--help[=false]") && !row.contains("--version[=false]"));
     rows.join("\n")
 }
 
 /// The lines under a heading of a help text, without their leading tab. Empty if there is no such heading.
-fn section<'a>(help: &'a str, heading: &str) -> Vec<&'a str> {
+pub(super) fn section<'a>(help: &'a str, heading: &str) -> Vec<&'a str> {
     let lines = help.lines().skip_while(|line| *line != heading).skip(1);
     let indented = lines.take_while(|line| line.starts_with(['\t', ' ']));
     indented.map(|line| line.strip_prefix('\t').unwrap_or(line).trim_end()).collect()
 }
 
-fn help(name: &str) -> String {
+pub(super) fn help(name: &str) -> String {
     let args: Vec<&str> = name.split_whitespace().chain(["--help"]).collect();
     let ended = run_to_end(command(&lockstepctl(), &std::env::temp_dir(), &args, &[]));
     assert_eq!(ended.code, Some(0), "{name} --help: {}", ended.stderr);

@@ -29,7 +29,7 @@ use crate::{Action, Context, Failure, code, emit, leaf, say_error};
 pub(super) const COMMAND: Command = Command {
     flags: &[flag("wait", Kind::Duration, "30s", "how long the archive may take to reach the cluster's state")],
     long: "Restores the newest state in TMPDIR, compares its HashKV with the cluster at --endpoints, and removes it.
-The exit code is 1 unless they are equal. The archive is only read. With users, this needs the role root.
+The archive is only read. With users, this needs the role root.
 ",
     ..leaf("drill", "<URL> [options]", "Tries a restore, and compares it with the cluster", Action::Run(run))
 };

@@ -14,7 +14,7 @@ use crate::offline::Request;
 use crate::offline::directory::Unfinished;
 use crate::offline::swap::Place;
 use crate::progress::Stages;
-use crate::{Failure, code};
+use crate::{Failure, code, missing};
 
 /// `None` if the restore is needed.
 pub(super) fn why_needless(flags: &Flags, settings: &Settings, request: &Request) -> Result<Option<String>, Failure> {
@@ -27,6 +27,7 @@ pub(super) fn why_needless(flags: &Flags, settings: &Settings, request: &Request
     if has_files || data_dir.join("damaged").exists() {
         return Ok(Some(format!("{} has a member", data_dir.display())));
     }
+    missing::disable();
     let survivor = find_survivor(settings, Duration::from_nanos(flags.duration("wait").max(0) as u64))?;
     // No server starts beside what an interrupted restore has left.
     if survivor.is_some() && data_dir.join(boot::RESTORING_DIR).exists() {

@@ -40,8 +40,6 @@ pub(crate) const COMMAND: Command = Command {
     long: "Examines the members at --endpoints and all that they know, also without a quorum: quorum, lag, disks,
 damage, space, alarms, certificates, versions and backups. With authentication, it needs a user with the role root.
 With --data-dir, it reads the whole store and log of a stopped member. It changes nothing.
-
-The exit code is 0 without warnings, 10 with warnings, 11 with critical findings, and 1 if nothing could be examined.
 ",
     ..leaf("doctor", "[--data-dir {dir}]", "Finds problems, and prints the commands that cure them", Action::Run(run))
 };

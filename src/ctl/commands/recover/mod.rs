@@ -27,7 +27,7 @@ use crate::offline::archive::restore::{self, Restored};
 use crate::offline::interrupt::Deferred;
 use crate::progress::Stages;
 use crate::tree::Command;
-use crate::{Action, Context, Failure, code, emit, leaf, say_error};
+use crate::{Action, Context, Failure, code, emit, leaf, missing, say_error};
 
 pub(crate) const COMMAND: Command = Command {
     flags: FLAGS,
@@ -72,6 +72,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
             "cluster recover takes no arguments: name the survivors in --endpoints",
         ));
     }
+    missing::disable();
     let (settings, flags) = (Settings::read(context)?, &context.flags);
     let take_survey = || Survey::take(&settings, &flags.list("assume-dead"));
     let survey = take_survey()?;

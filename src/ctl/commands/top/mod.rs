@@ -25,7 +25,7 @@ use crate::client::{Settings, block_on};
 use crate::flags::{Flag, Kind, flag};
 use crate::printer::Format;
 use crate::progress::terminal_size;
-use crate::{Context, Failure, code, emit, say_error};
+use crate::{Context, Failure, code, emit, missing};
 
 pub static FLAGS: &[Flag] = &[
     flag("once", Kind::Bool, "false", "print one table and end"),
@@ -81,7 +81,8 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         return Ok(());
     }
     for answer in &answers {
-        say_error(&format!("{}: {}", answer.endpoint, answer.status.as_ref().err().map_or("", String::as_str)));
+        let why = answer.status.as_ref().err().map_or("", String::as_str);
+        missing::say(&answer.endpoint, &format!("{}: {why}", answer.endpoint));
     }
     Err(Failure::new(code::BAD_CONNECTION, "no member has told its status"))
 }
