@@ -8,6 +8,25 @@ use super::defs::SECTIONS;
 use super::flags::{FlagDef, Kind, Status};
 use super::gates::{GATES, Gate, Here};
 
+/// The beginning of `--help`, before the usage text.
+pub(crate) fn example(program: &str) -> String {
+    let client = if program == "etcd" { "etcdctl" } else { "lockstepctl" };
+    format!(
+        r"A cluster of three members on this machine (a single member needs no flags):
+
+  for i in 1 2 3; do
+    {program} --name m$i \
+      --listen-client-urls http://127.0.0.1:2379$i --advertise-client-urls http://127.0.0.1:2379$i \
+      --listen-peer-urls http://127.0.0.1:2380$i --initial-advertise-peer-urls http://127.0.0.1:2380$i \
+      --initial-cluster m1=http://127.0.0.1:23801,m2=http://127.0.0.1:23802,m3=http://127.0.0.1:23803 \
+      2> m$i.log &
+  done
+  {client} --endpoints 127.0.0.1:23791 put greeting hello
+
+"
+    )
+}
+
 /// The usage text, which is printed to stderr.
 pub fn usage(program: &str) -> String {
     let mut out = String::from("Usage:\n");

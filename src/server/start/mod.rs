@@ -92,7 +92,7 @@ pub fn main_of(
 /// known yet or cannot be opened.
 fn refuse(program: &str, args: &[String], failed: Failed) -> ExitCode {
     let (code, out, err) = match failed.stop {
-        Stop::Help => (0, help::flags(), help::usage(program)),
+        Stop::Help => (0, help::flags(), help::example(program) + &help::usage(program)),
         Stop::Version => (0, help::version(), String::new()),
         Stop::Usage(error) => (2, String::new(), format!("{error}\n{}", help::usage(program))),
         Stop::Shadowed(variable) => {

@@ -1,7 +1,7 @@
 //! Flags, environment variables and URLs. With the same invalid command line, `lockstepd` and a real etcd 3.7.5
 //! exit with the same code and error.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
@@ -11,8 +11,11 @@ use lockstep_server::config::{self, Config, Note, Stop};
 use lockstep_server::telemetry::log::{LogFormat, LogLevel, LogOutput};
 use serde_json::Value;
 
+use crate::util::ctl::Ctl;
 use crate::util::oracle::Etcd;
+use crate::util::port::Port;
 use crate::util::process::{command, lockstepd, run_to_end, start};
+use crate::util::wait::eventually;
 
 /// Flags that select free ports, for command lines with which a server gets as far as binding its ports.
 const FREE: &str = "--listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0 \
@@ -239,10 +242,32 @@ fn help_and_version() {
     for words in [&["--help"][..], &["-h"], &["-h=1"], &["--help=false", "x"], &["--name", "a", "--help", "--foo"]] {
         let ended = run_to_end(command(&lockstepd(), dir.path(), words, &[]));
         assert_eq!(ended.code, Some(0));
-        assert!(ended.stderr.starts_with("Usage:\n\n  lockstepd [flags]\n"), "{}", ended.stderr);
+        assert!(ended.stderr.starts_with("A cluster of three members"), "{}", ended.stderr);
+        assert!(ended.stderr.contains(" put greeting hello\n\nUsage:\n\n  lockstepd [flags]\n"), "{}", ended.stderr);
         assert!(ended.stdout.contains("  --snapshot-count '10000'\n"), "{}", ended.stdout);
     }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "help and version create no files");
+}
+
+/// A shell expands the example to command lines, which run with other ports.
+#[test]
+fn the_cluster_in_the_help_works() {
+    let dir = tempfile::tempdir().unwrap();
+    let help = run_to_end(command(&lockstepd(), dir.path(), &["--help"], &[])).stderr;
+    let example = help.split("\n\n").nth(1).unwrap();
+    let script = format!("lockstepd() {{ echo \"$*\"; }}; lockstepctl() {{ wait; echo \"$*\"; }}\n{example}");
+    let expanded = run_to_end(command("/bin/sh".as_ref(), dir.path(), &["-c", &script], &[])).stdout;
+    let mut ports = BTreeMap::new();
+    let mut parts = expanded.split("127.0.0.1:");
+    let mut text = parts.next().unwrap().to_owned();
+    for (port, rest) in parts.map(|part| part.split_at(5)) {
+        text += &(ports.entry(port).or_insert_with(Port::reserve).address() + rest);
+    }
+    let (members, put) = text.trim_end().rsplit_once('\n').unwrap();
+    let member = |line: &str| start(command(&lockstepd(), dir.path(), &Vec::from_iter(line.split(' ')), &[]));
+    let mut members = Vec::from_iter(members.lines().map(member));
+    assert_eq!(BTreeSet::from_iter(members.iter_mut().map(|member| member.client_address())).len(), 3);
+    assert_eq!(eventually("the put succeeds", || Ctl::within(dir.path()).attempt(put).ok()).trim(), "OK");
 }
 
 /// `lockstepd` accepts every flag that a real etcd lists in its help.
