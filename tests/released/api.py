@@ -1,222 +1,161 @@
-"""Compares the public API of `lockstep` and `lockstep_sim` with the lists in this folder. `make api` runs it.
-
-COMMIT/api.tsv   path, kind and signature of all that a release has offered; each row must still hold
-changed.tsv      the released rows that do not, by commit and path; CHANGELOG.md says what to write instead
-added.tsv        all other public paths; --update writes this file, and no other
+"""Compares the public API of `lockstep` and `lockstep_sim` with api.tsv. `make api` runs it.
 
 Standard input has the messages of `cargo check --workspace --all-targets --message-format json`, or those of clippy.
-rustdoc reads the crates that they name, so nothing is built. `cargo doc` would build the dependencies again, with other
-features, and the RUSTC_BOOTSTRAP that rustdoc's JSON needs would make it rerun their build scripts.
+docs/internals/testing.md explains the list and the rules.
 """
 
 import argparse
-import json
-import os
-import subprocess
+import gc
+import re
 import sys
-import tempfile
-from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections import defaultdict
+from collections.abc import Iterator
 from itertools import zip_longest
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
+
+from rustdoc import checked_libraries, document
+from surface import Item, Surface
 
 HERE = Path(__file__).resolve().parent
 LIBRARIES = ["lockstep", "lockstep_sim"]
-# Modules that are re-exported whole. `proto` is generated, and the others share their name with a macro or a function,
-# which a `use` cannot take alone.
-WHOLE = ["lockstep::proto", "lockstep::mutation", "lockstep::client::lease", "lockstep::ctl::session"]
-
-Json = dict[str, Any]
+COLUMNS = ["path", "since", "until", "kind", "signature", "shape"]
 
 
 class Row(NamedTuple):
-    path: str
-    kind: str
-    signature: str
+    item: Item
+    since: str
+    # The last release that had the item, if a later one has broken it on purpose.
+    until: str = ""
 
 
-class Api:
-    """The public paths of the libraries, hidden ones included."""
+class Comparison:
+    """Today's API against the released rows."""
 
-    def __init__(self, crates: dict[str, Json]) -> None:
-        self.crates = crates
-        self.homes = {
-            (tuple(summary["path"]), summary["kind"]): (crate, number)
-            for crate, doc in crates.items()
-            for number, summary in doc["paths"].items()
-            if summary["crate_id"] == 0
-        }
-        self.rows: set[Row] = set()
-        # Pairs of an exported name and the item's own name.
-        self.aliases: set[tuple[str, str]] = set()
-        # Re-exports that would make each new item of an inner crate public.
-        self.open_ended: list[str] = []
-        for library in LIBRARIES:
-            self.visit(*self.find(library, crates[library]["root"]), library)
+    def __init__(self, surface: Surface, released: list[Row]) -> None:
+        self.surface = surface
+        self.released = released
+        self.by_path: dict[str, list[Item]] = defaultdict(list)
+        for item in surface.items:
+            self.by_path[item.path].append(item)
+        self.broken = {row for row in released if not any(self.keeps(row.item, new) for new in self.today(row))}
+        unchanged = {new for row in released for new in self.today(row) if self.is_same(row.item, new)}
+        self.added = surface.items.keys() - unchanged
 
-    def find(self, crate: str, number: int) -> tuple[str, Json | None]:
-        """Returns an item with the crate that defines it. The item is None if it is private, or not ours."""
-        doc = self.crates[crate]
-        if str(number) not in doc["index"] and (summary := doc["paths"].get(str(number))):
-            crate, number = self.homes.get((tuple(summary["path"]), summary["kind"]), (crate, number))
-        return crate, self.crates[crate]["index"].get(str(number))
+    def today(self, row: Row) -> list[Item]:
+        return [new for new in self.by_path[row.item.path] if new.kind == row.item.kind]
 
-    def items(self, crate: str, numbers: list[int]) -> list[Json]:
-        return [item for number in numbers if (item := self.find(crate, number)[1])]
+    def reads_same(self, old: str, new: str) -> bool:
+        """Whether two signatures or shapes are equal. The name of a type in the old one may have become an alias."""
+        if old == new:
+            return True
+        # A field's name keeps its colon, so it matches no alias.
+        pairs = zip_longest(*(re.findall(r"\w+:?|\S", text) for text in (old, new)))
+        return all(was == now or (was, now) in self.surface.aliases for was, now in pairs)
 
-    def visit(self, crate: str, item: Json, path: str, is_member: bool = False) -> None:
-        [(kind, inner)] = item["inner"].items()
-        if kind == "module":
-            for child in self.items(crate, inner["items"]):
-                if child["visibility"] != "public":
-                    continue
-                if "use" in child["inner"]:
-                    self.follow(crate, child["inner"]["use"], path)
-                else:
-                    self.visit(crate, child, f"{path}::{child['name']}")
-            return
-        self.rows.add(Row(path, "member" if is_member else kind, signature(kind, inner)))
-        members = inner.get("variants", []) + inner.get("items", []) if kind in ("enum", "trait") else []
-        if kind == "struct" and "plain" in inner["kind"]:
-            members += inner["kind"]["plain"]["fields"]
-        if kind in ("struct", "enum"):
-            blocks = [block["inner"]["impl"] for block in self.items(crate, inner["impls"])]
-            members += [number for block in blocks if not block["trait"] for number in block["items"]]
-        for member in self.items(crate, members):
-            self.visit(crate, member, f"{path}::{member['name']}", is_member=True)
+    def is_same(self, old: Item, new: Item) -> bool:
+        # A shape without a colon has only names of parts, and no types.
+        has_same_shape = self.reads_same(old.shape, new.shape) if ":" in old.shape else old.shape == new.shape
+        return has_same_shape and self.reads_same(old.signature, new.signature)
 
-    def follow(self, crate: str, use: Json, module: str) -> None:
-        path = module if use["is_glob"] else f"{module}::{use['name']}"
-        home, item = self.find(crate, use["id"])
-        if use["is_glob"] or (home != crate and "module" in item["inner"] and path not in WHOLE):
-            self.open_ended.append(path)
-        if item:
-            self.aliases.add((use["name"], item["name"]))
-            self.visit(home, item, path)
-        else:
-            self.rows.add(Row(path, "foreign", ""))
+    def keeps(self, old: Item, new: Item) -> bool:
+        """Whether `new` may replace `old`: a trait may require less, and what is not exhaustive may grow."""
+        if old.kind == "trait":
+            return set(new.parts()) <= set(old.parts())
+        if ".." in old.shape:
+            return all(any(self.reads_same(was, now) for now in new.parts()) for was in old.parts())
+        return self.is_same(old, new)
 
-    def keeps(self, old: Row) -> bool:
-        """Whether a released row holds. A type in its signature may have become an alias."""
+    def errors(self, changelog: str) -> Iterator[str]:
+        """Yields the findings that no update of the list resolves."""
+        for path in self.surface.open_ended:
+            yield f"{path} re-exports a glob or a whole module: list its items"
+        for row in self.released:
+            if row.until:
+                yield from self.check_excuse(row, changelog)
+            elif row in self.broken:
+                yield f"{row.item.path} of {row.since} {self.describe_break(row)}"
+        # A new path to a released type is not a new type.
+        known = {self.surface.items[new] for row in self.released if row.item.shape for new in self.today(row)}
+        for item in sorted(self.added):
+            if item.is_exhaustive_type() and self.surface.items[item] not in known:
+                yield f"{item.path} is a new exhaustive type: make it private, or #[non_exhaustive]"
 
-        def is_same(new: Row) -> bool:
-            pairs = zip_longest(*(row.signature.replace(",", " ,").split() for row in (old, new)))
-            return new.kind == old.kind and all(was == now or (was, now) in self.aliases for was, now in pairs)
+    def check_excuse(self, row: Row, changelog: str) -> Iterator[str]:
+        name = "::".join(row.item.path.split("::")[-2:])
+        later_releases = changelog.partition(f"\n## {row.until} ")[0]
+        if row not in self.broken:
+            yield f"{row.item.path} of {row.since} has not changed: clear its column `until`"
+        elif f"{name}`" not in later_releases:
+            yield f"{row.item.path} has changed after {row.until}: name `{name}` in CHANGELOG.md, with its replacement"
 
-        return old in self.rows or any(is_same(new) for new in self.rows if new.path == old.path)
-
-
-def signature(kind: str, inner: Json) -> str:
-    if kind == "function":
-        inputs = ", ".join(" ".join(words(argument)) for _, argument in inner["sig"]["inputs"])
-        return f"{inputs} -> {' '.join(words(inner['sig']['output']))}"
-    return " ".join(words(inner)) if kind == "struct_field" else ""
-
-
-def words(node: object) -> Iterator[str]:
-    """Yields the names in a type without their modules, so that moving a type changes no signature."""
-    if isinstance(node, list):
-        for child in node:
-            yield from words(child)
-    elif isinstance(node, dict):
-        if "borrowed_ref" in node:
-            yield "&"
-        if node.get("is_mutable"):
-            yield "mut"
-        for key in ("path", "primitive", "generic"):
-            if isinstance(node.get(key), str):
-                yield node[key].split("::")[-1]
-        yield from words(list(node.values()))
+    def describe_break(self, row: Row) -> str:
+        old = row.item
+        new = next((it for it in self.today(row) if it.shape), None)
+        if not old.shape or not new:
+            return f"is gone or has changed: keep it as an alias or wrapper ({old.signature or old.shape or old.kind})"
+        if ".." in new.shape and ".." not in old.shape:
+            return "has gained a private field or #[non_exhaustive], which breaks literals and patterns: use a new type"
+        if ".." in old.shape and ".." not in new.shape:
+            return "has become exhaustive: make it #[non_exhaustive]"
+        gained = ", ".join(part for part in new.parts() if part not in old.parts())
+        if old.kind == "trait":
+            return f"now requires `{gained}`, which breaks implementations: provide a default"
+        if set(old.parts()) < set(new.parts()):
+            return f"has gained `{gained}`, which breaks complete matches and literals: use a new type"
+        return f"has changed from `{old.shape}` to `{new.shape}`: restore it"
 
 
-def checked_libraries(lines: Iterable[str]) -> dict[str, Json]:
-    """Returns cargo's message about each library, by the ID of its package."""
-    messages = [json.loads(line) for line in lines if line.startswith("{")]
-    if not messages or not messages[-1].get("success"):
-        sys.exit("cargo has failed, so the API was not compared")
-    built = [it for it in messages if it["reason"] == "compiler-artifact" and not it["profile"]["test"]]
-    libraries = [it for it in built if {"lib", "rlib", "proc-macro"} & set(it["target"]["kind"])]
-    # Only build scripts and macros use an rlib, which may have other features.
-    return {it["package_id"]: it for it in libraries if not any(name.endswith(".rlib") for name in it["filenames"])}
+def read(file: Path) -> list[Row]:
+    lines = [line.split("\t") for line in file.read_text().splitlines()[1:]]
+    return [Row(Item(path, *rest), since, until) for path, since, until, *rest in lines]
 
 
-def document(libraries: dict[str, Json]) -> dict[str, Json]:
-    """Returns rustdoc's JSON for the two libraries and for the crates of the workspace that they use."""
-    host = subprocess.check_output(["rustc", "--print", "host-tuple"], text=True).strip()
-    ask = ["cargo", "metadata", "--format-version=1", f"--filter-platform={host}"]
-    metadata = json.loads(subprocess.check_output(ask, cwd=HERE))
-    versions = {package["id"]: package["version"] for package in metadata["packages"]}
-    dependencies = {node["id"]: node["deps"] for node in metadata["resolve"]["nodes"]}
-    wanted = [package for package, library in libraries.items() if library["target"]["name"] in LIBRARIES]
-    crates = {}
-    while wanted:
-        package = wanted.pop()
-        name = libraries[package]["target"]["name"]
-        if name in crates or package not in metadata["workspace_members"]:
-            continue
-        used = [it for it in dependencies[package] if any(kind["kind"] is None for kind in it["dep_kinds"])]
-        externs = {it["name"]: libraries[it["pkg"]]["filenames"][0] for it in used}
-        crates[name] = (libraries[package], versions[package], externs)
-        wanted += [it["pkg"] for it in used]
-    with ThreadPoolExecutor(os.cpu_count()) as pool:
-        runs = {name: pool.submit(rustdoc, *arguments) for name, arguments in crates.items()}
-    return {name: run.result() for name, run in runs.items()}
+def write(file: Path, rows: list[Row]) -> None:
+    lines = sorted([row.item.path, row.since, row.until, *row.item[1:]] for row in rows)
+    file.write_text("".join("\t".join(cells).rstrip("\t") + "\n" for cells in [COLUMNS, *lines]))
 
 
-def rustdoc(library: Json, version: str, externs: dict[str, str]) -> Json:
-    target = library["target"]
-    command = ["rustdoc", target["src_path"], "--crate-name", target["name"], "--edition", target["edition"]]
-    command += ["-Zunstable-options", "--output-format=json", "--document-hidden-items", "--cap-lints=allow"]
-    command += ["--crate-type=lib", f"-Ldependency={Path(library['filenames'][0]).parent}"]
-    command += [f'--cfg=feature="{feature}"' for feature in library["features"]]
-    command += [f"--extern={name}={file}" for name, file in externs.items()]
-    variables = os.environ | {"RUSTC_BOOTSTRAP": "1", "CARGO_PKG_VERSION": version}
-    with tempfile.TemporaryDirectory() as folder:
-        subprocess.run([*command, "--out-dir", folder], env=variables, check=True)
-        return json.loads(Path(folder, f"{target['name']}.json").read_bytes())
+def check(surface: Surface, file: Path, changelog: str, promised: list[str] | None) -> list[str]:
+    """Returns all findings. Unless `promised` is None or there are errors, it first updates the unreleased rows."""
+    rows = read(file)
+    versions = re.findall(r"^## (\S+) ", changelog, re.MULTILINE)
+    upcoming = versions[0] if f"\n## {versions[0]} (unreleased)" in changelog else None
+    if unknown := ({row.since for row in rows} | {row.until for row in rows if row.until}) - set(versions):
+        return [f"{file.name} names the release `{it}`, which CHANGELOG.md lacks" for it in sorted(unknown)]
+    released = [row for row in rows if row.since != upcoming]
+    comparison = Comparison(surface, released)
+    if errors := list(comparison.errors(changelog)):
+        return errors
 
+    added = comparison.added
+    listed = {row.item for row in rows if row.since == upcoming}
+    if promised is not None:
+        if wrong := set(promised) - {item.path for item in added}:
+            return [f"{path} is not a new item: give each item's full path, not a module's" for path in sorted(wrong)]
+        if promised and not upcoming:
+            return ["all versions are released: begin a section `## VERSION (unreleased)` in CHANGELOG.md"]
+        paths = {*promised, *(item.path for item in listed - added)}
+        listed = {it for it in added if it in listed or it.path in paths or surface.owners.get(it) in promised}
+        write(file, released + [Row(item, upcoming) for item in listed])
 
-def table(file: Path) -> list[list[str]]:
-    return [line.split("\t") for line in file.read_text().splitlines()]
-
-
-def findings(api: Api, updates: bool) -> Iterator[str]:
-    for path in api.open_ended:
-        yield f"{path} re-exports a glob or a whole module: list its items"
-
-    released = [(file.parent.name, Row(*cells)) for file in sorted(HERE.glob("*/api.tsv")) for cells in table(file)]
-    broken = {(commit, row.path): row for commit, row in released if not api.keeps(row)}
-    excused = {(commit, path) for commit, path in table(HERE / "changed.tsv")}
-    for commit, path in sorted(broken.keys() - excused):
-        was = broken[commit, path]
-        yield f"{path} of {commit} is gone or has changed: keep it as an alias or wrapper ({was.signature or was.kind})"
-    for commit, path in sorted(excused - broken.keys()):
-        yield f"{path} of {commit} has not changed: remove it from changed.tsv"
-    changelog = (HERE.parents[1] / "CHANGELOG.md").read_text()
-    for name in sorted({"::".join(path.split("::")[-2:]) for _, path in excused}):
-        if f"{name}`" not in changelog:
-            yield f"{name} is in changed.tsv: name it in CHANGELOG.md, with its replacement"
-
-    known = {(row.path, row.kind) for _, row in released}
-    added = {(row.path, row.kind) for row in api.rows} - known
-    if updates:
-        (HERE / "added.tsv").write_text("".join(f"{path}\t{kind}\n" for path, kind in sorted(added)))
-    listed = {(path, kind) for path, kind in table(HERE / "added.tsv")}
-    for path, _ in sorted(added - listed):
-        yield f"{path} is new: make it private, or promise it with `make api ARGS=--update`"
-    for path, _ in sorted(listed - added):
-        yield f"{path} is in added.tsv, but is gone or released: run `make api ARGS=--update`"
+    stale = {item.path for item in listed - added}
+    new = {item.path for item in added - listed} - stale
+    found = [f"{path} is unreleased, and is gone or has changed: run `make api ARGS=--update`" for path in stale]
+    found += [f"{path} is new: make it private or, if users need it, `make api ARGS='--update {path}'`" for path in new]
+    return sorted(found)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--update", action="store_true", help="write the new public paths to added.tsv")
-    updates = parser.parse_args().update
-    api = Api(document(checked_libraries(sys.stdin)))
-    if found := list(findings(api, updates)):
+    parser.add_argument("--update", nargs="*", metavar="PATH", help="refresh the unreleased rows, and add these paths")
+    promised = parser.parse_args().update
+    # rustdoc's JSON becomes millions of objects without cycles, which the collector would scan again and again.
+    gc.disable()
+    surface = Surface(document(checked_libraries(sys.stdin), LIBRARIES), LIBRARIES)
+    if found := check(surface, HERE / "api.tsv", (HERE.parents[1] / "CHANGELOG.md").read_text(), promised):
         sys.exit("\n".join(found))
-    print(f"the {len(api.rows)} public paths are as listed")
+    print(f"the {len(surface.items)} public paths are as listed")
 
 
 if __name__ == "__main__":
