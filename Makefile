@@ -68,7 +68,8 @@ lint: ## formatting and clippy
 	$(CARGO) clippy $(MODEL) --target-dir "$(BUILT)" --all-targets -- -D warnings
 
 # The same clippy as in `make lint`, so after that nothing is compiled.
-api: ## compare the libraries' public paths with those of the releases (ARGS=--update: list the new ones)
+api: ## compare the libraries' API with that of the releases (ARGS='--update PATH...': promise new items)
+	python3 -B tests/released/api_test.py --quiet
 	$(CARGO) clippy --workspace --all-targets --message-format json-render-diagnostics -- -D warnings \
 		| python3 tests/released/api.py $(filter --update,$(ARGS))
 

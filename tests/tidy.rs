@@ -471,9 +471,7 @@ fn closed_crates(tree: &Tree) -> Vec<String> {
 
 fn short_files(tree: &Tree) -> Vec<String> {
     let lines = |file: &File| file.text.lines().count();
-    let is_generated =
-        |path: &str| path.starts_with(GENERATED) || path.starts_with("tests/released/") && path.ends_with("/paths.rs");
-    let long = tree.rust().filter(|f| !is_generated(&f.path) && lines(f) > MAX_LINES);
+    let long = tree.rust().filter(|f| !f.path.starts_with(GENERATED) && lines(f) > MAX_LINES);
     long.map(|f| format!("{} has {} lines: split it", f.path, lines(f))).collect()
 }
 
