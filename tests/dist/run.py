@@ -228,7 +228,7 @@ def profiles(download: Download) -> None:
 
 def released_data(download: Download) -> None:
     """The directories that the releases have written give the answers that tests/released lists."""
-    for file in sorted(ROOT.glob("tests/released/*/data.tar.xz")):
+    for file in sorted(ROOT.glob("tests/released/*/data.tar.zst")):
         with tempfile.TemporaryDirectory(dir=download.scratch) as name:
             folder = pathlib.Path(name)
             output("tar", "-xf", file, "-C", folder)

@@ -42,7 +42,7 @@ fn check_restored_by(release: &str, ctl: &Ctl, archive: &str, cluster: &mut Clus
 #[test]
 fn a_released_member_continues_its_archive() {
     for release in ARCHIVING {
-        let Some(data) = unpack(release, &["packed", "archive", "archive-key.txt"]) else { return };
+        let data = unpack(release, &["packed", "archive", "archive-key.txt"]);
         let (url, key) = (format!("file://{}/archive", data.path().display()), data.path().join("archive-key.txt"));
         let keys = std::fs::read_to_string(&key).expect("the key");
         let recipient = keys.split_whitespace().find(|word| word.starts_with("age1")).expect("the public key");

@@ -1,17 +1,16 @@
 //! Compatibility with released builds: this build opens their data and gives the same answers, and their clusters
 //! can be upgraded member by member under load.
 //!
-//! `<commit>/README.md` describes `<commit>/data.tar.xz`, the data that a release has written. `<commit>/api.rs` is
+//! `<commit>/README.md` describes `<commit>/data.tar.zst`, the data that a release has written. `<commit>/api.rs` is
 //! a separate test program. It uses the library as programs for that release do, and must still compile and pass.
-//! `<commit>/paths.rs` imports every public path of the release, and must still compile. Its examples must still run.
-//! `api.py` compares names and signatures with `<commit>/api.tsv`.
+//! So must the release's examples. `api.py` compares the libraries with `api.tsv`, which lists all public paths.
 
 mod archive;
 mod names;
 mod upgrade;
 
+use std::fs::File;
 use std::path::Path;
-use std::process::Command;
 
 use lockstep::proto::etcdserverpb::{HashKvRequest, LeaseLeasesRequest, RangeRequest};
 use serde_json::json;
@@ -22,7 +21,6 @@ use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
-use crate::util::oracle::missing;
 use crate::util::port::Port;
 use crate::util::preload;
 
@@ -51,21 +49,20 @@ fn new_dir() -> TempDir {
     tempfile::Builder::new().prefix("lockstep-released-").tempdir().expect("a temporary folder")
 }
 
-/// Returns a copy of these files and directories of the release's archive, or `None` if tar or xz is missing.
-fn unpack(release: &str, names: &[&str]) -> Option<TempDir> {
-    if ["tar", "xz"].iter().any(|program| Command::new(program).arg("--version").output().is_err()) {
-        missing("tar or xz");
-        return None;
+/// Returns a copy of these files and directories of the release's archive. Most of the data are zeros, the free ends of
+/// logs. So make a new archive from a copy by `cp -a --sparse=always`, with `tar --sparse --format=gnu --zstd`.
+fn unpack(release: &str, names: &[&str]) -> TempDir {
+    let dir = new_dir();
+    let file = File::open(folder(release).join("data.tar.zst")).expect("the release's data");
+    let mut archive = tar::Archive::new(zstd::Decoder::new(file).expect("a decoder"));
+    for entry in archive.entries().expect("an archive") {
+        let mut entry = entry.expect("an entry");
+        if names.iter().any(|name| entry.path().expect("a path").starts_with(name)) {
+            entry.unpack_in(&dir).expect("the entry is unpacked");
+        }
     }
-    let (all, dir) = (new_dir(), new_dir());
-    let mut tar = Command::new("tar");
-    tar.arg("-xJf").arg(folder(release).join("data.tar.xz")).arg("-C").arg(all.path()).args(names);
-    assert!(tar.status().expect("tar runs").success());
-    let mut copy = Command::new("cp");
-    // Most of the data are zeros: the free ends of logs.
-    copy.args(["-a", "--sparse=always"]).args(names.iter().map(|name| all.path().join(name))).arg(dir.path());
-    assert!(copy.status().expect("cp runs").success());
-    Some(dir)
+    assert!(names.iter().all(|name| dir.path().join(name).exists()), "{release} lacks one of {names:?}");
+    dir
 }
 
 /// Asks a running member for the five answers that an `.answers` file has, one on each line. The README of the
@@ -132,7 +129,7 @@ fn lockstepctl(words: &[&str]) -> String {
 #[test]
 fn a_released_member_that_was_killed_gives_the_same_answers() {
     for release in RELEASES {
-        let Some(data) = unpack(release, &["one", "one.answers"]) else { return };
+        let data = unpack(release, &["one", "one.answers"]);
         let expected = std::fs::read_to_string(data.path().join("one.answers")).expect("its answers");
         let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd is built");
         cluster.members[0].switch_to(Kind::Lockstepd, &data.path().join("one"));
@@ -149,7 +146,7 @@ fn a_released_member_that_was_killed_gives_the_same_answers() {
 fn a_released_member_with_users_and_v2_keys_gives_the_same_answers() {
     // The first release had neither.
     for release in &RELEASES[1..] {
-        let Some(data) = unpack(release, &["users", "users.answers"]) else { return };
+        let data = unpack(release, &["users", "users.answers"]);
         let expected = std::fs::read_to_string(data.path().join("users.answers")).expect("its answers");
         let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--enable-v2", "--peer-auto-tls"]).expect("lockstepd");
         cluster.members[0].switch_to(Kind::Lockstepd, &data.path().join("users"));
@@ -173,7 +170,7 @@ fn a_released_member_with_users_and_v2_keys_gives_the_same_answers() {
 fn a_released_packed_store_and_its_archive_give_the_same_answers() {
     // The first two releases had neither.
     for release in &RELEASES[2..] {
-        let Some(data) = unpack(release, &["packed", "packed.answers", "archive", "archive-key.txt"]) else { return };
+        let data = unpack(release, &["packed", "packed.answers", "archive", "archive-key.txt"]);
         let path = |name: &str| data.path().join(name).display().to_string();
         let expected = std::fs::read_to_string(path("packed.answers")).expect("its answers");
         let (archive, key) = (format!("file://{}", path("archive")), format!("--identity={}", path("archive-key.txt")));
@@ -198,7 +195,7 @@ fn a_released_cluster_gives_the_same_answers_at_every_member() {
     let numbers = ports.each_ref().map(|port| port.number().to_string()).join(", ");
     let redirect = preload::library(dir.path(), &REDIRECT.replace("PORTS", &numbers));
     for release in RELEASES {
-        let Some(data) = unpack(release, &["three", "three.answers"]) else { return };
+        let data = unpack(release, &["three", "three.answers"]);
         let expected = std::fs::read_to_string(data.path().join("three.answers")).expect("its answers");
         let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("lockstepd is built");
         for ((member, port), name) in cluster.members.iter_mut().zip(&ports).zip(["m1", "m2", "m3"]) {
@@ -217,7 +214,7 @@ fn a_released_cluster_gives_the_same_answers_at_every_member() {
 #[test]
 fn a_released_snapshot_is_restored_and_gives_the_same_answers() {
     for release in RELEASES {
-        let Some(data) = unpack(release, &["saved.db"]) else { return };
+        let data = unpack(release, &["saved.db"]);
         let readme = std::fs::read_to_string(folder(release).join("README.md")).expect("the README");
         let expected = readme.split("```\n").nth(1).expect("the snapshot's answers");
         let (saved, made) = (data.path().join("saved.db"), data.path().join("restored"));
@@ -233,7 +230,7 @@ fn a_released_snapshot_is_restored_and_gives_the_same_answers() {
 #[test]
 fn released_backups_are_good() {
     for release in RELEASES {
-        let Some(data) = unpack(release, &["backups"]) else { return };
+        let data = unpack(release, &["backups"]);
         let said = lockstepctl(&["backups", "verify", &data.path().join("backups").display().to_string()]);
         let good = said.lines().filter(|line| line.ends_with(", ok")).count();
         let files = std::fs::read_dir(data.path().join("backups")).expect("the backups").flatten();

@@ -70,6 +70,6 @@ fn a_renamed_method_of_a_trait_is_still_called() {
 
 #[test]
 fn a_snapshot_without_users_is_unguarded() {
-    let Some(data) = super::unpack("a536095", &["saved.db"]) else { return };
+    let data = super::unpack("a536095", &["saved.db"]);
     assert!(Snapshot::open(&data.path().join("saved.db"), "open").expect("the snapshot").unguarded().is_ok());
 }
