@@ -42,3 +42,6 @@ pub const ETCD_VERSION: &str = "3.7.5";
 pub const CLUSTER_VERSION: &str = "3.7.0";
 /// The version of Lockstep itself.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Whether to assert what a server need not stop for, or has no time for. CI and the simulator do.
+const EXTRA_CHECKS: bool = cfg!(any(debug_assertions, feature = "simulation"));

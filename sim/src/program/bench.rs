@@ -33,8 +33,8 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     let cores = jobs(None);
     let line = args.world.line();
     writeln!(console.out, "worlds      seeds {}, {line}, checkers on; {}", args.seeds, console.version())?;
-    if cfg!(debug_assertions) {
-        writeln!(console.out, "            this is a debug build: use that of `make sim-build`")?;
+    if !cfg!(madsim) {
+        writeln!(console.out, "            this build may be slow: use that of `make sim-build`")?;
     }
     console.out.flush()?;
 

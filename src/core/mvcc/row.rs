@@ -119,7 +119,9 @@ pub(super) fn sharing(row: &Bytes, kv: KeyValue) -> KeyValue {
     let value_end = row.len() - if kv.lease == 0 { 0 } else { 1 + encoded_len_varint(kv.lease as u64) };
     let key = if kv.key.is_empty() { Bytes::new() } else { row.slice(key_at..key_at + kv.key.len()) };
     let value = row.slice(value_end - kv.value.len()..value_end);
-    debug_assert!(key == kv.key && value == kv.value, "fields are encoded in the order of their numbers");
+    if crate::EXTRA_CHECKS {
+        assert!(key == kv.key && value == kv.value, "fields are encoded in the order of their numbers");
+    }
     KeyValue { key, value, ..kv }
 }
 

@@ -302,7 +302,9 @@ impl Store {
     /// Records that the log entry with this index and term was applied. Its index becomes the consistent index, and
     /// is committed in the same batch as the changes of the entry.
     pub fn set_consistent_index(&mut self, index: u64, term: u64) {
-        debug_assert!(index >= self.stamp.consistent_index, "entries are applied in order");
+        if crate::EXTRA_CHECKS {
+            assert!(index >= self.stamp.consistent_index, "entries are applied in order");
+        }
         self.stamp.consistent_index = index;
         self.stamp.term = term;
     }

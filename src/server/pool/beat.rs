@@ -17,6 +17,6 @@ pub(crate) fn nearest(time: Instant) -> Instant {
 
 /// Sleeps for this time, give or take a quarter of a second. The time must be at least half a second.
 pub(crate) fn sleep_about(time: Duration) -> Sleep {
-    debug_assert!(time >= BEAT, "the nearest beat could be in the past");
+    assert!(time >= BEAT, "the nearest beat could be in the past");
     sleep_until(nearest(Instant::now() + time))
 }

@@ -302,7 +302,7 @@ impl<'a> Search<'a> {
         }
         let mut free_done = vec![0u64; self.problem.free.len().div_ceil(64)].into_boxed_slice();
         for (nth, step) in self.problem.free.iter().enumerate().filter(|(_, step)| self.done[**step]) {
-            debug_assert!(!self.problem.steps[*step].ranked());
+            assert!(!self.problem.steps[*step].ranked());
             free_done[nth / 64] |= 1 << (nth % 64);
         }
         let mut digest = mix(self.ranked_done as u64, self.revision as u64);

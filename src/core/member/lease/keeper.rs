@@ -606,7 +606,9 @@ impl Keeper {
             let Some(&(at_ms, id)) = leadership.queue.first().filter(|key| key.0 <= now.0) else { return };
             leadership.queue.pop_first();
             let lease = self.leases.get_mut(&id).expect("a removed lease is not queued");
-            debug_assert_eq!(lease.check_ms, at_ms, "a lease is queued once");
+            if crate::EXTRA_CHECKS {
+                assert_eq!(lease.check_ms, at_ms, "a lease is queued once");
+            }
             lease.check_ms = 0;
             if lease.expires_ms <= now.0 {
                 lease.stage = Stage::Expired;

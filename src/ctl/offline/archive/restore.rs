@@ -130,7 +130,7 @@ pub(crate) fn to_snapshot(
         rebuild_temporarily(bucket, plan, above, say, |replay| replay.change(change))?;
     notes.iter().for_each(|note| say(Event::Note(note)));
     let view = store.publish(restored.index);
-    debug_assert_eq!(view.rev(), restored.new_revision);
+    assert_eq!(view.rev(), restored.new_revision);
     let mut out = Export::new(view, For::Restore)?.write(BufWriter::with_capacity(1 << 20, out))?;
     out.flush().map_err(store::Error::from)?;
     Ok(restored)
