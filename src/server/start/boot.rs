@@ -73,7 +73,7 @@ async fn boot_once(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Result<St
         joins: false,
         force_new_cluster: config.force_new_cluster,
         wal_dir,
-        wal: wal::Options { sync: !config.unsafe_no_fsync, ..Default::default() },
+        wal: lockstep_host::datadir::log_options(!config.unsafe_no_fsync),
         store: mvcc::Options::default(),
         raft: boot::RaftConfig {
             election_ticks: (config.election_ms / config.heartbeat_ms) as usize,

@@ -243,7 +243,7 @@ impl Repairs<'_> {
 
     async fn cure(&self, part: Part) -> Result<Cure, String> {
         let (flags, files) = (flags(self.config), self.files.clone());
-        let options = wal::Options { sync: !self.config.unsafe_no_fsync, ..Default::default() };
+        let options = lockstep_host::datadir::log_options(!self.config.unsafe_no_fsync);
         let cure = tokio::task::spawn_blocking(move || flags.cure(&files, part, options)).await;
         cure.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
