@@ -62,7 +62,13 @@ pub enum Servers {
     Different,
 }
 
+/// One test, so that the reference pair runs each session only once.
 #[test]
+fn client_and_server_each_stand_in_for_those_of_etcd() {
+    lockstepctl_prints_what_etcdctl_prints();
+    [Etcd::V37, Etcd::V35, Etcd::V34].into_iter().for_each(compare_servers);
+}
+
 fn lockstepctl_prints_what_etcdctl_prints() {
     let (Some(etcd), Some(etcdctl)) = (Etcd::V37.program("etcd"), Etcd::V37.program("etcdctl")) else { return };
     let links = tempfile::tempdir().unwrap();
@@ -70,21 +76,6 @@ fn lockstepctl_prints_what_etcdctl_prints() {
     let theirs = Pair { client: etcdctl, server: etcd };
     let transcripts = compare(&theirs, &ours, Servers::Same, |_| true);
     every_flag::was_there(&transcripts);
-}
-
-#[test]
-fn etcdctl_prints_the_same_against_lockstepd() {
-    compare_servers(Etcd::V37);
-}
-
-#[test]
-fn etcdctl_3_5_prints_the_same_against_lockstepd() {
-    compare_servers(Etcd::V35);
-}
-
-#[test]
-fn etcdctl_3_4_prints_the_same_against_lockstepd() {
-    compare_servers(Etcd::V34);
 }
 
 /// Runs a real etcdctl against lockstepd and against etcd. Leaves out command lines that etcdctl refuses by itself:

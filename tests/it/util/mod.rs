@@ -33,9 +33,8 @@ pub mod yaml;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use lockstep_testing::{skip, small_disk, soak, wait};
-use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+pub use lockstep_testing::{port, skip, small_disk, soak, wait};
 
 /// Flags for several members whose test is about neither elections nor durability: a slow disk or a pause of a few
 /// seconds causes no election.
@@ -45,6 +44,10 @@ pub const STEADY_WITHOUT_FSYNC: [&str; 2] = [cluster::STEADY, "--unsafe-no-fsync
 pub fn noise(bytes: usize) -> Vec<u8> {
     static SEED: AtomicU64 = AtomicU64::new(0);
     let mut value = vec![0; bytes];
-    ChaCha8Rng::seed_from_u64(SEED.fetch_add(1, Ordering::Relaxed)).fill_bytes(&mut value);
+    // The cipher is written in assembler. A generator in unoptimised Rust takes longer than the server that stores it.
+    let seed = u128::from(SEED.fetch_add(1, Ordering::Relaxed)).to_le_bytes();
+    let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &seed).expect("a key of 16 bytes"));
+    let nonce = Nonce::assume_unique_for_key([0; 12]);
+    let _tag = key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut value).expect("a value below 64 GiB");
     value
 }
