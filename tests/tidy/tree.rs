@@ -41,9 +41,7 @@ impl Tree {
                 if path.is_dir() {
                     // These directories hold no source, but the output of cargo and the fuzzer, or the data of
                     // running members.
-                    if ![".git", "target", "corpus", "artifacts", "tour"].contains(&name.as_str())
-                        && !name.ends_with(".etcd")
-                    {
+                    if ![".git", "target", "corpus", "artifacts"].contains(&name.as_str()) && !name.ends_with(".etcd") {
                         folders.push(path);
                     }
                 } else {

@@ -98,3 +98,13 @@ fn every_ignored_advisory_is_explained() {
         assert!(page.contains(&format!("| {id}")), "SECURITY.md has no row for {id}");
     }
 }
+
+/// `make run` builds with the features that any crate of the workspace asks for.
+#[test]
+fn no_crate_switches_the_deliberate_bugs_on() {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["tree", "--frozen", "--workspace", "--invert=lockstep-core", "--depth=0", "--format={f}"]);
+    let output = cargo.current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo runs");
+    let features = String::from_utf8_lossy(&output.stdout);
+    assert!(features.contains("grpc") && !features.contains("simulation"), "{output:?}");
+}

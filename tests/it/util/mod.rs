@@ -17,7 +17,6 @@ pub mod metrics;
 pub mod model;
 pub mod oracle;
 pub mod parallel;
-pub mod port;
 pub mod preload;
 pub mod process;
 pub mod release;
