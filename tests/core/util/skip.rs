@@ -2,7 +2,7 @@
 //!
 //! A skip is printed past the harness's capture, and appended as `test<TAB>reason` to the file that `LOCKSTEP_SKIPS`
 //! names. With `CI=true` it fails the test, unless `tests/skips.txt` lists its reason. `tests/skips.py` does the same
-//! for the runners in Python.
+//! for the runners in Python. In the first tier, every skip fails.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -32,7 +32,15 @@ pub fn soak_only() -> Option<()> {
     is_soak().then_some(())
 }
 
+/// Fails a test of the first tier, also on a machine that has what the test needs.
+#[track_caller]
+pub fn not_in_first_tier(why: &str) {
+    let is_first = std::env::var_os("LOCKSTEP_FIRST_TIER").is_some();
+    assert!(!is_first, "tests/tiers.toml must not have this test in the first tier: {why}");
+}
+
 fn report(reason: &str) {
+    not_in_first_tier(reason);
     static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let thread = std::thread::current();
     let test = thread.name().unwrap_or("a thread of a test");

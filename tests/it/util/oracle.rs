@@ -5,7 +5,9 @@
 
 use std::path::PathBuf;
 
-use super::skip::skip;
+use super::skip::{not_in_first_tier, skip};
+
+const ANOTHER_PROGRAM: &str = "it needs another program";
 
 /// A real etcd release on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +27,7 @@ impl Etcd {
     /// The path of `etcd`, `etcdctl` or `etcdutl` of this release. If the program is missing, reports a skip and
     /// returns `None`.
     pub fn program(self, name: &str) -> Option<PathBuf> {
+        not_in_first_tier(ANOTHER_PROGRAM);
         let path = match self {
             Etcd::V34 => PathBuf::from("/usr/bin").join(name),
             Etcd::V35 => oracles().join("3.5.1").join(name),
@@ -73,10 +76,12 @@ pub fn installed(program: &str) -> Option<PathBuf> {
 }
 
 fn in_path(name: &str) -> Option<PathBuf> {
+    not_in_first_tier(ANOTHER_PROGRAM);
     std::env::split_paths(&std::env::var_os("PATH")?).map(|folder| folder.join(name)).find(|path| path.is_file())
 }
 
 fn oracles() -> PathBuf {
+    not_in_first_tier(ANOTHER_PROGRAM);
     match std::env::var_os("LOCKSTEP_ORACLES") {
         Some(dir) => PathBuf::from(dir),
         None => PathBuf::from(std::env::var_os("HOME").expect("HOME is set")).join(".cache/lockstep-oracles"),

@@ -3,9 +3,11 @@
 //!
 //! cargo-nextest does the same, but `make test` may need nothing except cargo and a C compiler.
 
+mod lists;
 mod report;
 mod running;
 mod suite;
+mod tiers;
 mod weights;
 
 use std::path::PathBuf;
@@ -18,6 +20,7 @@ use clap::Parser;
 use self::report::Report;
 use self::running::Running;
 use self::suite::Test;
+use self::tiers::{Tier, Tiers};
 use self::weights::Weights;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -32,6 +35,12 @@ struct Options {
     /// Run only the tests of this program, such as `it` or `core-tests`
     #[arg(long = "test", value_name = "PROGRAM")]
     programs: Vec<String>,
+    /// Run only the tests of this tier
+    #[arg(long)]
+    tier: Option<Tier>,
+    /// Lists the tests of the first tier
+    #[arg(long, value_name = "FILE", default_value = "tests/tiers.toml")]
+    tiers: PathBuf,
     /// The output of `cargo test --no-run --message-format json`
     #[arg(long, value_name = "FILE")]
     built: PathBuf,
@@ -57,7 +66,7 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Result<ExitCode, String> {
-    let all = suite::list(&options.built, &Weights::read(&options.weights)?)?;
+    let all = suite::list(&options.built, &Weights::read(&options.weights)?, &Tiers::read(&options.tiers)?)?;
     let chosen = choose(&all, options)?;
     let mut report = Report::new(chosen.len(), all.len() - chosen.len());
     catch_signals();
@@ -71,7 +80,7 @@ fn run(options: &Options) -> Result<ExitCode, String> {
 
 /// Refuses a filter that matches nothing, so that a mistyped name does not pass for a green test.
 fn choose<'a>(all: &'a [Test], options: &Options) -> Result<Vec<&'a Test>, String> {
-    let mut chosen: Vec<&Test> = all.iter().collect();
+    let mut chosen: Vec<&Test> = all.iter().filter(|test| options.tier.is_none_or(|tier| tier == test.tier)).collect();
     let mut narrow = |filters: &[String], matches: fn(&Test, &str) -> bool| {
         if let Some(unmatched) = filters.iter().find(|filter| !chosen.iter().any(|test| matches(test, filter))) {
             return Err(format!("no test matches {unmatched:?}"));

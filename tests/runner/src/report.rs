@@ -1,9 +1,10 @@
 //! What the runner prints. A pipe gets the lines of `cargo test`, and a terminal a bar in place of the passed tests.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::running::Outcome;
 
@@ -18,6 +19,13 @@ pub(crate) struct Report<'a> {
     filtered_out: usize,
     started: Instant,
     has_bar: bool,
+}
+
+#[derive(Default)]
+struct Area {
+    tests: usize,
+    cpu_time: Duration,
+    wall_time: Duration,
 }
 
 impl<'a> Report<'a> {
@@ -35,7 +43,7 @@ impl<'a> Report<'a> {
             println!("test {} ... FAILED", outcome.test.name);
             print_indented(outcome.output.lines().filter(|line| !line.starts_with("test result: ")));
         } else if !self.has_bar {
-            println!("test {} ... ok", outcome.test.name);
+            println!("test {} ... {}", outcome.test.name, if is_skipped(&outcome) { "ignored" } else { "ok" });
             print_indented(skips(&outcome));
         }
         self.outcomes.push(outcome);
@@ -46,6 +54,7 @@ impl<'a> Report<'a> {
     pub(crate) fn finish(&self) -> ExitCode {
         self.clear_bar();
         println!("\nsummary of the tests:");
+        self.print_areas();
         for (outcome, why) in self.failures() {
             println!("{} {why}", outcome.test.name);
             print_indented(outcome.output.lines().skip_while(|line| !line.contains("panicked at")).take(4));
@@ -56,15 +65,17 @@ impl<'a> Report<'a> {
             print_indented(self.failures().map(|(outcome, _)| outcome.test.name.as_str()));
             println!();
         }
-        let passed = self.outcomes.len() - failed;
-        let is_ok = passed == self.chosen;
-        let skipping = self.outcomes.iter().filter(|outcome| outcome.failure.is_none() && skips(outcome).count() > 0);
-        println!("{} of the passed tests were skipped in whole or in part", skipping.count());
+        let is_ok = failed == 0 && self.outcomes.len() == self.chosen;
+        let skipped = self.outcomes.iter().filter(|outcome| is_skipped(outcome)).count();
+        let passed = self.outcomes.len() - failed - skipped;
+        if skipped > 0 {
+            println!("{skipped} of the tests were skipped in whole or in part, and count as ignored");
+        }
         println!(
             "test result: {}. {passed} passed; {failed} failed; {} ignored; 0 measured; {} filtered out; \
              finished in {:.2}s",
             if is_ok { "ok" } else { "FAILED" },
-            self.chosen - self.outcomes.len(),
+            self.chosen - passed - failed,
             self.filtered_out,
             self.started.elapsed().as_secs_f64(),
         );
@@ -81,6 +92,23 @@ impl<'a> Report<'a> {
             table += &format!("{wall_s:.1}\t{cpu_s:.1}\t{}\t{}\n", test.program.name, test.name);
         }
         table
+    }
+
+    /// The most expensive area comes first. Tests run beside each other, so their wall times overlap.
+    fn print_areas(&self) {
+        let mut areas: BTreeMap<&str, Area> = BTreeMap::new();
+        for outcome in &self.outcomes {
+            let area = areas.entry(outcome.test.area()).or_default();
+            area.tests += 1;
+            area.cpu_time += outcome.cpu_time;
+            area.wall_time += outcome.wall_time;
+        }
+        let mut areas = Vec::from_iter(areas);
+        areas.sort_by_key(|(_, area)| Reverse(area.cpu_time));
+        println!(" tests   CPU s  wall s  area");
+        for (name, Area { tests, cpu_time, wall_time }) in areas {
+            println!("{tests:6} {:7.1} {:7.1}  {name}", cpu_time.as_secs_f64(), wall_time.as_secs_f64());
+        }
     }
 
     fn failures(&self) -> impl Iterator<Item = (&Outcome<'a>, &String)> {
@@ -101,6 +129,11 @@ impl<'a> Report<'a> {
             print!("{CLEAR_LINE}");
         }
     }
+}
+
+/// The runner cannot know how much of a test has run, so no test with a skip counts as passed.
+fn is_skipped(outcome: &Outcome) -> bool {
+    outcome.failure.is_none() && skips(outcome).next().is_some()
 }
 
 fn skips<'a>(outcome: &'a Outcome) -> impl Iterator<Item = &'a str> {

@@ -5,11 +5,13 @@ use std::process::Command;
 
 use serde::Deserialize;
 
+use crate::tiers::{Tier, Tiers};
 use crate::weights::{Weight, Weights};
 
 pub(crate) struct Test {
     pub(crate) name: String,
     pub(crate) weight: Weight,
+    pub(crate) tier: Tier,
     pub(crate) program: Program,
 }
 
@@ -36,7 +38,7 @@ struct Target {
     kind: Vec<String>,
 }
 
-pub(crate) fn list(built: &Path, weights: &Weights) -> Result<Vec<Test>, String> {
+pub(crate) fn list(built: &Path, weights: &Weights, tiers: &Tiers) -> Result<Vec<Test>, String> {
     let mut programs = programs(built).map_err(|error| format!("{}: {error}", built.display()))?;
     // Cargo reports the programs in the order in which their builds end.
     programs.sort_by(|a, b| a.name.cmp(&b.name));
@@ -44,8 +46,14 @@ pub(crate) fn list(built: &Path, weights: &Weights) -> Result<Vec<Test>, String>
     for program in programs {
         let names = program.test_names()?;
         weights.check(&program.name, &names)?;
+        tiers.check(&program.name, &names)?;
         for name in names {
-            tests.push(Test { weight: weights.of(&program.name, &name), name, program: program.clone() });
+            tests.push(Test {
+                weight: weights.of(&program.name, &name),
+                tier: tiers.of(&program.name, &name),
+                name,
+                program: program.clone(),
+            });
         }
     }
     Ok(tests)
@@ -80,7 +88,18 @@ impl Test {
             // Captured output would be lost when the test is killed.
             command.args(["--exact", &self.name, "--nocapture", "--quiet"]);
         }
+        if self.tier == Tier::First {
+            command.env("LOCKSTEP_FIRST_TIER", "1");
+        }
         command
+    }
+
+    /// The test's program, or its folder in `tests/it/`.
+    pub(crate) fn area(&self) -> &str {
+        match self.name.split_once("::") {
+            Some((folder, _)) if self.program.name == "it" => folder,
+            _ => &self.program.name,
+        }
     }
 }
 

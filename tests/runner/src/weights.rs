@@ -1,9 +1,10 @@
 //! How much of the machine a test needs, from `tests/weights.toml`.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::Deserialize;
+
+use crate::lists::{Lists, has};
 
 /// An ordinary test mostly waits for its servers.
 const PERMITS_PER_CORE: u32 = 6;
@@ -18,12 +19,8 @@ pub(crate) enum Weight {
     Ordinary,
 }
 
-pub(crate) struct Weights {
-    file: PathBuf,
-    programs: BTreeMap<String, Prefixes>,
-}
+pub(crate) struct Weights(Lists<Prefixes>);
 
-/// Beginnings of the names of one program's tests.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Prefixes {
@@ -50,27 +47,18 @@ impl Weight {
 
 impl Weights {
     pub(crate) fn read(file: &Path) -> Result<Weights, String> {
-        let text = std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
-        let programs = toml::from_str(&text).map_err(|error| format!("{}: {error}", file.display()))?;
-        Ok(Weights { file: file.to_owned(), programs })
+        Lists::read(file).map(Weights)
     }
 
     pub(crate) fn of(&self, program: &str, test: &str) -> Weight {
-        let is_in = |list: &[String]| list.iter().any(|prefix| test.starts_with(prefix));
-        match self.programs.get(program) {
-            Some(listed) if is_in(&listed.alone) => Weight::Alone,
-            Some(listed) if is_in(&listed.heavy) => Weight::Heavy,
+        match self.0.of(program) {
+            Some(listed) if has(&listed.alone, test) => Weight::Alone,
+            Some(listed) if has(&listed.heavy, test) => Weight::Heavy,
             _ => Weight::Ordinary,
         }
     }
 
-    /// Refuses an entry that matches no test. Otherwise a renamed flood would run beside other tests unnoticed.
     pub(crate) fn check(&self, program: &str, tests: &[String]) -> Result<(), String> {
-        let Some(listed) = self.programs.get(program) else { return Ok(()) };
-        let is_stale = |prefix: &&String| !tests.iter().any(|test| test.starts_with(*prefix));
-        match listed.alone.iter().chain(&listed.heavy).find(is_stale) {
-            Some(stale) => Err(format!("{program} has no test {stale}: correct {}", self.file.display())),
-            None => Ok(()),
-        }
+        self.0.check(program, tests, |listed| [&listed.alone, &listed.heavy])
     }
 }

@@ -13,6 +13,7 @@ echo "+$2" >>events
 case $2 in
 fails) echo "thread panicked at here"; echo "the cause"; exit 101 ;;
 exits) exit 0 ;;
+quick*) echo "$2=$LOCKSTEP_FIRST_TIER" >>tier ;;
 skips) echo "SKIPPED skips: a reason" ;;
 hangs) mkdir "$TMPDIR/cluster"; echo "last words" >"$TMPDIR/cluster/m0.log"; sleep 600 & echo $! >server; wait ;;
 leaks) sleep 600 & echo $! >server ;;
@@ -37,12 +38,18 @@ impl Suite {
             "executable": dir.path().join("fake"),
             "manifest_path": dir.path().join("Cargo.toml"),
         });
-        let files = [("script", PROGRAM), ("Cargo.toml", ""), ("weights", weights), ("built", &built.to_string())];
+        let files = [
+            ("script", PROGRAM),
+            ("Cargo.toml", ""),
+            ("weights", weights),
+            ("tiers", ""),
+            ("built", &built.to_string()),
+        ];
         files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
         // A file that this process has written could still be open in a child of another test, and would not run.
         assert!(Command::new("install").args(["script", "fake"]).current_dir(&dir).status().unwrap().success());
         let mut runner = Command::new(env!("CARGO_BIN_EXE_test-runner"));
-        runner.args(["--built=built", "--weights=weights", "--permits=4"]);
+        runner.args(["--built=built", "--weights=weights", "--tiers=tiers", "--permits=4"]);
         runner.current_dir(&dir).env("TESTS", tests).env("TMPDIR", dir.path());
         Suite { dir, runner }
     }
@@ -88,8 +95,26 @@ fn tests_never_hold_more_permits_than_there_are() {
 fn a_failed_test_is_named_at_the_end_and_not_repeated() {
     let mut suite = Suite::new("fails passes skips", "");
     let end = "the cause\n    the test's files are in";
-    suite.run(&[], 1, &[end, "failures:\n    fails\n\n1 of the passed tests were skipped", "2 passed; 1 failed"]);
+    suite.run(&[], 1, &[end, "failures:\n    fails\n\n1 of the tests were skipped", "1 passed; 1 failed; 1 ignored"]);
     assert_eq!(suite.file("events").matches("+fails").count(), 1);
+}
+
+#[test]
+fn a_skipped_test_neither_passes_nor_fails() {
+    Suite::new("skips", "").run(&[], 0, &["test skips ... ignored", "ok. 0 passed; 0 failed; 1 ignored", "  fake\n"]);
+}
+
+#[test]
+fn each_test_is_in_one_tier() {
+    for (tier, tests, variable) in
+        [("first", &["quick1"][..], "quick1=1\n"), ("rest", &["quick2", "slow"], "quick2=\n")]
+    {
+        let mut suite = Suite::new("quick1 quick2 slow", "");
+        fs::write(suite.dir.path().join("tiers"), "fake = { first = ['quick'], except = ['quick2'] }").unwrap();
+        suite.run(&["--tier", tier], 0, &[&format!("ok. {} passed", tests.len())]);
+        assert!(tests.iter().all(|test| suite.file("events").contains(test)));
+        assert_eq!(suite.file("tier"), variable);
+    }
 }
 
 #[test]
