@@ -6,6 +6,11 @@ DESTDIR ?=
 ETCD_NAMES ?=
 # Additional options for a target's program: make run ARGS="--log-level debug", make bench ARGS=--quick
 ARGS ?=
+# The size of the cluster of `make run`, and its first port. Each member takes two ports.
+MEMBERS = 1
+PORT = 2379
+# With `simulation`, the tests' one build has the deliberate bugs, which only the simulator can switch on. CI sets that.
+TEST_FEATURES ?=
 # The running time of each fuzz target, in seconds.
 FUZZ_SECONDS ?= 60
 # The seeds of `make chaos`, both ends included.
@@ -21,6 +26,10 @@ export LOCKSTEP_SKIPS ?= $(abspath $(BUILT))/skips
 # The simulator has its own target directory. Its compiler flags would cause rebuilds of everything in target/.
 SIM_TARGET = $(CURDIR)/target/sim
 SIM = $(SIM_TARGET)/release/lockstep-sim
+# The simulator of the tests: with the deliberate bugs, but without madsim, so that it shares their dependencies.
+INSTRUMENTED_SIM = $(abspath $(BUILT))/debug/instrumented-sim
+# Never a single package: cargo would build its dependencies again, with other features.
+WORKSPACE = --workspace$(if $(TEST_FEATURES), --features $(TEST_FEATURES))
 # The model checks are a workspace of their own; their manifest says why.
 MODEL = --manifest-path tests/model/Cargo.toml
 # Has the programs of `make lab`.
@@ -33,33 +42,38 @@ OLD_ETCD ?= /usr/bin/etcd
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help run build quick lint api test soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-helm check-macos proto fuzz fuzz-check audit clean
+.PHONY: help run debug-programs build quick lint api test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-helm check-macos proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  \1|\2/p' Makefile | awk -F'|' '{ printf "%-24s %s\n", $$1, $$2 }'
 
-run: build ## build the release server and start a single member on 127.0.0.1:2379, data in default.etcd
-	$(CARGO) run --release --bin lockstepd -- $(ARGS)
+run: debug-programs ## start a member on 127.0.0.1:2379, data in default.etcd (MEMBERS=3: a cluster; PORT=2479)
+	@exec "$(BUILT)/debug/lockstep-try" "$(MEMBERS)" "$(PORT)" $(ARGS)
 
-build: ## build lockstepd and lockstepctl (release)
+run: override TEST_FEATURES =
+
+debug-programs:
+	$(CARGO) build $(WORKSPACE) --bin lockstepd --bin lockstepctl --bin lockstep-try
+
+build: ## build the fully optimised lockstepd and lockstepctl, in target/release
 	$(CARGO) build --release --bin lockstepd --bin lockstepctl
 
-# Builds the tests that cargo's options $(1) select, and runs those that the runner's options $(2) select.
-# Without $(1), these are all tests, with the model checks.
-# Always with --workspace: cargo would build the dependencies of a single package again, with other features.
+# Builds the tests that cargo's options $(1) select, and prints where they are.
+build_tests = mkdir -p "$(BUILT)" && $(CARGO) test $(1) --target-dir "$(BUILT)" --no-run --message-format json-render-diagnostics
+TESTS = "$(BUILT)/tests.json"
+
+# Runs those of the built tests that the runner's options $(1) and ARGS select.
 define run_tests
-	@mkdir -p "$(BUILT)" && : >"$(LOCKSTEP_SKIPS)"
-	$(CARGO) test --workspace $(1) --no-run --message-format json-render-diagnostics >"$(BUILT)/tests.json"
-	$(if $(1),,$(CARGO) test $(MODEL) --target-dir "$(BUILT)" --no-run --message-format json-render-diagnostics \
-		>>"$(BUILT)/tests.json")
-	"$(BUILT)/debug/test-runner" --built "$(BUILT)/tests.json" --times "$(BUILT)/test-times.tsv" $(2)
-	@$(MAKE) --no-print-directory skips
+	@: >"$(LOCKSTEP_SKIPS)"
+	"$(BUILT)/debug/test-runner" --built $(TESTS) --times "$(BUILT)/test-times.tsv" $(1) $(ARGS)
+	@[ ! -s "$(LOCKSTEP_SKIPS)" ] || $(MAKE) --no-print-directory skips
 endef
 
 quick: lint ## formatting, clippy, and the tests of core and simulator
 	$(CARGO) build --workspace --bin test-runner
-	$(call run_tests,--test tidy --test core-tests,$(ARGS))
+	$(call build_tests,--workspace --test tidy --test core-tests) >$(TESTS)
+	$(run_tests)
 
 lint: ## formatting and clippy
 	$(CARGO) fmt --all --check
@@ -71,17 +85,37 @@ lint: ## formatting and clippy
 api: ## compare the libraries' API with that of the releases (ARGS='--update PATH...': promise new items)
 	python3 -B tests/released/api_test.py --quiet
 	$(CARGO) clippy --workspace --all-targets --message-format json-render-diagnostics -- -D warnings \
-		| python3 tests/released/api.py $(filter --update,$(ARGS))
+		| python3 -B tests/released/api.py $(if $(filter --update,$(ARGS)),$(ARGS))
 
-test sim-test: export LOCKSTEP_INSTRUMENTED_SIM = $(SIM_TARGET)/sim-test/lockstep-sim
+# Names of tests or programs in ARGS select among all tests.
+ifeq ($(filter-out -%,$(ARGS))$(filter --test=%,$(ARGS)),)
+test: ## the first tier of tests, which needs no other program (ARGS=api::lock: all tests of that name)
+	$(call build_tests,$(WORKSPACE) $(shell sed -n 's/^\[\(.*\)\]$$/--test \1/p' tests/tiers.toml)) >$(TESTS)
+	$(CARGO) build $(WORKSPACE) --bin test-runner
+	$(call run_tests,--tier first)
+else
+test: test-all
+endif
 
-test: sim-for-tests ## all tests, with fixed cases and seeds (ARGS=api::lock: those with this text in their names)
-	$(call run_tests,,$(ARGS))
+# Each new member fills a segment of its log with zeros, and the tests start thousands of members.
+test test-all test-rest conformance conformance-etcd: export LOCKSTEP_SMALL_SEGMENTS ?= 1
+test-all test-rest sim-test: export LOCKSTEP_INSTRUMENTED_SIM ?= $(INSTRUMENTED_SIM)
 
+test-all: all-tests ## all tests, with fixed cases and seeds; those that lack a program of .ci/oracles are skipped
+	$(run_tests)
+
+test-rest: all-tests ## the tests that `make test` leaves out
+	$(call run_tests,--tier rest)
+
+all-tests: sim-for-tests
+	$(call build_tests,$(WORKSPACE)) >$(TESTS)
+	$(call build_tests,$(MODEL)) >>$(TESTS)
+
+soak: export LOCKSTEP_SMALL_SEGMENTS = 0
+soak: export CARGO_PROFILE_DEV_DEBUG_ASSERTIONS = true
 soak: ## all that is long or random, for some hours: all cases, fresh seeds, all mutants, h2spec, etcd's suite, Kubernetes
-	$(MAKE) lint api
-	LOCKSTEP_SOAK=1 $(MAKE) test ARGS=--time-limit=3600
-	$(CARGO) test --workspace --features simulation -- scenarios_end_as_expected a_failure_is_saved_and_shrunk
+	$(MAKE) lint api sim-build
+	LOCKSTEP_SOAK=1 LOCKSTEP_INSTRUMENTED_SIM="$(SIM)" $(MAKE) test-all ARGS=--time-limit=3600
 	for features in '' server ctl; do $(CARGO) clippy --no-default-features --features "$$features" -- -D warnings || exit; done
 	first=$$(date +%s) && $(MAKE) chaos SEEDS=$$first..$$((first + 2999)) ARGS="--vary 500 --all-marks"
 	$(MAKE) mutants lab
@@ -101,12 +135,10 @@ skips: ## count what has been skipped since the last run of tests began, by reas
 	@echo 'To run these, too: `.ci/oracles` installs the missing programs, and `make soak` runs the long tests.'
 
 # Uses the same build as `make test`. tests/clients/run.py installs the libraries; their tool chains must exist.
-conformance: ## compare lockstepd with etcd 3.7.5 through client libraries, and as Kubernetes uses it (ARGS="--only aetcd")
-	$(CARGO) build --workspace --bin lockstepd
+conformance: debug-programs ## compare lockstepd with etcd 3.7.5 through client libraries, and as Kubernetes uses it (ARGS="--only aetcd")
 	python3 tests/clients/run.py --server $(BUILT)/debug/lockstepd $(ARGS)
 
-conformance-etcd: ## run a selection of etcd's own test suite, about a minute (ARGS="--only TestWatch")
-	$(CARGO) build --workspace --bin lockstepd --bin lockstepctl
+conformance-etcd: debug-programs ## run a selection of etcd's own test suite, about a minute (ARGS="--only TestWatch")
 	python3 tests/etcd-suite/run.py --programs $(BUILT)/debug $(ARGS)
 
 conformance-full: ## run all of etcd's own test suite, about 7 minutes (ARGS="--only 'TestLease*'")
@@ -174,8 +206,10 @@ build_sim = $${RUSTFLAGS:+env "RUSTFLAGS=$$RUSTFLAGS --cfg madsim"} $(CARGO) --c
 sim-build: ## build the simulator (release, with madsim; includes deliberate bugs, switched off)
 	LOCKSTEP_COMMIT="$(SIM_COMMIT)" $(build_sim) --release
 
+# The next build of the tests puts the plain simulator back.
 sim-for-tests:
-	$(build_sim) --profile sim-test
+	$(CARGO) build --workspace --bin lockstep-sim --features simulation
+	install "$(BUILT)/debug/lockstep-sim" "$(INSTRUMENTED_SIM)"
 
 lab: sim-build ## put lockstep-sim, its part for real members, and lockstepd into target/lab
 	$(CARGO) build --release -p lockstepd -p lockstep-lab --bin lockstepd --bin lockstep-lab
@@ -191,9 +225,10 @@ gallery: lab ## play docs/gallery on the simulator, lockstepd, ETCD and OLD_ETCD
 sim-path: ## print where sim-build puts the simulator
 	@echo "$(SIM)"
 
-sim-test: sim-for-tests ## the simulator's part of `make test`: fixed seeds, determinism, some deliberate bugs
+sim-test: sim-for-tests ## the simulator's part of `make test-all`: fixed seeds, determinism, some deliberate bugs
 	$(CARGO) build --workspace --bin test-runner
-	$(call run_tests,--test instrumented,$(ARGS))
+	$(call build_tests,--workspace --test instrumented) >$(TESTS)
+	$(run_tests)
 
 chaos: sim-build ## simulate many seeds: make chaos SEEDS=1..500 (ARGS="--save failures")
 	$(SIM) swarm --seeds $(SEEDS) $(ARGS)

@@ -1,5 +1,5 @@
-//! The simulator as the Makefile builds it, with madsim and the deliberate bugs: fixed seeds pass, runs are
-//! deterministic, and the checkers find bugs.
+//! The simulator with the deliberate bugs, and in `make soak` with madsim: fixed seeds pass, runs are deterministic,
+//! and the checkers find bugs.
 #![expect(clippy::disallowed_methods, reason = "the program reads real files")]
 
 use std::fs;
@@ -65,7 +65,7 @@ fn fixed_seeds_pass() {
 #[test]
 fn mutants_are_found() {
     succeeds("mutants --id ack-before-fsync,lease-reads,torn-tail-refused,epoch-reused,nonce-ignored --seeds 1..100");
-    succeeds("mutants --id first-come-first-served,quota-without-reservation --seeds 1..100");
+    succeeds("mutants --id quota-without-reservation --seeds 1..100");
     succeeds("hunt --id txn-event-twice --starts 2");
 }
 

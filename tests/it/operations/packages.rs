@@ -72,7 +72,7 @@ fn the_packages_are_complete() {
     the_laboratory_runs_and_has_a_manual(&installed);
 }
 
-/// `make test` builds both of its programs.
+/// `make test-all` builds both of its programs.
 fn the_laboratory_runs_and_has_a_manual(installed: &Installed) {
     if !["lockstep-sim", "lockstep-lab"].iter().all(|name| lockstepd().with_file_name(name).is_file()) {
         return lockstep_testing::skip::skip("the laboratory is not built (run cargo build --workspace)");

@@ -196,7 +196,7 @@ fn a_record_replays_without_its_seed() {
     assert_eq!(row(json.out.trim_end())["seed"], Value::Null);
 }
 
-/// `make sim-test` checks more seeds, in the optimised build.
+/// `make sim-test` checks more seeds.
 #[test]
 fn the_same_seed_is_the_same_run() {
     let Some(()) = soak_only() else { return };
