@@ -263,7 +263,8 @@ def go_program():
 
 def build_rust():
     env = {**os.environ, "PROTOC": str(venv() / "protoc"), "CARGO_TARGET_DIR": str(CACHE / "cargo")}
-    env.pop("RUSTFLAGS", None)  # these flags are meant for the server, not for the programs
+    for name in ["RUSTFLAGS", "CARGO_PROFILE_DEV_CODEGEN_UNITS"]:
+        env.pop(name, None)  # meant for the server, not for the programs
     quietly([tool("cargo"), "build", "--locked", "--quiet"], "cargo build", cwd=HERE / "etcd-client", env=env)
 
 
