@@ -7,7 +7,8 @@ ETCD_NAMES ?=
 # Additional options for a target's program: make run ARGS="--log-level debug", make bench ARGS=--quick
 ARGS ?=
 # The size of the cluster of `make run`, and its first port. Each member takes two ports.
-MEMBERS = 1
+MEMBERS ?= 1
+# Not from the environment, where other programs use this name.
 PORT = 2379
 # With `simulation`, the tests' one build has the deliberate bugs, which only the simulator can switch on. CI sets that.
 TEST_FEATURES ?=

@@ -1,6 +1,14 @@
 //! The program of `make run`: `lockstep-try MEMBERS PORT [FLAGS]` starts the `lockstepd` beside it, once for each
 //! member, and says what to try. It restarts a cluster's members that are killed, and stops all of them at Ctrl-C.
 
+/// Like `println!`, but a closed pipe does not stop the members.
+macro_rules! say {
+    ($($text:tt)*) => {{
+        use std::io::Write;
+        let _ = writeln!(std::io::stdout(), $($text)*);
+    }};
+}
+
 mod greeting;
 mod member;
 
@@ -18,6 +26,7 @@ const MAX_MEMBERS: u16 = 9;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Long enough to try a command while the member is down.
 const RESTART_AFTER: Duration = Duration::from_secs(10);
+const SLOW_START: Duration = Duration::from_secs(3);
 
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
@@ -85,6 +94,7 @@ fn flags_of(index: u16, count: u16, port: u16) -> Vec<String> {
 fn supervise(members: &mut [Member]) -> Result<(), String> {
     let is_cluster = members.len() > 1;
     let mut has_greeted = false;
+    let mut slow_at = Some(Instant::now() + SLOW_START);
     let mut shown_leader = None;
     while !IS_INTERRUPTED.load(Ordering::Relaxed) {
         for member in &mut *members {
@@ -92,25 +102,31 @@ fn supervise(members: &mut [Member]) -> Result<(), String> {
                 Some(status) if !is_cluster && status.success() => return Ok(()),
                 Some(status) if !is_cluster || !has_greeted => return Err(member.explain(status)),
                 Some(status) if status.signal().is_some() => {
-                    println!("{} has ended ({status}), and restarts in {RESTART_AFTER:?}.", member.config.name);
+                    say!("{} has ended ({status}), and restarts in {RESTART_AFTER:?}.", member.config.name);
                     member.restart_at = Some(Instant::now() + RESTART_AFTER);
                 }
-                Some(status) => println!("{}", member.explain(status)),
+                Some(status) => say!("{}", member.explain(status)),
                 None if member.restart_at.take_if(|time| *time <= Instant::now()).is_some() => {
                     member.start()?;
-                    println!("{} runs again.", member.config.name);
+                    say!("{} runs again.", member.config.name);
                 }
                 None => {}
             }
         }
-        if !has_greeted && members.iter().all(Member::serves) {
+        let all_serve = members.iter().all(Member::serves);
+        if !has_greeted && all_serve {
             greeting::greet(members);
             has_greeted = true;
+        } else if !has_greeted && slow_at.take_if(|time| *time <= Instant::now()).is_some() {
+            members.iter().filter(|member| !member.serves()).for_each(greeting::show_wait);
         }
-        let leader = members.iter().find(|member| is_cluster && has_greeted && member.leads());
-        if let Some(leader) = leader.filter(|leader| leader.pid() != shown_leader) {
-            shown_leader = leader.pid();
-            greeting::show_leader(leader);
+        // A kill is only suggested if the quorum survives it.
+        let has_spare = all_serve && members.len() > 2;
+        if let Some(leader) = members.iter().find(|member| is_cluster && has_greeted && member.leads()) {
+            let state = Some((leader.pid(), has_spare));
+            if std::mem::replace(&mut shown_leader, state) != state {
+                greeting::show_leader(leader, has_spare);
+            }
         }
         std::thread::sleep(POLL_INTERVAL);
     }

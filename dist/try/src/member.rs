@@ -56,8 +56,11 @@ impl Member {
         command.args(&self.flags).stdin(Stdio::null());
         if let Some(path) = &self.log_file {
             let file = path.parent().map_or(Ok(()), fs::create_dir_all);
-            let file = file.and_then(|()| File::options().create(true).append(true).open(path));
-            command.stderr(file.map_err(|error| format!("cannot write {}: {error}", path.display()))?);
+            match file.and_then(|()| File::options().create(true).append(true).open(path)) {
+                Ok(file) => _ = command.stderr(file),
+                // The user may own the data directory, but not its parent.
+                Err(_) => self.log_file = None,
+            }
         }
         let process = Process::start(command, &self.config.name);
         self.process = Some(process.map_err(|error| format!("cannot start {}: {error}", self.config.name))?);
@@ -75,12 +78,16 @@ impl Member {
         self.process.as_ref().map(|process| process.child.id())
     }
 
+    pub(crate) fn status(&self) -> &str {
+        self.process.as_ref().map_or("stopped", |process| &process.status)
+    }
+
     pub(crate) fn serves(&self) -> bool {
-        self.process.as_ref().is_some_and(|process| process.status.starts_with("serving clients"))
+        self.status().starts_with("serving clients")
     }
 
     pub(crate) fn leads(&self) -> bool {
-        self.process.as_ref().is_some_and(|process| process.status == "serving clients as leader")
+        self.status() == "serving clients as leader"
     }
 
     pub(crate) fn explain(&self, status: ExitStatus) -> String {
@@ -107,7 +114,7 @@ impl Process {
                 Ok(())
             });
         }
-        Ok(Process { child: command.spawn()?, reports, status: String::new() })
+        Ok(Process { child: command.spawn()?, reports, status: "starting".to_owned() })
     }
 
     fn poll(&mut self) -> Option<ExitStatus> {

@@ -40,6 +40,13 @@ impl Run {
     }
 }
 
+impl Drop for Run {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
 fn consecutive_ports(count: usize) -> Vec<Port> {
     let are_consecutive = |ports: &Vec<Port>| ports.windows(2).all(|pair| pair[0].number() + 1 == pair[1].number());
     eventually("free ports", || Some((0..count).map(|_| Port::reserve()).collect()).filter(are_consecutive))
@@ -80,13 +87,22 @@ fn a_cluster_survives_the_printed_kill_and_ends_at_ctrl_c() {
     assert_eq!(shell(&put), "OK\n");
     let kill = run.line("", "kill -9");
     shell(&kill);
-    assert_ne!(run.line(&kill, "kill -9"), kill);
+    run.line(&kill, "is the leader");
     assert_eq!(shell(&put), "OK\n");
-    run.line("", "runs again");
-    eventually("all members listen", || !ports.chunks(1).any(are_closed));
+    assert_ne!(run.line("runs again", "kill -9"), kill);
+    assert!(!ports.chunks(1).any(are_closed));
     shell(&format!("kill -INT {}", run.child.id()));
     assert_eq!(run.exit_code(), Some(0));
     assert!(are_closed(&ports));
+}
+
+#[test]
+fn a_member_without_a_quorum_is_reported() {
+    let ports = consecutive_ports(3);
+    let cluster = format!("--initial-cluster=m1={},absent={}", ports[1].url(), ports[2].url());
+    let run = Run::start("1", &ports[0], &[&cluster]);
+    run.line("", "The member m1 does not serve yet");
+    assert!(!run.output().contains("Lockstep is running"));
 }
 
 #[test]
