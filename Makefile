@@ -43,6 +43,8 @@ OLD_ETCD ?= /usr/bin/etcd
 SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 
 .DEFAULT_GOAL := help
+# The targets share files, and cargo uses all cores anyway.
+.NOTPARALLEL:
 .PHONY: help run debug-programs build quick lint api test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-helm check-macos proto fuzz fuzz-check audit clean
 
 help: ## list the targets
@@ -89,9 +91,9 @@ api: ## compare the libraries' API with that of the releases (ARGS='--update PAT
 		| python3 -B tests/released/api.py $(if $(filter --update,$(ARGS)),$(ARGS))
 
 # Names of tests or programs in ARGS select among all tests.
-ifeq ($(filter-out -%,$(ARGS))$(filter --test=%,$(ARGS)),)
+ifeq ($(filter-out -%,$(ARGS))$(filter --test=% --tier=%,$(ARGS)),)
 test: ## the first tier of tests, which needs no other program (ARGS=api::lock: all tests of that name)
-	$(call build_tests,$(WORKSPACE) $(shell sed -n 's/^\[\(.*\)\]$$/--test \1/p' tests/tiers.toml)) >$(TESTS)
+	$(call build_tests,$(WORKSPACE) $(shell sed -n 's/^\[\(.*\)\].*/--test \1/p' tests/tiers.toml)) >$(TESTS)
 	$(CARGO) build $(WORKSPACE) --bin test-runner
 	$(call run_tests,--tier first)
 else

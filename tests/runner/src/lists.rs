@@ -21,6 +21,13 @@ impl<Table: DeserializeOwned> Lists<Table> {
         self.programs.get(program)
     }
 
+    pub(crate) fn check_programs(&self, is_built: impl Fn(&str) -> bool) -> Result<(), String> {
+        match self.programs.keys().find(|program| !is_built(program)) {
+            Some(program) => Err(format!("{program} was not built: correct its table in {}", self.file.display())),
+            None => Ok(()),
+        }
+    }
+
     /// Refuses an entry that matches no test. Otherwise a renamed test would leave its list unnoticed.
     pub(crate) fn check(
         &self,

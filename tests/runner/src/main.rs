@@ -66,7 +66,11 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Result<ExitCode, String> {
-    let all = suite::list(&options.built, &Weights::read(&options.weights)?, &Tiers::read(&options.tiers)?)?;
+    let tiers = Tiers::read(&options.tiers)?;
+    let all = suite::list(&options.built, &Weights::read(&options.weights)?, &tiers)?;
+    if options.tier.is_some() {
+        tiers.check_programs(|name| all.iter().any(|test| test.program.name == name))?;
+    }
     let chosen = choose(&all, options)?;
     let mut report = Report::new(chosen.len(), all.len() - chosen.len());
     catch_signals();

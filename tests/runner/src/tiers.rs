@@ -34,6 +34,11 @@ impl Tiers {
         }
     }
 
+    /// If `make test` did not build a listed program, its tests would run in neither tier.
+    pub(crate) fn check_programs(&self, is_built: impl Fn(&str) -> bool) -> Result<(), String> {
+        self.0.check_programs(is_built)
+    }
+
     pub(crate) fn check(&self, program: &str, tests: &[String]) -> Result<(), String> {
         self.0.check(program, tests, |listed| [&listed.first, &listed.except])
     }

@@ -118,6 +118,13 @@ fn each_test_is_in_one_tier() {
 }
 
 #[test]
+fn a_tier_needs_all_its_programs() {
+    let mut suite = Suite::new("a", "");
+    fs::write(suite.dir.path().join("tiers"), "fake.first = ['']\nother.first = ['']").unwrap();
+    suite.run(&["--tier=first"], 2, &["other was not built"]);
+}
+
+#[test]
 fn an_exit_in_the_middle_of_a_test_is_a_failure() {
     Suite::new("exits", "").run(&[], 1, &["exits has ended without a verdict"]);
 }
