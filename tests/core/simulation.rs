@@ -90,7 +90,7 @@ fn scenarios_end_as_expected() {
             true
         });
         if !has_run {
-            skip("this build has no deliberate bugs");
+            skip("this build has no deliberate bugs (give make TEST_FEATURES=simulation)");
         }
     }
     assert!(seen >= 8, "{seen} scenarios");

@@ -258,7 +258,7 @@ fn a_failure_is_saved_and_shrunk() {
         // Marks count in every build. Two seeds are too few for the required ones.
         let done = program("coverage --seeds 1..2");
         assert!(done.code == 1 && done.out.contains("hits   seeds  mark\n"), "{done:?}");
-        return skip("this build has no deliberate bugs");
+        return skip("this build has no deliberate bugs (give make TEST_FEATURES=simulation)");
     }
     let folder = folder();
     let dir = folder.path().display();
