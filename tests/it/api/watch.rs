@@ -232,7 +232,13 @@ fn transcript(kind: Kind, steps: &[Do]) -> Option<String> {
     let mut text = String::new();
     for step in steps {
         match step.clone() {
-            Watch(request) => watch.create(request),
+            Watch(request) => {
+                // A write that is still on its way to the stream's thread would get a response of its own.
+                if request.start_revision > 0 && kind == Kind::Lockstepd {
+                    cluster.members[0].wait_idle();
+                }
+                watch.create(request);
+            }
             Cancel(watch_id) => watch.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })),
             Progress => watch.ask(RequestUnion::ProgressRequest(WatchProgressRequest {})),
             Put(key, value) => _ = client.set(key, value),
