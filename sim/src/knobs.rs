@@ -15,7 +15,7 @@ macro_rules! knobs {
             $($(#[doc = $doc])* pub $name: u64,)*
             /// The kinds of fault that may be drawn.
             pub faults: BTreeSet<String>,
-            /// The kinds of work that clients do.
+            /// The kinds of work that clients do. An entry with a space is a further line of a scenario's head.
             pub work: BTreeSet<String>,
         }
 
@@ -406,6 +406,6 @@ impl fmt::Display for Knobs {
         }
         let list = |names: &BTreeSet<String>| names.iter().cloned().collect::<Vec<_>>().join(" ");
         writeln!(out, "faults {}", list(&self.faults))?;
-        writeln!(out, "work {}", list(&self.work))
+        writeln!(out, "work {}", list(&self.settings_and_work().1))
     }
 }

@@ -63,6 +63,7 @@ pub mod restored;
 pub mod runner;
 pub mod scenario;
 pub mod scripted_cluster;
+mod settings;
 pub mod shrink;
 pub mod timeline;
 pub mod trace;

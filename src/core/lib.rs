@@ -36,6 +36,8 @@ mod released;
 pub mod tunable;
 pub mod wal;
 
+pub use self::mutation::catalogue::Mutant;
+
 /// The etcd release whose API, errors and defaults this build implements.
 pub const ETCD_VERSION: &str = "3.7.5";
 /// The cluster version when all members run this build.

@@ -13,6 +13,15 @@ impl Mutation {
     pub const RottedRecordAccepted: Self = Self::CorruptRecordAccepted;
 }
 
+/// For the released macro `mutation!`.
+#[doc(hidden)]
+impl crate::Mutant {
+    pub const FormerLifeAnswers: Self = Self::PreviousBootAnswers;
+    pub const RotCutOff: Self = Self::CorruptionCutOff;
+    pub const RottedPageAccepted: Self = Self::CorruptPageAccepted;
+    pub const RottedRecordAccepted: Self = Self::CorruptRecordAccepted;
+}
+
 #[doc(hidden)]
 impl boot::Error {
     pub const Unfounded: Self = Self::NotBootstrapped;

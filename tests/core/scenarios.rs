@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep_core::mutation::Mutation;
+use lockstep_core::Mutant;
 use lockstep_sim::check::invariant_sum::InvariantSum;
 use lockstep_sim::check::{Checker, Seen};
 use lockstep_sim::choices::{Exception, Point, Stage};
@@ -683,7 +683,7 @@ fn the_reference_has_every_fault_checker_knob_work_and_mutation() {
     let checkers = lockstep_sim::check::all(&knobs);
     let names = checkers.iter().map(|checker| checker.name()).chain(knobs.work.iter().map(String::as_str));
     let names = names.chain(knobs.numbers().into_iter().map(|(name, _)| name)).filter(|name| *name != "members");
-    for name in names.chain(Mutation::ALL.iter().map(|mutation| mutation.name())) {
+    for name in names.chain(Mutant::ALL.iter().map(|mutation| mutation.name())) {
         assert!(page.contains(&format!("`{name}`")), "the page does not name {name}");
     }
 }

@@ -62,6 +62,9 @@ pub(crate) fn check(scenario: &Scenario) -> Result<bool, String> {
     if let Some(mutation) = scenario.mutation {
         return refuse(&format!("mutation {}", mutation.name()), "only the simulator has deliberate bugs");
     }
+    if let Some(setting) = scenario.knobs.work.iter().find(|entry| entry.contains(' ')) {
+        return refuse(setting, "only the simulator has this setting");
+    }
     if let Some(exception) = scenario.exceptions.first() {
         return refuse(exception, "real members make their own choices");
     }

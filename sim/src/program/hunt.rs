@@ -3,21 +3,19 @@
 //! Seeds are independent of each other. So each start is the seed behind the one with which the last start has ended.
 
 use std::num::NonZeroUsize;
-use std::ops::ControlFlow;
 use std::time::Duration;
 
-use lockstep_core::mutation::Mutation;
+use lockstep_core::Mutant;
 
 use super::mutants::{guided, scripted};
 use super::options::{Seeds, check_compiled_in, jobs, parse_budget, parse_jobs, parse_mutation};
-use super::output::{Keep, Source, play};
-use super::pool::{InOrder, Update, each};
+use super::output::Source;
+use super::pool::each_in_order;
 use super::progress_bar::Progress;
 use super::{CommandError, Console, Outcome};
 use crate::figures::percentile;
 use crate::knobs::{Knobs, Profile};
 use crate::report::Verdict;
-use crate::world::Options;
 
 const UNTIL_MS: u64 = 40_000;
 const GUIDED: &str = "This search was **guided**: each bug ran with a cluster size, settings, faults and checkers \
@@ -31,7 +29,7 @@ const NOT_FOUND: u64 = u64::MAX;
 pub(crate) struct Args {
     /// The deliberate bugs; unless given, those that bear the number of an etcd bug
     #[arg(long, value_name = "NAME,NAME", value_delimiter = ',', value_parser = parse_mutation)]
-    id: Vec<Mutation>,
+    id: Vec<Mutant>,
     /// Number of searches for each bug
     #[arg(long, value_name = "COUNT", default_value = "20")]
     starts: NonZeroUsize,
@@ -48,7 +46,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(console: &mut Console, mut args: Args) -> Outcome {
     if args.id.is_empty() {
-        args.id = Mutation::ALL.iter().copied().filter(|mutation| is_hunted(*mutation)).collect();
+        args.id = Mutant::ALL.iter().copied().filter(|mutation| is_hunted(*mutation)).collect();
     }
     check_compiled_in(args.id.first().copied())?;
     writeln!(console.out, "{}\n", if args.blind { UNGUIDED } else { GUIDED })?;
@@ -72,40 +70,34 @@ pub(crate) fn run(console: &mut Console, mut args: Args) -> Outcome {
 }
 
 /// Whether this is a bug of etcd that seeds search for. Playing a scenario is no search.
-fn is_hunted(mutation: Mutation) -> bool {
+fn is_hunted(mutation: Mutant) -> bool {
     let is_numbered = ["etcd #", "etcd CVE-"].iter().any(|number| mutation.source().starts_with(number));
     is_numbered && scripted(mutation, 0, &[]).is_none()
 }
 
 /// Returns the CPU time in milliseconds and the number of seeds of each start.
-fn search(console: &mut Console, args: &Args, mutation: Mutation) -> Result<Vec<(u64, u64)>, CommandError> {
+fn search(console: &mut Console, args: &Args, mutation: Mutant) -> Result<Vec<(u64, u64)>, CommandError> {
     let work = |seed| {
         let source = match args.blind {
             true => Source::seed(seed, Knobs::draw(seed, Knobs::draw_members(seed), UNTIL_MS, Profile::Swarm)),
             false => guided(UNTIL_MS, mutation, seed),
         };
-        let options = Options { mutation: Some(mutation), ..Options::default() };
-        let row = play(source, options, Keep::default(), false);
+        let row = source.with_mutant(mutation).play();
         let counts = |checker| args.blind || mutation.checkers().contains(&checker);
         (row.cpu, matches!(row.verdict, Verdict::Fail { checker, .. } if counts(checker)))
     };
     let (all, wanted) = (Seeds { first: 1, last: u64::MAX }, args.starts.get());
-    let (mut in_order, mut progress) = (InOrder::new(all), Progress::new(console.terminal, wanted as u64));
+    let mut progress = Progress::new(console.terminal, wanted as u64);
     let (mut starts, mut spent, mut seeds) = (Vec::new(), Duration::ZERO, 0);
-    each(all, jobs(args.jobs), None, work, |update| {
-        if let Update::Done(seed, result) = update {
-            for (_, (cpu, is_found)) in in_order.put(seed, result) {
-                (spent, seeds) = (spent + cpu, seeds + 1);
-                if is_found || spent > args.limit {
-                    starts.push((if is_found { spent.as_millis() as u64 } else { NOT_FOUND }, seeds));
-                    (spent, seeds) = (Duration::ZERO, 0);
-                }
-            }
+    each_in_order(all, jobs(args.jobs), None, work, |_, (cpu, is_found)| {
+        (spent, seeds) = (spent + cpu, seeds + 1);
+        if is_found || spent > args.limit {
+            starts.push((if is_found { spent.as_millis() as u64 } else { NOT_FOUND }, seeds));
+            (spent, seeds) = (Duration::ZERO, 0);
         }
         progress.show(console.err, starts.len() as u64, &format!(" starts for {}", mutation.name()));
-        Ok(if starts.len() < wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        Ok(starts.len() < wanted)
     })?;
     progress.clear(console.err);
-    starts.truncate(wanted);
     Ok(starts)
 }

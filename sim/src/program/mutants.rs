@@ -8,18 +8,17 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fs;
 use std::num::NonZeroUsize;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use lockstep_core::mutation::Mutation;
+use lockstep_core::Mutant;
 use serde_json::json;
 
 use super::options::{
     Seeds, check_compiled_in, jobs, parse_budget, parse_jobs, parse_mutation, parse_seeds, parse_until_ms, write_file,
 };
 use super::output::{Keep, Row, Source, play};
-use super::pool::{InOrder, Update, each};
+use super::pool::each_in_order;
 use super::progress_bar::Progress;
 use super::shrink::{Small, smaller};
 use super::{CommandError, Console, Outcome, save};
@@ -42,12 +41,12 @@ const TURNS: usize = 4;
 const LEAST_SHARE: Duration = Duration::from_secs(5);
 const SHRINK_AT_MOST: Duration = Duration::from_secs(20);
 /// Mutants that need lines which few seeds draw. Each is tested with a scenario, whose timing the seeds vary.
-const SCRIPTED: [(Mutation, &str); 5] = [
-    (Mutation::ChainNeverRead, LOST_OBJECTS),
-    (Mutation::PrunedUnverified, LOST_OBJECTS),
-    (Mutation::ConflictTakenForSuccess, LOST_OBJECTS),
-    (Mutation::RemovedMemberHeard, include_str!("../../scenarios/removed-member-campaigns.scenario")),
-    (Mutation::OldPreVoteIgnored, include_str!("../../../docs/gallery/etcd-8501.scenario")),
+const SCRIPTED: [(Mutant, &str); 5] = [
+    (Mutant::ChainNeverRead, LOST_OBJECTS),
+    (Mutant::PrunedUnverified, LOST_OBJECTS),
+    (Mutant::ConflictTakenForSuccess, LOST_OBJECTS),
+    (Mutant::RemovedMemberHeard, include_str!("../../scenarios/removed-member-campaigns.scenario")),
+    (Mutant::OldPreVoteIgnored, include_str!("../../../docs/gallery/etcd-8501.scenario")),
 ];
 const LOST_OBJECTS: &str = include_str!("../../scenarios/bucket-loses-objects.scenario");
 const BEGIN: &str = "<!-- begin: lockstep-sim mutants --table -->";
@@ -57,7 +56,7 @@ const END: &str = "<!-- end: lockstep-sim mutants --table -->";
 pub(crate) struct Args {
     /// Test only these mutants
     #[arg(long, value_name = "NAME,NAME", value_delimiter = ',', value_parser = parse_mutation)]
-    id: Vec<Mutation>,
+    id: Vec<Mutant>,
     /// Range of seeds to search for a failure, both ends included
     #[arg(long, value_name = "A..B", default_value = "1..2000", value_parser = parse_seeds)]
     seeds: Seeds,
@@ -83,7 +82,7 @@ pub(crate) struct Args {
 
 /// A row of the kill table.
 struct Kill {
-    mutation: Mutation,
+    mutation: Mutant,
     /// The first failure that one of the mutation's checkers reported.
     found: Option<Found>,
     /// Number of seeds that were run, up to and including the first that failed.
@@ -92,22 +91,19 @@ struct Kill {
     but: Option<String>,
     /// The time for this mutant ended before a failure was found and before all seeds were run.
     out_of_time: bool,
+    /// The lines of the minimized run.
+    lines: Option<u64>,
 }
 
 struct Found {
     seed: u64,
     checker: &'static str,
     signature: String,
-    small: Option<Small>,
 }
 
 impl Kill {
     fn is_killed(&self) -> bool {
         self.found.is_some() && self.but.is_none()
-    }
-
-    fn small(&self) -> Option<&Small> {
-        self.found.as_ref()?.small.as_ref()
     }
 
     fn json(&self) -> String {
@@ -116,7 +112,7 @@ impl Kill {
             "killed": self.is_killed(),
             "checker": self.found.as_ref().map(|found| found.checker),
             "seeds": self.seeds,
-            "events_after_shrink": self.small().map(|small| small.lines),
+            "events_after_shrink": self.lines,
         })
         .to_string()
     }
@@ -140,26 +136,26 @@ impl Kill {
     }
 
     fn lines(&self) -> String {
-        self.small().map_or("-".to_owned(), |small| small.lines.to_string())
+        self.lines.map_or("-".to_owned(), |lines| lines.to_string())
     }
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
-    check_compiled_in(Mutation::ALL.first().copied())?;
+    check_compiled_in(Mutant::ALL.first().copied())?;
     if let Some(folder) = &args.save {
         save::prepare(folder)?;
     }
     if let Some(file) = &args.table {
         with_table(file, "")?;
     }
-    let mutations = if args.id.is_empty() { Mutation::ALL.to_vec() } else { args.id.clone() };
+    let mutations = if args.id.is_empty() { Mutant::ALL.to_vec() } else { args.id.clone() };
     let deadline = Instant::now() + args.budget;
     if !args.json {
         writeln!(console.out, "{:30} {:>6} {:>6}  {:14}  killed by", "mutant", "seeds", "lines", "without faults")?;
     }
     // A mutant that was not caught in its share of the time goes back to the end of the queue. It is tried again if
     // the other mutants leave time over.
-    let mut waiting: VecDeque<(Mutation, u64)> = mutations.iter().map(|mutation| (*mutation, 0)).collect();
+    let mut waiting: VecDeque<(Mutant, u64)> = mutations.iter().map(|mutation| (*mutation, 0)).collect();
     let mut kills = Vec::new();
     let mut turns = 0;
     while let Some((mutation, tried)) = waiting.pop_front() {
@@ -203,44 +199,28 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
 fn hunt(
     console: &mut Console,
     args: &Args,
-    mutation: Mutation,
+    mutation: Mutant,
     tried: u64,
     share: Duration,
 ) -> Result<Kill, CommandError> {
     let deadline = Instant::now() + share.mul_f64(HUNT_SHARE);
-    let mut kill = Kill { mutation, found: None, seeds: tried, but: None, out_of_time: false };
+    let mut kill = Kill { mutation, found: None, seeds: tried, but: None, out_of_time: false, lines: None };
     let mut progress = Progress::new(console.terminal, args.seeds.count());
     let seeds = Seeds { first: args.seeds.first + tried, ..args.seeds };
-    let mut in_order = InOrder::new(seeds);
-    let note = format!(" seeds for {}", mutation.name());
-    // Results are evaluated in the order of the seeds. So the failure that is found, and the number of seeds up to
-    // it, do not depend on the number of cores.
-    each(
-        seeds,
-        jobs(args.jobs),
-        Some(deadline),
-        |seed| play_mutant(args, mutation, seed),
-        |update| {
-            if let Update::Done(seed, row) = update {
-                for (seed, row) in in_order.put(seed, row) {
-                    kill.seeds += 1;
-                    kill.found = objection(mutation, seed, &row);
-                    if kill.found.is_some() {
-                        return Ok(ControlFlow::Break(()));
-                    }
-                }
-            }
-            progress.show(console.err, kill.seeds, &note);
-            Ok(ControlFlow::Continue(()))
-        },
-    )?;
+    let work = |seed| guided(args.until, mutation, seed).with_mutant(mutation).play();
+    each_in_order(seeds, jobs(args.jobs), Some(deadline), work, |seed, row| {
+        kill.seeds += 1;
+        kill.found = objection(mutation, seed, &row);
+        progress.show(console.err, kill.seeds, &format!(" seeds for {}", mutation.name()));
+        Ok(kill.found.is_none())
+    })?;
     progress.clear(console.err);
-    let Some(mut found) = kill.found.take() else {
+    let Some(found) = &kill.found else {
         kill.out_of_time = kill.seeds < args.seeds.count();
         return Ok(kill);
     };
     kill.but = doubt(console, args, mutation, found.seed)?;
-    let small = shrunk(args, mutation, &found, share.mul_f64(1.0 - HUNT_SHARE).min(SHRINK_AT_MOST));
+    let small = shrunk(args, mutation, found, share.mul_f64(1.0 - HUNT_SHARE).min(SHRINK_AT_MOST));
     if let Some(folder) = &args.save {
         let repro = format!(
             "lockstep-sim mutants --id {} --seeds {} --until {}",
@@ -252,18 +232,17 @@ fn hunt(
         save::save(console, folder, mutation.name(), source, Options::default(), false, &repro)?;
         write_file(&folder.join(format!("{}.scenario", mutation.name())), "scenario", &small.text)?;
     }
-    found.small = Some(small);
-    kill.found = Some(found);
+    kill.lines = Some(small.lines);
     Ok(kill)
 }
 
 /// The run in which this seed tests the mutant.
-pub(super) fn guided(until_ms: u64, mutation: Mutation, seed: u64) -> Source {
+pub(super) fn guided(until_ms: u64, mutation: Mutant, seed: u64) -> Source {
     scripted(mutation, seed, &[]).unwrap_or_else(|| Source::seed(seed, guided_knobs(until_ms, mutation, seed)))
 }
 
 /// The scenario of a mutant in [`SCRIPTED`], without some kinds of fault.
-pub(super) fn scripted(mutation: Mutation, seed: u64, without: &[&str]) -> Option<Source> {
+pub(super) fn scripted(mutation: Mutant, seed: u64, without: &[&str]) -> Option<Source> {
     let (_, text) = SCRIPTED.iter().find(|(scripted, _)| *scripted == mutation)?;
     let mut scenario = Scenario::parse(text).expect("a shipped scenario parses");
     scenario.knobs.draw_seed = seed;
@@ -272,7 +251,7 @@ pub(super) fn scripted(mutation: Mutation, seed: u64, without: &[&str]) -> Optio
 }
 
 /// The knobs of the cluster in which this seed tests the mutant.
-fn guided_knobs(until_ms: u64, mutation: Mutation, seed: u64) -> Knobs {
+fn guided_knobs(until_ms: u64, mutation: Mutant, seed: u64) -> Knobs {
     let mut knobs = Knobs::draw(seed, mutation.members(), until_ms, Profile::Swarm);
     knobs.named_checkers_only = 1;
     if !mutation.trigger().is_empty() {
@@ -297,28 +276,23 @@ fn guided_knobs(until_ms: u64, mutation: Mutation, seed: u64) -> Knobs {
     knobs
 }
 
-fn play_mutant(args: &Args, mutation: Mutation, seed: u64) -> Row {
-    let options = Options { mutation: Some(mutation), ..Options::default() };
-    play(guided(args.until, mutation, seed), options, Keep::default(), false)
-}
-
 /// Returns the run's failure if one of the checkers that the mutation names reported it.
-fn objection(mutation: Mutation, seed: u64, row: &Row) -> Option<Found> {
+fn objection(mutation: Mutant, seed: u64, row: &Row) -> Option<Found> {
     let Verdict::Fail { checker, .. } = row.verdict else { return None };
     let signature = row.verdict.signature()?;
-    mutation.checkers().contains(&checker).then_some(Found { seed, checker, signature, small: None })
+    mutation.checkers().contains(&checker).then_some(Found { seed, checker, signature })
 }
 
 /// Checks that the bug caused the failure. Runs the seeds up to the failing one again: without the bug, and with
 /// the bug but without the faults that trigger it. If one of these runs fails as well, the kill does not count, and
 /// the reason is returned. With `--save`, that run is also saved, as `MUTANT-doubt`, because no other command can
 /// repeat it: its knobs depend on the mutation.
-fn doubt(console: &Console, args: &Args, mutation: Mutation, last: u64) -> Result<Option<String>, CommandError> {
+fn doubt(console: &Console, args: &Args, mutation: Mutant, last: u64) -> Result<Option<String>, CommandError> {
     let seeds = Seeds { first: args.seeds.first, last };
     let without: BTreeSet<String> = mutation.trigger().iter().map(|kind| (*kind).to_owned()).collect();
     let source = |seed| guided(args.until, mutation, seed);
     let work = |seed| {
-        let clean = play(source(seed), Options::default(), Keep::default(), false);
+        let clean = source(seed).play();
         if let Some(signature) = clean.verdict.signature() {
             let story = format!("seed {seed} fails without it too: {signature}");
             return Some((source(seed), Options::default(), story));
@@ -326,24 +300,16 @@ fn doubt(console: &Console, args: &Args, mutation: Mutation, last: u64) -> Resul
         if without.is_empty() {
             return None;
         }
-        let options = Options { mutation: Some(mutation), without: without.clone(), ..Options::default() };
-        let calm = scripted(mutation, seed, mutation.trigger()).unwrap_or_else(|| source(seed));
+        let options = Options { without: without.clone(), ..Options::default() };
+        let calm = scripted(mutation, seed, mutation.trigger()).unwrap_or_else(|| source(seed)).with_mutant(mutation);
         let untriggered = play(calm.clone(), options.clone(), Keep::default(), false);
         let found = objection(mutation, seed, &untriggered)?;
         Some((calm, options, format!("seed {seed} fails without its triggers too: {}", found.signature)))
     };
     let mut doubt = None;
-    let mut in_order = InOrder::new(seeds);
-    each(seeds, jobs(args.jobs), None, work, |update| {
-        if let Update::Done(seed, found) = update {
-            for (_, found) in in_order.put(seed, found) {
-                if found.is_some() {
-                    doubt = found;
-                    return Ok(ControlFlow::Break(()));
-                }
-            }
-        }
-        Ok(ControlFlow::Continue(()))
+    each_in_order(seeds, jobs(args.jobs), None, work, |_, found| {
+        doubt = found;
+        Ok(doubt.is_none())
     })?;
     let Some((source, options, story)) = doubt else { return Ok(None) };
     if let Some(folder) = &args.save {
@@ -353,12 +319,11 @@ fn doubt(console: &Console, args: &Args, mutation: Mutation, last: u64) -> Resul
     Ok(Some(story))
 }
 
-fn shrunk(args: &Args, mutation: Mutation, found: &Found, time: Duration) -> Small {
-    let source = guided(args.until, mutation, found.seed);
-    let options = Options { mutation: Some(mutation), ..Options::default() };
+fn shrunk(args: &Args, mutation: Mutant, found: &Found, time: Duration) -> Small {
+    let source = guided(args.until, mutation, found.seed).with_mutant(mutation);
     let keep =
         Keep { record: Some(vec![mutation.about().to_owned(), mutation.source().to_owned()]), ..Keep::default() };
-    let record = play(source, options, keep, false).record.expect("the record was requested");
+    let record = play(source, Options::default(), keep, false).record.expect("the record was requested");
     let scenario = Scenario::parse(&record).expect("a printed scenario parses");
     smaller(&scenario, &found.signature, Instant::now() + time, &mut |_| {})
 }

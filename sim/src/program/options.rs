@@ -7,7 +7,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use lockstep_core::mutation::Mutation;
+use lockstep_core::Mutant;
 
 use super::CommandError;
 use crate::fault;
@@ -36,7 +36,7 @@ pub(crate) struct WorldArgs {
     pub knobs: Vec<(String, u64)>,
     /// Deliberate bug to enable
     #[arg(long, value_name = "NAME", value_parser = parse_mutation)]
-    pub mutation: Option<Mutation>,
+    pub mutation: Option<Mutant>,
     /// Run outside of madsim, even in a build that has it
     #[arg(long, hide = true)]
     pub bare: bool,
@@ -49,6 +49,7 @@ impl WorldArgs {
         for (name, value) in &self.knobs {
             knobs.set(name, *value).expect("the parser has checked the name");
         }
+        knobs.set_mutant(self.mutation);
         knobs
     }
 
@@ -63,7 +64,7 @@ impl WorldArgs {
 
     pub(super) fn options(&self) -> Options {
         let without: BTreeSet<String> = self.without.iter().cloned().collect();
-        Options { without, mutation: self.mutation, ..Options::default() }
+        Options { without, ..Options::default() }
     }
 
     /// The options that determine the run of a seed, as they are written on the command line.
@@ -179,16 +180,16 @@ pub fn parse_knob(word: &str) -> Result<(String, u64), String> {
     Ok((name.to_owned(), value))
 }
 
-pub(crate) fn check_compiled_in(mutation: Option<Mutation>) -> Result<(), String> {
+pub(crate) fn check_compiled_in(mutation: Option<Mutant>) -> Result<(), String> {
     if mutation.is_some() && !lockstep_core::mutation::COMPILED_IN {
         return Err("this build does not contain the deliberate bugs: `make sim-build` makes one that does".to_owned());
     }
     Ok(())
 }
 
-pub(crate) fn parse_mutation(word: &str) -> Result<Mutation, String> {
-    let known = || Mutation::ALL.iter().map(|mutation| mutation.name()).collect::<Vec<_>>().join(", ");
-    Mutation::parse(word).ok_or_else(|| format!("the deliberate bugs are {}", known()))
+pub(crate) fn parse_mutation(word: &str) -> Result<Mutant, String> {
+    let known = || Mutant::ALL.iter().map(|mutation| mutation.name()).collect::<Vec<_>>().join(", ");
+    Mutant::parse(word).ok_or_else(|| format!("the deliberate bugs are {}", known()))
 }
 
 /// Checks that a result can be written to `path`. Commands call this before the work that produces the result. The

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
+use lockstep_core::Mutant;
 use serde_json::{Value, json};
 
 use super::figures;
@@ -36,6 +37,21 @@ pub(crate) enum Source {
 impl Source {
     pub(super) fn seed(seed: u64, knobs: Knobs) -> Source {
         Source::Seed { seed, knobs: Box::new(knobs) }
+    }
+
+    pub(super) fn with_mutant(mut self, mutant: Mutant) -> Source {
+        match &mut self {
+            Source::Seed { knobs, .. } => knobs.set_mutant(Some(mutant)),
+            Source::Text(text) => {
+                *text = Scenario::parse(text).expect("it was parsed before").with_mutant(Some(mutant)).to_string();
+            }
+        }
+        self
+    }
+
+    /// Like [`play`], without options.
+    pub(super) fn play(self) -> Row {
+        play(self, Options::default(), Keep::default(), false)
     }
 }
 

@@ -76,6 +76,26 @@ pub(crate) fn each<T: Send>(
     outcome.map(|()| done)
 }
 
+/// Like [`each`], but passes on the results in the order of the seeds, so that nothing depends on the number of cores.
+pub(crate) fn each_in_order<T: Send>(
+    seeds: Seeds,
+    jobs: usize,
+    deadline: Option<Instant>,
+    work: impl Fn(u64) -> T + Sync,
+    mut wants_more: impl FnMut(u64, T) -> Result<bool, CommandError>,
+) -> Result<u64, CommandError> {
+    let mut in_order = InOrder::new(seeds);
+    each(seeds, jobs, deadline, work, |update| {
+        let Update::Done(seed, result) = update else { return Ok(ControlFlow::Continue(())) };
+        for (seed, result) in in_order.put(seed, result) {
+            if !wants_more(seed, result)? {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    })
+}
+
 /// Receives results in any order, and returns them in the order of their seeds.
 pub(crate) struct InOrder<T> {
     /// The seed whose result is returned next; `None` after the last possible seed.

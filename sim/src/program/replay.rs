@@ -42,7 +42,7 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     }
     if args.format.is_text() {
         writeln!(console.out, "{}, {}", console.version(), args.scenario.file.display())?;
-        if let Some(mutation) = scenario.mutation {
+        if let Some(mutation) = scenario.mutant() {
             writeln!(console.out, "mutation {}", mutation.name())?;
         }
         if !scenario.has_load() {

@@ -45,7 +45,7 @@ pub fn read_scenario(path: &Path) -> Result<Scenario, String> {
 
 pub(super) fn read_to_simulate(path: &Path) -> Result<Scenario, String> {
     let scenario = read_scenario(path)?;
-    check_compiled_in(scenario.mutation).map(|()| scenario)
+    check_compiled_in(scenario.mutant()).map(|()| scenario)
 }
 
 fn read_text(path: &Path) -> Result<String, String> {

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::ops::ControlFlow;
 
 use super::options::Seeds;
-use super::output::{Keep, Row, Source, play};
-use super::pool::{InOrder, Update, each};
+use super::output::{Row, Source};
+use super::pool::each_in_order;
 use super::progress_bar::Progress;
 use super::{CommandError, Console};
 use crate::figures::{Figures, percentile};
 use crate::report::Verdict;
 use crate::scenario::Scenario;
-use crate::world::Options;
 
 #[derive(Default)]
 pub(super) struct Series {
@@ -38,21 +36,16 @@ impl Series {
         let text = plain.to_string();
         let work = |seed| {
             let source = Source::Text(format!("knob draw_seed {seed}\n{text}"));
-            Row { seed: Some(seed), ..play(source, Options::default(), Keep::default(), false) }
+            Row { seed: Some(seed), ..source.play() }
         };
-        let (mut series, mut in_order) = (Series::default(), InOrder::new(seeds));
-        let mut progress = Progress::new(console.terminal, seeds.count());
-        each(seeds, jobs, None, work, |update| {
-            if let Update::Done(seed, row) = update {
-                for (seed, row) in in_order.put(seed, row) {
-                    progress.clear(console.err);
-                    print(console.out, &row)?;
-                    console.out.flush()?;
-                    series.add(seed, row);
-                }
-            }
+        let (mut series, mut progress) = (Series::default(), Progress::new(console.terminal, seeds.count()));
+        each_in_order(seeds, jobs, None, work, |seed, row| {
+            progress.clear(console.err);
+            print(console.out, &row)?;
+            console.out.flush()?;
+            series.add(seed, row);
             progress.show(console.err, series.runs.len() as u64, "");
-            Ok(ControlFlow::Continue(()))
+            Ok(true)
         })?;
         progress.clear(console.err);
         Ok(series)

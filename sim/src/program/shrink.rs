@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::options::{can_write, parse_budget, write_file};
-use super::output::{Keep, Source, play};
+use super::output::Source;
 use super::{CommandError, Console, Outcome};
 use crate::scenario::{Expect, Scenario};
-use crate::world::Options;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
@@ -68,12 +67,12 @@ pub(crate) fn smaller(
 ) -> Small {
     let mut runs = 0;
     let fails_clean = |scenario: &Scenario| {
-        let clean = Scenario { mutation: None, ..scenario.clone() };
+        let clean = scenario.clone().with_mutant(None);
         signature_of(&clean.to_string()).as_deref() == Some(signature)
     };
     // If the given scenario fails only with its deliberate bug, the same must hold for each smaller scenario.
     // Otherwise the shrinker could end at a failure that has nothing to do with the bug.
-    let is_to_blame = scenario.mutation.is_some() && !fails_clean(scenario);
+    let is_to_blame = scenario.mutant().is_some() && !fails_clean(scenario);
     // Print each candidate and run the printed text, because `lockstep-sim replay` will run the result from its
     // text, too.
     let mut try_run = |candidate: &Scenario| {
@@ -91,7 +90,7 @@ pub(crate) fn smaller(
     let mut small = crate::shrink::shrink(scenario, signature, &mut try_run, progress);
     small.expect = Expect::Fail(signature.to_owned());
     small.trace = None;
-    let row = play(Source::Text(small.to_string()), Options::default(), Keep::default(), false);
+    let row = Source::Text(small.to_string()).play();
     small.trace = Some(row.trace_hash);
     Small { text: small.to_string(), lines: event_lines(&small), members: small.knobs.members, runs }
 }
@@ -103,5 +102,5 @@ pub(crate) fn event_lines(scenario: &Scenario) -> u64 {
 fn signature_of(text: &str) -> Option<String> {
     // A line for the director may name a client that the shrinker has removed.
     Scenario::parse(text).ok()?;
-    play(Source::Text(text.to_owned()), Options::default(), Keep::default(), false).verdict.signature()
+    Source::Text(text.to_owned()).play().verdict.signature()
 }

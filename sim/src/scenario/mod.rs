@@ -28,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
+use lockstep_core::Mutant;
 use lockstep_core::mutation::Mutation;
 
 pub(crate) use self::grammar::Grammar;
@@ -200,7 +201,7 @@ impl fmt::Display for Scenario {
         }
         writeln!(out, "members {}", self.knobs.members)?;
         writeln!(out, "until {}", seconds(self.until_ms().saturating_mul(1_000)))?;
-        if let Some(mutation) = self.mutation {
+        if let Some(mutation) = self.mutant() {
             writeln!(out, "mutation {}", mutation.name())?;
         }
         if let Expect::Fail(signature) = &self.expect {
@@ -216,7 +217,7 @@ impl fmt::Display for Scenario {
             }
         }
         for (name, set, usual) in
-            [("faults", &self.knobs.faults, &plain.faults), ("work", &self.knobs.work, &plain.work)]
+            [("faults", &self.knobs.faults, &plain.faults), ("work", &self.knobs.settings_and_work().1, &plain.work)]
         {
             if set != usual {
                 let words: Vec<&str> = set.iter().map(String::as_str).collect();
@@ -271,7 +272,7 @@ struct Reader {
     knobs: Vec<(String, u64)>,
     faults: Option<BTreeSet<String>>,
     work: Option<BTreeSet<String>>,
-    mutation: Option<Mutation>,
+    mutation: Option<Mutant>,
     expect: Expect,
     trace: Option<String>,
     points: BTreeMap<Point, usize>,
@@ -335,8 +336,8 @@ impl Reader {
             }
             "mutation" => {
                 let name = words.word("the mutation's name")?;
-                let mutation = Mutation::parse(name).ok_or_else(|| {
-                    let all: Vec<&str> = Mutation::ALL.iter().map(|mutation| mutation.name()).collect();
+                let mutation = Mutant::parse(name).ok_or_else(|| {
+                    let all: Vec<&str> = Mutant::ALL.iter().map(|mutation| mutation.name()).collect();
                     format!("there is no mutation {:?}; there are: {}", clip(name), all.join(" "))
                 })?;
                 self.mutation = Some(mutation);
@@ -415,13 +416,13 @@ impl Reader {
             }
             knobs.faults = self.faults.take().unwrap_or(knobs.faults);
             knobs.work = self.work.take().unwrap_or(knobs.work);
-            self.scenario = Some(Scenario {
+            let scenario = Scenario {
                 head: std::mem::take(&mut self.head),
-                mutation: self.mutation,
                 expect: std::mem::take(&mut self.expect),
                 trace: self.trace.take(),
                 ..Scenario::new(knobs)
-            });
+            };
+            self.scenario = Some(scenario.with_mutant(self.mutation));
         }
         Ok(self.scenario.as_mut().expect("just made"))
     }
@@ -482,7 +483,7 @@ pub(crate) fn check_knob(name: &str, value: u64) -> Result<(), String> {
         "quota_bytes" | "backlog_bytes" | "gate_bytes" | "archive_log_bytes" => (0, MOST_BYTES),
         "clients" => (1, MOST_CLIENTS),
         "watch_progress_ms" | "lease_checkpoint_ms" | "watch_catch_up_rows" => (1, LONGEST_MS),
-        "stage_us" | "store_commit_ms" | "request_timeout_ms" | "safety_ms" => (1, LONGEST_MS),
+        "stage_us" | "request_timeout_ms" | "safety_ms" => (1, LONGEST_MS),
         _ if name.ends_with("_us") => (0, LONGEST_MS * 1_000),
         _ if name.ends_with("_ms") => (0, LONGEST_MS),
         _ if name.ends_with("_permille") => (0, 1_000),

@@ -295,7 +295,8 @@ fn shift_operations(scenario: &mut Scenario, later_ms: u64) {
 /// phases remain.
 fn plain_knobs(scenario: &mut Scenario) {
     let Knobs { members, spares, clients, safety_ms, core_ms, rest_ms, .. } = scenario.knobs;
-    let plain = Knobs::plain(members, scenario.until_ms());
+    let mut plain = Knobs::plain(members, scenario.until_ms());
+    plain.work.extend(scenario.knobs.settings_and_work().0);
     scenario.knobs = Knobs { spares, clients, safety_ms, core_ms, rest_ms, ..plain };
 }
 

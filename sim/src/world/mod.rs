@@ -54,8 +54,8 @@ mod wiped;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use lockstep_core::mutation::{self, Mutation};
-use lockstep_core::{marks, tunable};
+use lockstep_core::mutation::Mutation;
+use lockstep_core::{Mutant, marks, tunable};
 
 use self::archive::Archives;
 use self::clients::Clients;
@@ -137,7 +137,7 @@ pub struct World {
     site: Site,
     seed: Option<u64>,
     options: Options,
-    mutation: Option<Mutation>,
+    mutation: Option<Mutant>,
     expect: Expect,
     head: Vec<String>,
     dice: ElectionDice,
@@ -188,12 +188,13 @@ impl World {
         let machine = |id| (id, Machine::new(id, &knobs, &dice));
         let machines = (1..=knobs.machines()).map(machine).collect();
         let (mutation, expect, head, lines) = match scenario {
-            Some(s) => (s.mutation.or(options.mutation), s.expect, s.head, s.events),
-            None => (options.mutation, Expect::Pass, Vec::new(), Vec::new()),
+            Some(s) => (s.mutant(), s.expect, s.head, s.events),
+            None => (knobs.mutant(), Expect::Pass, Vec::new(), Vec::new()),
         };
+        let mutation = mutation.or(options.mutation.map(Mutant::of));
         // The marks and the mutation are thread-local. Marks of an earlier run on this thread are dropped.
         marks::take();
-        mutation::set(mutation);
+        Mutant::set(mutation);
         let mut checkers = check::all(&loosest);
         if let Some(mutation) = mutation.filter(|_| knobs.named_checkers_only > 0) {
             checkers.retain(|checker| mutation.checkers().contains(&checker.name()));
@@ -318,7 +319,7 @@ impl World {
             story: unmet.story,
         }));
         self.site.counted.notes.extend(self.site.director.notes());
-        mutation::set(None);
+        Mutant::set(None);
         let verdict = self.site.verdict.take().unwrap_or(Verdict::Ok);
         if let Some(signature) = verdict.signature() {
             self.expect = Expect::Fail(signature);
@@ -346,12 +347,13 @@ impl World {
             scenario: Scenario {
                 head: self.head,
                 knobs: self.site.knobs,
-                mutation: self.mutation,
+                mutation: None,
                 expect: self.expect,
                 events: self.directed.unwrap_or(self.record),
                 exceptions: exceptions.collect(),
                 trace: Some(trace_hash),
-            },
+            }
+            .with_mutant(self.mutation),
             trace: self.options.keep_trace.then(|| self.site.trace.into_text()),
             timeline,
             verdict,

@@ -136,4 +136,16 @@ rows! {
         knobs: QUICK,
         faults: ["bridge"],
     }
+
+    /// Consensus learns of no detour, so the leader neither hands over nor throttles. Relayed entries then delay those
+    /// of the quorum on a narrow link. No fault is needed: the liveness phase cuts links.
+    RelayOverloadsLink "relay-overloads-link" {
+        about: "a leader treats a detour like a direct link",
+        source: "Lockstep 0.4.0",
+        checkers: &["availability"],
+        trigger: &[],
+        members: 3,
+        knobs: QUICK,
+        faults: ["bridge"],
+    }
 }

@@ -7,11 +7,12 @@ mod page;
 
 use std::path::PathBuf;
 
-use lockstep_core::mutation::{COMPILED_IN, Mutation};
+use lockstep_core::Mutant;
+use lockstep_core::mutation::COMPILED_IN;
 
 pub use self::page::{Page, Section, row};
 use super::options::{check_compiled_in, parse_mutation};
-use super::output::{Keep, Row, Source, play, play_with};
+use super::output::{Keep, Row, Source, play_with};
 use super::scenario_file::read_to_simulate;
 use super::{Console, Outcome};
 use crate::director;
@@ -71,7 +72,7 @@ impl Section {
                 rows.extend(self.row_of(mutant).cloned());
                 continue;
             }
-            let runs: Vec<Row> = sources.iter().map(|source| play_mutant(source, Some(mutant))).collect();
+            let runs: Vec<Row> = sources.iter().map(|source| source.clone().with_mutant(mutant).play()).collect();
             if runs.iter().all(|run| run.verdict.signature().is_none()) {
                 doubt = Some(format!("does not fail with {}", mutant.name()));
             }
@@ -83,21 +84,21 @@ impl Section {
 
     fn check(&self) -> Result<Option<String>, String> {
         let sources = self.sources()?;
-        let is_shown = |mutant: Mutation, source: &Source| {
-            let failure = play_mutant(source, Some(mutant)).verdict.signature();
+        let is_shown = |mutant: Mutant, source: &Source| {
+            let failure = source.clone().with_mutant(mutant).play().verdict.signature();
             self.row_of(mutant).zip(failure).is_some_and(|(row, failure)| row.contains(&failure))
-                && play_mutant(source, None).verdict == Verdict::Ok
+                && source.clone().play().verdict == Verdict::Ok
         };
         let hidden = self.mutants()?.into_iter().find(|mutant| !sources.iter().any(|source| is_shown(*mutant, source)));
         Ok(hidden.map(|mutant| format!("no run fails with {} as the page says, and passes without", mutant.name())))
     }
 
-    fn mutants(&self) -> Result<Vec<Mutation>, String> {
+    fn mutants(&self) -> Result<Vec<Mutant>, String> {
         let mutants = self.labelled("Mutant").into_iter().map(parse_mutation).collect::<Result<_, _>>();
         mutants.map_err(|error| format!("{}: {error}", self.file.display()))
     }
 
-    fn row_of(&self, mutant: Mutation) -> Option<&String> {
+    fn row_of(&self, mutant: Mutant) -> Option<&String> {
         self.simulated.iter().find(|row| row.contains(&label(mutant)))
     }
 
@@ -113,12 +114,8 @@ impl Section {
     }
 }
 
-fn label(mutant: Mutation) -> String {
+fn label(mutant: Mutant) -> String {
     format!("simulator with `{}`", mutant.name())
-}
-
-fn play_mutant(source: &Source, mutation: Option<Mutation>) -> Row {
-    play(source.clone(), Options { mutation, ..Options::default() }, Keep::default(), false)
 }
 
 /// The row of the run with the median gap. If runs have failed, only those count that failed like the first.

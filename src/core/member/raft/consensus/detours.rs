@@ -61,7 +61,9 @@ impl Detours {
 
 impl Consensus {
     pub(crate) fn set_links(&mut self, links: Links) {
-        self.detours.links = links;
+        if !mutation!(RelayOverloadsLink) {
+            self.detours.links = links;
+        }
     }
 
     /// Whom this member reaches directly. A leader also counts the followers that answer it, but echo no probes.

@@ -1,0 +1,47 @@
+//! Settings of a run that have no field, because [`Knobs`] and [`Scenario`] are released and exhaustive.
+//!
+//! Each is kept in [`Knobs::work`] as its line of a scenario's head. No workload has a space in its name.
+
+use std::collections::BTreeSet;
+
+use lockstep_core::Mutant;
+use lockstep_core::mutation::Mutation;
+
+use crate::knobs::Knobs;
+use crate::scenario::Scenario;
+
+impl Knobs {
+    /// The lines of the settings, and the names of the workloads.
+    pub(crate) fn settings_and_work(&self) -> (BTreeSet<String>, BTreeSet<String>) {
+        self.work.iter().cloned().partition(|entry| entry.contains(' '))
+    }
+
+    pub(crate) fn mutant(&self) -> Option<Mutant> {
+        self.setting("mutation ").and_then(Mutant::parse)
+    }
+
+    pub(crate) fn set_mutant(&mut self, mutant: Option<Mutant>) {
+        self.replace_setting("mutation ", mutant.map(Mutant::name));
+    }
+
+    fn setting(&self, prefix: &str) -> Option<&str> {
+        self.work.iter().find_map(|line| line.strip_prefix(prefix))
+    }
+
+    fn replace_setting(&mut self, prefix: &str, value: Option<&str>) {
+        self.work.retain(|line| !line.starts_with(prefix));
+        self.work.extend(value.map(|value| format!("{prefix}{value}")));
+    }
+}
+
+impl Scenario {
+    pub(crate) fn mutant(&self) -> Option<Mutant> {
+        self.mutation.map(Mutant::of).or(self.knobs.mutant())
+    }
+
+    pub(crate) fn with_mutant(mut self, mutant: Option<Mutant>) -> Scenario {
+        self.mutation = mutant.map(Mutant::name).and_then(Mutation::parse);
+        self.knobs.set_mutant(mutant.filter(|_| self.mutation.is_none()));
+        self
+    }
+}
