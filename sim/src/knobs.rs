@@ -29,6 +29,7 @@ macro_rules! knobs {
             pub fn set(&mut self, name: &str, value: u64) -> Result<(), String> {
                 match name {
                     $(stringify!($name) => self.$name = value,)*
+                    _ if name.contains('-') => return Err(format!("there is no knob {name:?}: write _ in place of -")),
                     _ => return Err(format!("there is no knob {name:?}")),
                 }
                 Ok(())
@@ -300,6 +301,16 @@ impl Knobs {
 
     pub(crate) fn priority(&self, member: u64) -> u64 {
         10u64.checked_pow(member as u32 - 1).map_or(0, |unit| self.priorities / unit % 10)
+    }
+
+    /// Switches on what a server has on by default. Sizes and intervals stay, which are scaled down for short runs.
+    pub(crate) fn with_server_defaults(self) -> Knobs {
+        Knobs { early_election: 1, propose_again: 1, relay: 1, auto_repair: 1, publish: 1, strict_reconfig: 1, ..self }
+    }
+
+    /// The numeric knobs whose values differ from those of `usual`.
+    pub(crate) fn differences(&self, usual: &Knobs) -> Vec<(&'static str, u64)> {
+        self.numbers().into_iter().zip(usual.numbers()).filter(|(own, usual)| own != usual).map(|it| it.0).collect()
     }
 
     /// Knobs without faults and with plain values. They are the defaults of a scenario.

@@ -224,6 +224,8 @@ fn errors_name_their_line() {
         ("expect fail", "say how it fails"),
         ("trace abc", "is not a trace hash"),
         (&format!("trace {hex}G"), "is not a trace hash"),
+        ("knob early-election 1", "write _ in place of -"),
+        ("defaults etcd", "server"),
         ("knob delay 3", "there is no knob \"delay\""),
         ("knob members 3", "the members are said by"),
         ("knob clients 0", "clients is from 1 to 1000"),
@@ -412,7 +414,40 @@ fn shipped_scenarios_are_read_and_explained() {
     }
 }
 
+#[test]
+fn defaults_server_gives_the_defaults_of_the_flags() {
+    let flags =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../src/server/config/defs.rs")).unwrap();
+    let mut compared = 0;
+    for (knob, value) in Scenario::parse("members 3\nuntil 6s\ndefaults server").unwrap().knobs.numbers() {
+        let flag = match knob {
+            "relay" => "peer-relay",
+            "strict_reconfig" => "strict-reconfig-check",
+            "heartbeat_ms" => "heartbeat-interval",
+            "election_ms" => "election-timeout",
+            "log_catch_up_entries" => "snapshot-catchup-entries",
+            _ => &knob.replace('_', "-"),
+        };
+        let Some((_, row)) = flags.split_once(&format!("flag(\"{flag}\", ")) else { continue };
+        if !knob.ends_with("_bytes") {
+            let default = row.split('"').nth(1).unwrap().replace("true", "1").replace("false", "0");
+            assert_eq!(value.to_string(), default, "{knob}");
+            compared += 1;
+        }
+    }
+    assert!(compared >= 11, "{compared} flags");
+}
+
 // The shrinker.
+
+#[test]
+fn the_shrinker_keeps_features_and_bugs() {
+    for head in ["knob relay 1", "knob relay 0\ndefaults server", "mutation relay-overloads-link"] {
+        let small = shrunk(&format!("members 3\nuntil 6s\n{head}\nknob delay_us 7"), &|_| true);
+        assert!(head.lines().all(|line| small.contains(line)), "{small}");
+        assert!(!small.contains("delay_us"), "{small}");
+    }
+}
 
 /// Shrinks a scenario. `fails` decides whether a smaller scenario still fails. Returns the text of the shrunk
 /// scenario.

@@ -3,12 +3,13 @@
 //! Seeds per second are measured in wall-clock time. All other speeds are per CPU second of the simulation's own
 //! threads, so that other load on the machine hardly changes them. The profile is sampled, see [`crate::profiler`].
 
+use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::options::{Seeds, WorldArgs, jobs, parse_seeds};
+use super::options::{Seeds, WorldArgs, jobs, parse_jobs, parse_seeds};
 use super::output::{Keep, Source, play};
 use super::pool::{Update, each};
 use super::progress_bar::Progress;
@@ -24,13 +25,16 @@ pub(crate) struct Args {
     /// Range of seeds, both ends included
     #[arg(long, value_name = "A..B", default_value = "1..20", value_parser = parse_seeds)]
     seeds: Seeds,
+    /// Number of seeds to run in parallel; one per core unless given
+    #[arg(long, value_name = "COUNT", value_parser = parse_jobs)]
+    jobs: Option<NonZeroUsize>,
     #[command(flatten)]
     world: WorldArgs,
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     args.world.check()?;
-    let cores = jobs(None);
+    let cores = jobs(args.jobs);
     let line = args.world.line();
     writeln!(console.out, "worlds      seeds {}, {line}, checkers on; {}", args.seeds, console.version())?;
     if !cfg!(madsim) {

@@ -4,6 +4,7 @@
 //! # What this shows, and where it was seen.
 //! members 3
 //! until 20s
+//! defaults server                          the features that a server has on by default
 //! mutation ack-before-fsync                a deliberate bug to switch on
 //! expect fail durability: acknowledged write lost
 //! trace 5feceb66...                        the trace hash, if the scenario was recorded
@@ -52,6 +53,7 @@ const MOST_PUTS: u64 = 10_000;
 const MOST_REQUESTS: u64 = 200_000;
 const MOST_COUNT: u64 = 1 << 32;
 const LONGEST_ERROR: usize = 1_000;
+const HEAD: &[&str] = &["members", "until", "defaults", "mutation", "expect", "trace", "knob", "faults", "work"];
 
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -210,7 +212,12 @@ impl fmt::Display for Scenario {
         if let Some(hash) = &self.trace {
             writeln!(out, "trace {hash}")?;
         }
-        let plain = Knobs::plain(self.knobs.members, self.until_ms());
+        let mut plain = Knobs::plain(self.knobs.members, self.until_ms());
+        let server = plain.clone().with_server_defaults();
+        if self.knobs.differences(&server).len() < self.knobs.differences(&plain).len() {
+            writeln!(out, "defaults server")?;
+            plain = server;
+        }
         for ((name, value), (_, usual)) in self.knobs.numbers().into_iter().zip(plain.numbers()) {
             if value != usual || name == "safety_ms" && self.has_load() {
                 writeln!(out, "knob {name} {value}")?;
@@ -306,7 +313,7 @@ impl Reader {
     fn head_line(&mut self, number: usize, line: &str) -> Result<(), String> {
         let mut words = Words::new(line);
         let name = words.word("a word")?;
-        if !matches!(name, "members" | "until" | "mutation" | "expect" | "trace" | "knob" | "faults" | "work") {
+        if !HEAD.contains(&name) {
             let needs_time = matches!(name, "client" | "flap") || fault::kind(name).is_some();
             return Err(match needs_time {
                 true => format!("this line has no time: say when, like `3s {name} …`"),
@@ -318,7 +325,7 @@ impl Reader {
         }
         let knob = if name == "knob" { words.word("the knob's name")? } else { "" };
         let said = format!("{name} {}", clip(knob)).trim_end().to_owned();
-        if let Some(before) = self.said.insert(format!("{name} {knob}"), number) {
+        if let Some(before) = self.said.insert(said.clone(), number) {
             return Err(format!("{said} was said before, in line {before}"));
         }
         match name {
@@ -342,6 +349,7 @@ impl Reader {
                 })?;
                 self.mutation = Some(mutation);
             }
+            "defaults" => words.expect("server")?,
             "expect" => self.expect = expectation(&mut words)?,
             "trace" => {
                 let hash = words.word("the trace's hash")?;
@@ -411,6 +419,9 @@ impl Reader {
                 return Err("say `members 3` and `until 20s`, or the like, above the first event".into());
             };
             let mut knobs = Knobs::plain(members, until_ms);
+            if self.said.contains_key("defaults") {
+                knobs = knobs.with_server_defaults();
+            }
             for (name, value) in self.knobs.drain(..) {
                 knobs.set(&name, value)?;
             }

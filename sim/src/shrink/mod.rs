@@ -292,11 +292,13 @@ fn shift_operations(scenario: &mut Scenario, later_ms: u64) {
 }
 
 /// Resets the knobs to the defaults of a scenario. The numbers of machines and clients and the lengths of the
-/// phases remain.
+/// phases remain. So do the server's default features: without one, the same signature may have another cause.
 fn plain_knobs(scenario: &mut Scenario) {
     let Knobs { members, spares, clients, safety_ms, core_ms, rest_ms, .. } = scenario.knobs;
     let mut plain = Knobs::plain(members, scenario.until_ms());
     plain.work.extend(scenario.knobs.settings_and_work().0);
+    let Knobs { early_election, propose_again, relay, auto_repair, publish, strict_reconfig, .. } = scenario.knobs;
+    let plain = Knobs { early_election, propose_again, relay, auto_repair, publish, strict_reconfig, ..plain };
     scenario.knobs = Knobs { spares, clients, safety_ms, core_ms, rest_ms, ..plain };
 }
 

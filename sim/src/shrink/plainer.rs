@@ -161,11 +161,8 @@ impl Hunt<'_> {
         }
         let (faults, work) = (plain.knobs.faults.clone(), plain.knobs.work.clone());
         self.edit(|s| (s.knobs.faults, s.knobs.work) = (faults, work));
-        for (name, value) in plain.knobs.numbers() {
-            let is_plain = self.best.knobs.numbers().contains(&(name, value));
-            if !is_plain {
-                self.edit(|s| s.knobs.set(name, value).expect("a knob's own name"));
-            }
+        for (name, value) in plain.knobs.differences(&self.best.knobs) {
+            self.edit(|s| s.knobs.set(name, value).expect("a knob's own name"));
         }
     }
 
