@@ -275,14 +275,15 @@ fn scan_after(cursor: &mut Cursor, path: &str, end: Position) -> Result<Leftover
 /// tail durable. Returns a message if records were cut off.
 fn settle(builder: &Builder<'_>, segment: &Segment, tail: &Tail) -> Result<Option<String>, Error> {
     let (end, leftovers) = (tail.end.offset, &tail.leftovers);
-    let torn = leftovers.end > end;
+    // If the fsync of an earlier recovery has failed, its zeros are only in the page cache, and the disk has the tail.
+    let mut wiped = leftovers.end.max(segment.file.wiped_to(end).map_err(Error::io("read", &segment.path))?);
+    let torn = wiped > end;
     if leftovers.records && mutation!(TornTailRefused) {
         return Err(Error::corrupt(&segment.path, end, "a record's checksum is wrong"));
     }
     sometimes!(leftovers.records, "torn tail repaired");
-    sometimes!(torn && !leftovers.records, "torn mark wiped");
+    sometimes!(leftovers.end > end && !leftovers.records, "torn mark wiped");
     if torn {
-        let mut wiped = leftovers.end;
         fill(&segment.file, &segment.path, end, wiped, |_, _| Ok(()))?;
         // `fill` writes zeros up to the end of a sector. If this sector boundary separates the length of a record
         // from its kind, the length becomes zero, but the kind remains. Zero is a valid length, so these bytes may

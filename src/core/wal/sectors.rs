@@ -156,6 +156,20 @@ impl Sectors {
         Ok(())
     }
 
+    /// The logical end of the sectors right after `from` whose data was overwritten with zeros; 0 if there is none.
+    /// Unlike sectors that were never written, they have a checksum.
+    pub(super) fn wiped_to(&self, from: u64) -> io::Result<u64> {
+        let (mut raw, mut end) = ([0; SECTOR], 0);
+        for sector in from.div_ceil(DATA_BYTES)..self.file.len()? / SECTOR_BYTES {
+            self.read_sectors(sector, &mut raw)?;
+            if raw[..DATA] != [0; DATA] || raw == [0; SECTOR] {
+                break;
+            }
+            end = (sector + 1) * DATA_BYTES;
+        }
+        Ok(end)
+    }
+
     /// Returns the offset in the file of the first sector with a wrong checksum, if there is one. `from` and `to`
     /// are logical.
     pub(super) fn corrupt_sector(&self, from: u64, to: u64) -> io::Result<Option<u64>> {
