@@ -198,6 +198,7 @@ pub const REQUIRED: &[&str] = &[
 
 /// Marks that may stay at zero.
 pub const OTHERS: &[&str] = &[
+    "slow candidate asked for a vote again",
     // The checkers read the rows of each view, which completes its sweeps. `tests/core/deferring.rs` reaches these.
     "read met a key that was not swept yet",
     "put overtook the sweep of its key",

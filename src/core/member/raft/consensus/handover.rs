@@ -157,6 +157,27 @@ impl Consensus {
                     && (self.paces.log.waited >= limits.slow || self.paces.log.may_last_elsewhere(limits)))
     }
 
+    /// Handles a request for a pre-vote. Its sender is not busy with a vote, so the request of a candidate that waits
+    /// for slow disks may have been lost. A timer would not do: each copy restarts the election timeout of its receiver.
+    pub(super) fn repeat_vote_request(&mut self, to: u64) {
+        let raft = &mut self.node.raft;
+        let waits = raft.state == StateRole::Candidate && self.paces.log.may_last_elsewhere(self.limits);
+        if waits && self.unpersisted.is_empty() {
+            sometimes!("slow candidate asked for a vote again");
+            let (index, log_term) = (raft.raft_log.last_index(), raft.raft_log.last_term());
+            let msg_type = MessageType::MsgRequestVote;
+            raft.msgs.push(Message {
+                msg_type,
+                from: raft.id,
+                to,
+                term: raft.term,
+                index,
+                log_term,
+                ..Default::default()
+            });
+        }
+    }
+
     /// Handles a tick.
     pub(super) fn consider_handover(&mut self, effects: &mut Vec<Effect>) {
         self.tick_search();

@@ -498,6 +498,7 @@ impl Consensus {
                 return;
             }
             MessageType::MsgRequestPreVote if !self.admits_pre_vote(&inbound) => return,
+            MessageType::MsgRequestPreVote => self.repeat_vote_request(inbound.from),
             MessageType::MsgPropose if !mutation!(ProposalTwice) && !self.accept_stamp(&inbound.context) => {
                 sometimes!("proposal dropped as a repeat");
                 return;
