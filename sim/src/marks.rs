@@ -30,6 +30,7 @@ pub const OPERATIONS: &[(&str, &str)] = &[
 
 /// Marks that random runs must hit.
 pub const REQUIRED: &[&str] = &[
+    "read index of a follower waited for the leader's first commit",
     // Calls.
     "token accepted",
     "token refused",

@@ -5,10 +5,12 @@
 //! miss a write that was acknowledged before the read arrived.
 //!
 //! raft-rs silently drops a round when there is no leader, or when the leader has not yet committed an entry of its
-//! term. So a round that takes too long is issued again with a new stamp. It may only be slow, so the first answer
-//! to either stamp counts: both were issued after its reads had arrived.
+//! term. So rounds wait for both, and one that takes too long is issued again with a new stamp. It may only be slow, so
+//! the first answer to either stamp counts: both were issued after its reads had arrived.
 
 use std::collections::BTreeMap;
+
+use lockstep_proto::raftpb::Message;
 
 use crate::ports::clock::Instant;
 
@@ -22,6 +24,8 @@ pub struct ReadRequest {
 /// The maximum number of rounds in flight. If it were 1, a read that arrives during a round would wait for the end
 /// of that round, and then for a round of its own.
 const ROUNDS: usize = 4;
+/// A follower repeats a request that finds no room.
+const MOST_POSTPONED: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Reads {
@@ -33,6 +37,8 @@ pub(super) struct Reads {
     late: BTreeMap<u64, Vec<ReadRequest>>,
     /// A round has become overdue since the last one was started.
     must_repeat: bool,
+    /// The requests of followers that have reached this leader before its first commit.
+    postponed: Vec<Message>,
 }
 
 #[derive(Debug)]
@@ -51,6 +57,15 @@ impl Reads {
         }
         sometimes!(!self.rounds.is_empty(), "read did not join the round under way");
         self.waiting.push(read);
+    }
+
+    pub(super) fn postpone(&mut self, request: Message) {
+        sometimes!("read index of a follower waited for the leader's first commit");
+        self.postponed.extend((self.postponed.len() < MOST_POSTPONED).then_some(request));
+    }
+
+    pub(super) fn take_postponed(&mut self) -> Vec<Message> {
+        std::mem::take(&mut self.postponed)
     }
 
     /// Starts a round for all waiting reads. `sequence` provides the sequence number of the round's stamp, which is
@@ -104,6 +119,7 @@ impl Reads {
     /// Must be called after each change of leader. Abandons all rounds, because the previous leader may never answer
     /// them. Their reads wait for a new round.
     pub(super) fn restart(&mut self) {
+        self.postponed.clear();
         if mutation!(ReadNeverRetried) {
             return;
         }

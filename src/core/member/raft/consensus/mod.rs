@@ -268,7 +268,7 @@ impl Consensus {
         self.propose(now);
         self.propose_changes(now);
         self.drop_withdrawn();
-        self.start_read_round();
+        self.start_read_rounds(now, &mut effects);
         self.send_through_windows(now);
         self.bypass_slow_log(&mut effects);
         self.handle_readies(&mut effects);
@@ -517,6 +517,9 @@ impl Consensus {
                 }
                 inbound.term = 0;
             }
+            MessageType::MsgReadIndex if self.awaits_first_commit() => {
+                return self.reads.postpone(tr::message_out(&inbound));
+            }
             MessageType::MsgReadIndex if !mutation!(StockReadIndex) && !self.accept_stamp(&inbound.entries[0].data) => {
                 sometimes!("read index dropped as a repeat");
                 return;
@@ -676,12 +679,18 @@ impl Consensus {
         self.node.apply_conf_change(change).expect("raft can make every change that apply accepts");
     }
 
-    fn start_read_round(&mut self) {
+    /// A new leader does not know the commit index until it has committed an entry of its own term.
+    fn awaits_first_commit(&self) -> bool {
         let raft = &self.node.raft;
-        let is_leader = raft.state == StateRole::Leader;
-        let knows_commit = !is_leader || raft.commit_to_current_term() || mutation!(ReadIndexBeforeOwnCommit);
-        if raft.leader_id == 0 || !knows_commit || self.stopped {
+        raft.state == StateRole::Leader && !raft.commit_to_current_term() && !mutation!(ReadIndexBeforeOwnCommit)
+    }
+
+    fn start_read_rounds(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        if self.node.raft.leader_id == 0 || self.awaits_first_commit() || self.stopped {
             return;
+        }
+        for request in self.reads.take_postponed() {
+            self.receive(now, request, effects);
         }
         let next = self.sequence + 1;
         if let Some(sequence) = self.reads.start_round(|| next) {
