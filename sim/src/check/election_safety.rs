@@ -3,16 +3,16 @@
 //! responding" in section 5.1), and its term and commit index never decrease.
 //!
 //! The checker sees the role of each member after every step of its consensus, and its vote in the hard state that
-//! it persists. It does not see the messages that carry votes. A vote counts once it is durable, because a crash
+//! it persists. A vote counts once it is durable, because a crash
 //! can erase a vote that is not synced yet. So a member may become leader only if *durable* votes for it come from
 //! a majority of the voters. The voters are those in the member's raft configuration, either before or after the
 //! step in which it becomes leader. This check reveals votes that were sent before they were synced, even if they
 //! do not lead to a second leader.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use lockstep_core::member::raft::{Role, Status};
-use lockstep_proto::raftpb::HardState;
+use lockstep_proto::raftpb::{HardState, MessageType};
 
 use super::{Checker, Objection, PerMember, Seen, is_majority, object};
 use crate::facts::{Fact, RepairFact};
@@ -23,6 +23,8 @@ pub struct ElectionSafety {
     leaders: BTreeMap<u64, u64>,
     /// For each term and member, the candidate for which the member has a durable vote.
     votes: BTreeMap<(u64, u64), u64>,
+    /// The term, sender and receiver of each vote that was sent when a later term was durable.
+    granted: BTreeSet<(u64, u64, u64)>,
     of: PerMember<Member>,
 }
 
@@ -134,7 +136,11 @@ impl ElectionSafety {
 
     /// Checks the votes for a new leader.
     fn elected(&self, status: &Status, former: &[u64], voters: &[u64]) -> Result<(), Objection> {
-        let has_voted = |member: u64| self.votes.get(&(status.term, member)) == Some(&status.id);
+        // A member may vote and enter a later term in one step. That term, once durable, rules out a second vote, too.
+        let has_voted = |member: u64| match self.votes.get(&(status.term, member)) {
+            Some(candidate) => *candidate == status.id,
+            None => self.granted.contains(&(status.term, member, status.id)),
+        };
         let voted: Vec<u64> = self.of.iter().map(|(id, _)| id).filter(|id| has_voted(*id)).collect();
         // If the leader is the only voter, no durable vote is required: its own vote becomes durable only together
         // with the first entry of its term.
@@ -169,6 +175,11 @@ impl Checker for ElectionSafety {
                 let this = self.of.of(*member);
                 let adopted = Hard { term: *peer_term, vote: 0, ..this.durable };
                 this.written.extend((adopted.term > this.durable.term).then_some((u64::MAX, adopted)));
+                Ok(())
+            }
+            Seen::Sent { message, .. } if message.r#type() == MessageType::MsgVoteResp && !message.reject() => {
+                let is_past = self.of.of(message.from()).durable.term > message.term();
+                self.granted.extend(is_past.then_some((message.term(), message.from(), message.to())));
                 Ok(())
             }
             Seen::Stepped { status, voters } => self.stepped(status, voters),
