@@ -298,3 +298,24 @@ pub const OTHERS: &[&str] = &[
     "archive vouched for a time",
     "archive refused a time",
 ];
+
+/// A mark whose name begins with this counts the judgements of a rule that is not always in force.
+pub(crate) const JUDGED: &str = "judged: ";
+
+/// `lockstep-sim coverage` fails if one of these rules seldom judges.
+pub(crate) const RULES: &[&str] = &[
+    "judged: detour is needed",
+    "judged: working leader stays",
+    "judged: time without a leader",
+    "judged: leader replaced after its exit",
+    "judged: leader replaced after its silence",
+    "judged: leader hands over to a better member",
+    "judged: lease expires only if abandoned",
+    "judged: tick with faults",
+    "judged: tick with faults, under a bound",
+    "judged: tick with faults, under the bound of each request",
+    "judged: write answered",
+    "judged: read answered",
+    "judged: keep-alive answered",
+    "judged: write outlives its leader",
+];

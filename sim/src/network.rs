@@ -32,6 +32,7 @@
 
 use std::collections::BTreeMap;
 
+use lockstep_core::member::relay::Envelope;
 use lockstep_proto::raftpb::{Message, MessageType};
 use prost::Message as _;
 
@@ -43,6 +44,9 @@ use crate::random::{Purpose, Random};
 
 /// A message is lost if it would wait longer than this for a link with a limited bandwidth.
 const LONGEST_QUEUE_US: u64 = 5_000_000;
+/// A link with a limited bandwidth is healthy if it is this wide, and its own messages wait at most so long.
+const HEALTHY_BYTES_PER_S: u64 = 1_000_000;
+pub(crate) const HEALTHY_QUEUE_US: u64 = 100_000;
 
 /// One part of a fault of the network.
 #[derive(Clone, Debug)]
@@ -150,6 +154,8 @@ struct Link {
     bytes_per_s: Vec<u64>,
     /// When a link with a limited bandwidth has sent all its messages.
     busy_until_us: u64,
+    /// The same without the messages that its sender relays over it. These excuse no delay.
+    own_until_us: u64,
     /// Since the last call of [`Network::take_state`], a choice has lost a message, or delayed it beyond the knobs.
     was_hit: bool,
 }
@@ -231,6 +237,11 @@ impl Network {
         self.links.get(&link).map_or(0, |link| link.sent)
     }
 
+    /// The time until this link has sent all its messages.
+    pub(crate) fn queued_us(&self, from: u64, to: u64) -> u64 {
+        self.links.get(&(from, to)).map_or(0, |link| link.busy_until_us.saturating_sub(self.now_us))
+    }
+
     pub fn is_cut(&self, from: u64, to: u64) -> bool {
         self.links.get(&(from, to)).is_some_and(|link| link.cuts > 0)
     }
@@ -244,12 +255,13 @@ impl Network {
     /// its lines, without any fault.
     pub fn take_state(&mut self, from: u64, to: u64) -> LinkState {
         let is_ruled = self.rules.iter().any(|rule| rule.links.covers(from, to));
-        let link = self.link(from, to);
+        let link = self.links.entry((from, to)).or_default();
         let was_hit = std::mem::take(&mut link.was_hit);
+        let is_narrow = link.own_until_us > self.now_us + HEALTHY_QUEUE_US
+            || link.bytes_per_s.iter().any(|rate| *rate < HEALTHY_BYTES_PER_S);
         if link.cuts + link.half_opens + link.clogs > 0 {
             LinkState::Cut
-        } else if was_hit || is_ruled || link.latency_us > 0 || !link.windows.is_empty() || !link.bytes_per_s.is_empty()
-        {
+        } else if was_hit || is_ruled || link.latency_us > 0 || !link.windows.is_empty() || is_narrow {
             LinkState::Impaired
         } else {
             LinkState::Healthy
@@ -356,7 +368,11 @@ impl Link {
     fn queue(&mut self, now_us: u64, message: &Message) -> Option<u64> {
         let Some(bytes_per_s) = self.bytes_per_s.iter().min() else { return Some(0) };
         let wait_us = Some(self.busy_until_us.saturating_sub(now_us)).filter(|us| *us <= LONGEST_QUEUE_US)?;
-        self.busy_until_us = now_us + wait_us + message.encoded_len() as u64 * 1_000_000 / bytes_per_s;
+        let takes_us = message.encoded_len() as u64 * 1_000_000 / bytes_per_s;
+        self.busy_until_us = now_us + wait_us + takes_us;
+        if Envelope::read(message).is_none_or(|envelope| envelope.origin != message.from()) {
+            self.own_until_us = self.own_until_us.max(now_us) + takes_us;
+        }
         Some(self.busy_until_us - now_us)
     }
 

@@ -1,7 +1,7 @@
 //! `lockstep-sim coverage`: counts which rare situations (`sometimes!` marks) a range of seeds reaches.
 //!
 //! A swarm that never reaches a rare situation does not test it. So the command fails if too few seeds hit one of
-//! the marks in [`crate::marks::REQUIRED`].
+//! the marks in [`crate::marks::REQUIRED`], or if a rule is seldom in force.
 
 use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
@@ -14,9 +14,14 @@ use super::progress_bar::Progress;
 use super::swarm::play_seed;
 use super::tally::{Hits, Tally};
 use super::{Console, Outcome};
+use crate::marks::RULES;
 
 /// Each required mark must be hit by at least this many seeds.
 const LEAST_SEEDS: u64 = 5;
+/// In the plain search, each rule must judge in at least one of so many seeds.
+const SEEDS_A_JUDGEMENT: u64 = 200;
+/// And a bound of liveness must be in force for this share of the time with faults.
+const LEAST_PERCENT_IN_FORCE: u64 = 50;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
@@ -45,10 +50,10 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     })?;
     progress.clear(console.err);
     writeln!(console.out, "{:>12} {:>7}  mark", "hits", "seeds")?;
-    let never = crate::marks::REQUIRED.iter().filter(|mark| !tally.marks.contains_key(*mark));
+    let never = crate::marks::REQUIRED.iter().chain(RULES).filter(|mark| !tally.marks.contains_key(*mark));
     let mut marks: Vec<(&str, Hits)> = tally.marks.iter().map(|(mark, hits)| (*mark, *hits)).collect();
     marks.extend(never.map(|mark| (*mark, Hits::default())));
-    marks.sort_by_key(|(mark, hits)| (std::cmp::Reverse(hits.seeds), *mark));
+    marks.sort_by_key(|(mark, hits)| (RULES.contains(mark), std::cmp::Reverse(hits.seeds), *mark));
     for (mark, Hits { hits, seeds }) in &marks {
         writeln!(console.out, "{hits:>12} {seeds:>7}  {mark}")?;
     }
@@ -68,5 +73,12 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     for mark in &missed {
         writeln!(console.out, "missing     {mark}")?;
     }
-    Ok(missed.is_empty())
+    let of = |rule: &str| tally.marks.get(rule).copied().unwrap_or_default();
+    let percent = 100 * of("judged: tick with faults, under a bound").hits / of("judged: tick with faults").hits.max(1);
+    writeln!(console.out, "in force    a bound of liveness, for {percent} % of the time with faults")?;
+    let seldom = RULES.iter().copied().filter(|rule| of(rule).seeds * SEEDS_A_JUDGEMENT < tally.runs);
+    let seldom = Vec::from_iter(seldom.chain((percent < LEAST_PERCENT_IN_FORCE).then_some("the bounds of liveness")));
+    seldom.iter().try_for_each(|rule| writeln!(console.out, "seldom      {rule}"))?;
+    // Options may rule out what a rule is about.
+    Ok(missed.is_empty() && (seldom.is_empty() || !args.world.line().is_empty()))
 }

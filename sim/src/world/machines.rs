@@ -72,6 +72,10 @@ impl World {
                 // its link is cut.
                 if self.site.network.is_cut(from, to) && boot != 0 {
                     self.site.trace.line(now_us, format_args!("{from:x}->{to:x} #{number} lost on its way"));
+                    // TCP loses a message only together with its connection.
+                    if message.r#type() == MessageType::MsgProp {
+                        self.site.machine(from).member.input(Input::Unreachable(to));
+                    }
                 } else {
                     self.site.trace.line(now_us, format_args!("{from:x}->{to:x} #{number} arrives, {kind}"));
                     drawing::draw_arrival(&mut self.site, (from, to), number);

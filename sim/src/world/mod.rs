@@ -199,10 +199,6 @@ impl World {
         if let Some(mutation) = mutation.filter(|_| knobs.named_checkers_only > 0) {
             checkers.retain(|checker| mutation.checkers().contains(&checker.name()));
         }
-        if loosest.pre_vote == 0 || loosest.check_quorum == 0 {
-            // Raft needs both for the bound of that checker. The figures show what their lack costs.
-            checkers.retain(|checker| checker.name() != "availability");
-        }
         checkers.extend(plugins.checkers);
         let wipes = |line: &scenario::Event| {
             let example = line.what.step().and_then(director::Step::example);

@@ -15,6 +15,8 @@ use crate::notation;
 
 /// The sender of a snapshot considers the transfer failed if no result has arrived after this time.
 const SNAPSHOT_PATIENCE_US: u64 = 3_000_000;
+/// A small message may take this long on a narrow link, and is not late.
+const JITTER_US: u64 = 1_000;
 
 /// Delivers messages that the network no longer holds back.
 pub(super) fn release_held(site: &mut Site) {
@@ -98,7 +100,7 @@ fn on_its_way(site: &mut Site, message: &Message, number: u64, arrivals: &[Arriv
     let to = message.to();
     let (is_up, boot) = (site.is_running(to), site.boot_of(to));
     for arrival in arrivals {
-        if arrival.after_us > site.knobs.delay_us + site.knobs.latest_message_us() {
+        if arrival.after_us > site.knobs.delay_us + site.knobs.latest_message_us() + JITTER_US {
             site.tell(to, Fact::Straggler { until_us: site.now_us + arrival.after_us });
         }
         // A connection ends with the receiving process. Only messages that outlive their connection may reach
@@ -117,7 +119,7 @@ pub(super) fn hang_up(site: &mut Site, id: u64) {
         if peer == id || !site.is_running(peer) {
             continue;
         }
-        let late_us = duration_us(site, site.knobs.hangup_most_us);
+        let late_us = duration_us(site, site.knobs.hangup_most_us) + site.network.queued_us(id, peer);
         if site.machines[&peer].member.failover().early_election {
             // The end of the connections, the new dial and its refusal each cross the network.
             site.after(late_us + 3 * site.knobs.delay_us, peer, site.boot_of(peer), What::Refused(id));

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::events::What;
 use super::site::{Phase, Site};
-use crate::marks::Pairs;
+use crate::marks::{JUDGED, Pairs};
 use crate::random::{Purpose, Random};
 
 /// What a trap may set off, if the run has that kind of fault.
@@ -53,7 +53,7 @@ impl Traps {
     /// Takes the marks that an event of this member has hit; 0 stands for no member.
     pub(super) fn collect(&mut self, site: &mut Site, member: u64) {
         for (name, hits) in lockstep_core::marks::take() {
-            let mut random = self.random.as_mut().filter(|_| site.phase == Phase::Safety);
+            let mut random = self.random.as_mut().filter(|_| site.phase == Phase::Safety && !name.starts_with(JUDGED));
             let first = || Mark { hits: 0, armed_us: random.as_mut().and_then(|random| arm(site, random)) };
             let mark = self.marks.entry(name).or_insert_with(first);
             let forms_pairs = mark.hits < PAIRED_HITS;

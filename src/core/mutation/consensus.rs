@@ -60,7 +60,7 @@ rows! {
     LeaderLeavesAtOnce "leader-leaves-at-once" {
         about: "a removed leader stops before another member can lead",
         source: "thesis 4.2.2",
-        checkers: &["progress"],
+        checkers: &["availability", "progress"],
         trigger: CHANGES,
         members: 2,
         knobs: [("spares", 4), ("fault_every_ms", 500), ("late_permille", 200), ("late_most_us", 500_000),
@@ -72,7 +72,7 @@ rows! {
     LearnerRefusesToVote "learner-refuses-to-vote" {
         about: "a promoted learner that does not know of its promotion refuses to vote",
         source: "etcd's campaign_learner_must_vote",
-        checkers: &["progress"],
+        checkers: &["availability", "progress"],
         trigger: CHANGES,
         members: 3,
         knobs: [("spares", 4), ("fault_every_ms", 500), ("strict_reconfig", 0)],
@@ -152,7 +152,7 @@ rows! {
     NoCheckQuorum "no-check-quorum" {
         about: "a leader without a quorum does not step down",
         source: "thesis 6.2",
-        checkers: &["progress"],
+        checkers: &["availability", "progress"],
         trigger: &[],
         knobs: [],
     }

@@ -5,7 +5,7 @@ rows! {
     EarlyPreVoteForgotten "early-pre-vote-forgotten" {
         about: "a pre-vote is dropped if it comes before its receiver has given up the leader",
         source: "docs/internals/failover.md",
-        checkers: &["failover"],
+        checkers: &["availability"],
         trigger: ABSENCES,
         members: 3,
         knobs: QUICK,
@@ -16,7 +16,7 @@ rows! {
     EarlyElectionUnordered "early-election-unordered" {
         about: "followers that notice together campaign together",
         source: "docs/internals/failover.md",
-        checkers: &["failover"],
+        checkers: &["availability"],
         trigger: ABSENCES,
         members: 3,
         knobs: QUICK,
@@ -27,7 +27,7 @@ rows! {
     EarlyElectionWithoutPreVote "early-election-without-pre-vote" {
         about: "one follower's wrong sign starts a real election",
         source: "docs/internals/failover.md",
-        checkers: &["failover"],
+        checkers: &["availability"],
         trigger: ABSENCES,
         members: 3,
         knobs: QUICK,
@@ -38,7 +38,7 @@ rows! {
     ResetTakenForDeath "reset-taken-for-death" {
         about: "a reset of all connections counts as the death of the leader",
         source: "docs/internals/failover.md",
-        checkers: &["failover"],
+        checkers: &["availability"],
         trigger: ABSENCES,
         members: 3,
         knobs: QUICK,
@@ -49,7 +49,7 @@ rows! {
     LostWriteForgotten "lost-write-forgotten" {
         about: "a write that was lost with its leader is not proposed again",
         source: "docs/internals/failover.md",
-        checkers: &["failover"],
+        checkers: &["availability"],
         trigger: ABSENCES,
         members: 3,
         knobs: QUICK,
@@ -119,7 +119,7 @@ rows! {
     DetourNeverTried "detour-never-tried" {
         about: "probes take only the direct link",
         source: "docs/internals/failover.md",
-        checkers: &["availability", "failover"],
+        checkers: &["availability"],
         trigger: &[],
         members: 3,
         knobs: QUICK,
@@ -130,7 +130,7 @@ rows! {
     DetourKept "detour-kept" {
         about: "a link that works again is not used",
         source: "docs/internals/failover.md",
-        checkers: &["failover"],
+        checkers: &["availability"],
         trigger: &[],
         members: 3,
         knobs: QUICK,

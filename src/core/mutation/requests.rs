@@ -86,7 +86,7 @@ rows! {
     ReadNeverRetried "read-never-retried" {
         about: "a lost read index round is not issued again",
         source: "raft-rs drops read index requests silently while the leader changes",
-        checkers: &["progress"],
+        checkers: &["availability", "progress"],
         trigger: ABSENCES,
         knobs: [("clients", 8), ("think_most_ms", 20), ("delay_us", 5_000), ("request_timeout_ms", 500),
             ("fault_every_ms", 500)],

@@ -190,7 +190,7 @@ rows! {
     SnapshotTurnKept "snapshot-turn-kept" {
         about: "one interrupted snapshot blocks all later ones",
         source: "Lockstep 0.2.0",
-        checkers: &["progress"],
+        checkers: &["availability", "progress"],
         trigger: &[],
         knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_commit_ms", 100),
             ("fault_every_ms", 500), ("flaky_every", 3)],

@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::Entry;
 use prost::Message;
 
 use super::Bounds;
-use super::majority::Majorities;
+use super::duties::{Duties, Duty};
 use crate::check::{Objection, Seen, object};
 use crate::history::{Operation, Outcome};
 use crate::ops::{LeaseOp, OpAnswer};
@@ -46,13 +47,7 @@ struct KeepAlive {
 }
 
 impl Leases {
-    pub(super) fn see(
-        &mut self,
-        now_us: u64,
-        seen: &Seen,
-        majorities: &Majorities,
-        bounds: &Bounds,
-    ) -> Result<(), Objection> {
+    pub(super) fn see(&mut self, now_us: u64, seen: &Seen, duties: &Duties, bounds: &Bounds) -> Result<(), Objection> {
         match seen {
             Seen::Asked { operation: Operation::Lease(LeaseOp::Grant { lease, .. }), .. }
                 if !self.ended.contains(lease) =>
@@ -75,7 +70,7 @@ impl Leases {
             Seen::RenewsAt { number, lease, member } => {
                 if let Some(lease) = self.leases.get_mut(lease) {
                     lease.unanswered.push(KeepAlive { number: *number, member: *member, sent_us: now_us });
-                    lease.touched_us = now_us + bounds.patience_us;
+                    lease.touched_us = now_us + bounds.patience_us();
                 }
             }
             Seen::Renewed { number, lease, ttl_s: 1.. } => {
@@ -86,19 +81,19 @@ impl Leases {
                     lease.unanswered.drain(..=at);
                 }
             }
-            Seen::Committed { entries, .. } => return self.committed(now_us, entries, majorities, bounds),
+            Seen::Committed { entries, .. } => return self.committed(now_us, entries, duties, bounds),
             _ => {}
         }
         Ok(())
     }
 
     /// Objects to a lease that should have expired.
-    pub(super) fn judge(&self, now_us: u64, majorities: &Majorities, bounds: &Bounds) -> Result<(), Objection> {
+    pub(super) fn judge(&self, now_us: u64, duties: &Duties, bounds: &Bounds) -> Result<(), Objection> {
         // A leader may notice its stall only when it revokes the lease. Its successor then begins the TTL anew.
-        let bound_us = |lease: &Lease| 2 * (lease.ttl_us + bounds.election_us) + bounds.recovery_us;
+        let bound_us = |lease: &Lease| 2 * (lease.ttl_us + bounds.election_us.max(1_000_000)) + bounds.recovery_us;
         let granted = self.leases.iter().filter(|(_, lease)| lease.ttl_us > 0);
         for (id, lease) in granted.filter(|(_, lease)| lease.touched_us + bound_us(lease) < now_us) {
-            let Some(since_us) = majorities.any_obliged_since_us() else { break };
+            let Some(since_us) = duties.obliged_since_us() else { break };
             if since_us + bound_us(lease) < now_us {
                 let story = format!(
                     "lease {id} has a TTL of {} ms and was not renewed after {} ms, but still exists, although a \
@@ -113,13 +108,7 @@ impl Leases {
         Ok(())
     }
 
-    fn committed(
-        &mut self,
-        now_us: u64,
-        entries: &[Entry],
-        majorities: &Majorities,
-        bounds: &Bounds,
-    ) -> Result<(), Objection> {
+    fn committed(&mut self, now_us: u64, entries: &[Entry], duties: &Duties, bounds: &Bounds) -> Result<(), Objection> {
         let known = self.committed;
         self.committed = known.max(entries.last().map_or(0, Entry::index));
         if self.leases.is_empty() {
@@ -130,7 +119,8 @@ impl Leases {
             let Some(revoke) = request.ok().and_then(|request| request.lease_revoke) else { continue };
             let Some(lease) = self.leases.remove(&revoke.id) else { continue };
             self.ended.insert(revoke.id);
-            if lease.was_kept(now_us, majorities, bounds) {
+            sometimes!(duties.any(Duty::Recover), "judged: lease expires only if abandoned");
+            if lease.was_kept(now_us, duties, bounds) {
                 let story = format!(
                     "lease {} with a TTL of {} ms is revoked. It was renewed at {} ms, and its client has sent {} \
                      keep-alives since, all to members of a healthy majority",
@@ -149,14 +139,15 @@ impl Leases {
 impl Lease {
     /// Whether the client has done its part: it has begun to renew in time, and has waited for an answer at an
     /// obliged member ever since.
-    fn was_kept(&self, now_us: u64, majorities: &Majorities, bounds: &Bounds) -> bool {
+    fn was_kept(&self, now_us: u64, duties: &Duties, bounds: &Bounds) -> bool {
         let Some(first) = self.unanswered.first() else { return false };
-        let is_in_time = first.sent_us + bounds.worst_round_trip_us < self.renewed_us + self.ttl_us;
+        let is_in_time = first.sent_us + bounds.hops_us < self.renewed_us + self.ttl_us;
         let ends_us = self.unanswered.iter().skip(1).map(|next| next.sent_us).chain([now_us]);
         let waits =
-            |(sent, end_us): (&KeepAlive, u64)| end_us <= sent.sent_us + bounds.patience_us + bounds.election_us / 10;
+            |(sent, end_us): (&KeepAlive, u64)| end_us <= sent.sent_us + bounds.patience_us() + bounds.election_us / 10;
         let is_obliged = |sent: &KeepAlive| {
-            majorities.obliged_through_stalls_since_us(sent.member).is_some_and(|since_us| since_us <= self.renewed_us)
+            let owed = duties.of(sent.member);
+            owed.duty > Duty::None && owed.undisturbed_since_us <= self.renewed_us
         };
         is_in_time && self.unanswered.iter().zip(ends_us).all(waits) && self.unanswered.iter().all(is_obliged)
     }

@@ -1,49 +1,47 @@
-//! Checks that a healthy, connected majority serves, whatever the other members do. It runs in all phases.
+//! The rule of liveness: a member of a healthy majority answers each request in time, whatever the others do.
 //!
 //! ```text
-//! majority   since when a member has been obliged to serve, and the limits of Raft that excuse it
-//! requests   writes, reads and keep-alives are answered within a bound
-//! leases     renewed leases live, abandoned ones expire
-//! elections  nobody keeps campaigning against a healthy leader
-//! queues     backlog and queues of a member stay bounded
+//! cluster     which members are a healthy majority, and the limits of Raft
+//! duties      what each member owes now, and the exemptions
+//! requests    writes, reads and keep-alives are answered in time
+//! leadership  a leader is replaced in time, and only for a cause
+//! leases      renewed leases live, abandoned ones expire
+//! queues      backlog and queues of a member stay bounded
 //! ```
 //!
-//! The checker judges by the requests that clients send. It does not notice an outage during which nobody asks, or one
-//! that the next fault ends before the bound.
+//! The bounds are those of `docs/internals/fault-model.md`. Each judgement is counted as a mark.
 
-mod elections;
+mod cluster;
+mod duties;
+mod leadership;
 mod leases;
-mod majority;
 mod queues;
 mod requests;
 
-use std::fmt::Write;
+use lockstep_core::sometimes;
 
+use self::cluster::Cluster;
+use self::duties::{Duties, Duty};
+use self::leadership::Leadership;
+use self::leases::Leases;
+use self::queues::Queues;
+use self::requests::Requests;
 use super::{Checker, Objection, Seen};
-use crate::health::Condition;
 use crate::knobs::Knobs;
-use crate::notation;
-use elections::Elections;
-use leases::Leases;
-use majority::Majorities;
-use queues::Queues;
-use requests::Requests;
 
-/// The bound in a network without delays, in election timeouts: two until a leader that has lost its quorum steps
-/// down, two until a follower campaigns, and two for each of two split votes.
-const RECOVERY_ELECTIONS: u64 = 8;
-/// The number of messages, each with an fsync, that a request may need one after the other.
+/// The number of messages, each with an fsync, that a request or an election may need one after the other.
 const HOPS: u64 = 8;
-/// Bounds are checked this often.
-const JUDGE_US: u64 = 100_000;
+/// Bounds are checked this often, and after each change.
+const JUDGE_US: u64 = 20_000;
 
 #[derive(Debug)]
 pub struct Availability {
     bounds: Bounds,
-    majorities: Majorities,
+    cluster: Cluster,
+    duties: Duties,
     requests: Requests,
+    leadership: Leadership,
     leases: Leases,
-    elections: Elections,
     queues: Queues,
     judged_us: u64,
     /// From this time on, the world brings the cluster to rest, and no lease expires.
@@ -52,35 +50,63 @@ pub struct Availability {
 
 #[derive(Debug)]
 struct Bounds {
+    knobs: Knobs,
+    tick_us: u64,
     /// The shortest election timeout. The longest is twice as long.
     election_us: u64,
-    /// The longest gap in the answers of a member that is obliged to serve.
+    /// [`HOPS`], if each message and step is as late as the knobs allow.
+    hops_us: u64,
+    /// The time for a request under a working leader.
+    answer_us: u64,
+    /// The time to replace a leader, whatever is wrong with it.
     recovery_us: u64,
-    /// The time that a request takes at most if no message or step is late.
-    round_trip_us: u64,
-    /// The same if each is as late as the knobs allow.
-    worst_round_trip_us: u64,
-    /// How long a client waits for the answer to a keep-alive.
-    patience_us: u64,
+}
+
+impl Bounds {
+    fn new(knobs: &Knobs) -> Bounds {
+        let (tick_us, election_us) = (knobs.heartbeat_ms * 1_000, knobs.election_ms * 1_000);
+        let hops_us = HOPS * knobs.worst_hop_us();
+        // With tiny messages, gates or backlogs, a request waits for many others.
+        let is_tiny = knobs.sizes_seed + knobs.gate_bytes + knobs.backlog_bytes + knobs.sweep_keys > 0;
+        let commits_us = if knobs.backlog_bytes > 0 { HOPS * knobs.store_commit_ms * 1_000 } else { 0 };
+        let queue_us = if is_tiny { election_us + 2 * hops_us + commits_us } else { 0 };
+        let answer_us = 2 * tick_us + hops_us + queue_us;
+        Bounds {
+            knobs: knobs.clone(),
+            tick_us,
+            election_us,
+            hops_us,
+            answer_us,
+            recovery_us: 4 * election_us + hops_us,
+        }
+    }
+
+    /// How long a client waits for an answer.
+    fn patience_us(&self) -> u64 {
+        self.knobs.request_timeout_ms * 1_000
+    }
+
+    /// Whether all members have the flag of this knob.
+    fn all_have(&self, knob: u64) -> bool {
+        knob > 0 && self.knobs.plain_member == 0
+    }
+
+    /// Without pre-vote and check-quorum, or with a timeout that is too short for the links, no leader is stable.
+    fn has_stable_leaders(&self) -> bool {
+        let knobs = &self.knobs;
+        knobs.pre_vote > 0 && knobs.check_quorum > 0 && 4 * knobs.hop_us() + knobs.worst_hop_us() < self.election_us
+    }
 }
 
 impl Availability {
     pub fn new(knobs: &Knobs) -> Availability {
-        let (hop_us, worst_hop_us) = (knobs.hop_us(), knobs.worst_hop_us());
-        // Timers for retries and leases do not shrink with the election timeout.
-        let election_us = knobs.election_ms.max(1_000) * 1_000;
         Availability {
-            bounds: Bounds {
-                election_us,
-                recovery_us: RECOVERY_ELECTIONS * election_us + HOPS * worst_hop_us,
-                round_trip_us: HOPS * hop_us,
-                worst_round_trip_us: HOPS * worst_hop_us,
-                patience_us: knobs.request_timeout_ms * 1_000,
-            },
-            majorities: Majorities::new(knobs),
+            bounds: Bounds::new(knobs),
+            cluster: Cluster::new(knobs),
+            duties: Duties::default(),
             requests: Requests::default(),
+            leadership: Leadership::default(),
             leases: Leases::default(),
-            elections: Elections::default(),
             queues: Queues::new(knobs),
             judged_us: 0,
             rest_us: (knobs.safety_ms + knobs.core_ms + knobs.rest_ms * 2 / 3) * 1_000,
@@ -88,37 +114,29 @@ impl Availability {
     }
 
     fn check(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
-        if now_us >= self.judged_us + JUDGE_US && now_us < self.rest_us {
-            self.judged_us = now_us;
-            self.requests.judge(now_us, &self.majorities, &self.bounds)?;
-            self.leases.judge(now_us, &self.majorities, &self.bounds)?;
-        }
+        let Availability { bounds, cluster, duties, requests, leadership, leases, .. } = self;
         self.queues.see(seen)?;
-        self.majorities.see(now_us, seen);
-        self.requests.see(now_us, seen, &self.bounds);
-        if let Seen::Stepped { status, voters } = seen {
-            self.elections.stepped(now_us, status, voters, &self.majorities)?;
+        leadership.see(now_us, seen, cluster, duties, bounds)?;
+        duties.see(now_us, seen, cluster, bounds);
+        let change = cluster.see(now_us, seen);
+        if let Some(change) = &change {
+            leadership.changed(now_us, change, cluster, duties, bounds);
+            duties.changed(now_us, change, cluster, bounds);
         }
-        self.leases.see(now_us, seen, &self.majorities, &self.bounds)
-    }
-
-    /// Adds the state of each running member, and the links that are not healthy.
-    fn describe(&self, mut objection: Objection) -> Objection {
-        let health = self.majorities.health();
-        let mut line = |text: String| write!(objection.story, "\n  {text}").expect("a string takes everything");
-        for status in self.majorities.statuses() {
-            let condition = match health.of(status.id) {
-                Condition::Healthy => "",
-                Condition::Stalled => " (stalled)",
-                Condition::Faulty => " (faulty)",
-            };
-            line(format!("{}{condition}", notation::status(status)));
+        if (change.is_some() || now_us >= self.judged_us + JUDGE_US) && now_us < self.rest_us {
+            let passed_us = now_us - std::mem::replace(&mut self.judged_us, now_us);
+            duties.update(now_us, cluster, bounds);
+            leadership.judge(now_us, cluster, duties, bounds)?;
+            requests.judge(now_us, passed_us, cluster, duties, bounds)?;
+            leases.judge(now_us, duties, bounds)?;
+            if now_us / bounds.tick_us != (now_us - passed_us) / bounds.tick_us && !cluster.is_calm() {
+                sometimes!("judged: tick with faults");
+                sometimes!(duties.any(Duty::Recover), "judged: tick with faults, under a bound");
+                sometimes!(duties.any(Duty::Serve), "judged: tick with faults, under the bound of each request");
+            }
         }
-        let links: Vec<String> = health.links.keys().map(|(from, to)| format!("{from}->{to}")).collect();
-        if !links.is_empty() {
-            line(format!("links with faults: {}", links.join(" ")));
-        }
-        objection
+        requests.see(now_us, seen, duties, bounds)?;
+        leases.see(now_us, seen, duties, bounds)
     }
 }
 
@@ -128,6 +146,6 @@ impl Checker for Availability {
     }
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
-        self.check(now_us, seen).map_err(|objection| self.describe(objection))
+        self.check(now_us, seen).map_err(|it| Objection { story: format!("{}{}", it.story, self.cluster), ..it })
     }
 }

@@ -1,25 +1,32 @@
-//! A member that is obliged to serve answers writes, linearizable reads and keep-alives.
+//! Writes, linearizable reads and keep-alives are answered as the [`Duty`] of their member demands.
 //!
-//! A single request may be lost at any change of the leader, and clients give up long before the bound. So the rule is
-//! about gaps: a member must not leave all requests of one kind unanswered that it receives during the bound.
+//! A request that was sent before its member had to serve is owed, too, unless the manual allows its loss. Clients may
+//! give up before the bound of recovery, so that bound limits the time in which a member lets any of them wait in vain.
 
 use std::collections::BTreeMap;
 
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::sometimes;
 
 use super::Bounds;
-use super::majority::Majorities;
-use crate::check::{Objection, Seen};
+use super::cluster::Cluster;
+use super::duties::{Duties, Duty};
+use crate::check::{Objection, Seen, object};
+use crate::health::LinkState;
 use crate::history::Outcome;
+use crate::network::HEALTHY_QUEUE_US;
 
-/// A gap consists of at least this many unanswered requests.
-const LEAST_UNANSWERED: usize = 3;
+/// These errors are no answers.
+const UNAVAILABLE: [EtcdError; 3] = [EtcdError::Timeout, EtcdError::NoLeader, EtcdError::TooManyRequests];
+/// A simulated reader may wait so long before it looks at its view.
+const READER_US: u64 = 200_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    /// The member and the time of each open request, by its kind and number.
-    open: BTreeMap<(Kind, u64), (u64, u64)>,
-    gaps: BTreeMap<(u64, Kind), Gap>,
+    /// By kind and number.
+    open: BTreeMap<(Kind, u64), Open>,
+    /// By member: for how long requests have waited since the last answer to one of their kind.
+    gaps_us: BTreeMap<(u64, Kind), u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,100 +36,146 @@ enum Kind {
     KeepAlive,
 }
 
-/// What a member has done with requests of one kind since its last answer to one.
-#[derive(Debug, Default)]
-struct Gap {
-    answered_us: u64,
-    /// For each unanswered request: when it was sent, and how long its client has waited.
-    unanswered: Vec<(u64, u64)>,
+#[derive(Debug)]
+struct Open {
+    member: u64,
+    sent_us: u64,
+    /// A message may have been lost, which the member repeats after half an election timeout.
+    is_repeated: bool,
+    may_be_lost: bool,
 }
 
 impl Requests {
-    pub(super) fn see(&mut self, now_us: u64, seen: &Seen, bounds: &Bounds) {
+    pub(super) fn see(&mut self, now_us: u64, seen: &Seen, duties: &Duties, bounds: &Bounds) -> Result<(), Objection> {
         let kind = |is_read| if is_read { Kind::Read } else { Kind::Write };
+        let open = |member| {
+            let may_be_lost = duties.of(member).duty < Duty::Serve && !bounds.all_have(bounds.knobs.propose_again);
+            Open { member, sent_us: now_us, is_repeated: false, may_be_lost }
+        };
         match seen {
             Seen::Asked { number, member, operation, .. } if operation.shows_progress() => {
-                self.open.insert((kind(operation.is_read()), *number), (*member, now_us));
+                self.open.insert((kind(operation.is_read()), *number), open(*member));
             }
+            Seen::RenewsAt { number, member, .. } => drop(self.open.insert((Kind::KeepAlive, *number), open(*member))),
+            Seen::Renewed { number, .. } => self.answered((Kind::KeepAlive, *number), duties),
             Seen::Answered { number, operation, outcome, .. } => {
                 let request = (kind(operation.is_read()), *number);
                 match outcome {
-                    Outcome::Unknown { why: error } | Outcome::Refused { error }
-                        if error == EtcdError::NoSpace.message() =>
+                    Outcome::Unknown { why } | Outcome::Refused { error: why }
+                        if why != EtcdError::NoSpace.message() =>
                     {
-                        self.answered(now_us, request);
+                        return self.failed(now_us, request, why, duties, bounds);
                     }
-                    Outcome::Unknown { .. } => self.unanswered(now_us, request, bounds.round_trip_us),
-                    Outcome::Refused { error } if error == EtcdError::TooManyRequests.message() => {
-                        self.unanswered(now_us, request, 0);
-                    }
-                    // A member may refuse a request without asking any other, so this proves nothing.
-                    Outcome::Refused { .. } => drop(self.open.remove(&request)),
-                    _ => self.answered(now_us, request),
+                    _ => self.answered(request, duties),
                 }
             }
-            Seen::RenewsAt { number, member, .. } => {
-                self.open.insert((Kind::KeepAlive, *number), (*member, now_us));
-            }
-            Seen::Renewed { number, .. } => self.answered(now_us, (Kind::KeepAlive, *number)),
             _ => {}
-        }
-    }
-
-    pub(super) fn judge(&mut self, now_us: u64, majorities: &Majorities, bounds: &Bounds) -> Result<(), Objection> {
-        let keep_alives = self.open.range((Kind::KeepAlive, 0)..);
-        let given_up = keep_alives.filter(|(_, (_, sent_us))| sent_us + bounds.patience_us < now_us);
-        for (request, (_, sent_us)) in given_up.map(|(request, open)| (*request, *open)).collect::<Vec<_>>() {
-            self.unanswered(sent_us + bounds.patience_us, request, bounds.round_trip_us);
-        }
-        for ((member, kind), gap) in &self.gaps {
-            if gap.too_long(0, bounds).is_none() {
-                continue;
-            }
-            let Some(since_us) = majorities.obliged_since_us(*member) else { continue };
-            let Some((count, first_us, last_us)) = gap.too_long(since_us, bounds) else { continue };
-            let (place, requests) = match kind {
-                Kind::Write => ("writes are not answered", "writes"),
-                Kind::Read => ("reads are not answered", "linearizable reads"),
-                Kind::KeepAlive => ("keep-alives are not answered", "keep-alives"),
-            };
-            let story = format!(
-                "member {member} has been in a healthy majority since {} ms, but has answered none of the {count} \
-                 {requests} that it received from {} ms to {} ms; the bound is {} ms",
-                since_us / 1_000,
-                first_us / 1_000,
-                last_us / 1_000,
-                bounds.recovery_us / 1_000
-            );
-            return Err(Objection::new(place, story));
         }
         Ok(())
     }
 
-    fn answered(&mut self, now_us: u64, request: (Kind, u64)) {
-        if let Some((member, _)) = self.open.remove(&request) {
-            self.gaps.insert((member, request.0), Gap { answered_us: now_us, unanswered: Vec::new() });
+    pub(super) fn judge(
+        &mut self,
+        now_us: u64,
+        passed_us: u64,
+        cluster: &Cluster,
+        duties: &Duties,
+        bounds: &Bounds,
+    ) -> Result<(), Objection> {
+        let lately_us = now_us.saturating_sub(bounds.election_us);
+        let answer_us = bounds.answer_us + if cluster.late_until_us > lately_us { 6 * HEALTHY_QUEUE_US } else { 0 };
+        // The end of a keep-alive without an answer is not shown.
+        self.open.retain(|_, open| now_us <= open.sent_us + bounds.patience_us());
+        let mut waiting = BTreeMap::new();
+        for (&(kind, number), open) in &mut self.open {
+            let Open { member, sent_us, .. } = *open;
+            let owed = duties.of(member);
+            if owed.serves_since_us == now_us {
+                let is_unsure = |peer: &u64| {
+                    cluster.health.link(member, *peer) == LinkState::Impaired
+                        || cluster.has_relayed(member, *peer, lately_us)
+                };
+                open.is_repeated |= !cluster.health.links.is_empty() || owed.duty == Duty::None;
+                open.may_be_lost |= !cluster.is_healthy(member) || owed.snapshot_until_us > now_us;
+                open.may_be_lost |= match kind {
+                    Kind::Write => {
+                        !bounds.all_have(bounds.knobs.propose_again) || cluster.members.keys().any(is_unsure)
+                    }
+                    Kind::Read => false,
+                    Kind::KeepAlive => open.is_repeated,
+                };
+            }
+            let bound_us = answer_us
+                + if open.is_repeated { bounds.election_us / 2 } else { 0 }
+                + if kind == Kind::Read { READER_US } else { 0 };
+            if !open.may_be_lost && now_us > sent_us.max(owed.serves_since_us) + bound_us && owed.duty == Duty::Serve {
+                let [since_ms, sent_ms, bound_ms] = [owed.serves_since_us, sent_us, bound_us].map(|us| us / 1_000);
+                return kind.object(format!(
+                    "member {member} has had a working leader since {since_ms} ms, but has not answered #{number}, \
+                     which was sent at {sent_ms} ms; the bound is {bound_ms} ms"
+                ));
+            }
+            // A lost request shows nothing about a member that serves again.
+            if !open.may_be_lost || owed.duty < Duty::Serve {
+                waiting.entry((member, kind)).or_insert(passed_us.min(now_us - sent_us));
+            }
+        }
+        self.gaps_us.retain(|(member, _), _| duties.of(*member).recovers_since_us + passed_us < now_us);
+        for ((member, kind), waited_us) in waiting.into_iter().filter(|it| duties.of(it.0.0).duty > Duty::None) {
+            let gap_us = self.gaps_us.entry((member, kind)).or_default();
+            *gap_us += waited_us;
+            if *gap_us > bounds.recovery_us + answer_us && bounds.patience_us() > bounds.hops_us {
+                let [since_ms, gap_ms] = [duties.of(member).recovers_since_us, *gap_us].map(|us| us / 1_000);
+                return kind.object(format!(
+                    "member {member} has been in a healthy majority since {since_ms} ms, but has let its clients wait \
+                     for {gap_ms} ms without one answer"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn answered(&mut self, request: (Kind, u64), duties: &Duties) {
+        let Some(open) = self.open.remove(&request) else { return };
+        let (kind, owed) = (request.0, duties.of(open.member));
+        self.gaps_us.remove(&(open.member, kind));
+        if owed.duty > Duty::None && !open.may_be_lost {
+            sometimes!(kind == Kind::Write, "judged: write answered");
+            sometimes!(kind == Kind::Read, "judged: read answered");
+            sometimes!(kind == Kind::KeepAlive, "judged: keep-alive answered");
+            sometimes!(kind == Kind::Write && open.sent_us < duties.campaign_us, "judged: write outlives its leader");
         }
     }
 
-    /// The request counts only if its client has waited for `least_us`.
-    fn unanswered(&mut self, now_us: u64, request: (Kind, u64), least_us: u64) {
-        let Some((member, sent_us)) = self.open.remove(&request) else { return };
-        let gap = self.gaps.entry((member, request.0)).or_default();
-        if sent_us >= gap.answered_us && now_us - sent_us >= least_us {
-            gap.unanswered.push((sent_us, now_us - sent_us));
+    /// Other errors than [`UNAVAILABLE`] prove nothing: a member may refuse a request without asking any other.
+    fn failed(
+        &mut self,
+        now_us: u64,
+        request: (Kind, u64),
+        error: &str,
+        duties: &Duties,
+        bounds: &Bounds,
+    ) -> Result<(), Objection> {
+        let Some(Open { member, sent_us, may_be_lost: false, .. }) = self.open.remove(&request) else { return Ok(()) };
+        let owed = duties.of(member);
+        let is_early =
+            error == EtcdError::Timeout.message() && now_us + bounds.tick_us < sent_us + bounds.patience_us() / 4;
+        let is_settled = owed.serves_since_us + bounds.answer_us < sent_us && bounds.knobs.gate_bytes == 0;
+        if owed.duty == Duty::Serve && (is_early || is_settled) && UNAVAILABLE.iter().any(|it| it.message() == error) {
+            return request
+                .0
+                .object(format!("member {member} has a working leader, but tells #{} {error:?}", request.1));
         }
+        Ok(())
     }
 }
 
-impl Gap {
-    /// If the requests from `since_us` on exceed the bound: their number, and the times of the first and the last.
-    fn too_long(&self, since_us: u64, bounds: &Bounds) -> Option<(usize, u64, u64)> {
-        let counted = || self.unanswered.iter().filter(|(sent_us, _)| *sent_us >= since_us);
-        let (first_us, last_us) = (counted().min()?.0, counted().max()?.0);
-        // If messages are often late, a few requests in a row may time out in a cluster that works.
-        let waited_us: u64 = counted().map(|(_, waited_us)| bounds.round_trip_us.max(*waited_us)).sum();
-        let is_proven = counted().count() >= LEAST_UNANSWERED && waited_us >= bounds.worst_round_trip_us;
-        (is_proven && last_us - first_us > bounds.recovery_us).then(|| (counted().count(), first_us, last_us))
+impl Kind {
+    fn object(self, story: String) -> Result<(), Objection> {
+        match self {
+            Kind::Write => object("writes are not answered", story),
+            Kind::Read => object("reads are not answered", story),
+            Kind::KeepAlive => object("keep-alives are not answered", story),
+        }
     }
 }

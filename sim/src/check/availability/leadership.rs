@@ -1,0 +1,258 @@
+//! A leader is replaced within the time that the manual gives for its failure, and a working leader only for a cause.
+
+use std::collections::BTreeSet;
+
+use lockstep_core::member::raft::{Role, Status};
+use lockstep_core::sometimes;
+use lockstep_proto::raftpb::EntryType;
+
+use super::Bounds;
+use super::cluster::{Change, Cluster};
+use super::duties::{Duties, Duty};
+use crate::check::{Objection, Seen, object};
+use crate::facts::Fact;
+use crate::health::{Condition, LinkState};
+
+/// A leader bears a detour for three election timeouts. Finding the detour and a successor takes two more.
+const DETOUR_ELECTIONS: u64 = 5;
+/// A preferred member must keep up for five election timeouts. Losing its detours and its lag takes three more.
+const PRIORITY_ELECTIONS: u64 = 8;
+/// A member whose transfer has failed is not chosen again for so many election timeouts.
+const PENALTY_ELECTIONS: u64 = 60;
+
+#[derive(Debug, Default)]
+pub(super) struct Leadership {
+    /// The last leader that has worked for an election timeout, and until when no majority can have missed it.
+    firm: Option<(Status, u64)>,
+    /// The failure of that leader, until anything else changes.
+    vacancy: Option<Vacancy>,
+    /// When any leader last made a step.
+    led_us: u64,
+    /// The term of the last change of the membership. Its leader may have to go.
+    reconfigured: u64,
+    /// When the last transfer began.
+    transferred_us: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Vacancy {
+    leader: Status,
+    due_us: u64,
+    /// The other voters that have not found the leader gone yet.
+    unaware: BTreeSet<u64>,
+}
+
+impl Leadership {
+    /// The cluster has not seen this event yet.
+    pub(super) fn see(
+        &mut self,
+        now_us: u64,
+        seen: &Seen,
+        cluster: &Cluster,
+        duties: &Duties,
+        bounds: &Bounds,
+    ) -> Result<(), Objection> {
+        match seen {
+            Seen::Stepped { status, voters } if cluster.is_newest(voters) || status.role == Role::Leader => {
+                self.follow_vacancy(now_us, status, cluster, bounds);
+                return self.demand_cause(now_us, status, cluster, duties, bounds);
+            }
+            Seen::Persist { persist, .. } => {
+                let changes = persist.entries.iter().filter(|entry| entry.r#type() != EntryType::EntryNormal);
+                self.reconfigured = changes.fold(self.reconfigured, |term, entry| term.max(entry.term()));
+            }
+            Seen::Within { member, fact: Fact::Gone(peer) } => {
+                // Together with members that are cut off, one that is wrong can be a majority.
+                self.firm.take_if(|_| !cluster.is_calm() || now_us < cluster.changed_us + bounds.election_us);
+                if let Some(vacancy) = self.vacancy.as_mut().filter(|vacancy| vacancy.leader.id == *peer)
+                    && vacancy.unaware.remove(member)
+                    && vacancy.unaware.is_empty()
+                    && bounds.knobs.latest_message_us() == 0
+                {
+                    vacancy.due_us = vacancy.due_us.min(now_us + bounds.hops_us + 10_000);
+                }
+            }
+            Seen::Within { member, fact: Fact::Detour(to) } if bounds.knobs.worst_hop_us() < bounds.tick_us / 2 => {
+                sometimes!("judged: detour is needed");
+                let since_us = cluster.changed_us.max(cluster.late_until_us);
+                let works =
+                    cluster.is_healthy(*member) && cluster.is_healthy(*to) && cluster.health.connects(*member, *to);
+                if works && now_us > since_us + 2 * bounds.election_us {
+                    let story =
+                        format!("member {member} relays to {to}; their link has worked since {} ms", since_us / 1_000);
+                    return object("needless detour", story);
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The duties are still those from before the change.
+    pub(super) fn changed(
+        &mut self,
+        now_us: u64,
+        change: &Change,
+        cluster: &Cluster,
+        duties: &Duties,
+        bounds: &Bounds,
+    ) {
+        self.vacancy = None;
+        let Some((leader, _)) = self.firm else { return };
+        let others = cluster.members.keys().copied().filter(|id| *id != leader.id);
+        let is_silent = !cluster.members.contains_key(&leader.id)
+            || cluster.health.of(leader.id) == Condition::Faulty
+            || others.clone().all(|id| cluster.health.link(leader.id, id) == LinkState::Cut);
+        let is_ready = |id| {
+            duties.of(id).duty == Duty::Serve
+                && duties.of(id).serves_since_us + bounds.election_us < now_us
+                && cluster.majority.contains(&id)
+                && !cluster.members[&id].may_be_damaged
+                && others.clone().all(|other| cluster.health.connects(id, other))
+        };
+        let is_prompt = bounds.all_have(bounds.knobs.early_election) && cluster.late_until_us < now_us;
+        if is_prompt && is_silent && !cluster.majority.is_empty() && others.clone().all(is_ready) {
+            let due_us = now_us + bounds.election_us + 2 * bounds.tick_us + bounds.hops_us;
+            self.vacancy = Some(Vacancy { leader, due_us, unaware: others.collect() });
+        }
+        // A member that starts, or whose clock is wrong, does not wait for its leader. A paused leader changes nothing.
+        let is_pause =
+            change.members == [leader.id] && self.vacancy.is_some() && cluster.members.contains_key(&leader.id);
+        if !is_pause && (!change.members.is_empty() || cluster.members.keys().any(|id| !cluster.is_healthy(*id))) {
+            self.firm = None;
+        }
+    }
+
+    pub(super) fn judge(
+        &mut self,
+        now_us: u64,
+        cluster: &Cluster,
+        duties: &Duties,
+        bounds: &Bounds,
+    ) -> Result<(), Objection> {
+        self.firm.take_if(|(_, until_us)| *until_us < now_us);
+        if let Some((leader, since_us)) = duties.working {
+            let is_followed =
+                |id| duties.of(id).serves_since_us + bounds.election_us < now_us && cluster.is_healthy(id);
+            let is_newest = cluster.members.values().all(|member| member.status.term <= leader.term);
+            if bounds.has_stable_leaders() && is_newest && cluster.are_majority(is_followed) {
+                let margin_us = 3 * bounds.tick_us + 2 * bounds.knobs.worst_hop_us();
+                self.firm = Some((leader, (now_us + bounds.election_us).saturating_sub(margin_us)));
+                sometimes!("judged: working leader stays");
+            }
+            return self.demand_handover(now_us, leader.id, since_us, cluster, bounds);
+        }
+        let general_us = duties.obliged_since_us().map(|since_us| since_us.max(self.led_us) + bounds.recovery_us);
+        match self.vacancy.as_ref().map(|vacancy| vacancy.due_us).or(general_us) {
+            Some(due_us) if due_us < now_us => {
+                let story = format!("members {:?} had to elect a leader by {} ms", cluster.majority, due_us / 1_000);
+                object("election is late", story)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn follow_vacancy(&mut self, now_us: u64, status: &Status, cluster: &Cluster, bounds: &Bounds) {
+        if status.role == Role::Leader {
+            sometimes!(now_us > self.led_us + 2 * bounds.tick_us && self.led_us > 0, "judged: time without a leader");
+            self.led_us = now_us;
+        }
+        let Some(Vacancy { leader, unaware, .. }) = &self.vacancy else { return };
+        let is_elected = status.role == Role::Leader && status.term > leader.term;
+        sometimes!(is_elected && unaware.is_empty(), "judged: leader replaced after its exit");
+        sometimes!(is_elected && !unaware.is_empty(), "judged: leader replaced after its silence");
+        let still_runs = status.id == leader.id && !cluster.is_healthy(leader.id);
+        // With more than three voters, or with late messages, an early election can end in a split vote.
+        let may_split = cluster.newest.voters.len() > 3 || bounds.knobs.worst_hop_us() > bounds.tick_us / 2;
+        let is_rival = |other: &Status| other.role == Role::Candidate && other.id != status.id;
+        let is_split = status.role == Role::Candidate && cluster.members.values().any(|it| is_rival(&it.status));
+        if is_elected || still_runs || (may_split && is_split) {
+            self.vacancy = None;
+            self.firm = None;
+        }
+    }
+
+    fn demand_cause(
+        &mut self,
+        now_us: u64,
+        status: &Status,
+        cluster: &Cluster,
+        duties: &Duties,
+        bounds: &Bounds,
+    ) -> Result<(), Objection> {
+        let Status { id, term, transferee, .. } = *status;
+        let transferred_us = self.transferred_us;
+        self.transferred_us = if transferee != 0 { Some(now_us) } else { transferred_us };
+        let Some((leader, _)) = self.firm.filter(|(_, until_us)| now_us <= *until_us) else { return Ok(()) };
+        let yields = id == leader.id && (transferee != 0 || status.role != Role::Leader);
+        if !(yields || status.role == Role::Candidate && term > leader.term) {
+            return Ok(());
+        }
+        self.firm = None;
+        let member = &cluster.members[&leader.id];
+        // What members report about their links may be an election timeout or two old.
+        let lately_us = now_us.saturating_sub(2 * bounds.election_us);
+        let is_unsure = cluster.changed_us.max(cluster.late_until_us) > lately_us || !has_plain_links(cluster, bounds);
+        let has_detour = member.relayed_us.values().any(|at_us| *at_us > lately_us);
+        let is_better = bounds.knobs.priority(transferee.max(1)) > bounds.knobs.priority(id)
+            || has_detour && (is_unsure || direct_links(cluster, transferee) > direct_links(cluster, id));
+        // A successor leads on trial, and the request to campaign may arrive late.
+        let follows_transfer = transferred_us.is_some() && (is_unsure || !cluster.is_calm());
+        let has_cause = member.may_be_damaged || self.reconfigured == leader.term || follows_transfer;
+        if has_cause || transferee != 0 && is_better || yields && duties.working.is_none() {
+            return Ok(());
+        }
+        let deed = if yields { "gives up its leadership" } else { "campaigns" };
+        let story =
+            format!("member {id} {deed} in term {term}, although {} has just led a healthy majority", leader.id);
+        object("needless elections", story)
+    }
+
+    fn demand_handover(
+        &self,
+        now_us: u64,
+        leader: u64,
+        since_us: u64,
+        cluster: &Cluster,
+        bounds: &Bounds,
+    ) -> Result<(), Objection> {
+        let penalty_us = self.transferred_us.map_or(0, |at_us| at_us + PENALTY_ELECTIONS * bounds.election_us);
+        let since_us = since_us.max(cluster.changed_us).max(penalty_us);
+        let knobs = &bounds.knobs;
+        let is_better = |id: &&u64| match knobs.priorities {
+            0 => {
+                direct_links(cluster, **id) == cluster.members.len()
+                    && direct_links(cluster, leader) < cluster.members.len()
+            }
+            _ => knobs.priority(**id) > knobs.priority(leader) && cluster.is_calm(),
+        };
+        let is_sound = |id: &u64| {
+            cluster.majority.contains(id) && cluster.reaches(leader, *id) && !cluster.members[id].may_be_damaged
+        };
+        let Some(better) = cluster.majority.iter().find(is_better).filter(|_| since_us < now_us) else { return Ok(()) };
+        if !has_plain_links(cluster, bounds) || !cluster.members.keys().all(is_sound) {
+            return Ok(());
+        }
+        sometimes!("judged: leader hands over to a better member");
+        let elections = if knobs.priorities == 0 { DETOUR_ELECTIONS } else { PRIORITY_ELECTIONS };
+        if now_us > since_us + elections * bounds.election_us + bounds.answer_us {
+            let story = format!("member {better} has been a better leader than {leader} since {} ms", since_us / 1_000);
+            return object("leader does not hand over", story);
+        }
+        Ok(())
+    }
+}
+
+/// Whether each link either works promptly or is cut, so that members can count their links.
+fn has_plain_links(cluster: &Cluster, bounds: &Bounds) -> bool {
+    bounds.knobs.worst_hop_us() < bounds.tick_us / 2
+        && bounds.knobs.latest_message_us() == 0
+        && bounds.knobs.plain_member == 0
+        && cluster.members.keys().all(|id| cluster.is_healthy(*id))
+        && cluster.health.links.values().all(|state| *state == LinkState::Cut)
+}
+
+/// The running members that this one reaches directly, including itself.
+fn direct_links(cluster: &Cluster, id: u64) -> usize {
+    cluster.members.keys().filter(|other| cluster.health.connects(id, **other)).count()
+}
