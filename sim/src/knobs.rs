@@ -248,9 +248,8 @@ impl Profile {
     }
 }
 
-/// In a run from a seed, the liveness phase and the final phase each last at least this long, or a third of the run
-/// if that is shorter. After faults, even a correct cluster needs this time to make progress, and to reach the same
-/// state on all members.
+/// In a run from a seed, the liveness phase and the final phase each last at least this long, if the run is long
+/// enough. After faults, even a correct cluster needs this time to reach the same state on all members.
 pub(crate) const LEAST_PHASE_MS: u64 = 10_000;
 
 /// With this seed, members 2 to 5 of a scenario time out in the order of their ids when the first leader fails.

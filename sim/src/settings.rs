@@ -10,7 +10,19 @@ use lockstep_core::mutation::Mutation;
 use crate::knobs::Knobs;
 use crate::scenario::Scenario;
 
+const EPISODE: &str = "episode on";
+
 impl Knobs {
+    /// Makes the seed draw the faults of an episode.
+    pub(crate) fn set_episode(&mut self) {
+        self.work.insert(EPISODE.to_owned());
+    }
+
+    /// A record lists its faults, and does not need this setting.
+    pub(crate) fn take_episode(&mut self) -> bool {
+        self.work.remove(EPISODE)
+    }
+
     /// The lines of the settings, and the names of the workloads.
     pub(crate) fn settings_and_work(&self) -> (BTreeSet<String>, BTreeSet<String>) {
         self.work.iter().cloned().partition(|entry| entry.contains(' '))

@@ -4,7 +4,7 @@
 //!
 //! Each link sends its messages one after the other, and each takes the time that its encoding needs. So heartbeats
 //! wait behind appends. A message that would wait for more than 5 s is lost, and the sender does not notice. Of several
-//! limits on one link, the lowest counts. Only hand-written scenarios have this fault.
+//! limits on one link, the lowest counts. An episode begins with such a line for all links.
 
 use super::timed_links::{self, LinkEffect};
 use super::{Fault, Kind};

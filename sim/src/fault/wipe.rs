@@ -35,7 +35,8 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let (starts_first, starts_twice) = *random.pick(&[(false, false), (true, false), (true, true), (true, true)]);
     // Before its second start, the member has the time to campaign.
     let down_us = if starts_twice { 2_500 * sight.knobs.election_ms } else { links::duration_us(random, sight) };
-    Some(Box::new(Wipe { member, starts_first, starts_twice, down_us }))
+    // The end of the faults does not start a wiped member, and it needs time to rejoin.
+    Some(Box::new(Wipe { member, starts_first, starts_twice, down_us: down_us.min(6_000 * sight.knobs.election_ms) }))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {

@@ -157,7 +157,7 @@ fn there(args: &Args, runner: &Runner) -> Result<BTreeMap<u64, String>, CommandE
 fn command(args: &Args, runner: &Runner, what: &str) -> Command {
     let Runner::Process { program, bare } = runner else { unreachable!("the caller passes processes only") };
     let mut command = Command::new(program);
-    command.arg(what).args(args.world.line().split(' '));
+    command.arg(what).args(args.world.line().split_whitespace());
     if *bare || args.world.bare {
         command.arg("--bare");
     }

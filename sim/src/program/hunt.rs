@@ -8,13 +8,12 @@ use std::time::Duration;
 use lockstep_core::Mutant;
 
 use super::mutants::{guided, scripted};
-use super::options::{Seeds, check_compiled_in, jobs, parse_budget, parse_jobs, parse_mutation};
+use super::options::{Seeds, WorldArgs, check_compiled_in, jobs, parse_budget, parse_jobs, parse_mutation};
 use super::output::Source;
 use super::pool::each_in_order;
 use super::progress_bar::Progress;
 use super::{CommandError, Console, Outcome};
 use crate::figures::percentile;
-use crate::knobs::{Knobs, Profile};
 use crate::report::Verdict;
 
 const UNTIL_MS: u64 = 40_000;
@@ -79,7 +78,7 @@ fn is_hunted(mutation: Mutant) -> bool {
 fn search(console: &mut Console, args: &Args, mutation: Mutant) -> Result<Vec<(u64, u64)>, CommandError> {
     let work = |seed| {
         let source = match args.blind {
-            true => Source::seed(seed, Knobs::draw(seed, Knobs::draw_members(seed), UNTIL_MS, Profile::Swarm)),
+            true => Source::seed(seed, WorldArgs::default().draw(seed)),
             false => guided(UNTIL_MS, mutation, seed),
         };
         let row = source.with_mutant(mutation).play();

@@ -252,7 +252,7 @@ pub(super) fn scripted(mutation: Mutant, seed: u64, without: &[&str]) -> Option<
 
 /// The knobs of the cluster in which this seed tests the mutant.
 fn guided_knobs(until_ms: u64, mutation: Mutant, seed: u64) -> Knobs {
-    let mut knobs = Knobs::draw(seed, mutation.members(), until_ms, Profile::Swarm);
+    let mut knobs = Knobs::draw(seed, mutation.members(), super::options::whole_ms(until_ms), Profile::Swarm);
     knobs.named_checkers_only = 1;
     if !mutation.trigger().is_empty() {
         // Here the cluster must not start from restored data. Such a start resembles a restart of all members, and

@@ -11,23 +11,32 @@ use lockstep_core::Mutant;
 
 use super::CommandError;
 use crate::fault;
-use crate::knobs::{Knobs, Profile};
+use crate::knobs::{Knobs, LEAST_PHASE_MS, Profile};
 use crate::scenario::check_knob;
 use crate::words::{parse_time_us, print_time};
-use crate::world::Options;
+use crate::world::{Options, SUBJECTS, Subject};
+
+/// The usual duration of a long run.
+const LONG_MS: u64 = 60_000;
 
 /// The kind of cluster that each seed simulates.
-#[derive(clap::Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct WorldArgs {
     /// Number of cluster members; each seed draws it unless given, mostly 3
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=9))]
     pub members: Option<u64>,
-    /// Simulated duration of a run, at least 30s
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_until_ms)]
-    pub until: u64,
-    /// Intensity of the faults: swarm (everything), lite (few and short) or calm (none)
-    #[arg(long, value_name = "NAME", default_value = "swarm", value_parser = parse_profile)]
-    pub profile: Profile,
+    /// Only episodes about this subject. Without this, --until and --profile, nine seeds in ten are episodes
+    #[arg(long, value_name = "SUBJECT", value_parser = parse_subject, conflicts_with_all = ["until", "profile"])]
+    pub episode: Option<&'static Subject>,
+    /// Only long runs, of this simulated duration [default: 60s]. Below 30s: the time for faults, which 20s follow
+    #[arg(long, value_name = "TIME", value_parser = parse_until_ms)]
+    pub until: Option<u64>,
+    /// Only long runs, with these faults: swarm (everything; the default), lite (few and short) or calm (none)
+    #[arg(long, value_name = "NAME", value_parser = parse_profile)]
+    pub profile: Option<Profile>,
+    /// Kinds of fault to draw from, instead of those that each seed chooses
+    #[arg(long, value_name = "KIND,KIND", value_delimiter = ',', value_parser = parse_drawn_kind)]
+    pub faults: Vec<String>,
     /// Kinds of fault to disable
     #[arg(long, value_name = "KIND,KIND", value_delimiter = ',', value_parser = parse_kind)]
     pub without: Vec<String>,
@@ -45,7 +54,16 @@ pub(crate) struct WorldArgs {
 impl WorldArgs {
     /// The knobs of a seed.
     pub(super) fn draw(&self, seed: u64) -> Knobs {
-        let mut knobs = Knobs::draw(seed, self.members(seed), self.until, self.profile);
+        let members = self.members(seed);
+        let mut knobs = match self.subject(seed) {
+            Some(subject) => subject.draw(seed, members),
+            None => {
+                Knobs::draw(seed, members, whole_ms(self.until.unwrap_or(LONG_MS)), self.profile.unwrap_or_default())
+            }
+        };
+        if !self.faults.is_empty() {
+            knobs.faults = self.faults.iter().cloned().collect();
+        }
         for (name, value) in &self.knobs {
             knobs.set(name, *value).expect("the parser has checked the name");
         }
@@ -54,7 +72,12 @@ impl WorldArgs {
     }
 
     fn members(&self, seed: u64) -> u64 {
-        self.members.unwrap_or_else(|| Knobs::draw_members(seed))
+        let draw = if self.subject(seed).is_some() { Subject::draw_members } else { Knobs::draw_members };
+        self.members.unwrap_or_else(|| draw(seed))
+    }
+
+    fn subject(&self, seed: u64) -> Option<&'static Subject> {
+        self.episode.or_else(|| Subject::of(seed).filter(|_| self.until.is_none() && self.profile.is_none()))
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
@@ -63,35 +86,33 @@ impl WorldArgs {
     }
 
     pub(super) fn options(&self) -> Options {
-        let without: BTreeSet<String> = self.without.iter().cloned().collect();
+        let mut without: BTreeSet<String> = self.without.iter().cloned().collect();
+        without.extend((!self.faults.is_empty()).then(|| fault::left_out::KIND.name.to_owned()));
         Options { without, ..Options::default() }
     }
 
     /// The options that determine the run of a seed, as they are written on the command line.
     pub(super) fn line(&self) -> String {
-        let members = self.members.map_or(String::new(), |members| format!("--members {members} "));
-        let mut line = format!("{members}--until {}", print_time(self.until * 1_000));
-        if self.profile != Profile::default() {
-            line += &format!(" --profile {}", self.profile.name());
-        }
-        if !self.without.is_empty() {
-            line += &format!(" --without {}", self.without.join(","));
-        }
-        for (name, value) in &self.knobs {
-            line += &format!(" --knob {name}={value}");
-        }
-        if let Some(mutation) = self.mutation {
-            line += &format!(" --mutation {}", mutation.name());
-        }
-        line
+        let list = |names: &[String]| (!names.is_empty()).then(|| names.join(","));
+        let options = [
+            ("members", self.members.map(|members| members.to_string())),
+            ("episode", self.episode.map(|subject| subject.name.to_owned())),
+            ("until", self.until.map(|ms| print_time(ms * 1_000))),
+            ("profile", self.profile.map(|profile| profile.name().to_owned())),
+            ("faults", list(&self.faults)),
+            ("without", list(&self.without)),
+        ];
+        let knobs = self.knobs.iter().map(|(name, value)| ("knob", Some(format!("{name}={value}"))));
+        let all = options.into_iter().chain(knobs).chain([("mutation", self.mutation.map(|it| it.name().to_owned()))]);
+        Vec::from_iter(all.filter_map(|(name, value)| Some(format!("--{name} {}", value?)))).join(" ")
     }
 
     /// The command line that reproduces the run.
     pub(super) fn repro(&self, seed: u64) -> String {
-        format!(
-            "lockstep-sim run --seed {seed} {}",
-            WorldArgs { members: Some(self.members(seed)), ..self.clone() }.line()
-        )
+        let episode = self.subject(seed);
+        let until = episode.is_none().then(|| self.until.unwrap_or(LONG_MS));
+        let world = WorldArgs { members: Some(self.members(seed)), episode, until, ..self.clone() };
+        format!("lockstep-sim run --seed {seed} {}", world.line())
     }
 }
 
@@ -149,15 +170,23 @@ pub fn parse_budget(word: &str) -> Result<Duration, String> {
 }
 
 pub(crate) fn parse_until_ms(word: &str) -> Result<u64, String> {
-    const LEAST_MS: u64 = 30_000;
-    const MOST_MS: u64 = 86_400_000;
     let until_ms = parse_time_us(word).ok_or("a time is like 60s or 90.5s")? / 1_000;
-    if !(LEAST_MS..=MOST_MS).contains(&until_ms) {
-        let message =
-            "a run has 30s at least (10s with faults, 10s for a core alone, 10s for all to rest), 86400s at most";
-        return Err(message.to_owned());
-    }
-    Ok(until_ms)
+    (1..=86_400_000).contains(&until_ms).then_some(until_ms).ok_or_else(|| "a run takes from 1ms to 86400s".to_owned())
+}
+
+/// A time that is too short for three phases is that of the first phase.
+pub(super) fn whole_ms(until_ms: u64) -> u64 {
+    if until_ms < 3 * LEAST_PHASE_MS { until_ms + 2 * LEAST_PHASE_MS } else { until_ms }
+}
+
+fn parse_subject(word: &str) -> Result<&'static Subject, String> {
+    let known = || Vec::from_iter(SUBJECTS.iter().map(|subject| subject.name)).join(", ");
+    SUBJECTS.iter().find(|subject| subject.name == word).ok_or_else(|| format!("the subjects are {}", known()))
+}
+
+fn parse_drawn_kind(word: &str) -> Result<String, String> {
+    let known = Vec::from_iter(fault::drawable_kinds().map(|kind| kind.name));
+    known.contains(&word).then(|| word.to_owned()).ok_or_else(|| format!("a seed can draw {}", known.join(", ")))
 }
 
 fn parse_profile(word: &str) -> Result<Profile, String> {

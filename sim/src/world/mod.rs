@@ -27,6 +27,7 @@ mod cluster;
 mod directed;
 mod drawing;
 mod drill;
+mod episode;
 mod events;
 mod flood;
 mod guard;
@@ -60,6 +61,7 @@ use lockstep_core::{Mutant, marks, tunable};
 use self::archive::Archives;
 use self::clients::Clients;
 use self::cluster::Cluster;
+pub(crate) use self::episode::{SUBJECTS, Subject};
 use self::events::{Happening, What};
 use self::guard::Guards;
 use self::health::Monitor;
@@ -384,8 +386,7 @@ impl World {
             for client in 1..=self.site.knobs.clients {
                 self.clients.think(&mut self.site, client);
             }
-            self.next_fault();
-            self.site.script(core_us + 1, What::DrawOut);
+            self.plan_faults(seed);
         }
         for line in lines {
             let what = match line.what {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use super::events::What;
 use super::site::{Failure, Phase, Site};
 use super::traps::TRAP_KINDS;
-use super::{World, drawing, health, operator, process, wiped};
+use super::{World, drawing, episode, health, operator, process, wiped};
 use crate::check::Seen;
 use crate::fault::budget::{Budget, Standing};
 use crate::fault::left_out::LeftOut;
@@ -28,6 +28,8 @@ pub(super) struct FaultSchedule {
     random: Option<Random>,
     budget: Budget,
     struck: u64,
+    /// In an episode: how many faults may still be drawn.
+    left: Option<u64>,
     lasting: BTreeMap<u64, Lasting>,
 }
 
@@ -43,6 +45,7 @@ impl FaultSchedule {
             random: seed.map(|seed| Random::new(seed, Purpose::Process)),
             budget: Budget::default(),
             struck: 0,
+            left: None,
             lasting: BTreeMap::new(),
         }
     }
@@ -65,7 +68,23 @@ impl World {
         self.site.out.remove(&id);
     }
 
-    pub(super) fn next_fault(&mut self) {
+    pub(super) fn plan_faults(&mut self, seed: u64) {
+        if !self.site.knobs.take_episode() {
+            self.next_fault();
+            return self.site.script(self.site.knobs.safety_ms * 1_000 + 1, What::DrawOut);
+        }
+        self.schedule.left = Some(episode::MOST_FAULTS);
+        if let Some(links) =
+            episode::links(seed, &self.site.knobs).filter(|it| !self.options.without.contains(it.kind()))
+        {
+            self.site.script(0, What::Strike(links));
+        }
+        if self.site.knobs.fault_every_ms > 0 {
+            episode::fault_times_us(seed).into_iter().for_each(|at_us| self.site.script(at_us, What::DrawFault));
+        }
+    }
+
+    fn next_fault(&mut self) {
         let every_us = self.site.knobs.fault_every_ms * 1_000;
         if let Some(random) = &mut self.schedule.random
             && every_us > 0
@@ -76,7 +95,7 @@ impl World {
     }
 
     pub(super) fn draw_fault(&mut self) -> Result<(), Failure> {
-        if self.site.phase == Phase::Safety {
+        if self.site.phase == Phase::Safety && self.schedule.left.is_none() {
             self.next_fault();
         }
         self.draw_among(|_| true, 0)
@@ -92,13 +111,14 @@ impl World {
     pub(super) fn fork(&mut self) -> Result<(), Failure> {
         let seed = self.seed.unwrap_or_default() ^ self.site.now_us.rotate_left(32);
         self.schedule.random = Some(Random::new(seed, Purpose::Process));
+        self.schedule.left = self.schedule.left.map(|left| left.max(1));
         self.traps.draw_from(seed);
         self.spring_trap(0)
     }
 
     /// Draws a fault of one of the run's kinds, and injects it. Unless `member` is 0, the fault hits that member.
     fn draw_among(&mut self, is_wanted: fn(&str) -> bool, member: u64) -> Result<(), Failure> {
-        if self.site.phase != Phase::Safety {
+        if self.site.phase != Phase::Safety || self.schedule.left == Some(0) {
             return Ok(());
         }
         let kinds: Vec<_> = fault::KINDS
@@ -131,6 +151,8 @@ impl World {
         }
         let crashes = READ_AT_START.contains(&fault.kind()) && random.permille(500);
         let victim = fault.members().first().copied().filter(|_| crashes);
+        // Damage and the crash that exposes it count as one fault.
+        self.schedule.left = self.schedule.left.map(|left| left - u64::from(victim.is_none()));
         self.strike_now(fault.into(), true)?;
         victim.map_or(Ok(()), |victim| self.draw_among(|kind| CRASHES.contains(&kind), victim))
     }

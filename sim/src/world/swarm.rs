@@ -1,4 +1,4 @@
-//! Draws the knobs of a run from its seed.
+//! Draws the knobs of a long run from its seed.
 
 use std::collections::BTreeSet;
 
@@ -25,10 +25,6 @@ const RESTORED_PERMILLE: u64 = 250;
 /// This many in a thousand runs have stalls ([`fault::STALLS`]).
 const STALLS_PERMILLE: u64 = 400;
 
-/// This many in a thousand runs have few and long faults. Only between such faults is there time to see whether a
-/// cluster recovers within its bound.
-const SPARSE_PERMILLE: u64 = 150;
-
 /// This many in a thousand runs have members with different leader priorities.
 const PRIORITIES_PERMILLE: u64 = 250;
 
@@ -50,11 +46,6 @@ const NO_PRE_VOTE_PERMILLE: u64 = 100;
 const FAILOVER_PERMILLE: u64 = 850;
 /// This many in a thousand runs have one member without all three.
 const PLAIN_MEMBER_PERMILLE: u64 = 200;
-
-/// This many in a thousand runs have punctual machines, and only a few of [`SUDDEN_FAULTS`]. The bounds of a failover
-/// are milliseconds, and only such a run can judge them often.
-const PUNCTUAL_PERMILLE: u64 = 120;
-const SUDDEN_FAULTS: [&str; 7] = ["kill", "pause", "isolate", "bridge", "disconnect", "reset", "move-leader"];
 
 /// This many in a thousand runs have members that repair themselves.
 const REPAIR_PERMILLE: u64 = 400;
@@ -79,7 +70,7 @@ impl Knobs {
     pub fn draw(seed: u64, members: u64, until_ms: u64, profile: Profile) -> Knobs {
         let mut random = Random::new(seed, Purpose::Knobs);
         let r = &mut random;
-        let phase_ms = (until_ms / 6).max(LEAST_PHASE_MS).min(until_ms / 3);
+        let phase_ms = if until_ms > 2 * LEAST_PHASE_MS { (until_ms / 6).max(LEAST_PHASE_MS) } else { until_ms / 3 };
         let plain = Knobs {
             safety_ms: until_ms - 2 * phase_ms,
             core_ms: phase_ms,
@@ -163,9 +154,6 @@ impl Knobs {
         if r.permille(STALLS_PERMILLE) {
             drawn.faults.extend(some_of(r, fault::STALLS.iter().copied()));
         }
-        if r.permille(SPARSE_PERMILLE) {
-            (drawn.fault_every_ms, drawn.fault_most_ms) = (*r.pick(&[4_000, 8_000]), 30_000);
-        }
         if r.permille(PRIORITIES_PERMILLE) {
             drawn.priorities = (0..MOST_MEMBERS).fold(0, |digits, _| 10 * digits + r.pick(&[0, 0, 1, 2]));
         }
@@ -218,7 +206,6 @@ impl Knobs {
         drawn.plain_member = if r.permille(PLAIN_MEMBER_PERMILLE) { r.between(1, members) } else { 0 };
         drawn.faults.extend(r.permille(500).then(|| fault::reset::KIND.name.to_owned()));
         match profile {
-            Profile::Swarm if r.permille(PUNCTUAL_PERMILLE) => drawn.punctual(r),
             Profile::Swarm => drawn.with_repairs(&mut Random::new(seed.rotate_left(32), Purpose::Knobs)),
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },
             Profile::Lite => Knobs {
@@ -252,23 +239,6 @@ impl Knobs {
             self.faults.remove(fault::change::UPDATE.name);
         }
         self
-    }
-
-    fn punctual(self, random: &mut Random) -> Knobs {
-        Knobs {
-            late_permille: 0,
-            slow_fsync_permille: 0,
-            late_stage_permille: 0,
-            backlog_bytes: 0,
-            early_election: 1,
-            propose_again: 1,
-            relay: 1,
-            request_timeout_ms: 5_000,
-            fault_every_ms: 2_000,
-            fault_most_ms: 4_000,
-            faults: some_of(random, SUDDEN_FAULTS.into_iter()),
-            ..self
-        }
     }
 }
 
