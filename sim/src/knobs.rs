@@ -109,8 +109,7 @@ knobs! {
 
     think_most_ms,
     request_timeout_ms,
-    /// How often a client repeats a refused request before it gives up. A request to a member that is down counts
-    /// as refused.
+    /// How often a client repeats a failed request before it gives up.
     retries,
 
     /// The amount of data that may wait to be sent on a watch stream. Beyond it, the watchers of the stream fall

@@ -36,6 +36,16 @@ impl Knobs {
         self.replace_setting("mutation ", mutant.map(Mutant::name));
     }
 
+    /// The clients that require a leader, withdraw a write at its timeout, and move their watches by themselves.
+    pub(crate) fn go_clients(&self) -> Vec<u64> {
+        self.setting("go-clients ").unwrap_or_default().split(',').flat_map(str::parse).collect()
+    }
+
+    pub(crate) fn set_go_clients(&mut self, clients: impl IntoIterator<Item = u64>) {
+        let list = Vec::from_iter(clients.into_iter().map(|client| client.to_string())).join(",");
+        self.replace_setting("go-clients ", (!list.is_empty()).then_some(&list));
+    }
+
     fn setting(&self, prefix: &str) -> Option<&str> {
         self.work.iter().find_map(|line| line.strip_prefix(prefix))
     }

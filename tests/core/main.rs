@@ -17,6 +17,7 @@ mod explain;
 mod failover;
 mod fairness;
 mod faults;
+mod go_clients;
 mod go_sort;
 mod hostile_peers;
 mod jobs;

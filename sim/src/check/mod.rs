@@ -26,6 +26,7 @@
 //! leases expire, but not too early           leases.rs               etcd #15247, #9888
 //! locks and elections have only one holder   locks/                  Jepsen etcd 3.4.3
 //! waits of watchers end, with a cause        watch_streams.rs        the manual
+//! `no leader` is neither early nor late      no_leader.rs            the manual
 //! a lease keeper does what a model does      lease_times.rs          the manual
 //! the archive loses nothing without a cause  archive_upkeep.rs       the manual
 //! compactions and alarms follow the flags    housekeeping.rs         the manual
@@ -103,6 +104,7 @@ pub mod locks;
 pub mod log_matching;
 pub mod membership;
 mod model;
+mod no_leader;
 pub mod nospace;
 mod read_index;
 pub mod revisions;
@@ -346,6 +348,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(leases::Leases::new(knobs)),
         Box::new(locks::Locks::default()),
         Box::new(watch_streams::WatchStreams::new(knobs)),
+        Box::new(no_leader::NoLeader::new(knobs)),
         Box::new(lease_times::LeaseTimes::default()),
         Box::new(archive_upkeep::ArchiveUpkeep::new(knobs)),
         Box::new(housekeeping::Housekeeping::new(knobs)),

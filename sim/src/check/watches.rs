@@ -33,6 +33,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use lockstep_core::member::error::EtcdError;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_proto::mvccpb::event::EventType;
@@ -204,6 +205,8 @@ impl Watches {
                 watcher.next = watcher.next.max(*revision);
             }
             WatchEvent::Canceled => drop(self.watchers.remove(&name)),
+            // The checker `no-leader` judges this error.
+            WatchEvent::Refused { error } if *error == EtcdError::NoLeader.message() => watcher.is_live = false,
             WatchEvent::Refused { error } => {
                 let story = format!("watcher {name} ({}) at member {member}: {error}", watcher.spec);
                 return object("watch refused", story);

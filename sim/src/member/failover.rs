@@ -3,6 +3,7 @@
 use lockstep_core::member::apply::Reply;
 use lockstep_core::member::driver::Failover;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::leaderless::Leadership;
 use lockstep_core::member::raft::{Input, Proposal};
 use lockstep_core::member::relay::{Effect, Envelope, Relay};
 use lockstep_core::ports::clock::Instant;
@@ -34,6 +35,15 @@ impl SimMember {
 
     pub(crate) fn failover(&self) -> Flags {
         self.failover
+    }
+
+    pub(crate) fn leadership(&self) -> Leadership {
+        let Some(process) = &self.process else { return Leadership::Missing };
+        Leadership::of(process.status().leader, process.consensus.recent_leader())
+    }
+
+    pub(crate) fn election_ticks(&self) -> u64 {
+        self.setup.raft.election_ticks as u64
     }
 
     /// All connections with this peer have ended, and a new one was refused.

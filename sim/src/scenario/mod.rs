@@ -53,7 +53,8 @@ const MOST_PUTS: u64 = 10_000;
 const MOST_REQUESTS: u64 = 200_000;
 const MOST_COUNT: u64 = 1 << 32;
 const LONGEST_ERROR: usize = 1_000;
-const HEAD: &[&str] = &["members", "until", "defaults", "mutation", "expect", "trace", "knob", "faults", "work"];
+const HEAD: &[&str] =
+    &["members", "until", "defaults", "go-clients", "mutation", "expect", "trace", "knob", "faults", "work"];
 
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -206,6 +207,8 @@ impl fmt::Display for Scenario {
         if let Some(mutation) = self.mutant() {
             writeln!(out, "mutation {}", mutation.name())?;
         }
+        let (settings, work) = self.knobs.settings_and_work();
+        settings.iter().filter(|line| !line.starts_with("mutation")).try_for_each(|line| writeln!(out, "{line}"))?;
         if let Expect::Fail(signature) = &self.expect {
             writeln!(out, "expect fail {signature}")?;
         }
@@ -223,9 +226,7 @@ impl fmt::Display for Scenario {
                 writeln!(out, "knob {name} {value}")?;
             }
         }
-        for (name, set, usual) in
-            [("faults", &self.knobs.faults, &plain.faults), ("work", &self.knobs.settings_and_work().1, &plain.work)]
-        {
+        for (name, set, usual) in [("faults", &self.knobs.faults, &plain.faults), ("work", &work, &plain.work)] {
             if set != usual {
                 let words: Vec<&str> = set.iter().map(String::as_str).collect();
                 writeln!(out, "{}", format!("{name} {}", words.join(" ")).trim_end())?;
@@ -279,6 +280,7 @@ struct Reader {
     knobs: Vec<(String, u64)>,
     faults: Option<BTreeSet<String>>,
     work: Option<BTreeSet<String>>,
+    go_clients: Vec<u64>,
     mutation: Option<Mutant>,
     expect: Expect,
     trace: Option<String>,
@@ -350,6 +352,7 @@ impl Reader {
                 self.mutation = Some(mutation);
             }
             "defaults" => words.expect("server")?,
+            "go-clients" => self.go_clients = words.members("the clients")?,
             "expect" => self.expect = expectation(&mut words)?,
             "trace" => {
                 let hash = words.word("the trace's hash")?;
@@ -427,6 +430,7 @@ impl Reader {
             }
             knobs.faults = self.faults.take().unwrap_or(knobs.faults);
             knobs.work = self.work.take().unwrap_or(knobs.work);
+            knobs.set_go_clients(self.go_clients.drain(..));
             let scenario = Scenario {
                 head: std::mem::take(&mut self.head),
                 expect: std::mem::take(&mut self.expect),

@@ -154,6 +154,9 @@ impl Hunt<'_> {
     }
 
     fn usual_knobs(&mut self) {
+        if !self.best.knobs.go_clients().is_empty() {
+            self.edit(|s| s.knobs.set_go_clients([]));
+        }
         let mut plain = self.best.clone();
         plain_knobs(&mut plain);
         if plain.knobs == self.best.knobs || self.attempt(plain.clone()) {

@@ -107,6 +107,10 @@ impl Session {
         if self.plan.is_empty() && self.is_erratic && self.stage != Stage::Failed && random.permille(DETOUR_PERMILLE) {
             self.plan = *random.pick(DETOURS);
         }
+        if self.plan.is_empty() && self.is_erratic && self.stage == Stage::Calling {
+            // The call times out, and is repeated.
+            self.plan = &[Move::Abandon, Move::Contend, Move::Observe];
+        }
         if let Some(planned) = self.plan.split_off_first() {
             return *planned;
         }

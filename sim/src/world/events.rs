@@ -1,5 +1,6 @@
 //! The events in the queue of a run.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -95,6 +96,8 @@ pub(super) enum What {
         stream: u64,
         response: Response,
     },
+    /// A client reconnects the watchers of a stream that has ended with its member.
+    MoveWatchers(BTreeSet<u64>),
     /// An event of a watch of the v2 API arrives.
     V2Hear {
         member: u64,

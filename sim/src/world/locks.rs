@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use lockstep_core::member::apply::{Response, range};
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::leaderless::Leadership;
 use lockstep_core::member::queue::{Contender, Input, Request, Won};
 use lockstep_core::member::watch;
 use lockstep_core::mvcc::View;
@@ -85,12 +86,8 @@ impl LockCalls {
         if let Some((place, goal)) = ask.call() {
             let (contender, request) = Contender::begin(place, goal);
             site.tell(member, Fact::CallBegins { number, ask });
-            self.send_for(
-                site,
-                clients,
-                watches,
-                LockCall { client, number, ask: ask.clone(), member, contender, request, id: None },
-            );
+            let call = LockCall { client, number, ask: ask.clone(), member, contender, request, id: None };
+            self.send_for(site, clients, watches, call);
             return Ok(());
         }
         let own = self.open.values().filter(|call| call.client == client && call.ask.key() == ask.key());
@@ -111,7 +108,7 @@ impl LockCalls {
         let (request, input) = match step {
             Step::Response { request, input } => (request, *input),
             Step::Failed { request, message } => {
-                let has_leader = site.machines[&member].member.status().is_some_and(|status| status.leader != 0);
+                let has_leader = site.machines[&member].member.leadership() != Leadership::Missing;
                 (request, Input::Failed { message, has_leader })
             }
             Step::Heard { request, response } if self.open.contains_key(&request) => {

@@ -7,7 +7,8 @@
 use bytes::Bytes;
 use lockstep_core::member::raft::{Input, Role, Yielded};
 use lockstep_core::member::relay::{Effect, Envelope};
-use lockstep_core::member::repair::Part;
+use lockstep_core::member::repair::Cause;
+use lockstep_core::member::repair::files::Damage;
 use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::mvcc::{Row, View};
 use lockstep_core::ports::clock::Instant;
@@ -21,7 +22,7 @@ use super::{World, audit, drawing, transport, v2};
 use crate::check::Seen;
 use crate::choices::{Point, Stage};
 use crate::disk::Loss;
-use crate::facts::{BUG, Fact};
+use crate::facts::Fact;
 use crate::machine::Place;
 use crate::member::Event;
 use crate::notation;
@@ -123,6 +124,7 @@ impl World {
                     self.site.machine(id).member.v2_expire();
                 }
                 self.site.after(period_us, id, boot, What::Beat);
+                self.watches.check_leader(&mut self.site, &mut self.clients, id)?;
                 events
             }
             What::WatchTaken { stream, charge } => {
@@ -153,7 +155,7 @@ impl World {
                 self.do_chore(id, chore);
                 self.site.machine(id).member.take_events()
             }
-            What::Stage(stage) => return self.work(id, stage),
+            What::Stage(stage) => return self.work(id, stage).and_then(|()| self.serve_held(id)),
             What::Fsync => {
                 machine.due[Stage::Log as usize] = false;
                 let events = machine.member.sync();
@@ -161,11 +163,8 @@ impl World {
                 events
             }
             What::FinishLog => machine.member.finish_log(),
-            What::StoreCommitDue => {
-                machine.member.commit_due();
-                self.site.after(self.site.knobs.store_commit_ms * 1_000, id, boot, What::StoreCommitDue);
-                Vec::new()
-            }
+            // Waking the member checks its timer.
+            What::StoreCommitDue => Vec::new(),
             What::Leave => {
                 self.site.say(&format!("{id:x} was removed, and stops"));
                 self.retire(id, Place::Gone, "removed");
@@ -230,6 +229,13 @@ impl World {
             Stage::Consensus => {
                 let led = machine.member.status().is_some_and(|status| status.role == Role::Leader);
                 let events = machine.member.step(now);
+                // Consensus uses no disk, so only a log that has lost entries excuses its end.
+                if let Some(Event::Died(reason)) = events.last()
+                    && Cause::of(reason) == Cause::Other
+                {
+                    let story = format!("member {id} stops: {reason}");
+                    return Err(Failure { checker: "process", place: "a member stops", story });
+                }
                 let voters = machine.member.voters();
                 if let Some(status) = machine.member.status() {
                     if led || status.role == Role::Leader {
@@ -346,7 +352,7 @@ impl World {
                     self.site.show(&Seen::Published { member: id, view: &view })?;
                 }
                 Event::Watch(told) => self.watches.watch_told(&mut self.site, id, told),
-                Event::UsersChanged => self.watches.check_watch_rights(&mut self.site, &mut self.clients, id)?,
+                Event::UsersChanged => self.watches.check_watch_rights(&mut self.site, &mut self.clients, id),
                 Event::LeaseChanged => self.lease_calls.lease_news(&mut self.site, id),
                 Event::V2(notice) => self.v2_watches.v2_noticed(&mut self.site, id, notice),
                 Event::SnapshotEnded { sender, ok } => {
@@ -370,6 +376,7 @@ impl World {
                 }
                 Event::Reply { request, result } => {
                     self.reply(id, request, &result)?;
+                    self.repairs.request_ended(&mut self.site, id, request, result.is_ok());
                     match &result {
                         Ok(_) => self
                             .guards
@@ -389,14 +396,13 @@ impl World {
                 }
                 Event::Yielded(Yielded { to, reason }) => self.site.say(&format!("{id:x} yields to {to:x}: {reason}")),
                 Event::Died(reason) => {
-                    // A death without a fault is a failure, whatever its words.
-                    let may_fail = self.site.machines[&id].may_fail();
-                    let is_noted = may_fail && self.note_damage(id, Part::of_fatal(&reason), &reason);
-                    if is_noted {
+                    let cause = Cause::of(&reason);
+                    let part = cause.part().filter(|_| self.site.machines[&id].may_end(cause));
+                    if part.is_some_and(|part| self.note_damage(id, &Damage { part, reason: reason.clone() })) {
                         self.site.start_after(id, OPERATOR_US);
                     }
                     let machine = self.site.machine(id);
-                    if !machine.member.disk().crashed() || reason.contains(BUG) {
+                    if !machine.member.disk().crashed() || cause == Cause::Bug {
                         return self.ends_itself(id, format!("stops: {reason}"), "a member stops");
                     }
                     let (loss, down_us) = machine.fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));

@@ -172,7 +172,11 @@ impl World {
 
     pub fn with_plugins(script: Script, options: Options, plugins: Plugins) -> World {
         let (seed, knobs, scenario) = match script {
-            Script::Seed { seed, knobs } => (Some(seed), knobs, None),
+            Script::Seed { seed, mut knobs } => {
+                // The other clients keep asking members that have no leader.
+                knobs.set_go_clients((1..=knobs.clients).step_by(2));
+                (Some(seed), knobs, None)
+            }
             Script::Scenario(scenario) => (None, scenario.knobs.clone(), Some(scenario)),
         };
         let choices = || match (&scenario, seed) {
@@ -329,7 +333,7 @@ impl World {
         let timeline = self.site.timeline.take().map(|timeline| self.complete(timeline, &verdict));
         let report = Report {
             seed: self.seed,
-            knobs: self.site.knobs.clone(),
+            knobs: Knobs { work: self.site.knobs.settings_and_work().1, ..self.site.knobs.clone() },
             trace_hash: trace_hash.clone(),
             trace_lines: self.site.trace.lines(),
             simulated_us: self.site.now_us,
@@ -409,6 +413,7 @@ impl World {
             What::TimeOut { client, number } => self.clients.time_out(&mut self.site, client, number),
             What::Look { client, number, view } => self.clients.look(&mut self.site, client, number, &view),
             What::Hear { stream, response } => self.watches.hear(&mut self.site, &mut self.clients, stream, response),
+            What::MoveWatchers(names) => self.watches.move_watchers(&mut self.site, &mut self.clients, names),
             What::V2Hear { member, notice } => self.v2_watches.v2_hear(&mut self.site, member, &notice),
             What::Renew { lease, turn } => self.lease_calls.renew_due(&mut self.site, lease, turn),
             What::LeaseCall { call, step } => self.lease_calls.call_step(&mut self.site, &mut self.clients, call, step),

@@ -1,6 +1,6 @@
 //! Watch streams between clients and members. The responses of a stream arrive in order, with a delay, and its
 //! client may be slow to read them. A stream ends with the process of its member; the stream's watchers then wait
-//! until their client resumes them.
+//! until their client resumes them. etcd's Go client does so by itself, unless a member says `no leader`.
 //!
 //! A client keeps the same state for a watcher as client libraries do: the revision to resume from, and the fragments
 //! of an incomplete response. Each complete response is shown to the checkers once.
@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_core::member::auth::{Identity, WatchedKeys};
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::leaderless::{Leadership, StreamTimer};
 use lockstep_core::member::watch::{Response, What as Sent};
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::sometimes;
@@ -36,8 +38,11 @@ pub(super) struct Watches {
     watchers: BTreeMap<u64, Watcher>,
     /// Whether all clients read responses as soon as they arrive, as in the rest phase.
     all_are_quick: bool,
+    /// For each running member.
+    timers: BTreeMap<u64, StreamTimer>,
 }
 
+#[derive(Default)]
 struct Stream {
     client: u64,
     /// The user of the stream, as the member has identified it.
@@ -58,6 +63,7 @@ struct Stream {
     wants: Vec<i64>,
 }
 
+#[derive(Default)]
 struct Watcher {
     client: u64,
     spec: WatchSpec,
@@ -107,24 +113,14 @@ impl Watches {
             }
             let (spec, next) = (spec.clone(), spec.from);
             let beside = beside.and_then(|beside| self.watchers.get(&beside)?.stream);
-            let known = Watcher {
-                client,
-                spec,
-                slow_us: *slow_us,
-                stream: None,
-                member,
-                is_overtaken: false,
-                next,
-                is_created: false,
-                fragments: Vec::new(),
-            };
+            let known = Watcher { client, spec, slow_us: *slow_us, member, next, ..Watcher::default() };
             self.watchers.insert(*watcher, known);
             let stream = match beside.filter(|stream| self.streams[stream].client == client) {
                 Some(stream) => stream,
                 None => self.open_stream(site, clients, client, member),
             };
             self.create_on(site, clients, stream, *watcher)?;
-            self.close_unused(site, stream)?;
+            self.close_unused(site, stream);
             return Ok(Ok(()));
         }
         let Some(watcher) = self.watchers.get(&name).filter(|watcher| watcher.client == client) else {
@@ -134,14 +130,10 @@ impl Watches {
         match (ask, stream) {
             (WatchOp::Resume { .. }, stream) => {
                 let together = match stream {
-                    Some(stream) => self.close_stream(site, stream)?,
+                    Some(stream) => self.close_stream(site, stream),
                     None => BTreeSet::from([name]),
                 };
-                let stream = self.open_stream(site, clients, client, member);
-                for watcher in together {
-                    self.create_on(site, clients, stream, watcher)?;
-                }
-                self.close_unused(site, stream)?;
+                self.resume(site, clients, (client, member), together)?;
             }
             (WatchOp::Cancel { .. }, Some(stream)) => self.request_on(site, stream, cancel(name)),
             (WatchOp::Progress { .. }, Some(stream)) => {
@@ -161,24 +153,24 @@ impl Watches {
         Ok(Ok(()))
     }
 
+    fn resume(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        (client, member): (u64, u64),
+        names: BTreeSet<u64>,
+    ) -> Result<(), Failure> {
+        let stream = self.open_stream(site, clients, client, member);
+        names.into_iter().try_for_each(|name| self.create_on(site, clients, stream, name))?;
+        self.close_unused(site, stream);
+        Ok(())
+    }
+
     fn open_stream(&mut self, site: &mut Site, clients: &mut Clients, client: u64, member: u64) -> u64 {
         self.opened += 1;
         let (stream, boot) = (self.opened, site.boot_of(member));
-        let known = Stream {
-            client,
-            by: clients.identify(site, client, member),
-            rights: WatchedKeys::default(),
-            member,
-            boot,
-            watchers: BTreeSet::new(),
-            slow_us: 0,
-            sent: 0,
-            arrives_us: site.now_us,
-            taken_us: site.now_us,
-            untaken: 0,
-            wants: Vec::new(),
-        };
-        self.streams.insert(stream, known);
+        let by = clients.identify(site, client, member);
+        self.streams.insert(stream, Stream { client, by, member, boot, ..Stream::default() });
         site.trace.line(site.now_us, format_args!("client {client} opens stream {stream} at {member:x}"));
         let is_early = site.knobs.watch_early_progress > 0;
         site.machine(member).member.set_early_progress(is_early);
@@ -226,69 +218,91 @@ impl Watches {
     }
 
     /// Users or roles have changed at this member. A stream ends if its user may no longer watch all of its keys.
-    pub(super) fn check_watch_rights(
-        &mut self,
-        site: &mut Site,
-        clients: &mut Clients,
-        member: u64,
-    ) -> Result<(), Failure> {
+    pub(super) fn check_watch_rights(&mut self, site: &mut Site, clients: &mut Clients, member: u64) {
         let auth = site.machines[&member].member.auth();
-        let here = self.streams.iter().filter(|(_, stream)| stream.member == member);
-        let denied = here.filter(|(_, stream)| stream.rights.check(&auth, stream.by).is_err());
-        for (stream, client) in denied.map(|(id, stream)| (*id, stream.client)).collect::<Vec<_>>() {
+        for (stream, client) in self.streams_at(member, |stream| stream.rights.check(&auth, stream.by).is_err()) {
             sometimes!("watch stream ended because its user lost a right");
-            for watcher in self.close_stream(site, stream)? {
-                clients.watcher_broke(site, client, watcher);
-            }
+            self.close_stream(site, stream).into_iter().for_each(|name| clients.watcher_broke(site, client, name));
         }
-        Ok(())
     }
 
-    fn close_unused(&mut self, site: &mut Site, stream: u64) -> Result<(), Failure> {
+    fn close_unused(&mut self, site: &mut Site, stream: u64) {
         if self.streams.get(&stream).is_some_and(|stream| stream.watchers.is_empty()) {
-            self.close_stream(site, stream)?;
+            self.close_stream(site, stream);
         }
-        Ok(())
     }
 
     /// Closes a stream for its client. Returns the stream's watchers, which can be resumed on another stream.
-    fn close_stream(&mut self, site: &mut Site, stream: u64) -> Result<BTreeSet<u64>, Failure> {
-        let watchers = self.drop_stream(site, stream, "left")?;
-        let Some((member, watchers)) = watchers else { return Ok(BTreeSet::new()) };
+    fn close_stream(&mut self, site: &mut Site, stream: u64) -> BTreeSet<u64> {
+        let member = self.streams[&stream].member;
+        let watchers = self.drop_stream(site, stream, "left");
         self.at_member(site, member, |at| at.close_watch(stream));
-        Ok(watchers)
+        watchers
     }
 
-    fn drop_stream(
-        &mut self,
-        site: &mut Site,
-        stream: u64,
-        why: &str,
-    ) -> Result<Option<(u64, BTreeSet<u64>)>, Failure> {
-        let Some(Stream { member, watchers, .. }) = self.streams.remove(&stream) else { return Ok(None) };
+    fn drop_stream(&mut self, site: &mut Site, stream: u64, why: &str) -> BTreeSet<u64> {
+        let Stream { member, watchers, .. } = self.streams.remove(&stream).expect("it is open");
         site.trace.line(site.now_us, format_args!("stream {stream} ends: {why}"));
         for name in &watchers {
-            if let Some(watcher) = self.watchers.get_mut(name) {
-                watcher.stream = None;
-            }
-            site.show(&Seen::Watch { watcher: *name, member, event: WatchEvent::Broken })?;
+            self.watchers.entry(*name).and_modify(|watcher| watcher.stream = None);
+            let shown = site.show(&Seen::Watch { watcher: *name, member, event: WatchEvent::Broken });
+            site.note(shown);
         }
-        Ok(Some((member, watchers)))
+        watchers
+    }
+
+    /// The streams at this member that meet a condition, each with its client.
+    fn streams_at(&self, member: u64, is_wanted: impl Fn(&Stream) -> bool) -> Vec<(u64, u64)> {
+        let wanted = self.streams.iter().filter(|(_, stream)| stream.member == member && is_wanted(stream));
+        wanted.map(|(id, stream)| (*id, stream.client)).collect()
     }
 
     /// The process of this member has ended, so its watch streams end too.
     pub(super) fn drop_watch_streams(&mut self, site: &mut Site, clients: &mut Clients, member: u64) {
-        let here = self.streams.iter().filter(|(_, stream)| stream.member == member);
-        for stream in here.map(|(stream, _)| *stream).collect::<Vec<_>>() {
-            let client = self.streams[&stream].client;
-            match self.drop_stream(site, stream, "its member is gone") {
-                Ok(Some((_, watchers))) => {
-                    watchers.into_iter().for_each(|name| clients.watcher_broke(site, client, name))
-                }
-                Ok(None) => {}
-                failed => site.note(failed.map(drop)),
+        self.timers.remove(&member);
+        for (stream, client) in self.streams_at(member, |_| true) {
+            let names = self.drop_stream(site, stream, "its member is gone");
+            if clients.go.contains(&client) {
+                // The delay varies, so that new streams meet each step of the election.
+                site.after((2 + stream % 4) * site.knobs.hop_us(), 0, 0, What::MoveWatchers(names));
+            } else {
+                names.into_iter().for_each(|name| clients.watcher_broke(site, client, name));
             }
         }
+    }
+
+    /// Resumes watchers at the next member that their client can reach.
+    pub(super) fn move_watchers(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        mut names: BTreeSet<u64>,
+    ) -> Result<(), Failure> {
+        names.retain(|name| self.watchers.get(name).is_some_and(|watcher| watcher.stream.is_none()));
+        let Some(first) = names.first() else { return Ok(()) };
+        let Watcher { client, member: former, .. } = self.watchers[first];
+        let serves = |id: &u64| site.is_up(*id) && !site.machines[id].is_guarded && site.machines[id].client_cuts == 0;
+        if let Some(member) = site.voters().into_iter().filter(serves).min_by_key(|id| (*id <= former, *id)) {
+            if site.machine(member).member.leadership() != Leadership::Missing {
+                return self.resume(site, clients, (client, member), names);
+            }
+            say_no_leader(site, member, &names)?;
+        }
+        names.into_iter().for_each(|name| clients.watcher_broke(site, client, name));
+        Ok(())
+    }
+
+    /// Handles a tick of this member, which may end the streams that require a leader.
+    pub(super) fn check_leader(&mut self, site: &mut Site, clients: &mut Clients, member: u64) -> Result<(), Failure> {
+        let (at, timer) = (&site.machines[&member].member, self.timers.entry(member).or_default());
+        let is_behind = at.standing().is_some_and(|standing| standing.is_behind);
+        let election_ms = at.election_ticks() * site.knobs.heartbeat_ms;
+        let must_end = timer.ends_streams(site.clock_of(member), at.leadership(), is_behind, election_ms);
+        for (stream, client) in self.streams_at(member, |stream| must_end && clients.go.contains(&stream.client)) {
+            say_no_leader(site, member, &self.streams[&stream].watchers)?;
+            self.close_stream(site, stream).into_iter().for_each(|name| clients.watcher_broke(site, client, name));
+        }
+        Ok(())
     }
 
     /// A member sends a response on a watch stream.
@@ -320,14 +334,8 @@ impl Watches {
         stream: u64,
         response: Response,
     ) -> Result<(), Failure> {
-        let now_us = site.now_us;
-        let is_quick = self.all_are_quick;
         let Some(known) = self.streams.get_mut(&stream) else { return Ok(()) };
-        let slow_us = if is_quick { 0 } else { known.slow_us };
-        known.taken_us = known.taken_us.max(now_us) + slow_us;
-        if is_quick {
-            known.taken_us = now_us;
-        }
+        known.taken_us = if self.all_are_quick { site.now_us } else { known.taken_us.max(site.now_us) + known.slow_us };
         known.untaken += response.charge;
         if response.watch_id == -1 {
             known.wants.retain(|newest| *newest > response.revision);
@@ -412,7 +420,7 @@ impl Watches {
                 site.trace.line(site.now_us, format_args!("client {client} loses watcher {name}: {why}"));
                 site.show(&Seen::Watch { watcher: name, member, event: WatchEvent::Broken })?;
                 // The client resumes this watcher at another member, from the same revision.
-                self.leave_stream(site, stream, name)?;
+                self.leave_stream(site, stream, name);
                 clients.watcher_broke(site, client, name);
                 return Ok(());
             }
@@ -421,7 +429,7 @@ impl Watches {
         site.show(&Seen::Watch { watcher: name, member, event })?;
         let is_over = matches!(response.what, Sent::Canceled | Sent::Refused(_));
         if is_over || matches!(response.what, Sent::Compacted(_)) {
-            self.leave_stream(site, stream, name)?;
+            self.leave_stream(site, stream, name);
             if is_over {
                 self.watchers.remove(&name);
             } else {
@@ -431,19 +439,10 @@ impl Watches {
         Ok(())
     }
 
-    fn leave_stream(&mut self, site: &mut Site, stream: u64, name: u64) -> Result<(), Failure> {
-        let mut is_last = false;
-        if let Some(stream) = self.streams.get_mut(&stream) {
-            stream.watchers.remove(&name);
-            is_last = stream.watchers.is_empty();
-        }
-        if is_last {
-            self.close_stream(site, stream)?;
-        }
-        if let Some(watcher) = self.watchers.get_mut(&name) {
-            watcher.stream = None;
-        }
-        Ok(())
+    fn leave_stream(&mut self, site: &mut Site, stream: u64, name: u64) {
+        self.streams.entry(stream).and_modify(|stream| _ = stream.watchers.remove(&name));
+        self.watchers.entry(name).and_modify(|watcher| watcher.stream = None);
+        self.close_unused(site, stream);
     }
 
     /// Calls `what` with a member, and sends the resulting responses.
@@ -466,4 +465,10 @@ impl Watches {
         }
         site.wake(id);
     }
+}
+
+fn say_no_leader(site: &mut Site, member: u64, watchers: &BTreeSet<u64>) -> Result<(), Failure> {
+    site.say(&format!("{member:x} ends watchers {watchers:?}: no leader"));
+    let event = WatchEvent::Refused { error: EtcdError::NoLeader.message() };
+    watchers.iter().try_for_each(|&watcher| site.show(&Seen::Watch { watcher, member, event }))
 }

@@ -27,6 +27,7 @@ pub mod fair;
 mod intervals;
 #[doc(hidden)]
 pub mod jobs;
+pub mod leaderless;
 pub mod lease;
 pub mod membership;
 #[doc(hidden)]

@@ -148,4 +148,27 @@ rows! {
         knobs: QUICK,
         faults: ["bridge"],
     }
+
+    /// A client moves its watches from a crashed leader to a follower that has just forgotten that leader, and takes
+    /// the refusal as final. No fault is needed: the liveness phase may leave out the leader.
+    NoLeaderAtOnce "no-leader-at-once" {
+        about: "a member says `no leader` during a routine election",
+        source: "Lockstep 0.4.0",
+        checkers: &["no-leader"],
+        trigger: &[],
+        members: 3,
+        knobs: QUICK,
+        faults: ["kill"],
+    }
+
+    /// Its client misses all changes in silence. No fault is needed: the liveness phase cuts members off.
+    LeaderlessWatchStays "leaderless-watch-stays" {
+        about: "a watch that requires a leader stays open at a member without one",
+        source: "docs/internals/failover.md",
+        checkers: &["no-leader"],
+        trigger: &[],
+        members: 3,
+        knobs: [("fault_most_ms", 10_000)],
+        faults: ["isolate"],
+    }
 }

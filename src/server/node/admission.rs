@@ -3,6 +3,7 @@
 use futures_util::future::{Either, ready};
 use http::HeaderMap;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::leaderless::Leadership;
 use lockstep_proto::etcdserverpb as pb;
 use lockstep_proto::locksteppb::TenantListRequest;
 use lockstep_proto::method::Method;
@@ -62,7 +63,11 @@ impl Node {
 
     /// [`Node::admit`] for streams, which outlast an election, and so need not wait for its result.
     pub(crate) fn admit_stream(&self, source: &impl Source) -> Identifying<'_> {
-        if self.is_learner() || self.shown_status().leader == 0 { self.admit(source) } else { self.identify(source) }
+        if self.is_learner() || self.cluster.leadership() == Leadership::Missing {
+            self.admit(source)
+        } else {
+            self.identify(source)
+        }
     }
 
     pub(crate) fn lacks_leader_for(&self, source: &impl Source) -> bool {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use lockstep_core::member::leaderless::Leadership;
 use lockstep_core::member::membership::Membership;
 use lockstep_core::member::raft::{Standing, Status};
 use parking_lot::RwLock;
@@ -70,13 +71,22 @@ impl ClusterState {
         *self.recent_leader.borrow()
     }
 
+    pub(super) fn leadership(&self) -> Leadership {
+        Leadership::of(self.status().leader, self.recent_leader())
+    }
+
     /// Waits while an election is under way, for an election timeout at most. Returns whether there is a leader.
     pub(super) async fn await_election(&self) -> bool {
         let (mut leader, mut recent) = (self.watch_leader(), self.recent_leader.subscribe());
-        tokio::select! {
-            biased;
-            _ = leader.wait_for(|id| *id != 0) => true,
-            _ = recent.wait_for(Option::is_none) => false,
+        loop {
+            match self.leadership() {
+                Leadership::Electing => {}
+                settled => return settled == Leadership::Known,
+            }
+            tokio::select! {
+                _ = leader.changed() => {}
+                _ = recent.changed() => {}
+            }
         }
     }
 

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use lockstep_core::member::apply::Change;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::leaderless::StreamTimer;
 use lockstep_core::member::watch::{Effect, Input, Options, Response, StreamId, Totals, Watchers, What};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::{Clock, Instant};
@@ -40,8 +41,7 @@ pub struct Setup {
     /// The seed for the random jitter of progress notifications. Each thread derives its own sequence of random
     /// numbers from this seed.
     pub seed: u64,
-    /// If the member has had no leader for this time, it ends the watch streams that require a leader.
-    pub leaderless_ms: u64,
+    pub election_ms: u64,
     /// `--auto-repair`.
     pub repairs_rows: bool,
 }
@@ -63,7 +63,7 @@ pub struct Watching {
     /// Wakes it for a tick.
     tick: Notify,
     clock: RealClock,
-    leaderless_ms: u64,
+    election_ms: u64,
     /// `--watch-progress-early-interval`, if it is set.
     pub(crate) early_progress: OnceLock<Duration>,
 }
@@ -73,7 +73,7 @@ struct State {
     outboxes: HashMap<StreamId, Outbox>,
     opened: StreamId,
     is_catch_up_due: bool,
-    leaderless_since: Option<Instant>,
+    leaderless: StreamTimer,
     is_stopped: bool,
     sent_events: u64,
     pending_events: u64,
@@ -132,7 +132,7 @@ impl Watching {
             outboxes: HashMap::new(),
             opened: 0,
             is_catch_up_due: false,
-            leaderless_since: None,
+            leaderless: StreamTimer::default(),
             is_stopped: false,
             sent_events: 0,
             pending_events: 0,
@@ -146,7 +146,7 @@ impl Watching {
             work: Notify::new(),
             tick: Notify::new(),
             clock,
-            leaderless_ms: setup.leaderless_ms,
+            election_ms: setup.election_ms,
             early_progress: OnceLock::new(),
         };
         (Arc::new(watching), Inbox(inbox))
@@ -190,7 +190,7 @@ impl Watching {
         let now = self.clock.now();
         if state.outboxes.is_empty() {
             let view = node.views.subscribe(self);
-            state.leaderless_since = None;
+            state.leaderless = StreamTimer::default();
             state.step(self, now, Input::Published { view, changes: Arc::default() });
         }
         state.opened += 1;
@@ -318,8 +318,7 @@ impl Watching {
 
     /// Lets [`Watching::run`] do a tick, unless that would change nothing. Never waits for that thread.
     pub(super) fn wake_for_tick(&self, node: &Node) {
-        let is_at_rest =
-            |state: &State| state.leaderless_since.is_none() && !state.watchers.needs_tick(self.clock.now());
+        let is_at_rest = |state: &State| !state.leaderless.is_running() && !state.watchers.needs_tick(self.clock.now());
         if self.is_subscribed()
             && (self.has_missed.load(Ordering::Relaxed)
                 || node.status().leader == 0
@@ -337,11 +336,8 @@ impl Watching {
             state.step(self, now, Input::Published { view: node.newest(Clearance::MEMBER), changes: Arc::default() });
         }
         state.step(self, now, Input::Tick);
-        state.leaderless_since = (node.status().leader == 0).then(|| state.leaderless_since.unwrap_or(now));
-        let is_leaderless =
-            state.leaderless_since.is_some_and(|since| now.saturating_since(since) >= self.leaderless_ms);
-        // A client that requires a leader must not miss changes in silence.
-        if is_leaderless || node.cluster.standing().is_behind {
+        let (leadership, is_behind) = (node.cluster.leadership(), node.cluster.standing().is_behind);
+        if state.leaderless.ends_streams(now, leadership, is_behind, self.election_ms) {
             for outbox in state.outboxes.values_mut().filter(|outbox| outbox.wants_leader) {
                 outbox.end(EtcdError::NoLeader);
             }

@@ -9,12 +9,13 @@ use lockstep_core::member::apply::Portions;
 use lockstep_core::member::boot::Booted;
 use lockstep_core::member::driver::Stages;
 use lockstep_core::member::fair;
+use lockstep_core::member::leaderless::STREAM_ELECTIONS;
 use lockstep_core::member::lease::min_ttl_s;
 use lockstep_core::member::membership::guard::{Guard, Local};
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Input;
-use lockstep_core::member::repair::Part;
+use lockstep_core::member::repair::Cause;
 use lockstep_core::member::repair::files::{Damage, Files};
 use lockstep_core::member::watch::Options as WatchOptions;
 use lockstep_core::ports::network::Network;
@@ -64,9 +65,6 @@ const TRANSFER_LIMIT: Duration = Duration::from_millis(1_000);
 const AFTER_TRANSFER: Duration = Duration::from_millis(100);
 /// The request timeout is this time plus two election timeouts, as in etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A stream that requires a leader ends after this number of election timeouts without a leader.
-const LEADERLESS_ELECTIONS: u64 = 3;
 
 /// Resources that exist before the member boots.
 pub(super) struct Shell {
@@ -127,7 +125,7 @@ impl Running {
         stages.log.append(config.archive.iter().map(archive::Setup::keep_all), &mut stages.first);
         let log = stages.log.wal().reader();
         let (applier, status) = (stages.apply.applier(), stages.consensus.consensus().status());
-        let leaderless = Duration::from_millis(LEADERLESS_ELECTIONS * config.election_ms);
+        let leaderless = Duration::from_millis(STREAM_ELECTIONS * config.election_ms);
         let node = Arc::new(Node::new(node::Parts {
             member_id,
             cluster_id,
@@ -157,7 +155,7 @@ impl Running {
         let fatal = |message: &'static str| -> threads::Fatal {
             let (data_dir, owner, restart) = (data_dir.clone(), owner.clone(), restart.clone());
             Arc::new(move |reason: String| {
-                if let Some(part) = Part::of_fatal(&reason) {
+                if let Some(part) = Cause::of(&reason).part() {
                     restart(Damage { part, reason: reason.clone() });
                 }
                 tracing::error!(target: FATAL, { "data-dir" = data_dir, reason }, "{message}");
@@ -352,8 +350,7 @@ fn rules(config: &Config) -> Rules {
     // As in etcd, a trusted CA makes a port demand certificates, with or without `--peer-client-cert-auth`.
     let has_ca = !config.peer_tls.trusted_ca_file.is_empty() && !config.peer_tls.makes_certificate();
     Rules {
-        repairs: config.auto_repair,
-        rejoins: config.auto_rejoin,
+        flags: repair::flags(config),
         demands_certificates: has_ca && config.listen_peer_urls.iter().all(Url::is_tls),
         token: config.initial_cluster_token.clone(),
     }
@@ -369,7 +366,7 @@ fn watch_setup(config: &Config, booted: &Booted) -> watching::Setup {
         // The seed for the jitter of progress notifications. It differs between members, and between two boots of the
         // same member.
         seed: booted.member_id ^ booted.epoch,
-        leaderless_ms: LEADERLESS_ELECTIONS * config.election_ms,
+        election_ms: config.election_ms,
         repairs_rows: config.auto_repair,
     }
 }

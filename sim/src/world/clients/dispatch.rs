@@ -5,19 +5,20 @@ use std::sync::Arc;
 use lockstep_core::member::apply::Response;
 use lockstep_core::member::auth::Identity;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::leaderless::Leadership;
 use lockstep_core::mvcc::View;
 
-use super::{Pending, calls, refused};
+use super::{NO_CONNECTION, Pending, calls, refused};
 use crate::check::Seen;
 use crate::history::{Operation, Outcome};
-use crate::ops::{LeaseOp, UserOp};
+use crate::ops::{LeaseOp, LockOp, UserOp, WatchOp};
 use crate::world::events::What;
 use crate::world::site::{Failure, Phase, Site};
 use crate::world::{World, drawing, v2};
 use crate::{member, notation, scenario};
 
 impl World {
-    /// Draws the next operation of an idle client, or takes a refused one that is to be retried, and sends it.
+    /// Draws the next operation of an idle client, or takes a failed one that is to be retried, and sends it.
     pub(in crate::world) fn ask(&mut self, client: u64) -> Result<(), Failure> {
         if self.site.clients_rest() {
             return Ok(());
@@ -25,9 +26,12 @@ impl World {
         let among: Vec<u64> = self.site.voters().into_iter().filter(|id| !self.site.is_out(*id)).collect();
         let among = if among.is_empty() { self.site.ids() } else { among };
         let Some(random) = &mut self.clients.random else { return Ok(()) };
-        let member = *random.pick(&among);
+        let mut member = *random.pick(&among);
         let (operation, work, retries) = match self.clients.again.remove(&client) {
-            Some((operation, work, retries)) => (operation, work, retries - 1),
+            Some(failed) => {
+                member = *among.iter().find(|id| **id > failed.member).unwrap_or(&among[0]);
+                (failed.operation, failed.work, failed.retries - 1)
+            }
             None => {
                 let sum = self.clients.works.iter().map(|(_, weight, _)| weight).sum();
                 let mut ticket = random.below(sum);
@@ -45,12 +49,10 @@ impl World {
                 let (name, _, drawing) = &mut self.clients.works[work];
                 let operation = drawing.next(client, random, &mut fresh);
                 *self.site.counted.work.entry((*name).to_owned()).or_default() += 1;
-                (operation, work, self.site.knobs.retries)
+                (operation, Some(work), self.site.knobs.retries)
             }
         };
-        let what = scenario::What::Client { client, member, operation: operation.clone() };
-        self.record.push(scenario::Event { at_us: self.site.now_us, what });
-        self.request(client, member, operation, Some(work), retries)
+        self.request(client, member, operation, work, retries)
     }
 
     /// Executes a scripted operation now, or as soon as its client is idle.
@@ -59,8 +61,6 @@ impl World {
             self.clients.backlog.entry(client).or_default().push_back((member, operation));
             return Ok(());
         }
-        let what = scenario::What::Client { client, member, operation: operation.clone() };
-        self.record.push(scenario::Event { at_us: self.site.now_us, what });
         self.request(client, member, operation, None, 0)
     }
 
@@ -72,6 +72,8 @@ impl World {
         work: Option<usize>,
         retries: u64,
     ) -> Result<(), Failure> {
+        let what = scenario::What::Client { client, member, operation: operation.clone() };
+        self.record.push(scenario::Event { at_us: self.site.now_us, what });
         self.clients.operations += 1;
         let number = self.clients.operations;
         let text = format_args!("client {client} asks {member:x} #{number}: {operation}");
@@ -82,14 +84,10 @@ impl World {
         }
         self.site.show(&Seen::Asked { number, client, member, operation: &operation })?;
         let by = self.clients.identify(&self.site, client, member);
-        let pending = Pending { number, member, operation: operation.clone(), by, work, retries, span };
+        let pending = Pending { number, member, operation: operation.clone(), by, work, retries, span, is_held: false };
         self.clients.pending.insert(client, pending);
-        if !self.site.machines.contains_key(&member) || !self.site.is_up(member) {
-            return self.clients.answered(
-                &mut self.site,
-                client,
-                Outcome::Refused { error: "connection refused".into() },
-            );
+        if !self.site.is_up(member) || self.site.machines[&member].is_guarded {
+            return self.clients.answered(&mut self.site, client, Outcome::Refused { error: NO_CONNECTION.into() });
         }
         let timeout_ms = patience_ms(&self.site);
         let within_us = if let Operation::Api(ask) = &operation { ask.within_us } else { None };
@@ -97,50 +95,61 @@ impl World {
         if self.site.machines[&member].client_cuts > 0 {
             return Ok(());
         }
+        self.serve(client)
+    }
+
+    /// Continues the requests that have waited for an election at this member, if it has ended.
+    pub(in crate::world) fn serve_held(&mut self, member: u64) -> Result<(), Failure> {
+        let held = self.clients.pending.iter().filter(|(_, pending)| pending.is_held && pending.member == member);
+        Vec::from_iter(held.map(|(client, _)| *client)).into_iter().try_for_each(|client| self.serve(client))
+    }
+
+    /// The request of this client has reached its member.
+    fn serve(&mut self, client: u64) -> Result<(), Failure> {
+        let World { site, clients, .. } = self;
+        let pending = clients.pending.get_mut(&client).expect("the client waits");
+        let Pending { number, member, by, .. } = *pending;
+        let (operation, timeout_ms) = (pending.operation.clone(), patience_ms(site));
+        if clients.go.contains(&client) && begins_rpc(&operation) {
+            let leadership = site.machine(member).member.leadership();
+            pending.is_held = leadership == Leadership::Electing && !matches!(operation, Operation::Watch(_));
+            if pending.is_held {
+                return Ok(());
+            }
+            if leadership == Leadership::Missing {
+                return clients.answered(site, client, refused(EtcdError::NoLeader));
+            }
+        }
         let request = match &operation {
-            Operation::Api(ask) => return self.clients.call(&mut self.site, client, ask, timeout_ms),
+            Operation::Api(ask) => return clients.call(site, client, ask, timeout_ms),
             Operation::Watch(ask) => {
-                return self.watches.ask_watch(&mut self.site, &mut self.clients, client, member, ask);
+                return self.watches.ask_watch(site, clients, client, member, ask);
             }
             Operation::V2(ask) => {
-                return self.v2_watches.ask_v2(
-                    &mut self.site,
-                    &mut self.clients,
-                    (client, number),
-                    member,
-                    ask,
-                    timeout_ms,
-                );
+                return self.v2_watches.ask_v2(site, clients, (client, number), member, ask, timeout_ms);
             }
             Operation::Lease(ask) if ask.is_kept() => {
-                return self.lease_calls.ask_lease(&mut self.site, &mut self.clients, client, number, member, ask);
+                return self.lease_calls.ask_lease(site, clients, client, number, member, ask);
             }
             Operation::Lock(ask) if ask.is_call() => {
-                return self.lock_calls.ask_lock(
-                    &mut self.site,
-                    &mut self.clients,
-                    &mut self.watches,
-                    (client, number),
-                    member,
-                    ask,
-                );
+                return self.lock_calls.ask_lock(site, clients, &mut self.watches, (client, number), member, ask);
             }
-            Operation::Lock(ask) if !ask.is_read() => match ask.request(&self.clients.entries) {
+            Operation::Lock(ask) if !ask.is_read() => match ask.request(&clients.entries) {
                 Ok(request) => Some(request),
                 Err(why) => {
-                    return self.clients.answered(&mut self.site, client, Outcome::Refused { error: why.to_owned() });
+                    return clients.answered(site, client, Outcome::Refused { error: why.to_owned() });
                 }
             },
             _ => operation.request(),
         };
-        let now_us = self.site.now_us;
-        let machine = self.site.machine(member);
+        let now_us = site.now_us;
+        let machine = site.machine(member);
         let mut expires = machine.clock.now(now_us);
         expires.0 += timeout_ms;
         let asked = match (request, &operation) {
             (Some(mut request), _) => {
                 if let Err(error) = machine.member.auth().may_propose(by, &request) {
-                    return self.clients.answered(&mut self.site, client, refused(error));
+                    return clients.answered(site, client, refused(error));
                 }
                 // The checker of leases does not know who may revoke a lease, so everybody may.
                 let by = if request.lease_revoke.is_some() { Identity::MEMBER } else { by };
@@ -149,19 +158,19 @@ impl World {
                 if let Operation::User(UserOp::Swap { is_nested: true, .. }) = operation
                     && let Err(error) = machine.member.admit(&mut request)
                 {
-                    return self.clients.answered(&mut self.site, client, refused(error));
+                    return clients.answered(site, client, refused(error));
                 }
                 machine.member.propose_in_turn(client, request, machine.clock.now(now_us), expires)
             }
             (None, Operation::Lease(LeaseOp::Keys { lease })) => machine.member.lease_keys(*lease),
             (None, operation) if operation.is_serializable() => {
                 let view = machine.member.view().expect("it runs");
-                return self.clients.look_later(&mut self.site, client, view);
+                return clients.look_later(site, client, view);
             }
             (None, _) => machine.member.read(expires),
         };
-        self.clients.expect_answer(client, member, asked.expect("it runs"));
-        self.site.wake(member);
+        clients.expect_answer(client, member, asked.expect("it runs"));
+        site.wake(member);
         Ok(())
     }
 
@@ -216,7 +225,7 @@ impl World {
         let Some(client) = self.clients.waiting.remove(&(member, read)) else {
             self.lock_calls.lock_view(&mut self.site, &mut self.clients, member, read, &view);
             self.jobs.job_answered(&mut self.site, member, read, Ok(()));
-            self.repairs.read_confirmed(&mut self.site, member, read);
+            self.repairs.request_ended(&mut self.site, member, read, true);
             return Ok(());
         };
         if self.clients.calls.contains_key(&client) {
@@ -228,6 +237,16 @@ impl World {
             return Ok(());
         }
         self.clients.look_later(&mut self.site, client, view)
+    }
+}
+
+/// Whether the operation is a gRPC call of its own, which can require a leader.
+fn begins_rpc(operation: &Operation) -> bool {
+    match operation {
+        Operation::Watch(ask) => matches!(ask, WatchOp::Create { beside: None, .. } | WatchOp::Resume { .. }),
+        Operation::Lease(LeaseOp::Keep { .. } | LeaseOp::Leave { .. }) => false,
+        Operation::Lock(LockOp::Abandon { .. }) | Operation::V2(_) => false,
+        _ => true,
     }
 }
 

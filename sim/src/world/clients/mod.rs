@@ -1,9 +1,8 @@
 //! Clients. Each sends a request to a member, waits for the answer or a timeout, retries where that is safe, and
 //! then sends the next request.
 //!
-//! Clients behave like real ones. A refused request was not executed, so a client may retry it at another member.
-//! If a request timed out or its member stopped, nobody knows whether it was executed or still will be, so it is
-//! not retried.
+//! The clients of a seed retry as programs with etcd's Go client do ([`is_repeated`]). Each attempt is an operation of
+//! its own, and a line of the record. Some clients also require a leader ([`Knobs::go_clients`]).
 
 mod calls;
 mod dispatch;
@@ -22,15 +21,16 @@ use crate::check::Seen;
 use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 use crate::ops::lock::Entries;
-use crate::ops::{LockOp, OpAnswer, user};
+use crate::ops::{LeaseOp, LockOp, OpAnswer, user};
 use crate::random::{Purpose, Random};
 use crate::workload::{self, Work};
 
 /// How often (permille) a reader waits between receiving its view and reading from it, and for how long at most.
 const DAWDLE_PERMILLE: u64 = 50;
 const DAWDLE_MOST_US: u64 = 200_000;
-const RETRY_US: u64 = 50_000;
+const NO_CONNECTION: &str = "connection refused";
 
+#[derive(Default)]
 pub(super) struct Clients {
     /// For each client, the operation that has no answer yet. Clients are numbered from 1.
     pending: BTreeMap<u64, Pending>,
@@ -39,9 +39,10 @@ pub(super) struct Clients {
     /// For each client, the scripted operations that were due while the client was busy, each with the member that
     /// it is for.
     backlog: BTreeMap<u64, VecDeque<(u64, Operation)>>,
-    /// For each client, a refused operation that the client will retry, the index of its workload in `works`, and
-    /// the remaining retries.
-    again: BTreeMap<u64, (Operation, usize, u64)>,
+    /// For each client, the failed attempt that it will repeat.
+    again: BTreeMap<u64, Pending>,
+    /// See [`Knobs::go_clients`].
+    pub go: Vec<u64>,
     /// (member, id of a request or read at this member) -> the client that waits for the answer.
     waiting: BTreeMap<(u64, u64), u64>,
     operations: u64,
@@ -65,6 +66,8 @@ struct Pending {
     retries: u64,
     /// The index of the operation in the timeline.
     span: usize,
+    /// The member holds the request back until an election has ended.
+    is_held: bool,
 }
 
 impl Clients {
@@ -76,16 +79,10 @@ impl Clients {
         let calls = [(api, knobs.api), (&workload::api_server::KIND, knobs.api_server)];
         let kinds = kinds.chain(own).map(|kind| (kind, kind.weight)).chain(calls);
         Clients {
-            calls: BTreeMap::new(),
-            pending: BTreeMap::new(),
-            backlog: BTreeMap::new(),
-            again: BTreeMap::new(),
-            waiting: BTreeMap::new(),
-            operations: 0,
-            entries: Entries::new(),
-            values: BTreeMap::new(),
+            go: knobs.go_clients(),
             works: kinds.map(|(kind, weight)| (kind.name, weight, (kind.make)(knobs.clients))).collect(),
             random: seed.map(|seed| Random::new(seed, Purpose::Workload)),
+            ..Clients::default()
         }
     }
 
@@ -100,7 +97,7 @@ impl Clients {
         // Without any pause, a client that is refused at once would keep the virtual time from advancing.
         let mut pause_us = random.between(1, site.knobs.think_most_ms.max(1) * 1_000);
         if self.again.contains_key(&client) {
-            pause_us = RETRY_US;
+            pause_us = site.knobs.delay_us.max(1);
         }
         site.script(site.now_us + pause_us, What::Ask { client });
     }
@@ -188,8 +185,13 @@ impl Clients {
     }
 
     pub(super) fn time_out(&mut self, site: &mut Site, client: u64, number: u64) -> Result<(), Failure> {
-        if self.pending.get(&client).is_some_and(|pending| pending.number == number) {
+        if self.waits_for(client, number) {
             self.give_up_call(site, client);
+            if self.go.contains(&client) && !self.calls.contains_key(&client) {
+                for ((member, id), _) in self.waiting.iter().filter(|(_, waiting)| **waiting == client) {
+                    site.machine(*member).member.give_up(*id);
+                }
+            }
             return self.answered(site, client, Outcome::Unknown { why: "timed out".into() });
         }
         Ok(())
@@ -249,7 +251,7 @@ impl Clients {
 
     pub(super) fn answered(&mut self, site: &mut Site, client: u64, outcome: Outcome) -> Result<(), Failure> {
         let Some(pending) = self.pending.remove(&client) else { return Ok(()) };
-        let Pending { number, member, operation, work, retries, span, .. } = pending;
+        let Pending { number, member, ref operation, work, retries, span, .. } = pending;
         self.calls.remove(&client);
         self.waiting.retain(|_, waiting| *waiting != client);
         site.trace.line(site.now_us, format_args!("client {client} is told #{number}: {outcome}"));
@@ -260,7 +262,7 @@ impl Clients {
         };
         site.counted.acknowledged += u64::from(is_acknowledged);
         if let (Operation::Lock(ask), Outcome::Answer { answer: OpAnswer::Entered { create_revision }, .. }) =
-            (&operation, &outcome)
+            (operation, &outcome)
         {
             self.entered(ask, *create_revision);
         }
@@ -269,16 +271,12 @@ impl Clients {
             span.outcome = Some(outcome.clone());
             span.told_us = Some(site.now_us);
         }
-        if let Some(work) = work {
-            let is_refused = matches!(outcome, Outcome::Refused { .. });
-            // Many calls are meant to be refused.
-            if is_refused && retries > 0 && !matches!(operation, Operation::Api(_)) {
-                self.again.insert(client, (operation.clone(), work, retries));
-            } else {
-                self.works[work].2.learn(client, &operation, &outcome);
-            }
+        let shown = site.show(&Seen::Answered { number, client, member, operation, outcome: &outcome });
+        if retries > 0 && is_repeated(operation, &outcome) {
+            self.again.insert(client, pending);
+        } else if let Some(work) = work {
+            self.works[work].2.learn(client, operation, &outcome);
         }
-        let shown = site.show(&Seen::Answered { number, client, member, operation: &operation, outcome: &outcome });
         self.think(site, client);
         shown
     }
@@ -319,6 +317,21 @@ impl Clients {
             late.contains(&(*client, false)) || (late.contains(&(*client, true)) && !has_written(client))
         };
         early.into_iter().filter(asks_again).collect()
+    }
+}
+
+/// Whether a client sends this operation again, at once and to the next member.
+///
+/// The Go client repeats a write only if it had no connection, and a read also after `Unavailable`. All other errors
+/// are final. After a timeout, programs repeat what is idempotent. Other writes get a new value from their workload.
+fn is_repeated(operation: &Operation, outcome: &Outcome) -> bool {
+    let is_read = operation.is_read() || matches!(operation, Operation::Lock(ask) if ask.is_read());
+    match (outcome, operation) {
+        (Outcome::Refused { error }, _) => error == NO_CONNECTION || is_read && error == EtcdError::NoLeader.message(),
+        (Outcome::Unknown { .. }, Operation::Lease(ask)) => matches!(ask, LeaseOp::Revoke { .. }),
+        (Outcome::Unknown { .. }, Operation::Lock(LockOp::Enter { .. } | LockOp::Exit { .. })) => true,
+        (Outcome::Unknown { .. }, _) => is_read,
+        _ => false,
     }
 }
 

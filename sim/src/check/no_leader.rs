@@ -1,0 +1,182 @@
+//! What clients that require a leader are told (`docs/internals/failover.md`). E is the election timeout.
+//!
+//! * **Not too early.** A member says `no leader` only after E without one, after it has stepped down, or before its
+//!   first leader. It may also end open watches when it lags by 2 E.
+//! * **Not too late.** Without a leader, it holds no request for more than E, and keeps no watch for more than 3 E.
+//!   A member that is cut off has no leader after 2 E.
+//!
+//! Members count ticks, so a time in which one is paused or has a wrong clock is not judged.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::raft::{Role, Status};
+
+use super::{Checker, Objection, PerMember, Seen, WatchEvent, object};
+use crate::facts::Fact;
+use crate::health::{Condition, Health, LinkState};
+use crate::history::{Operation, Outcome};
+use crate::knobs::Knobs;
+
+/// A member looks at its streams this often.
+const BEAT_US: u64 = 100_000;
+
+#[derive(Default)]
+pub(super) struct NoLeader {
+    election_us: u64,
+    /// A tick, and the longest wait for a step of consensus.
+    slack_us: u64,
+    message_us: u64,
+    machines: u64,
+    checks_quorum: bool,
+    /// The clients that require a leader, and their watchers.
+    clients: Vec<u64>,
+    watchers: BTreeSet<u64>,
+    health: Health,
+    /// When each commit index was first seen.
+    committed_us: BTreeMap<u64, u64>,
+    members: PerMember<Member>,
+}
+
+#[derive(Default)]
+struct Member {
+    status: Option<Status>,
+    /// The last moment at which it had a leader; `None` if it may say `no leader` at once.
+    led_us: Option<u64>,
+    /// Since when it has certainly had no leader, and a steady clock.
+    leaderless_us: u64,
+    /// Since when it has been healthy, and cut off.
+    alone_us: u64,
+    /// When it was last faulty, and until when it may take itself for behind.
+    faulty_us: u64,
+    lags_until_us: u64,
+    /// The requests that have arrived since it had a leader, and the open watchers, each with the time of its arrival.
+    held: BTreeMap<u64, u64>,
+    watching: BTreeMap<u64, u64>,
+}
+
+impl NoLeader {
+    pub(super) fn new(knobs: &Knobs) -> NoLeader {
+        let slack_us = knobs.heartbeat_ms * 1_000 + knobs.stage_us + knobs.late_stage_most_us;
+        NoLeader {
+            election_us: knobs.election_ms * 1_000,
+            slack_us,
+            clients: knobs.go_clients(),
+            message_us: knobs.delay_us + knobs.latest_message_us(),
+            machines: knobs.machines(),
+            checks_quorum: knobs.check_quorum > 0,
+            ..Self::default()
+        }
+    }
+
+    fn stepped(&mut self, now_us: u64, status: Status, voters: &[u64]) -> Result<(), Objection> {
+        let NoLeader { election_us, slack_us, .. } = *self;
+        let (member, condition) = (self.members.of(status.id), self.health.of(status.id));
+        let before = member.status.replace(status).unwrap_or(status);
+        if self.committed_us.range(status.commit..).next().is_none() {
+            self.committed_us.insert(status.commit, now_us);
+        }
+        let lag_us = self.committed_us.range(before.applied + 1..).next().map_or(0, |(_, at_us)| now_us - at_us);
+        // A stalled log lags, too. A member stays behind until it has kept up once, which may take 2 E.
+        if lag_us + 2 * slack_us >= 2 * election_us || condition != Condition::Healthy {
+            member.lags_until_us = now_us + 2 * (election_us + slack_us);
+        }
+        if before.leader != 0 || status.leader != 0 {
+            let has_stepped_down = before.role == Role::Leader && status.leader == 0;
+            let is_transfer = before.transferee != 0 && status.term > before.term;
+            (member.led_us, member.leaderless_us) = ((!has_stepped_down || is_transfer).then_some(now_us), now_us);
+            member.held.clear();
+        }
+        // A leader may come and go within one step.
+        if status.role == Role::Follower && status.term > before.term {
+            member.leaderless_us = now_us;
+        }
+        let hears = (1..=self.machines).any(|id| id != status.id && self.health.link(id, status.id) != LinkState::Cut);
+        if hears || condition != Condition::Healthy || voters.len() < 2 || !self.checks_quorum {
+            member.alone_us = member.alone_us.max(now_us + self.message_us);
+        }
+        if status.leader != 0 && now_us > member.alone_us.max(member.faulty_us) + 2 * (election_us + slack_us) {
+            return object("cut-off member keeps its leader", format!("cut off since {} ms", member.alone_us / 1_000));
+        }
+        let from_us = if condition == Condition::Faulty { now_us } else { member.leaderless_us.max(member.faulty_us) };
+        for (place, open, bound_us) in [
+            ("request waits for a leader too long", &member.held, election_us + 2 * slack_us),
+            ("watch stays without a leader", &member.watching, 3 * (election_us + BEAT_US)),
+        ] {
+            if let Some((number, _)) =
+                open.iter().find(|(_, at_us)| now_us > (from_us + bound_us).max(*at_us + 2 * BEAT_US))
+            {
+                return object(place, format!("no leader since {} ms, but number {number} is open", from_us / 1_000));
+            }
+        }
+        Ok(())
+    }
+
+    fn told(&mut self, now_us: u64, id: u64, place: &'static str) -> Result<(), Objection> {
+        let member = self.members.of(id);
+        let Some(led_us) = member.led_us else { return Ok(()) };
+        let was_faulty = member.faulty_us + self.slack_us >= led_us || self.health.of(id) == Condition::Faulty;
+        let has_none = member.status.is_some_and(|status| status.leader == 0);
+        if has_none && (was_faulty || now_us + self.slack_us >= led_us + self.election_us) {
+            return Ok(());
+        }
+        object(place, format!("member {id} says `no leader`, but had one {} ms ago", (now_us - led_us) / 1_000))
+    }
+}
+
+impl Checker for NoLeader {
+    fn name(&self) -> &'static str {
+        "no-leader"
+    }
+
+    fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
+        match *seen {
+            _ if self.clients.is_empty() => {}
+            Seen::Health(health) => {
+                let faulty = self.health.members.iter().filter(|(_, condition)| **condition == Condition::Faulty);
+                faulty.for_each(|(id, _)| self.members.of(*id).faulty_us = now_us);
+                self.health.clone_from(health);
+            }
+            Seen::Booted { member, .. } => {
+                *self.members.of(member) = Member {
+                    faulty_us: now_us,
+                    alone_us: now_us.max(self.members.of(member).alone_us),
+                    ..Member::default()
+                }
+            }
+            Seen::Stepped { status, voters } => {
+                return self.stepped(now_us, *status, voters).map_err(|it| it.at(status.id));
+            }
+            Seen::Within { member, fact: &Fact::Straggler { until_us } } => {
+                self.members.of(member).alone_us = until_us.max(self.members.of(member).alone_us);
+            }
+            Seen::Asked { number, client, member, operation } if self.clients.contains(&client) => {
+                if let Operation::Watch(ask) = operation {
+                    self.watchers.insert(ask.watcher());
+                } else if operation.shows_progress() && self.health.of(member) != Condition::Faulty {
+                    self.members.of(member).held.insert(number, now_us);
+                }
+            }
+            Seen::Answered { number, member, outcome, .. } => {
+                self.members.of(member).held.remove(&number);
+                if matches!(outcome, Outcome::Refused { error } if error == EtcdError::NoLeader.message()) {
+                    return self.told(now_us, member, "request refused too early");
+                }
+            }
+            Seen::Watch { watcher, member, event } if self.watchers.contains(&watcher) => {
+                let Member { watching, lags_until_us, .. } = self.members.of(member);
+                match event {
+                    WatchEvent::Asked { .. } => _ = watching.insert(watcher, now_us),
+                    WatchEvent::Refused { .. } if watching.contains_key(&watcher) && now_us <= *lags_until_us => {}
+                    WatchEvent::Refused { .. } => return self.told(now_us, member, "watch ended too early"),
+                    WatchEvent::Broken | WatchEvent::Canceled | WatchEvent::Compacted { .. } => {
+                        watching.remove(&watcher);
+                    }
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
