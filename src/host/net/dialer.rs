@@ -51,6 +51,9 @@ pub enum Error {
     Handshake(String),
 }
 
+/// An [`Error`] with its kind, for callers that decide by it.
+struct Failed(io::ErrorKind, Error);
+
 /// The state of one dial, before TLS.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Progress {
@@ -120,14 +123,22 @@ impl Dialer {
     /// Opens one connection. A host name may have several addresses, which are tried in turn. `protocol` is what the
     /// caller will speak. An encrypted connection announces it in the handshake.
     pub async fn dial(&self, address: &Address, protocol: Protocol) -> Result<Stream, Error> {
+        self.open(address, protocol).await.map_err(|Failed(_, error)| error)
+    }
+
+    async fn open(&self, address: &Address, protocol: Protocol) -> Result<Stream, Failed> {
         let observer = OBSERVER.get().copied().unwrap_or(|_, _| {});
         observer(&address.socket, Progress::Started);
         let dialed = match &address.socket {
             Socket::Tcp(text) => dial_tcp(text, self.timeout, self.local_address).await,
             Socket::Unix(path) => dial_unix(path, self.timeout).await,
         };
-        observer(&address.socket, dialed.as_ref().err().cloned().map_or(Progress::Connected, Progress::Failed));
-        self.encrypt(dialed.map_err(Error::Dial)?, address, protocol).await
+        observer(
+            &address.socket,
+            dialed.as_ref().err().map(io::Error::to_string).map_or(Progress::Connected, Progress::Failed),
+        );
+        let stream = dialed.map_err(|error| Failed(error.kind(), Error::Dial(error.to_string())))?;
+        self.encrypt(stream, address, protocol).await
     }
 
     /// Opens a connection through an HTTP proxy. `authorization` is for the proxy.
@@ -156,19 +167,19 @@ impl Dialer {
         answered.map_err(|_| failed("i/o timeout".to_owned()))?.map_err(|why| failed(errno_text(&why)))?;
         let status = String::from_utf8_lossy(&response).lines().next().unwrap_or_default().to_owned();
         match status.split(' ').nth(1) {
-            Some("200") => self.encrypt(stream, address, protocol).await,
+            Some("200") => self.encrypt(stream, address, protocol).await.map_err(|Failed(_, error)| error),
             _ => Err(failed(status)),
         }
     }
 
-    async fn encrypt(&self, stream: Stream, address: &Address, protocol: Protocol) -> Result<Stream, Error> {
+    async fn encrypt(&self, stream: Stream, address: &Address, protocol: Protocol) -> Result<Stream, Failed> {
         if !address.is_tls {
             return Ok(stream);
         }
-        let failed = |error: String| Error::Handshake(error);
-        let tls = self.tls.as_ref().ok_or_else(|| failed("tls: no trusted CA is configured".to_owned()))?;
+        let failed = |error: io::Error| Failed(error.kind(), Error::Handshake(error.to_string()));
+        let tls = self.tls.as_ref().ok_or_else(|| failed(io::Error::other("tls: no trusted CA is configured")))?;
         let encrypted = tls.connect(stream, address.server_name(), protocol).await;
-        Ok(Stream::Tls(Box::new(encrypted.map_err(|error| failed(error.to_string()))?)))
+        Ok(Stream::Tls(Box::new(encrypted.map_err(failed)?)))
     }
 
     /// Sends one HTTP/1.0 request without a body, and returns the status and the body of the response. The status is
@@ -201,6 +212,11 @@ impl Dialer {
     }
 }
 
+/// Like [`Dialer::dial`]. The error has the same text, and the kind that the operating system has reported.
+pub async fn dial_io(dialer: &Dialer, address: &Address, protocol: Protocol) -> io::Result<Stream> {
+    dialer.open(address, protocol).await.map_err(|Failed(kind, error)| io::Error::new(kind, error))
+}
+
 async fn connect(address: SocketAddr, from: Option<IpAddr>) -> io::Result<TcpStream> {
     let Some(from) = from else { return TcpStream::connect(address).await };
     let socket = if from.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -208,15 +224,39 @@ async fn connect(address: SocketAddr, from: Option<IpAddr>) -> io::Result<TcpStr
     socket.connect(address).await
 }
 
-async fn dial_unix(path: &str, limit: Option<Duration>) -> Result<Stream, String> {
-    let limited = |text: String| move |_| format!("{text}: i/o timeout");
-    let target = format!("unix {path}");
-    let connect = UnixStream::connect(path);
-    let stream = timeout(limit.unwrap_or(Duration::MAX), connect).await.map_err(limited(target.clone()))?;
-    stream.map(Stream::Unix).map_err(|why| format!("{target}: connect: {}", errno_text(&why)))
+/// Connects within the time limit. `target` is for the text of the error.
+async fn attempt<T>(
+    target: String,
+    limit: Option<Duration>,
+    connect: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    match timeout(limit.unwrap_or(Duration::MAX), connect).await {
+        Ok(Ok(stream)) => Ok(stream),
+        Ok(Err(why)) => Err(io::Error::new(why.kind(), format!("{target}: connect: {}", errno_text(&why)))),
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("{target}: i/o timeout"))),
+    }
 }
 
-async fn dial_tcp(text: &str, limit: Option<Duration>, from: Option<IpAddr>) -> Result<Stream, String> {
+async fn dial_unix(path: &str, limit: Option<Duration>) -> io::Result<Stream> {
+    attempt(format!("unix {path}"), limit, UnixStream::connect(path)).await.map(Stream::Unix)
+}
+
+async fn dial_tcp(text: &str, limit: Option<Duration>, from: Option<IpAddr>) -> io::Result<Stream> {
+    let mut first_error = None;
+    for address in resolve(text, from).await.map_err(io::Error::other)? {
+        match attempt(format!("tcp {address}"), limit, connect(address, from)).await {
+            Ok(stream) => {
+                tcp::prepare(&stream);
+                return Ok(Stream::Tcp(stream));
+            }
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    Err(first_error.expect("there is an address"))
+}
+
+/// The addresses to try, at least one.
+async fn resolve(text: &str, from: Option<IpAddr>) -> Result<Vec<SocketAddr>, String> {
     if text.is_empty() {
         return Err("tcp: missing address".into());
     }
@@ -237,26 +277,13 @@ async fn dial_tcp(text: &str, limit: Option<Duration>, from: Option<IpAddr>) -> 
     let host = if host.is_empty() { "127.0.0.1" } else { host };
     let lookup = tokio::net::lookup_host((host, port)).await;
     let addresses: Vec<_> = lookup.map_err(|_| format!("tcp: lookup {host}: no such host"))?.collect();
-    let mut error = format!("tcp: lookup {host}: no such host");
     // IPv4 addresses are tried first, so that the error names the same address as the error of Go's dialer.
     let (v4, v6): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|address| address.is_ipv4());
     let can_reach = |address: &SocketAddr| from.is_none_or(|from| from.is_ipv4() == address.is_ipv4());
-    if let Some(from) = from.filter(|_| !v4.iter().chain(&v6).any(can_reach)) {
-        return Err(format!("tcp {from}->{host}: no suitable address found"));
+    let addresses = Vec::from_iter(v4.into_iter().chain(v6).filter(can_reach));
+    match from {
+        _ if !addresses.is_empty() => Ok(addresses),
+        Some(from) => Err(format!("tcp {from}->{host}: no suitable address found")),
+        None => Err(format!("tcp: lookup {host}: no such host")),
     }
-    let mut first = true;
-    for address in v4.into_iter().chain(v6).filter(can_reach) {
-        let failed = match timeout(limit.unwrap_or(Duration::MAX), connect(address, from)).await {
-            Ok(Ok(stream)) => {
-                tcp::prepare(&stream);
-                return Ok(Stream::Tcp(stream));
-            }
-            Ok(Err(why)) => format!("tcp {address}: connect: {}", errno_text(&why)),
-            Err(_) => format!("tcp {address}: i/o timeout"),
-        };
-        if std::mem::take(&mut first) {
-            error = failed;
-        }
-    }
-    Err(error)
 }

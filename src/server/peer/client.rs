@@ -209,12 +209,10 @@ impl RequestError {
     /// Whether nothing listens at the URL. A proxy says so by closing the connection, or by its status.
     pub(super) fn is_refusal(&self) -> bool {
         match self {
-            // These are the texts of Go's dialer, and of the system during a handshake. A process that is just ending
-            // closes what it has accepted.
+            // A process that is just ending closes what it has accepted. A Unix socket may have lost its file.
             RequestError::Dial(error) => {
-                let text = error.to_string();
-                let signs = ["connection refused", "connection reset", "broken pipe", "no such file"];
-                text.contains("EOF") || signs.iter().any(|sign| text.to_lowercase().contains(sign))
+                use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
+                matches!(error.kind(), ConnectionRefused | ConnectionReset | BrokenPipe | UnexpectedEof | NotFound)
             }
             RequestError::Http(error) => !error.is_parse() && !error.is_timeout(),
             RequestError::Refused { status, .. } => {

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Method, Request};
-use lockstep_host::net::dialer::{Address, Dialer, Socket};
+use lockstep_host::net::dialer::{Address, Dialer, Socket, dial_io};
 use lockstep_host::net::limited::Limited;
 use lockstep_host::net::tls::Protocol;
 use tokio::time::timeout;
@@ -81,8 +81,8 @@ impl fmt::Display for PeerUrl {
 /// Dials a peer. The time limit includes the TLS handshake. The connection fails if the peer accepts no data for
 /// `write_limit`.
 pub(super) async fn connect(dialer: &Dialer, url: &PeerUrl, write_limit: Duration) -> io::Result<Limited> {
-    match timeout(DIAL_TIMEOUT, dialer.dial(&url.address, Protocol::Http1)).await {
-        Ok(dialed) => dialed.map(|socket| Limited::new(socket, None, Some(write_limit))).map_err(io::Error::other),
+    match timeout(DIAL_TIMEOUT, dial_io(dialer, &url.address, Protocol::Http1)).await {
+        Ok(dialed) => dialed.map(|socket| Limited::new(socket, None, Some(write_limit))),
         Err(_) => Err(io::Error::other(format!("dial {url}: i/o timeout"))),
     }
 }
