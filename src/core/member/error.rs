@@ -30,6 +30,10 @@ impl Code {
     }
 }
 
+/// The refusal of a promotion. It is not in the table, because [`EtcdError`] can gain no variant.
+pub const LEADER_NEEDS_TOKEN: &str = "lockstep: the leader is an etcd, and cannot identify the user of a certificate \
+    through another member; send the promotion to the leader, or log in with a password";
+
 macro_rules! errors {
     ($($(#[$doc:meta])* $name:ident $code:ident $message:literal;)*) => {
         /// An error that is returned to a client. The member itself continues.

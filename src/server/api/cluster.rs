@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, header};
-use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::error::{EtcdError, LEADER_NEEDS_TOKEN};
 use lockstep_core::member::membership::Member;
 use lockstep_host::net::url::Url;
 use lockstep_proto::etcdserverpb::{self as pb, cluster_server};
@@ -12,9 +12,6 @@ use tonic::{Request, Response, Status};
 use super::status;
 use crate::cluster::reconfigure::Reconfigure;
 use crate::node::Node;
-
-const LEADER_NEEDS_TOKEN: &str = "lockstep: the leader is an etcd, and cannot identify the user of a certificate \
-                                  through another member; send the promotion to the leader, or log in with a password";
 
 pub(super) struct Cluster {
     pub node: Arc<Node>,

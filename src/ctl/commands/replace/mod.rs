@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
+use lockstep_core::member::error::{EtcdError, LEADER_NEEDS_TOKEN};
 use lockstep_proto::etcdserverpb::{Member, MemberAddRequest};
 
 use self::cluster::{Cluster, Liveness, shown};
@@ -241,12 +242,35 @@ fn finish(client: &Client, successor: &Successor, limit: Duration) -> Result<(),
     }
 }
 
+/// Why the cluster has refused a change of its members.
+#[derive(PartialEq)]
+enum Refusal {
+    /// Its members have not been connected for long enough.
+    Unhealthy,
+    Unauthorized,
+    Other,
+}
+
+impl Refusal {
+    /// In etcd's protocol, the exact message identifies an error.
+    fn of(failure: &Failure) -> Refusal {
+        let message = failure.message.as_deref().unwrap_or_default();
+        match EtcdError::from_message(message) {
+            Some(EtcdError::Unhealthy) => Refusal::Unhealthy,
+            Some(EtcdError::PermissionDenied | EtcdError::UserEmpty) => Refusal::Unauthorized,
+            None if message.ends_with(LEADER_NEEDS_TOKEN) => Refusal::Unauthorized,
+            _ => Refusal::Other,
+        }
+    }
+}
+
 /// Returns the refusal, if waiting may end it.
 fn promote(client: &Client, id: u64) -> Result<Option<String>, Failure> {
     let Err(failure) = client.member_promote(id) else { return Ok(None) };
-    let why = failure.message.clone().unwrap_or_default();
-    let lasting = ["permission denied", "user name is empty", "cannot identify the user"];
-    if lasting.iter().any(|text| why.contains(text)) { Err(failure) } else { Ok(Some(why)) }
+    match Refusal::of(&failure) {
+        Refusal::Unauthorized => Err(failure),
+        Refusal::Unhealthy | Refusal::Other => Ok(Some(failure.message.unwrap_or_default())),
+    }
 }
 
 fn report(cluster: &Cluster, new: &Member, Successor { name, gets_vote, .. }: &Successor) {
@@ -268,9 +292,7 @@ fn change(
     let started = Instant::now();
     loop {
         match send() {
-            Err(Failure { message: Some(text), .. })
-                if text.contains("unhealthy cluster") && started.elapsed() < HEALTH_PATIENCE =>
-            {
+            Err(failure) if Refusal::of(&failure) == Refusal::Unhealthy && started.elapsed() < HEALTH_PATIENCE => {
                 std::thread::sleep(4 * PAUSE);
             }
             Err(_) if Cluster::read(client).is_ok_and(|now| is_done(&now)) => return Ok(()),
