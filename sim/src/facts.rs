@@ -90,7 +90,7 @@ pub enum Fact<'a> {
 }
 
 pub enum RepairFact<'a> {
-    /// The member has damage that nobody else will repair.
+    /// The member has damage that nobody else will repair. This is repeated while a fault hinders the member.
     Needed,
     /// A process that cannot boot asks its peers. `is_harmed`: a fault has made data on its disk wrong or unreadable.
     Begins {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use lockstep_core::member::boot::RaftConfig;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Role;
-use lockstep_core::member::repair::Part;
+use lockstep_core::member::repair::patient::Patient;
+use lockstep_core::member::repair::{Cause, Part};
 use lockstep_core::member::{lease, watch};
 use lockstep_proto::etcdserverpb::AlarmMember;
 
@@ -48,8 +49,12 @@ pub struct Machine {
     pub(crate) needs: Option<Part>,
     /// Flipped bits whose fault has ended meanwhile: path, offset and mask.
     pub(crate) neglected: Vec<(String, u64, u8)>,
-    /// A fault has made data on this disk wrong or unreadable.
-    pub(crate) is_harmed: bool,
+    pub(crate) harm: Harm,
+    pub(crate) has_just_healed: bool,
+    /// The process, while it cannot boot and asks its peers.
+    pub(crate) patient: Option<Patient>,
+    /// The guard of the process is closed, so it serves no clients yet.
+    pub(crate) is_guarded: bool,
     /// The machine whose peer URL this one has.
     pub(crate) home: u64,
     pub(crate) ended_by: String,
@@ -73,6 +78,13 @@ pub struct Machine {
     pub(crate) installs: u64,
     /// The role, term and commit index that the timeline recorded last.
     pub(crate) shown: Option<(Role, u64, u64)>,
+}
+
+/// The data that faults may have made wrong or unreadable.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Harm {
+    pub store: bool,
+    pub log: bool,
 }
 
 /// A power cut after `after_operations` more disk operations that change data. They are counted from the start of
@@ -149,7 +161,10 @@ impl Machine {
             excused: 0,
             needs: None,
             neglected: Vec::new(),
-            is_harmed: false,
+            harm: Harm::default(),
+            has_just_healed: false,
+            patient: None,
+            is_guarded: false,
             home: id,
             ended_by: "never started".into(),
             boot: 0,
@@ -173,7 +188,20 @@ impl Machine {
 
     /// Whether a disk fault allows this member to fail.
     pub(crate) fn may_fail(&self) -> bool {
-        self.has_damage() || (self.excused == self.boot && self.boot > 0)
+        self.has_damage() || self.has_just_healed || (self.excused == self.boot && self.boot > 0)
+    }
+
+    /// Whether a disk fault explains this end of the process.
+    pub(crate) fn may_end(&self, cause: Cause) -> bool {
+        match cause {
+            Cause::Bug => false,
+            Cause::OldCopy | Cause::FormerCluster => self.may_fail() && self.harm.log,
+            Cause::DamagedStore | Cause::Other => self.may_fail(),
+        }
+    }
+
+    pub(crate) fn has_process(&self) -> bool {
+        self.member.is_up() || self.patient.is_some()
     }
 
     pub(crate) fn has_damage(&self) -> bool {

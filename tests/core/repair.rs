@@ -8,12 +8,15 @@ use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::membership::reconfigure::Change;
 use lockstep_core::member::membership::{Member, Membership};
 use lockstep_core::member::repair::files::{Files, Peers};
+use lockstep_core::member::repair::helper::{later, never};
+use lockstep_core::member::repair::patient::{self, Action, Input, Patient, Symptom};
 use lockstep_core::member::repair::rejoin::{
     self, Applicant, Decision, Heard, Plan, Presence, Sponsor, Verdict, is_to_be_promoted,
 };
+use lockstep_core::member::repair::rounds::{self, Outcome, Rounds};
 use lockstep_core::member::repair::rows::{self, Mender, Step};
 use lockstep_core::member::repair::store::Fetcher;
-use lockstep_core::member::repair::{Allowance, Part};
+use lockstep_core::member::repair::{Allowance, Flags, Part};
 use lockstep_core::mvcc::read::{Read, Revision, Write};
 use lockstep_core::mvcc::{Backend, CompactProgress, Options, Row, Store, Unmendable};
 use lockstep_core::ports::clock::Instant;
@@ -211,6 +214,92 @@ fn with_damaged_follower(setup: &Setup, later: usize) -> (QuietCluster, u64, u64
     }
     cluster.member(follower).disk().flip_bit(STORE_PATH, 2, 0).expect("the store");
     (cluster, follower, leader)
+}
+
+/// The process of a member with a damaged store, which has noted the peers `a` and `b`.
+fn patient_on(disk: &MemDisk, id: u64, symptom: Symptom) -> Patient {
+    let (files, flags) = (files(disk), Flags { auto_repair: true, auto_rejoin: true });
+    let peers = Peers { member_id: id, peer_urls: vec!["a".into(), "b".into()], ..Peers::default() };
+    files.set_peers(&peers).expect("a sound disk");
+    let setup = patient::Setup { flags, files, applicant: Applicant::default(), others: Vec::new() };
+    setup.damaged(Part::Store, symptom, Setup::default().boot_config(id).wal).expect("a sound log")
+}
+
+#[test]
+fn a_member_asks_each_peer_for_a_store_while_one_may_help() {
+    let (cluster, id, _) = with_damaged_follower(&Setup { members: 3, ..Setup::default() }, 0);
+    // An answer takes 10 s.
+    for (symptom, answers, expected) in [
+        (Symptom::BootFails, "never never", "a b end"),
+        (Symptom::BootFails, "never later later never", "a b 250 listen a b 250 listen a"),
+        (Symptom::Noted, "never later later never", "a b 250 listen a b end"),
+        (Symptom::BootFails, "broken broken broken", "a 250 b 500 250 listen a 1000 b"),
+    ] {
+        let mut patient = patient_on(&cluster.member(id).disk().fork(), id, symptom);
+        let (mut answers, mut now, mut done, mut next) = (answers.split(' '), Instant(0), Vec::new(), Some(Input::Due));
+        while let Some(input) = next {
+            let word;
+            (word, next) = match patient.step(now, input) {
+                Action::Pause { pause_ms, .. } => (pause_ms.to_string(), Some(Input::Due)),
+                Action::Listen(_) => ("listen".to_owned(), Some(Input::Heard(vec![Heard::Silent]))),
+                Action::End(Err(_)) => ("end".to_owned(), None),
+                Action::Fetch { url, .. } => {
+                    now.0 += 10_000;
+                    let answer = answers.next().map(|answer| match answer {
+                        "never" => Input::Declined(never("")),
+                        "later" => Input::Declined(later("")),
+                        _ => Input::Store(Box::new(std::io::empty())),
+                    });
+                    (url, answer)
+                }
+                other => panic!("{other:?}"),
+            };
+            done.push(word);
+        }
+        assert_eq!(done.join(" "), expected);
+    }
+}
+
+/// A failed log refuses all writes, so the member used to fetch stores for ever.
+#[test]
+fn a_member_whose_log_fails_during_a_fetch_exits() {
+    let (cluster, id, peer) = with_damaged_follower(&Setup { members: 3, ..Setup::default() }, 1);
+    let (disk, peer, mut body) = (cluster.member(id).disk(), cluster.member(peer), Vec::new());
+    let mut patient = patient_on(disk, id, Symptom::BootFails);
+    let Action::Fetch { question, .. } = patient.step(Instant(0), Input::Due) else { panic!("the log is sound") };
+    let gift = question.grant(peer.view().expect("it runs"), &peer.status().expect("it runs"));
+    gift.expect("it is ahead").write(&mut body).expect("a sound store");
+    disk.fail_sync(boot::WAL_DIR, 1);
+    let action = patient.step(Instant(0), Input::Store(Box::new(std::io::Cursor::new(body))));
+    assert!(matches!(action, Action::End(Err(_))), "{action:?}");
+}
+
+#[test]
+fn the_pause_between_requests_for_rows_grows_until_a_peer_connects() {
+    let mut damaged = Open::on(MemDisk::new());
+    damaged.write(1, 40);
+    let (file, rows) = (damaged.disk.contents("db").expect("the file"), damaged.rows());
+    let row = rows.iter().find(|row| row.value.len() > 600).expect("a packed row");
+    let at = file.windows(32).position(|window| window == &row.value[100..132]).expect("it is in the file");
+    damaged.disk.flip_bit("db", at as u64, 0).expect("the file");
+    let view = damaged.store.view();
+    view.verify(Revision::default(), usize::MAX);
+    let (others, _, leader) = with_damaged_follower(&Setup { members: 3, ..Setup::default() }, 0);
+    let membership = others.member(leader).membership().expect("it runs");
+    let (cluster, mut rounds) = (rounds::Cluster { member_id: 1, leader, membership }, Rounds::new(true));
+    let (mut now, mut asked) = (Instant(0), Vec::new());
+    while now.0 < 2_500 {
+        let mut action = rounds.begin(now, cluster, if now.0 < 2_000 { &[] } else { &[3] }, &view);
+        while let rounds::Action::Ask { peer, .. } = action {
+            asked.push(format!("{}@{}", peer.id, now.0));
+            (_, action) = rounds.answered(cluster, Err("it is down".to_owned()));
+        }
+        let rounds::Action::End { outcome: Outcome::NoRows(_) | Outcome::Waiting, pause_ms } = action else {
+            panic!("{action:?}")
+        };
+        now.0 += pause_ms;
+    }
+    assert_eq!(asked.join(" "), "2@0 3@0 2@250 3@250 2@750 3@750 2@1750 3@1750 3@2250 2@2250");
 }
 
 #[test]

@@ -3,7 +3,8 @@
 //! * **`--strict-reconfig-check`** refuses a change if and only if the started or the connected voters would be no
 //!   majority afterwards, or a learner lacks more than a tenth of the log.
 //! * **A wiped member** hears no raft message, however often it is started. The exception is that of the fault model:
-//!   a peer that does not know of its first start has answered it. An election alone opens no guard.
+//!   the first message is from a peer that has answered this process, and does not know of its first start. An election
+//!   alone opens no guard.
 
 use std::collections::BTreeSet;
 

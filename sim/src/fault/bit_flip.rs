@@ -148,6 +148,10 @@ impl Effect for BitFlips {
         self.kind
     }
 
+    fn path(&self) -> Option<&str> {
+        Some(&self.path)
+    }
+
     fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let machine = world.machine(member);
         let disk = machine.member.disk().clone();

@@ -82,6 +82,10 @@ impl Effect for Corrupt {
         KIND.name
     }
 
+    fn path(&self) -> Option<&str> {
+        Some(&self.path)
+    }
+
     fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let machine = world.machine(member);
         for (number, (offset, mask)) in self.bytes().enumerate() {

@@ -122,7 +122,7 @@ pub fn permille(words: &mut Words) -> Result<u64, String> {
 
 /// Fails if the machine with this number is not a member of the cluster.
 pub(crate) fn exists(world: &dyn Target, member: u64) -> Result<(), String> {
-    if world.takes_part(member) { Ok(()) } else { Err(format!("there is no member {member}")) }
+    if world.takes_part(member) || world.is_up(member) { Ok(()) } else { Err(format!("there is no member {member}")) }
 }
 
 fn leader_or(random: &mut Random, sight: &DrawContext, others: &[u64]) -> Option<u64> {

@@ -49,6 +49,10 @@ impl Effect for ReadError {
         "read-error"
     }
 
+    fn path(&self) -> Option<&str> {
+        Some(&self.path)
+    }
+
     fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
         let machine = world.machine(member);
         let hit = machine.member.disk().read_error(&self.path, true);

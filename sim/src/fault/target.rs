@@ -14,6 +14,7 @@ pub trait Target {
     fn knobs(&self) -> &Knobs;
     fn ids(&self) -> Vec<u64>;
     fn leaders(&self) -> Vec<u64>;
+    /// Also true for a member that repairs itself before its boot.
     fn is_up(&self, id: u64) -> bool;
     fn takes_part(&self, id: u64) -> bool;
 

@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use lockstep_core::member::boot::STORE_PATH;
+
 use super::links::exists;
 use super::{Fault, Target};
 use crate::words::print_time;
@@ -17,6 +19,11 @@ pub(super) trait Effect: fmt::Display + fmt::Debug + 'static {
     const DAMAGES_DISK: bool = true;
 
     fn kind(&self) -> &'static str;
+
+    /// The only file that the effect touches, if it names one.
+    fn path(&self) -> Option<&str> {
+        None
+    }
 
     /// Begins the effect. `Err` says why this is not possible; [`Effect::undo`] is then not called.
     fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String>;
@@ -61,7 +68,10 @@ impl<E: Effect> Fault for Timed<E> {
         self.effect.begin(world, self.member)?;
         let machine = world.machine(self.member);
         machine.damaged += u64::from(E::DAMAGES_DISK);
-        machine.is_harmed |= HARMS.contains(&self.kind());
+        if HARMS.contains(&self.kind()) {
+            machine.harm.store |= self.effect.path().is_none_or(|path| !path.ends_with(".seg"));
+            machine.harm.log |= self.effect.path() != Some(STORE_PATH);
+        }
         Ok(())
     }
 

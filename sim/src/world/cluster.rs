@@ -172,21 +172,19 @@ impl World {
         self.propose_change(by, change, &change.request());
     }
 
-    /// `request` has the details of `change`.
-    pub(super) fn propose_change(&mut self, by: u64, change: Change, request: &reconfigure::Change) {
+    /// `request` has the details of `change`. Returns the id of the proposal.
+    pub(super) fn propose_change(&mut self, by: u64, change: Change, request: &reconfigure::Change) -> Option<u64> {
         if let Err(error) = self.connections.check_change(&mut self.site, by, request) {
             self.note_refusal(by, change, &error);
-            return self.site.say(&format!("{by:x} refuses the change: {}", error.message()));
+            self.site.say(&format!("{by:x} refuses the change: {}", error.message()));
+            return None;
         }
-        let (now_us, patience_ms) = (self.site.now_us, self.site.knobs.request_timeout_ms);
-        let machine = self.site.machine(by);
-        let mut expires = machine.clock.now(now_us);
-        expires.0 += patience_ms;
-        if let Some(id) = machine.member.propose_conf_change(request.to_conf_change(), expires) {
-            self.site.cluster.open.push(Open { id, change, index: None });
-            self.site.cluster.asked.insert((by, id), change);
-        }
+        let expires = self.site.expires_at(by);
+        let id = self.site.machine(by).member.propose_conf_change(request.to_conf_change(), expires)?;
+        self.site.cluster.open.push(Open { id, change, index: None });
+        self.site.cluster.asked.insert((by, id), change);
         self.site.wake(by);
+        Some(id)
     }
 
     /// The request may be a change that was refused when it was applied.
@@ -244,7 +242,7 @@ impl World {
 
     /// Stops a machine for good. `place` says whether its member was removed or the machine was lost.
     pub(super) fn retire(&mut self, id: u64, place: Place, why: &str) {
-        self.dismiss_patient(id);
+        self.site.machine(id).patient = None;
         if place != Place::Wiped {
             self.site.give_up_repair(id);
         }

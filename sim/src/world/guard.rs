@@ -35,6 +35,8 @@ struct Guarded {
     guard: Guard,
     /// The request ids of the publications that this process has proposed; `None` once it has applied one.
     publications: Option<BTreeSet<u64>>,
+    /// The peers that have taken this process of a wiped member for a new member.
+    misled: BTreeSet<u64>,
 }
 
 /// Why the guard ends its process.
@@ -72,7 +74,9 @@ impl Guards {
                     return Err(Stop(format!("does not start: {reason}")));
                 }
             }
-            answers.iter().filter(|_| joins).for_each(|(_, answer)| show_answer(site, id, answer));
+            if joins && answers.iter().any(|(_, answer)| is_misled(site, id, answer)) {
+                site.tell(id, Fact::WipedIsUnknown);
+            }
             // A joining member learns its id from a peer that its flags name.
             let tells_id = |(peer, answer): &(u64, Answer)| {
                 let is_listed = matches!(answer, Answer::Cluster { members, .. } if members.iter().any(|m| m.id == id));
@@ -85,8 +89,9 @@ impl Guards {
                 return Ok(false);
             }
         }
-        let guarded = Guarded { guard: Guard::new(local, &status, joins), publications: Some(BTreeSet::new()) };
-        self.of.insert(id, guarded);
+        let guard = Guard::new(local, &status, joins);
+        site.machine(id).is_guarded = !guard.is_open();
+        self.of.insert(id, Guarded { guard, publications: Some(BTreeSet::new()), misled: BTreeSet::new() });
         site.after(0, id, site.boot_of(id) + 1, What::Guard(Step::Publish));
         Ok(true)
     }
@@ -105,7 +110,9 @@ impl Guards {
             Step::Publish => self.publish(site, id),
             Step::Answer(peer) => {
                 let answer = answer_of(site, peer.id, id);
-                show_answer(site, id, &answer);
+                if let Some(guarded) = self.of.get_mut(&id).filter(|_| is_misled(site, id, &answer)) {
+                    guarded.misled.insert(peer.id);
+                }
                 self.guard_input(site, id, Input::Answer { peer, answer })?;
             }
             Step::Silence(peer) => self.guard_input(site, id, Input::Answer { peer, answer: Answer::Silent })?,
@@ -145,13 +152,19 @@ impl Guards {
         let boot = machine.boot;
         let may_be_open = guarded.guard.is_open() || matches!(input, Input::Published);
         let effects = guarded.guard.step(machine.clock.now(site.now_us), membership, input);
+        site.machine(id).is_guarded = !guarded.guard.is_open();
         if guarded.guard.is_open() && !may_be_open {
             let type_of = |effect: &Effect| if let Effect::Deliver(it) = effect { Some(it.r#type()) } else { None };
             site.tell(id, Fact::GuardOpens(&effects.iter().filter_map(type_of).collect::<Vec<_>>()));
         }
         for effect in effects {
             match effect {
-                Effect::Deliver(message) => deliver(site, id, message),
+                Effect::Deliver(message) => {
+                    if guarded.misled.contains(&message.from()) {
+                        site.tell(id, Fact::WipedIsUnknown);
+                    }
+                    deliver(site, id, message);
+                }
                 Effect::Ask(peer) => {
                     site.say(&format!("{id:x} asks {:x} for its members", peer.id));
                     // A machine without a process refuses the connection at once.
@@ -176,18 +189,16 @@ fn deliver(site: &mut Site, id: u64, message: Box<Message>) {
     site.machine(id).member.input(RaftInput::Message(message));
 }
 
-fn show_answer(site: &mut Site, id: u64, answer: &Answer) {
+fn is_misled(site: &Site, id: u64, answer: &Answer) -> bool {
     let is_unknown = match answer {
         Answer::Silent => false,
         Answer::NoMembers => true,
         Answer::Cluster { members, .. } => members.iter().all(|m| m.id != id || m.client_urls.is_empty()),
     };
-    if is_unknown && site.was_wiped(id) {
-        site.tell(id, Fact::WipedIsUnknown);
-    }
+    is_unknown && site.was_wiped(id)
 }
 
-fn answer_of(site: &Site, peer: u64, by: u64) -> Answer {
+pub(super) fn answer_of(site: &Site, peer: u64, by: u64) -> Answer {
     let membership = site.machines.get(&peer).and_then(|machine| machine.member.membership());
     let Some(membership) = membership.filter(|_| site.can_ask(by, peer)) else { return Answer::Silent };
     let members: Vec<Member> = membership.members().cloned().collect();

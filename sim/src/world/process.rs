@@ -1,5 +1,8 @@
 //! The life of a member's process: its starts, its ends, and the power cuts that are planned for it.
 
+use lockstep_core::member::repair::patient::Symptom;
+use lockstep_core::member::repair::{Cause, Part};
+
 use super::events::{Class, Happening, What};
 use super::machines::BEAT_US;
 use super::site::{Failure, Site};
@@ -7,7 +10,6 @@ use super::{World, drawing, guard, transport, v2};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::disk::Loss;
-use crate::facts::BUG;
 use crate::machine::Place;
 use crate::words::print_time;
 
@@ -21,7 +23,7 @@ impl World {
     /// The power fails now, and is back after `down_us`. If nothing is lost, only the process was killed.
     pub fn crash(&mut self, id: u64, loss: Loss, down_us: u64) {
         self.site.say(&format!("{id:x} crashes, {}, back in {}", loss_name(loss), print_time(down_us)));
-        self.dismiss_patient(id);
+        self.site.machine(id).patient = None;
         let machine = self.site.machines.get_mut(&id).expect("a member of this world");
         machine.crashes += 1;
         machine.fuse = None;
@@ -55,7 +57,7 @@ impl World {
             return Ok(());
         }
         self.site.machine(id).starting = false;
-        if self.site.is_running(id) || !self.prepare_boot(id) {
+        if self.site.machines[&id].has_process() || !self.prepare_boot(id) {
             return Ok(());
         }
         self.boot_member(id)
@@ -70,7 +72,10 @@ impl World {
         }
         let booted = machine.member.try_boot();
         let is_cut = machine.member.disk().crashed();
-        if booted.as_ref().is_err_and(|error| !is_cut && self.repairs_after(id, error)) {
+        if let Err(error) = &booted
+            && let Some(part) = Part::of(error).filter(|_| !is_cut)
+            && self.begin_repair(id, part, Symptom::of(error), &error.to_string())
+        {
             return Ok(());
         }
         match booted.map_err(|error| error.to_string()) {
@@ -116,11 +121,10 @@ impl World {
                     self.site.choices.choose(point, |random| random.below(self.site.knobs.heartbeat_ms * 1_000));
                 self.site.after(tick_us, id, boot, What::Tick);
                 self.site.after(tick_us + BEAT_US / 2, id, boot, What::Beat);
-                self.site.after(self.site.knobs.store_commit_ms * 1_000, id, boot, What::StoreCommitDue);
                 self.site.wake(id);
                 Ok(())
             }
-            Err(reason) if reason.contains(BUG) => self.ends_itself(id, reason, "a member does not start"),
+            Err(reason) if Cause::of(&reason) == Cause::Bug => self.ends_itself(id, reason, "a member does not start"),
             Err(_) if is_cut => {
                 self.site.trace.line(now_us, format_args!("{id:x} dies starting"));
                 let (loss, down_us) = self.site.machine(id).fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
@@ -144,10 +148,11 @@ impl World {
     pub(super) fn ends_itself(&mut self, id: u64, reason: String, place: &'static str) -> Result<(), Failure> {
         self.site.say(&format!("{id:x} {reason}"));
         let machine = &self.site.machines[&id];
-        let (may_fail, is_mended) = (machine.may_fail() && !reason.contains(BUG), machine.damaged == 0);
+        let cause = Cause::of(&reason);
+        let (may_fail, is_mended) = (machine.may_end(cause), machine.damaged == 0);
         self.ended(id, &reason);
         transport::hang_up(&mut self.site, id);
-        if self.site.was_wiped(id) && !reason.contains(BUG) {
+        if self.site.was_wiped(id) && cause != Cause::Bug {
             self.take_out(id);
             return Ok(());
         }
@@ -161,6 +166,7 @@ impl World {
     }
 
     pub(super) fn ended(&mut self, id: u64, why: &str) {
+        self.site.machine(id).patient = None;
         why.clone_into(&mut self.site.machine(id).ended_by);
         drawing::draw_death(&mut self.site, id, why);
         let shown = self.site.show(&Seen::Ended { member: id });
@@ -194,7 +200,7 @@ pub(super) fn restart_stopped(site: &mut Site) {
     for id in site.ids() {
         let machine = &site.machines[&id];
         let is_wanted = machine.place == Place::Member && !site.must_stay_down(id);
-        if !machine.member.is_up() && machine.damaged == 0 && is_wanted {
+        if !machine.has_process() && machine.damaged == 0 && is_wanted {
             site.start_after(id, OPERATOR_US);
         }
     }
@@ -210,7 +216,8 @@ pub(super) fn put_out_fuse(site: &mut Site, id: u64) {
 /// If this member is down, starts it soon, even if its start was planned for later.
 pub(super) fn start_soon(site: &mut Site, id: u64) {
     site.machine(id).starting = false;
-    if !site.is_up(id) && site.takes_part(id) {
+    let rejoins = site.machines[&id].place == Place::Wiped && site.knobs.auto_rejoin > 0;
+    if !site.machines[&id].has_process() && (site.takes_part(id) || rejoins) {
         site.start_after(id, OPERATOR_US);
     }
 }

@@ -58,7 +58,7 @@ impl FaultSchedule {
 impl World {
     pub fn put_out(&mut self, id: u64, dead: bool) {
         self.site.out.insert(id, dead);
-        if dead && self.site.is_up(id) {
+        if dead && fault::Target::is_up(self, id) {
             self.site.machine(id).member.kill();
             self.ended(id, "stays out");
         }
@@ -301,7 +301,7 @@ impl World {
 
 fn sight<'a>(site: &Site, knobs: &'a Knobs) -> DrawContext<'a> {
     let members: Vec<u64> = site.ids().into_iter().filter(|id| site.takes_part(*id)).collect();
-    let up = members.iter().copied().filter(|id| site.is_up(*id)).collect();
+    let up = members.iter().copied().filter(|id| site.machines[id].has_process()).collect();
     let disks = site.machines.iter().map(|(id, machine)| (*id, machine.member.disk().clone())).collect();
     let Standing { voters, learners, lost, .. } = site.standing();
     let voters: Vec<u64> = voters.last().into_iter().flatten().copied().collect();

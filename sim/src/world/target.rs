@@ -100,7 +100,7 @@ impl Target for World {
     }
 
     fn is_up(&self, id: u64) -> bool {
-        World::is_up(self, id)
+        World::is_up(self, id) || self.site.machines.get(&id).is_some_and(|machine| machine.patient.is_some())
     }
 
     fn takes_part(&self, id: u64) -> bool {

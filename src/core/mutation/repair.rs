@@ -99,4 +99,25 @@ rows! {
         knobs: REPAIRS,
         faults: ["rot-store"],
     }
+
+    /// The member heals, but the cluster loses a vote meanwhile.
+    SoundLogGivenUp "sound-log-given-up" {
+        about: "a member takes a new ID although only its store is damaged",
+        source: "docs/operating/repair.md",
+        checkers: &["healing"],
+        trigger: DAMAGES,
+        members: 3,
+        knobs: REPAIRS,
+        faults: ["rot-store", "crash"],
+    }
+
+    /// It shows while that peer is down.
+    OnlyFirstPeerAsked "only-first-peer-asked" {
+        about: "a member that cannot boot asks only its first peer",
+        source: "docs/operating/repair.md",
+        checkers: &["healing"],
+        trigger: DAMAGES,
+        knobs: REPAIRS,
+        faults: ["rot-store", "crash", "wipe", "replace"],
+    }
 }

@@ -7,20 +7,19 @@ use futures_util::future::BoxFuture;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::membership::reconfigure::Change;
+use lockstep_core::member::repair::helper::{self, Declined, Help, later, never};
 use lockstep_core::member::repair::rejoin::{self, Applicant, Decision, Sponsor, Verdict};
-use lockstep_core::member::repair::{self, Allowance, rows, store};
-use parking_lot::Mutex;
+use lockstep_core::member::repair::{self, Flags, rows, store};
 use prost::Message;
 use tokio::sync::Semaphore;
 use tracing::{debug, info};
 
 use super::reconfigure::Reconfigure;
 use crate::node::{Clearance, Node, snapshots};
-use crate::peer::repair::{Declined, Given, Help, Helper, Plea, Tickets, Unproven, listen_to};
+use crate::peer::repair::{Given, Helper, Plea, Tickets, Unproven, listen_to};
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::{Who, audit};
 
-const PROMOTION_PAUSE: Duration = Duration::from_millis(200);
 const MOST_URLS: usize = 16;
 const NO_TICKET: &str = "it gives data only to a member that confirms the request at its peer URL, which release 0.4.0 \
                          cannot do: upgrade the damaged member, which then repairs itself";
@@ -28,8 +27,7 @@ const NO_TICKET: &str = "it gives data only to a member that confirms the reques
 /// The flags that say whom a member helps.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
-    pub repairs: bool,
-    pub rejoins: bool,
+    pub flags: Flags,
     pub demands_certificates: bool,
     pub token: String,
 }
@@ -37,7 +35,7 @@ pub(crate) struct Rules {
 pub(crate) struct Aid {
     reconfigure: Arc<Reconfigure>,
     rules: Rules,
-    allowance: Arc<Mutex<Allowance>>,
+    core: Arc<helper::Helper>,
     /// Rows and stores are each given to one peer at a time, and one applicant is judged at a time.
     rows: Semaphore,
     stores: Arc<Semaphore>,
@@ -70,7 +68,8 @@ impl Helper for Aid {
 impl Aid {
     pub(crate) fn new(reconfigure: Arc<Reconfigure>, rules: Rules) -> Aid {
         let (rows, stores, applicants) = (Semaphore::new(1), Arc::new(Semaphore::new(1)), Semaphore::new(1));
-        Aid { reconfigure, rules, allowance: Arc::default(), rows, stores, applicants }
+        let core = Arc::new(helper::Helper::new(reconfigure.node.member_id, rules.flags));
+        Aid { reconfigure, rules, core, rows, stores, applicants }
     }
 
     fn node(&self) -> &Arc<Node> {
@@ -78,11 +77,7 @@ impl Aid {
     }
 
     fn admit(&self, plea: &Plea) -> Result<(), Declined> {
-        match plea.help {
-            Help::Rejoin if !self.rules.rejoins => return Err(never("it runs without --auto-rejoin")),
-            Help::Rows | Help::Store if !self.rules.repairs => return Err(never("it runs with --auto-repair=false")),
-            _ => {}
-        }
+        self.core.admit(plea.help)?;
         let access = repair::check_access(self.node().auth().is_enabled(), self.rules.demands_certificates);
         access.map_err(|why| never(self.deny(plea, why)))
     }
@@ -96,7 +91,8 @@ impl Aid {
 
     /// The member that has asked for data, once it has confirmed that at its listed peer URLs.
     async fn sender(&self, plea: &Plea) -> Result<Member, Declined> {
-        let (node, peer) = (self.node(), self.claimed_sender(plea)?);
+        let node = self.node();
+        let peer = self.core.recipient(plea.from, &node.membership(), &node.raised_alarms())?;
         if plea.ticket.is_none() {
             return Err(never(self.deny(plea, NO_TICKET)));
         }
@@ -115,24 +111,13 @@ impl Aid {
         Err(later(self.deny(plea, why)))
     }
 
-    fn claimed_sender(&self, plea: &Plea) -> Result<Member, Declined> {
-        repair::check_alarms(self.node().member_id, &self.node().raised_alarms()).map_err(later)?;
-        let (id, membership) =
-            (plea.from.ok_or_else(|| never("it belongs to another cluster"))?, self.node().membership());
-        match membership.member(id) {
-            Some(member) => Ok(member.clone()),
-            None if membership.is_removed(id) => Err(never(format!("member {id:x} has been removed"))),
-            None => Err(later(format!("it does not know member {id:x}"))),
-        }
-    }
-
     async fn give_rows(&self, plea: &Plea) -> Result<Given, Declined> {
         let (node, peer) = (self.node(), self.sender(plea).await?);
         let question = rows::Question::decode(plea.body.clone()).map_err(never)?;
         let _turn = self.rows.acquire().await;
         let view = node.newest(Clearance::MEMBER);
-        let mut answer = run_blocking(move || question.answer(&view)).await.map_err(later)?;
-        answer.is_sound &= self.allowance.lock().check(node.now(), &peer.peer_urls).is_ok();
+        let (core, now, to) = (self.core.clone(), node.now(), peer.clone());
+        let answer = run_blocking(move || core.rows(now, &to, &question, &view)).await.map_err(later)?;
         node.telemetry.audit.note(who(plea), plea.help.path(), || format!("ID:{:x}", peer.id), audit::OK);
         Ok(Given::Whole(answer.encode_to_vec()))
     }
@@ -140,17 +125,16 @@ impl Aid {
     async fn give_store(&self, plea: &Plea) -> Result<Given, Declined> {
         let (node, peer) = (self.node().clone(), self.sender(plea).await?);
         let question = store::Question::decode(plea.body.clone()).map_err(never)?;
-        self.allowance.lock().check(node.now(), &peer.peer_urls).map_err(later)?;
         let turn =
             self.stores.clone().try_acquire_owned().map_err(|_| later("it is giving its store to another peer"))?;
         let view = node.newest(Clearance::MEMBER);
-        let gift = question.grant(view, &node.status()).map_err(later)?;
+        let gift = self.core.store(node.now(), &peer, &question, view, &node.status())?;
         info!("remote-peer-id" = %format_args!("{:x}", peer.id), "sending the store to a damaged member");
         node.telemetry.audit.note(who(plea), plea.help.path(), || format!("ID:{:x}", peer.id), audit::OK);
-        let allowance = self.allowance.clone();
+        let core = self.core.clone();
         let chunks = snapshots::stream(move |out| {
             let _turn = turn;
-            gift.write(out).inspect(|()| allowance.lock().spend(node.now(), &peer.peer_urls))
+            gift.write(out).inspect(|()| core.store_sent(node.now(), &peer))
         });
         chunks.map(Given::Chunks).ok_or_else(|| later("it cannot start a thread"))
     }
@@ -175,17 +159,11 @@ impl Aid {
                 max_learners: self.reconfigure.max_learners,
             };
             let unix_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-            let change = match sponsor.decide(applicant, unix_s) {
-                Decision::Say(Verdict::PutAside) => {
-                    return self.allowance.lock().check(node.now(), urls).map(|()| Verdict::PutAside);
-                }
+            let change = match self.core.sponsor(node.now(), &sponsor, applicant, unix_s) {
                 Decision::Say(verdict) => return Ok(verdict),
                 Decision::Change(change) => change,
             };
             let is_removal = matches!(change, Change::Remove { .. });
-            if is_removal {
-                self.allowance.lock().check(node.now(), urls)?;
-            }
             let what = format!(
                 "{} member {:x} for {}",
                 if is_removal { "remove" } else { "add" },
@@ -193,12 +171,10 @@ impl Aid {
                 urls.join(",")
             );
             let mut entry = node.telemetry.audit.begin(who(plea), plea.help.path(), || what.clone());
-            let changed = self.reconfigure.change(change).await;
+            let changed = self.reconfigure.change(change.clone()).await;
             entry.end(None, changed.as_ref().map_or_else(|error| error.message(), |_| audit::OK));
             changed.map_err(|error| format!("it cannot {what} yet: {error}"))?;
-            if is_removal {
-                self.allowance.lock().spend(node.now(), urls);
-            }
+            self.core.changed(node.now(), applicant, &change);
         }
     }
 
@@ -226,19 +202,11 @@ pub(crate) async fn complete_rejoin(reconfigure: Arc<Reconfigure>) {
             Ok(_) => return info!("this member has rejoined its cluster as a voter"),
             Err(error) => debug!(%error, "this member is not promoted yet"),
         }
-        tokio::time::sleep(PROMOTION_PAUSE).await;
+        tokio::time::sleep(Duration::from_millis(rejoin::PROMOTION_PAUSE_MS)).await;
     }
 }
 
 fn who(plea: &Plea) -> Who<'_> {
     let address = plea.remote.rsplit_once(':').map_or(&plea.remote[..], |(address, _)| address);
     Who { user: "", remote: &plea.remote, address }
-}
-
-fn never(why: impl ToString) -> Declined {
-    Declined::Never(why.to_string())
-}
-
-fn later(why: impl ToString) -> Declined {
-    Declined::Later(why.to_string())
 }

@@ -21,6 +21,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::Local;
+use lockstep_core::member::repair::helper::{Declined, Help};
+use lockstep_core::member::repair::patient::LISTEN_LIMIT_MS;
 use lockstep_core::member::repair::rejoin::{Heard, Presence};
 use lockstep_host::net::acceptor::{Accepted, Acceptor};
 use lockstep_host::net::dialer::Dialer;
@@ -44,14 +46,7 @@ const WAITS: &str = "it has no sound data, and waits for other members";
 const MOST_QUESTION_BYTES: usize = 256 << 10;
 const MOST_VISITORS: usize = 64;
 const MOST_CALLERS: usize = 16;
-const LOOK_LIMIT: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Help {
-    Rows,
-    Store,
-    Rejoin,
-}
+const LOOK_LIMIT: Duration = Duration::from_millis(LISTEN_LIMIT_MS);
 
 /// A request for help, as it has arrived.
 pub(crate) struct Plea {
@@ -67,15 +62,6 @@ pub(crate) struct Plea {
 pub(crate) enum Given {
     Whole(Vec<u8>),
     Chunks(Chunks),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Declined {
-    /// Asking again is of no use: the peer is an etcd or an earlier release, or its flags do not allow it.
-    #[error("{0}")]
-    Never(String),
-    #[error("{0}")]
-    Later(String),
 }
 
 /// The part of a running member that answers pleas.
@@ -95,24 +81,6 @@ pub(crate) struct Asker<'a> {
     pub tickets: &'a Tickets,
 }
 
-impl Help {
-    pub(crate) fn path(self) -> &'static str {
-        match self {
-            Help::Rows => "/lockstep/repair/rows",
-            Help::Store => "/lockstep/repair/store",
-            Help::Rejoin => "/lockstep/repair/rejoin",
-        }
-    }
-
-    fn limit(self) -> Duration {
-        match self {
-            Help::Rows => Duration::from_secs(2) + ticket::LIMIT,
-            Help::Store => READ_TIMEOUT + ticket::LIMIT,
-            Help::Rejoin => Duration::from_secs(30),
-        }
-    }
-}
-
 impl Transport {
     /// The reference is weak, because the helper has this transport.
     pub(crate) fn set_helper(&self, helper: Weak<dyn Helper>) {
@@ -122,7 +90,7 @@ impl Transport {
 
 impl Asker<'_> {
     pub(crate) async fn whole(self, url: &str, help: Help, question: Vec<u8>) -> Result<Bytes, Declined> {
-        let answer = within(help.limit(), "the answer", async {
+        let answer = within(Duration::from_millis(help.limit_ms()), "the answer", async {
             let (_link, response) = self.send(url, help, question).await?;
             read_body_up_to(response, 2 * DEFAULT_MAX_MESSAGE_BYTES).await
         });
@@ -132,7 +100,9 @@ impl Asker<'_> {
     /// The chunks end with an error if the peer stalls.
     pub(crate) async fn chunks(self, url: &str, help: Help, question: Vec<u8>) -> Result<Chunks, Declined> {
         let (link, response) =
-            within(help.limit(), "the answer", self.send(url, help, question)).await.map_err(declined)?;
+            within(Duration::from_millis(help.limit_ms()), "the answer", self.send(url, help, question))
+                .await
+                .map_err(declined)?;
         let (sender, chunks) = mpsc::channel(8);
         tokio::spawn(async move {
             let (_link, mut body) = (link, response.into_body());

@@ -9,6 +9,7 @@ use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::{ForeignCluster, Local, took_part};
 use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::files::{Damage, Files};
+use lockstep_core::member::repair::patient::Symptom;
 use lockstep_core::member::repair::rejoin::Place;
 use lockstep_core::ports::dice::SeededDice;
 use lockstep_core::ports::disk::Disk;
@@ -44,7 +45,7 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
     if let Some(damage) = files.damage() {
         disks.lock_log(config)?;
         let is_tried = repair::flags(config).cover(damage.part) && !config.force_new_cluster;
-        let repaired = if is_tried { repairs.repair(damage, None).await } else { Ok(()) };
+        let repaired = if is_tried { repairs.repair(damage, Symptom::Noted).await } else { Ok(()) };
         repairs.blocking(|files| files.forget_damage(), "removing the note about damage").await?;
         repaired?;
     }
@@ -55,7 +56,7 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
         };
         let (part, reason) = (Part::of(&error), error.to_string());
         disks.lock_log(config)?;
-        repairs.repair(Damage { part: part.ok_or_else(|| reason.clone())?, reason }, Some(&error)).await?;
+        repairs.repair(Damage { part: part.ok_or_else(|| reason.clone())?, reason }, Symptom::of(&error)).await?;
     }
 }
 

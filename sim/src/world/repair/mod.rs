@@ -1,24 +1,25 @@
-//! Members that repair themselves, in runs with the knobs `auto_repair` and `auto_rejoin`. The core decides; this
-//! module asks the peers, and waits.
+//! Members that repair themselves, in runs with the knobs `auto_repair` and `auto_rejoin`. This module carries out
+//! the actions of the core's state machines.
 //!
 //! ```text
 //! patient    a member that cannot boot fetches a store, puts its files aside, or looks for its place
-//! sponsor    a running member judges an applicant
+//! helper     a running member gives rows or its store, or judges an applicant
 //! running    a running member fetches rows, notes its peers, and has itself promoted
 //! ```
 //!
 //! The ID of a member is the number of its machine. So a member that rejoins gets the ID of a spare, and moves there
-//! with its files and its peer URL. Its flags always name all current members.
+//! with its files and its peer URL. Its flags name all members at the time of its start.
 
+mod helper;
 mod patient;
 mod running;
-mod sponsor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use lockstep_core::member::boot::{STORE_PATH, WAL_DIR};
 use lockstep_core::member::repair::files::Files;
+use lockstep_core::member::repair::helper::{Declined, later};
 use lockstep_core::member::repair::{Flags, Part};
 
 pub(super) use self::running::Chore;
@@ -27,19 +28,23 @@ use super::events::What;
 use super::process::OPERATOR_US;
 use super::site::{Failure, Site};
 use crate::facts::{Fact, RepairFact};
+use crate::machine::{Machine, Place};
 
-/// The pause between two attempts.
-const PAUSE_US: u64 = 250_000;
+/// The interval at which a request looks whether it can go on.
+const POLL_US: u64 = 50_000;
+/// The server's time limit for opening a connection.
+const DIAL_LIMIT_MS: u64 = 2_000;
 
 #[derive(Default)]
 pub(super) struct Repairs {
-    patients: BTreeMap<u64, patient::Patient>,
     /// Counts the processes of patients.
     lives: u64,
+    /// Counts the answers with rows or a store.
+    answers: u64,
     /// Members that a sponsor has told to put their files aside.
     dismissed: BTreeSet<u64>,
-    /// By the sponsor, and the id of its read.
-    hearings: BTreeMap<(u64, u64), sponsor::Hearing>,
+    /// By the sponsor, and the id of its read or its change.
+    hearings: BTreeMap<(u64, u64), helper::Hearing>,
     /// The spare whose ID was last proposed for an applicant.
     proposed: BTreeMap<u64, u64>,
     /// Rejoined learners that are to become voters.
@@ -51,15 +56,17 @@ pub(super) struct Repairs {
 pub(super) enum Step {
     /// An event for the process `life` of a member that cannot boot.
     Patient { member: u64, life: u64, news: patient::News },
-    /// A sponsor's read has ended. Only the first of these events counts.
-    Heard { sponsor: u64, read: u64, has_quorum: bool },
+    /// A sponsor's read or change has ended. Only the first of these events counts.
+    Heard { sponsor: u64, request: u64, is_ok: bool },
+    /// It is time to look whether a fault keeps this member from healing.
+    Examine(u64),
 }
 
 impl Repairs {
-    /// A member has a view for a linearizable read, which may be that of a sponsor.
-    pub(super) fn read_confirmed(&self, site: &mut Site, sponsor: u64, read: u64) {
-        if self.hearings.contains_key(&(sponsor, read)) {
-            site.after(1, 0, 0, What::Repair(Step::Heard { sponsor, read, has_quorum: true }));
+    /// A member has answered a read or a proposal, which may be that of a sponsor.
+    pub(super) fn request_ended(&self, site: &mut Site, sponsor: u64, request: u64, is_ok: bool) {
+        if self.hearings.contains_key(&(sponsor, request)) {
+            site.after(1, 0, 0, What::Repair(Step::Heard { sponsor, request, is_ok }));
         }
     }
 }
@@ -91,13 +98,12 @@ impl World {
     pub(super) fn repair_step(&mut self, step: Step) -> Result<(), Failure> {
         match step {
             // The cluster becomes quiet before the end of the run.
-            _ if self.site.keepers_rest() => Ok(()),
-            Step::Patient { member, life, news } => self.patient_hears(member, life, news),
-            Step::Heard { sponsor, read, has_quorum } => {
-                self.judge_applicant(sponsor, read, has_quorum);
-                Ok(())
-            }
+            _ if self.site.keepers_rest() => {}
+            Step::Patient { member, life, news } => self.patient_hears(member, life, news)?,
+            Step::Heard { sponsor, request, is_ok } => self.judge_applicant(sponsor, request, is_ok),
+            Step::Examine(member) => self.site.examine(member),
         }
+        Ok(())
     }
 }
 
@@ -110,6 +116,7 @@ impl Site {
     pub(super) fn needs_repair(&mut self, id: u64, part: Part) {
         if self.machine(id).needs.replace(part).is_none() {
             self.tell(id, Fact::Repair(RepairFact::Needed));
+            self.examine(id);
         }
     }
 
@@ -118,14 +125,45 @@ impl Site {
         self.tell(id, Fact::Repair(RepairFact::GivenUp));
     }
 
+    fn examine(&mut self, id: u64) {
+        let machine = &self.machines[&id];
+        if machine.needs.is_none() || matches!(machine.place, Place::Gone | Place::Lost) {
+            return;
+        }
+        let is_slow = machine.extra_fsync_us > 0 || self.stalls.affects(id) || !machine.clock.is_steady(self.now_us);
+        if !machine.has_process() || machine.paused_until_us > self.now_us || machine.damaged > 0 || is_slow {
+            self.tell(id, Fact::Repair(RepairFact::Needed));
+        }
+        self.after(POLL_US, 0, 0, What::Repair(Step::Examine(id)));
+    }
+
     fn files_of(&self, id: u64) -> Files {
         let disk = Arc::new(self.machines[&id].member.disk().clone());
         Files { disk: disk.clone(), wal_disk: disk, wal_dir: WAL_DIR.to_owned() }
     }
 
-    /// The first member after `after`, in a circle, that answers a request of the machine `by`.
-    fn next_peer(&self, by: u64, after: u64) -> Option<u64> {
-        let peers = Vec::from_iter(self.ids().into_iter().filter(|peer| *peer != by && self.can_ask(by, *peer)));
-        peers.iter().find(|peer| **peer > after).or(peers.first()).copied()
+    fn connected(&self, id: u64) -> Vec<u64> {
+        self.ids().into_iter().filter(|peer| *peer != id && self.can_ask(id, *peer)).collect()
     }
+
+    /// The machine that takes a request which `by` has sent to `url` at `sent_us`. `None` while the request waits for a
+    /// link, or for a paused process.
+    fn reach(&self, by: u64, url: &str, sent_us: u64, limit_ms: u64) -> Option<Result<u64, Declined>> {
+        let listens =
+            |machine: &Machine| machine.has_process() && url.starts_with(&format!("http://m{}:", machine.home));
+        let Some((&peer, machine)) = self.machines.iter().find(|(_, machine)| listens(machine)) else {
+            return Some(Err(later("connection refused")));
+        };
+        let limit_ms = match self.network.is_open(by, peer) && self.network.is_open(peer, by) {
+            true if machine.paused_until_us <= self.now_us => return Some(Ok(peer)),
+            true => limit_ms,
+            false => limit_ms.min(DIAL_LIMIT_MS),
+        };
+        (self.now_us >= sent_us + limit_ms * 1_000).then(|| Err(later("timed out")))
+    }
+}
+
+/// A promise about files or stores, which the checker `healing` cannot see.
+fn demand(holds: bool, member: u64, place: &'static str) -> Result<(), Failure> {
+    if holds { Ok(()) } else { Err(Failure { checker: "healing", place, story: format!("member {member}: {place}") }) }
 }

@@ -1,16 +1,19 @@
-//! A member that cannot boot: the counterpart of the server's `start/repair.rs`.
+//! A member that cannot boot: carries out the actions of the core's [`Patient`].
 //!
-//! Such a process has no stages, so faults do not see it. Instead, a power cut is drawn before each change of its disk,
-//! and the process begins anew whenever the world starts its member.
+//! Its changes of the disk take no time, so faults would seldom hit them. A power cut is drawn before each one.
 
-use lockstep_core::member::boot::{self, WAL_DIR};
-use lockstep_core::member::repair::rejoin::{Applicant, Heard, Place, Plan, Presence, Search, Verdict};
-use lockstep_core::member::repair::store::Fetcher;
-use lockstep_core::member::repair::{Cure, Part};
+use std::io::Cursor;
+
+use lockstep_core::member::boot::{STORE_PATH, WAL_DIR};
+use lockstep_core::member::membership::guard::Answer;
+use lockstep_core::member::repair::Part;
+use lockstep_core::member::repair::helper::Help;
+use lockstep_core::member::repair::patient::{Action, Input, LISTEN_LIMIT_MS, Outcome, Patient, Setup, Symptom};
+use lockstep_core::member::repair::rejoin::{Applicant, Heard};
 use lockstep_core::sometimes;
 use lockstep_core::wal::Wal;
 
-use super::{PAUSE_US, Step};
+use super::{POLL_US, Step, demand};
 use crate::check::Seen;
 use crate::disk::{Loss, MemDisk};
 use crate::facts::{Fact, RepairFact};
@@ -19,40 +22,28 @@ use crate::machine::Place::{Awaited, Gone, Lost, Member, Wiped};
 use crate::world::events::What;
 use crate::world::process::{OPERATOR_US, put_out_fuse};
 use crate::world::site::{Failure, Site};
-use crate::world::{World, transport};
+use crate::world::{World, guard, transport};
 
 /// A power cut is planned for one in so many changes of the disk, within so many operations.
 const CUT_EVERY: u64 = 3;
 const CUT_WITHIN: u64 = 48;
 
-pub(super) struct Patient {
-    life: u64,
-    /// The peer that it has asked last.
-    asked: u64,
-    state: State,
-}
-
-enum State {
-    Fetching { fetcher: Box<Fetcher>, keeps_old: bool },
-    Applying(Applicant),
-    Searching(Search),
-}
-
 pub(in crate::world) enum News {
-    Due,
-    /// A peer's store, or the beginning of it.
+    Input(Input),
+    /// A request that was sent at this time may have arrived.
+    Request(Action, u64),
+    /// The transfer of a store ends, which the peer has begun in this term.
     Store {
-        body: Vec<u8>,
+        peer: u64,
         term: u64,
+        body: Vec<u8>,
     },
-    Verdict(Verdict),
 }
 
 impl World {
     /// What a process does before its boot. Returns whether it may boot now.
     pub(in crate::world) fn prepare_boot(&mut self, id: u64) -> bool {
         let (flags, files) = (self.site.repair_flags(), self.site.files_of(id));
-        self.repairs.patients.remove(&id);
         if !flags.auto_repair && !flags.auto_rejoin {
             return true;
         }
@@ -62,15 +53,16 @@ impl World {
             self.patient_ends(id, &error.to_string());
             return false;
         }
-        if let Some(damage) = files.damage().filter(|damage| flags.ask_peers(&files, damage.part)) {
-            self.begin_cure(id, damage.part, &damage.reason, true);
-            return false;
+        if let Some(damage) = files.damage() {
+            if self.begin_repair(id, damage.part, Symptom::Noted, &damage.reason) {
+                return false;
+            }
+            let _ = files.forget_damage();
         }
         if !flags.auto_rejoin || Wal::exists(&*files.wal_disk, WAL_DIR).unwrap_or(true) {
             return true;
         }
-        if flags.miss_log(&files) {
-            self.begin_cure(id, Part::Log, "its log is missing", true);
+        if flags.miss_log(&files) && self.begin_repair(id, Part::Log, Symptom::BootFails, "its log is missing") {
             return false;
         }
         if self.repairs.dismissed.remove(&id) && !self.site.was_wiped(id) {
@@ -81,43 +73,49 @@ impl World {
             return true;
         }
         let founds = (id <= self.site.knobs.members).then(|| self.site.local(id).cluster_id);
-        let life = self.repairs.lives + 1;
-        let search = Search::new(applicant(&self.site, id, life), files.peers().as_ref(), founds, None);
-        self.admit_patient(id, State::Searching(search));
+        let patient = self.setup(id).empty(founds, None);
+        self.admit_patient(id, patient);
         false
     }
 
-    /// Returns whether the member repairs the cause of this error.
-    pub(in crate::world) fn repairs_after(&mut self, id: u64, error: &boot::Error) -> bool {
-        let (flags, files) = (self.site.repair_flags(), self.site.files_of(id));
-        let Some(part) = Part::of(error).filter(|part| flags.ask_peers(&files, *part)) else { return false };
-        self.begin_cure(id, part, &error.to_string(), !matches!(error, boot::Error::LogTooLate { applied: 0, .. }));
-        true
-    }
-
-    fn begin_cure(&mut self, id: u64, part: Part, reason: &str, keeps_old: bool) {
+    /// Returns whether the member asks its peers for help.
+    pub(in crate::world) fn begin_repair(&mut self, id: u64, part: Part, symptom: Symptom, reason: &str) -> bool {
+        let setup = self.setup(id);
+        if !setup.asks_peers(part) {
+            return false;
+        }
         self.site.say(&format!("{id:x} asks for a repair: {reason}"));
-        let (machine, files) = (&self.site.machines[&id], self.site.files_of(id));
-        let (options, is_harmed) = (machine.member.setup().boot_config(id).wal, machine.is_harmed);
-        self.site.tell(id, Fact::Repair(RepairFact::Begins { reason, is_harmed }));
-        match self.site.repair_flags().cure(&files, part, options) {
-            Ok(Cure::Store(fetcher)) => {
-                self.site.needs_repair(id, Part::Store);
-                self.admit_patient(id, State::Fetching { fetcher, keeps_old });
-            }
-            Ok(Cure::Rejoin) => {
-                self.site.needs_repair(id, Part::Log);
-                let applicant = Applicant { has_files: true, ..applicant(&self.site, id, self.repairs.lives + 1) };
-                self.admit_patient(id, State::Applying(applicant));
+        let machine = &self.site.machines[&id];
+        let (options, harm) = (machine.member.setup().boot_config(id).wal, machine.harm);
+        self.site.tell(id, Fact::Repair(RepairFact::Begins { reason, is_harmed: harm.store || harm.log }));
+        match setup.damaged(part, symptom, options) {
+            Ok(patient) => {
+                let keeps_log = patient.local().is_some();
+                let store_suffices = !harm.log && setup.flags.auto_repair && setup.files.peers().is_some();
+                self.site.note(demand(keeps_log || !store_suffices, id, "a sound log is given up"));
+                self.site.needs_repair(id, if keeps_log { Part::Store } else { Part::Log });
+                self.admit_patient(id, patient);
             }
             Err(error) => self.patient_ends(id, &error.to_string()),
         }
+        true
     }
 
-    fn admit_patient(&mut self, id: u64, state: State) {
+    /// The flags of a new process.
+    pub(super) fn setup(&mut self, id: u64) -> Setup {
         self.repairs.lives += 1;
-        self.repairs.patients.insert(id, Patient { life: self.repairs.lives, asked: id, state });
-        self.tell_patient(id, self.repairs.lives, 2 * self.site.knobs.delay_us, News::Due);
+        let site = &self.site;
+        let named = |id: u64| (format!("m{id}"), vec![peer_url(site.machines[&id].home)]);
+        let is_other = |other: &u64| *other != id && matches!(site.machines[other].place, Member | Wiped);
+        let ((name, peer_urls), others) = (named(id), site.ids().into_iter().filter(is_other).map(named).collect());
+        let applicant = Applicant { name, peer_urls, nonce: self.repairs.lives, ..Applicant::default() };
+        Setup { flags: site.repair_flags(), files: site.files_of(id), applicant, others }
+    }
+
+    fn admit_patient(&mut self, id: u64, patient: Patient) {
+        self.tell_patient(id, patient.presence().nonce, 0, News::Input(Input::Due));
+        let machine = self.site.machine(id);
+        (machine.patient, machine.paused_until_us) = (Some(patient), 0);
     }
 
     pub(super) fn tell_patient(&mut self, member: u64, life: u64, wait_us: u64, news: News) {
@@ -125,118 +123,99 @@ impl World {
     }
 
     pub(super) fn patient_hears(&mut self, id: u64, life: u64, news: News) -> Result<(), Failure> {
-        if self.repairs.patients.get(&id).is_none_or(|patient| patient.life != life) {
+        let machine = &self.site.machines[&id];
+        if machine.patient.as_ref().is_none_or(|patient| patient.presence().nonce != life) {
             return Ok(());
         }
-        let mut patient = self.repairs.patients.remove(&id).expect("just found");
-        if self.site.must_stay_down(id) || !matches!(self.site.machines[&id].place, Member | Wiped) {
-            return Ok(());
-        }
-        match (news, &mut patient.state) {
-            (News::Store { body, term }, State::Fetching { fetcher, keeps_old }) => {
-                self.plan_cut(id);
-                let received = fetcher.receive(&mut &body[..], *keeps_old);
-                match received.and_then(|index| self.site.files_of(id).forget_damage().map(|()| index)) {
-                    Ok(index) => {
-                        sometimes!("store fetched");
-                        self.site.say(&format!("{id:x} has fetched the store of entry {index}"));
-                        self.site.tell(id, Fact::Repair(RepairFact::Fetched { term }));
-                        drop(patient);
-                        return self.start_again(id);
-                    }
-                    Err(error) if self.site.machines[&id].member.disk().crashed() => {
-                        drop(patient);
-                        self.patient_ends(id, &error.to_string());
-                        return Ok(());
-                    }
-                    Err(error) => self.site.say(&format!("{id:x} gets no store: {error}")),
-                }
-                self.site.machine(id).member.disk().crash_after(u64::MAX);
-            }
-            (News::Verdict(Verdict::PutAside), State::Applying(_)) => return self.put_aside(id),
-            (News::Verdict(Verdict::Enter(place)), State::Searching(search)) => return self.enter(id, search, &place),
-            (News::Verdict(Verdict::Refused(why)), _) => {
-                sometimes!("applicant refused");
-                self.patient_ends(id, &why);
+        let (input, term) = match news {
+            news if machine.paused_until_us > self.site.now_us => {
+                self.tell_patient(id, life, POLL_US, news);
                 return Ok(());
             }
-            (News::Verdict(_) | News::Store { .. }, _) => {}
-            (News::Due, _) => return self.attempt(id, patient),
-        }
-        self.repairs.patients.insert(id, patient);
-        self.tell_patient(id, life, PAUSE_US, News::Due);
-        Ok(())
-    }
-
-    fn attempt(&mut self, id: u64, mut patient: Patient) -> Result<(), Failure> {
-        let (life, peer) = (patient.life, self.site.next_peer(id, patient.asked));
-        patient.asked = peer.unwrap_or(id);
-        let is_answered = match &mut patient.state {
-            State::Fetching { fetcher, .. } => peer.is_some_and(|peer| self.ask_for_store(id, life, fetcher, peer)),
-            State::Applying(applicant) => peer.is_some_and(|peer| self.apply_at(peer, id, applicant.clone())),
-            State::Searching(search) => {
-                let others = self.site.machines.iter().filter(|(_, machine)| matches!(machine.place, Member | Wiped));
-                let others = others.map(|(other, _)| *other).filter(|other| *other != id);
-                match search.hear(&Vec::from_iter(others.map(|other| (format!("m{other}"), self.listen(id, other))))) {
-                    Plan::Found => return self.keep_id(id, true),
-                    Plan::Enter(place) => return self.enter(id, search, &place),
-                    Plan::Apply => peer.is_some_and(|peer| self.apply_at(peer, id, search.applicant.clone())),
-                    Plan::Wait(_) => false,
+            News::Request(request, sent_us) => {
+                if self.deliver_request(id, life, &request, sent_us).is_none() {
+                    self.tell_patient(id, life, POLL_US, News::Request(request, sent_us));
                 }
+                return Ok(());
             }
+            News::Store { peer, term, mut body } => {
+                if !self.site.can_ask(id, peer) {
+                    body.truncate(body.len() / 2);
+                }
+                self.plan_cut(id);
+                (Input::Store(Box::new(Cursor::new(body))), term)
+            }
+            News::Input(input) => (input, 0),
         };
-        self.repairs.patients.insert(id, patient);
-        if !is_answered {
-            self.tell_patient(id, life, PAUSE_US, News::Due);
+        let now = self.site.clock_of(id);
+        match self.site.machine(id).patient.as_mut().expect("just found").step(now, input) {
+            _ if self.site.machines[&id].member.disk().crashed() => self.patient_ends(id, "the power fails"),
+            Action::End(Ok(outcome)) => return self.finish_repair(id, outcome, term),
+            Action::End(Err(why)) => self.patient_ends(id, &why),
+            Action::Pause { pause_ms, why } => {
+                put_out_fuse(&mut self.site, id);
+                self.site.say(&format!("{id:x} waits for {pause_ms}ms: {why:?}"));
+                self.tell_patient(id, life, pause_ms * 1_000, News::Input(Input::Due));
+            }
+            request => self.tell_patient(id, life, self.site.knobs.delay_us, News::Request(request, self.site.now_us)),
         }
         Ok(())
     }
 
-    /// What the machine `by` hears at the peer URL of the machine `other`.
-    pub(super) fn listen(&self, by: u64, other: u64) -> Heard {
-        let (site, network) = (&self.site, &self.site.network);
-        match (self.repairs.patients.get(&other), site.machines[&other].member.membership()) {
-            _ if !network.is_open(by, other) || !network.is_open(other, by) => Heard::Silent,
-            (Some(Patient { state: State::Searching(search), .. }), _) => Heard::Applicant(search.presence()),
-            (Some(patient), _) => Heard::Applicant(Presence { nonce: patient.life, founds: None }),
-            (None, Some(membership)) if site.can_ask(by, other) && membership.members().next().is_some() => {
-                let members = membership.members().cloned().collect();
-                Heard::Cluster { cluster_id: site.local(other).cluster_id, members }
+    /// `None` if the request has to wait.
+    fn deliver_request(&mut self, id: u64, life: u64, request: &Action, sent_us: u64) -> Option<()> {
+        let reach = |url, help: Help| self.site.reach(id, url, sent_us, help.limit_ms());
+        let taken = match request {
+            Action::Listen(peers) => {
+                let heard = peers.iter().map(|urls| self.site.listen(id, urls, sent_us)).collect::<Option<_>>()?;
+                self.tell_patient(id, life, self.site.knobs.delay_us, News::Input(Input::Heard(heard)));
+                Ok(())
             }
-            (None, _) => Heard::Silent,
+            Action::Fetch { url, question } => {
+                reach(url, Help::Store)?.and_then(|peer| self.give_store(peer, id, life, question))
+            }
+            Action::Apply { url, applicant } => {
+                reach(url, Help::Rejoin)?.and_then(|peer| self.apply_at(peer, id, applicant.clone()))
+            }
+            Action::Pause { .. } | Action::End(_) => unreachable!("no request"),
+        };
+        if let Err(declined) = taken {
+            self.tell_patient(id, life, self.site.knobs.delay_us, News::Input(Input::Declined(declined)));
         }
+        Some(())
     }
 
-    /// Returns whether an answer is on its way.
-    fn ask_for_store(&mut self, id: u64, life: u64, fetcher: &Fetcher, peer: u64) -> bool {
-        let member = &self.site.machines[&peer].member;
-        let (Some(view), Some(status), Some(membership)) = (member.view(), member.status(), member.membership()) else {
-            return false;
+    /// `term` is that of the peer that has given its store.
+    fn finish_repair(&mut self, id: u64, outcome: Outcome, term: u64) -> Result<(), Failure> {
+        self.site.machine(id).patient = None;
+        let (files, disk) = (self.site.files_of(id), self.site.machines[&id].member.disk().clone());
+        let mut replaced = disk.files();
+        let done = match outcome {
+            Outcome::Bootstrap => return self.keep_id(id, true),
+            Outcome::Enter { place, .. } => return self.enter(id, place.member_id),
+            Outcome::Fetched { index, .. } => {
+                self.site.say(&format!("{id:x} has fetched the store of entry {index}"));
+                self.site.tell(id, Fact::Repair(RepairFact::Fetched { term }));
+                let machine = self.site.machine(id);
+                replaced.retain(|path| path == STORE_PATH && machine.stored > 0);
+                files.forget_damage().inspect(|()| machine.harm.store &= machine.damaged > 0)
+            }
+            Outcome::PutAside => {
+                self.site.say(&format!("{id:x} puts its files aside"));
+                self.repairs.dismissed.insert(id);
+                self.plan_cut(id);
+                replaced.retain(|path| path == STORE_PATH || path.starts_with(WAL_DIR) && path.ends_with(".seg"));
+                files.put_aside()
+            }
         };
-        let (index, term, mut body) = (view.applied_index(), view.term(), Vec::new());
-        let Some(gift) = membership.member(id).and_then(|_| fetcher.question().grant(view, &status).ok()) else {
-            return false;
-        };
-        if gift.write(&mut body).is_err() || self.site.is_flaky(self.site.now_us) {
-            body.truncate(body.len() / 2);
+        if let Err(error) = done {
+            self.patient_ends(id, &error.to_string());
+            return Ok(());
         }
-        self.site.say(&format!("{peer:x} gives {id:x} the store of entry {index}"));
-        self.site.tell(id, Fact::Repair(RepairFact::Offered { index, term, peer_term: status.term }));
-        let most_us = self.site.knobs.transfer_most_ms * 1_000;
-        let wait_us = 2 * self.site.knobs.delay_us + transport::duration_us(&mut self.site, most_us);
-        self.tell_patient(id, life, wait_us, News::Store { body, term: status.term });
-        true
-    }
-
-    fn put_aside(&mut self, id: u64) -> Result<(), Failure> {
-        self.site.say(&format!("{id:x} puts its files aside"));
-        self.repairs.dismissed.insert(id);
-        self.plan_cut(id);
-        match self.site.files_of(id).put_aside() {
-            Ok(()) => return self.start_again(id),
-            Err(error) => self.patient_ends(id, &error.to_string()),
-        }
-        Ok(())
+        let is_kept = |path| disk.files().contains(&format!("damaged/{path}"));
+        demand(replaced.iter().all(is_kept), id, "a damaged file is not kept")?;
+        put_out_fuse(&mut self.site, id);
+        self.start(id)
     }
 
     /// The member starts under the ID that it has always had.
@@ -250,8 +229,8 @@ impl World {
         Ok(())
     }
 
-    fn enter(&mut self, id: u64, search: &Search, place: &Place) -> Result<(), Failure> {
-        let (new, stays_learner) = (place.member_id, search.applicant.stays_learner);
+    fn enter(&mut self, id: u64, new: u64) -> Result<(), Failure> {
+        let stays_learner = !self.repairs.aspirants.contains(&new);
         if new == id {
             return self.keep_id(id, false);
         }
@@ -271,7 +250,6 @@ impl World {
         let machine = self.site.machine(new);
         (machine.place, machine.home) = (Member, home);
         machine.member.replace_disk(disk);
-        self.repairs.aspirants.extend((!stays_learner).then_some(new));
         self.site.start_after(new, 0);
         Ok(())
     }
@@ -285,15 +263,12 @@ impl World {
         }
     }
 
-    fn start_again(&mut self, id: u64) -> Result<(), Failure> {
-        put_out_fuse(&mut self.site, id);
-        self.start(id)
-    }
-
     /// A supervisor starts the process again, unless its member has been removed.
     fn patient_ends(&mut self, id: u64, reason: &str) {
         self.site.say(&format!("{id:x} is not repaired: {reason}"));
+        let _ = self.site.files_of(id).forget_damage();
         let machine = self.site.machine(id);
+        machine.patient = None;
         if machine.member.disk().crashed() {
             sometimes!("power cut during a repair");
             let (loss, down_us) = machine.fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
@@ -301,26 +276,25 @@ impl World {
         }
         put_out_fuse(&mut self.site, id);
         if self.site.cluster.belongs(id) || self.site.was_wiped(id) {
-            self.site.start_after(id, PAUSE_US);
+            self.site.start_after(id, OPERATOR_US);
         } else {
             self.retire(id, Gone, "removed");
         }
     }
-
-    /// Ends the process of a member that cannot boot, if it has one.
-    pub(in crate::world) fn dismiss_patient(&mut self, id: u64) {
-        self.repairs.patients.remove(&id);
-    }
 }
 
-pub(super) fn applicant(site: &Site, id: u64, nonce: u64) -> Applicant {
-    let known = site.files_of(id).peers().unwrap_or_default();
-    Applicant {
-        name: format!("m{id}"),
-        peer_urls: vec![peer_url(site.machines[&id].home)],
-        nonce,
-        lost_id: known.member_id,
-        cluster_id: known.cluster_id,
-        ..Applicant::default()
+impl Site {
+    /// What the machine `by` hears at the first of these URLs that answers. `None` while it waits.
+    pub(super) fn listen(&self, by: u64, urls: &[String], sent_us: u64) -> Option<Heard> {
+        for url in urls {
+            let Ok(peer) = self.reach(by, url, sent_us, LISTEN_LIMIT_MS)? else { continue };
+            if let Some(patient) = &self.machines[&peer].patient {
+                return Some(Heard::Applicant(patient.presence()));
+            }
+            if let Answer::Cluster { cluster_id, members } = guard::answer_of(self, peer, by) {
+                return Some(Heard::Cluster { cluster_id, members });
+            }
+        }
+        Some(Heard::Silent)
     }
 }

@@ -1,67 +1,97 @@
-//! What a running member does for its repair: the counterpart of the server's `jobs/mend.rs`.
+//! What a running member does for its repair: carries out the actions of the core's [`Rounds`].
 
+use lockstep_core::member::membership::Member;
 use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::files::{Damage, Peers};
-use lockstep_core::member::repair::rows::{Answer, Mender, Question, Step, may_restart};
+use lockstep_core::member::repair::helper::{Help, Helper};
+use lockstep_core::member::repair::rejoin::PROMOTION_PAUSE_MS;
+use lockstep_core::member::repair::rounds::{Action, Cluster, Outcome, Rounds};
+use lockstep_core::member::repair::rows::Question;
 use lockstep_core::mvcc::read::Revision;
-use lockstep_core::mvcc::{LostRows, View};
-use lockstep_core::sometimes;
+use lockstep_core::mvcc::{Unmendable, View};
 
-use super::PAUSE_US;
+use super::{POLL_US, demand};
 use crate::facts::{Fact, RepairFact};
 use crate::fault::change::{self, Change};
 use crate::world::World;
 use crate::world::events::What;
+use crate::world::site::Site;
 
-#[derive(Default)]
+/// Work that has begun on a damaged file may fail for so long after the repair.
+const AFTERMATH_US: u64 = 5_000_000;
+
 pub(super) struct Keeper {
-    mender: Mender,
+    pub helper: Helper,
+    rounds: Rounds,
     noted: Option<Peers>,
-    /// The peer that was last asked for rows.
-    asked: u64,
+    /// The peers that have answered in this round with an intact store; `None` if rows would suffice.
+    intact: Option<Vec<u64>>,
+    healed_us: u64,
 }
 
 pub(in crate::world) enum Chore {
-    Due,
-    Rows(Box<(LostRows, Answer)>),
+    Upkeep,
+    Round,
+    /// A question that was sent at this time may have arrived.
+    Ask(Box<Member>, Question, u64),
 }
 
 impl World {
     pub(in crate::world) fn start_chores(&mut self, id: u64) {
         let flags = self.site.repair_flags();
+        let (helper, rounds) = (Helper::new(id, flags), Rounds::new(true));
+        self.repairs.keepers.insert(id, Keeper { helper, rounds, noted: None, intact: None, healed_us: 0 });
         if flags.auto_repair || flags.auto_rejoin {
-            self.repairs.keepers.insert(id, Keeper::default());
-            self.next_chore(id, 1, Chore::Due);
+            self.next_chore(id, 1, Chore::Upkeep);
+        }
+        if flags.auto_repair {
+            self.next_chore(id, 2, Chore::Round);
         }
     }
 
     pub(in crate::world) fn do_chore(&mut self, id: u64, chore: Chore) {
-        if let Chore::Rows(answered) = chore {
-            let (mut lost, answer) = *answered;
-            let rows = answer.mend(&mut lost);
-            sometimes!(rows > 0, "rows fetched");
-            self.site.say(&format!("{id:x} has fetched {rows} rows"));
-            return self.next_chore(id, if rows > 0 { 1 } else { PAUSE_US }, Chore::Due);
+        let Some(view) = self.site.machines[&id].member.view().filter(|_| !self.site.keepers_rest()) else { return };
+        match chore {
+            Chore::Upkeep => {
+                self.note_peers(id);
+                self.seek_promotion(id);
+                self.inspect_store(id, &view);
+                self.next_chore(id, PROMOTION_PAUSE_MS * 1_000, Chore::Upkeep);
+            }
+            Chore::Round => {
+                let (site, keeper) = (&self.site, self.repairs.keepers.get_mut(&id).expect("the member has booted"));
+                let action = keeper.rounds.begin(site.clock_of(id), cluster(site, id), &site.connected(id), &view);
+                let asks = matches!(action, Action::Ask { .. });
+                keeper.intact = (asks && matches!(view.lost_rows(), Err(Unmendable::NeedsStore))).then(Vec::new);
+                self.mend(id, action);
+            }
+            Chore::Ask(peer, question, sent_us) => {
+                let Some(reached) = self.site.reach(id, &peer.peer_urls[0], sent_us, Help::Rows.limit_ms()) else {
+                    return self.next_chore(id, POLL_US, Chore::Ask(peer, question, sent_us));
+                };
+                let is_intact =
+                    |at: &u64| self.site.machines[at].member.view().is_some_and(|it| it.known_damage() == 0);
+                if reached.as_ref().is_ok_and(is_intact)
+                    && let Some(intact) = &mut self.keeper(id).intact
+                {
+                    intact.push(peer.id);
+                }
+                let answer = reached.and_then(|at| self.give_rows(at, id, &question)).map_err(|why| why.to_string());
+                let keeper = self.repairs.keepers.get_mut(&id).expect("the member has booted");
+                let (rows, action) = keeper.rounds.answered(cluster(&self.site, id), answer);
+                self.site.say(&format!("{id:x} has fetched {rows} rows from {:x}", peer.id));
+                self.mend(id, action);
+            }
         }
-        if self.site.keepers_rest() {
-            return;
-        }
-        self.note_peers(id);
-        self.seek_promotion(id);
-        let (wait_us, chore) = self.mend(id);
-        self.next_chore(id, wait_us, chore);
     }
 
-    /// A process is about to end for this reason. Returns whether the next one repairs the cause.
-    pub(in crate::world) fn note_damage(&mut self, id: u64, part: Option<Part>, reason: &str) -> bool {
-        let (flags, files) = (self.site.repair_flags(), self.site.files_of(id));
-        let has_peers = || files.peers().is_some_and(|noted| !noted.peer_urls.is_empty());
-        let Some(part) = part.filter(|part| flags.cover(*part) && has_peers()) else { return false };
+    /// A process is about to end. Returns whether the next one repairs the cause.
+    pub(in crate::world) fn note_damage(&mut self, id: u64, damage: &Damage) -> bool {
+        let files = self.site.files_of(id);
+        let is_noted = self.site.repair_flags().note(&files, damage);
         // The note may be in place although its last sync has failed.
-        let _ = files.set_damage(&Damage { part, reason: reason.to_owned() });
-        let is_noted = files.damage().is_some();
-        if is_noted {
-            self.site.needs_repair(id, part);
+        if is_noted || files.damage().is_some() {
+            self.site.needs_repair(id, damage.part);
         }
         is_noted
     }
@@ -94,72 +124,66 @@ impl World {
         }
     }
 
-    /// Returns the next chore, and the time until then.
-    fn mend(&mut self, id: u64) -> (u64, Chore) {
-        let (rest, now) = ((PAUSE_US, Chore::Due), self.site.clock_of(id));
-        let Some(view) = self.site.machines[&id].member.view() else { return rest };
-        // This stands for the server's scrub, which finds nothing on a sound disk.
-        if self.site.machines[&id].has_damage() {
-            scrub(&view);
-        }
-        if view.known_damage() == 0 && !view.is_mended() {
-            self.keeper(id).mender.file_is_sound();
-            self.has_healed(id);
-            return rest;
-        }
-        if !self.site.repair_flags().auto_repair || self.keeper(id).noted.is_none() {
-            return rest;
-        }
-        self.site.needs_repair(id, Part::Store);
-        match self.keeper(id).mender.next(now, &view) {
-            Step::Continue => return (self.site.knobs.stage_us + 1, Chore::Due),
-            Step::Fetch(mut lost) => {
-                lost.accept(Vec::new());
-                let peer = self.site.next_peer(id, self.repairs.keepers[&id].asked);
-                self.keeper(id).asked = peer.unwrap_or(id);
-                if let Some(answer) = peer.and_then(|peer| self.ask_for_rows(id, peer, &Question::of(&lost))) {
-                    return (2 * self.site.knobs.delay_us, Chore::Rows(Box::new((lost, answer))));
-                }
+    fn mend(&mut self, id: u64, action: Action) {
+        let (outcome, pause_ms) = match action {
+            Action::Ask { peer, question } => {
+                let ask = Chore::Ask(Box::new(peer), question, self.site.now_us);
+                return self.next_chore(id, 2 * self.site.knobs.delay_us, ask);
             }
-            Step::Rewrite if !self.site.machines[&id].member.queues().defragments => {
+            Action::End { outcome, pause_ms } => (outcome, pause_ms),
+        };
+        self.next_chore(id, pause_ms * 1_000 + self.site.knobs.stage_us + 1, Chore::Round);
+        match outcome {
+            Outcome::Rewrite if !self.site.machines[&id].member.queues().defragments => {
                 self.site.say(&format!("{id:x} rewrites its store"));
                 self.site.machine(id).member.defragment();
             }
-            Step::Replace => self.restart_for_store(id),
-            Step::Rewrite | Step::Rest => {}
-        }
-        rest
-    }
-
-    fn ask_for_rows(&self, id: u64, peer: u64, question: &Question) -> Option<Answer> {
-        let member = &self.site.machines[&peer].member;
-        member.membership()?.member(id).filter(|_| self.site.can_ask(id, peer))?;
-        Some(question.answer(&*member.view()?))
-    }
-
-    fn restart_for_store(&mut self, id: u64) {
-        let is_sound = |peer: &u64| self.ask_for_rows(id, *peer, &Question::default()).is_some_and(|it| it.is_sound);
-        let sound = Vec::from_iter(self.site.ids().into_iter().filter(|peer| *peer != id).filter(is_sound));
-        let member = &self.site.machines[&id].member;
-        let leads = member.status().is_some_and(|status| status.leader == id);
-        let may = !leads && member.membership().is_some_and(|membership| may_restart(membership, &sound));
-        if may && self.note_damage(id, Some(Part::Store), "copies of rows cannot replace what is damaged") {
-            self.stop(id, 0);
+            Outcome::Restart(damage) => {
+                let intact = self.keeper(id).intact.take();
+                self.site.note(demand(intact.is_some(), id, "a store is fetched where rows suffice"));
+                let Cluster { leader, membership, .. } = cluster(&self.site, id);
+                let others =
+                    membership.voters().filter(|voter| intact.iter().any(|ids| ids.contains(&voter.id))).count();
+                let is_dispensable = leader != id && 2 * others > membership.voters().count();
+                self.site.note(demand(is_dispensable, id, "a member restarts that the cluster needs"));
+                if self.note_damage(id, &damage) {
+                    self.stop(id, 0);
+                }
+            }
+            _ => {}
         }
     }
 
-    /// Flipped bits that are left are in unused space, or behind a cache. The process may have met them before.
-    fn has_healed(&mut self, id: u64) {
+    /// Notices when the member begins to need a repair, and when it has healed.
+    fn inspect_store(&mut self, id: u64, view: &View) {
+        let (now_us, healed_us) = (self.site.now_us, self.keeper(id).healed_us);
         let machine = self.site.machine(id);
-        if machine.needs.take().is_some() {
+        machine.has_just_healed &= now_us < healed_us + AFTERMATH_US;
+        // This stands for the server's scrub, which finds nothing on a sound disk.
+        if machine.has_damage() {
+            scrub(view);
+        }
+        if view.known_damage() > 0 || view.is_mended() {
+            if self.site.repair_flags().auto_repair && self.keeper(id).noted.is_some() {
+                self.site.needs_repair(id, Part::Store);
+            }
+        } else if machine.needs.take().is_some() {
+            // Flipped bits that are left are in unused space, or behind a cache.
             for (path, offset, mask) in machine.neglected.drain(..) {
                 machine.member.disk().repair_bits(&path, offset, mask);
             }
-            machine.excuse();
+            machine.has_just_healed = machine.harm.store || machine.harm.log;
+            self.keeper(id).healed_us = now_us;
             self.site.say(&format!("{id:x} is sound again"));
             self.site.tell(id, Fact::Repair(RepairFact::Sound));
         }
     }
+}
+
+fn cluster(site: &Site, member_id: u64) -> Cluster<'_> {
+    let member = &site.machines[&member_id].member;
+    let (status, membership) = member.status().zip(member.membership()).expect("it runs");
+    Cluster { member_id, leader: status.leader, membership }
 }
 
 fn scrub(view: &View) {

@@ -12,6 +12,9 @@ use crate::member::membership::guard::Local;
 use crate::member::membership::reconfigure::{Change, newcomer};
 use crate::member::membership::{Member, Membership, ids};
 
+/// The pause before a rejoined learner asks for its promotion again.
+pub const PROMOTION_PAUSE_MS: u64 = 200;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Applicant {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use lockstep_core::member::repair::helper::TICKET_LIMIT_MS;
 use lockstep_host::net::dialer::Dialer;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,7 @@ use crate::peer::http::Answer;
 
 pub(super) const PATH: &str = "/lockstep/repair/ticket";
 pub(super) const HEADER: HeaderName = HeaderName::from_static("x-lockstep-ticket");
-pub(super) const LIMIT: Duration = Duration::from_secs(2);
+const LIMIT: Duration = Duration::from_millis(TICKET_LIMIT_MS);
 
 /// The unanswered requests of this member, by the hashes of their tickets: the time of a lookup reveals no ticket.
 #[derive(Default)]

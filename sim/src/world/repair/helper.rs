@@ -1,0 +1,178 @@
+//! A running member answers a damaged one: collects the facts for the core's [`Helper`].
+
+use lockstep_core::member::membership::{Member, reconfigure};
+use lockstep_core::member::repair::helper::{Declined, Help, Helper, later};
+use lockstep_core::member::repair::patient::Input;
+use lockstep_core::member::repair::rejoin::{Applicant, Decision, Heard, Sponsor, Verdict, is_to_be_promoted};
+use lockstep_core::member::repair::{rows, store};
+use lockstep_core::ports::clock::Instant;
+use prost::Message;
+
+use super::Step;
+use super::patient::News;
+use crate::facts::{Fact, RepairFact};
+use crate::fault::change::{self, Change};
+use crate::machine::Place;
+use crate::scenario::MOST_MEMBERS;
+use crate::world::events::What;
+use crate::world::site::Phase;
+use crate::world::{World, transport};
+
+/// After the safety phase, the limit on the rate of repairs sees this much more time. No run is long enough for it.
+const HOUR_MS: u64 = 3_600_000;
+
+pub(super) struct Hearing {
+    /// The machine at the applicant's peer URL.
+    member: u64,
+    applicant: Applicant,
+    /// That of the sponsor.
+    boot: u64,
+    /// `None` while the sponsor waits for its read.
+    change: Option<reconfigure::Change>,
+}
+
+impl World {
+    /// A second process with the flags of a member, and an empty directory, applies at `sponsor`.
+    pub(in crate::world) fn start_twin(&mut self, member: u64, sponsor: u64) {
+        let twin = self.setup(member).applicant;
+        let _ = self.apply_at(sponsor, member, twin);
+    }
+
+    pub(super) fn give_rows(
+        &mut self,
+        peer: u64,
+        id: u64,
+        question: &rows::Question,
+    ) -> Result<rows::Answer, Declined> {
+        let (helper, now) = self.helper(peer, Help::Rows)?;
+        let view = self.site.machines[&peer].member.view().expect("it runs");
+        let mut body = helper.rows(now, &self.recipient(helper, peer, id)?, question, &view).encode_to_vec();
+        self.corrupt_if_flaky(&mut body);
+        rows::Answer::decode(&body[..]).map_err(later)
+    }
+
+    pub(super) fn give_store(
+        &mut self,
+        peer: u64,
+        id: u64,
+        life: u64,
+        question: &store::Question,
+    ) -> Result<(), Declined> {
+        let (helper, now) = self.helper(peer, Help::Store)?;
+        let (member, to) = (&self.site.machines[&peer].member, self.recipient(helper, peer, id)?);
+        let (view, status) = member.view().zip(member.status()).expect("it runs");
+        let (index, term, mut body) = (view.applied_index(), view.term(), Vec::new());
+        if helper.store(now, &to, question, view, &status)?.write(&mut body).is_ok() {
+            helper.store_sent(now, &to);
+        }
+        self.corrupt_if_flaky(&mut body);
+        self.site.say(&format!("{peer:x} gives {id:x} the store of entry {index}"));
+        self.site.tell(id, Fact::Repair(RepairFact::Offered { index, term, peer_term: status.term }));
+        let most_us = self.site.knobs.transfer_most_ms * 1_000;
+        let wait_us = self.site.knobs.delay_us + transport::duration_us(&mut self.site, most_us);
+        self.tell_patient(id, life, wait_us, News::Store { peer, term: status.term, body });
+        Ok(())
+    }
+
+    /// After `Ok`, a verdict will come.
+    pub(super) fn apply_at(&mut self, sponsor: u64, member: u64, applicant: Applicant) -> Result<(), Declined> {
+        self.helper(sponsor, Help::Rejoin)?;
+        let (expires, boot) = (self.site.expires_at(sponsor), self.site.boot_of(sponsor));
+        let read = self.site.machine(sponsor).member.read(expires).ok_or_else(|| later("it stops"))?;
+        if applicant.has_files {
+            self.site.tell(member, Fact::Repair(RepairFact::Applies));
+        }
+        self.await_request(sponsor, read, Hearing { member, applicant, boot, change: None });
+        Ok(())
+    }
+
+    pub(super) fn judge_applicant(&mut self, sponsor: u64, request: u64, is_ok: bool) {
+        let Some(hearing) = self.repairs.hearings.remove(&(sponsor, request)) else { return };
+        let verdict = match self.decide(sponsor, &hearing, is_ok) {
+            Ok(Decision::Say(verdict)) => verdict,
+            Ok(Decision::Change(change)) => match self.sponsor_changes(sponsor, hearing.member, change.clone()) {
+                Some(next) => return self.await_request(sponsor, next, Hearing { change: Some(change), ..hearing }),
+                None => Verdict::Wait("it cannot change the members yet".to_owned()),
+            },
+            Err(why) => Verdict::Wait(why.to_string()),
+        };
+        let Hearing { member, applicant, .. } = hearing;
+        if verdict == Verdict::PutAside {
+            self.site.tell(member, Fact::Repair(RepairFact::Dismissed { has_quorum: is_ok }));
+        }
+        self.tell_patient(member, applicant.nonce, self.site.knobs.delay_us, News::Input(Input::Verdict(verdict)));
+    }
+
+    /// The helper of a member that runs, and its time.
+    fn helper(&self, id: u64, help: Help) -> Result<(&Helper, Instant), Declined> {
+        let keeper = self.repairs.keepers.get(&id).filter(|_| self.site.is_running(id));
+        let helper = &keeper.ok_or_else(|| later("it has no sound data"))?.helper;
+        let skipped_ms = if self.site.phase == Phase::Safety { 0 } else { HOUR_MS };
+        helper.admit(help).map(|()| (helper, Instant(self.site.clock_of(id).0 + skipped_ms)))
+    }
+
+    fn recipient(&self, helper: &Helper, peer: u64, id: u64) -> Result<Member, Declined> {
+        let member = &self.site.machines[&peer].member;
+        helper.recipient(Some(id), member.membership().expect("it runs"), member.alarms())
+    }
+
+    fn corrupt_if_flaky(&mut self, body: &mut [u8]) {
+        self.repairs.answers += 1;
+        if self.site.is_flaky(self.repairs.answers) && body.len() > 2 {
+            body[body.len() / 2] ^= 1;
+        }
+    }
+
+    fn await_request(&mut self, sponsor: u64, request: u64, hearing: Hearing) {
+        self.repairs.hearings.insert((sponsor, request), hearing);
+        let has_leader = self.site.machines[&sponsor].member.status().is_some_and(|status| status.leader != 0);
+        let wait_us = if has_leader { self.site.knobs.request_timeout_ms * 1_000 } else { 1 };
+        self.site.after(wait_us, 0, 0, What::Repair(Step::Heard { sponsor, request, is_ok: false }));
+        self.site.wake(sponsor);
+    }
+
+    fn decide(&self, id: u64, hearing: &Hearing, has_quorum: bool) -> Result<Decision, Declined> {
+        let (site, applicant, (helper, now)) = (&self.site, &hearing.applicant, self.helper(id, Help::Rejoin)?);
+        if site.boot_of(id) != hearing.boot || !site.can_ask(id, id) || hearing.change.is_some() && !has_quorum {
+            return Err(later("its request has failed"));
+        }
+        hearing.change.iter().for_each(|change| helper.changed(now, applicant, change));
+        let heard = site.listen(id, &applicant.peer_urls, site.now_us).unwrap_or(Heard::Silent);
+        applicant.check_presence(&heard).map_err(later)?;
+        let (local, connected) = (site.local(id), &site.connected(id));
+        let membership = site.machines[&id].member.membership().expect("it runs");
+        let sponsor = Sponsor { local, has_quorum, token: "", membership, connected, max_learners: MOST_MEMBERS };
+        Ok(helper.sponsor(now, &sponsor, applicant, site.now_us / 1_000_000))
+    }
+
+    /// Returns the id of the proposal.
+    fn sponsor_changes(&mut self, sponsor: u64, applicant: u64, mut request: reconfigure::Change) -> Option<u64> {
+        let what = if let reconfigure::Change::Add { member, .. } = &mut request {
+            let Some(spare) = self.spare_for(applicant) else {
+                self.site.say(&format!("no ID is left for {applicant:x}"));
+                self.retire(applicant, Place::Lost, "wiped");
+                return None;
+            };
+            if is_to_be_promoted(self.site.local(sponsor).cluster_id, member) {
+                self.repairs.aspirants.insert(spare);
+            }
+            member.id = spare;
+            change::What::Learner
+        } else {
+            self.site.tell(request.id(), Fact::Repair(RepairFact::Removes));
+            change::What::Remove
+        };
+        let change = Change { what, member: request.id() };
+        self.site.say(&format!("for {applicant:x}: {}", change::line(change, sponsor)));
+        self.propose_change(sponsor, change, &request)
+    }
+
+    /// The operator takes the first spare, so an applicant gets the last one that no other has asked for.
+    fn spare_for(&mut self, applicant: u64) -> Option<u64> {
+        let (spares, proposed) = (self.site.spares(), &mut self.repairs.proposed);
+        let free = spares.iter().filter(|spare| !proposed.values().any(|other| other == *spare)).max();
+        let spare = *proposed.get(&applicant).filter(|spare| spares.contains(spare)).or(free)?;
+        proposed.insert(applicant, spare);
+        Some(spare)
+    }
+}

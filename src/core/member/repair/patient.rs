@@ -1,0 +1,350 @@
+//! The state machine of a member that cannot boot: whom it asks for what, how long it pauses, and when it gives up.
+//!
+//! The host begins with [`Input::Due`], carries out each [`Action`], and passes its result to [`Patient::step`]. In one
+//! *round*, the member asks its peers one after the other, until one helps.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+
+use super::files::Files;
+use super::helper::Declined;
+use super::rejoin::{Applicant, Heard, Place, Plan, Presence, Search, Verdict};
+use super::store::{Fetcher, Question};
+use super::{Flags, Part};
+use crate::member::boot;
+use crate::member::membership::guard::Local;
+use crate::ports::clock::Instant;
+use crate::wal;
+
+/// The time limit for each URL of an [`Action::Listen`].
+pub const LISTEN_LIMIT_MS: u64 = 1_000;
+const PAUSE_MS: u64 = 250;
+/// The pause after a failed transfer doubles up to this.
+const LONGEST_PAUSE_MS: u64 = 300_000;
+/// A member whose flags name nobody else waits so long for the dials of members that were added later.
+const CALLERS_MS: u64 = 3_000;
+/// A member whose store may still open waits only so long for another one.
+const PATIENCE_MS: u64 = 30_000;
+
+/// What a process knows before its boot.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    pub flags: Flags,
+    pub files: Files,
+    /// Name, peer URLs, token and nonce. The other fields follow from the files.
+    pub applicant: Applicant,
+    /// The names and peer URLs of the other members in the flags.
+    pub others: Vec<(String, Vec<String>)>,
+}
+
+/// How the damage was found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Symptom {
+    /// The last process has left a note. The files may still open.
+    Noted,
+    BootFails,
+    /// The boot has put an empty store in the place of a missing one. That must not displace what is aside.
+    NoStore,
+}
+
+pub struct Patient {
+    goal: Goal,
+    search: Search,
+    urls: BTreeSet<String>,
+    round: Option<Round>,
+    began: Option<Instant>,
+    has_waited: bool,
+}
+
+pub enum Input {
+    Due,
+    Heard(Vec<Heard>),
+    /// The peer has refused, or has not answered in time.
+    Declined(Declined),
+    Store(Box<dyn Read + Send>),
+    Verdict(Verdict),
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Action {
+    /// Then [`Input::Due`].
+    Pause { pause_ms: u64, why: Delay },
+    /// For each list, find out what runs at the first URL that answers. Then [`Input::Heard`].
+    Listen(Vec<Vec<String>>),
+    /// Then [`Input::Store`] or [`Input::Declined`].
+    Fetch { url: String, question: Question },
+    /// Then [`Input::Verdict`] or [`Input::Declined`].
+    Apply { url: String, applicant: Applicant },
+    /// The error says why the process must end without a repair.
+    End(Result<Outcome, String>),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Delay {
+    Callers,
+    Peers(String),
+    Transfer { url: String, reason: String },
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The store of this entry is in place: boot again.
+    Fetched {
+        url: String,
+        index: u64,
+    },
+    /// Call [`Files::put_aside`], and start as an empty member.
+    PutAside,
+    /// Start as an initial member of a new cluster.
+    Bootstrap,
+    Enter {
+        place: Place,
+        is_replaced: bool,
+    },
+}
+
+enum Goal {
+    Store { fetcher: Box<Fetcher>, symptom: Symptom, pause_ms: u64 },
+    PutAside,
+    Place { others: Vec<(String, Vec<String>)> },
+}
+
+#[derive(Default)]
+struct Round {
+    unasked: BTreeSet<String>,
+    asked: String,
+    refusals: Vec<String>,
+    may_succeed_later: bool,
+    /// The place that the member takes if none of these peers will ever be a sponsor.
+    unsponsored: Option<Place>,
+}
+
+impl Symptom {
+    pub fn of(error: &boot::Error) -> Symptom {
+        match error {
+            boot::Error::LogTooLate { applied: 0, .. } => Symptom::NoStore,
+            _ => Symptom::BootFails,
+        }
+    }
+}
+
+impl Setup {
+    /// Whether a member that cannot boot asks for help. The flags of a member that was forced into a cluster of its own
+    /// still name its former cluster, so `--auto-repair` asks only noted peers.
+    pub fn asks_peers(&self, part: Part) -> bool {
+        self.flags.cover(part) && (self.flags.auto_rejoin || self.files.peers().is_some()) && !self.urls().is_empty()
+    }
+
+    /// Chooses the cheapest repair, if [`Setup::asks_peers`] has agreed. The error is one of the log that the flags do
+    /// not cover.
+    pub fn damaged(&self, part: Part, symptom: Symptom, options: wal::Options) -> Result<Patient, boot::Error> {
+        let fetches = part == Part::Store && self.flags.auto_repair && self.files.peers().is_some();
+        let fetches = fetches && !mutation!(SoundLogGivenUp);
+        let goal = match fetches.then(|| Fetcher::open(self.files.clone(), options)) {
+            Some(Ok(fetcher)) => Goal::Store { fetcher: Box::new(fetcher), symptom, pause_ms: PAUSE_MS },
+            Some(Err(error)) if !self.flags.auto_rejoin || Part::of(&error) != Some(Part::Log) => return Err(error),
+            Some(Err(_)) | None => Goal::PutAside,
+        };
+        Ok(self.patient(goal, None, None))
+    }
+
+    /// `--auto-rejoin`, for a member without entries. The arguments are those of [`Search::new`].
+    pub fn empty(&self, founds: Option<u64>, owner: Option<u64>) -> Patient {
+        self.patient(Goal::Place { others: self.others.clone() }, founds, owner)
+    }
+
+    fn patient(&self, goal: Goal, founds: Option<u64>, owner: Option<u64>) -> Patient {
+        let (noted, has_files) = (self.files.peers(), !matches!(goal, Goal::Place { .. }));
+        let (lost_id, cluster_id) = noted.as_ref().map_or((0, 0), |noted| (noted.member_id, noted.cluster_id));
+        let applicant = Applicant { has_files, lost_id, cluster_id, ..self.applicant.clone() };
+        let search = Search::new(applicant, noted.as_ref(), founds, owner);
+        Patient { goal, search, urls: self.urls(), round: None, began: None, has_waited: false }
+    }
+
+    /// The peers that the member has noted, or else those of its flags.
+    fn urls(&self) -> BTreeSet<String> {
+        let urls = match self.files.peers().filter(|noted| noted.member_id != 0) {
+            Some(noted) => noted.peer_urls,
+            None => self.others.iter().flat_map(|(_, urls)| urls.clone()).collect(),
+        };
+        urls.into_iter().filter(|url| !self.applicant.peer_urls.contains(url)).collect()
+    }
+}
+
+impl Patient {
+    /// What the member tells at its peer URLs. Each step may change it.
+    pub fn presence(&self) -> Presence {
+        self.search.presence()
+    }
+
+    /// The IDs under which it asks; `None` if it does not keep its log.
+    pub fn local(&self) -> Option<Local> {
+        let Goal::Store { fetcher, .. } = &self.goal else { return None };
+        let wal::Metadata { member_id, cluster_id } = fetcher.owner();
+        Some(Local { member_id, cluster_id })
+    }
+
+    /// A member with this peer URL has dialled. Members that were added later are not in the flags.
+    pub fn called_by(&mut self, url: &str) {
+        if let Goal::Place { others } = &mut self.goal
+            && !others.iter().flat_map(|(_, known)| known).any(|known| known == url)
+        {
+            others.push((url.to_owned(), vec![url.to_owned()]));
+        }
+    }
+
+    /// May use the disk, and reads an [`Input::Store`] to its end.
+    pub fn step(&mut self, now: Instant, input: Input) -> Action {
+        let age_ms = now.saturating_since(*self.began.get_or_insert(now));
+        let action = match input {
+            Input::Due if self.round.is_some() => None,
+            Input::Due => self.survey(age_ms),
+            Input::Heard(heard) => self.hear(heard),
+            Input::Store(mut body) => Some(self.receive(&mut body)),
+            Input::Verdict(verdict) => self.obey(verdict),
+            Input::Declined(declined) => {
+                self.round().note(declined);
+                None
+            }
+        };
+        action.unwrap_or_else(|| self.ask_next(age_ms))
+    }
+
+    /// The current round, or a new one with all known peers.
+    fn round(&mut self) -> &mut Round {
+        self.round.get_or_insert_with(|| Round { unasked: self.urls.clone(), ..Round::default() })
+    }
+
+    /// What precedes a round. Here and below, `None` means that the next peer is asked.
+    fn survey(&self, age_ms: u64) -> Option<Action> {
+        match &self.goal {
+            Goal::Place { others } if others.is_empty() && age_ms < CALLERS_MS => {
+                Some(Action::Pause { pause_ms: PAUSE_MS, why: Delay::Callers })
+            }
+            Goal::Place { others } => Some(Action::Listen(others.iter().map(|(_, urls)| urls.clone()).collect())),
+            // A peer answers only at its listed URLs, which may have changed while this member was down.
+            Goal::Store { .. } if self.has_waited => Some(Action::Listen(vec![Vec::from_iter(self.urls.clone())])),
+            Goal::Store { .. } | Goal::PutAside => None,
+        }
+    }
+
+    fn hear(&mut self, answers: Vec<Heard>) -> Option<Action> {
+        let Goal::Place { others } = &self.goal else {
+            if let (Some(local), [Heard::Cluster { cluster_id, members }]) = (self.local(), &answers[..])
+                && *cluster_id == local.cluster_id
+            {
+                let peers = members.iter().filter(|peer| peer.id != local.member_id);
+                self.round().unasked.extend(peers.flat_map(|peer| peer.peer_urls.clone()));
+            }
+            return None;
+        };
+        let mut running = BTreeSet::new();
+        for ((_, urls), heard) in others.iter().zip(&answers) {
+            let Heard::Cluster { members, .. } = heard else { continue };
+            running.extend(urls.first().cloned());
+            self.urls.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
+        }
+        self.urls.retain(|url| !self.search.applicant.peer_urls.contains(url));
+        let heard = Vec::from_iter(others.iter().map(|(name, _)| name.clone()).zip(answers));
+        match self.search.hear(&heard) {
+            Plan::Found => Some(Action::End(Ok(Outcome::Bootstrap))),
+            Plan::Enter(place) => Some(self.enter(place)),
+            Plan::Wait(why) => Some(self.wait(why)),
+            Plan::Apply => {
+                let is_own = |place: &Place| [0, place.cluster_id].contains(&self.search.applicant.cluster_id);
+                if let Some(place) = self.search.unsponsored_place(&heard).filter(is_own) {
+                    self.round = Some(Round { unasked: running, unsponsored: Some(place), ..Round::default() });
+                }
+                None
+            }
+        }
+    }
+
+    fn ask_next(&mut self, age_ms: u64) -> Action {
+        let round = self.round();
+        if let Some(url) = round.unasked.pop_first()
+            && (round.asked.is_empty() || !mutation!(OnlyFirstPeerAsked))
+        {
+            round.asked.clone_from(&url);
+            return match &self.goal {
+                Goal::Store { fetcher, .. } => Action::Fetch { url, question: fetcher.question() },
+                Goal::PutAside | Goal::Place { .. } => Action::Apply { url, applicant: self.search.applicant.clone() },
+            };
+        }
+        let why = round.refusals.join("; ");
+        if !round.may_succeed_later {
+            return self.give_up(why);
+        }
+        if self.round.take().is_some_and(|round| round.unsponsored.is_some()) {
+            return self.ask_next(age_ms);
+        }
+        match self.goal {
+            Goal::Store { symptom: Symptom::Noted, .. } if age_ms > PATIENCE_MS => self.give_up(why),
+            _ => self.wait(why),
+        }
+    }
+
+    fn obey(&mut self, verdict: Verdict) -> Option<Action> {
+        match (verdict, &self.goal) {
+            (Verdict::Wait(why), _) => {
+                self.round().note(Declined::Later(why));
+                None
+            }
+            (Verdict::Refused(why), _) => {
+                sometimes!("applicant refused");
+                Some(self.give_up(why))
+            }
+            (Verdict::PutAside, Goal::PutAside) => Some(Action::End(Ok(Outcome::PutAside))),
+            (Verdict::Enter(place), Goal::Place { .. }) => Some(self.enter(place)),
+            (other, _) => Some(Action::End(Err(format!("a peer has answered {other:?}")))),
+        }
+    }
+
+    fn receive(&mut self, body: &mut dyn Read) -> Action {
+        let url = self.round().asked.clone();
+        let Goal::Store { fetcher, symptom, pause_ms } = &mut self.goal else { unreachable!("no store was asked for") };
+        let error = match fetcher.receive(body, *symptom != Symptom::NoStore) {
+            Ok(index) => {
+                sometimes!("store fetched");
+                return Action::End(Ok(Outcome::Fetched { url, index }));
+            }
+            Err(error) => error,
+        };
+        // A log that has failed refuses all writes until the next process opens it.
+        if error.get_ref().is_some_and(|source| source.is::<wal::Error>()) {
+            return Action::End(Err(error.to_string()));
+        }
+        // A full or failing disk is as likely as a broken connection, and neither gets better at once.
+        let pause_ms = std::mem::replace(pause_ms, LONGEST_PAUSE_MS.min(2 * *pause_ms));
+        let reason = format!("receiving its store: {error}");
+        self.round().note(Declined::Later(reason.clone()));
+        Action::Pause { pause_ms, why: Delay::Transfer { url, reason } }
+    }
+
+    fn wait(&mut self, why: String) -> Action {
+        self.has_waited = true;
+        Action::Pause { pause_ms: PAUSE_MS, why: Delay::Peers(why) }
+    }
+
+    fn enter(&self, place: Place) -> Action {
+        Action::End(Ok(Outcome::Enter { place, is_replaced: self.search.is_replaced }))
+    }
+
+    fn give_up(&mut self, why: String) -> Action {
+        match (self.round.take().and_then(|round| round.unsponsored), &self.goal) {
+            (Some(place), _) => self.enter(place),
+            (None, Goal::Place { .. }) => Action::End(Err(format!(
+                "the data directory is empty, and this member cannot rejoin: {why}; use `lockstepctl member replace`, \
+                 and start it with --initial-cluster-state=existing"
+            ))),
+            (None, _) => Action::End(Err(why)),
+        }
+    }
+}
+
+impl Round {
+    fn note(&mut self, declined: Declined) {
+        self.may_succeed_later |= matches!(declined, Declined::Later(_));
+        self.refusals.push(format!("{}: {declined}", self.asked));
+    }
+}
