@@ -103,6 +103,8 @@ fn scenarios_fail_with_the_bugs_that_they_are_about() {
         ("figure-8", "commit-of-old-term", "leader-completeness"),
         ("appends-lost-heartbeats-pass", "idle-leader-stays", "availability"),
         ("members-rejoin", "twin-replaces-member", "healing"),
+        ("first-helper-is-down", "only-first-peer-asked", "healing"),
+        ("first-helper-is-down", "sound-log-given-up", "healing"),
         ("two-empty-members", "silence-founds", "healing"),
         ("failed-fsync-is-no-damage", "any-error-is-damage", "healing"),
         ("hung-leader-disk", "stalled-leader-stays", "availability"),
