@@ -21,6 +21,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use lockstep_core::member::fair::Flow;
+use lockstep_core::member::tenants::history::Space;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 
@@ -342,4 +343,7 @@ pub struct Weighed {
     pub(crate) fits: bool,
     /// Whether all large deletions are certainly carried out.
     pub(crate) is_swept: bool,
+    pub(crate) space: Space,
+    /// The meter of each tenant, in the order of their names.
+    pub(crate) history_bytes: Vec<u64>,
 }

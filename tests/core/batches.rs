@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use lockstep_core::member::apply::Input;
 use lockstep_core::member::boot;
-use lockstep_core::member::driver::{Snapshots, Stages, ToApply};
+use lockstep_core::member::driver::{CommitTimer, Snapshots, Stages, ToApply};
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use lockstep_proto::raftpb::Entry;
 use lockstep_sim::disk::MemDisk;
@@ -45,6 +46,11 @@ fn only_a_few_writes_of_keys_and_leases_wait_longer() {
         let entries = (1..).zip(&requests).map(entry).collect();
         apply.step([ToApply::Input(Input::Entries(entries))], &mut (), &mut Vec::new());
         assert_eq!(apply.commit_wait_ms(INTERVAL_MS), wait_ms, "{} requests", requests.len());
+        let mut timer = CommitTimer::new(INTERVAL_MS);
+        timer.follow(&apply, || Instant(7));
+        timer.follow(&apply, || unreachable!("a batch reads the clock once"));
+        let expiries = (0..2 * SMALL_WAIT_MS).filter(|ms| timer.expires(Instant(7 + ms)));
+        assert_eq!(Vec::from_iter(expiries), Vec::from_iter(wait_ms));
         apply.step([ToApply::Input(Input::LogDurable(Some(0))), ToApply::CommitDue], &mut (), &mut Vec::new());
         assert_eq!(apply.awaits_log(), wait_ms.is_some());
         apply.step([ToApply::Input(Input::LogDurable(None))], &mut (), &mut Vec::new());

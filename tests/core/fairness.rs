@@ -158,3 +158,27 @@ fn a_rate_admits_a_burst_then_delays_and_then_refuses() {
     assert_eq!(pace(Access::Read, 0), Default::default());
     assert_eq!((1..=10_000).filter(|ms| !pace(Access::Write, *ms).is_refused).count(), 1_000);
 }
+
+#[test]
+fn simulated_calls_meet_the_limits_of_txns_and_tenants() {
+    let gets = |count| format!("txn then {} end", vec!["get a"; count].join(" and "));
+    let calls = [
+        ("txn then put a 1 and put b 1 and put c 1 and put d 1 end", "done"),
+        ("txn if value a to d = 1 and lease a to d = 0 then put e 1 end", "done"),
+        ("txn if value a to e = 1 then put e 1 end", "too many operations"),
+        (&gets(6), "done"),
+        (&gets(7), "too many operations"),
+        ("tenant add shop prefix s read-rate 1", "done"),
+        ("txn then put s1 1 and get s to t end", "done"),
+        ("get s1", "too many requests"),
+        ("put s2 1", "done"),
+    ];
+    let lines: String = calls.iter().map(|(call, _)| format!("2s client 1 at 1 call {call}\n")).collect();
+    // With this seed, a txn may have six operations, and compare three rows.
+    let trace = crate::simulation::played(&format!("members 1\nuntil 6s\nknob sizes_seed 21\n{lines}"));
+    let answers = Vec::from_iter(trace.lines().filter(|line| line.contains("client 1 is told")));
+    assert_eq!(answers.len(), calls.len());
+    for ((call, expected), answer) in calls.iter().zip(answers) {
+        assert!(answer.contains(expected), "{call}: {answer}");
+    }
+}

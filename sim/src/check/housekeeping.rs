@@ -4,9 +4,10 @@
 //! * **A write meets the quota**, and so raises the alarm, if and only if the store is that large.
 //! * **`--quota-auto-heal`** compacts half of the history from 80 % of the quota on, and all only under the alarm.
 //!   It then disarms below 90 %, and does not leave an alarm alone that it could heal.
+//! * **A healthy member commits its store** within `--backend-batch-interval` of a change, by default within 5 s.
 //! * **A defragmentation fails** only on a faulty disk, and never because of an assertion.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::quota::{Effect, Usage};
@@ -15,16 +16,21 @@ use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 use super::{Checker, Objection, PerMember, Seen, Served, object, object_naming};
 use crate::facts::{BUG, Fact};
-use crate::history::{Operation, Outcome};
+use crate::health::{Condition, Health};
+use crate::history::{Operation, Outcome, Turn};
 use crate::knobs::Knobs;
 
 /// A periodic compactor looks at the store so many times in a period.
 const LOOKS: usize = 10;
 /// A put counts with its overhead, sizes are whole pages, and a store can grow and shrink between two views.
 const SLACK_BYTES: u64 = 4_096 + 512;
+/// A commit waits for the log, for sweeps and for the commit before it, whose steps a scenario may delay.
+const COMMIT_SLACK_US: u64 = 1_000_000;
+const COMMIT_HOPS: u64 = 4;
 
 pub(super) struct Housekeeping {
     knobs: Knobs,
+    health: Health,
     members: PerMember<Member>,
     largest_entry_bytes: u64,
 }
@@ -34,6 +40,9 @@ struct Member {
     quota_bytes: Option<u64>,
     size_bytes: u64,
     peak_bytes: u64,
+    stored: u64,
+    /// Times since the last fault, each with an applied index that is not in the store's file yet.
+    uncommitted: VecDeque<(u64, u64)>,
     /// For each open put: the least and the largest size of the store since it was sent.
     puts: BTreeMap<u64, (u64, u64)>,
     /// The time and the revision at the start, and at each run of the compactor.
@@ -117,13 +126,32 @@ impl Member {
 
 impl Housekeeping {
     pub(super) fn new(knobs: &Knobs) -> Housekeeping {
-        Housekeeping { knobs: knobs.clone(), members: PerMember::default(), largest_entry_bytes: 0 }
+        Housekeeping {
+            knobs: knobs.clone(),
+            health: Health::default(),
+            members: PerMember::default(),
+            largest_entry_bytes: 0,
+        }
+    }
+
+    fn commits_in_time(&mut self, now_us: u64, id: u64) -> Result<(), Objection> {
+        let (knobs, member) = (&self.knobs, self.members.of(id));
+        let is_healthy = self.health.of(id) == Condition::Healthy;
+        member.uncommitted.retain(|(_, index)| is_healthy && *index > member.stored);
+        let wait_ms = if knobs.store_commit_ms == 0 { 5_000 } else { knobs.store_commit_ms };
+        let most_us = wait_ms * 1_000 + COMMIT_SLACK_US + COMMIT_HOPS * knobs.worst_hop_us();
+        let Some((at_us, index)) = member.uncommitted.front().filter(|it| it.0 + most_us < now_us) else {
+            return Ok(());
+        };
+        object("store is not committed", format!("member {id} has applied entry {index} at {} ms", at_us / 1_000))
     }
 
     fn within(&mut self, now_us: u64, id: u64, fact: &Fact) -> Result<(), Objection> {
         let member = self.members.of(id);
         match *fact {
             Fact::Quota(bytes) => member.quota_bytes = bytes,
+            // The next view is that of the received file.
+            Fact::Installed => member.stored = u64::MAX,
             Fact::FaultyDisk => member.has_faulty_disk = true,
             Fact::DefragmentationFailed(ref why) if !member.has_faulty_disk || why.contains(BUG) => {
                 return object("defragmentation fails without a cause", why.clone());
@@ -162,13 +190,22 @@ impl Checker for Housekeeping {
         match seen {
             Seen::Booted { member, view, .. } => {
                 let (size_bytes, looks) = (view.size_bytes(), vec![(now_us, view.rev())]);
-                *self.members.of(*member) = Member { size_bytes, looks, ..Member::default() };
+                *self.members.of(*member) =
+                    Member { size_bytes, looks, stored: view.applied_index(), ..Member::default() };
             }
             Seen::Published { member, view } => {
                 let (member, bytes) = (self.members.of(*member), view.size_bytes());
                 (member.size_bytes, member.peak_bytes) = (bytes, bytes.max(member.peak_bytes));
+                member.stored = member.stored.min(view.applied_index());
+                member.uncommitted.push_back((now_us, view.applied_index()));
                 member.puts.values_mut().for_each(|sizes| *sizes = (sizes.0.min(bytes), sizes.1.max(bytes)));
             }
+            Seen::Health(health) => {
+                self.health.members.keys().for_each(|id| self.members.of(*id).uncommitted.clear());
+                self.health.clone_from(health);
+            }
+            Seen::Stored { member, index } => self.members.of(*member).stored = *index,
+            Seen::Turn { member, turn: Turn::Tick(_) } => return self.commits_in_time(now_us, *member),
             Seen::Asked { number, member, operation: Operation::Put { .. }, .. } => {
                 let member = self.members.of(*member);
                 member.puts.insert(*number, (member.size_bytes, member.size_bytes));

@@ -18,7 +18,7 @@ type Decision = Result<(), EtcdError>;
 
 #[derive(Clone, Debug, Default)]
 pub struct Users {
-    is_on: bool,
+    pub(super) is_on: bool,
     /// The number of changes, which is one less than the auth revision.
     changes: u64,
     users: BTreeMap<String, User>,
@@ -203,7 +203,7 @@ impl Users {
         Err(if self.users.contains_key(user) { EtcdError::PermissionDenied } else { EtcdError::UserNotFound })
     }
 
-    fn require_range(&self, by: &RequestHeader, access: Access, key: &[u8], end: &[u8]) -> Decision {
+    pub(super) fn require_range(&self, by: &RequestHeader, access: Access, key: &[u8], end: &[u8]) -> Decision {
         require(by.auth_revision > 0, EtcdError::UserEmpty)?;
         require(by.auth_revision > self.changes, EtcdError::AuthOldRevision)?;
         // A gap begins at the first key of the range, or where a permission ends.

@@ -11,12 +11,15 @@ use lockstep_core::member::apply::outline::{Outline, Rows};
 use lockstep_core::member::apply::{Deferred, Response, alarm, range, txn};
 use lockstep_core::member::auth::{Auth, Identity};
 use lockstep_core::member::driver::ToBackend;
+use lockstep_core::member::driver::admission::{self, Demand};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::work;
 use lockstep_core::member::membership::Membership;
-use lockstep_core::member::tenants::Tenants;
+use lockstep_core::member::tenants::{Tenant, Tenants};
 use lockstep_core::member::{check, portable};
-use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::{Size, View};
+use lockstep_core::ports::clock::Instant;
+use lockstep_core::tunable::Tunable;
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, RangeResponse, RequestHeader, ResponseHeader, TxnRequest};
 use lockstep_proto::raftpb::Entry;
@@ -24,12 +27,18 @@ use prost::Message;
 
 use super::{Process, SimMember};
 
+/// `--max-txn-ops`, `--max-txn-compared-keys` and `--max-txn-compared-bytes`.
+pub(crate) const TXN_OPS: Tunable = Tunable::new(128, 6);
+pub(crate) const COMPARED_KEYS: Tunable = Tunable::new(100_000, 3);
+pub(crate) const COMPARED_BYTES: Tunable = Tunable::new(64 << 20, 3_200);
+
 /// The name and the user of each simple token, by its index.
 pub(crate) type Tokens = BTreeMap<u64, (String, String)>;
 
 /// What a member has in memory, beside its keys, when it has applied the entry `index`.
 pub struct Memory {
     pub(crate) index: u64,
+    pub(crate) now: Instant,
     pub(crate) auth: Arc<Auth>,
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) tenants: Arc<Tenants>,
@@ -54,6 +63,7 @@ impl SimMember {
         let process = self.process.as_ref()?;
         Some(Memory {
             index: process.view.applied_index(),
+            now: self.now,
             auth: process.auth.clone(),
             tokens: process.turns.tokens.clone(),
             tenants: process.turns.tenants.clone(),
@@ -62,23 +72,40 @@ impl SimMember {
         })
     }
 
+    /// Charges a request to the rates of its tenant. The wait for a rate is not simulated.
+    pub(crate) fn pace(&self, request: &InternalRaftRequest) -> Result<(), EtcdError> {
+        let Some(tenant) = self.process.as_ref().and_then(|process| process.tenant_of(request)) else { return Ok(()) };
+        let paces = Demand::of(Command::of(request)).accesses.iter().map(|access| tenant.pace(*access, self.now));
+        if paces.filter(|pace| pace.is_refused).count() > 0 { Err(EtcdError::TooManyRequests) } else { Ok(()) }
+    }
+
     /// Checks a request, which has its header, and prepares a write for the log.
     pub(crate) fn admit(&self, request: &mut InternalRaftRequest) -> Result<(), EtcdError> {
         let process = self.process.as_ref().ok_or(EtcdError::Stopped)?;
         request.range.iter().try_for_each(check::range)?;
         request.put.iter().try_for_each(check::put)?;
         request.delete_range.iter().try_for_each(check::delete_range)?;
-        request.txn.iter().try_for_each(|txn| check::txn(txn, usize::MAX))?;
+        request.txn.iter().try_for_each(|txn| check::txn(txn, TXN_OPS.get()))?;
         process.auth.may_propose(request.header.as_ref().map(identity).unwrap_or_default(), request)?;
         let command = Command::of(request).expect("a known request");
-        let (view, limits) = (&process.view, work::Limits::DEFAULT);
-        let weighed = work::check_applied(view, command, limits, 0).and(work::of_answer(view, command, limits));
-        weighed.map_err(|_| EtcdError::TooManyOps)?;
+        let compared = Size { keys: COMPARED_KEYS.get_u64(), bytes: COMPARED_BYTES.get_u64() };
+        let (view, limits) = (&process.view, work::Limits { compared, ..work::Limits::DEFAULT });
+        work::of_answer(view, command, limits).map_err(|_| EtcdError::TooManyOps)?;
+        if !request.txn.as_ref().is_some_and(txn::is_readonly) {
+            work::check_applied(view, command, limits, 0).map_err(|_| EtcdError::TooManyOps)?;
+        }
         portable::prepare(request, process).map(drop)
     }
 }
 
 impl Process {
+    pub(super) fn tenant_of(&self, request: &InternalRaftRequest) -> Option<&Arc<Tenant>> {
+        let by = request.header.as_ref().map(identity).unwrap_or_default();
+        admission::tenant_of(&self.turns.tenants, by.user, Command::of(request), |key, writes| {
+            if writes { self.auth.may_write(by, key, b"") } else { self.auth.may_read(by, key, b"") }.is_ok()
+        })
+    }
+
     /// A sweep always has its next step in the queue of apply, unless the installation of a snapshot holds it back.
     pub(super) fn is_swept(&self) -> bool {
         self.to_apply.due == 0 && !self.to_backend.iter().any(|message| matches!(message, ToBackend::Install(_)))

@@ -239,6 +239,7 @@ struct Process {
     consensus: ConsensusStage,
     log: LogStage,
     apply: ApplyStage,
+    commit_timer: driver::CommitTimer,
     backend: BackendStage,
     snapshots: Arc<Snapshots>,
     transfers: transfers::Transfers,
@@ -250,6 +251,8 @@ struct Process {
     to_backend: VecDeque<ToBackend>,
     jobs: Vec<Job>,
     alarms: Vec<AlarmMember>,
+    /// The compact revision at which the quota was exceeded, by the id of the read before the alarm.
+    excesses: BTreeMap<u64, i64>,
     auth: Arc<Auth>,
     view: Arc<View>,
     /// See [`apply::Input::LogDurable`].
@@ -412,12 +415,18 @@ impl SimMember {
             self.limits.sweep_keys
         }));
         let epoch = booted.epoch;
-        let Stages { consensus, log, apply, backend, first } = Stages::start(booted, snapshots.clone());
+        let Stages { consensus, log, mut apply, backend, first } = Stages::start(booted, snapshots.clone());
+        let (wait_ms, small_wait_ms) = match self.limits.commit_ms {
+            0 => (driver::BATCH_WAIT_MS, driver::SMALL_BATCH_WAIT_MS),
+            wait_ms => (wait_ms, 0),
+        };
+        apply.let_small_batches_wait(small_wait_ms);
         let view = apply.applier().view();
         self.process = Some(Process {
             consensus,
             log,
             apply,
+            commit_timer: driver::CommitTimer::new(wait_ms),
             backend,
             snapshots,
             transfers: Default::default(),
@@ -429,6 +438,7 @@ impl SimMember {
             to_backend: VecDeque::new(),
             jobs: Vec::new(),
             alarms: Vec::new(),
+            excesses: BTreeMap::new(),
             auth: Arc::default(),
             log_durable: None,
             durable_rev: view.rev(),

@@ -61,6 +61,20 @@ impl SimMember {
         self.take_events()
     }
 
+    /// Does what the apply thread does before it sleeps. Returns the time at which to call again, if that has changed.
+    pub(crate) fn check_commit_timer(&mut self, now: Instant) -> Option<Instant> {
+        let process = self.process.as_mut()?;
+        if process.apply.awaits_log() {
+            process.to_apply.due = process.to_apply.messages.len();
+        }
+        let known = process.commit_timer.deadline();
+        process.commit_timer.follow(&process.apply, || now);
+        if process.commit_timer.expires(now) {
+            process.timer_expired(ToApply::CommitDue);
+        }
+        process.commit_timer.deadline().filter(|at| Some(*at) != known)
+    }
+
     /// The timer for commits of the store has expired.
     pub fn commit_due(&mut self) {
         self.run(|process, _| process.timer_expired(ToApply::CommitDue));

@@ -9,6 +9,7 @@ use lockstep_core::member::driver::admission;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost};
 use lockstep_core::member::raft::{Proposal, withdrawal};
+use lockstep_core::member::tenants::history::{self, Space, Writing};
 use lockstep_core::member::tenants::{Reserved, Tenants};
 use lockstep_core::mutation;
 use lockstep_core::mvcc::View;
@@ -26,6 +27,7 @@ use crate::knobs::Knobs;
 pub(super) struct Limits {
     pub gate_bytes: u64,
     pub sweep_keys: usize,
+    pub commit_ms: u64,
 }
 
 pub(super) struct Turns {
@@ -42,7 +44,8 @@ struct Write {
     cost: u64,
     expires: Instant,
     place: Result<Passed, Ticket>,
-    reserved: Reserved,
+    waits_until: Instant,
+    reserved: (Reserved, Writing),
 }
 
 impl Turns {
@@ -61,7 +64,8 @@ impl Turns {
 impl SimMember {
     /// Only members with an odd id sweep small deletions, so that the checkers compare both ways.
     pub(crate) fn with_limits(mut self, knobs: &Knobs) -> SimMember {
-        self.limits = Limits { gate_bytes: knobs.gate_bytes, sweep_keys: (knobs.sweep_keys * (self.id % 2)) as usize };
+        let sweep_keys = (knobs.sweep_keys * (self.id % 2)) as usize;
+        self.limits = Limits { gate_bytes: knobs.gate_bytes, sweep_keys, commit_ms: knobs.store_commit_ms };
         self
     }
 
@@ -80,7 +84,8 @@ impl SimMember {
         let process = self.process.as_mut()?;
         let id = process.next_id(self.id);
         request.header.get_or_insert_default().id = id;
-        if let Err(error) = process.enter((now, expires), (client, id), &request, &mut self.events) {
+        let quota_bytes = self.setup.quota_bytes.unwrap_or(u64::MAX);
+        if let Err(error) = process.enter((now, expires), (client, id), &request, quota_bytes, &mut self.events) {
             self.events.push(Event::Reply { request: id, result: Err(error) });
         }
         Some(id)
@@ -114,9 +119,11 @@ impl SimMember {
     /// Ends the writes whose time is over, and lets the gates look for a stall.
     pub(crate) fn tick_turns(&mut self) {
         let (Some(process), now) = (&mut self.process, self.now) else { return };
-        let expired = process.turns.open.iter().filter(|(_, write)| write.expires <= now);
-        for id in Vec::from_iter(expired.map(|(id, _)| *id)) {
+        let is_over = |write: &Write| now >= if write.place.is_ok() { write.expires } else { write.waits_until };
+        let expired = process.turns.open.iter().filter(|(_, write)| is_over(write));
+        for (id, waits) in Vec::from_iter(expired.map(|(id, write)| (*id, write.place.is_err()))) {
             process.leave(now, id, false, &mut self.events);
+            self.events.extend(waits.then_some(Event::Reply { request: id, result: Err(EtcdError::TooManyRequests) }));
         }
         process.turns.gates.tick(now);
         process.admit(now, &mut self.events);
@@ -130,23 +137,27 @@ impl Process {
         (now, expires): (Instant, Instant),
         (client, id): (u64, u64),
         request: &InternalRaftRequest,
+        quota_bytes: u64,
         events: &mut Vec<Event>,
     ) -> Result<(), EtcdError> {
         admission::check(&self.status(), self.consensus.consensus().standing())?;
         let (command, data) = (Command::of(request).expect("a known request"), Bytes::from(request.encode_to_vec()));
-        let reserved = self.turns.tenants.reserve(command, &|_| Ok(()), &|key| self.view.estimate(key, b"", 1))?;
+        let space = Space { quota_bytes, size_bytes: self.view.size_bytes() };
+        let reserved = admission::reserve(&self.turns.tenants, command, space, &|key| self.view.estimate(key, b"", 1));
         if !self.turns.tenants.is_empty() {
             let (index, fits, is_swept) = (self.view.applied_index(), reserved.is_ok(), self.is_swept());
-            let write = Weighed { id, request: request.clone(), index, fits, is_swept };
+            let history_bytes = self.turns.tenants.all().map(|tenant| history::bytes_of(tenant)).collect();
+            let write = Weighed { id, request: request.clone(), index, fits, is_swept, space, history_bytes };
             events.push(Event::Turn(Turn::Weighed(Box::new(write))));
         }
         let reserved = reserved.map_err(|_| EtcdError::NoSpace)?;
-        let tenant = request.put.as_ref().and_then(|put| Some((put.key.clone(), self.turns.tenants.of_key(&put.key)?)));
-        let flow = tenant.as_ref().map_or(Flow::numbered(client), |(_, tenant)| tenant.flow);
+        let flow = self.tenant_of(request).map_or(Flow::numbered(client), |tenant| tenant.flow);
+        let key = request.put.as_ref().map(|put| &put.key).filter(|key| self.turns.tenants.of_key(key).is_some());
         let cost = cost::of_write(command, || &self.view) + data.len() as u64;
-        events.push(Event::Turn(Turn::Arrives { id, flow, cost, of_tenant: tenant.map(|(key, _)| key) }));
+        events.push(Event::Turn(Turn::Arrives { id, flow, cost, of_tenant: key.cloned() }));
         let place = self.turns.gates.enter(now, flow, cost, || (id, data.clone()));
-        self.turns.open.insert(id, Write { cost, expires, place, reserved });
+        let waits_until = Instant(now.0 + admission::turn_wait_ms(expires.saturating_since(now)));
+        self.turns.open.insert(id, Write { cost, expires, place, waits_until, reserved });
         self.requests.insert(id);
         if let Ok(passed) = place {
             self.pass(id, passed, data, events);

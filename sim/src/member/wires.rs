@@ -5,11 +5,11 @@ use std::sync::Arc;
 use lockstep_core::member::apply;
 use lockstep_core::member::driver::{Confirmed, Notice, Output, ToApply, ToBackend, ToConsensus, ToLog};
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::raft::{Input, Proposal};
+use lockstep_core::member::jobs::quota;
+use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
 use lockstep_core::mutation;
+use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::Instant;
-use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
-use lockstep_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader};
 use prost::Message;
 
 use super::{Event, Process, SimMember};
@@ -93,7 +93,7 @@ impl Process {
                 let reads = confirmed.reads.iter().map(|read| read.id).collect();
                 events.push(Event::ReadIndex { reads, index: confirmed.index });
                 let ready = self.reads.confirmed(now, confirmed);
-                self.serve_reads(ready, events);
+                self.serve_reads(id, ready, events);
             }
             Notice::Publish { view, changes } => {
                 self.view = view.clone();
@@ -102,7 +102,7 @@ impl Process {
                 self.note_attached(&changes);
                 let ready = self.reads.published(view.applied_index());
                 events.push(Event::Published(view));
-                self.serve_reads(ready, events);
+                self.serve_reads(id, ready, events);
             }
             Notice::Auth(auth) => {
                 self.auth = auth;
@@ -151,15 +151,9 @@ impl Process {
             Notice::Tenants(tenants) => self.turns.tenants = tenants,
             Notice::Alarms(alarms) => self.alarms = alarms,
             Notice::NoSpace => {
-                let alarm = AlarmRequest {
-                    action: AlarmAction::Activate as i32,
-                    member_id: id,
-                    alarm: AlarmType::Nospace as i32,
-                };
-                let mut request = InternalRaftRequest { alarm: Some(alarm), ..Default::default() };
-                request.header = Some(RequestHeader { id: self.next_id(id), ..Default::default() });
-                let data = request.encode_to_vec().into();
-                self.input(Input::Propose(Proposal { data, expires: Instant(now.0 + ALARM_PATIENCE_MS), term: None }));
+                let read = ReadRequest { id: self.next_id(id), expires: Instant(now.0 + ALARM_PATIENCE_MS) };
+                self.excesses.insert(read.id, self.view.compact_rev());
+                self.input(Input::Read(read));
             }
             Notice::Yielded(yielded) => events.push(Event::Yielded(yielded)),
             Notice::Installed(index) => {
@@ -169,8 +163,15 @@ impl Process {
         }
     }
 
-    fn serve_reads(&mut self, ready: impl IntoIterator<Item = Confirmed>, events: &mut Vec<Event>) {
+    fn serve_reads(&mut self, id: u64, ready: impl IntoIterator<Item = Confirmed>, events: &mut Vec<Event>) {
         for Confirmed { reads, led, .. } in ready {
+            for &ReadRequest { id: read, expires } in &reads {
+                let exceeded_at = self.excesses.remove(&read);
+                if let Some(mut alarm) = exceeded_at.and_then(|at| quota::alarm_for_excess(id, at, &self.view)) {
+                    alarm.header.get_or_insert_default().id = self.next_id(id);
+                    self.input(Input::Propose(Proposal { data: alarm.encode_to_vec().into(), expires, term: None }));
+                }
+            }
             for read in reads.into_iter().filter(|read| !self.keeping.answered(read.id, led)) {
                 events.push(Event::ReadView { read: read.id, view: self.view.clone(), led });
             }

@@ -207,7 +207,8 @@ fn tenant(words: &mut Words) -> Result<TenantChange, String> {
     let mut fields = Vec::from_iter((!prefixes.is_empty()).then(|| "prefixes".to_owned()));
     let prefixes = prefixes.into_iter().map(String::into_bytes).collect();
     let mut tenant = Tenant { name, prefixes, ..Tenant::default() };
-    for (name, limit) in [("max-keys", &mut tenant.max_keys), ("max-bytes", &mut tenant.max_bytes)] {
+    let limits = [&mut tenant.max_keys, &mut tenant.max_bytes, &mut tenant.read_rate, &mut tenant.write_rate];
+    for (name, limit) in ["max-keys", "max-bytes", "read-rate", "write-rate"].into_iter().zip(limits) {
         if words.take(name) {
             *limit = words.number(name)?;
             fields.push(name.replace('-', "_"));

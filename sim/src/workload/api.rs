@@ -114,15 +114,16 @@ impl Api {
         let (tenant, prefixes) = random.pick(&TENANTS);
         let prefixes = random.pick(prefixes);
         let limit = random.pick(&["max-keys 1", "max-keys 2", "max-keys 3", "max-bytes 50", "max-bytes 2000"]);
+        let rate = random.pick(&["", "", " read-rate 1", " write-rate 2", " read-rate 5 write-rate 0"]);
         let extras = *self.extras.get_or_insert_with(|| Extras {
             tenants: random.permille(400),
             alarms: random.permille(400),
             compactions: random.permille(800),
         });
         match random.below(20) {
-            0..6 if extras.tenants => format!("tenant add {tenant} prefix {prefixes} {limit}"),
+            0..6 if extras.tenants => format!("tenant add {tenant} prefix {prefixes} {limit}{rate}"),
             6..8 if extras.tenants => format!("tenant set {tenant} prefix {prefixes}"),
-            8..10 if extras.tenants => format!("tenant set {tenant} {limit}"),
+            8..10 if extras.tenants => format!("tenant set {tenant} {limit}{rate}"),
             10 if extras.tenants => format!("tenant delete {tenant}"),
             11 if extras.alarms && self.alarms < MOST_ALARMS => {
                 self.alarms += 1;

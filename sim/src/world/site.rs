@@ -271,9 +271,13 @@ impl Site {
         if !machine.member.is_up() {
             return;
         }
+        let commit_at = machine.member.check_commit_timer(Instant(self.now_us / 1_000));
         let queues = machine.member.queues();
         let boot = machine.boot;
         let copies = queues.defragments && machine.next_copy_us <= self.now_us;
+        if let Some(at) = commit_at {
+            self.at_boot(at.0 * 1_000, id, boot, What::StoreCommitDue);
+        }
         let keepers_rest = self.keepers_rest();
         for (stage, has_work) in [
             (Stage::Consensus, queues.inputs > 0),

@@ -46,4 +46,35 @@ rows! {
         trigger: &[],
         knobs: [("flood_writes", 20), ("tenant_keys", 10), ("backlog_bytes", 0)],
     }
+
+    /// A tenant exceeds its read rate by adding a put to each list. No fault is needed.
+    ListingTxnReadsFree "listing-txn-reads-free" {
+        about: "a txn that writes and lists counts only as a write",
+        source: "one rate for each request",
+        checkers: &["model"],
+        trigger: &[],
+        members: 1,
+        knobs: [("api", 100), ("users", 0)],
+    }
+
+    /// A tenant with little history is refused because others have filled the store. No fault is needed.
+    HistoryLimitHitsAll "history-limit-hits-all" {
+        about: "a nearly full store refuses every tenant",
+        source: "a limit without its second condition",
+        checkers: &["model"],
+        trigger: &[],
+        members: 1,
+        knobs: [("flood_writes", 2), ("tenant_keys", 50), ("quota_bytes", 20_000), ("padding_bytes", 0),
+            ("backlog_bytes", 0)],
+    }
+
+    /// A txn within `--max-txn-compared-keys` is refused. No fault is needed.
+    ComparedRowCountsTwice "compared-row-counts-twice" {
+        about: "a row counts twice if its value and its lease are compared",
+        source: "an earlier version of Lockstep",
+        checkers: &["model"],
+        trigger: &[],
+        members: 1,
+        knobs: [("api", 100), ("users", 0), ("sizes_seed", 21)],
+    }
 }

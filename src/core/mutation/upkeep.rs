@@ -63,4 +63,14 @@ rows! {
         knobs: [("pre_vote", 0)],
         faults: ["wipe"],
     }
+
+    /// Under steady writes, the store is committed only when its batch is full. No fault is needed.
+    CommitTimerRestarts "commit-timer-restarts" {
+        about: "each step restarts the wait for a commit of the store",
+        source: "a timer that counts from the last change",
+        checkers: &["housekeeping"],
+        trigger: &[],
+        members: 3,
+        knobs: [("sizes_seed", 0), ("backlog_bytes", 0)],
+    }
 }

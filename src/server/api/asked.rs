@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use lockstep_core::member::apply::command::Command;
-use lockstep_core::member::apply::touched::Touch;
 use lockstep_core::member::apply::{Response as Applied, alarm};
+use lockstep_core::member::driver::admission::Demand;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, SMALL_BYTES, cost, work};
 use lockstep_core::member::tenants::{Access, Pace, Tenant};
@@ -91,20 +91,8 @@ impl<'a> Asked<'a> {
         source: &impl Source,
         command: Option<Command<'_>>,
     ) -> Asked<'a> {
-        let (mut first_key, mut writes, mut puts, mut lists) = (None, false, false, false);
-        let mut note = |touch: Touch<'_>| {
-            first_key.get_or_insert_with(|| touch.keys().0.clone());
-            writes |= touch.writes();
-            puts |= matches!(touch, Touch::Put(_));
-            lists |= !touch.writes() && !touch.keys().1.is_empty();
-        };
-        command.inspect(|command| command.touches(&mut note));
-        let accesses: &[Access] = match (writes || first_key.is_none(), lists) {
-            _ if command.is_none() => &[Access::Read],
-            (true, true) => &[Access::Read, Access::Write],
-            (true, false) => &[Access::Write],
-            (false, _) => &[Access::Read],
-        };
+        let Demand { first_key, puts, accesses } = Demand::of(command);
+        let first_key = first_key.cloned();
         let began = Instant::now();
         // A lock that has entered its queue must be able to wait in it, and to leave it.
         let is_patient = !puts && source.caller().is_some();

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 pub use flags::{FlagSet, Note, Stop};
 pub use gates::Gates;
+use lockstep_core::member::driver::{BATCH_WAIT_MS, SMALL_BATCH_WAIT_MS};
 use lockstep_core::member::fair::work::Limits as TxnLimits;
 use lockstep_core::mvcc::Size;
 use lockstep_core::wal::MAX_DATA_BYTES;
@@ -432,13 +433,13 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         auto_compaction: None,
         initial_corrupt_check: flags.bool("initial-corrupt-check") || feature_gates.is_on("InitialCorruptCheck"),
         work: Work {
-            batch_interval: or_default(flags.duration("backend-batch-interval"), Duration::from_millis(100)),
+            batch_interval: or_default(flags.duration("backend-batch-interval"), Duration::from_millis(BATCH_WAIT_MS)),
             // etcd has 10,000. A smaller batch takes less memory, and its commit delays the log for less time.
             batch_operations: number_or("backend-batch-limit", 2_500),
             compaction_pause: or_default(flags.duration("compaction-sleep-interval"), Duration::from_millis(10)),
             compaction_revisions: number_or("compaction-batch-limit", 1_000),
         },
-        small_batch_wait_ms: if flags.duration("backend-batch-interval").is_zero() { 5_000 } else { 0 },
+        small_batch_wait_ms: if flags.duration("backend-batch-interval").is_zero() { SMALL_BATCH_WAIT_MS } else { 0 },
         bootstrap_defrag_bytes: flags.u64("bootstrap-defrag-threshold-megabytes").saturating_mul(1 << 20),
         memory_mlock: flags.bool("memory-mlock"),
         initial_election_tick_advance: flags.bool("initial-election-tick-advance"),

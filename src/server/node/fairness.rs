@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::{Deferred, Response};
+use lockstep_core::member::driver::admission;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, work};
-use lockstep_core::member::tenants::history::{self, Space};
+use lockstep_core::member::tenants::history::Space;
 use lockstep_core::member::tenants::{Tenant, Tenants};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::Instant;
@@ -79,8 +80,7 @@ impl Fairness {
 }
 
 impl Node {
-    /// Finds as whom a request takes turns, and passes its tenant to `limit`. That is the tenant of its user, or else
-    /// of the first key that has one. A user without a right to that key cannot use up the tenant's limits.
+    /// Finds as whom a request takes turns, and passes its tenant to `limit`.
     pub(crate) fn flow<T>(
         &self,
         caller: &Caller,
@@ -90,15 +90,8 @@ impl Node {
     ) -> (Flow, Option<T>) {
         if self.fairness.has_tenants.load(Ordering::Relaxed) {
             let tenants = self.fairness.tenants.read();
-            let mut tenant = tenants.of_user(caller.who(account).user);
-            if let Some(command) = command {
-                command.touches(&mut |touch| {
-                    let (key, _) = touch.keys();
-                    tenant =
-                        tenant.or_else(|| tenants.of_key(key).filter(|_| self.may_use(caller, key, touch.writes())));
-                });
-            }
-            if let Some(tenant) = tenant {
+            let may_use = |key: &[u8], writes| self.may_use(caller, key, writes);
+            if let Some(tenant) = admission::tenant_of(&tenants, caller.who(account).user, command, may_use) {
                 return (tenant.flow, Some(limit(tenant)));
             }
         }
@@ -113,17 +106,15 @@ impl Node {
         if !self.fairness.has_tenants.load(Ordering::Relaxed) {
             return Ok(Holds::default());
         }
-        let refuse = |why: String| {
+        let refuse = |why: admission::Refusal| {
             self.telemetry.metrics.tenant_refusals.with_label_values(&["quota"]).inc();
-            Status::resource_exhausted(why)
+            Status::resource_exhausted(why.to_string())
         };
         let size_of = |key: &[u8]| self.newest(clearance).estimate(key, b"", 1);
-        let tenants = self.fairness.tenants.read();
-        let reserved = tenants.reserve(command, &|_| Ok(()), &size_of)?.map_err(|why| refuse(why.to_string()))?;
         let quota_bytes = self.quota_bytes().unwrap_or(u64::MAX);
         let space = Space { quota_bytes, size_bytes: self.views.peek(View::size_bytes) };
-        let writing = history::reserve(&tenants, command, space, &size_of).map_err(|why| refuse(why.to_string()))?;
-        Ok(Holds { tenants: Some((reserved, writing)), rewriting: None })
+        let reserved = admission::reserve(&self.fairness.tenants.read(), command, space, &size_of).map_err(refuse)?;
+        Ok(Holds { tenants: Some(reserved), rewriting: None })
     }
 
     /// Waits until a write may be proposed. `now` is when it has arrived. [`Node::end_turn`] must follow.
@@ -205,9 +196,9 @@ impl Node {
 }
 
 impl Queued<'_> {
-    /// A write that gets no turn has not been proposed, so its client may safely repeat it.
     async fn wait(mut self) -> Result<Passed, EtcdError> {
-        let waited = tokio::time::timeout(self.node.request_timeout / 2, &mut self.admitted).await;
+        let wait_ms = admission::turn_wait_ms(self.node.request_timeout.as_millis() as u64);
+        let waited = tokio::time::timeout(Duration::from_millis(wait_ms), &mut self.admitted).await;
         waited.ok().and_then(Result::ok).ok_or(EtcdError::TooManyRequests)
     }
 }

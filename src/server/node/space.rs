@@ -13,7 +13,7 @@ use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::{Input as ApplyInput, Response, alarm};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::alarm_request;
-use lockstep_core::member::jobs::quota::is_shrinking;
+use lockstep_core::member::jobs::quota::{alarm_for_excess, is_shrinking};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::Instant;
 use lockstep_host::golang::human_bytes;
@@ -181,14 +181,15 @@ impl Node {
         self.space.exceeded.notify_one();
     }
 
-    /// Carries out [`Node::ask_for_alarm`], and never returns. A member that catches up may exceed the quota with an
-    /// old entry, so it first applies the rest of the log, where a compaction may follow.
+    /// Carries out [`Node::ask_for_alarm`], and never returns.
     pub(crate) async fn raise_alarms(&self) {
         loop {
             self.space.exceeded.notified().await;
             let exceeded_at = self.space.exceeded_at.load(Relaxed);
-            if self.confirm().await.is_ok() && self.compact_revision() == exceeded_at {
-                self.propose_and_forget(self.no_space());
+            if self.confirm().await.is_ok()
+                && let Some(alarm) = alarm_for_excess(self.member_id, exceeded_at, &self.newest(Clearance::MEMBER))
+            {
+                self.propose_and_forget(alarm);
             }
         }
     }

@@ -12,6 +12,7 @@
 //! * **Damage.** Only a member whose disk was damaged may lose an answer.
 
 mod keys;
+mod limits;
 mod log;
 mod logins;
 pub(super) mod shape;
@@ -24,6 +25,7 @@ use lockstep_core::member::apply::Response;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::mvcc::read::{RangeOptions, Read};
 use lockstep_core::mvcc::{Bucket, View};
+use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use lockstep_proto::raftpb::Entry;
@@ -33,7 +35,7 @@ use self::log::Log;
 use super::{Checker, Objection, PerMember, Seen, object};
 use crate::history::{Operation, Outcome, Turn};
 use crate::knobs::Knobs;
-use crate::member::calls::Memory;
+use crate::member::calls::{Memory, TXN_OPS};
 use crate::ops::{LeaseOp, OpAnswer};
 
 /// An objection shows so many characters before and after the first difference.
@@ -76,6 +78,9 @@ struct Process {
     /// See [`logins::Logins::judge`].
     witnessed: BTreeSet<u64>,
     rooms: Vec<tenants::Room>,
+    rates: limits::Rates,
+    /// When the last call has arrived, and whether deleted keys had stopped counting then.
+    arrival: (Instant, bool),
     /// The ids of its clients' writes that have no answer, and whether the member has their entries.
     unanswered: BTreeMap<u64, bool>,
 }
@@ -150,6 +155,7 @@ impl Model {
         let Some(applied) = self.of.of(member).applied else { return Ok(()) };
         match *served {
             Served::Arrived(memory) => {
+                self.of.of(member).arrival = (memory.now, memory.is_swept);
                 let Some(state) = self.log.at(memory.index) else { return Ok(()) };
                 if !state.users.equals(&memory.auth) {
                     let (index, found, users) = (memory.index, &memory.auth, &state.users);
@@ -166,8 +172,17 @@ impl Model {
                 let keeps_deleted = request.txn.as_ref().is_some_and(shape::keeps_deleted);
                 // A member may leave this refusal to the entry.
                 let lacks_space = !state.alarms.is_empty() && shape::needs_space(request);
-                let expected = shape::mistake(request)
+                let Process { rates, arrival: (now, is_swept), .. } = self.of.of(member);
+                let is_too_fast = rates.refuse((state, *now), (by, request), result == Err(EtcdError::TooManyRequests));
+                let (mistake, has_excess) = (shape::mistake(request), result == Err(EtcdError::TooManyOps));
+                let is_too_long = request.txn.as_ref().is_some_and(|txn| shape::length(txn) > TXN_OPS.get());
+                let is_too_heavy = limits::compares_too_much(request, &self.log.keys, state.moment.revision);
+                let expected = is_too_fast
+                    .then_some(EtcdError::TooManyRequests)
+                    .or((is_too_long && (has_excess || mistake.is_none())).then_some(EtcdError::TooManyOps))
+                    .or(mistake)
                     .or_else(|| state.users.admit(by, request).err())
+                    .or((is_too_heavy || has_excess && !*is_swept).then_some(EtcdError::TooManyOps))
                     .or(result.err().filter(|error| *error == EtcdError::NoSpace && lacks_space))
                     .or(keeps_deleted.then_some(EtcdError::KeyNotFound));
                 let whose = || format!("the refusal of a call by member {member} at index {index}");

@@ -64,6 +64,12 @@ pub(super) fn is_serializable(request: &InternalRaftRequest) -> bool {
     parts(request).iter().all(|part| !matches!(part, Part::Range(range) if !range.serializable))
 }
 
+/// What counts for `--max-txn-ops`: the longest list, plus what counts of the longest nested txn.
+pub(super) fn length(txn: &pb::TxnRequest) -> usize {
+    let inner = txn.success.iter().chain(&txn.failure).filter_map(nested).map(length).max();
+    txn.compare.len().max(txn.success.len()).max(txn.failure.len()) + inner.unwrap_or(0)
+}
+
 /// The error for a request that is invalid in every state.
 pub(super) fn mistake(request: &InternalRaftRequest) -> Option<EtcdError> {
     let of_part = parts(request).into_iter().find_map(|part| match part {

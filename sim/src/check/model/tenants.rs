@@ -12,6 +12,7 @@ use lockstep_proto::locksteppb::{Tenant, TenantChange};
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::keys::{Keys, Moment};
+use super::shape::{self, Part};
 use crate::check::{Objection, object};
 use crate::history::Weighed;
 use crate::member::calls::Memory;
@@ -30,9 +31,15 @@ pub(super) struct Room {
     added_at: u64,
     least: Size,
     most: Size,
+    /// What its puts may add to the history.
+    row_bytes: u64,
 }
 
 impl Tenants {
+    pub(super) fn of_key(&self, key: &[u8]) -> Option<&(u64, Tenant)> {
+        self.0.values().find(|(_, tenant)| tenant.prefixes.iter().any(|prefix| key.starts_with(prefix)))
+    }
+
     /// `None` if the change is invalid.
     pub(super) fn change(&mut self, index: u64, change: &TenantChange) -> Option<()> {
         let given = change.tenant.as_ref()?;
@@ -47,6 +54,8 @@ impl Tenants {
                 "prefixes" => tenant.prefixes.clone_from(&given.prefixes),
                 "max_keys" => tenant.max_keys = given.max_keys,
                 "max_bytes" => tenant.max_bytes = given.max_bytes,
+                "read_rate" => tenant.read_rate = given.read_rate,
+                "write_rate" => tenant.write_rate = given.write_rate,
                 _ => unreachable!("simulated clients set no {field}"),
             }
         }
@@ -70,15 +79,15 @@ impl Tenants {
         (keys, now): (&Keys, Moment),
         rooms: &mut Vec<Room>,
     ) -> Result<(), Objection> {
-        let Weighed { id, index, fits, is_swept, .. } = *write;
+        let Weighed { id, index, fits, is_swept, space, .. } = *write;
         let mut has_cause = false;
-        for (added_at, tenant) in self.0.values().filter(|(_, tenant)| tenant.max_keys > 0 || tenant.max_bytes > 0) {
+        for ((added_at, tenant), history_bytes) in self.0.values().zip(&write.history_bytes) {
             let whole = |put: &PutRequest| match tenant.prefixes.iter().any(|prefix| put.key.starts_with(prefix)) {
                 true => Size { keys: 1, bytes: (put.key.len() + put.value.len()) as u64 },
                 false => Size::default(),
             };
             let most = growth(&write.request, &whole);
-            if most.keys == 0 {
+            if most.keys == 0 || (tenant.max_keys, tenant.max_bytes) == (0, 0) {
                 continue;
             }
             let added = |put: &PutRequest| whole(put) - keys.live(&put.key, b"", now.revision).iter().map(size).sum();
@@ -99,9 +108,27 @@ impl Tenants {
                 );
                 return object("write beyond a quota", story);
             }
-            let under_way = rooms.iter().filter(|room| room.tenant == tenant.name).map(|room| room.most).sum();
-            has_cause |= !is_swept || exceeds(under_way);
-            rooms.extend(fits.then(|| Room { id, tenant: tenant.name.clone(), added_at: *added_at, least, most }));
+            let is_too_long = |more_bytes: u64| {
+                let free_bytes = space.quota_bytes.saturating_sub(space.size_bytes + more_bytes);
+                free_bytes < space.quota_bytes / 10 && history_bytes + more_bytes > free_bytes
+            };
+            if fits && is_too_long(ROW_BYTES) {
+                let story = format!("member {member} adds to {history_bytes} bytes of {} in {space:?}", tenant.name);
+                return object("history beyond its limit", story);
+            }
+            let row = |part| match part {
+                Part::Put(put) if whole(put).keys > 0 => {
+                    let kept = keys.histories(&put.key, b"", now.revision).filter(|_| put.ignore_value).flatten();
+                    ROW_BYTES + kept.map(|row| size(row).bytes).fold(whole(put).bytes, u64::max)
+                }
+                _ => 0,
+            };
+            let row_bytes: u64 = shape::parts(&write.request).into_iter().map(row).sum();
+            let under_way = rooms.iter().filter(|room| room.tenant == tenant.name);
+            has_cause |= !is_swept || exceeds(under_way.clone().map(|room| room.most).sum());
+            has_cause |= is_too_long(row_bytes + under_way.map(|room| room.row_bytes).sum::<u64>());
+            let (tenant, added_at) = (tenant.name.clone(), *added_at);
+            rooms.extend(fits.then_some(Room { id, tenant, added_at, least, most, row_bytes }));
         }
         if fits || has_cause {
             return Ok(());

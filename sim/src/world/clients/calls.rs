@@ -57,7 +57,8 @@ impl Clients {
         if let Some(hash) = added.or(entry.auth_user_change_password.as_mut().map(|new| &mut new.hashed_password)) {
             *hash = base64::encode(&number.to_be_bytes());
         }
-        let result = site.machine(member).member.admit(&mut entry);
+        let at = &site.machines[&member].member;
+        let result = at.pace(&entry).and_then(|()| at.admit(&mut entry));
         show(site, member, Served::Checked { index: memory.index, by: &by, request: ask.request(), result })?;
         if let Err(error) = result {
             return self.answered(site, client, refused(error));

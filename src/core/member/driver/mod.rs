@@ -18,6 +18,7 @@
 pub mod admission;
 mod apply;
 mod backend;
+mod commit_timer;
 mod consensus;
 mod log;
 mod messages;
@@ -28,6 +29,7 @@ use std::sync::Arc;
 
 pub use self::apply::{ApplyStage, HashJob};
 pub use self::backend::{BackendStage, Done, NeverFull, Space, commit};
+pub use self::commit_timer::{BATCH_WAIT_MS, CommitTimer, SMALL_BATCH_WAIT_MS};
 pub use self::consensus::{ConsensusStage, Failover};
 pub use self::log::LogStage;
 pub use self::messages::{Job, Notice, Output, ToApply, ToBackend, ToConsensus, ToLog};

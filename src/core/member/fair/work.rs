@@ -70,17 +70,23 @@ pub fn check_applied(
     limits: Limits,
     max_request_bytes: usize,
 ) -> Result<(), Excess> {
-    let (mut scale, mut sum, mut seen) = (Scale::unlimited(), Size::default(), <[Intervals; 2]>::default());
-    command.touches(&mut |touch| {
-        let ((key, end), needs_values) = (touch.keys(), touch.depends_on() == Detail::Row);
-        if touch.depends_on() == Detail::Index {
-            return;
+    let (mut scale, mut sum, mut seen) = (Scale::unlimited(), Size::default(), Intervals::default());
+    // Values come first, so that a row counts with its bytes if any operation needs them.
+    for detail in [Detail::Row, Detail::Head] {
+        if mutation!(ComparedRowCountsTwice) {
+            seen = Intervals::default();
         }
-        for span in seen[usize::from(needs_values)].fill(Span::new(key, end)) {
-            let size = scale.add_keys(view, &span.begin, span.range_end());
-            sum += if needs_values { size } else { Size { bytes: 0, ..size } };
-        }
-    });
+        command.touches(&mut |touch| {
+            if touch.depends_on() != detail {
+                return;
+            }
+            let (key, end) = touch.keys();
+            for span in seen.fill(Span::new(key, end)) {
+                let size = scale.add_keys(view, &span.begin, span.range_end());
+                sum += if detail == Detail::Row { size } else { Size { bytes: 0, ..size } };
+            }
+        });
+    }
     let most_bytes = or_unlimited(limits.compared.bytes).max((max_request_bytes as u64).saturating_mul(2));
     within("compared or kept rows", "--max-txn-compared-keys", sum.keys, or_unlimited(limits.compared.keys))?;
     within("compared or kept bytes", "--max-txn-compared-bytes", sum.bytes, most_bytes)

@@ -53,6 +53,12 @@ pub fn is_shrinking(view: &View) -> bool {
     view.is_shrinking()
 }
 
+/// The alarm for an entry that has exceeded the quota while the store was compacted at `exceeded_at`. That entry may be
+/// old, and a compaction may follow it in the log. So `view` must be from after a linearizable read.
+pub fn alarm_for_excess(member: u64, exceeded_at: i64, view: &View) -> Option<InternalRaftRequest> {
+    (view.compact_rev() == exceeded_at).then(|| alarm_request(AlarmAction::Activate, member, AlarmType::Nospace))
+}
+
 impl Usage {
     pub fn of(view: &View) -> Usage {
         Usage { size_bytes: view.size_bytes(), revision: view.rev(), compact_revision: view.compact_rev() }

@@ -69,7 +69,7 @@ pub fn reserve(
         let under_way = tenant.local.writing_bytes.fetch_add(bytes, Relaxed) + bytes;
         writing.0.push((tenant.local.clone(), bytes));
         let (left, bytes) = (space.free_bytes().saturating_sub(under_way), bytes_of(tenant) + under_way);
-        if left < space.quota_bytes / 10 && bytes > left {
+        if left < space.quota_bytes / 10 && (bytes > left || mutation!(HistoryLimitHitsAll)) {
             tenant.count_refusal();
             refusal = Some(TooLong { name: tenant.settings.name.clone(), bytes, free_bytes: space.free_bytes() });
         }

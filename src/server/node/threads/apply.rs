@@ -1,9 +1,9 @@
 //! The thread of the apply stage. It also has the timers for commits of the store and for the steps of a compaction.
 
-use std::time::{Duration, Instant as StdInstant};
+use std::time::Instant as StdInstant;
 
 use lockstep_core::member::apply::{Reply, Timing};
-use lockstep_core::member::driver::{ApplyStage, Notice, Output, ToApply};
+use lockstep_core::member::driver::{ApplyStage, CommitTimer, Notice, Output, ToApply};
 use lockstep_core::mvcc::read::Read;
 use lockstep_host::os::queue::Receiver;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
@@ -63,26 +63,22 @@ impl ApplyThread {
 
     pub(super) fn run(mut self, inbox: Receiver<ToApply>, first: Vec<Output>) {
         first.into_iter().for_each(|output| self.wires.deliver(output));
-        let mut changed_at = None;
+        let mut timer = CommitTimer::new(self.pace.commit.as_millis() as u64);
         let mut compact_at = None;
         let mut waiting = Vec::new();
-        // With no interval at all, the thread would spin during each commit.
-        let interval_ms = (self.pace.commit.as_millis() as u64).max(1);
         while !self.stage.is_stopped() {
             if self.stage.compacts() {
                 compact_at.get_or_insert_with(|| StdInstant::now() + self.pace.compact);
             }
-            let wait = self.stage.commit_wait_ms(interval_ms).map(Duration::from_millis);
-            changed_at = wait.map(|_| changed_at.unwrap_or_else(StdInstant::now));
-            let commit_at = changed_at.zip(wait).map(|(changed_at, wait)| changed_at + wait);
+            timer.follow(&self.stage, || self.wires.node.now());
+            let commit_at = timer.deadline().map(|at| self.wires.node.clock.real(at));
             inbox.set_eager(self.stage.awaits_log());
             if inbox.take(&mut waiting, commit_at.into_iter().chain(compact_at).min()).is_err() {
                 return;
             }
             let now = StdInstant::now();
-            if commit_at.is_some_and(|at| now >= at) {
+            if timer.expires(self.wires.node.clock.at(now)) {
                 waiting.push(ToApply::CommitDue);
-                changed_at = None;
             }
             if !waiting.is_empty() {
                 self.step(waiting.drain(..));

@@ -52,6 +52,10 @@ impl RealClock {
         RealClock { start: StdInstant::now() }
     }
 
+    fn real(&self, time: Instant) -> StdInstant {
+        self.start + Duration::from_millis(time.0)
+    }
+
     pub(crate) fn at(&self, time: StdInstant) -> Instant {
         Instant(time.saturating_duration_since(self.start).as_millis() as u64)
     }

@@ -1,0 +1,82 @@
+//! The limits that a member checks when a call arrives: the rates of tenants, and the work of a txn.
+
+use std::collections::BTreeMap;
+
+use lockstep_core::member::apply::command::Command;
+use lockstep_core::member::apply::touched::Touch;
+use lockstep_core::member::apply::txn::is_readonly;
+use lockstep_core::ports::clock::Instant;
+use lockstep_proto::etcdserverpb::compare::CompareTarget::{Lease, Value};
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+
+use super::keys::Keys;
+use super::log::State;
+use super::shape::{self, Part};
+use crate::check::users::Access;
+use crate::member::calls::{COMPARED_BYTES, COMPARED_KEYS};
+
+/// A burst of one second, and a wait of 250 ms.
+const AHEAD_NS: u64 = 1_250_000_000;
+
+/// Until when the calls at one member have used up each rate: by tenant, and by whether it is that of writes.
+#[derive(Default)]
+pub(super) struct Rates {
+    /// Counts the admitted calls, by the index at which their tenant was added.
+    least_ns: BTreeMap<(u64, bool), u64>,
+    /// Also counts a call that its other rate may have refused, and a deleted tenant of the same name.
+    most_ns: BTreeMap<(String, bool), u64>,
+}
+
+impl Rates {
+    /// Counts a call, and returns whether it is to be refused. Between the two bounds, the member's decision holds.
+    pub(super) fn refuse(
+        &mut self,
+        (state, now): (&State, Instant),
+        (by, request): (&RequestHeader, &InternalRaftRequest),
+        is_refused: bool,
+    ) -> bool {
+        let mut touches = Vec::new();
+        Command::of(request).inspect(|command| command.touches(&mut |touch| touches.push(touch)));
+        let tenant_of = |touch: &Touch| {
+            let (key, access) = (touch.keys().0, if touch.writes() { Access::Write } else { Access::Read });
+            let may_use = || !state.users.is_on || state.users.require_range(by, access, key, b"").is_ok();
+            state.tenants.of_key(key).filter(|_| may_use())
+        };
+        let Some((added_at, tenant)) = touches.iter().find_map(tenant_of) else { return false };
+        let writes = touches.iter().any(|touch| touch.writes());
+        let reads = !writes || touches.iter().any(|touch| !touch.writes() && !touch.keys().1.is_empty());
+        let (now_ns, mut must, mut may) = (now.0 * 1_000_000, false, false);
+        for (is_write, applies, rate) in [(false, reads, tenant.read_rate), (true, writes, tenant.write_rate)] {
+            let Some(cost_ns) = 1_000_000_000u64.checked_div(rate).filter(|_| applies) else { continue };
+            let exceeds = |until_ns: &mut u64, counts: bool| {
+                let next_ns = now_ns.max(*until_ns) + cost_ns;
+                *until_ns = if counts { next_ns.min(now_ns + AHEAD_NS) } else { *until_ns };
+                next_ns > now_ns + AHEAD_NS
+            };
+            must |= exceeds(self.least_ns.entry((*added_at, is_write)).or_default(), !is_refused);
+            let most_ns = self.most_ns.entry((tenant.name.clone(), is_write)).or_default();
+            may |= exceeds(most_ns, !is_refused || reads && writes);
+        }
+        must || may && is_refused
+    }
+}
+
+/// Whether a write compares or keeps more rows than it may.
+pub(super) fn compares_too_much(request: &InternalRaftRequest, keys: &Keys, revision: i64) -> bool {
+    let mut bytes_by_key = BTreeMap::new();
+    for part in shape::parts(request) {
+        let (key, end, needs_value) = match part {
+            Part::Compare(it) if matches!(it.target(), Value | Lease) => {
+                (&it.key, &*it.range_end, it.target() == Value)
+            }
+            Part::Put(put) if put.ignore_value || put.ignore_lease => (&put.key, &b""[..], put.ignore_value),
+            _ => continue,
+        };
+        for row in keys.live(key, end, revision) {
+            let bytes = bytes_by_key.entry(row.key.clone()).or_insert(0);
+            *bytes = if needs_value { row.key.len() + row.value.len() } else { *bytes };
+        }
+    }
+    !request.txn.as_ref().is_some_and(is_readonly)
+        && (bytes_by_key.len() > COMPARED_KEYS.get() || bytes_by_key.values().sum::<usize>() > COMPARED_BYTES.get())
+}
