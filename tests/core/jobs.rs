@@ -3,10 +3,12 @@
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::compactor::Compactor;
 use lockstep_core::member::jobs::corruption::{
-    Answers, CompactionCheck, Hashed, Input, PeriodicCheck, Rule, Step, Verdict,
+    Answers, CompactionCheck, Hashed, Input, PeriodicCheck, Rule, Step, Verdict, alarm,
 };
 use lockstep_core::member::jobs::defrag::AutoDefrag;
+use lockstep_core::member::jobs::hashes::CompactionHashes;
 use lockstep_core::member::jobs::quota::{Effect, Quota, Usage};
+use lockstep_core::member::jobs::routine::{Action, CompactionCheckJob, Facts, Outcome, PeriodicCheckJob, Routine};
 use lockstep_core::member::jobs::v2_expiry::Expiry;
 use lockstep_core::mvcc::HashKv;
 use lockstep_core::ports::clock::Instant;
@@ -192,5 +194,38 @@ fn a_lease_of_a_client_delays_a_defragmentation_no_longer_than_all_turns() {
         });
         assert_eq!(start, Some(Instant(wait_s * 1_000)), "{ttl_s} s, {members} members");
         assert_eq!(defrag.finished(Instant(wait_s * 1_000)), None, "the client's lease is revoked");
+    }
+}
+
+/// No simulated run gets this far, because members with different data end it.
+#[test]
+fn the_checks_raise_their_alarms_and_begin_anew_after_a_failure() {
+    let run = |job: &mut dyn Routine, steps: &[(Outcome, Action)]| {
+        let (usage, (alarms, tenants)) =
+            (Usage { size_bytes: 0, revision: 9, compact_revision: 0 }, Default::default());
+        let facts = Facts { now: Instant(0), leads: true, usage, alarms, tenants };
+        for (outcome, action) in steps.iter().chain(steps) {
+            assert_eq!(job.step(&facts, outcome.clone(), &mut Vec::new()), *action, "after {outcome:?}");
+        }
+        assert_eq!(job.step(&Facts { leads: false, ..facts }, Outcome::Due, &mut Vec::new()), Action::Rest);
+    };
+    let (ours, other) = (Some(hashed(1, 0, 9)), Some(hashed(2, 0, 9)));
+    let peers = Outcome::Peers(answers(&[ours, other, ours, other]));
+    let (ask, raise) = (Action::AskPeers { revision: 9, pause_ms: 0 }, |id| Action::Propose(Box::new(alarm(id))));
+    for last in [Ok(()), Err(EtcdError::Timeout)] {
+        let (done, end) = (Outcome::Answered(Ok(())), (Outcome::Answered(last), Action::Rest));
+        let steps = [
+            (Outcome::Due, Action::Hash),
+            (Outcome::Hashed(ours), ask.clone()),
+            (peers.clone(), Action::CatchUp),
+            (done.clone(), Action::Hash),
+            (Outcome::Hashed(ours), raise(3)),
+            end.clone(),
+        ];
+        run(&mut PeriodicCheckJob::new(1, 1_000), &steps);
+        let hashes = CompactionHashes::default();
+        hashes.keep(hashed(1, 0, 9).kv, true);
+        let steps = [(Outcome::Due, ask.clone()), (peers.clone(), raise(3)), (done, raise(5)), end];
+        run(&mut CompactionCheckJob::new(1, 1_000, hashes), &steps);
     }
 }

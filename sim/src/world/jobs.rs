@@ -1,138 +1,92 @@
-//! The background jobs of the members: `--quota-auto-heal`, automatic compaction, and the two periodic checks for
-//! corruption. The core decides; this module keeps the timers, proposes, hashes and asks peers.
-//!
-//! As in the server, a job waits for the result of each request, at most for the request timeout, and its next
-//! interval begins at the end of its run.
+//! Carries out the actions of the members' periodic jobs. Their [`Routine`]s decide, as in the server.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use lockstep_core::member::auth::Identity;
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::jobs::compaction_request;
 use lockstep_core::member::jobs::compactor::Compactor;
-use lockstep_core::member::jobs::corruption::{
-    self, Answers, CompactionCheck, Hashed, Input, PeriodicCheck, Question, Verdict,
+use lockstep_core::member::jobs::corruption::{self, Answers, Hashed};
+use lockstep_core::member::jobs::quota::Usage;
+use lockstep_core::member::jobs::routine::{
+    Action, CompactionCheckJob, CompactorJob, Facts, Note, Outcome, PeriodicCheckJob, QuotaJob, Routine,
 };
-use lockstep_core::member::jobs::quota::{self, Quota, Usage};
+use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
-use lockstep_proto::etcdserverpb::InternalRaftRequest;
 
 use super::events::What;
-use super::site::{Phase, Site};
+use super::site::Site;
 use crate::facts::Fact;
 use crate::member;
 
 #[derive(Default)]
 pub(super) struct Jobs {
-    /// Of each member's newest process.
-    of: BTreeMap<u64, OfProcess>,
+    /// By the number of the action that each waits for.
+    waiting: BTreeMap<u64, Job>,
+    actions: u64,
 }
 
-struct OfProcess {
-    quota: Option<Quota>,
-    compactor: Option<Compactor>,
-    compactions: CompactionCheck,
-    /// What the jobs wait for, by the numbers of the waits.
-    waits: BTreeMap<u64, Wait>,
-    waited: u64,
-    /// The numbers of waits, by the member's ids of their proposals and reads.
-    requests: BTreeMap<u64, u64>,
+struct Job {
+    member: u64,
+    routine: Box<dyn Routine>,
+    /// The id of the proposal or read that it waits for.
+    request: Option<u64>,
+    /// So many peers have not answered yet.
+    open: usize,
+    /// What it is told when its action ends.
+    outcome: Outcome,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Job {
-    Quota,
-    Compactor,
-    PeriodicCheck,
-    CompactionCheck,
-}
-
-enum Wait {
-    /// The proposal of the first of these effects.
-    Heal(Vec<quota::Effect>),
-    Compaction(i64),
-    Read(PeriodicCheck),
-    /// The hashes of peers, for a periodic check or else for the check of a compaction. `open` peers have not
-    /// answered yet.
-    Peers {
-        check: Option<PeriodicCheck>,
-        answers: Answers,
-        open: usize,
-    },
-}
-
-/// The events of jobs at a member.
-#[derive(Clone, Copy, Debug)]
+/// An event of the action with this number. Only its first end counts.
 pub(super) enum Step {
-    Due(Job),
-    /// A wait is over. Only the first of these events counts.
-    Ended {
-        wait: u64,
-        result: Result<(), EtcdError>,
-    },
-    /// The pause before a question about a compaction is over.
-    Ask {
-        revision: i64,
-    },
-    /// The leader `by` asks this member for its hash.
-    HashAsked {
-        by: u64,
-        boot: u64,
-        wait: u64,
-        revision: i64,
-    },
-    HashAnswered {
-        wait: u64,
-        peer: u64,
-        hash: Option<Hashed>,
-    },
+    Ends(u64),
+    HashAsked { action: u64, revision: i64 },
+    HashAnswered { action: u64, answer: (u64, Option<Hashed>) },
 }
 
 impl Jobs {
     /// Starts the jobs that the knobs enable, when a member has booted.
     pub(super) fn start_jobs(&mut self, site: &mut Site, id: u64) {
-        let (now, member) = (site.clock_of(id), &site.machines[&id].member);
-        let revision = member.view().map_or(0, |view| view.rev());
-        let compactor = match (site.knobs.auto_compaction_ms, site.knobs.auto_compaction_revisions) {
-            (0, _) => None,
-            (period_ms, 0) => Some(Compactor::periodic(now, period_ms, revision)),
-            (interval_ms, kept) => Some(Compactor::revisions(kept.try_into().unwrap_or(i64::MAX), interval_ms)),
-        };
-        let quota_bytes = member.setup().quota_bytes.filter(|_| site.knobs.quota_auto_heal > 0);
-        let jobs = OfProcess {
-            quota: quota_bytes.map(|bytes| Quota::new(bytes, true)),
-            compactor,
-            compactions: CompactionCheck::new(id),
-            waits: BTreeMap::new(),
-            waited: 0,
-            requests: BTreeMap::new(),
-        };
-        site.tell(id, Fact::Quota(member.setup().quota_bytes));
-        self.of.insert(id, jobs);
-        for job in [Job::Quota, Job::Compactor, Job::PeriodicCheck, Job::CompactionCheck] {
-            self.rest(site, id, job);
+        let (knobs, member) = (&site.knobs, &site.machines[&id].member);
+        let mut routines: Vec<Box<dyn Routine>> = Vec::new();
+        if let Some(bytes) = member.setup().quota_bytes.filter(|_| knobs.quota_auto_heal > 0) {
+            routines.push(Box::new(QuotaJob::new(bytes, true)));
         }
+        if let time_ms @ 1.. = knobs.auto_compaction_ms {
+            routines.push(Box::new(CompactorJob::new(match knobs.auto_compaction_revisions {
+                0 => Compactor::periodic(site.clock_of(id), time_ms, member.view().map_or(0, |view| view.rev())),
+                kept => Compactor::revisions(kept.try_into().unwrap_or(i64::MAX), time_ms),
+            })));
+        }
+        if knobs.corrupt_check_ms > 0 {
+            routines.push(Box::new(PeriodicCheckJob::new(id, knobs.corrupt_check_ms)));
+            routines.push(Box::new(CompactionCheckJob::new(id, knobs.corrupt_check_ms, member.compaction_hashes())));
+        }
+        site.tell(id, Fact::Quota(member.setup().quota_bytes));
+        self.waiting.retain(|_, job| job.member != id);
+        routines.into_iter().for_each(|routine| self.carry_out(site, id, routine, Action::Rest));
     }
 
     pub(super) fn job_step(&mut self, site: &mut Site, id: u64, step: Step) {
         match step {
-            // The cluster becomes quiet before the end of the run.
-            Step::Due(_) if site.clients_rest() => {}
-            Step::Due(job) => self.run_job(site, id, job),
-            Step::Ended { wait, result } => self.wait_ended(site, id, wait, result),
-            Step::Ask { revision } => self.ask_peers(site, id, None, revision),
-            Step::HashAsked { by, boot, wait, revision } => {
-                let step = Step::HashAnswered { wait, peer: id, hash: hash_of(site, id, revision) };
+            Step::Ends(action) => self.end(site, id, action),
+            Step::HashAsked { action, revision } => {
+                let Some(&Job { member: by, .. }) = self.waiting.get(&action) else { return };
+                let hashes = site.machines[&id].member.compaction_hashes();
+                let hash = sound_view(site, id)
+                    .and_then(|view| Some(Hashed { kv: hashes.hash_kv(&view, revision).ok()?, revision: view.rev() }));
                 if let Some(way_us) = site.way_us(id, by) {
-                    site.after(way_us, by, boot, What::Job(step));
+                    schedule(site, by, way_us, Step::HashAnswered { action, answer: (id, hash) });
                 }
             }
-            Step::HashAnswered { wait, peer, hash } => {
-                let Some(Wait::Peers { answers, open, .. }) = self.jobs_of(id).waits.get_mut(&wait) else { return };
-                answers.iter_mut().filter(|answer| answer.0 == peer).for_each(|answer| answer.1 = hash);
+            Step::HashAnswered { action, answer } => {
+                let Some(Job { outcome: Outcome::Peers(answers), open, .. }) = self.waiting.get_mut(&action) else {
+                    return;
+                };
+                answers.iter_mut().filter(|known| known.0 == answer.0).for_each(|known| *known = answer);
                 *open -= 1;
                 if *open == 0 {
-                    self.wait_ended(site, id, wait, Ok(()));
+                    self.end(site, id, action);
                 }
             }
         }
@@ -140,186 +94,84 @@ impl Jobs {
 
     /// A member has answered a proposal or a read, which may be that of a job.
     pub(super) fn job_answered(&mut self, site: &mut Site, id: u64, request: u64, result: Result<(), EtcdError>) {
-        if let Some(wait) = self.of.get_mut(&id).and_then(|jobs| jobs.requests.remove(&request)) {
-            at_job(site, id, 1, Step::Ended { wait, result });
+        for (action, job) in self.waiting.iter_mut().filter(|(_, job)| (job.member, job.request) == (id, Some(request)))
+        {
+            job.outcome = Outcome::Answered(result);
+            schedule(site, id, 1, Step::Ends(*action));
         }
     }
 
-    fn run_job(&mut self, site: &mut Site, id: u64, job: Job) {
-        let (now, member) = (site.clock_of(id), &site.machines[&id].member);
-        let (Some(view), Some(status)) = (member.view(), member.status()) else { return };
-        let (jobs, leads) = (self.of.get_mut(&id).expect("the member has booted"), status.leader == id);
-        match job {
-            // The quota ends with the safety phase.
-            Job::Quota if site.phase != Phase::Safety => {}
-            Job::Quota => {
-                let (usage, alarms) = (Usage::of(&view), member.alarms().to_vec());
-                let effects = jobs.quota.as_mut().map(|quota| quota.check(usage, leads, &alarms)).unwrap_or_default();
-                site.tell(id, Fact::HealerRuns { usage, leads, alarms: &alarms, effects: &effects });
-                self.heal(site, id, effects);
-            }
-            Job::Compactor => {
-                let chosen = jobs.compactor.as_mut().and_then(|it| it.check(now, view.rev(), leads));
-                site.tell(id, Fact::CompactorRuns { now, usage: Usage::of(&view), leads, chosen });
-                let Some(revision) = chosen else { return self.rest(site, id, job) };
-                site.say(&format!("{id:x} compacts at {revision} automatically"));
-                self.propose_for(site, id, compaction_request(revision, false), Wait::Compaction(revision));
-            }
-            Job::PeriodicCheck | Job::CompactionCheck if !leads => self.rest(site, id, job),
-            Job::PeriodicCheck => {
-                let (check, step) = PeriodicCheck::begin(id);
-                self.check_periodically(site, id, check, step);
-            }
-            Job::CompactionCheck => {
-                let question = jobs.compactions.begin(member.compaction_hashes().comparable());
-                self.check_compaction(site, id, question);
-            }
+    fn end(&mut self, site: &mut Site, id: u64, action: u64) {
+        let Some(Job { mut routine, outcome, .. }) = self.waiting.remove(&action) else { return };
+        // The cluster becomes quiet before the end of the run.
+        if matches!(outcome, Outcome::Due) && site.clients_rest() {
+            return;
         }
-    }
-
-    fn wait_ended(&mut self, site: &mut Site, id: u64, wait: u64, result: Result<(), EtcdError>) {
-        let (now, jobs) = (site.clock_of(id), self.jobs_of(id));
-        match jobs.waits.remove(&wait) {
-            None => {}
-            Some(Wait::Heal(mut effects)) => {
-                let effect = effects.remove(0);
-                if let (Some(quota), Err(_)) = (&mut jobs.quota, result) {
-                    quota.failed(effect);
-                }
-                self.heal(site, id, effects);
-            }
-            Some(Wait::Compaction(revision)) => {
-                site.tell(id, Fact::CompactorHears { now, result });
-                // The server only logs a failure.
-                let _ = jobs.compactor.as_mut().map(|compactor| compactor.finished(now, revision, result));
-                self.rest(site, id, Job::Compactor);
-            }
-            Some(Wait::Read(_)) if result.is_err() => self.rest(site, id, Job::PeriodicCheck),
-            Some(Wait::Read(mut check)) => {
-                let step = check.step(Input::CaughtUp);
-                self.check_periodically(site, id, check, step);
-            }
-            Some(Wait::Peers { check: Some(mut check), answers, .. }) => {
-                let step = check.step(Input::Peers(answers));
-                self.check_periodically(site, id, check, step);
-            }
-            Some(Wait::Peers { check: None, answers, .. }) => {
-                let (verdict, question) = jobs.compactions.answered(&answers);
-                if let Verdict::Corrupt(members) = verdict {
-                    raise(site, id, members, &format!("{answers:?}"));
-                }
-                self.check_compaction(site, id, question);
-            }
-        }
-    }
-
-    fn heal(&mut self, site: &mut Site, id: u64, mut effects: Vec<quota::Effect>) {
-        effects.retain(|effect| effect.request().is_some());
-        let Some(request) = effects.first().and_then(|effect| effect.request()) else {
-            return self.rest(site, id, Job::Quota);
+        let member = &site.machines[&id].member;
+        let (Some(view), Some(status), Some(memory)) = (member.view(), member.status(), member.memory()) else {
+            return;
         };
-        site.say(&format!("{id:x} heals its quota: {:?}", effects[0]));
-        self.propose_for(site, id, request, Wait::Heal(effects));
+        let (now, leads, usage) = (site.clock_of(id), status.leader == id, Usage::of(&view));
+        let facts = Facts { now, leads, usage, alarms: member.alarms().into(), tenants: memory.tenants };
+        let mut notes = Vec::new();
+        let action = routine.step(&facts, outcome, &mut notes);
+        for note in &notes {
+            if let Action::Propose(_) = action {
+                site.say(&format!("{id:x} job: {note:?}"));
+            }
+            let fact = match *note {
+                Note::QuotaChecked(_, ref effects) => Fact::HealerRuns { usage, leads, alarms: &facts.alarms, effects },
+                Note::HistoryChecked(chosen) => Fact::CompactorRuns { now, usage, leads, chosen },
+                Note::Compacted(_, result) => Fact::CompactorHears { now, result },
+                _ => continue,
+            };
+            site.tell(id, fact);
+        }
+        self.carry_out(site, id, routine, action);
     }
 
-    fn check_periodically(&mut self, site: &mut Site, id: u64, mut check: PeriodicCheck, step: corruption::Step) {
-        match step {
-            corruption::Step::Hash => {
-                let view = site.machines[&id].member.view();
-                let is_comparable = |ours: &Hashed| view.is_some_and(|view| corruption::is_comparable(&view, ours.kv));
-                let Some(hashed) = hash_of(site, id, 0).filter(is_comparable) else {
-                    return self.rest(site, id, Job::PeriodicCheck);
-                };
-                let step = check.step(Input::Hashed(hashed));
-                self.check_periodically(site, id, check, step);
+    fn carry_out(&mut self, site: &mut Site, id: u64, routine: Box<dyn Routine>, action: Action) {
+        self.actions += 1;
+        let (expires, mut wait_ms) = (site.expires_at(id), site.knobs.request_timeout_ms);
+        let outcome = Outcome::Answered(Err(EtcdError::Timeout));
+        let mut job = Job { member: id, routine, request: None, open: 0, outcome };
+        match action {
+            Action::Rest => (wait_ms, job.outcome) = (job.routine.interval_ms(), Outcome::Due),
+            Action::Propose(mut request) => {
+                request.header = Some(member::header(0, Identity::MEMBER));
+                job.request = site.machine(id).member.propose(*request, expires);
             }
-            corruption::Step::AskPeers { revision } => self.ask_peers(site, id, Some(check), revision),
-            corruption::Step::CatchUp => {
-                let expires = site.expires_at(id);
-                let read = site.machine(id).member.read(expires);
-                self.begin_wait(site, id, read, Wait::Read(check));
+            Action::CatchUp => job.request = site.machine(id).member.read(expires),
+            Action::Hash => {
+                let hashed = sound_view(site, id).and_then(|view| corruption::own_hash(&view).ok()?);
+                (wait_ms, job.outcome) = (0, Outcome::Hashed(hashed));
             }
-            corruption::Step::Done(findings) => {
-                raise(site, id, findings.corrupt(), &format!("{:?}", findings.mismatches));
-                self.rest(site, id, Job::PeriodicCheck);
+            Action::AskPeers { revision, pause_ms } => {
+                let answers: Answers = site.members().into_iter().filter(|it| *it != id).map(|it| (it, None)).collect();
+                for &(peer, _) in &answers {
+                    let connects = site.is_up(peer) && !site.network.is_cut(id, peer);
+                    job.open += usize::from(connects);
+                    if connects && let Some(way_us) = site.way_us(id, peer) {
+                        let step = Step::HashAsked { action: self.actions, revision };
+                        schedule(site, peer, pause_ms * 1_000 + way_us, step);
+                    }
+                }
+                (wait_ms, job.outcome) = (pause_ms + if job.open > 0 { wait_ms } else { 0 }, Outcome::Peers(answers));
             }
         }
-    }
-
-    fn check_compaction(&mut self, site: &mut Site, id: u64, question: Option<Question>) {
-        let Some(Question { ours, pause_ms }) = question else { return self.rest(site, id, Job::CompactionCheck) };
-        at_job(site, id, pause_ms * 1_000, Step::Ask { revision: ours.hash_revision });
-    }
-
-    fn ask_peers(&mut self, site: &mut Site, id: u64, check: Option<PeriodicCheck>, revision: i64) {
-        let answers: Answers = site.members().into_iter().filter(|peer| *peer != id).map(|peer| (peer, None)).collect();
-        // A connection to any other peer is refused at once.
-        let peers = answers.iter().map(|(peer, _)| *peer);
-        let peers: Vec<u64> = peers.filter(|peer| site.is_up(*peer) && !site.network.is_cut(id, *peer)).collect();
-        let wait = self.begin_wait(site, id, None, Wait::Peers { check, answers, open: peers.len() });
-        if peers.is_empty() {
-            self.wait_ended(site, id, wait, Ok(()));
+        schedule(site, id, wait_ms * 1_000, Step::Ends(self.actions));
+        if job.request.is_some() {
+            site.wake(id);
         }
-        for peer in peers {
-            if let Some(way_us) = site.way_us(id, peer) {
-                at_job(site, peer, way_us, Step::HashAsked { by: id, boot: site.boot_of(id), wait, revision });
-            }
-        }
-    }
-
-    fn propose_for(&mut self, site: &mut Site, id: u64, request: InternalRaftRequest, wait: Wait) {
-        let request = InternalRaftRequest { header: Some(member::header(0, Identity::MEMBER)), ..request };
-        let expires = site.expires_at(id);
-        let proposed = site.machine(id).member.propose(request, expires);
-        self.begin_wait(site, id, proposed, wait);
-    }
-
-    /// Returns the number of the wait. `request` is the id of its proposal or read.
-    fn begin_wait(&mut self, site: &mut Site, id: u64, request: Option<u64>, what: Wait) -> u64 {
-        let jobs = self.jobs_of(id);
-        jobs.waited += 1;
-        let wait = jobs.waited;
-        jobs.waits.insert(wait, what);
-        jobs.requests.extend(request.map(|request| (request, wait)));
-        at_job(site, id, site.knobs.request_timeout_ms * 1_000, Step::Ended { wait, result: Err(EtcdError::Timeout) });
-        site.wake(id);
-        wait
-    }
-
-    /// Schedules the next run of a job, if it is enabled.
-    fn rest(&mut self, site: &mut Site, id: u64, job: Job) {
-        let jobs = &self.of[&id];
-        let interval_ms = match job {
-            Job::Quota => jobs.quota.as_ref().map_or(0, |_| quota::INTERVAL_MS),
-            Job::Compactor => jobs.compactor.as_ref().map_or(0, Compactor::interval_ms),
-            Job::PeriodicCheck | Job::CompactionCheck => site.knobs.corrupt_check_ms,
-        };
-        if interval_ms > 0 {
-            at_job(site, id, interval_ms * 1_000, Step::Due(job));
-        }
-    }
-
-    fn jobs_of(&mut self, id: u64) -> &mut OfProcess {
-        self.of.get_mut(&id).expect("the member has booted")
+        self.waiting.insert(self.actions, job);
     }
 }
 
 /// A member with a faulty disk returns no hash, so no alarm of a run is justified.
-fn hash_of(site: &Site, id: u64, revision: i64) -> Option<Hashed> {
-    let member = &Some(&site.machines[&id]).filter(|machine| !machine.may_fail())?.member;
-    let view = member.view()?;
-    Some(Hashed { kv: member.compaction_hashes().hash_kv(&view, revision).ok()?, revision: view.rev() })
+fn sound_view(site: &Site, id: u64) -> Option<Arc<View>> {
+    Some(&site.machines[&id]).filter(|machine| !machine.may_fail())?.member.view()
 }
 
-fn raise(site: &mut Site, id: u64, corrupt: impl IntoIterator<Item = u64>, evidence: &str) {
-    for member in corrupt {
-        site.say(&format!("{id:x} takes {member:x} for corrupt: {evidence}"));
-        let expires = site.expires_at(id);
-        site.machine(id).member.propose_and_forget(corruption::alarm(member), expires);
-        site.wake(id);
-    }
-}
-
-fn at_job(site: &mut Site, id: u64, wait_us: u64, step: Step) {
+fn schedule(site: &mut Site, id: u64, wait_us: u64, step: Step) {
     site.after(wait_us, id, site.boot_of(id), What::Job(step));
 }

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockstep_core::member::jobs::compaction_request;
 use lockstep_core::member::jobs::compactor::{Compactor, REVISION_INTERVAL_MS};
+use lockstep_core::member::jobs::routine::{CompactorJob, Note};
 use tracing::{info, warn};
 
-use crate::auth::caller::Caller;
+use super::routine::{self, PeerAnswer, whole_ms};
 use crate::node::Node;
 
 /// How much of the history is kept.
@@ -22,52 +22,42 @@ pub enum Retention {
 
 /// Compacts automatically, by time or by number of revisions. Runs until the member stops.
 pub async fn run(node: Arc<Node>, retention: Retention) {
-    let mut stopping = node.watch_stopping();
-    tokio::select! {
-        _ = compact(&node, retention) => {}
-        _ = stopping.wait_for(|stopping| *stopping) => {}
-    }
-}
-
-async fn compact(node: &Node, retention: Retention) {
     // etcd's log messages name the mode, and have only the field of that mode.
-    let (mut compactor, mode, period, kept) = match retention {
+    let (compactor, mode, period, kept) = match retention {
         Retention::Periodic(period) => {
-            let period_ms = u64::try_from(period.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-            (Compactor::periodic(node.now(), period_ms, node.revision()), "periodic", Some(period), None)
+            (Compactor::periodic(node.now(), whole_ms(period), node.revision()), "periodic", Some(period), None)
         }
         Retention::Revisions(kept) => (Compactor::revisions(kept, REVISION_INTERVAL_MS), "revision", None, Some(kept)),
     };
     let period = || period.map(tracing::field::debug);
     let interval = Duration::from_millis(compactor.interval_ms());
-    loop {
-        tokio::time::sleep(interval).await;
-        let leads = node.status().leader == node.member_id;
-        let Some(revision) = compactor.check(node.now(), node.revision(), leads) else { continue };
-        info!(
+    let mut started = Instant::now();
+    let log = |note, _: &[PeerAnswer]| match note {
+        Note::HistoryChecked(Some(revision)) => {
+            started = Instant::now();
+            info!(
+                revision,
+                "compact-period" = period(),
+                "revision-compaction-retention" = kept,
+                "starting auto {mode} compaction"
+            );
+        }
+        Note::Compacted(revision, Ok(())) => info!(
             revision,
             "compact-period" = period(),
             "revision-compaction-retention" = kept,
-            "starting auto {mode} compaction"
-        );
-        let started = Instant::now();
-        let result = node.propose(&Caller::Member, compaction_request(revision, false)).await;
-        match compactor.finished(node.now(), revision, result.map(drop)) {
-            Ok(()) => info!(
-                revision,
-                "compact-period" = period(),
-                "revision-compaction-retention" = kept,
-                took = ?started.elapsed(),
-                "completed auto {mode} compaction"
-            ),
-            Err(error) => warn!(
-                revision,
-                "compact-period" = period(),
-                "revision-compaction-retention" = kept,
-                "retry-interval" = ?interval,
-                error = %error,
-                "failed auto {mode} compaction"
-            ),
-        }
-    }
+            took = ?started.elapsed(),
+            "completed auto {mode} compaction"
+        ),
+        Note::Compacted(revision, Err(error)) => warn!(
+            revision,
+            "compact-period" = period(),
+            "revision-compaction-retention" = kept,
+            "retry-interval" = ?interval,
+            error = %error,
+            "failed auto {mode} compaction"
+        ),
+        _ => {}
+    };
+    routine::run(&node, CompactorJob::new(compactor), tokio::time::sleep, log).await;
 }

@@ -3,31 +3,24 @@
 //! the leader compares hashes periodically, and raises the alarm `CORRUPT` for a member whose hash differs. While
 //! this alarm is raised, the cluster refuses writes, compactions, and requests to grant or revoke a lease.
 //!
-//! This module hashes, asks peers and logs. [`corruption`] decides.
+//! This module starts the checks, and logs their results. [`corruption`] decides.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::jobs::corruption::{
-    self, Answers, CompactionCheck, Comparison, Hashed, Input, Mismatch, PeriodicCheck, Rule, Step, Verdict, compare,
-};
+use lockstep_core::member::jobs::corruption::{self, Comparison, Mismatch, Rule, Verdict, compare};
+use lockstep_core::member::jobs::routine::{CompactionCheckJob, Note, PeriodicCheckJob};
 use lockstep_core::member::membership::Membership;
 use lockstep_core::mvcc::read::{Error as StoreError, Read};
 use lockstep_core::mvcc::{HashKv, View, read_newest};
+use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::auth::caller::Caller;
+use super::routine::{self, PeerAnswer, ask_peers, hashed, whole_ms};
 use crate::node::{Clearance, Node};
 use crate::peer::{HashError, PeerHash, Peers};
 use crate::pool::blocking::run_blocking;
-
-/// The hash of a peer, or why there is none.
-struct PeerAnswer {
-    id: u64,
-    urls: Vec<String>,
-    answer: Result<PeerHash, HashError>,
-}
 
 /// Returns the hash of the history up to `revision` (inclusive), or of the whole history if `revision` is 0. As in
 /// etcd, this is the hash from before the compaction if `revision` was compacted recently. Also returns the newest
@@ -40,11 +33,6 @@ pub(crate) async fn hash_kv(node: &Arc<Node>, revision: i64) -> Result<(HashKv, 
     })
     .await
     .unwrap_or_else(|e| Err(StoreError::Storage(e.to_string())))
-}
-
-/// The hash of the whole history, and whether it may be compared.
-fn own_hash(view: &View) -> Result<(HashKv, bool), StoreError> {
-    view.hash_kv(0).map(|hash| (hash, corruption::is_comparable(view, hash)))
 }
 
 /// Compares this member's hash with those of its peers, before this member serves clients. The error names the peers
@@ -60,7 +48,8 @@ pub(crate) async fn check_initially(
     let local = format!("{member_id:x}");
     info!("local-member-id" = %local, timeout = ?limit, "starting initial corruption check");
     let revision = view.rev();
-    let ours = run_blocking(move || own_hash(&view)).await.map_err(|e| e.to_string())?;
+    let own_hash = move || view.hash_kv(0).map(|hash| (hash, corruption::is_comparable(&view, hash)));
+    let ours = run_blocking(own_hash).await.map_err(|e| e.to_string())?;
     let (hash, has_one_hash) =
         ours.map_err(|e| format!("{local} failed to fetch hash ({e}); check this member's disk"))?;
     let mut differ = Vec::new();
@@ -116,46 +105,18 @@ pub(crate) async fn check_initially(
 pub(crate) async fn check_every(node: Arc<Node>, interval: Duration) {
     let local = format!("{:x}", node.member_id);
     info!("local-member-id" = %local, interval = ?interval, "enabled corruption checking");
-    let mut stopping = node.watch_stopping();
-    loop {
-        tokio::select! {
-            _ = tokio::time::sleep(interval) => {}
-            _ = stopping.changed() => return,
+    let log = |note, _: &[PeerAnswer]| match note {
+        Note::HashesCompared(findings) => {
+            findings.mismatches.iter().for_each(log_mismatch);
+            info!("number-of-peers-checked" = findings.checked, "finished peer corruption check");
         }
-        if node.status().leader == node.member_id
-            && let Err(error) = check(&node).await
-        {
-            warn!(error = %error, "failed to check hash KV");
+        Note::NotCaughtUp(error) => warn!(%error, "failed to check hash KV"),
+        Note::AlarmFailed { member, error } => {
+            warn!(error = %format_args!("raising the alarm for {member:x}: {error}"), "failed to check hash KV");
         }
-    }
-}
-
-async fn check(node: &Arc<Node>) -> Result<(), String> {
-    let (mut check, mut step) = PeriodicCheck::begin(node.member_id);
-    let findings = loop {
-        let input = match step {
-            Step::Hash => {
-                let node = node.clone();
-                let ours =
-                    run_blocking(move || read_newest(|| node.newest(Clearance::MEMBER), |view| own_hash(view))).await;
-                let (kv, true) = ours.map_err(|e| e.to_string())?.map_err(|e| e.to_string())? else { return Ok(()) };
-                Input::Hashed(Hashed { kv, revision: kv.hash_revision })
-            }
-            Step::AskPeers { revision } => Input::Peers(hashes(&ask_own_peers(node, revision).await)),
-            Step::CatchUp => {
-                node.confirm().await.map_err(|e| e.to_string())?;
-                Input::CaughtUp
-            }
-            Step::Done(findings) => break findings,
-        };
-        step = check.step(input);
+        _ => {}
     };
-    findings.mismatches.iter().for_each(log_mismatch);
-    info!("number-of-peers-checked" = findings.checked, "finished peer corruption check");
-    match findings.corrupt() {
-        Some(id) => raise(node, id).await,
-        None => Ok(()),
-    }
+    routine::run(&node, PeriodicCheckJob::new(node.member_id, whole_ms(interval)), sleep, log).await;
 }
 
 fn log_mismatch(&Mismatch { member, rule, ours, theirs }: &Mismatch) {
@@ -196,31 +157,27 @@ fn log_mismatch(&Mismatch { member, rule, ours, theirs }: &Mismatch) {
 /// With the gate `CompactHashCheck`: compares the hashes that the members have kept of their last compactions,
 /// periodically and while this member is the leader. Runs until the member stops.
 pub(crate) async fn check_compactions(node: Arc<Node>, interval: Duration) {
-    let mut stopping = node.watch_stopping();
-    let mut check = CompactionCheck::new(node.member_id);
-    loop {
-        tokio::select! {
-            _ = tokio::time::sleep(interval) => {}
-            _ = stopping.changed() => return,
+    let (id, mut count, mut revision) = (format!("{:x}", node.member_id), 0, 0);
+    let log = |note, asked: &[PeerAnswer]| match note {
+        Note::CompactionCheckBegun => {
+            count = 0;
+            info!("local-member-id" = %id, timeout = ?node.request_timeout, "starting compact hash check");
         }
-        if node.status().leader != node.member_id {
-            continue;
-        }
-        let id = format!("{:x}", node.member_id);
-        info!("local-member-id" = %id, timeout = ?node.request_timeout, "starting compact hash check");
-        let (mut count, mut next) = (0, check.begin(node.views.compaction_hashes().comparable()));
-        while let Some(question) = next {
-            tokio::time::sleep(Duration::from_millis(question.pause_ms)).await;
-            let revision = question.ours.hash_revision;
-            let asked = ask_own_peers(&node, revision).await;
-            log_skipped(&id, question.ours, &asked);
-            let verdict;
-            (verdict, next) = check.answered(&hashes(&asked));
+        Note::CompactionCompared(ours, verdict) => {
             count += usize::from(verdict != Verdict::Undecided);
-            report(&node, revision, asked.len(), verdict).await;
+            revision = ours.hash_revision;
+            log_skipped(&id, ours, asked);
+            log_verdict(revision, asked.len(), verdict);
         }
-        info!("number-of-hashes-checked" = count, "finished compaction hash check");
-    }
+        Note::AlarmFailed { member, error } => {
+            let error = format!("raising the alarm for {member:x}: {error}");
+            warn!(revision, error, "failed to check the hash of a compaction");
+        }
+        Note::CompactionCheckEnded => info!("number-of-hashes-checked" = count, "finished compaction hash check"),
+        _ => {}
+    };
+    let job = CompactionCheckJob::new(node.member_id, whole_ms(interval), node.views.compaction_hashes().clone());
+    routine::run(&node, job, sleep, log).await;
 }
 
 /// Logs the peers that have no hash that is comparable to `ours`.
@@ -238,8 +195,7 @@ fn log_skipped(local: &str, ours: HashKv, asked: &[PeerAnswer]) {
     }
 }
 
-/// Logs the verdict on the compaction to `revision`, and raises its alarms.
-async fn report(node: &Node, revision: i64, peers: usize, verdict: Verdict) {
+fn log_verdict(revision: i64, peers: usize, verdict: Verdict) {
     match verdict {
         Verdict::Undecided => {}
         Verdict::Equal => {
@@ -255,44 +211,9 @@ async fn report(node: &Node, revision: i64, peers: usize, verdict: Verdict) {
             for id in members {
                 let member = format!("{id:x}");
                 tracing::error!(revision, "corrupted-member-id" = %member, "Detected compaction hash mismatch");
-                if let Err(error) = raise(node, id).await {
-                    return warn!(revision, error, "failed to check the hash of a compaction");
-                }
             }
         }
     }
-}
-
-async fn raise(node: &Node, id: u64) -> Result<(), String> {
-    let raised = node.propose(&Caller::Member, corruption::alarm(id)).await;
-    raised.map(drop).map_err(|e| format!("raising the alarm for {id:x}: {e}"))
-}
-
-fn hashed(PeerHash { hash, compact_revision, hash_revision, revision, .. }: PeerHash) -> Hashed {
-    Hashed { kv: HashKv { hash, compact_revision, hash_revision }, revision }
-}
-
-fn hashes(asked: &[PeerAnswer]) -> Answers {
-    asked.iter().map(|peer| (peer.id, peer.answer.as_ref().ok().copied().map(hashed))).collect()
-}
-
-async fn ask_own_peers(node: &Node, revision: i64) -> Vec<PeerAnswer> {
-    ask_peers(node.peers(), &node.membership(), node.member_id, revision, node.request_timeout).await
-}
-
-async fn ask_peers(
-    peers: Peers<'_>,
-    membership: &Membership,
-    member_id: u64,
-    revision: i64,
-    limit: Duration,
-) -> Vec<PeerAnswer> {
-    let others = membership.members().filter(|m| m.id != member_id && !m.peer_urls.is_empty());
-    let asking = others.map(|member| async move {
-        let answer = peers.hash_kv(member, revision, limit).await;
-        PeerAnswer { id: member.id, urls: member.peer_urls.clone(), answer }
-    });
-    futures_util::future::join_all(asking).await
 }
 
 /// Answers a peer's request for this member's hash. If the request is refused, the error is the text for the peer.

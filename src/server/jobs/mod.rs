@@ -9,6 +9,7 @@
 //! archive       the continuous backup
 //! backups       takes scheduled backups
 //! corruption    compares hashes between members
+//! routine       carries out the actions of quota, compactor and corruption
 //! scrub         verifies the store's rows
 //! mend          fetches unreadable rows from peers
 //! v2_expiry     removes keys of the v2 API whose TTL is over
@@ -24,6 +25,7 @@ pub(crate) mod defrag;
 pub(crate) mod first_election;
 pub(crate) mod mend;
 pub(crate) mod quota;
+mod routine;
 pub(crate) mod scrub;
 pub(crate) mod v2_expiry;
 pub(crate) mod versions;

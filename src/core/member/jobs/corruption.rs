@@ -13,6 +13,7 @@ use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 
 use super::alarm_request;
+use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{HashKv, View};
 
 /// How long the other members get to hash a compaction, before an alarm is raised that names no member.
@@ -244,6 +245,12 @@ pub fn is_comparable(view: &View, ours: HashKv) -> bool {
     let has_two = ours.compact_revision > 0 && view.has_two_hashes(ours.hash_revision);
     sometimes!(has_two, "hash of an emptied store not compared");
     !has_two
+}
+
+/// The hash of this member's whole history; `None` if it is not [comparable](is_comparable).
+pub fn own_hash(view: &View) -> Result<Option<Hashed>, StoreError> {
+    let kv = view.hash_kv(0)?;
+    Ok(is_comparable(view, kv).then_some(Hashed { kv, revision: kv.hash_revision }))
 }
 
 /// Compares two hashes up to the same revision.

@@ -2,6 +2,7 @@
 //! the requests and writes the log messages.
 //!
 //! ```text
+//! routine     the loops of quota, compactor and corruption, which server and simulator run
 //! quota       when to warn of the store's size, to compact before and after the alarm NOSPACE, and to disarm it
 //! compactor   which revision is compacted, and when
 //! defrag      when a member defragments its store, and whose turn it is
@@ -16,6 +17,7 @@ pub mod corruption;
 pub mod defrag;
 pub mod hashes;
 pub mod quota;
+pub mod routine;
 pub mod scrub;
 pub mod v2_expiry;
 

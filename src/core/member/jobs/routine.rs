@@ -1,0 +1,253 @@
+//! The loops of the periodic jobs. A host carries out one [`Action`] of a [`Routine`] at a time, and passes its
+//! [`Outcome`] to the next step. So a job's interval begins at the end of its run.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
+
+use super::compaction_request;
+use super::compactor::Compactor;
+use super::corruption::{
+    self, Answers, CompactionCheck, Findings, Hashed, Input, PeriodicCheck, Question, Step, Verdict,
+};
+use super::hashes::CompactionHashes;
+use super::quota::{self, Effect, Quota, Usage};
+use crate::member::error::EtcdError;
+use crate::member::tenants::Tenants;
+use crate::member::tenants::history::{self, Space};
+use crate::mvcc::HashKv;
+use crate::ports::clock::Instant;
+
+/// A periodic job. Its first action is [`Action::Rest`].
+pub trait Routine: Send {
+    fn interval_ms(&self) -> u64;
+
+    fn step(&mut self, facts: &Facts, outcome: Outcome, notes: &mut Vec<Note>) -> Action;
+}
+
+/// The state of the member at a step.
+pub struct Facts {
+    pub now: Instant,
+    pub leads: bool,
+    pub usage: Usage,
+    pub alarms: Arc<[AlarmMember]>,
+    pub tenants: Arc<Tenants>,
+}
+
+/// A request that has no answer within the request timeout has failed.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    /// Wait for the job's interval, for [`Outcome::Due`].
+    Rest,
+    /// Propose this as the member itself, for [`Outcome::Answered`].
+    Propose(Box<InternalRaftRequest>),
+    /// Wait for a linearizable read, for [`Outcome::Answered`].
+    CatchUp,
+    /// Run [`corruption::own_hash`], for [`Outcome::Hashed`].
+    Hash,
+    /// After the pause, ask all peers for their hashes up to this revision, for [`Outcome::Peers`].
+    AskPeers { revision: i64, pause_ms: u64 },
+}
+
+#[derive(Clone, Debug)]
+pub enum Outcome {
+    Due,
+    Answered(Result<(), EtcdError>),
+    /// `None` if the member has no hash that it may compare.
+    Hashed(Option<Hashed>),
+    Peers(Answers),
+}
+
+/// What a step has decided, for the server's log and the simulator's checkers.
+#[derive(Clone, Debug)]
+pub enum Note {
+    QuotaChecked(Usage, Vec<Effect>),
+    Healed(Effect, Result<(), EtcdError>),
+    /// The revision of the compaction that is due.
+    HistoryChecked(Option<i64>),
+    Compacted(i64, Result<(), EtcdError>),
+    NotCaughtUp(EtcdError),
+    HashesCompared(Findings),
+    CompactionCheckBegun,
+    CompactionCompared(HashKv, Verdict),
+    CompactionCheckEnded,
+    AlarmFailed {
+        member: u64,
+        error: EtcdError,
+    },
+}
+
+/// Runs a [`Quota`].
+pub struct QuotaJob {
+    quota: Quota,
+    quota_bytes: u64,
+    /// The first of these is being proposed.
+    effects: VecDeque<Effect>,
+}
+
+/// Runs a [`Compactor`].
+pub struct CompactorJob {
+    compactor: Compactor,
+    proposed: Option<i64>,
+}
+
+/// Runs a [`PeriodicCheck`] in each interval in which the member leads.
+pub struct PeriodicCheckJob {
+    member: u64,
+    interval_ms: u64,
+    check: PeriodicCheck,
+    /// The member whose alarm is being proposed.
+    corrupt: Option<u64>,
+}
+
+/// Runs a [`CompactionCheck`] in each interval in which the member leads.
+pub struct CompactionCheckJob {
+    interval_ms: u64,
+    hashes: CompactionHashes,
+    check: CompactionCheck,
+    question: Option<Question>,
+    /// The alarm for the first of these members is being proposed.
+    corrupt: VecDeque<u64>,
+}
+
+impl QuotaJob {
+    pub fn new(quota_bytes: u64, heals: bool) -> QuotaJob {
+        QuotaJob { quota: Quota::new(quota_bytes, heals), quota_bytes, effects: VecDeque::new() }
+    }
+}
+
+impl Routine for QuotaJob {
+    fn interval_ms(&self) -> u64 {
+        quota::INTERVAL_MS
+    }
+
+    fn step(&mut self, facts: &Facts, outcome: Outcome, notes: &mut Vec<Note>) -> Action {
+        if let (Outcome::Answered(result), Some(effect)) = (outcome, self.effects.pop_front()) {
+            if result.is_err() {
+                self.quota.failed(effect);
+            }
+            notes.push(Note::Healed(effect, result));
+        } else {
+            let space = Space { quota_bytes: self.quota_bytes, size_bytes: facts.usage.size_bytes };
+            if history::is_pressing(&facts.tenants, space) {
+                self.quota.hurry();
+            }
+            let effects = self.quota.check(facts.usage, facts.leads, &facts.alarms);
+            self.effects.extend(effects.iter().filter(|effect| **effect != Effect::Warn));
+            notes.push(Note::QuotaChecked(facts.usage, effects));
+        }
+        propose_or_rest(self.effects.front().and_then(|effect| effect.request()))
+    }
+}
+
+impl CompactorJob {
+    pub fn new(compactor: Compactor) -> CompactorJob {
+        CompactorJob { compactor, proposed: None }
+    }
+}
+
+impl Routine for CompactorJob {
+    fn interval_ms(&self) -> u64 {
+        self.compactor.interval_ms()
+    }
+
+    fn step(&mut self, facts: &Facts, outcome: Outcome, notes: &mut Vec<Note>) -> Action {
+        if let (Outcome::Answered(result), Some(revision)) = (outcome, self.proposed.take()) {
+            notes.push(Note::Compacted(revision, self.compactor.finished(facts.now, revision, result)));
+            return Action::Rest;
+        }
+        self.proposed = self.compactor.check(facts.now, facts.usage.revision, facts.leads);
+        notes.push(Note::HistoryChecked(self.proposed));
+        propose_or_rest(self.proposed.map(|revision| compaction_request(revision, false)))
+    }
+}
+
+impl PeriodicCheckJob {
+    pub fn new(member: u64, interval_ms: u64) -> PeriodicCheckJob {
+        PeriodicCheckJob { member, interval_ms, check: PeriodicCheck::begin(member).0, corrupt: None }
+    }
+}
+
+impl Routine for PeriodicCheckJob {
+    fn interval_ms(&self) -> u64 {
+        self.interval_ms
+    }
+
+    fn step(&mut self, facts: &Facts, outcome: Outcome, notes: &mut Vec<Note>) -> Action {
+        let step = match outcome {
+            Outcome::Due if facts.leads => {
+                let (check, step) = PeriodicCheck::begin(self.member);
+                self.check = check;
+                step
+            }
+            Outcome::Due | Outcome::Hashed(None) => return Action::Rest,
+            Outcome::Hashed(Some(hashed)) => self.check.step(Input::Hashed(hashed)),
+            Outcome::Peers(answers) => self.check.step(Input::Peers(answers)),
+            Outcome::Answered(result) => match (result, self.corrupt.take()) {
+                (Ok(()), None) => self.check.step(Input::CaughtUp),
+                (Ok(()), Some(_)) => return Action::Rest,
+                (Err(error), corrupt) => {
+                    notes.push(corrupt.map_or(Note::NotCaughtUp(error), |member| Note::AlarmFailed { member, error }));
+                    return Action::Rest;
+                }
+            },
+        };
+        match step {
+            Step::Hash => Action::Hash,
+            Step::AskPeers { revision } => Action::AskPeers { revision, pause_ms: 0 },
+            Step::CatchUp => Action::CatchUp,
+            Step::Done(findings) => {
+                self.corrupt = findings.corrupt();
+                notes.push(Note::HashesCompared(findings));
+                propose_or_rest(self.corrupt.map(corruption::alarm))
+            }
+        }
+    }
+}
+
+impl CompactionCheckJob {
+    pub fn new(member: u64, interval_ms: u64, hashes: CompactionHashes) -> CompactionCheckJob {
+        let check = CompactionCheck::new(member);
+        CompactionCheckJob { interval_ms, hashes, check, question: None, corrupt: VecDeque::new() }
+    }
+}
+
+impl Routine for CompactionCheckJob {
+    fn interval_ms(&self) -> u64 {
+        self.interval_ms
+    }
+
+    fn step(&mut self, facts: &Facts, outcome: Outcome, notes: &mut Vec<Note>) -> Action {
+        match outcome {
+            Outcome::Due if facts.leads => {
+                notes.push(Note::CompactionCheckBegun);
+                self.question = self.check.begin(self.hashes.comparable());
+            }
+            Outcome::Due | Outcome::Hashed(_) => return Action::Rest,
+            Outcome::Peers(answers) => {
+                let (verdict, next) = self.check.answered(&answers);
+                if let Verdict::Corrupt(members) = &verdict {
+                    self.corrupt.extend(members);
+                }
+                notes.extend(self.question.map(|asked| Note::CompactionCompared(asked.ours, verdict)));
+                self.question = next;
+            }
+            Outcome::Answered(result) => {
+                if let (Some(member), Err(error)) = (self.corrupt.pop_front(), result) {
+                    notes.push(Note::AlarmFailed { member, error });
+                    self.corrupt.clear();
+                }
+            }
+        }
+        if let Some(Question { ours, pause_ms }) = self.question {
+            return Action::AskPeers { revision: ours.hash_revision, pause_ms };
+        }
+        notes.extend(self.corrupt.is_empty().then_some(Note::CompactionCheckEnded));
+        propose_or_rest(self.corrupt.front().copied().map(corruption::alarm))
+    }
+}
+
+fn propose_or_rest(request: Option<InternalRaftRequest>) -> Action {
+    request.map_or(Action::Rest, |request| Action::Propose(Box::new(request)))
+}

@@ -1,0 +1,99 @@
+//! Carries out the actions of a periodic job. Its [`Routine`] decides.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockstep_core::member::jobs::corruption::{self, Hashed};
+use lockstep_core::member::jobs::quota::Usage;
+use lockstep_core::member::jobs::routine::{Action, Facts, Note, Outcome, Routine};
+use lockstep_core::member::membership::Membership;
+use lockstep_core::mvcc::{HashKv, read_newest};
+use tokio::time::Sleep;
+use tracing::warn;
+
+use crate::auth::caller::Caller;
+use crate::node::{Clearance, Node};
+use crate::peer::{HashError, PeerHash, Peers};
+use crate::pool::blocking::run_blocking;
+
+/// The hash of a peer, or why there is none.
+pub(super) struct PeerAnswer {
+    pub id: u64,
+    pub urls: Vec<String>,
+    pub answer: Result<PeerHash, HashError>,
+}
+
+/// Runs until the member stops. `log` gets each note, with the last answers of the peers.
+pub(super) async fn run(
+    node: &Arc<Node>,
+    mut job: impl Routine,
+    rest: fn(Duration) -> Sleep,
+    mut log: impl FnMut(Note, &[PeerAnswer]),
+) {
+    let (mut action, mut notes, mut asked) = (Action::Rest, Vec::new(), Vec::new());
+    let mut stopping = node.watch_stopping();
+    loop {
+        let outcome = match action {
+            Action::Rest => tokio::select! {
+                () = rest(Duration::from_millis(job.interval_ms())) => Outcome::Due,
+                _ = stopping.wait_for(|is_stopping| *is_stopping) => return,
+            },
+            Action::Propose(request) => Outcome::Answered(node.propose(&Caller::Member, *request).await.map(drop)),
+            Action::CatchUp => Outcome::Answered(node.confirm().await.map(drop)),
+            Action::Hash => Outcome::Hashed(own_hash(node.clone()).await),
+            Action::AskPeers { revision, pause_ms } => {
+                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                asked =
+                    ask_peers(node.peers(), &node.membership(), node.member_id, revision, node.request_timeout).await;
+                let answers = asked.iter().map(|peer| (peer.id, peer.answer.as_ref().ok().copied().map(hashed)));
+                Outcome::Peers(answers.collect())
+            }
+        };
+        if node.is_stopping() {
+            return;
+        }
+        let facts = Facts {
+            now: node.now(),
+            leads: node.status().leader == node.member_id,
+            alarms: node.raised_alarms(),
+            usage: Usage::of(&node.newest(Clearance::MEMBER)),
+            tenants: node.fairness.tenants(),
+        };
+        action = job.step(&facts, outcome, &mut notes);
+        notes.drain(..).for_each(|note| log(note, &asked));
+    }
+}
+
+/// Rounds up, so that no interval becomes 0.
+pub(super) fn whole_ms(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
+pub(super) fn hashed(PeerHash { hash, compact_revision, hash_revision, revision, .. }: PeerHash) -> Hashed {
+    Hashed { kv: HashKv { hash, compact_revision, hash_revision }, revision }
+}
+
+pub(super) async fn ask_peers(
+    peers: Peers<'_>,
+    membership: &Membership,
+    member_id: u64,
+    revision: i64,
+    limit: Duration,
+) -> Vec<PeerAnswer> {
+    let others = membership.members().filter(|m| m.id != member_id && !m.peer_urls.is_empty());
+    let asking = others.map(|member| async move {
+        let answer = peers.hash_kv(member, revision, limit).await;
+        PeerAnswer { id: member.id, urls: member.peer_urls.clone(), answer }
+    });
+    futures_util::future::join_all(asking).await
+}
+
+async fn own_hash(node: Arc<Node>) -> Option<Hashed> {
+    let hash = move || read_newest(|| node.newest(Clearance::MEMBER), |view| corruption::own_hash(view));
+    match run_blocking(hash).await {
+        Ok(Ok(hashed)) => return hashed,
+        Ok(Err(error)) => warn!(%error, "failed to check hash KV"),
+        Err(error) => warn!(%error, "failed to check hash KV"),
+    }
+    None
+}
