@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use lockstep_core::member::archive::format::{Header, TIMELINES};
-use lockstep_core::member::archive::{Archiver, Checks, Facts, Lane, Settings};
+use lockstep_core::member::archive::{Archiver, Checks, Facts, Lane, LogKeeper, Settings};
 use lockstep_core::member::auth::Identity;
-use lockstep_core::member::driver::ToLog;
 use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
@@ -39,7 +38,7 @@ struct Archiving {
     moments: Moments,
     /// The running job of each lane.
     jobs: [Option<Transcript>; 2],
-    kept_from: u64,
+    keeper: LogKeeper,
 }
 
 /// The events at a member.
@@ -78,8 +77,9 @@ impl Archives {
         };
         let checks = Checks { interval_ms: bucket::VERIFY_MS, keys_id: 0 };
         let archiver = Archiver::new(settings, id << 32 | site.boot_of(id)).with_checks(checks);
-        self.of.insert(id, Archiving { archiver, moments: Moments::default(), jobs: [None, None], kept_from: 0 });
-        keep_log(site, id, 0);
+        let keeper = LogKeeper::new(site.knobs.archive_log_bytes);
+        site.machine(id).member.tell_log(keeper.message());
+        self.of.insert(id, Archiving { archiver, moments: Moments::default(), jobs: [None, None], keeper });
         site.after(0, id, site.boot_of(id), What::Archive(Step::Poll));
     }
 
@@ -128,9 +128,9 @@ impl Archives {
             site.machine(id).member.propose(request, expires);
             site.wake(id);
         }
-        let index = archiving.archiver.needs_log_from();
-        if std::mem::replace(&mut archiving.kept_from, index) != index {
-            keep_log(site, id, index);
+        if let Some(keep) = archiving.keeper.check(now, &archiving.archiver, || u64::MAX) {
+            site.machine(id).member.tell_log(keep);
+            site.wake(id);
         }
         for job in jobs {
             let lane = job.lane();
@@ -277,10 +277,4 @@ fn show_request(site: &mut Site, member: u64, request: &Request) {
         _ => return,
     };
     site.tell(member, Fact::Archiver(fact));
-}
-
-fn keep_log(site: &mut Site, id: u64, index: u64) {
-    let most_bytes = site.knobs.archive_log_bytes;
-    site.machine(id).member.tell_log(ToLog::Keep { index, most_bytes });
-    site.wake(id);
 }

@@ -9,10 +9,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockstep_core::member::archive::{
-    Archiver, Checks, Done, Facts, Job, Lane, News, Settings, State, heartbeat_request,
+    Archiver, Checks, Done, Facts, Job, Lane, LogKeeper, News, Settings, State, heartbeat_request,
 };
 use lockstep_core::member::driver::ToLog;
 use lockstep_core::ports::bucket;
@@ -37,8 +37,6 @@ const LEAST_LOG_BYTES: u64 = 256 << 20;
 const SURVEY_MS: u64 = 60_000;
 /// A leader that has lost its quorum steps down within two election timeouts.
 const DOUBT_ELECTIONS: u64 = 3;
-/// How often the log is told what to keep.
-const KEEP_INTERVAL: Duration = Duration::from_secs(1);
 const CLEAR_TEXT: &str = "the leader writes to the archive in clear text, although other members or earlier objects \
                           have a key; give every member --archive-recipient";
 /// How long a shutdown waits for the archive, each time.
@@ -102,7 +100,7 @@ impl Setup {
 
     /// What the log keeps until the archiver knows better.
     pub(crate) fn keep_all(&self) -> ToLog {
-        ToLog::Keep { index: 0, most_bytes: self.log_bytes }
+        LogKeeper::new(self.log_bytes).message()
     }
 }
 
@@ -170,7 +168,7 @@ impl Archiving {
         inbox: &Receiver<Message>,
     ) {
         let pause = Duration::from_millis((self.setup.interval_ms / 10).clamp(5, 100));
-        let (mut flush, mut kept, mut keep_at) = (None, (0, self.setup.log_bytes), Instant::now());
+        let (mut flush, mut keeper) = (None, LogKeeper::new(self.setup.log_bytes));
         let mut lacked_encryption = false;
         loop {
             let (status, view, unix_ms) = (node.status(), node.newest(Clearance::MEMBER), time::unix_ms());
@@ -202,14 +200,8 @@ impl Archiving {
                 let node = node.clone();
                 self.runtime.spawn(async move { node.propose(&Caller::Member, request).await.is_ok() });
             }
-            if keep_at <= Instant::now() {
-                // The log must not fill its disk for the sake of the archive.
-                let free_bytes = free_bytes(&log.path).unwrap_or(u64::MAX);
-                let keep = (archiver.needs_log_from(), self.setup.log_bytes.min(free_bytes / 2));
-                if std::mem::replace(&mut kept, keep) != keep {
-                    log.stage.send_later(ToLog::Keep { index: keep.0, most_bytes: keep.1 });
-                }
-                keep_at = Instant::now() + KEEP_INTERVAL;
+            if let Some(keep) = keeper.check(node.now(), &archiver, || free_bytes(&log.path).unwrap_or(u64::MAX)) {
+                log.stage.send_later(keep);
             }
             match inbox.recv_timeout(pause) {
                 Ok(Message::Done(done)) => archiver

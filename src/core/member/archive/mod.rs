@@ -4,6 +4,7 @@
 //! ```text
 //! archiver   decides what a member does for the log, and what it reports
 //! interface  its settings, inputs and reports
+//! log_keeper what the write-ahead log keeps for the archive
 //! upkeep     decides when a leader takes a snapshot, reads a chain back, and prunes
 //! turns      when a task may run again
 //! jobs       the steps themselves; they block, and run beside the member's stages
@@ -22,6 +23,7 @@ pub mod catalog;
 pub mod format;
 mod interface;
 mod jobs;
+mod log_keeper;
 mod read_back;
 pub mod replay;
 pub mod retention;
@@ -34,3 +36,4 @@ mod upload;
 pub use self::archiver::Archiver;
 pub use self::interface::{Checks, Facts, News, Settings, State, heartbeat_request};
 pub use self::jobs::{Done, Job, Lane, Log, LogError};
+pub use self::log_keeper::LogKeeper;
