@@ -7,7 +7,8 @@
 //!   It keeps looking at the archive, also while nobody writes.
 //! * No member reports more as restorable than the bucket has had.
 //!
-//! Once an object is lost or a wall clock is wrong, only [`super::archive_health`] goes on.
+//! A lost object restarts the deadlines. If it is the end of a log, it is a cause for a gap or a timeline until that
+//! log goes on. The age of a snapshot that has met a wrong wall clock is left to [`super::archive_health`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -30,7 +31,10 @@ const PART_DELAYS: u64 = 100;
 
 pub(super) struct ArchiveUpkeep {
     knobs: Knobs,
-    is_harmed: bool,
+    published: u64,
+    /// The last reading of a wrong wall clock: its time, and the newest index then.
+    misdated: Option<(u64, u64)>,
+    lost: BTreeSet<String>,
     health: Health,
     objects: BTreeSet<String>,
     timelines: BTreeMap<u64, Timeline>,
@@ -42,6 +46,10 @@ pub(super) struct ArchiveUpkeep {
 #[derive(Default)]
 struct Timeline {
     end: End,
+    /// The object with that end, unless it is lost.
+    end_name: Option<String>,
+    /// A log object was lost, so the log may be written again with other bounds.
+    has_hole: bool,
     /// The snapshots and their parts, by name, without those that were completed after a newer one.
     snapshots: BTreeMap<String, (Snapshot, Vec<String>)>,
     /// Those others, with their times. A deposed leader completes them, and they can take the place of older ones.
@@ -68,7 +76,9 @@ impl ArchiveUpkeep {
     pub(super) fn new(knobs: &Knobs) -> ArchiveUpkeep {
         ArchiveUpkeep {
             knobs: knobs.clone(),
-            is_harmed: false,
+            published: 0,
+            misdated: None,
+            lost: BTreeSet::new(),
             health: Health::default(),
             objects: BTreeSet::new(),
             timelines: BTreeMap::new(),
@@ -79,6 +89,15 @@ impl ArchiveUpkeep {
 
     fn newest_end(&self) -> Option<End> {
         self.timelines.values().next_back().map(|timeline| timeline.end)
+    }
+
+    /// A timeline is found by its first object or by a snapshot. A snapshot without a log after it holds the end.
+    fn has_lost_end(&self, number: u64) -> bool {
+        let Timeline { end, end_name, snapshots, .. } = &self.timelines[&number];
+        let is_lost = |name: &String| self.lost.contains(name);
+        end_name.is_none()
+            || is_lost(&format::timeline_name(number)) && snapshots.keys().all(is_lost)
+            || snapshots.iter().any(|(name, (snapshot, _))| is_lost(name) && snapshot.log_from > end.index)
     }
 
     fn creates(&mut self, member: u64, Header { kind, end }: Header, log_first: u64) -> Result<(), Objection> {
@@ -98,18 +117,26 @@ impl ArchiveUpkeep {
         if end.since != end.index + 1 {
             return object("gap is hidden", format!("no log leads to {end:?}"));
         }
+        let before = before.filter(|before| !self.has_lost_end(before.timeline.number));
         let Some(before) = before.filter(|before| before.witness.index >= log_first) else { return Ok(()) };
         object(place, format!("the log begins at {log_first}, and could continue {before:?}"))
     }
 
     fn created(&mut self, name: &str, Header { kind, end }: Header) -> Result<(), Objection> {
         self.objects.insert(name.to_owned());
+        self.lost.remove(name);
         let (number, timeline) = (end.timeline.number, self.timelines.entry(end.timeline.number).or_default());
         match (kind, Snapshot::parse(number, name)) {
-            (Kind::Timeline, _) => timeline.end = end,
-            (Kind::Log { first, .. } | Kind::Gap { first }, _) if first == timeline.end.index + 1 => timeline.end = end,
+            (Kind::Timeline, _) if timeline.end.timeline != end.timeline => {
+                *timeline = Timeline { end, end_name: Some(name.to_owned()), ..Timeline::default() };
+            }
+            (Kind::Log { first, .. } | Kind::Gap { first }, _)
+                if first == timeline.end.index + 1 || timeline.has_hole && end.index > timeline.end.index =>
+            {
+                (timeline.end, timeline.end_name) = (end, Some(name.to_owned()));
+            }
             (Kind::Snapshot { attempt, parts, .. }, Some(snapshot))
-                if timeline.snapshots.keys().all(|it| **it < *name) =>
+                if timeline.snapshots.keys().all(|it| **it <= *name) =>
             {
                 let part = |part| format::part_name(number, snapshot.log_from, attempt, part);
                 if let Some(missing) = (0..parts).map(part).find(|part| !self.objects.contains(part)) {
@@ -139,11 +166,11 @@ impl ArchiveUpkeep {
             let has_expired = timeline.oldest_needed(now_us, &self.knobs).is_some_and(|needed| name < needed)
                 || self.knobs.archive_retention_ms > 0
                     && timeline.late.iter().any(|(late, at_ms)| name < late && is_old(at_ms));
-            if timeline.snapshots.remove(name).is_some() && !has_expired {
+            if timeline.snapshots.remove(name).is_some_and(|(it, _)| is_dated(self.misdated, it)) && !has_expired {
                 return object("removed within the retention", format!("{name} is removed at {} ms", now_us / 1_000));
             }
             let first = format::parse_log_name(*number, name);
-            let mut all = timeline.snapshots.iter();
+            let mut all = timeline.snapshots.iter().filter(|(user, _)| !self.lost.contains(*user));
             if let Some((user, _)) = all.find(|(_, (it, parts))| first >= Some(it.log_from) || parts.contains(name)) {
                 return object("needed object is removed", format!("{name} is removed, but {user} needs it"));
             }
@@ -198,7 +225,8 @@ impl ArchiveUpkeep {
             );
         }
         let Some(timeline) = newest else { return Ok(()) };
-        let is_old = |base: Snapshot| base.moment.unix_ms + knobs.archive_snapshot_ms < timeline.end.moment.unix_ms;
+        let is_old =
+            |base: Snapshot| base.moment.unix_ms.abs_diff(timeline.end.moment.unix_ms) > knobs.archive_snapshot_ms;
         let patience_us = RECOVERY_US + pause_us + SNAPSHOT_DELAYS * knobs.delay_us;
         member.due_since_us = timeline.base().is_none_or(is_old).then(|| member.due_since_us.unwrap_or(now_us));
         if member.due_since_us.is_some_and(|since_us| since_us + patience_us < now_us) {
@@ -208,9 +236,10 @@ impl ArchiveUpkeep {
         let patience_us = patience_us + parts * (PART_DELAYS * knobs.delay_us + 1_000 * knobs.archive_ms);
         // A long pause between two snapshots does not count for their ages.
         let needed = timeline.oldest_needed(now_us.saturating_sub(patience_us), knobs);
-        let is_recent = |name: &&String| timeline.snapshots[*name].0.moment.unix_ms > unix_ms(member.troubled_until_us);
-        let oldest = timeline.snapshots.keys().next();
-        if needed.filter(is_recent) > oldest {
+        let is_recent =
+            |it: Snapshot| is_dated(self.misdated, it) && it.moment.unix_ms > unix_ms(member.troubled_until_us);
+        let oldest = timeline.snapshots.keys().find(|name| !self.lost.contains(*name));
+        if needed.filter(|name| is_recent(timeline.snapshots[*name].0)) > oldest {
             return object("expired snapshot stays", format!("{oldest:?} is still there"));
         }
         Ok(())
@@ -245,7 +274,10 @@ impl Checker for ArchiveUpkeep {
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            _ if self.is_harmed => {}
+            Seen::Published { view, .. } => {
+                self.published = self.published.max(view.applied_index());
+                self.misdated.iter_mut().filter(|it| it.0 == now_us).for_each(|it| it.1 = self.published);
+            }
             Seen::Health(health) => {
                 self.health.members.keys().for_each(|member| self.members.of(*member).troubled(now_us));
                 self.health.clone_from(health);
@@ -273,7 +305,15 @@ impl Checker for ArchiveUpkeep {
                         self.creates(*member, header, log_first).map_err(at)?
                     }
                     ArchiverFact::Troubled { until_us } => self.members.of(*member).troubled(until_us),
-                    ArchiverFact::Lost(_) | ArchiverFact::Misdates => self.is_harmed = true,
+                    ArchiverFact::Misdates => self.misdated = Some((now_us, self.published)),
+                    ArchiverFact::Lost(name) => {
+                        self.lost.insert(name.to_owned());
+                        self.members.0.iter_mut().for_each(|member| member.troubled(now_us));
+                        for (number, timeline) in &mut self.timelines {
+                            timeline.has_hole |= format::parse_log_name(*number, name).is_some();
+                            timeline.end_name.take_if(|end_name| end_name == name);
+                        }
+                    }
                     ArchiverFact::Removed(names) => {
                         names.iter().try_for_each(|name| self.removed(now_us, name)).map_err(at)?
                     }
@@ -283,4 +323,9 @@ impl Checker for ArchiveUpkeep {
         }
         Ok(())
     }
+}
+
+/// Whether the snapshot is newer than the last reading of a wrong wall clock.
+fn is_dated(misdated: Option<(u64, u64)>, snapshot: Snapshot) -> bool {
+    misdated.is_none_or(|(_, index)| snapshot.moment.index > index)
 }
