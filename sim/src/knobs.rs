@@ -5,6 +5,8 @@
 //! completely by its knobs, its client operations and faults, and the choices that differ from their defaults
 //! ([`crate::choices`]).
 
+mod settings;
+
 use std::collections::BTreeSet;
 use std::fmt;
 

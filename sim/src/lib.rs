@@ -63,7 +63,6 @@ pub mod restored;
 pub mod runner;
 pub mod scenario;
 pub mod scripted_cluster;
-mod settings;
 pub mod shrink;
 pub mod timeline;
 pub mod trace;

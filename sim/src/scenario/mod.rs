@@ -156,6 +156,16 @@ impl Scenario {
         self.events.iter().any(|event| event.what.step().is_some_and(|step| step.workload().is_some()))
     }
 
+    pub(crate) fn mutant(&self) -> Option<Mutant> {
+        self.mutation.map(Mutant::of).or(self.knobs.mutant())
+    }
+
+    pub(crate) fn with_mutant(mut self, mutant: Option<Mutant>) -> Scenario {
+        self.mutation = mutant.map(Mutant::name).and_then(Mutation::parse);
+        self.knobs.set_mutant(mutant.filter(|_| self.mutation.is_none()));
+        self
+    }
+
     fn complete(&mut self) -> Result<(), String> {
         self.knobs.check()?;
         self.check_member_knobs()?;

@@ -1,14 +1,12 @@
-//! Settings of a run that have no field, because [`Knobs`] and [`Scenario`] are released and exhaustive.
+//! Settings of a run that have no field, because [`Knobs`] and `Scenario` are released and exhaustive.
 //!
 //! Each is kept in [`Knobs::work`] as its line of a scenario's head. No workload has a space in its name.
 
 use std::collections::BTreeSet;
 
 use lockstep_core::Mutant;
-use lockstep_core::mutation::Mutation;
 
-use crate::knobs::Knobs;
-use crate::scenario::Scenario;
+use super::Knobs;
 
 const EPISODE: &str = "episode on";
 
@@ -53,17 +51,5 @@ impl Knobs {
     fn replace_setting(&mut self, prefix: &str, value: Option<&str>) {
         self.work.retain(|line| !line.starts_with(prefix));
         self.work.extend(value.map(|value| format!("{prefix}{value}")));
-    }
-}
-
-impl Scenario {
-    pub(crate) fn mutant(&self) -> Option<Mutant> {
-        self.mutation.map(Mutant::of).or(self.knobs.mutant())
-    }
-
-    pub(crate) fn with_mutant(mut self, mutant: Option<Mutant>) -> Scenario {
-        self.mutation = mutant.map(Mutant::name).and_then(Mutation::parse);
-        self.knobs.set_mutant(mutant.filter(|_| self.mutation.is_none()));
-        self
     }
 }
