@@ -353,8 +353,9 @@ impl Archiver {
             (self.known, self.surveyed, self.doubts_since) = (Some(Tail { end, ..tail }), now, None);
         } else if self.term.is_some() {
             // Either this leader is deposed, or its cluster was restored with the same ids.
-            let doubts_until = Instant(self.doubts_since.get_or_insert(now).0 + self.settings.doubt_ms);
-            if survey.may_be_deposed && now < doubts_until {
+            self.doubts_since = survey.may_be_deposed.then(|| self.doubts_since.unwrap_or(now));
+            let doubts_until = self.doubts_since.map_or(now, |since| Instant(since.0 + self.settings.doubt_ms));
+            if now < doubts_until {
                 sometimes!("leader found the archive ahead of its log");
                 (self.next, self.log.free_at) = (Next::Survey, doubts_until);
             } else {

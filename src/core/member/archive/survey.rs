@@ -1,7 +1,7 @@
 //! Compares the bucket with a member's log, to find the timeline that has the member's history.
 
 use super::catalog::{self, Numbers, Tail};
-use super::format::{End, Snapshot, Witness};
+use super::format::{self, End, Snapshot, Witness, Writer};
 use super::jobs::{Log, LogError, Member, Stop};
 use super::replay::Base;
 use crate::ports::bucket::{Bucket, Error};
@@ -68,7 +68,8 @@ impl Survey {
             };
             survey.former = survey.former.or(tail.snapshots.first().map(|_| number));
             if tail.end.index > committed {
-                survey.may_be_deposed |= tail.end.term > member.applied.1;
+                survey.may_be_deposed |= tail.end.term > member.applied.1
+                    || member.term == Some(tail.end.term) && last_writer_term(bucket, &tail)? > member.term;
                 if known.is_some() && member.term.is_none() {
                     survey.ahead = Some(tail);
                     break;
@@ -101,6 +102,14 @@ impl Survey {
 /// This only saves listing a log. The first object of a timeline may have expired, or be in cold storage.
 fn is_foreign(bucket: &dyn Bucket, timeline: u64, cluster_id: u64) -> bool {
     catalog::origin(bucket, timeline).is_ok_and(|origin| origin.timeline.cluster_id != cluster_id)
+}
+
+/// A new leader's first objects may have only entries of its predecessor's term.
+fn last_writer_term(bucket: &dyn Bucket, tail: &Tail) -> Result<Option<u64>, Error> {
+    match bucket.header(&format::log_name(tail.end.timeline.number, tail.last_name)) {
+        Err(error) if error.is_damage() => Ok(None),
+        header => Ok(Writer::of(&header?).writer_term),
+    }
 }
 
 /// Fails if a part of it is missing.
