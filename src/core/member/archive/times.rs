@@ -7,6 +7,8 @@
 //! Times are those of the leaders' clocks. Where a clock goes back, the writer records a [`ClockStep`]. Between two
 //! steps lies a *run* of ascending times, which can be bisected.
 
+use std::ops::Range;
+
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::Entry;
 use prost::Message;
@@ -133,11 +135,17 @@ impl Run<'_> {
         };
         let until_ms = later.first().map_or(self.last_ms, |moment| moment.unix_ms);
         // The entries of one moment can fill several objects. Their time is that of the last object's writer.
-        if before.index + 1 < first {
-            (segment, _) = read(bucket, timeline, first_after(last_where(&|end| end.index <= before.index)?))?;
+        let mut earliest = first;
+        let is_gap = segment.entries.is_empty();
+        if before.index + 1 < first && !is_gap {
+            earliest = first_after(last_where(&|end| end.index <= before.index)?);
+            (segment, _) = read(bucket, timeline, earliest)?;
         }
         let next = segment.entries.iter().find(|entry| entry.index() > before.index && may_write(entry));
-        let is_inherited = next.or(segment.entries.last()).is_none_or(|entry| entry.term() < writer_term);
+        let is_inherited = match next.or(segment.entries.last()).map(Entry::term) {
+            Some(term) => term < writer_term || has_later_writer(bucket, timeline, earliest..first, term)?,
+            None => true,
+        };
         Ok(Some(Pause { before, until_ms, is_inherited }))
     }
 }
@@ -166,6 +174,19 @@ fn read(bucket: &dyn Bucket, timeline: u64, first: u64) -> Result<(Segment, u64)
         (_, Some(body)) => Segment::decode(first, body).map_err(|why| Error::damaged(&name, why))?,
     };
     Ok((segment, Writer::of(&object.header).writer_term.unwrap_or(end.term)))
+}
+
+/// Whether a leader after `term` has written one of these log objects. A deposed leader can continue its successor's
+/// objects, which lack the moments that only the deposed leader knew.
+fn has_later_writer(bucket: &dyn Bucket, timeline: u64, mut names: Range<u64>, term: u64) -> Result<bool, Error> {
+    while !names.is_empty() {
+        let header = bucket.header(&format::log_name(timeline, names.start))?;
+        if Writer::of(&header).writer_term > Some(term) {
+            return Ok(true);
+        }
+        names.start = Header::of_log(timeline, names.start, &header)?.end.index + 1;
+    }
+    Ok(false)
 }
 
 fn may_write(entry: &Entry) -> bool {
