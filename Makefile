@@ -75,7 +75,7 @@ endef
 
 quick: lint ## formatting, clippy, and the tests of core and simulator
 	$(CARGO) build --workspace --bin test-runner
-	$(call build_tests,--workspace --test tidy --test core-tests) >$(TESTS)
+	$(call build_tests,--workspace --test tidy --test core-tests --test alone) >$(TESTS)
 	$(run_tests)
 
 lint: ## formatting and clippy
@@ -233,8 +233,9 @@ sim-test: sim-for-tests ## the simulator's part of `make test-all`: fixed seeds,
 	$(call build_tests,--workspace --test instrumented) >$(TESTS)
 	$(run_tests)
 
-chaos: sim-build ## simulate many seeds: make chaos SEEDS=1..500 (ARGS="--save failures")
+chaos: sim-build ## simulate clusters and single components: make chaos SEEDS=1..500 (ARGS="--save failures")
 	$(SIM) swarm --seeds $(SEEDS) $(ARGS)
+	LOCKSTEP_ALONE_SEEDS=$(SEEDS) $(CARGO) test $(WORKSPACE) --test alone equals_its_model
 
 mutants: sim-build ## check that the simulator finds every deliberate bug, within 40 minutes (ARGS="--id ack-before-fsync")
 	$(SIM) mutants $(ARGS)

@@ -34,7 +34,6 @@ mod promises;
 mod read_errors;
 mod repair;
 mod replays;
-mod salvage;
 mod scenarios;
 mod scripts;
 mod search;

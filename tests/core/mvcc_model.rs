@@ -1,8 +1,8 @@
-//! A naive MVCC store that keeps every row and computes each answer from all rows. It is slow and simple. Tests
-//! compare the real store with this one.
+//! A naive MVCC store that keeps every row. It is slow and simple. Tests compare the real store with this one.
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use lockstep_core::mvcc::read::{Error, RangeOptions, RangeResult, Revision};
 use lockstep_core::mvcc::row_key;
 use lockstep_proto::mvccpb::KeyValue;
@@ -14,6 +14,8 @@ pub struct Model {
     pub compact_rev: i64,
     /// A row with version 0 is a tombstone. As in the real store, a tombstone has only a key.
     rows: BTreeMap<Revision, KeyValue>,
+    /// The revisions of each key's rows, in ascending order.
+    revisions: BTreeMap<Bytes, Vec<Revision>>,
     pub lease_bucket: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
@@ -26,7 +28,13 @@ pub enum Step {
 
 impl Default for Model {
     fn default() -> Model {
-        Model { rev: 1, compact_rev: -1, rows: BTreeMap::new(), lease_bucket: BTreeMap::new() }
+        Model {
+            rev: 1,
+            compact_rev: -1,
+            rows: BTreeMap::new(),
+            revisions: BTreeMap::new(),
+            lease_bucket: BTreeMap::new(),
+        }
     }
 }
 
@@ -42,24 +50,25 @@ impl Model {
     pub fn txn(&mut self, steps: &[Step]) {
         let main = self.rev + 1;
         let mut sub = 0;
-        let mut add = |rows: &mut BTreeMap<Revision, KeyValue>, kv| {
-            rows.insert(Revision { main, sub }, kv);
+        let mut add = |model: &mut Model, kv: KeyValue| {
+            model.revisions.entry(kv.key.clone()).or_default().push(Revision { main, sub });
+            model.rows.insert(Revision { main, sub }, kv);
             sub += 1;
         };
         for step in steps {
             match step {
                 Step::Put { key, value, lease } => {
-                    let before = self.live(main).remove(key);
+                    let before = self.revisions.get(&key[..]).and_then(|all| self.newest(all, main));
                     let (created, version) = before.map_or((main, 0), |(_, kv)| (kv.create_revision, kv.version));
                     let (key, value) = (key.clone().into(), value.clone().into());
                     let version = version + 1;
                     let kv =
                         KeyValue { key, value, create_revision: created, mod_revision: main, version, lease: *lease };
-                    add(&mut self.rows, kv);
+                    add(self, kv);
                 }
                 Step::Delete { key, end } => {
                     for found in self.live(main).into_keys().filter(|k| in_range(k, key, end)) {
-                        add(&mut self.rows, KeyValue { key: found.into(), ..KeyValue::default() });
+                        add(self, KeyValue { key: found.into(), ..KeyValue::default() });
                     }
                 }
             }
@@ -144,11 +153,12 @@ impl Model {
     }
 
     fn live(&self, at: i64) -> BTreeMap<Vec<u8>, (Revision, KeyValue)> {
-        let mut live = BTreeMap::new();
-        for (revision, kv) in self.rows.iter().filter(|(r, _)| r.main <= at) {
-            live.insert(kv.key.to_vec(), (*revision, kv.clone()));
-        }
-        live.retain(|_, (_, kv)| kv.version > 0);
-        live
+        self.revisions.iter().filter_map(|(key, all)| Some((key.to_vec(), self.newest(all, at)?))).collect()
+    }
+
+    /// The last of these rows up to the revision `at`, unless it is a tombstone.
+    fn newest(&self, revisions: &[Revision], at: i64) -> Option<(Revision, KeyValue)> {
+        let revision = revisions.iter().rfind(|revision| revision.main <= at)?;
+        Some((*revision, self.rows[revision].clone())).filter(|(_, kv)| kv.version > 0)
     }
 }

@@ -1,5 +1,5 @@
-//! Compares a store that packs its large rows with one that does not: through compactions, defragmentations,
-//! transfers, damage, and a crash after every operation of the disk.
+//! A store that packs its large rows: its size, transfers, damage, and a crash after every operation of the disk.
+//! `tests/core/alone/store.rs` draws operations on such a store.
 
 use std::sync::Arc;
 
@@ -10,8 +10,6 @@ use lockstep_core::mvcc::transfer::{self, Failure, Receiver};
 use lockstep_core::mvcc::{Backend, CompactProgress, Options, Row, Store, View};
 use lockstep_core::ports::disk::Disk;
 use lockstep_sim::disk::{Loss, MemDisk, chance};
-use lockstep_testing::soak;
-use proptest::prelude::*;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
@@ -125,19 +123,6 @@ impl Open {
     }
 }
 
-fn op() -> impl Strategy<Value = Op> {
-    let bytes = prop_oneof![0..500usize, 500..5_000usize, Just(70_000)];
-    prop_oneof![
-        5 => (0..40u64, 1..20u64, bytes, any::<bool>())
-            .prop_map(|(first, count, bytes, is_random)| Op::Put { first, count, bytes, is_random }),
-        2 => (0..60u64).prop_map(Op::Delete),
-        3 => Just(Op::Compact),
-        6 => Just(Op::Commit),
-        3 => Just(Op::Defragment),
-        1 => Just(Op::Restart),
-    ]
-}
-
 fn receiver(disk: &MemDisk) -> Receiver {
     Receiver::create(&(Arc::new(disk.clone()) as Arc<dyn Disk>), PATH).expect("a new file")
 }
@@ -146,56 +131,6 @@ fn receive(mut receiver: Receiver, mut body: &[u8]) -> Result<(), Failure> {
     let (entries, mut loader) = (receiver.read(&mut body)?, receiver.into_loader());
     entries.iter().try_for_each(|(bucket, key, value)| loader.entry(*bucket, key, value))?;
     Ok(loader.finish()?)
-}
-
-proptest! {
-    #![proptest_config(soak::property(soak::fixed_or(24, 500), 1))]
-
-    #[test]
-    fn packing_changes_no_answer(ops in prop::collection::vec(op(), 1..60)) {
-        let (mut plain, mut packed, mut views) = (Open::on(MemDisk::new()), Open::packed(&[]), Vec::new());
-        for (nth, op) in ops.into_iter().enumerate() {
-            if matches!(op, Op::Restart) || nth % 20 == 0 {
-                views.clear();
-            }
-            plain.step(op).and(packed.step(op)).expect("the disks work");
-            packed.store.set_packing(true);
-            let answers = |open: &mut Open| {
-                let (view, leased) = (open.store.view(), open.store.take_attachments());
-                (view.range(b"\0", b"\0", RangeOptions::default()), view.hash(), view.size_bytes(), leased)
-            };
-            prop_assert!(answers(&mut plain) == answers(&mut packed));
-            views.push((packed.store.view(), rows(&plain.store.view())));
-            prop_assert!(rows(&views[0].0) == views[0].1, "an old view has changed");
-        }
-        let hash_of_compaction = |Open { store, .. }: &mut Open| {
-            store.compact(store.revision()).ok().map(|()| store.view().hash_before(&store.pass_to_begin().unwrap()))
-        };
-        prop_assert_eq!(hash_of_compaction(&mut plain), hash_of_compaction(&mut packed));
-        prop_assert!(plain.file().starts_with(b"redb"), "without permission, the format stays");
-    }
-
-    #[test]
-    fn a_broken_transfer_is_resumed_from_a_newer_view(
-        rounds in prop::collection::vec((prop::collection::vec(op(), 0..12), 0.0..1.0, any::<bool>()), 1..4),
-        packs: bool,
-    ) {
-        let (mut sender, disk) = (Open::packed(&[objects(0, 40), Op::Commit]), MemDisk::new());
-        let mut receiver = receiver(&disk);
-        for (ops, share, flips) in rounds {
-            let mut body = sender.send(receiver.wanted(), packs);
-            let at = if flips { body.len() - 1 } else { (body.len() as f64 * share) as usize };
-            if flips { body[at] ^= 1 } else { body.truncate(at) }
-            prop_assert!(matches!(receiver.read(&mut &body[..]), Err(Failure::Broken(_))));
-            sender.run(&ops).and(sender.step(Op::Commit)).expect("the disk works");
-        }
-        let body = sender.send(receiver.wanted(), packs);
-        receive(receiver, &body).expect("the rest fits");
-        let (received, sent) = (Open::on(disk), sender.store.view());
-        prop_assert!(rows(&received.store.view()) == rows(&sent));
-        prop_assert_eq!(received.store.view().hash(), sent.hash());
-        prop_assert_eq!(received.file().starts_with(b"redb"), !packs);
-    }
 }
 
 #[test]
