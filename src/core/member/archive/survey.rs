@@ -58,6 +58,9 @@ impl Survey {
                 }
             }
             let tail = match catalog::tail(bucket, number, Some(known.map_or(committed, |known| known.last_name))) {
+                Ok(tail) if survey.found.as_ref().is_some_and(|found| tail.end.term <= found.end.term) => continue,
+                // An older timeline may be in cold storage.
+                Err(_) if survey.found.is_some() && known.is_none() => continue,
                 // Nothing can continue a damaged end.
                 Err(Error::Damaged { .. }) => {
                     survey.former.get_or_insert(number);
@@ -71,7 +74,7 @@ impl Survey {
                 survey.may_be_deposed |= tail.end.term > member.applied.1
                     || member.term == Some(tail.end.term) && last_writer_term(bucket, &tail)? > member.term;
                 if known.is_some() && member.term.is_none() {
-                    survey.ahead = Some(tail);
+                    (survey.found, survey.ahead) = (None, Some(tail));
                     break;
                 }
                 survey.ahead.get_or_insert(tail);
@@ -79,8 +82,12 @@ impl Survey {
                 survey.is_lost = is_lost || mutation!(GapAfterElection) && tail.end.term < member.applied.1;
                 survey.vanished =
                     known.and_then(|known| known.snapshots.last().copied()).filter(|_| tail.snapshots.is_empty());
+                // An earlier leader may have begun this timeline, while the present one continues an older one.
+                let may_be_abandoned = member.term.is_none() && tail.end.term < member.applied.1;
                 (survey.found, survey.is_unmarked) = (Some(tail), !numbers.marked.contains(&number));
-                break;
+                if !may_be_abandoned {
+                    break;
+                }
             }
         }
         if let Some(tail) = survey.tail().filter(|_| member.term.is_none()) {

@@ -82,7 +82,8 @@ impl Component for Archive {
         11_618, // The same, where a gap had taken the name of a lost object.
         12_437,
         // A deposed leader began a timeline, because its successor had archived only entries of the older term.
-        14_489,
+        14_489, // A follower reported for ever on a timeline that the leader did not continue.
+        14_976, 20_851,
     ];
     const MOST_STEPS: u64 = 50;
     const OPERATIONS: &[Operation<Archive>] = &[
