@@ -55,6 +55,11 @@ impl Random {
         &among[self.below(among.len() as u64) as usize]
     }
 
+    /// Like [`Random::pick`], but draws nothing from an empty list.
+    pub(crate) fn try_pick<'a, T>(&mut self, among: &'a [T]) -> Option<&'a T> {
+        (!among.is_empty()).then(|| self.pick(among))
+    }
+
     pub fn core(&mut self) -> &mut dyn RngCore {
         &mut self.0
     }

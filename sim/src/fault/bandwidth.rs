@@ -6,33 +6,15 @@
 //! wait behind appends. A message that would wait for more than 5 s is lost, and the sender does not notice. Of several
 //! limits on one link, the lowest counts. An episode begins with such a line for all links.
 
-use super::timed_links::{self, LinkEffect};
-use super::{Fault, Kind};
+use super::{Fault, Kind, timed_links};
 use crate::network::Effect;
 use crate::words::Words;
 
 pub(super) const KIND: Kind = Kind { name: "bandwidth", draw: |_, _| None, parse };
 
-#[derive(Debug)]
-struct Bandwidth(u64);
-
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     timed_links::parse(words, |words| match words.number("the bytes/s")? {
         0 => Err("a link carries at least 1 bytes/s; `one-way` cuts it".to_owned()),
-        rate => words.expect("bytes/s").map(|()| Bandwidth(rate)),
+        rate => words.expect("bytes/s").map(|()| Effect::Bandwidth { bytes_per_s: rate }),
     })
-}
-
-impl LinkEffect for Bandwidth {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn words(&self) -> String {
-        format!("{} bytes/s", self.0)
-    }
-
-    fn effect(&self) -> Effect {
-        Effect::Bandwidth { bytes_per_s: self.0 }
-    }
 }

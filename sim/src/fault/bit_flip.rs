@@ -13,11 +13,10 @@
 //! rot-store 3 member/snap/db 4711 bit 3 9000 bit 0 for 4s
 //! ```
 
-use std::fmt;
-
 use super::crash::down_us;
-use super::timed::{Effect, Timed};
+use super::timed::Timed;
 use super::{DrawContext, Fault, Kind, Target};
+use crate::disk::MemDisk;
 use crate::random::Random;
 use crate::words::Words;
 
@@ -33,7 +32,7 @@ pub const STORE: Kind = Kind {
 };
 
 /// How long a member is down while the correct data is restored on its disk.
-pub(super) const REPAIR_US: u64 = 100_000;
+const REPAIR_US: u64 = 100_000;
 
 /// The size of a page of the store, in bytes. Offsets are drawn only in pages that contain data. Log files have no
 /// pages, but are treated as if they had.
@@ -42,14 +41,6 @@ const PAGE: usize = 4096;
 const STORE_HEADER: u64 = 320;
 /// The last records of a log are in its last two sectors.
 const END_BYTES: u64 = 1_024;
-
-#[derive(Clone, Debug)]
-struct BitFlips {
-    kind: &'static str,
-    path: String,
-    /// The flipped bits: the offset of the byte, and the number of the bit in the byte.
-    bits: Vec<(u64, u8)>,
-}
 
 fn draw(kind: &'static str, random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let is_store = kind == "rot-store";
@@ -89,7 +80,7 @@ fn draw(kind: &'static str, random: &mut Random, sight: &DrawContext) -> Option<
         (offset, random.below(8) as u8)
     });
     let bits = bits.collect();
-    Some(Timed::boxed(member, BitFlips { kind, path, bits }, down_us(random, sight)))
+    Some(fault(kind, member, path, bits, down_us(random, sight)))
 }
 
 /// The numbers of the pages that contain data. In other pages, which are all zeros, corruption has no effect.
@@ -133,55 +124,42 @@ fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String
     }
     let for_us = words.time_us("how long")?;
     words.end()?;
-    Ok(Timed::boxed(member, BitFlips { kind, path, bits }, for_us))
+    Ok(fault(kind, member, path, bits, for_us))
 }
 
-impl fmt::Display for BitFlips {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.path)?;
-        self.bits.iter().try_for_each(|(offset, bit)| write!(out, " {offset} bit {bit}"))
-    }
+/// `bits` has the offset of each byte, and the number of the bit in the byte.
+fn fault(kind: &'static str, member: u64, path: String, bits: Vec<(u64, u8)>, for_us: u64) -> Box<dyn Fault> {
+    let words = bits.iter().fold(path.clone(), |words, (offset, bit)| format!("{words} {offset} bit {bit}"));
+    let flips = bits.iter().map(|(offset, bit)| (*offset, 1 << bit)).collect();
+    flipping(Timed { kind, member, words, for_us }, path, flips, bits.len() - 1)
 }
 
-impl Effect for BitFlips {
-    fn kind(&self) -> &'static str {
-        self.kind
-    }
+/// A fault that XORs the byte at each offset with its mask. If no byte exists, the error names `flips[named]`.
+pub(super) fn flipping(line: Timed, path: String, flips: Vec<(u64, u8)>, named: usize) -> Box<dyn Fault> {
+    let (member, damage) = (line.member, (path.clone(), flips.clone()));
+    let undo = move |world: &mut dyn Target| {
+        let (path, flips) = &damage;
+        if !world.leave_damage(member, path, flips) {
+            let disk = stop_for_repair(world, member);
+            flips.iter().for_each(|(offset, mask)| _ = disk.repair_bits(path, *offset, *mask));
+        }
+    };
+    let file = path.clone();
+    let begin = move |disk: &MemDisk| {
+        // The file may have been truncated since the fault was drawn. One byte that still exists is enough.
+        let hits = Vec::from_iter(flips.iter().map(|(offset, mask)| disk.flip_bits(&file, *offset, *mask)));
+        match &hits[named] {
+            Err(error) if hits.iter().all(Result::is_err) => Err(format!("{file}: {error}")),
+            _ => Ok(()),
+        }
+    };
+    line.damaging(Some(&path), begin, undo)
+}
 
-    fn path(&self) -> Option<&str> {
-        Some(&self.path)
+/// Stops the member and returns its disk: while a process runs, nobody else may change its files.
+pub(super) fn stop_for_repair(world: &mut dyn Target, member: u64) -> &MemDisk {
+    if world.is_up(member) {
+        world.stop(member, REPAIR_US);
     }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
-        let machine = world.machine(member);
-        let disk = machine.member.disk().clone();
-        let mut hit = Ok(());
-        let mut flipped = 0;
-        for (offset, bit) in &self.bits {
-            match disk.flip_bit(&self.path, *offset, *bit) {
-                Ok(()) => flipped += 1,
-                Err(error) => hit = Err(format!("{}: {error}", self.path)),
-            }
-        }
-        if flipped > 0 {
-            hit = Ok(());
-        }
-        hit
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
-        let flips = Vec::from_iter(self.bits.iter().map(|(offset, bit)| (*offset, 1 << bit)));
-        if world.leave_damage(member, &self.path, &flips) {
-            return;
-        }
-        // The process is stopped before the disk is repaired, because the files of a running process must not
-        // change.
-        if world.is_up(member) {
-            world.stop(member, REPAIR_US);
-        }
-        let machine = world.machine(member);
-        for (offset, bit) in &self.bits {
-            machine.member.disk().repair(&self.path, *offset, *bit);
-        }
-    }
+    world.machine(member).member.disk()
 }

@@ -21,9 +21,9 @@
 
 use std::fmt;
 
-use super::timed::{Effect, Timed};
-use crate::fault::links::{self, lasting, time_after};
-use crate::fault::{DrawContext, Fault, Kind, Target};
+use super::links::{self, lasting, time_after};
+use super::timed::Timed;
+use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
@@ -120,18 +120,18 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
         let (kind, newer) = (*random.pick(OBJECTS), *random.pick(&[0, 0, 1, 2, 5]));
         let harms = Trouble::Harms { kind, newer, is_removed: random.permille(600) };
         let dates = Trouble::Dates { minutes: *random.pick(&[-43_200, -60, -5, 5, 60, 43_200]) };
-        return Some(Timed::boxed(leader, *random.pick(&[harms, harms, dates]), sight.knobs.fault_most_ms * 1_000));
+        return Some(fault(leader, *random.pick(&[harms, harms, dates]), sight.knobs.fault_most_ms * 1_000));
     }
     if random.permille(300) {
-        return Some(Timed::boxed(leader, Trouble::Answers(random.pick(ERRORS)), links::duration_us(random, sight)));
+        return Some(fault(leader, Trouble::Answers(random.pick(ERRORS)), links::duration_us(random, sight)));
     }
     if random.permille(400) {
         let trouble = Trouble::Once { kind: random.pick::<&str>(REQUESTS), has_effect: random.permille(500) };
-        return Some(Timed::boxed(leader, trouble, sight.knobs.archive_snapshot_ms * 2_000));
+        return Some(fault(leader, trouble, sight.knobs.archive_snapshot_ms * 2_000));
     }
     let by_us = links::duration_us(random, sight);
     let trouble = *random.pick(&[Trouble::Fails, Trouble::Loses, Trouble::Delays(by_us), Trouble::Lingers(by_us)]);
-    Some(Timed::boxed(member, trouble, links::duration_us(random, sight)))
+    Some(fault(member, trouble, links::duration_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -159,7 +159,7 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
             Trouble::Harms { kind, newer: words.number("the number of newer objects")?, is_removed: verb == "forgets" }
         }
     };
-    Ok(Timed::boxed(member, trouble, lasting(words)?))
+    Ok(fault(member, trouble, lasting(words)?))
 }
 
 fn one_of<'a, T>(words: &mut Words, what: &str, all: &'a [T], name: fn(&T) -> &str) -> Result<&'a T, String> {
@@ -168,24 +168,14 @@ fn one_of<'a, T>(words: &mut Words, what: &str, all: &'a [T], name: fn(&T) -> &s
     all.iter().find(|one| name(one) == word).ok_or_else(unknown)
 }
 
-impl Effect for Trouble {
-    const DAMAGES_DISK: bool = false;
-
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
-        world.bucket_troubles().push((member, *self));
+fn fault(member: u64, trouble: Trouble, for_us: u64) -> Box<dyn Fault> {
+    let begin = move |world: &mut dyn Target| {
+        world.bucket_troubles().push((member, trouble));
         Ok(())
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
-        let troubles = world.bucket_troubles();
-        if let Some(at) = troubles.iter().position(|trouble| *trouble == (member, *self)) {
-            troubles.remove(at);
-        }
-    }
+    };
+    Timed { kind: KIND.name, member, words: trouble.to_string(), for_us }.boxed(begin, move |world| {
+        world.bucket_troubles().extract_if(.., |known| *known == (member, trouble)).next();
+    })
 }
 
 impl fmt::Display for Trouble {

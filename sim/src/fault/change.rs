@@ -23,12 +23,11 @@
 //! move-leader 4               ask the leader to transfer its leadership to member 4
 //! ```
 
-use std::fmt;
-
 use lockstep_core::member::membership::{Member, reconfigure};
 use lockstep_core::member::raft::Input;
 use lockstep_proto::raftpb::ConfChange;
 
+use super::built_in::BuiltIn;
 use super::crash::running;
 use super::links::{self, exists};
 use super::{DrawContext, Fault, Kind, Target};
@@ -97,16 +96,9 @@ impl Change {
     }
 }
 
-/// A change, and the member `by` to which the request for it is sent.
-#[derive(Debug)]
-struct Ask {
-    change: Change,
-    by: u64,
-}
-
 fn asked(random: &mut Random, sight: &DrawContext, what: What, member: u64) -> Option<Box<dyn Fault>> {
     let by = links::someone_up(random, sight)?;
-    Some(Box::new(Ask { change: Change { what, member }, by }))
+    Some(ask(Change { what, member }, by))
 }
 
 fn draw_add(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
@@ -157,66 +149,37 @@ fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String
     words.expect("by")?;
     let by = words.member("the member that is asked")?;
     words.end()?;
-    Ok(Box::new(Ask { change: Change { what, member }, by }))
+    Ok(ask(Change { what, member }, by))
 }
 
-impl Fault for Ask {
-    fn kind(&self) -> &'static str {
-        match self.change.what {
-            What::Add => ADD.name,
-            What::Learner => LEARNER.name,
-            What::Promote => PROMOTE.name,
-            What::Remove => REMOVE.name,
-            What::Update(_) => UPDATE.name,
-        }
-    }
-
-    fn members(&self) -> Vec<u64> {
-        vec![self.change.member]
-    }
-
-    fn changes(&self) -> Vec<Change> {
-        vec![self.change]
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        running(world, self.by)?;
-        world.change_membership(self.by, self.change);
+/// The request for a change, which is sent to the member `by`.
+fn ask(change: Change, by: u64) -> Box<dyn Fault> {
+    let (kind, to) = match change.what {
+        What::Add => (ADD, String::new()),
+        What::Learner => (LEARNER, String::new()),
+        What::Promote => (PROMOTE, String::new()),
+        What::Remove => (REMOVE, String::new()),
+        What::Update(port) => (UPDATE, format!(" to {port}")),
+    };
+    let fault = BuiltIn::new(kind.name, vec![change.member], format!("{}{to} by {by}", change.member), move |world| {
+        running(world, by)?;
+        world.change_membership(by, change);
         Ok(())
-    }
+    });
+    BuiltIn { changes: vec![change], ..fault }.boxed()
 }
 
 /// The line of a scenario that requests this change.
 pub(crate) fn line(change: Change, by: u64) -> String {
-    Ask { change, by }.to_string()
-}
-
-impl fmt::Display for Ask {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {}", self.kind(), self.change.member)?;
-        if let What::Update(port) = self.change.what {
-            write!(out, " to {port}")?;
-        }
-        write!(out, " by {}", self.by)
-    }
-}
-
-/// The machine of the member `lost` is lost permanently, and the new member `with` replaces this member. The
-/// requests for both changes are sent to the member `by`.
-#[derive(Debug)]
-struct Replace {
-    lost: u64,
-    with: u64,
-    by: u64,
+    ask(change, by).to_string()
 }
 
 fn draw_replace(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let with = *sight.spares.first()?;
     let voters: Vec<u64> = sight.voters.iter().copied().filter(|id| sight.members.contains(id)).collect();
-    let lost = if voters.is_empty() { return None } else { *random.pick(&voters) };
+    let lost = *random.try_pick(&voters)?;
     let others: Vec<u64> = sight.up.iter().copied().filter(|id| *id != lost).collect();
-    let by = if others.is_empty() { return None } else { *random.pick(&others) };
-    Some(Box::new(Replace { lost, with, by }))
+    Some(replace(lost, with, *random.try_pick(&others)?))
 }
 
 fn parse_replace(words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -226,51 +189,26 @@ fn parse_replace(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     words.expect("by")?;
     let by = words.member("the member that is asked")?;
     words.end()?;
-    Ok(Box::new(Replace { lost, with, by }))
+    Ok(replace(lost, with, by))
 }
 
-impl Fault for Replace {
-    fn kind(&self) -> &'static str {
-        REPLACE.name
-    }
-
-    fn members(&self) -> Vec<u64> {
-        vec![self.lost, self.with]
-    }
-
-    fn changes(&self) -> Vec<Change> {
-        let remove = Change { what: What::Remove, member: self.lost };
-        vec![remove, Change { what: What::Add, member: self.with }]
-    }
-
-    fn loses(&self) -> Option<u64> {
-        Some(self.lost)
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        exists(world, self.lost)?;
-        running(world, self.by)?;
-        if self.by == self.lost {
-            return Err(format!("member {} is to be lost itself", self.by));
+/// The machine of the member `lost` is lost permanently, and the new member `with` replaces this member. The
+/// requests for both changes are sent to the member `by`.
+fn replace(lost: u64, with: u64, by: u64) -> Box<dyn Fault> {
+    let changes = [Change { what: What::Remove, member: lost }, Change { what: What::Add, member: with }];
+    let fault = BuiltIn::new(REPLACE.name, vec![lost, with], format!("{lost} with {with} by {by}"), move |world| {
+        exists(world, lost)?;
+        running(world, by)?;
+        if by == lost {
+            return Err(format!("member {by} is to be lost itself"));
         }
-        world.lose(self.lost);
-        for change in self.changes() {
-            world.change_membership(self.by, change);
+        world.lose(lost);
+        for change in changes {
+            world.change_membership(by, change);
         }
         Ok(())
-    }
-}
-
-impl fmt::Display for Replace {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {} with {} by {}", REPLACE.name, self.lost, self.with, self.by)
-    }
-}
-
-/// The leader is asked to transfer its leadership to the member `to`.
-#[derive(Debug)]
-struct MoveLeader {
-    to: u64,
+    });
+    BuiltIn { changes: changes.into(), loses: Some(lost), ..fault }.boxed()
 }
 
 fn draw_move_leader(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
@@ -278,34 +216,22 @@ fn draw_move_leader(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn 
     if voters.is_empty() || sight.leaders.is_empty() {
         return None;
     }
-    Some(Box::new(MoveLeader { to: *random.pick(&voters) }))
+    Some(move_leader(*random.pick(&voters)))
 }
 
 fn parse_move_leader(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let to = words.member("the new leader")?;
     words.end()?;
-    Ok(Box::new(MoveLeader { to }))
+    Ok(move_leader(to))
 }
 
-impl Fault for MoveLeader {
-    fn kind(&self) -> &'static str {
-        MOVE_LEADER.name
-    }
-
-    fn members(&self) -> Vec<u64> {
-        vec![self.to]
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+/// The leader is asked to transfer its leadership to the member `to`.
+fn move_leader(to: u64) -> Box<dyn Fault> {
+    let inject = move |world: &mut dyn Target| {
         let leader = *world.leaders().last().ok_or("nobody leads")?;
-        world.machine(leader).member.input(Input::Transfer(self.to));
+        world.machine(leader).member.input(Input::Transfer(to));
         world.wake(leader);
         Ok(())
-    }
-}
-
-impl fmt::Display for MoveLeader {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {}", MOVE_LEADER.name, self.to)
-    }
+    };
+    BuiltIn::new(MOVE_LEADER.name, vec![to], to.to_string(), inject).boxed()
 }

@@ -10,21 +10,14 @@
 //! Real clocks drift by less than one permille. In a starved virtual machine the error is much larger. So random
 //! runs also draw drifts with which the clock runs at half or at twice the normal speed.
 
-use std::fmt;
-
-use crate::fault::links::{self, lasting, permille};
-use crate::fault::timed::{Effect, Timed};
-use crate::fault::{DrawContext, Fault, Kind, Target};
+use super::links::{self, lasting, permille};
+use super::timed::Timed;
+use super::{DrawContext, Fault, Kind};
+use crate::clock::Clock;
 use crate::random::Random;
 use crate::words::Words;
 
 pub const KIND: Kind = Kind { name: "clock-drift", draw, parse };
-
-#[derive(Debug)]
-struct ClockDrift {
-    is_fast: bool,
-    permille: u64,
-}
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = links::anyone(random, sight)?;
@@ -34,7 +27,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     // least a quarter of `fault_most_ms`, the longest duration of a fault.
     let most_ms = sight.knobs.fault_most_ms.max(1);
     let lasts_us = random.between(most_ms.div_ceil(4), most_ms) * 1_000;
-    Some(Timed::boxed(member, ClockDrift { is_fast, permille }, lasts_us))
+    Some(fault(member, is_fast, permille, lasts_us))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -43,38 +36,11 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     if !is_fast {
         words.expect("slow")?;
     }
-    Ok(Timed::boxed(member, ClockDrift { is_fast, permille: permille(words)? }, lasting(words)?))
+    Ok(fault(member, is_fast, permille(words)?, lasting(words)?))
 }
 
-impl ClockDrift {
-    fn drift_permille(&self) -> i64 {
-        let permille = self.permille as i64;
-        if self.is_fast { permille } else { -permille }
-    }
-}
-
-impl Effect for ClockDrift {
-    const DAMAGES_DISK: bool = false;
-
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
-        let now_us = world.now_us();
-        world.machine(member).clock.drift(now_us, self.drift_permille());
-        Ok(())
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
-        let now_us = world.now_us();
-        world.machine(member).clock.drift(now_us, -self.drift_permille());
-    }
-}
-
-impl fmt::Display for ClockDrift {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let side = if self.is_fast { "fast" } else { "slow" };
-        write!(out, "{side} {} permille", self.permille)
-    }
+fn fault(member: u64, is_fast: bool, permille: u64, for_us: u64) -> Box<dyn Fault> {
+    let (side, sign) = if is_fast { ("fast", 1) } else { ("slow", -1) };
+    let words = format!("{side} {permille} permille");
+    Timed { kind: KIND.name, member, words, for_us }.of_clock(Clock::drift, sign * permille as i64)
 }

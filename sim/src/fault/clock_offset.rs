@@ -12,65 +12,31 @@
 //! deadlines pass too early or too late. It does not affect elections: raft counts ticks, and these continue at the
 //! normal rate even while the clock stands still.
 
-use std::fmt;
-
-use crate::fault::links::{self, lasting, time_after};
-use crate::fault::timed::{Effect, Timed};
-use crate::fault::{DrawContext, Fault, Kind, Target};
+use super::links::{self, lasting, time_after};
+use super::timed::Timed;
+use super::{DrawContext, Fault, Kind};
+use crate::clock::Clock;
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
 pub const KIND: Kind = Kind { name: "clock-offset", draw, parse };
 
-#[derive(Debug)]
-struct ClockOffset {
-    is_ahead: bool,
-    by_us: u64,
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = links::anyone(random, sight)?;
     let by_us = *random.pick(&[1_000, 50_000, 1_000_000, 10_000_000]);
     let is_ahead = random.permille(500);
-    Some(Timed::boxed(member, ClockOffset { is_ahead, by_us }, links::duration_us(random, sight)))
+    Some(fault(member, is_ahead, by_us, links::duration_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let member = words.member("a member")?;
     let is_ahead = words.take("ahead");
     let by_us = if is_ahead { links::time(words, "ahead")? } else { time_after(words, "behind")? };
-    Ok(Timed::boxed(member, ClockOffset { is_ahead, by_us }, lasting(words)?))
+    Ok(fault(member, is_ahead, by_us, lasting(words)?))
 }
 
-impl ClockOffset {
-    fn shift_us(&self) -> i64 {
-        let by_us = self.by_us as i64;
-        if self.is_ahead { by_us } else { -by_us }
-    }
-}
-
-impl Effect for ClockOffset {
-    const DAMAGES_DISK: bool = false;
-
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
-        let now_us = world.now_us();
-        world.machine(member).clock.shift(now_us, self.shift_us());
-        Ok(())
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
-        let now_us = world.now_us();
-        world.machine(member).clock.shift(now_us, -self.shift_us());
-    }
-}
-
-impl fmt::Display for ClockOffset {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let side = if self.is_ahead { "ahead" } else { "behind" };
-        write!(out, "{side} {}", print_time(self.by_us))
-    }
+fn fault(member: u64, is_ahead: bool, by_us: u64, for_us: u64) -> Box<dyn Fault> {
+    let (side, sign) = if is_ahead { ("ahead", 1) } else { ("behind", -1) };
+    let words = format!("{side} {}", print_time(by_us));
+    Timed { kind: KIND.name, member, words, for_us }.of_clock(Clock::shift, sign * by_us as i64)
 }

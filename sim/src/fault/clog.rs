@@ -9,35 +9,11 @@
 //! Held messages are not tied to a connection: they are delivered even if the receiver was restarted while they
 //! were held.
 
-use crate::fault::timed_links::{self, LinkEffect};
-use crate::fault::{DrawContext, Fault, Kind, Target};
+use super::{Kind, timed_links};
 use crate::network::Effect;
-use crate::random::Random;
-use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "clog", draw, parse };
-
-#[derive(Debug)]
-struct Clog;
-
-fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
-    timed_links::draw(random, sight, |_| Clog)
-}
-
-fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    timed_links::parse(words, |_| Ok(Clog))
-}
-
-impl LinkEffect for Clog {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn effect(&self) -> Effect {
-        Effect::Clog
-    }
-
-    fn ended(&self, world: &mut dyn Target) {
-        world.release_held();
-    }
-}
+pub const KIND: Kind = Kind {
+    name: "clog",
+    draw: |random, sight| timed_links::draw(random, sight, |_| Effect::Clog),
+    parse: |words| timed_links::parse(words, |_| Ok(Effect::Clog)),
+};

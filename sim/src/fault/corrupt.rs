@@ -17,12 +17,10 @@
 //! corrupt 3 member/wal/0000000000000001.seg 4711 by 255,16,1 for 4s
 //! ```
 
-use std::fmt;
-
-use super::bit_flip::{REPAIR_US, used_place};
+use super::bit_flip::{flipping, used_place};
 use super::crash::{down_us, for_us};
-use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind, Target};
+use super::timed::Timed;
+use super::{DrawContext, Fault, Kind};
 use crate::random::Random;
 use crate::words::Words;
 
@@ -30,26 +28,15 @@ pub const KIND: Kind = Kind { name: "corrupt", draw, parse };
 
 const MOST_BYTES: u64 = 8;
 
-#[derive(Clone, Debug)]
-struct Corrupt {
-    path: String,
-    offset: u64,
-    by: Vec<u8>,
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = *random.pick(&sight.members);
     let disk = sight.disks.get(&member)?;
-    let files = disk.files();
-    if files.is_empty() {
-        return None;
-    }
-    let path = random.pick(&files).clone();
+    let path = random.try_pick(&disk.files())?.clone();
     let contents = disk.contents(&path).ok()?;
     let offset = used_place(random, &contents)?;
     let count = random.between(1, MOST_BYTES).min(contents.len() as u64 - offset);
     let by = (0..count).map(|_| random.between(1, 255) as u8).collect();
-    Some(Timed::boxed(member, Corrupt { path, offset, by }, down_us(random, sight)))
+    Some(fault(member, path, offset, by, down_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -61,56 +48,11 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let bytes: Option<Vec<u8>> = by.split(',').map(|byte| byte.parse().ok().filter(|byte| *byte > 0)).collect();
     let by = bytes.filter(|by| by.len() as u64 <= MOST_BYTES);
     let by = by.ok_or_else(|| format!("up to {MOST_BYTES} numbers from 1 to 255, like 255,16"))?;
-    Ok(Timed::boxed(member, Corrupt { path, offset, by }, for_us(words)?))
+    Ok(fault(member, path, offset, by, for_us(words)?))
 }
 
-impl Corrupt {
-    fn bytes(&self) -> impl Iterator<Item = (u64, u8)> {
-        (self.offset..).zip(self.by.iter().copied())
-    }
-}
-
-impl fmt::Display for Corrupt {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let by: Vec<String> = self.by.iter().map(u8::to_string).collect();
-        write!(out, "{} {} by {}", self.path, self.offset, by.join(","))
-    }
-}
-
-impl Effect for Corrupt {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn path(&self) -> Option<&str> {
-        Some(&self.path)
-    }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
-        let machine = world.machine(member);
-        for (number, (offset, mask)) in self.bytes().enumerate() {
-            // The file may have been truncated since the fault was drawn, so that some or all of the bytes no
-            // longer exist. The fault has an effect if at least the first byte still exists.
-            if let Err(error) = machine.member.disk().flip_bits(&self.path, offset, mask)
-                && number == 0
-            {
-                return Err(format!("{}: {error}", self.path));
-            }
-        }
-        Ok(())
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
-        if world.leave_damage(member, &self.path, &Vec::from_iter(self.bytes())) {
-            return;
-        }
-        // Stop the process before the repair: while a process runs, nobody else may change its files.
-        if world.is_up(member) {
-            world.stop(member, REPAIR_US);
-        }
-        let machine = world.machine(member);
-        for (offset, mask) in self.bytes() {
-            machine.member.disk().repair_bits(&self.path, offset, mask);
-        }
-    }
+fn fault(member: u64, path: String, offset: u64, by: Vec<u8>, for_us: u64) -> Box<dyn Fault> {
+    let masks: Vec<String> = by.iter().map(u8::to_string).collect();
+    let words = format!("{path} {offset} by {}", masks.join(","));
+    flipping(Timed { kind: KIND.name, member, words, for_us }, path, (offset..=u64::MAX).zip(by).collect(), 0)
 }

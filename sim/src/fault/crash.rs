@@ -19,9 +19,8 @@
 //! crash-torn 2 after 17 for 500ms
 //! ```
 
-use std::fmt;
-
-use super::crash_inside::{CrashInside, Place};
+use super::built_in::BuiltIn;
+use super::crash_inside::{self, Place};
 use super::links::exists;
 use super::{DrawContext, Fault, Kind, Target};
 use crate::disk::Loss;
@@ -43,15 +42,7 @@ pub const TORN: Kind = Kind {
     parse: |words| parse("crash-torn", words),
 };
 
-/// A crash that happens at once, and not inside of a disk operation.
-#[derive(Clone, Debug)]
-struct Crash {
-    kind: &'static str,
-    member: u64,
-    down_us: u64,
-}
-
-fn loss(kind: &str) -> Loss {
+pub(super) fn loss(kind: &str) -> Loss {
     match kind {
         "kill" => Loss::Nothing,
         "crash-prefix" => Loss::Prefix,
@@ -62,7 +53,7 @@ fn loss(kind: &str) -> Loss {
 
 fn draw(kind: &'static str, random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;
-    Some(Box::new(Crash { kind, member, down_us: down_us(random, sight) }))
+    Some(fault(kind, member, down_us(random, sight)))
 }
 
 fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -70,33 +61,19 @@ fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String
     let after = if words.take("after") { Some(words.number("how many operations")?) } else { None };
     let down_us = for_us(words)?;
     Ok(match after {
-        Some(operations) => {
-            Box::new(CrashInside::new(kind, member, Place::Operation(operations), Some(loss(kind)), down_us))
-        }
-        None => Box::new(Crash { kind, member, down_us }),
+        Some(operations) => crash_inside::fault(kind, member, Place::Operation(operations), None, down_us),
+        None => fault(kind, member, down_us),
     })
 }
 
-impl fmt::Display for Crash {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {} for {}", self.kind, self.member, print_time(self.down_us))
-    }
-}
-
-impl Fault for Crash {
-    fn kind(&self) -> &'static str {
-        self.kind
-    }
-
-    fn members(&self) -> Vec<u64> {
-        vec![self.member]
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        running(world, self.member)?;
-        world.crash(self.member, loss(self.kind), self.down_us);
+/// A crash that happens at once, and not inside of a disk operation.
+fn fault(kind: &'static str, member: u64, down_us: u64) -> Box<dyn Fault> {
+    let inject = move |world: &mut dyn Target| {
+        running(world, member)?;
+        world.crash(member, loss(kind), down_us);
         Ok(())
-    }
+    };
+    BuiltIn::new(kind, vec![member], format!("{member} for {}", print_time(down_us)), inject).boxed()
 }
 
 // Helpers for faults of members and disks.
@@ -107,7 +84,7 @@ pub(super) fn running(world: &dyn Target, member: u64) -> Result<(), String> {
 }
 
 pub(super) fn pick_up(random: &mut Random, sight: &DrawContext) -> Option<u64> {
-    (!sight.up.is_empty()).then(|| *random.pick(&sight.up))
+    random.try_pick(&sight.up).copied()
 }
 
 /// Draws how long a machine is down or a disk is faulty: usually up to 1 s, sometimes up to `knobs.fault_most_ms`.
@@ -125,7 +102,6 @@ pub(super) fn for_us(words: &mut Words) -> Result<u64, String> {
     Ok(us)
 }
 
-pub(super) fn parse_loss(words: &mut Words) -> Result<Loss, String> {
-    let word = words.word("what is lost")?;
+pub(super) fn parse_loss(word: &str) -> Result<Loss, String> {
     Loss::parse(word).ok_or_else(|| format!("{word:?} is not one of everything, nothing, prefix and torn"))
 }

@@ -23,8 +23,7 @@
 //! 300 ms are counted from the beginning of the commit for `crash-in-commit`, from the end of the defragmentation
 //! for `crash-after-defragment`, and from the beginning of the fault for the others.
 
-use std::fmt;
-
+use super::built_in::BuiltIn;
 use super::crash::{down_us, for_us, parse_loss, pick_up, running};
 use super::{DrawContext, Fault, Kind, Target};
 use crate::disk::Loss;
@@ -39,10 +38,7 @@ pub const OPERATION: Kind = Kind {
         let place = Place::Operation(random.below(most));
         draw("crash-in-operation", place, random, sight)
     },
-    parse: |words| {
-        let (member, operations) = parse_after(words)?;
-        finish("crash-in-operation", member, Place::Operation(operations), words)
-    },
+    parse: |words| parse_after("crash-in-operation", Place::Operation, words),
 };
 
 pub const COMMIT: Kind = Kind {
@@ -51,10 +47,7 @@ pub const COMMIT: Kind = Kind {
         let place = Place::Commit(random.below(24));
         draw("crash-in-commit", place, random, sight)
     },
-    parse: |words| {
-        let (member, operations) = parse_after(words)?;
-        finish("crash-in-commit", member, Place::Commit(operations), words)
-    },
+    parse: |words| parse_after("crash-in-commit", Place::Commit, words),
 };
 
 pub const DEFRAGMENT: Kind = Kind {
@@ -64,10 +57,7 @@ pub const DEFRAGMENT: Kind = Kind {
         let place = Place::Defragment(random.below(most));
         draw("crash-after-defragment", place, random, sight)
     },
-    parse: |words| {
-        let (member, operations) = parse_after(words)?;
-        finish("crash-after-defragment", member, Place::Defragment(operations), words)
-    },
+    parse: |words| parse_after("crash-after-defragment", Place::Defragment, words),
 };
 
 pub const DIR_SYNC: Kind = Kind {
@@ -89,82 +79,41 @@ pub(super) enum Place {
     DirSync,
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct CrashInside {
-    kind: &'static str,
-    member: u64,
-    place: Place,
-    loss: Loss,
-    /// Whether the name of the kind implies the loss, as in `crash-torn 2 after 17 for 500ms`. The scenario line
-    /// then does not state the loss separately.
-    loss_is_implied: bool,
-    down_us: u64,
-}
-
-impl CrashInside {
-    /// `implied` is the loss that the name of the kind implies. It is `None` if the scenario line states the loss
-    /// separately; the caller must then set `loss`.
-    pub(super) fn new(
-        kind: &'static str,
-        member: u64,
-        place: Place,
-        implied: Option<Loss>,
-        down_us: u64,
-    ) -> CrashInside {
-        let loss = implied.unwrap_or(Loss::Everything);
-        CrashInside { kind, member, place, loss, loss_is_implied: implied.is_some(), down_us }
-    }
-}
-
 fn draw(kind: &'static str, place: Place, random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;
     let loss = *random.pick(&Loss::ALL);
-    Some(Box::new(CrashInside { loss, ..CrashInside::new(kind, member, place, None, down_us(random, sight)) }))
+    Some(fault(kind, member, place, Some(loss), down_us(random, sight)))
 }
 
-fn parse_after(words: &mut Words) -> Result<(u64, u64), String> {
+fn parse_after(kind: &'static str, place: fn(u64) -> Place, words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let member = words.member("the member")?;
     words.expect("after")?;
-    Ok((member, words.number("how many operations")?))
+    finish(kind, member, place(words.number("how many operations")?), words)
 }
 
 fn finish(kind: &'static str, member: u64, place: Place, words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let loss = parse_loss(words)?;
-    Ok(Box::new(CrashInside { loss, ..CrashInside::new(kind, member, place, None, for_us(words)?) }))
+    let loss = parse_loss(words.word("what is lost")?)?;
+    Ok(fault(kind, member, place, Some(loss), for_us(words)?))
 }
 
-impl fmt::Display for CrashInside {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {}", self.kind, self.member)?;
-        if let Place::Operation(operations) | Place::Commit(operations) | Place::Defragment(operations) = self.place {
-            write!(out, " after {operations}")?;
-        }
-        if !self.loss_is_implied {
-            write!(out, " {}", self.loss.name())?;
-        }
-        write!(out, " for {}", print_time(self.down_us))
+/// `loss` is `None` if the name of the kind implies it, as in `crash-torn 2 after 17 for 500ms`. The scenario line
+/// then does not state the loss separately.
+pub(super) fn fault(kind: &'static str, member: u64, place: Place, loss: Option<Loss>, down_us: u64) -> Box<dyn Fault> {
+    let mut words = member.to_string();
+    if let Place::Operation(operations) | Place::Commit(operations) | Place::Defragment(operations) = place {
+        words += &format!(" after {operations}");
     }
-}
-
-impl Fault for CrashInside {
-    fn kind(&self) -> &'static str {
-        self.kind
-    }
-
-    fn members(&self) -> Vec<u64> {
-        vec![self.member]
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        running(world, self.member)?;
-        let machine = world.machine(self.member);
+    words.extend(loss.map(|loss| format!(" {}", loss.name())));
+    let loss = loss.unwrap_or_else(|| super::crash::loss(kind));
+    let inject = move |world: &mut dyn Target| {
+        running(world, member)?;
+        let machine = world.machine(member);
         let disk = machine.member.disk().clone();
         if disk.is_fused() || machine.crash_in_commit.is_some() || machine.crash_after_defragment.is_some() {
-            return Err(format!("member {} is about to crash already", self.member));
+            return Err(format!("member {member} is about to crash already"));
         }
-        let (loss, down_us) = (self.loss, self.down_us);
-        match self.place {
-            Place::Operation(operations) => world.crash_after(self.member, operations, loss, down_us),
+        match place {
+            Place::Operation(operations) => world.crash_after(member, operations, loss, down_us),
             Place::Commit(after_operations) => {
                 machine.crash_in_commit = Some(PowerCut { after_operations, loss, down_us });
             }
@@ -174,9 +123,10 @@ impl Fault for CrashInside {
             }
             Place::DirSync => {
                 disk.crash_before_dir_sync();
-                world.plan_power_cut(self.member, loss, down_us);
+                world.plan_power_cut(member, loss, down_us);
             }
         }
         Ok(())
-    }
+    };
+    BuiltIn::new(kind, vec![member], format!("{words} for {}", print_time(down_us)), inject).boxed()
 }

@@ -11,8 +11,9 @@
 //! copy, like `message 1->2 #17 again 30ms`, and its replay duplicates only these. In a hand-written scenario they are
 //! drawn from the knob `replay_seed`.
 
-use crate::fault::{DrawContext, Fault, Kind, links, timed_links};
-use crate::network::Window;
+use super::links::{permille, time_after};
+use super::{DrawContext, Fault, Kind, timed_links};
+use crate::network::{Effect, Window};
 use crate::random::Random;
 use crate::words::Words;
 
@@ -21,12 +22,12 @@ pub const KIND: Kind = Kind { name: "duplicate", draw, parse };
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     timed_links::draw(random, sight, |random| {
         let permille = *random.pick(&[20, 100, 500]);
-        Window::Duplicate { permille, most_us: *random.pick(&[1_000, 50_000, 1_000_000, 5_000_000]) }
+        Effect::Window(Window::Duplicate { permille, most_us: *random.pick(&[1_000, 50_000, 1_000_000, 5_000_000]) })
     })
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     timed_links::parse(words, |words| {
-        Ok(Window::Duplicate { permille: links::permille(words)?, most_us: links::time_after(words, "by")? })
+        Ok(Effect::Window(Window::Duplicate { permille: permille(words)?, most_us: time_after(words, "by")? }))
     })
 }

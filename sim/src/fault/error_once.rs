@@ -20,13 +20,11 @@
 //! error-once 2 read store for 2s
 //! ```
 
-use std::fmt;
-
 use super::crash::{down_us, for_us, pick_up};
 use super::fsync_error::{Place, WHERE, parse_place};
-use super::timed::{Effect, Timed};
+use super::timed::Timed;
 use super::{DrawContext, Fault, Kind, Target};
-use crate::disk::Once;
+use crate::disk::{MemDisk, Once};
 use crate::random::Random;
 use crate::words::Words;
 
@@ -34,16 +32,10 @@ pub const KIND: Kind = Kind { name: "error-once", draw, parse };
 
 const WHAT: [(&str, Once); 3] = [("read", Once::Read), ("write", Once::Write), ("write-back", Once::WriteBack)];
 
-#[derive(Clone, Debug)]
-struct ErrorOnce {
-    what: (&'static str, Once),
-    place: Place,
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;
     let (what, place) = (*random.pick(&WHAT), *random.pick(&WHERE));
-    Some(Timed::boxed(member, ErrorOnce { what, place }, down_us(random, sight)))
+    Some(fault(member, what, place, down_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -51,34 +43,22 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let what = words.word("what fails")?;
     let what = *WHAT.iter().find(|(name, _)| *name == what).ok_or("what fails: read, write or write-back")?;
     let place = parse_place(words)?;
-    Ok(Timed::boxed(member, ErrorOnce { what, place }, for_us(words)?))
+    Ok(fault(member, what, place, for_us(words)?))
 }
 
-impl fmt::Display for ErrorOnce {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {}", self.what.0, self.place.0)
-    }
-}
-
-impl Effect for ErrorOnce {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
-        let machine = world.machine(member);
-        let disk = machine.member.disk();
+fn fault(member: u64, what: (&str, Once), place: Place, for_us: u64) -> Box<dyn Fault> {
+    let begin = move |disk: &MemDisk| {
         if disk.fails_once() {
-            return Err(format!("something of member {} is about to fail once already", member));
+            return Err(format!("something of member {member} is about to fail once already"));
         }
-        disk.fail_once(self.what.1, self.place.1);
+        disk.fail_once(what.1, place.1);
         Ok(())
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
+    };
+    let undo = move |world: &mut dyn Target| {
         let machine = world.machine(member);
         if machine.member.disk().stop_failing_once() {
             machine.excuse();
         }
-    }
+    };
+    Timed { kind: KIND.name, member, words: format!("{} {}", what.0, place.0), for_us }.damaging(None, begin, undo)
 }

@@ -13,12 +13,10 @@
 //! fsync-error 2 wal linger for 2s
 //! ```
 
-use std::fmt;
-
 use super::crash::{down_us, for_us, pick_up};
-use super::timed::{Effect, Timed};
+use super::timed::Timed;
 use super::{DrawContext, Fault, Kind, Target};
-use crate::disk::FailedSync;
+use crate::disk::{FailedSync, MemDisk};
 use crate::random::Random;
 use crate::words::Words;
 
@@ -30,16 +28,10 @@ pub(super) type Place = (&'static str, &'static str);
 pub(super) const WHERE: [Place; 3] = [("any", ""), ("wal", "member/wal"), ("store", "member/snap")];
 const AFTER: [(&str, FailedSync); 2] = [("linger", FailedSync::Linger), ("revert", FailedSync::Revert)];
 
-#[derive(Clone, Debug)]
-struct FsyncError {
-    place: Place,
-    after: (&'static str, FailedSync),
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;
     let (place, after) = (*random.pick(&WHERE), *random.pick(&AFTER));
-    Some(Timed::boxed(member, FsyncError { place, after }, down_us(random, sight)))
+    Some(fault(member, place, after, down_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -48,7 +40,7 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let after = words.word("what reads return afterwards")?;
     let after =
         *AFTER.iter().find(|(name, _)| *name == after).ok_or("what reads return afterwards: linger or revert")?;
-    Ok(Timed::boxed(member, FsyncError { place, after }, for_us(words)?))
+    Ok(fault(member, place, after, for_us(words)?))
 }
 
 pub(super) fn parse_place(words: &mut Words) -> Result<Place, String> {
@@ -56,30 +48,15 @@ pub(super) fn parse_place(words: &mut Words) -> Result<Place, String> {
     WHERE.iter().copied().find(|(name, _)| *name == place).ok_or("which files: any, wal or store".to_owned())
 }
 
-impl fmt::Display for FsyncError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {}", self.place.0, self.after.0)
-    }
-}
-
-impl Effect for FsyncError {
-    fn kind(&self) -> &'static str {
-        "fsync-error"
-    }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
-        let machine = world.machine(member);
-        let disk = machine.member.disk();
+fn fault(member: u64, place: Place, after: (&str, FailedSync), for_us: u64) -> Box<dyn Fault> {
+    let begin = move |disk: &MemDisk| {
         if disk.fails_sync() {
-            return Err(format!("an fsync of member {} is about to fail already", member));
+            return Err(format!("an fsync of member {member} is about to fail already"));
         }
-        disk.after_failed_sync(self.after.1);
-        disk.fail_sync(self.place.1, 1);
+        disk.after_failed_sync(after.1);
+        disk.fail_sync(place.1, 1);
         Ok(())
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
-        let machine = world.machine(member);
-        machine.member.disk().fail_sync("", 0);
-    }
+    };
+    let undo = move |world: &mut dyn Target| world.machine(member).member.disk().fail_sync("", 0);
+    Timed { kind: KIND.name, member, words: format!("{} {}", place.0, after.0), for_us }.damaging(None, begin, undo)
 }

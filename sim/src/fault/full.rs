@@ -9,57 +9,36 @@
 //! full 2 after 4096 for 2s
 //! ```
 
-use std::fmt;
-
 use super::crash::{down_us, for_us, pick_up};
-use super::timed::{Effect, Timed};
+use super::timed::Timed;
 use super::{DrawContext, Fault, Kind, Target};
+use crate::disk::MemDisk;
 use crate::random::Random;
 use crate::words::Words;
 
 pub const KIND: Kind = Kind { name: "full", draw, parse };
 
-#[derive(Clone, Debug)]
-struct Full {
-    bytes: u64,
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;
     let bytes = *random.pick(&[0, 1_000, 20_000, 200_000]);
-    Some(Timed::boxed(member, Full { bytes }, down_us(random, sight)))
+    Some(fault(member, bytes, down_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let member = words.member("the member")?;
     words.expect("after")?;
     let bytes = words.number("how many bytes")?;
-    Ok(Timed::boxed(member, Full { bytes }, for_us(words)?))
+    Ok(fault(member, bytes, for_us(words)?))
 }
 
-impl fmt::Display for Full {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "after {}", self.bytes)
-    }
-}
-
-impl Effect for Full {
-    fn kind(&self) -> &'static str {
-        "full"
-    }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
-        let machine = world.machine(member);
-        let disk = machine.member.disk();
+fn fault(member: u64, bytes: u64, for_us: u64) -> Box<dyn Fault> {
+    let begin = move |disk: &MemDisk| {
         if disk.is_limited() {
-            return Err(format!("the disk of member {} is full already", member));
+            return Err(format!("the disk of member {member} is full already"));
         }
-        disk.full_after(Some(self.bytes));
+        disk.full_after(Some(bytes));
         Ok(())
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
-        let machine = world.machine(member);
-        machine.member.disk().full_after(None);
-    }
+    };
+    let undo = move |world: &mut dyn Target| world.machine(member).member.disk().full_after(None);
+    Timed { kind: KIND.name, member, words: format!("after {bytes}"), for_us }.damaging(None, begin, undo)
 }

@@ -10,39 +10,11 @@
 //! are sent later arrive. If the link is also cut ([`super::partition`]), the sender does not notice the cut while
 //! the connection is half-open.
 
-use lockstep_core::member::raft::Input;
-
-use crate::fault::timed_links::{self, LinkEffect};
-use crate::fault::{DrawContext, Fault, Kind, Target};
+use super::{Kind, timed_links};
 use crate::network::Effect;
-use crate::random::Random;
-use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "half-open", draw, parse };
-
-#[derive(Debug)]
-struct HalfOpen;
-
-fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
-    timed_links::draw(random, sight, |_| HalfOpen)
-}
-
-fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    timed_links::parse(words, |_| Ok(HalfOpen))
-}
-
-impl LinkEffect for HalfOpen {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn effect(&self) -> Effect {
-        Effect::HalfOpen
-    }
-
-    fn undo(&self, world: &mut dyn Target, from: u64, to: u64) {
-        if world.network().half_closed(from, to) && world.is_up(from) {
-            world.machine(from).member.input(Input::Unreachable(to));
-        }
-    }
-}
+pub const KIND: Kind = Kind {
+    name: "half-open",
+    draw: |random, sight| timed_links::draw(random, sight, |_| Effect::HalfOpen),
+    parse: |words| timed_links::parse(words, |_| Ok(Effect::HalfOpen)),
+};

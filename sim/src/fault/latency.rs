@@ -7,37 +7,17 @@
 //! faults overlap, their latencies add up. Delayed messages are in flight, not stored in a buffer: they are lost if
 //! the receiver's process ends before they arrive.
 
-use crate::fault::timed_links::{self, LinkEffect};
-use crate::fault::{DrawContext, Fault, Kind, links};
+use super::{DrawContext, Fault, Kind, links, timed_links};
 use crate::network::Effect;
 use crate::random::Random;
-use crate::words::{Words, print_time};
+use crate::words::Words;
 
 pub const KIND: Kind = Kind { name: "latency", draw, parse };
 
-#[derive(Debug)]
-struct Latency {
-    added_us: u64,
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
-    timed_links::draw(random, sight, |random| Latency { added_us: *random.pick(&[2_000, 20_000, 100_000, 800_000]) })
+    timed_links::draw(random, sight, |random| Effect::Latency { us: *random.pick(&[2_000, 20_000, 100_000, 800_000]) })
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    timed_links::parse(words, |words| Ok(Latency { added_us: links::time_after(words, "by")? }))
-}
-
-impl LinkEffect for Latency {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn words(&self) -> String {
-        format!("by {}", print_time(self.added_us))
-    }
-
-    fn effect(&self) -> Effect {
-        Effect::Latency { us: self.added_us }
-    }
+    timed_links::parse(words, |words| Ok(Effect::Latency { us: links::time_after(words, "by")? }))
 }

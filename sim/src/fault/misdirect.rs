@@ -17,26 +17,16 @@
 //! misdirect 2 wal to member/snap/db 40960 for 4s
 //! ```
 
-use std::fmt;
-
-use super::bit_flip::REPAIR_US;
+use super::bit_flip::stop_for_repair;
 use super::crash::{down_us, for_us, pick_up};
 use super::fsync_error::{self, Place, parse_place};
-use super::timed::{Effect, Timed};
-use super::{DrawContext, Fault, Kind, Target};
-use crate::disk::SECTOR_BYTES;
+use super::timed::Timed;
+use super::{DrawContext, Fault, Kind};
+use crate::disk::{MemDisk, SECTOR_BYTES};
 use crate::random::Random;
 use crate::words::Words;
 
 pub const KIND: Kind = Kind { name: "misdirect", draw, parse };
-
-#[derive(Clone, Debug)]
-struct Misdirect {
-    place: Place,
-    /// The file and offset where the write lands.
-    path: String,
-    offset: u64,
-}
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;
@@ -48,12 +38,9 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
         .filter_map(|path| Some((path.clone(), disk.contents(&path).ok()?.len() as u64)))
         .collect();
     let files: Vec<_> = files.into_iter().filter(|(_, len)| *len >= SECTOR_BYTES).collect();
-    if files.is_empty() {
-        return None;
-    }
-    let (path, len) = random.pick(&files).clone();
+    let (path, len) = random.try_pick(&files)?.clone();
     let offset = random.below(len / SECTOR_BYTES) * SECTOR_BYTES;
-    Some(Timed::boxed(member, Misdirect { place, path, offset }, down_us(random, sight)))
+    Some(fault(member, place, path, offset, down_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -62,35 +49,20 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     words.expect("to")?;
     let path = words.word("a path")?.to_owned();
     let offset = words.number("an offset")?;
-    Ok(Timed::boxed(member, Misdirect { place, path, offset }, for_us(words)?))
+    Ok(fault(member, place, path, offset, for_us(words)?))
 }
 
-impl fmt::Display for Misdirect {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} to {} {}", self.place.0, self.path, self.offset)
-    }
-}
-
-impl Effect for Misdirect {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
-        let machine = world.machine(member);
-        if machine.member.disk().misdirects() {
-            return Err(format!("a write of member {} is misdirected already", member));
+/// The write lands in the file `path`, at `offset`.
+fn fault(member: u64, place: Place, path: String, offset: u64, for_us: u64) -> Box<dyn Fault> {
+    let words = format!("{} to {path} {offset}", place.0);
+    let begin = move |disk: &MemDisk| {
+        if disk.misdirects() {
+            return Err(format!("a write of member {member} is misdirected already"));
         }
-        machine.member.disk().misdirect(self.place.1, &self.path, self.offset);
+        disk.misdirect(place.1, &path, offset);
         Ok(())
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
-        // Stop the process before the repair: while a process runs, nobody else may change its files.
-        if world.is_up(member) {
-            world.stop(member, REPAIR_US);
-        }
-        let machine = world.machine(member);
-        machine.member.disk().repair_misdirected();
-    }
+    };
+    Timed { kind: KIND.name, member, words, for_us }.damaging(None, begin, move |world| {
+        stop_for_repair(world, member).repair_misdirected();
+    })
 }

@@ -30,6 +30,7 @@ mod bandwidth;
 pub mod bit_flip;
 pub(crate) mod bucket;
 pub mod budget;
+mod built_in;
 pub mod change;
 pub mod clock_drift;
 pub mod clock_jump;

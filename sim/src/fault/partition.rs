@@ -17,10 +17,9 @@
 //! Messages that are sent over a cut link are lost, and the sender's transport notices. Messages that are in flight
 //! when the link is cut are lost as well, with few exceptions ([`crate::network`]).
 
-use std::fmt;
-
-use crate::fault::links::{self, lasting, shuffled};
-use crate::fault::{DrawContext, Fault, Kind, Target};
+use super::built_in::BuiltIn;
+use super::links::{self, lasting, shuffled};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::links::Links;
 use crate::network::{Effect, Impairment};
 use crate::random::Random;
@@ -32,13 +31,7 @@ pub const SPLIT: Kind = Kind { name: "split", draw: draw_split, parse: parse_spl
 pub const BRIDGE: Kind = Kind { name: "bridge", draw: draw_bridge, parse: parse_bridge };
 pub const RING: Kind = Kind { name: "ring", draw: draw_ring, parse: parse_ring };
 
-#[derive(Debug)]
-struct Partition {
-    shape: Shape,
-    lasts_us: u64,
-}
-
-#[derive(Debug)]
+#[derive(Clone)]
 enum Shape {
     OneWay(Links),
     Isolate(u64),
@@ -62,78 +55,36 @@ impl Shape {
                 (from + 1) % ring.len() != to && (to + 1) % ring.len() != from
             }
         };
-        let all = ids.iter().flat_map(|from| ids.iter().map(move |to| (*from, *to)));
-        all.filter(|(from, to)| from != to && is_cut(*from, *to)).collect()
+        Links::between(ids, ids).pairs(ids).into_iter().filter(|(from, to)| is_cut(*from, *to)).collect()
     }
 }
 
-impl Fault for Partition {
-    fn kind(&self) -> &'static str {
-        match self.shape {
-            Shape::OneWay(_) => ONE_WAY.name,
-            Shape::Isolate(_) => ISOLATE.name,
-            Shape::Split { .. } => SPLIT.name,
-            Shape::Bridge { .. } => BRIDGE.name,
-            Shape::Ring(_) => RING.name,
+fn fault(shape: Shape, lasts_us: u64) -> Box<dyn Fault> {
+    let (kind, groups) = match shape.clone() {
+        Shape::OneWay(links) => (ONE_WAY, vec![links.members()]),
+        Shape::Isolate(member) => (ISOLATE, vec![vec![member]]),
+        Shape::Split { left, right } => (SPLIT, vec![left, right]),
+        Shape::Bridge { left, middle, right } => (BRIDGE, vec![left, middle, right]),
+        Shape::Ring(ring) => (RING, vec![ring]),
+    };
+    let text = match &shape {
+        Shape::OneWay(links) => links.to_string(),
+        _ => Vec::from_iter(groups.iter().map(|group| print_members(group))).join("|"),
+    };
+    let words = format!("{text} for {}", print_time(lasts_us));
+    let cut = |(from, to)| Impairment::Link(from, to, Effect::Cut);
+    let parts = move |ids: &[u64]| Vec::from_iter(shape.cuts(ids).into_iter().map(cut));
+    let (to_impair, to_mend) = (parts.clone(), parts.clone());
+    let fault = BuiltIn::new(kind.name, sorted(&groups.concat()), words, move |world| {
+        let parts = to_impair(&world.ids());
+        if parts.is_empty() {
+            return Err(format!("no link of this cluster is cut by {text}"));
         }
-    }
-
-    fn members(&self) -> Vec<u64> {
-        let mut members = match &self.shape {
-            Shape::OneWay(links) => links.members(),
-            Shape::Isolate(member) => vec![*member],
-            Shape::Split { left, right } => [&left[..], right].concat(),
-            Shape::Bridge { left, middle, right } => [&left[..], middle, right].concat(),
-            Shape::Ring(ring) => ring.clone(),
-        };
-        members.sort_unstable();
-        members
-    }
-
-    fn lasts_us(&self) -> Option<u64> {
-        Some(self.lasts_us)
-    }
-
-    fn impairments(&self, ids: &[u64]) -> Option<Vec<Impairment>> {
-        Some(self.shape.cuts(ids).into_iter().map(|(from, to)| Impairment::Link(from, to, Effect::Cut)).collect())
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        let cuts = self.shape.cuts(&world.ids());
-        if cuts.is_empty() {
-            return Err(format!("no link of this cluster is cut by {}", self.shape));
-        }
-        for (from, to) in cuts {
-            world.network().cut(from, to);
-        }
+        parts.iter().for_each(|part| world.network().impair(part));
         Ok(())
-    }
-
-    fn heal(&self, world: &mut dyn Target) {
-        for (from, to) in self.shape.cuts(&world.ids()) {
-            world.network().uncut(from, to);
-        }
-    }
-}
-
-impl fmt::Display for Partition {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {} for {}", self.kind(), self.shape, print_time(self.lasts_us))
-    }
-}
-
-impl fmt::Display for Shape {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Shape::OneWay(links) => write!(out, "{links}"),
-            Shape::Isolate(member) => write!(out, "{member}"),
-            Shape::Split { left, right } => write!(out, "{}|{}", print_members(left), print_members(right)),
-            Shape::Bridge { left, middle, right } => {
-                write!(out, "{}|{}|{}", print_members(left), print_members(middle), print_members(right))
-            }
-            Shape::Ring(ring) => out.write_str(&print_members(ring)),
-        }
-    }
+    });
+    let heal = move |world: &mut dyn Target| to_mend(&world.ids()).iter().for_each(|part| world.network().mend(part));
+    BuiltIn { impairments: Some(Box::new(parts)), ..fault }.lasting(lasts_us, heal).boxed()
 }
 
 fn draw_one_way(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
@@ -210,11 +161,11 @@ fn parse_ring(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 }
 
 fn drawn(random: &mut Random, sight: &DrawContext, shape: Shape) -> Option<Box<dyn Fault>> {
-    Some(Box::new(Partition { shape, lasts_us: links::duration_us(random, sight) }))
+    Some(fault(shape, links::duration_us(random, sight)))
 }
 
 fn parsed(words: &mut Words, shape: Shape) -> Result<Box<dyn Fault>, String> {
-    Ok(Box::new(Partition { shape, lasts_us: lasting(words)? }))
+    Ok(fault(shape, lasting(words)?))
 }
 
 /// Parses groups of members that have no member in common.

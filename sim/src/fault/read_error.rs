@@ -8,60 +8,31 @@
 //! read-error 2 member/snap/db for 2s
 //! ```
 
-use std::fmt;
-
 use super::crash::{down_us, for_us, pick_up};
-use super::timed::{Effect, Timed};
+use super::timed::Timed;
 use super::{DrawContext, Fault, Kind, Target};
+use crate::disk::MemDisk;
 use crate::random::Random;
 use crate::words::Words;
 
 pub const KIND: Kind = Kind { name: "read-error", draw, parse };
 
-#[derive(Clone, Debug)]
-struct ReadError {
-    path: String,
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;
     let files = sight.disks.get(&member)?.files();
-    if files.is_empty() {
-        return None;
-    }
-    Some(Timed::boxed(member, ReadError { path: random.pick(&files).clone() }, down_us(random, sight)))
+    Some(fault(member, random.try_pick(&files)?, down_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    let member = words.member("the member")?;
-    let path = words.word("a path")?.to_owned();
-    Ok(Timed::boxed(member, ReadError { path }, for_us(words)?))
+    Ok(fault(words.member("the member")?, words.word("a path")?, for_us(words)?))
 }
 
-impl fmt::Display for ReadError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.path)
-    }
-}
-
-impl Effect for ReadError {
-    fn kind(&self) -> &'static str {
-        "read-error"
-    }
-
-    fn path(&self) -> Option<&str> {
-        Some(&self.path)
-    }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
-        let machine = world.machine(member);
-        let hit = machine.member.disk().read_error(&self.path, true);
-        hit.map_err(|error| format!("{}: {error}", self.path))?;
-        Ok(())
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
-        let machine = world.machine(member);
-        machine.member.disk().read_error(&self.path, false).expect("clearing a read error cannot fail");
-    }
+fn fault(member: u64, path: &str, for_us: u64) -> Box<dyn Fault> {
+    let file = path.to_owned();
+    let begin = move |disk: &MemDisk| disk.read_error(&file, true).map_err(|error| format!("{file}: {error}"));
+    let file = path.to_owned();
+    let undo = move |world: &mut dyn Target| {
+        world.machine(member).member.disk().read_error(&file, false).expect("clearing a read error cannot fail");
+    };
+    Timed { kind: KIND.name, member, words: path.to_owned(), for_us }.damaging(Some(path), begin, undo)
 }

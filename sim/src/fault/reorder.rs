@@ -9,19 +9,19 @@
 //! The delays are random. A recorded scenario has a line for each delayed message, like `message 1->2 #17 late 30ms`,
 //! and its replay delays only these. In a hand-written scenario the delays are drawn from the knob `replay_seed`.
 
-use crate::fault::{DrawContext, Fault, Kind, links, timed_links};
-use crate::network::Window;
+use super::{DrawContext, Fault, Kind, links, timed_links};
+use crate::network::{Effect, Window};
 use crate::random::Random;
 use crate::words::Words;
 
 pub const KIND: Kind = Kind { name: "reorder", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
-    timed_links::draw(random, sight, |random| Window::Reorder {
-        most_us: *random.pick(&[2_000, 10_000, 50_000, 300_000, 2_000_000]),
+    timed_links::draw(random, sight, |random| {
+        Effect::Window(Window::Reorder { most_us: *random.pick(&[2_000, 10_000, 50_000, 300_000, 2_000_000]) })
     })
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    timed_links::parse(words, |words| Ok(Window::Reorder { most_us: links::time_after(words, "by")? }))
+    timed_links::parse(words, |words| Ok(Effect::Window(Window::Reorder { most_us: links::time_after(words, "by")? })))
 }

@@ -4,48 +4,23 @@
 //!
 //! The messages in flight are lost. Each member notices at once, and finds every peer gone. All processes go on.
 
-use std::fmt;
-
 use lockstep_core::member::raft::Input;
 
-use super::{DrawContext, Fault, Kind, Target, links};
+use super::built_in::BuiltIn;
+use super::{Fault, Kind, Target, links};
+use crate::links::Links;
 use crate::network::{Effect, Impairment};
-use crate::random::Random;
-use crate::words::{Words, print_time};
+use crate::words::print_time;
 
-pub(crate) const KIND: Kind = Kind { name: "reset", draw, parse };
+pub(crate) const KIND: Kind = Kind {
+    name: "reset",
+    draw: |random, _| Some(fault(random.between(1_000, 400_000))),
+    parse: |words| links::lasting(words).map(fault),
+};
 
-#[derive(Debug)]
-struct Reset {
-    lasts_us: u64,
-}
-
-fn draw(random: &mut Random, _: &DrawContext) -> Option<Box<dyn Fault>> {
-    Some(Box::new(Reset { lasts_us: random.between(1_000, 400_000) }))
-}
-
-fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    Ok(Box::new(Reset { lasts_us: links::lasting(words)? }))
-}
-
-fn pairs(ids: &[u64]) -> Vec<(u64, u64)> {
-    ids.iter().flat_map(|from| ids.iter().map(move |to| (*from, *to))).filter(|(from, to)| from != to).collect()
-}
-
-impl Fault for Reset {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn members(&self) -> Vec<u64> {
-        Vec::new()
-    }
-
-    fn lasts_us(&self) -> Option<u64> {
-        Some(self.lasts_us)
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+fn fault(lasts_us: u64) -> Box<dyn Fault> {
+    let pairs = |ids: &[u64]| Links::between(ids, ids).pairs(ids);
+    let inject = move |world: &mut dyn Target| {
         for (from, to) in pairs(&world.ids()) {
             world.network().impair(&Impairment::Link(from, to, Effect::Cut));
             let member = &mut world.machine(to).member;
@@ -54,17 +29,11 @@ impl Fault for Reset {
             member.input(Input::Gone(from));
         }
         Ok(())
-    }
-
-    fn heal(&self, world: &mut dyn Target) {
+    };
+    let heal = move |world: &mut dyn Target| {
         for (from, to) in pairs(&world.ids()) {
             world.network().mend(&Impairment::Link(from, to, Effect::Cut));
         }
-    }
-}
-
-impl fmt::Display for Reset {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} for {}", KIND.name, print_time(self.lasts_us))
-    }
+    };
+    BuiltIn::new(KIND.name, Vec::new(), format!("for {}", print_time(lasts_us)), inject).lasting(lasts_us, heal).boxed()
 }

@@ -7,54 +7,32 @@
 //! batches that the store had not yet committed, and requests in progress. Messages in flight to the process are
 //! lost, because its connections end. A paused process cannot handle SIGTERM, so this fault has no effect on it.
 
-use std::fmt;
-
-use crate::fault::links::{self, exists, lasting};
-use crate::fault::{DrawContext, Fault, Kind, Target};
+use super::built_in::BuiltIn;
+use super::crash::running;
+use super::links::{self, lasting};
+use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
 pub const KIND: Kind = Kind { name: "restart", draw, parse };
 
-#[derive(Debug)]
-struct Restart {
-    member: u64,
-    down_us: u64,
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = links::someone_up(random, sight)?;
-    Some(Box::new(Restart { member, down_us: links::duration_us(random, sight) }))
+    Some(fault(member, links::duration_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    Ok(Box::new(Restart { member: words.member("a member")?, down_us: lasting(words)? }))
+    Ok(fault(words.member("a member")?, lasting(words)?))
 }
 
-impl Fault for Restart {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn members(&self) -> Vec<u64> {
-        vec![self.member]
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        exists(world, self.member)?;
-        if !world.is_up(self.member) {
-            return Err(format!("member {} is down", self.member));
+fn fault(member: u64, down_us: u64) -> Box<dyn Fault> {
+    let inject = move |world: &mut dyn Target| {
+        running(world, member)?;
+        if world.machine(member).paused_until_us > world.now_us() {
+            return Err(format!("member {member} is paused"));
         }
-        if world.machine(self.member).paused_until_us > world.now_us() {
-            return Err(format!("member {} is paused", self.member));
-        }
-        world.stop(self.member, self.down_us);
+        world.stop(member, down_us);
         Ok(())
-    }
-}
-
-impl fmt::Display for Restart {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {} for {}", KIND.name, self.member, print_time(self.down_us))
-    }
+    };
+    BuiltIn::new(KIND.name, vec![member], format!("{member} for {}", print_time(down_us)), inject).boxed()
 }

@@ -17,71 +17,36 @@
 //! copies of `duplicate`, these copies keep their order and the time between them. So a whole exchange of requests
 //! and responses may be repeated, possibly in the term of another leader.
 
-use std::fmt;
-
 use lockstep_proto::raftpb::MessageType;
 
-use crate::fault::links::{self, lasting, time_after};
-use crate::fault::{DrawContext, Fault, Kind, Target};
+use super::links::{self, lasting, print_lasting, time_after};
+use super::{DrawContext, Fault, Kind, Target, timed_links};
 use crate::links::Links;
 use crate::network::{Act, Impairment, Rule};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
-pub const DROP: Kind = Kind { name: "drop", draw: |_, _| None, parse: parse_drop };
-pub const HOLD: Kind = Kind { name: "hold", draw: |_, _| None, parse: parse_hold };
+pub const DROP: Kind = Kind { name: "drop", draw: |_, _| None, parse: |words| parse(words, |_| Ok(Act::Drop)) };
+pub const HOLD: Kind = Kind { name: "hold", draw: |_, _| None, parse: |words| parse(words, |_| Ok(Act::Hold)) };
 pub const REPEAT: Kind = Kind { name: "repeat", draw: draw_repeat, parse: parse_repeat };
 
-#[derive(Debug)]
-struct Ruled {
-    rule: Rule,
-    lasts_us: u64,
-}
-
-impl Fault for Ruled {
-    fn kind(&self) -> &'static str {
-        match self.rule.act {
-            Act::Drop | Act::DropLarge { .. } => DROP.name,
-            Act::Hold => HOLD.name,
-            Act::Repeat { .. } => REPEAT.name,
+pub(super) fn fault(rule: Rule, lasts_us: u64) -> Box<dyn Fault> {
+    let messages = rule.kind.map_or("*", |kind| kind.as_str_name());
+    let (kind, which) = match rule.act {
+        Act::Drop => (DROP, messages.to_owned()),
+        Act::DropLarge { above_bytes } => (super::drop_large::KIND, format!("above {above_bytes} bytes")),
+        Act::Hold => (HOLD, messages.to_owned()),
+        Act::Repeat { after_us } => (REPEAT, format!("{messages} after {}", print_time(after_us))),
+    };
+    let (part, words) = (Impairment::Rule(rule.clone()), format!("{} {which}{}", rule.links, print_lasting(lasts_us)));
+    let fault = timed_links::impairing(kind.name, rule.links.clone(), words, move |_, _| vec![part.clone()]);
+    let heal = move |world: &mut dyn Target| {
+        world.network().remove_rule(&rule);
+        if !matches!(rule.act, Act::DropLarge { .. }) {
+            world.release_held();
         }
-    }
-
-    fn members(&self) -> Vec<u64> {
-        self.rule.links.members()
-    }
-
-    fn lasts_us(&self) -> Option<u64> {
-        Some(self.lasts_us)
-    }
-
-    fn impairments(&self, _: &[u64]) -> Option<Vec<Impairment>> {
-        Some(vec![Impairment::Rule(self.rule.clone())])
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        if self.rule.links.pairs(&world.ids()).is_empty() {
-            return Err(format!("no link of this cluster is one of {}", self.rule.links));
-        }
-        world.network().add_rule(self.rule.clone());
-        Ok(())
-    }
-
-    fn heal(&self, world: &mut dyn Target) {
-        world.network().remove_rule(&self.rule);
-        world.release_held();
-    }
-}
-
-impl fmt::Display for Ruled {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = self.rule.kind.map_or("*", |kind| kind.as_str_name());
-        write!(out, "{} {} {kind} ", self.kind(), self.rule.links)?;
-        if let Act::Repeat { after_us } = self.rule.act {
-            write!(out, "after {} ", print_time(after_us))?;
-        }
-        write!(out, "for {}", print_time(self.lasts_us))
-    }
+    };
+    fault.lasting(lasts_us, heal).boxed()
 }
 
 fn draw_repeat(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
@@ -93,15 +58,7 @@ fn draw_repeat(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault
     let links = if random.permille(500) { all_to(links::anyone(random, sight)?)? } else { Links::draw(random, sight)? };
     let (least_ms, most_ms) = *random.pick(&[(1, 50), (50, 1_000), (1_000, 3_000), (1_000, 3_000)]);
     let act = Act::Repeat { after_us: random.between(least_ms, most_ms) * 1_000 };
-    Some(Box::new(Ruled { rule: Rule { links, kind: None, act }, lasts_us: links::duration_us(random, sight) }))
-}
-
-fn parse_drop(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    parse(words, |_| Ok(Act::Drop))
-}
-
-fn parse_hold(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    parse(words, |_| Ok(Act::Hold))
+    Some(fault(Rule { links, kind: None, act }, links::duration_us(random, sight)))
 }
 
 fn parse_repeat(words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -112,7 +69,7 @@ fn parse(words: &mut Words, act: fn(&mut Words) -> Result<Act, String>) -> Resul
     let links = Links::parse(words)?;
     let kind = parse_kind(words.word("a kind of message like MsgApp")?)?;
     let act = act(words)?;
-    Ok(Box::new(Ruled { rule: Rule { links, kind, act }, lasts_us: lasting(words)? }))
+    Ok(fault(Rule { links, kind, act }, lasting(words)?))
 }
 
 /// Parses the name of a kind of message; `*` is every kind. A name may end in `Response`, as in raft-rs, instead of

@@ -7,55 +7,33 @@
 //! slow-disk 2 by 20ms for 3s
 //! ```
 
-use std::fmt;
-
 use super::crash::{down_us, for_us, pick_up};
-use super::timed::{Effect, Timed};
+use super::timed::Timed;
 use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
 pub const KIND: Kind = Kind { name: "slow-disk", draw, parse };
 
-#[derive(Clone, Debug)]
-struct SlowDisk {
-    by_us: u64,
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;
     let by_us = *random.pick(&[5_000, 20_000, 100_000, 500_000, 2_000_000]);
-    Some(Timed::boxed(member, SlowDisk { by_us }, down_us(random, sight)))
+    Some(fault(member, by_us, down_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let member = words.member("the member")?;
     words.expect("by")?;
     let by_us = words.time_us("by how much")?;
-    Ok(Timed::boxed(member, SlowDisk { by_us }, for_us(words)?))
+    Ok(fault(member, by_us, for_us(words)?))
 }
 
-impl fmt::Display for SlowDisk {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "by {}", print_time(self.by_us))
-    }
-}
-
-impl Effect for SlowDisk {
-    const DAMAGES_DISK: bool = false;
-
-    fn kind(&self) -> &'static str {
-        "slow-disk"
-    }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
+fn fault(member: u64, by_us: u64, for_us: u64) -> Box<dyn Fault> {
+    let begin = move |world: &mut dyn Target| {
         let machine = world.machine(member);
-        let sum = machine.extra_fsync_us.checked_add(self.by_us);
-        machine.extra_fsync_us = sum.ok_or("it is slow enough")?;
+        machine.extra_fsync_us = machine.extra_fsync_us.checked_add(by_us).ok_or("it is slow enough")?;
         Ok(())
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
-        world.machine(member).extra_fsync_us -= self.by_us;
-    }
+    };
+    let undo = move |world: &mut dyn Target| world.machine(member).extra_fsync_us -= by_us;
+    Timed { kind: KIND.name, member, words: format!("by {}", print_time(by_us)), for_us }.boxed(begin, undo)
 }

@@ -9,20 +9,13 @@
 //! The simulation plans the next start as soon as a process ends or, if another fault keeps the member down, when
 //! that fault is over. Starts that were planned before this fault began are not affected.
 
-use std::fmt;
-
-use crate::fault::links::{self, lasting, time_after};
-use crate::fault::timed::{Effect, Timed};
-use crate::fault::{DrawContext, Fault, Kind, Target};
+use super::links::{self, lasting, time_after};
+use super::timed::Timed;
+use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
 pub const KIND: Kind = Kind { name: "slow-start", draw, parse };
-
-#[derive(Debug)]
-struct SlowStart {
-    longer_us: u64,
-}
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = links::anyone(random, sight)?;
@@ -30,34 +23,20 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     // The fault affects only starts that are planned while it lasts. So it lasts long: at least half of
     // `fault_most_ms`, the longest duration of a fault.
     let most_ms = sight.knobs.fault_most_ms.max(1);
-    Some(Timed::boxed(member, SlowStart { longer_us }, random.between(most_ms.div_ceil(2), most_ms) * 1_000))
+    Some(fault(member, longer_us, random.between(most_ms.div_ceil(2), most_ms) * 1_000))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let member = words.member("a member")?;
     let longer_us = time_after(words, "by")?;
-    Ok(Timed::boxed(member, SlowStart { longer_us }, lasting(words)?))
+    Ok(fault(member, longer_us, lasting(words)?))
 }
 
-impl Effect for SlowStart {
-    const DAMAGES_DISK: bool = false;
-
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String> {
-        world.machine(member).slow_start_us += self.longer_us;
+fn fault(member: u64, longer_us: u64, for_us: u64) -> Box<dyn Fault> {
+    let begin = move |world: &mut dyn Target| {
+        world.machine(member).slow_start_us += longer_us;
         Ok(())
-    }
-
-    fn undo(&self, world: &mut dyn Target, member: u64) {
-        world.machine(member).slow_start_us -= self.longer_us;
-    }
-}
-
-impl fmt::Display for SlowStart {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "by {}", print_time(self.longer_us))
-    }
+    };
+    let undo = move |world: &mut dyn Target| world.machine(member).slow_start_us -= longer_us;
+    Timed { kind: KIND.name, member, words: format!("by {}", print_time(longer_us)), for_us }.boxed(begin, undo)
 }

@@ -15,10 +15,9 @@
 //!
 //! `slow-disks` stands for shared storage that is overloaded. No other leader would be faster.
 
-use std::fmt;
-
+use super::built_in::BuiltIn;
 use super::links::{self, exists, lasting, lasting_or_endless, print_lasting, time_after};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind};
 use crate::machine::Files;
 use crate::random::Random;
 use crate::words::{Words, print_time};
@@ -29,23 +28,10 @@ pub(super) const SLOW_DISKS: Kind = Kind { name: "slow-disks", draw: draw_slow, 
 /// `slow-disks` stops nearly all work of a run, so only this many in a thousand draws of it yield a fault.
 const SLOW_PERMILLE: u64 = 300;
 
-#[derive(Debug)]
-struct Stall {
-    member: u64,
-    files: Files,
-    lasts_us: u64,
-}
-
-#[derive(Debug)]
-struct SlowDisks {
-    by_us: u64,
-    lasts_us: u64,
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = links::someone_up(random, sight)?;
     let files = *random.pick(&Files::ALL);
-    Some(Box::new(Stall { member, files, lasts_us: links::stall_us(random, sight) }))
+    Some(stall(member, files, links::stall_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -53,75 +39,34 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     let word = words.word("log, store or disk")?;
     let files = Files::ALL.into_iter().find(|files| files.name() == word);
     let files = files.ok_or_else(|| format!("{word:?} is not log, store or disk"))?;
-    Ok(Box::new(Stall { member, files, lasts_us: lasting_or_endless(words)? }))
+    Ok(stall(member, files, lasting_or_endless(words)?))
 }
 
 fn draw_slow(random: &mut Random, _: &DrawContext) -> Option<Box<dyn Fault>> {
     let by_ms = random.between(1_000, 10_000);
     let lasts_ms = random.between(by_ms, 2 * by_ms);
-    let fault = SlowDisks { by_us: by_ms * 1_000, lasts_us: lasts_ms * 1_000 };
-    random.permille(SLOW_PERMILLE).then(|| Box::new(fault) as Box<dyn Fault>)
+    random.permille(SLOW_PERMILLE).then(|| slow_disks(by_ms * 1_000, lasts_ms * 1_000))
 }
 
 fn parse_slow(words: &mut Words) -> Result<Box<dyn Fault>, String> {
-    Ok(Box::new(SlowDisks { by_us: time_after(words, "by")?, lasts_us: lasting(words)? }))
+    Ok(slow_disks(time_after(words, "by")?, lasting(words)?))
 }
 
-impl Fault for Stall {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn members(&self) -> Vec<u64> {
-        vec![self.member]
-    }
-
-    fn lasts_us(&self) -> Option<u64> {
-        Some(self.lasts_us)
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        exists(world, self.member)?;
-        world.stall(self.member, self.files);
+fn stall(member: u64, files: Files, lasts_us: u64) -> Box<dyn Fault> {
+    let words = format!("{member} {}{}", files.name(), print_lasting(lasts_us));
+    let fault = BuiltIn::new(KIND.name, vec![member], words, move |world| {
+        exists(world, member)?;
+        world.stall(member, files);
         Ok(())
-    }
-
-    fn heal(&self, world: &mut dyn Target) {
-        world.end_stall(self.member, self.files);
-    }
+    });
+    fault.lasting(lasts_us, move |world| world.end_stall(member, files)).boxed()
 }
 
-impl fmt::Display for Stall {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {} {}{}", KIND.name, self.member, self.files.name(), print_lasting(self.lasts_us))
-    }
-}
-
-impl Fault for SlowDisks {
-    fn kind(&self) -> &'static str {
-        SLOW_DISKS.name
-    }
-
-    fn members(&self) -> Vec<u64> {
-        Vec::new()
-    }
-
-    fn lasts_us(&self) -> Option<u64> {
-        Some(self.lasts_us)
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        world.slow_disks(self.by_us);
+fn slow_disks(by_us: u64, lasts_us: u64) -> Box<dyn Fault> {
+    let words = format!("by {} for {}", print_time(by_us), print_time(lasts_us));
+    let fault = BuiltIn::new(SLOW_DISKS.name, Vec::new(), words, move |world| {
+        world.slow_disks(by_us);
         Ok(())
-    }
-
-    fn heal(&self, world: &mut dyn Target) {
-        world.end_slow_disks(self.by_us);
-    }
-}
-
-impl fmt::Display for SlowDisks {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} by {} for {}", SLOW_DISKS.name, print_time(self.by_us), print_time(self.lasts_us))
-    }
+    });
+    fault.lasting(lasts_us, move |world| world.end_slow_disks(by_us)).boxed()
 }

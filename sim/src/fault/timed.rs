@@ -1,82 +1,74 @@
-//! A fault of one member that lasts for a while and is undone at its end. Its scenario line consists of the kind,
-//! the member, the text that its [`Effect`] prints, and the duration, like `for 2s`.
-
-use std::fmt;
+//! A fault of one member that lasts for a while and is undone at its end.
 
 use lockstep_core::member::boot::STORE_PATH;
 
+use super::built_in::BuiltIn;
 use super::links::exists;
 use super::{Fault, Target};
+use crate::clock::Clock;
+use crate::disk::MemDisk;
 use crate::words::print_time;
 
 /// The kinds that make data wrong or unreadable.
 const HARMS: [&str; 6] = ["rot-wal", "rot-store", "corrupt", "misdirect", "read-error", "error-once"];
 
-/// The effect of a fault on its member, and how the effect is undone.
-pub(super) trait Effect: fmt::Display + fmt::Debug + 'static {
-    /// Whether the member's disk counts as faulty while the fault lasts. If so, the member may stop, or refuse to
-    /// start.
-    const DAMAGES_DISK: bool = true;
-
-    fn kind(&self) -> &'static str;
-
-    /// The only file that the effect touches, if it names one.
-    fn path(&self) -> Option<&str> {
-        None
-    }
-
-    /// Begins the effect. `Err` says why this is not possible; [`Effect::undo`] is then not called.
-    fn begin(&self, world: &mut dyn Target, member: u64) -> Result<(), String>;
-
-    fn undo(&self, world: &mut dyn Target, member: u64);
+/// The parts of the scenario line, in their order: `full`, `2`, `after 4096`, `for 2s`.
+pub(super) struct Timed {
+    pub kind: &'static str,
+    pub member: u64,
+    pub words: String,
+    pub for_us: u64,
 }
 
-#[derive(Debug)]
-pub(super) struct Timed<E> {
-    member: u64,
-    effect: E,
-    for_us: u64,
-}
-
-impl<E: Effect> Timed<E> {
-    pub(super) fn boxed(member: u64, effect: E, for_us: u64) -> Box<dyn Fault> {
-        Box::new(Timed { member, effect, for_us })
-    }
-}
-
-impl<E: Effect> fmt::Display for Timed<E> {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {} {} for {}", self.effect.kind(), self.member, self.effect, print_time(self.for_us))
-    }
-}
-
-impl<E: Effect> Fault for Timed<E> {
-    fn kind(&self) -> &'static str {
-        self.effect.kind()
+impl Timed {
+    /// An error of `begin` says why the fault is not possible; `undo` is then not called.
+    pub(super) fn boxed(
+        self,
+        begin: impl Fn(&mut dyn Target) -> Result<(), String> + 'static,
+        undo: impl Fn(&mut dyn Target) + 'static,
+    ) -> Box<dyn Fault> {
+        let Timed { kind, member, words, for_us } = self;
+        let words = format!("{member} {words} for {}", print_time(for_us));
+        let inject = move |world: &mut dyn Target| exists(world, member).and_then(|()| begin(world));
+        BuiltIn::new(kind, vec![member], words, inject).lasting(for_us, undo).boxed()
     }
 
-    fn members(&self) -> Vec<u64> {
-        vec![self.member]
+    /// The member's disk counts as faulty while this fault lasts, so the member may stop, or refuse to start. `path`
+    /// is the only file that the fault touches, if it names one.
+    pub(super) fn damaging(
+        self,
+        path: Option<&str>,
+        begin: impl Fn(&MemDisk) -> Result<(), String> + 'static,
+        undo: impl Fn(&mut dyn Target) + 'static,
+    ) -> Box<dyn Fault> {
+        let (member, harms) = (self.member, HARMS.contains(&self.kind));
+        let harms_store = harms && path.is_none_or(|path| !path.ends_with(".seg"));
+        let harms_log = harms && path != Some(STORE_PATH);
+        let begin = move |world: &mut dyn Target| {
+            let machine = world.machine(member);
+            begin(machine.member.disk())?;
+            machine.damaged += 1;
+            machine.harm.store |= harms_store;
+            machine.harm.log |= harms_log;
+            Ok(())
+        };
+        self.boxed(begin, move |world| {
+            undo(world);
+            world.machine(member).damaged -= 1;
+        })
     }
 
-    fn lasts_us(&self) -> Option<u64> {
-        Some(self.for_us)
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        exists(world, self.member)?;
-        self.effect.begin(world, self.member)?;
-        let machine = world.machine(self.member);
-        machine.damaged += u64::from(E::DAMAGES_DISK);
-        if HARMS.contains(&self.kind()) {
-            machine.harm.store |= self.effect.path().is_none_or(|path| !path.ends_with(".seg"));
-            machine.harm.log |= self.effect.path() != Some(STORE_PATH);
-        }
-        Ok(())
-    }
-
-    fn heal(&self, world: &mut dyn Target) {
-        self.effect.undo(world, self.member);
-        world.machine(self.member).damaged -= u64::from(E::DAMAGES_DISK);
+    /// Changes the member's clock by `amount`, and at the end by its opposite.
+    pub(super) fn of_clock(self, change: fn(&mut Clock, u64, i64), amount: i64) -> Box<dyn Fault> {
+        let member = self.member;
+        let change = move |world: &mut dyn Target, amount| {
+            let now_us = world.now_us();
+            change(&mut world.machine(member).clock, now_us, amount);
+        };
+        let begin = move |world: &mut dyn Target| {
+            change(world, amount);
+            Ok(())
+        };
+        self.boxed(begin, move |world| change(world, -amount))
     }
 }

@@ -5,8 +5,7 @@
 //! With `--auto-rejoin`, the process asks member 1 to have member 3 replaced, once. It does not own the peer URL of
 //! member 3, and must replace nobody, even while that member is down or cut off.
 
-use std::fmt;
-
+use super::built_in::BuiltIn;
 use super::crash::running;
 use super::links::{self, exists};
 use super::{DrawContext, Fault, Kind, Target};
@@ -15,16 +14,10 @@ use crate::words::Words;
 
 pub(crate) const KIND: Kind = Kind { name: "twin", draw, parse };
 
-#[derive(Debug)]
-struct Twin {
-    member: u64,
-    sponsor: u64,
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let down = sight.members.iter().copied().find(|id| !sight.up.contains(id));
     let (member, sponsor) = (down.or_else(|| links::anyone(random, sight))?, links::someone_up(random, sight)?);
-    Some(Box::new(Twin { member, sponsor }))
+    Some(fault(member, sponsor))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -32,31 +25,18 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     words.expect("at")?;
     let sponsor = words.member("the member that is asked")?;
     words.end()?;
-    Ok(Box::new(Twin { member, sponsor }))
+    Ok(fault(member, sponsor))
 }
 
-impl Fault for Twin {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn members(&self) -> Vec<u64> {
-        vec![self.member]
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        exists(world, self.member)?;
-        running(world, self.sponsor)?;
+fn fault(member: u64, sponsor: u64) -> Box<dyn Fault> {
+    let inject = move |world: &mut dyn Target| {
+        exists(world, member)?;
+        running(world, sponsor)?;
         if world.knobs().auto_rejoin == 0 {
             return Err("it needs `knob auto_rejoin 1`".to_owned());
         }
-        world.start_twin(self.member, self.sponsor);
+        world.start_twin(member, sponsor);
         Ok(())
-    }
-}
-
-impl fmt::Display for Twin {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {} at {}", KIND.name, self.member, self.sponsor)
-    }
+    };
+    BuiltIn::new(KIND.name, vec![member], format!("{member} at {sponsor}"), inject).boxed()
 }

@@ -13,8 +13,7 @@
 //! The fault budget counts the member as lost. It also refuses the fault until the stores of the member's peers record
 //! that it has started: before that, no member can tell it from a new one.
 
-use std::fmt;
-
+use super::built_in::BuiltIn;
 use super::links::{self, exists};
 use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
@@ -22,21 +21,13 @@ use crate::words::{Words, print_time};
 
 pub const KIND: Kind = Kind { name: "wipe", draw, parse };
 
-#[derive(Debug)]
-struct Wipe {
-    member: u64,
-    starts_first: bool,
-    starts_twice: bool,
-    down_us: u64,
-}
-
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = links::anyone(random, sight)?;
     let (starts_first, starts_twice) = *random.pick(&[(false, false), (true, false), (true, true), (true, true)]);
     // Before its second start, the member has the time to campaign.
     let down_us = if starts_twice { 2_500 * sight.knobs.election_ms } else { links::duration_us(random, sight) };
     // The end of the faults does not start a wiped member, and it needs time to rejoin.
-    Some(Box::new(Wipe { member, starts_first, starts_twice, down_us: down_us.min(6_000 * sight.knobs.election_ms) }))
+    Some(fault(member, starts_first, starts_twice, down_us.min(6_000 * sight.knobs.election_ms)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
@@ -48,56 +39,33 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
         other => return Err(format!("wipe: {other:?} is not first, twice or for")),
     };
     words.end()?;
-    Ok(Box::new(Wipe { member, starts_first, starts_twice: word == "twice", down_us }))
+    Ok(fault(member, starts_first, word == "twice", down_us))
 }
 
-impl Fault for Wipe {
-    fn kind(&self) -> &'static str {
-        KIND.name
-    }
-
-    fn members(&self) -> Vec<u64> {
-        vec![self.member]
-    }
-
-    fn loses(&self) -> Option<u64> {
-        Some(self.member)
-    }
-
-    fn lasts_us(&self) -> Option<u64> {
-        self.starts_twice.then_some(self.down_us / 10 * 9)
-    }
-
-    fn heal(&self, world: &mut dyn Target) {
-        if world.machine(self.member).member.is_up() {
-            world.stop(self.member, 0);
+fn fault(member: u64, starts_first: bool, starts_twice: bool, down_us: u64) -> Box<dyn Fault> {
+    let inject = move |world: &mut dyn Target| {
+        exists(world, member)?;
+        if world.machine(member).damaged > 0 {
+            return Err(format!("the disk of member {member} has another fault"));
         }
-    }
-
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
-        exists(world, self.member)?;
-        if world.machine(self.member).damaged > 0 {
-            return Err(format!("the disk of member {} has another fault", self.member));
-        }
-        world.wipe(self.member, if self.starts_first { 0 } else { self.down_us });
+        world.wipe(member, if starts_first { 0 } else { down_us });
         for id in world.ids() {
-            if self.starts_first && world.is_up(id) {
-                world.stop(id, self.down_us);
+            if starts_first && world.is_up(id) {
+                world.stop(id, down_us);
             }
         }
         Ok(())
-    }
-}
-
-impl fmt::Display for Wipe {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let first = if self.starts_twice {
-            " twice"
-        } else if self.starts_first {
-            " first"
-        } else {
-            ""
-        };
-        write!(out, "{} {}{first} for {}", KIND.name, self.member, print_time(self.down_us))
-    }
+    };
+    let heal = Box::new(move |world: &mut dyn Target| {
+        if world.machine(member).member.is_up() {
+            world.stop(member, 0);
+        }
+    });
+    let how = match (starts_first, starts_twice) {
+        (_, true) => " twice",
+        (true, false) => " first",
+        (false, false) => "",
+    };
+    let fault = BuiltIn::new(KIND.name, vec![member], format!("{member}{how} for {}", print_time(down_us)), inject);
+    BuiltIn { loses: Some(member), lasts_us: starts_twice.then_some(down_us / 10 * 9), heal, ..fault }.boxed()
 }
