@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 macro_rules! knobs {
-    ($($(#[doc = $doc:literal])* $name:ident,)*) => {
+    ($($(#[doc = $doc:literal])* $name:ident = $plain:expr,)*) => {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct Knobs {
             $($(#[doc = $doc])* pub $name: u64,)*
@@ -36,191 +36,197 @@ macro_rules! knobs {
                 }
                 Ok(())
             }
+
+            fn declared() -> Knobs {
+                let work = crate::workload::KINDS.iter().map(|kind| kind.name.to_owned()).collect();
+                Knobs { $($name: $plain,)* faults: BTreeSet::new(), work }
+            }
         }
     };
 }
 
+// Each knob with its plain value. `Knobs::plain` sets the number of members and the lengths of the phases.
 knobs! {
-    members,
+    members = 0,
     /// The number of additional machines with empty disks, for members that are added during the run.
-    spares,
+    spares = 0,
     /// If this is not 0, the members start from the snapshot of another cluster, in which this many puts were done.
-    restored_puts,
+    restored_puts = 0,
     /// The id of the one initial member that starts empty although the others start from the snapshot; 0 if there
     /// is no such member.
-    restored_without,
+    restored_without = 0,
     /// The number of clients that outlive the restore. Each holds a lease that was granted after the snapshot.
-    former_clients,
-    clients,
+    former_clients = 0,
+    clients = 4,
     /// The length of the safety phase, in which clients run and faults are injected. The liveness phase follows.
-    safety_ms,
+    safety_ms = 0,
     /// The length of the liveness phase, in which some members stay down or cut off, and the others, called the
     /// core, are healthy and must make progress.
-    core_ms,
+    core_ms = 0,
     /// The length of the final phase, in which all members are healthy. At its end they must have the same state.
-    rest_ms,
+    rest_ms = 0,
 
     /// `--heartbeat-interval`
-    heartbeat_ms,
+    heartbeat_ms = 100,
     /// `--election-timeout`
-    election_ms,
+    election_ms = 1_000,
     /// `--pre-vote`
-    pre_vote,
+    pre_vote = 1,
     /// If this is not 0, a leader without a quorum steps down. Real servers have no flag for it.
-    check_quorum,
+    check_quorum = 1,
     /// `--early-election`. This knob and the next two are on in a server, but off in a scenario that does not set them.
-    early_election,
+    early_election = 0,
     /// `--propose-again`
-    propose_again,
+    propose_again = 0,
     /// `--peer-relay`
-    relay,
+    relay = 0,
     /// If this is not 0, this member has none of the three, like an earlier release.
-    plain_member,
+    plain_member = 0,
     /// `--auto-repair`. It is on in a server, but off in a scenario that does not set it.
-    auto_repair,
+    auto_repair = 0,
     /// `--auto-rejoin`. Each member that rejoins takes the ID of one of the `spares`.
-    auto_rejoin,
+    auto_rejoin = 0,
 
     /// The time that a message takes if it is not delayed further.
-    delay_us,
+    delay_us = 1_000,
     /// This many in a thousand messages are delayed further, by up to `late_most_us`.
-    late_permille,
-    late_most_us,
-    fsync_us,
-    slow_fsync_permille,
-    slow_fsync_most_us,
+    late_permille = 0,
+    late_most_us = 0,
+    fsync_us = 500,
+    slow_fsync_permille = 0,
+    slow_fsync_most_us = 0,
     /// The time from the arrival of new work at a stage of a member, such as consensus or apply, until the stage
     /// starts with this work.
-    stage_us,
-    late_stage_permille,
-    late_stage_most_us,
+    stage_us = 50,
+    late_stage_permille = 0,
+    late_stage_most_us = 0,
     /// The longest time that installing a received snapshot may take. The actual time is drawn for each snapshot.
     /// With 0, installing takes no time.
-    install_most_ms,
-    store_commit_ms,
+    install_most_ms = 0,
+    store_commit_ms = 300,
 
-    segment_bytes,
-    log_cache_bytes,
-    log_slack_entries,
-    log_catch_up_entries,
-    store_cache_bytes,
+    segment_bytes = 16_384,
+    log_cache_bytes = 1 << 20,
+    log_slack_entries = 1_000,
+    log_catch_up_entries = 5_000,
+    store_cache_bytes = 1 << 20,
     /// How many bytes of entries may wait for the store; 0: as many as in the server.
-    backlog_bytes,
+    backlog_bytes = 0,
     /// The `--leader-priority` of each member as one decimal digit. The last digit is that of member 1.
-    priorities,
+    priorities = 0,
 
-    think_most_ms,
-    request_timeout_ms,
+    think_most_ms = 100,
+    request_timeout_ms = 2_000,
     /// How often a client repeats a failed request before it gives up.
-    retries,
+    retries = 3,
 
     /// The amount of data that may wait to be sent on a watch stream. Beyond it, the watchers of the stream fall
     /// behind.
-    watch_stream_bytes,
+    watch_stream_bytes = 1 << 20,
     /// The size above which a watch response is split, if its watcher has asked for fragments.
-    watch_fragment_bytes,
+    watch_fragment_bytes = 2 << 20,
     /// The number of rows that one step of catching up reads for watchers that are behind.
-    watch_catch_up_rows,
+    watch_catch_up_rows = 512,
     /// The time between two progress notifications to an idle watcher.
-    watch_progress_ms,
+    watch_progress_ms = 5_000,
     /// If this is not 0, a stream that has requested progress is notified of new revisions before it asks again.
-    watch_early_progress,
+    watch_early_progress = 0,
     /// A response may reach a call of `Lock` or `Campaign` so much later.
-    call_late_most_ms,
+    call_late_most_ms = 0,
     /// The time from the grant or renewal of a lease to its next checkpoint, and between two checkpoints. A lease
     /// that expires within this time gets no checkpoint.
-    lease_checkpoint_ms,
+    lease_checkpoint_ms = 300_000,
 
     /// The backend quota of the members; 0: unlimited.
-    quota_bytes,
+    quota_bytes = 0,
     /// If this is not 0, the leader compacts and disarms after a space alarm, and the operator does not.
-    quota_auto_heal,
+    quota_auto_heal = 0,
     /// The period of the history that automatic compaction keeps; 0: there is no automatic compaction.
-    auto_compaction_ms,
+    auto_compaction_ms = 0,
     /// If this is not 0, automatic compaction keeps this many revisions instead, and runs every `auto_compaction_ms`.
-    auto_compaction_revisions,
+    auto_compaction_revisions = 0,
     /// The interval of the leader's two checks for corruption; 0: there are no checks.
-    corrupt_check_ms,
+    corrupt_check_ms = 0,
 
     /// `--archive-interval`; 0: there is no archive.
-    archive_ms,
+    archive_ms = 0,
     /// `--archive-snapshot-interval`
-    archive_snapshot_ms,
+    archive_snapshot_ms = 10_000,
     /// `--archive-retention`
-    archive_retention_ms,
+    archive_retention_ms = 0,
     /// `--archive-log-bytes`
-    archive_log_bytes,
+    archive_log_bytes = 1 << 20,
     /// This many in a thousand requests to the bucket fail before their effect, and as many after it.
-    bucket_error_permille,
+    bucket_error_permille = 0,
     /// 1: the fault `bucket` also loses and corrupts objects, and moves wall clocks.
-    archive_harm,
+    archive_harm = 0,
 
     /// Clients make their values longer by up to this many bytes. The store packs large ones.
-    padding_bytes,
+    padding_bytes = 0,
 
     /// The least size of the gates before consensus; 0: as in the server.
-    gate_bytes,
+    gate_bytes = 0,
     /// Members with an odd id leave deletions of so many keys to a sweep; 0: as the server does.
-    sweep_keys,
+    sweep_keys = 0,
     /// A neighbour sends so many writes at once, again and again.
-    flood_writes,
+    flood_writes = 0,
     /// If this is not 0, the neighbour is a tenant with this `--max-keys`.
-    tenant_keys,
+    tenant_keys = 0,
     /// The neighbour gives up at once on so many writes of each round.
-    flood_gives_up,
+    flood_gives_up = 0,
 
     /// The weight of the workload `api`. The workloads of the line `work` have about 5 each.
-    api,
+    api = 0,
     /// The weight of the workload `api-server`.
-    api_server,
+    api_server = 0,
 
     /// If this is not 0, clients create users and roles, turn authentication on, and change what they may do.
-    users,
+    users = 0,
 
     /// If this is not 0, clients also use the v2 API.
-    v2,
+    v2 = 0,
 
     /// If this is not 0, members publish their attributes at each start, and run the guard against a wiped member.
     /// `strict_reconfig` implies this, and so does a `wipe` in a scenario.
-    publish,
+    publish = 0,
     /// If this is not 0, a member checks a membership change before it proposes it, as with `--strict-reconfig-check`.
     /// Otherwise it proposes every change, even the promotion of a learner that has not caught up.
-    strict_reconfig,
+    strict_reconfig = 0,
 
     /// The average time between two faults; 0: there are no faults.
-    fault_every_ms,
+    fault_every_ms = 0,
     /// The longest duration of a fault.
-    fault_most_ms,
+    fault_most_ms = 5_000,
 
     /// This many in a thousand marks set off a fault.
-    trap_permille,
+    trap_permille = 0,
     /// From each of these times on, a run from a seed draws other faults; 0: never. `swarm --vary` sets them.
-    fork1_us,
-    fork2_us,
-    fork3_us,
+    fork1_us = 0,
+    fork2_us = 0,
+    fork3_us = 0,
     /// Draws which steps and buffers of the members are small; 0: all are as in the server.
-    sizes_seed,
+    sizes_seed = 0,
     /// The longest time that the transfer of a snapshot may take. With 0, a snapshot is a message like any other.
-    transfer_most_ms,
+    transfer_most_ms = 0,
     /// The longest time until a member notices that the process of a peer has ended.
-    hangup_most_us,
+    hangup_most_us = 0,
     /// Draws the syncs at which a copy of a disk is audited; 0: there are no audits, not even at the end.
-    audit_seed,
+    audit_seed = 0,
     /// In the safety phase, compactions and defragmentations pause so much longer between two steps.
-    background_pause_us,
+    background_pause_us = 0,
     /// In the safety phase, one in so many slow transfers breaks off, and one in so many reads of a `Lock` or
     /// `Campaign` fails; 0: none.
-    flaky_every,
+    flaky_every = 0,
     /// If this is not 0, all members but this one have four times the quota.
-    tight_member,
+    tight_member = 0,
     /// The seed of what a replay draws because no line says it: election timeouts, and the messages that `loss`,
     /// `duplicate` and `reorder` affect.
-    replay_seed,
+    replay_seed = PLAIN_REPLAY_SEED,
     /// If this is not 0, a replay ignores its exceptions and `replay_seed`, and draws all choices from this seed.
-    draw_seed,
+    draw_seed = 0,
     /// If this is not 0, only the checkers that the run's mutation names take part. `lockstep-sim mutants` sets it:
     /// otherwise another checker could object to the same bug earlier, and the named ones would never be tested.
-    named_checkers_only,
+    named_checkers_only = 0,
 }
 
 /// How much goes wrong in a run.
@@ -316,96 +322,7 @@ impl Knobs {
     /// Knobs without faults and with plain values. They are the defaults of a scenario.
     pub fn plain(members: u64, until_ms: u64) -> Knobs {
         let (core_ms, rest_ms) = (until_ms / 6, until_ms / 6);
-        Knobs {
-            members,
-            spares: 0,
-            restored_puts: 0,
-            restored_without: 0,
-            former_clients: 0,
-            clients: 4,
-            safety_ms: until_ms - core_ms - rest_ms,
-            core_ms,
-            rest_ms,
-            heartbeat_ms: 100,
-            election_ms: 1_000,
-            pre_vote: 1,
-            check_quorum: 1,
-            early_election: 0,
-            propose_again: 0,
-            relay: 0,
-            plain_member: 0,
-            auto_repair: 0,
-            auto_rejoin: 0,
-            delay_us: 1_000,
-            late_permille: 0,
-            late_most_us: 0,
-            fsync_us: 500,
-            slow_fsync_permille: 0,
-            slow_fsync_most_us: 0,
-            stage_us: 50,
-            late_stage_permille: 0,
-            late_stage_most_us: 0,
-            install_most_ms: 0,
-            store_commit_ms: 300,
-            segment_bytes: 16_384,
-            log_cache_bytes: 1 << 20,
-            log_slack_entries: 1_000,
-            log_catch_up_entries: 5_000,
-            store_cache_bytes: 1 << 20,
-            backlog_bytes: 0,
-            priorities: 0,
-            think_most_ms: 100,
-            request_timeout_ms: 2_000,
-            retries: 3,
-            watch_stream_bytes: 1 << 20,
-            watch_fragment_bytes: 2 << 20,
-            watch_catch_up_rows: 512,
-            watch_progress_ms: 5_000,
-            lease_checkpoint_ms: 300_000,
-            quota_bytes: 0,
-            quota_auto_heal: 0,
-            auto_compaction_ms: 0,
-            auto_compaction_revisions: 0,
-            corrupt_check_ms: 0,
-            archive_ms: 0,
-            archive_snapshot_ms: 10_000,
-            archive_retention_ms: 0,
-            archive_log_bytes: 1 << 20,
-            bucket_error_permille: 0,
-            archive_harm: 0,
-            watch_early_progress: 0,
-            call_late_most_ms: 0,
-            padding_bytes: 0,
-            gate_bytes: 0,
-            sweep_keys: 0,
-            flood_writes: 0,
-            tenant_keys: 0,
-            flood_gives_up: 0,
-            api: 0,
-            api_server: 0,
-            users: 0,
-            v2: 0,
-            publish: 0,
-            strict_reconfig: 0,
-            fault_every_ms: 0,
-            fault_most_ms: 5_000,
-            trap_permille: 0,
-            fork1_us: 0,
-            fork2_us: 0,
-            fork3_us: 0,
-            sizes_seed: 0,
-            transfer_most_ms: 0,
-            hangup_most_us: 0,
-            audit_seed: 0,
-            background_pause_us: 0,
-            flaky_every: 0,
-            tight_member: 0,
-            replay_seed: PLAIN_REPLAY_SEED,
-            draw_seed: 0,
-            named_checkers_only: 0,
-            faults: BTreeSet::new(),
-            work: crate::workload::KINDS.iter().map(|kind| kind.name.to_owned()).collect(),
-        }
+        Knobs { members, safety_ms: until_ms - core_ms - rest_ms, core_ms, rest_ms, ..Knobs::declared() }
     }
 }
 
