@@ -9,9 +9,7 @@
 //! Unanswered transfers make the search for a linearization expensive. After too many of them, a new bank with
 //! other keys replaces the old one.
 
-use std::collections::BTreeMap;
-
-use super::{Kind, MOST_OPEN, Work};
+use super::{Kind, MOST_OPEN, Newest, Work};
 use crate::history::{Operation, Outcome};
 use crate::random::Random;
 
@@ -47,21 +45,12 @@ pub fn balance(value: &Option<String>) -> Option<u64> {
 struct Bank {
     number: u64,
     open: u64,
-    /// For the key of each account, the newest value that any client knows, and the revision at which the account
-    /// had it.
-    known: BTreeMap<String, (i64, Option<String>)>,
+    known: Newest,
 }
 
 impl Bank {
     fn new() -> Bank {
-        Bank { number: 1, open: 0, known: BTreeMap::new() }
-    }
-
-    fn note(&mut self, key: &str, revision: i64, value: Option<&str>) {
-        let known = self.known.entry(key.to_owned()).or_default();
-        if revision >= known.0 {
-            *known = (revision, value.map(str::to_owned));
-        }
+        Bank { number: 1, open: 0, known: Newest::default() }
     }
 
     fn transfer(&self, random: &mut Random, fresh: &mut dyn FnMut() -> String) -> Option<Operation> {
@@ -71,7 +60,7 @@ impl Bank {
         let mut balances = Vec::new();
         for _ in 0..count {
             let key = account(self.number, accounts.swap_remove(random.below(accounts.len() as u64) as usize));
-            let value = self.known.get(&key).and_then(|(_, value)| value.clone());
+            let value = self.known.get(&key);
             balances.push(balance(&value)?);
             from.push((key, value));
         }
@@ -100,25 +89,12 @@ impl Work for Bank {
     }
 
     fn learn(&mut self, _client: u64, operation: &Operation, outcome: &Outcome) {
-        match outcome {
-            Outcome::Done { revision, succeeded: true, .. } => {
-                for (key, value) in operation.writes() {
-                    self.note(key, *revision, value);
-                }
+        self.known.learn(operation, outcome);
+        if matches!(outcome, Outcome::Unknown { .. }) && !operation.is_read() {
+            self.open += 1;
+            if self.open == 2 * MOST_OPEN {
+                *self = Bank { number: self.number + 1, ..Bank::new() };
             }
-            Outcome::Done { revision, found, .. } | Outcome::Read { revision, found, .. } => {
-                for (key, value) in found {
-                    self.note(key, *revision, value.as_deref());
-                }
-            }
-            Outcome::Unknown { .. } if !operation.is_read() => {
-                self.open += 1;
-                if self.open == 2 * MOST_OPEN {
-                    (self.number, self.open) = (self.number + 1, 0);
-                    self.known.clear();
-                }
-            }
-            Outcome::Answer { .. } | Outcome::Refused { .. } | Outcome::Unknown { .. } => {}
         }
     }
 }

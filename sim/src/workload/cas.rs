@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Keys, Kind, Work};
+use super::{Keys, Kind, Newest, Work, revealed};
 use crate::history::{Operation, Outcome};
 use crate::random::Random;
 
@@ -18,8 +18,7 @@ const CHAINS: u64 = 3;
 #[derive(Debug)]
 struct Swaps {
     keys: Keys,
-    /// For each key, the newest value that any client knows, and the revision at which the key had it.
-    newest: BTreeMap<String, (i64, Option<String>)>,
+    newest: Newest,
     /// For each client and key, the newest value that this client has seen itself. Some swaps expect this value,
     /// and fail if another client has changed the key since.
     own: BTreeMap<(u64, String), Option<String>>,
@@ -27,15 +26,7 @@ struct Swaps {
 
 impl Swaps {
     fn new() -> Swaps {
-        Swaps { keys: Keys::new("cas"), newest: BTreeMap::new(), own: BTreeMap::new() }
-    }
-
-    fn note(&mut self, client: u64, key: &str, revision: i64, value: Option<String>) {
-        self.own.insert((client, key.to_owned()), value.clone());
-        let newest = self.newest.entry(key.to_owned()).or_default();
-        if revision >= newest.0 {
-            *newest = (revision, value);
-        }
+        Swaps { keys: Keys::new("cas"), newest: Newest::default(), own: BTreeMap::new() }
     }
 }
 
@@ -43,7 +34,7 @@ impl Work for Swaps {
     fn next(&mut self, client: u64, random: &mut Random, fresh: &mut dyn FnMut() -> String) -> Operation {
         let key = self.keys.name(random.below(CHAINS));
         let old = match random.below(100) {
-            0..60 => self.newest.get(&key).and_then(|(_, value)| value.clone()),
+            0..60 => self.newest.get(&key),
             60..75 => self.own.get(&(client, key.clone())).cloned().flatten(),
             _ => return Operation::Get { key, serializable: false },
         };
@@ -52,18 +43,7 @@ impl Work for Swaps {
 
     fn learn(&mut self, client: u64, operation: &Operation, outcome: &Outcome) {
         self.keys.learn(operation, outcome);
-        match outcome {
-            Outcome::Done { revision, succeeded: true, .. } => {
-                for (key, value) in operation.writes() {
-                    self.note(client, key, *revision, value.map(str::to_owned));
-                }
-            }
-            Outcome::Done { revision, found, .. } | Outcome::Read { revision, found, .. } => {
-                for (key, value) in found {
-                    self.note(client, key, *revision, value.clone());
-                }
-            }
-            Outcome::Answer { .. } | Outcome::Refused { .. } | Outcome::Unknown { .. } => {}
-        }
+        self.newest.learn(operation, outcome);
+        self.own.extend(revealed(operation, outcome).1.into_iter().map(|(key, value)| ((client, key), value)));
     }
 }

@@ -4,48 +4,27 @@
 //! crash leaves incomplete. Also finds compactions after which a member forgets its current revision, and reads
 //! that return a result without the compacted data where they should return an error.
 
-use super::{Keys, Kind, Work};
-use crate::history::{Operation, Outcome};
+use super::{Kind, Plain};
+use crate::history::Operation;
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "compaction", make: |_| Box::new(Compaction::new()), weight: 3 };
+pub const KIND: Kind = Kind { name: "compaction", make: |_| Plain::boxed("old", next), weight: 3 };
 
 const KEYS: u64 = 2;
 const FARTHEST_BEHIND: u64 = 60;
 
-#[derive(Debug)]
-struct Compaction {
-    keys: Keys,
-    newest: i64,
-}
-
-impl Compaction {
-    fn new() -> Compaction {
-        Compaction { keys: Keys::new("old"), newest: 0 }
-    }
-}
-
-impl Work for Compaction {
-    fn next(&mut self, _client: u64, random: &mut Random, fresh: &mut dyn FnMut() -> String) -> Operation {
-        let key = self.keys.name(random.below(KEYS));
-        match random.below(100) {
-            0..50 => Operation::Put { key, value: fresh() },
-            50..60 => Operation::Delete { key },
-            60..85 => Operation::Get { key, serializable: false },
-            _ => {
-                let behind = if random.below(4) == 0 { 0 } else { random.below(FARTHEST_BEHIND) as i64 };
-                match self.newest - behind {
-                    revision @ 1.. => Operation::Compact { revision },
-                    _ => Operation::Put { key, value: fresh() },
-                }
+fn next(work: &Plain, _client: u64, random: &mut Random, fresh: &mut dyn FnMut() -> String) -> Operation {
+    let key = work.keys.name(random.below(KEYS));
+    match random.below(100) {
+        0..50 => Operation::Put { key, value: fresh() },
+        50..60 => Operation::Delete { key },
+        60..85 => Operation::Get { key, serializable: false },
+        _ => {
+            let behind = if random.below(4) == 0 { 0 } else { random.below(FARTHEST_BEHIND) as i64 };
+            match work.newest - behind {
+                revision @ 1.. => Operation::Compact { revision },
+                _ => Operation::Put { key, value: fresh() },
             }
-        }
-    }
-
-    fn learn(&mut self, _client: u64, operation: &Operation, outcome: &Outcome) {
-        self.keys.learn(operation, outcome);
-        if let Outcome::Done { revision, .. } | Outcome::Read { revision, .. } = outcome {
-            self.newest = self.newest.max(*revision);
         }
     }
 }

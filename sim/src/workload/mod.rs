@@ -94,6 +94,68 @@ const MOST_OPEN: u64 = 4;
 /// [`Recent`] remembers this many keys.
 const RECENT: usize = 6;
 
+type Next = fn(&Plain, u64, &mut Random, &mut dyn FnMut() -> String) -> Operation;
+
+/// A workload on numbered keys that needs no state of its own.
+#[derive(Debug)]
+struct Plain {
+    keys: Keys,
+    recent: Recent,
+    /// The newest revision that any client knows.
+    newest: i64,
+    next: Next,
+}
+
+impl Plain {
+    fn boxed(prefix: &'static str, next: Next) -> Box<dyn Work> {
+        Box::new(Plain { keys: Keys::new(prefix), recent: Recent::default(), newest: 0, next })
+    }
+}
+
+impl Work for Plain {
+    fn next(&mut self, client: u64, random: &mut Random, fresh: &mut dyn FnMut() -> String) -> Operation {
+        (self.next)(self, client, random, fresh)
+    }
+
+    fn learn(&mut self, _client: u64, operation: &Operation, outcome: &Outcome) {
+        self.keys.learn(operation, outcome);
+        self.recent.learn(operation, outcome);
+        self.newest = self.newest.max(revealed(operation, outcome).0);
+    }
+}
+
+/// The revision of an answer, and the values that it has written or found.
+fn revealed(operation: &Operation, outcome: &Outcome) -> (i64, Vec<(String, Option<String>)>) {
+    match outcome {
+        Outcome::Done { revision, succeeded: true, .. } => {
+            let written = operation.writes().into_iter();
+            (*revision, written.map(|(key, value)| (key.to_owned(), value.map(str::to_owned))).collect())
+        }
+        Outcome::Done { revision, found, .. } | Outcome::Read { revision, found, .. } => (*revision, found.clone()),
+        _ => (0, Vec::new()),
+    }
+}
+
+/// For each key, the newest value that any client knows, and the revision at which the key had it.
+#[derive(Debug, Default)]
+struct Newest(BTreeMap<String, (i64, Option<String>)>);
+
+impl Newest {
+    fn get(&self, key: &str) -> Option<String> {
+        self.0.get(key)?.1.clone()
+    }
+
+    fn learn(&mut self, operation: &Operation, outcome: &Outcome) {
+        let (revision, values) = revealed(operation, outcome);
+        for (key, value) in values {
+            let known = self.0.entry(key).or_default();
+            if revision >= known.0 {
+                *known = (revision, value);
+            }
+        }
+    }
+}
+
 /// Numbered keys. Each may be replaced by its next generation: `hot2` by `hot2.1`, and so on.
 #[derive(Debug)]
 pub(crate) struct Keys {
@@ -144,18 +206,8 @@ pub(crate) struct Recent {
 
 impl Recent {
     pub(crate) fn learn(&mut self, operation: &Operation, outcome: &Outcome) {
-        match outcome {
-            Outcome::Done { succeeded: true, .. } => {
-                for (key, value) in operation.writes() {
-                    self.note(key, value);
-                }
-            }
-            Outcome::Done { found, .. } | Outcome::Read { found, .. } if !operation.is_serializable() => {
-                for (key, value) in found {
-                    self.note(key, value.as_deref());
-                }
-            }
-            _ => {}
+        if !operation.is_serializable() {
+            revealed(operation, outcome).1.into_iter().for_each(|(key, value)| self.note(&key, value));
         }
     }
 
@@ -168,8 +220,7 @@ impl Recent {
         self.keys.get(random.below(self.keys.len() as u64) as usize).cloned()
     }
 
-    fn note(&mut self, key: &str, value: Option<&str>) {
-        let value = value.map(str::to_owned);
+    fn note(&mut self, key: &str, value: Option<String>) {
         if self.values.get(key) == Some(&value) {
             return;
         }

@@ -5,38 +5,21 @@
 //! that withdraw data after they have shown it. It finds such bugs even in members that are cut off, because these
 //! still answer serializable reads.
 
-use super::{Keys, Kind, Work};
-use crate::history::{Operation, Outcome};
+use super::{Kind, Plain};
+use crate::history::Operation;
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "serializable", make: |_| Box::new(Serializable::new()), weight: 6 };
+pub const KIND: Kind = Kind { name: "serializable", make: |_| Plain::boxed("ser", next), weight: 6 };
 
 const KEYS: u64 = 4;
 
-#[derive(Debug)]
-struct Serializable {
-    keys: Keys,
-}
-
-impl Serializable {
-    fn new() -> Serializable {
-        Serializable { keys: Keys::new("ser") }
-    }
-}
-
-impl Work for Serializable {
-    fn next(&mut self, _client: u64, random: &mut Random, fresh: &mut dyn FnMut() -> String) -> Operation {
-        let key = self.keys.name(random.below(KEYS));
-        match random.below(100) {
-            0..30 => Operation::Put { key, value: fresh() },
-            30..35 => Operation::Delete { key },
-            35..75 => Operation::Get { key, serializable: true },
-            // The range contains all keys of this workload, including older generations.
-            _ => Operation::Range { key: "ser".into(), end: "ses".into(), serializable: true },
-        }
-    }
-
-    fn learn(&mut self, _client: u64, operation: &Operation, outcome: &Outcome) {
-        self.keys.learn(operation, outcome);
+fn next(work: &Plain, _client: u64, random: &mut Random, fresh: &mut dyn FnMut() -> String) -> Operation {
+    let key = work.keys.name(random.below(KEYS));
+    match random.below(100) {
+        0..30 => Operation::Put { key, value: fresh() },
+        30..35 => Operation::Delete { key },
+        35..75 => Operation::Get { key, serializable: true },
+        // The range contains all keys of this workload, including older generations.
+        _ => Operation::Range { key: "ser".into(), end: "ses".into(), serializable: true },
     }
 }
