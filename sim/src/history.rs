@@ -26,7 +26,7 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 
 use crate::ops::{ApiOp, LeaseOp, LockOp, OpAnswer, UserOp, V2Op, WatchOp};
-use crate::words::Words;
+use crate::words::{Words, clip};
 
 /// Stands for "no such key" in scenario files and traces. It is not allowed as a value.
 const ABSENT: &str = "-";
@@ -301,11 +301,6 @@ fn short(word: &str) -> Result<String, String> {
         return Err(format!("a key or value has at most {LONGEST_WORD} bytes, this one has {}", word.len()));
     }
     Ok(word.to_owned())
-}
-
-/// The beginning of a word, short enough for an error message.
-fn clip(word: &str) -> &str {
-    word.char_indices().nth(60).map_or(word, |(end, _)| &word[..end])
 }
 
 /// What happens to the writes of clients at the gates of a member, before they are proposed.

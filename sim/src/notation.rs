@@ -245,6 +245,6 @@ fn response_name(op: &ResponseOp) -> &'static str {
     }
 }
 
-fn push(out: &mut String, arguments: std::fmt::Arguments<'_>) {
+pub(crate) fn push(out: &mut String, arguments: std::fmt::Arguments<'_>) {
     out.write_fmt(arguments).expect("a string takes everything");
 }

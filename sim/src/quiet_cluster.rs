@@ -168,10 +168,9 @@ impl QuietCluster {
         let Some(member) = self.members.get_mut(&id) else { return };
         member.compaction_due();
         member.commit_due();
-        let mut events = member.apply(usize::MAX);
-        events.extend(member.store_commit());
-        events.extend(member.apply(usize::MAX));
+        let events = member.apply(usize::MAX);
         self.happened(id, events);
+        self.store_step(id);
     }
 
     /// Starts a defragmentation of the store; [`QuietCluster::store_step`] carries it out step by step.
@@ -201,23 +200,9 @@ impl QuietCluster {
         let mut moved = false;
         loop {
             let member = self.members.get_mut(&id).expect("a member");
-            let queues = member.queues();
-            let events = if queues.inputs > 0 {
-                member.step(self.now)
-            } else if queues.log > 0 || queues.unsynced {
-                let mut events = member.append(usize::MAX);
-                events.extend(member.fsync());
-                events
-            } else if queues.apply > 0 {
-                member.apply(usize::MAX)
-            } else if member.waits_to_install() {
-                member.store_commit()
-            } else if queues.jobs > 0 {
-                member.run_jobs();
-                Vec::new()
-            } else {
-                return moved;
-            };
+            let events =
+                if member.queues().inputs > 0 { Some(member.step(self.now)) } else { member.work_without_commit() };
+            let Some(events) = events else { return moved };
             moved = true;
             self.happened(id, events);
         }

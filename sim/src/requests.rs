@@ -5,17 +5,19 @@
 
 use lockstep_core::member::apply::Response;
 use lockstep_core::member::error::{Code, EtcdError};
+use lockstep_core::member::ops::op;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Error, RangeOptions, Read};
 use lockstep_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp,
-    ResponseHeader, TxnRequest, TxnResponse, compare, request_op, response_op,
+    CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
+    TxnResponse, request_op, response_op,
 };
 use lockstep_proto::mvccpb::KeyValue;
 
 use crate::history::{Operation, Outcome};
 use crate::ops::{ApiAnswer, OpAnswer};
-use crate::scripted_cluster;
+use crate::scripted_cluster::{self, bytes, holds};
+use crate::words::text;
 
 impl Operation {
     /// The request that is proposed for this operation. `None` if nothing is proposed, as for a read. Also `None`
@@ -135,7 +137,6 @@ pub fn leaves_it_open(error: EtcdError) -> bool {
 /// Builds a txn that compares each key with its old value. If all are equal, it puts the new values; otherwise it
 /// gets all keys.
 fn txn<'a>(keys: impl Iterator<Item = (&'a str, Option<&'a str>, &'a str)>) -> InternalRaftRequest {
-    let op = |request| RequestOp { request: Some(request) };
     let mut txn = TxnRequest::default();
     for (key, old, new) in keys {
         txn.compare.push(holds(key, old));
@@ -147,33 +148,10 @@ fn txn<'a>(keys: impl Iterator<Item = (&'a str, Option<&'a str>, &'a str)>) -> I
     InternalRaftRequest { txn: Some(txn), ..Default::default() }
 }
 
-/// The condition that `key` has this value. `None` stands for a key that must not exist, so its version must be 0.
-fn holds(key: &str, value: Option<&str>) -> Compare {
-    let (target, operand) = match value {
-        Some(value) => (compare::CompareTarget::Value, compare::TargetUnion::Value(bytes(value))),
-        None => (compare::CompareTarget::Version, compare::TargetUnion::Version(0)),
-    };
-    Compare {
-        result: compare::CompareResult::Equal as i32,
-        target: target as i32,
-        key: bytes(key),
-        target_union: Some(operand),
-        ..Default::default()
-    }
-}
-
 fn value_of(kvs: &[KeyValue]) -> Option<String> {
     kvs.first().map(|kv| text(&kv.value))
 }
 
 fn revision(header: &Option<ResponseHeader>) -> i64 {
     header.as_ref().expect("every response of the apply machine has a header").revision
-}
-
-fn bytes(text: &str) -> bytes::Bytes {
-    text.as_bytes().to_vec().into()
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }

@@ -14,14 +14,14 @@ use std::sync::Arc;
 
 use lockstep_core::member::boot::STORE_PATH;
 use lockstep_core::member::membership::{ChangeContext, Member};
+use lockstep_core::member::ops::op;
 use lockstep_core::member::raft::{Input, Role, Yielded};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{RangeOptions, Read};
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::ports::dice::SeededDice;
 use lockstep_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestOp, TxnRequest, compare,
-    request_op,
+    CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, TxnRequest, compare, request_op,
 };
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType, Message, MessageType};
 use rand_chacha::ChaCha8Rng;
@@ -68,10 +68,6 @@ struct Slot {
 impl Slot {
     fn now(&self) -> Instant {
         Instant(self.ticks * TICK_MS)
-    }
-
-    fn expires(&self) -> Instant {
-        Instant(self.now().0 + REQUEST_TIMEOUT_MS)
     }
 }
 
@@ -262,17 +258,11 @@ quiet COMMAND                  without output";
             }
             ("transfer", [from, to]) => {
                 let to = if *to == "any" { 0 } else { self.id(to)? };
-                self.stage(from, |slot| {
-                    slot.member.input(Input::Transfer(to));
-                    Vec::new()
-                })
+                self.id(from).map(|id| self.input(id, Input::Transfer(to)))
             }
             ("disconnect", [id, from]) => {
                 let from = self.id(from)?;
-                self.stage(id, |slot| {
-                    slot.member.input(Input::Disconnected(from));
-                    Vec::new()
-                })
+                self.id(id).map(|id| self.input(id, Input::Disconnected(from)))
             }
             ("crash", [id, how]) => self.crash(self.id(id)?, how),
             ("restart", [id]) => self.restart(self.id(id)?),
@@ -408,12 +398,7 @@ quiet COMMAND                  without output";
     fn propose(&mut self, id: &str, request: InternalRaftRequest) -> Result<()> {
         let id = self.id(id)?;
         self.requests += 1;
-        let name = format!("q{}", self.requests);
-        let slot = self.members.get_mut(&id).expect("checked");
-        let request = slot.member.propose(request, slot.expires()).ok_or("the member is down")?;
-        self.names.insert((id, request), (name, String::new()));
-        self.step(id);
-        Ok(())
+        self.submit(id, format!("q{}", self.requests), "", |member, expires| member.propose(request, expires))
     }
 
     fn change(&mut self, kind: &str, id: u64, who: u64) -> Result<()> {
@@ -433,20 +418,26 @@ quiet COMMAND                  without output";
             context: Some(context.to_json().into()),
         };
         self.requests += 1;
-        let name = format!("q{}", self.requests);
-        let slot = self.members.get_mut(&id).expect("checked");
-        let request = slot.member.propose_conf_change(change, slot.expires()).ok_or("the member is down")?;
-        self.names.insert((id, request), (name, String::new()));
-        self.step(id);
-        Ok(())
+        self.submit(id, format!("q{}", self.requests), "", |member, at| member.propose_conf_change(change, at))
     }
 
     fn read(&mut self, id: u64, key: &str) -> Result<()> {
         self.reads += 1;
-        let name = format!("r{}", self.reads);
+        self.submit(id, format!("r{}", self.reads), key, SimMember::read)
+    }
+
+    /// Hands a request or a read to the member, and remembers its name.
+    fn submit(
+        &mut self,
+        id: u64,
+        name: String,
+        key: &str,
+        send: impl FnOnce(&mut SimMember, Instant) -> Option<u64>,
+    ) -> Result<()> {
         let slot = self.members.get_mut(&id).expect("checked");
-        let read = slot.member.read(slot.expires()).ok_or("the member is down")?;
-        self.names.insert((id, read), (name, key.to_owned()));
+        let expires = Instant(slot.now().0 + REQUEST_TIMEOUT_MS);
+        let sent = send(&mut slot.member, expires).ok_or("the member is down")?;
+        self.names.insert((id, sent), (name, key.to_owned()));
         self.step(id);
         Ok(())
     }
@@ -535,12 +526,7 @@ quiet COMMAND                  without output";
         for _ in 0..STABILIZE_ROUNDS {
             let mut moved = false;
             for id in &ids {
-                let arriving: Vec<Message> = self
-                    .links
-                    .iter_mut()
-                    .filter(|(link, _)| link.1 == *id && !self.held.contains(link))
-                    .flat_map(|(_, messages)| std::mem::take(messages))
-                    .collect();
+                let arriving = self.take_arriving(*id);
                 moved |= !arriving.is_empty();
                 for message in arriving {
                     self.arrive(message);
@@ -560,22 +546,12 @@ quiet COMMAND                  without output";
         let mut moved = false;
         loop {
             let member = &mut self.members.get_mut(&id).expect("checked").member;
-            let queues = member.queues();
-            let mut events = Vec::new();
-            if queues.log > 0 || queues.unsynced {
-                events.extend(member.append(usize::MAX));
-                events.extend(member.fsync());
-            } else if queues.apply > 0 {
-                events.extend(member.apply(usize::MAX));
-            } else if member.waits_to_install() {
-                events.extend(member.store_commit());
-            } else if queues.jobs > 0 {
-                member.run_jobs();
-            } else if queues.inputs == 0 {
+            let events = member.work_without_commit();
+            if events.is_none() && member.queues().inputs == 0 {
                 return moved;
             }
             moved = true;
-            self.happened(id, events);
+            self.happened(id, events.unwrap_or_default());
             self.step(id);
         }
     }
@@ -669,6 +645,12 @@ quiet COMMAND                  without output";
         }
     }
 
+    /// Takes the messages for this member from all links that are not held.
+    fn take_arriving(&mut self, id: u64) -> Vec<Message> {
+        let links = self.links.iter_mut().filter(|(link, _)| link.1 == id && !self.held.contains(link));
+        links.flat_map(|(_, messages)| std::mem::take(messages)).collect()
+    }
+
     fn is_cut(&self, (from, to): (u64, u64)) -> bool {
         self.groups.get(&from) != self.groups.get(&to)
     }
@@ -696,17 +678,25 @@ pub fn put(key: &str, value: &str) -> InternalRaftRequest {
 
 /// The request for a txn that puts `new` if the key's value is `old`.
 pub fn compare_and_swap(key: &str, old: &str, new: &str) -> InternalRaftRequest {
-    let condition = Compare {
-        result: compare::CompareResult::Equal as i32,
-        target: compare::CompareTarget::Value as i32,
-        key: bytes(key),
-        target_union: Some(compare::TargetUnion::Value(bytes(old))),
-        ..Default::default()
-    };
     let put = PutRequest { key: bytes(key), value: bytes(new), ..Default::default() };
-    let op = RequestOp { request: Some(request_op::Request::RequestPut(put)) };
-    let txn = TxnRequest { compare: vec![condition], success: vec![op], failure: vec![] };
+    let success = vec![op(request_op::Request::RequestPut(put))];
+    let txn = TxnRequest { compare: vec![holds(key, Some(old))], success, failure: vec![] };
     InternalRaftRequest { txn: Some(txn), ..Default::default() }
+}
+
+/// The condition that `key` has this value. `None` stands for a key that must not exist, so its version must be 0.
+pub(crate) fn holds(key: &str, value: Option<&str>) -> Compare {
+    let (target, operand) = match value {
+        Some(value) => (compare::CompareTarget::Value, compare::TargetUnion::Value(bytes(value))),
+        None => (compare::CompareTarget::Version, compare::TargetUnion::Version(0)),
+    };
+    Compare {
+        result: compare::CompareResult::Equal as i32,
+        target: target as i32,
+        key: bytes(key),
+        target_union: Some(operand),
+        ..Default::default()
+    }
 }
 
 fn look_up(view: &View, key: &str) -> String {
@@ -727,7 +717,7 @@ fn repeated(value: &str) -> String {
     }
 }
 
-fn bytes(text: &str) -> bytes::Bytes {
+pub(crate) fn bytes(text: &str) -> bytes::Bytes {
     text.as_bytes().to_vec().into()
 }
 

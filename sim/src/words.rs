@@ -107,3 +107,13 @@ pub fn print_time(us: u64) -> String {
 pub fn print_members(members: &[u64]) -> String {
     members.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
 }
+
+/// The beginning of a word, short enough for an error message.
+pub(crate) fn clip(word: &str) -> &str {
+    word.char_indices().nth(60).map_or(word, |(end, _)| &word[..end])
+}
+
+/// A key or a value as operations and outcomes hold it.
+pub(crate) fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

@@ -10,11 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
-use lockstep_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest};
-use lockstep_proto::raftpb::{Entry, EntryType};
-use prost::Message;
+use lockstep_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use lockstep_proto::raftpb::Entry;
 
-use super::{Checker, Objection, PerMember, Seen, object};
+use super::{Checker, Objection, PerMember, Seen, object, request_of, unseen};
 
 /// The raised alarms: for each, its type and the id of the member that raised it.
 type Raised = BTreeSet<(i32, u64)>;
@@ -33,16 +32,7 @@ pub struct AlarmAgreement {
 
 impl AlarmAgreement {
     fn committed(&mut self, entry: &Entry) -> Result<(), Objection> {
-        if entry.index() <= self.looked {
-            return Ok(());
-        }
-        self.looked = entry.index();
-        let Some(data) = entry.data.as_ref().filter(|_| entry.r#type() == EntryType::EntryNormal) else {
-            return Ok(());
-        };
-        let Ok(InternalRaftRequest { alarm: Some(alarm), .. }) = InternalRaftRequest::decode(data.clone()) else {
-            return Ok(());
-        };
+        let Some(alarm) = request_of(entry).and_then(|request| request.alarm) else { return Ok(()) };
         if alarm.alarm() == AlarmType::Corrupt && alarm.action() == AlarmAction::Activate {
             let story = format!("entry {} raises the alarm CORRUPT for member {}", entry.index(), alarm.member_id);
             return object("false alarm of corruption", story);
@@ -79,7 +69,9 @@ impl Checker for AlarmAgreement {
 
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            Seen::Committed { entries, .. } => entries.iter().try_for_each(|entry| self.committed(entry))?,
+            Seen::Committed { entries, .. } => {
+                unseen(&mut self.looked, entries).iter().try_for_each(|entry| self.committed(entry))?
+            }
             Seen::Ended { member } => *self.said.of(*member) = None,
             Seen::Alarms { member, index, raised } => {
                 let raised: Raised =

@@ -19,7 +19,7 @@ use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Error, Read, Revision};
 
 use super::digest::Digest;
-use super::{Checker, Objection, PerMember, Seen, object};
+use super::{Checker, Objection, PerMember, Seen, object, slot};
 use crate::facts::Fact;
 
 /// The HashKV of the whole store is compared at indexes that are divisible by this number.
@@ -65,11 +65,7 @@ impl AppliedHash {
 
     fn state(&mut self, member: u64, view: &View, hash_due: bool) -> Result<(), Objection> {
         let (index, revision, compacted) = (view.applied_index(), view.rev(), view.compact_rev());
-        let at = index as usize;
-        if self.states.len() <= at {
-            self.states.resize(at + 1, None);
-        }
-        let state = self.states[at].get_or_insert(State { member, revision, compacted, hash: None });
+        let state = slot(&mut self.states, index).get_or_insert(State { member, revision, compacted, hash: None });
         if (state.revision, state.compacted) != (revision, compacted) {
             let story = format!(
                 "at index {index} member {member} is at revision {revision}, compacted {compacted}, but member {} was \
@@ -82,7 +78,7 @@ impl AppliedHash {
             return Ok(());
         }
         let Some(found) = self.readable(member, view.hash_kv(0))? else { return Ok(()) };
-        let state = self.states[at].as_mut().expect("just set");
+        let state = self.states[index as usize].as_mut().expect("just set");
         let (hash, other) = *state.hash.get_or_insert((found.hash, member));
         if hash != found.hash {
             let story = format!(
@@ -144,11 +140,7 @@ impl AppliedHash {
     }
 
     fn row(&mut self, member: u64, revision: i64, digest: u64) -> Result<(), Objection> {
-        let at = revision as usize;
-        if self.rows.len() <= at {
-            self.rows.resize(at + 1, None);
-        }
-        let (known, other) = *self.rows[at].get_or_insert((digest, member));
+        let (known, other) = *slot(&mut self.rows, revision as u64).get_or_insert((digest, member));
         if known != digest {
             let story = format!("members {other} and {member} have different rows at revision {revision}");
             return object("different rows at a revision", story);

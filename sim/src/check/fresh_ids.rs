@@ -5,11 +5,9 @@
 //! repeated request ids.
 
 use lockstep_core::member::raft::Stamp;
-use lockstep_proto::etcdserverpb::InternalRaftRequest;
-use lockstep_proto::raftpb::{Entry, EntryType};
-use prost::Message;
+use lockstep_proto::raftpb::Entry;
 
-use super::{Checker, Objection, Seen, object};
+use super::{Checker, Objection, Seen, object, request_of, unseen};
 use crate::restored::Former;
 
 #[derive(Debug, Default)]
@@ -31,9 +29,7 @@ impl Checker for FreshIds {
         let Some(former) = &self.former else { return Ok(()) };
         match seen {
             Seen::Committed { entries, .. } => {
-                let looked = self.looked;
-                self.looked = looked.max(entries.last().map_or(0, Entry::index));
-                entries.iter().filter(|entry| entry.index() > looked).try_for_each(|entry| committed(former, entry))
+                unseen(&mut self.looked, entries).iter().try_for_each(|entry| committed(former, entry))
             }
             Seen::Sent { message, .. } => match Stamp::decode(message.context()) {
                 Some(stamp) if former.stamps.contains(&stamp) => {
@@ -51,8 +47,7 @@ impl Checker for FreshIds {
 }
 
 fn committed(former: &Former, entry: &Entry) -> Result<(), Objection> {
-    let data = entry.data.clone().filter(|_| entry.r#type() == EntryType::EntryNormal);
-    let Some(request) = data.and_then(|data| InternalRaftRequest::decode(data).ok()) else { return Ok(()) };
+    let Some(request) = request_of(entry) else { return Ok(()) };
     let index = entry.index();
     if let Some(grant) = request.lease_grant.filter(|grant| former.leases.contains(&grant.id)) {
         let story = format!("entry {index} grants lease {}, which a client of the former cluster holds", grant.id);

@@ -30,7 +30,7 @@ use lockstep_proto::raftpb::Entry;
 use prost::Message;
 
 use super::alarms::Alarms;
-use super::{Checker, Objection, Seen, object};
+use super::{Checker, Objection, Seen, object, unseen};
 use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 use crate::ops::{LeaseOp, OpAnswer};
@@ -252,7 +252,7 @@ impl Leases {
     }
 
     fn committed(&mut self, entries: &[Entry]) -> Result<(), Objection> {
-        for entry in entries.iter().filter(|entry| entry.index() > self.committed) {
+        for entry in unseen(&mut self.committed, entries) {
             let act = self.entries.get(&(entry.index(), entry.term())).cloned();
             match act {
                 Some(Act::Alarm(alarm)) => self.alarms.committed(&alarm),
@@ -281,7 +281,6 @@ impl Leases {
                 None => {}
             }
         }
-        self.committed = self.committed.max(entries.last().map_or(0, Entry::index));
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use lockstep_proto::raftpb::Entry;
 
 use super::digest::Digest;
 use super::expected_log::{Mirror, Misfit};
-use super::{Checker, Objection, PerMember, Seen, object};
+use super::{Checker, Objection, PerMember, Seen, object, slot};
 use crate::facts::{Fact, RepairFact};
 
 #[derive(Debug, Default)]
@@ -105,11 +105,7 @@ impl LogMatching {
     }
 
     fn compare_one(&mut self, found: Version, index: u64) -> Result<(), Objection> {
-        let at = index as usize;
-        if self.entries.len() <= at {
-            self.entries.resize_with(at + 1, Vec::new);
-        }
-        let versions = &mut self.entries[at];
+        let versions = slot(&mut self.entries, index);
         let Some(known) = versions.iter_mut().find(|version| version.term == found.term) else {
             versions.push(found);
             return Ok(());

@@ -25,7 +25,7 @@ use lockstep_core::member::raft::{Persist, Role, Status};
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message};
 use prost::Message as _;
 
-use super::{Checker, Objection, PerMember, Seen, object};
+use super::{Checker, Objection, PerMember, Seen, object, unseen};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Model {
@@ -120,10 +120,6 @@ impl Model {
 
 impl MembershipModel {
     fn committed(&mut self, entry: &Entry) {
-        if entry.index() <= self.looked {
-            return;
-        }
-        self.looked = entry.index();
         let Some(change) = change_of(entry) else { return };
         let before = self.as_of(entry.index());
         let mut after = before.clone();
@@ -252,7 +248,7 @@ impl Checker for MembershipModel {
                 Ok(())
             }
             Seen::Committed { entries, .. } => {
-                entries.iter().for_each(|entry| self.committed(entry));
+                unseen(&mut self.looked, entries).iter().for_each(|entry| self.committed(entry));
                 Ok(())
             }
             Seen::Members { member, index, membership } => self.shown(*member, *index, membership),

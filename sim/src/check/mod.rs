@@ -59,9 +59,9 @@ use lockstep_core::member::raft::{Persist, Status};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Error;
 use lockstep_core::ports::clock::Instant;
-use lockstep_proto::etcdserverpb::AlarmMember;
+use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
 use lockstep_proto::mvccpb::{Event, KeyValue};
-use lockstep_proto::raftpb::{Entry, HardState, Message};
+use lockstep_proto::raftpb::{Entry, EntryType, HardState, Message};
 
 #[doc(hidden)]
 pub use self::model::Served;
@@ -382,17 +382,33 @@ fn is_majority(some: &[u64], voters: &[u64]) -> bool {
     2 * voters.iter().filter(|id| some.contains(id)).count() > voters.len()
 }
 
+/// The committed entries behind the index `looked`, which moves to the last of them. All members commit the same ones.
+fn unseen<'a>(looked: &mut u64, entries: &'a [Entry]) -> &'a [Entry] {
+    let new = &entries[entries.partition_point(|entry| entry.index() <= *looked)..];
+    *looked = new.last().map_or(*looked, Entry::index);
+    new
+}
+
+fn request_of(entry: &Entry) -> Option<InternalRaftRequest> {
+    prost::Message::decode(entry.data.clone().filter(|_| entry.r#type() == EntryType::EntryNormal)?).ok()
+}
+
+/// The item at this index. The list grows if it is too short.
+fn slot<T: Default>(list: &mut Vec<T>, index: u64) -> &mut T {
+    let at = index as usize;
+    if list.len() <= at {
+        list.resize_with(at + 1, T::default);
+    }
+    &mut list[at]
+}
+
 /// One value for each member, found by the member's id.
 #[derive(Debug, Default)]
 struct PerMember<T>(Vec<T>);
 
 impl<T: Default> PerMember<T> {
     fn of(&mut self, member: u64) -> &mut T {
-        let at = member as usize;
-        if self.0.len() <= at {
-            self.0.resize_with(at + 1, T::default);
-        }
-        &mut self.0[at]
+        slot(&mut self.0, member)
     }
 
     /// The ids and values of all members, from member 1 to the highest id that was passed to `of`.

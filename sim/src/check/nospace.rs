@@ -14,12 +14,11 @@
 use std::collections::BTreeSet;
 
 use lockstep_core::member::error::EtcdError;
-use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest, request_op};
-use lockstep_proto::raftpb::{Entry, EntryType};
-use prost::Message;
+use lockstep_proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
+use lockstep_proto::raftpb::Entry;
 
 use super::alarms::Alarms;
-use super::{Checker, Objection, Seen, object_naming};
+use super::{Checker, Objection, Seen, object_naming, request_of, unseen};
 use crate::history::{Operation, Outcome, Turn};
 use crate::ops::LeaseOp;
 
@@ -44,12 +43,7 @@ impl Space {
     }
 
     fn committed(&mut self, entry: &Entry) {
-        if entry.index() <= self.looked {
-            return;
-        }
-        self.looked = entry.index();
-        let Some(data) = entry.data.as_ref().filter(|_| entry.r#type() == EntryType::EntryNormal) else { return };
-        let Ok(request) = InternalRaftRequest::decode(data.clone()) else { return };
+        let Some(request) = request_of(entry) else { return };
         if let Some(alarm) = &request.alarm {
             self.alarms.committed(alarm);
         }
@@ -111,7 +105,9 @@ impl Checker for Space {
 
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            Seen::Committed { entries, .. } => entries.iter().for_each(|entry| self.committed(entry)),
+            Seen::Committed { entries, .. } => {
+                unseen(&mut self.looked, entries).iter().for_each(|entry| self.committed(entry))
+            }
             // The checker `model` judges this decision.
             Seen::Turn { turn: Turn::Weighed(write), .. } if !write.fits => {
                 self.refused.extend(write.request.put.iter().map(|put| put.value.to_vec()));

@@ -20,13 +20,11 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::sometimes;
-use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::mvccpb::KeyValue;
-use lockstep_proto::raftpb::{Entry, EntryType};
-use prost::Message;
+use lockstep_proto::raftpb::Entry;
 
 use super::users::{Access, Users, values};
-use super::{Checker, Objection, PerMember, Seen, WatchEvent, object, object_naming};
+use super::{Checker, Objection, PerMember, Seen, WatchEvent, object, object_naming, request_of, unseen};
 use crate::history::{Operation, Outcome};
 use crate::ops::user::{UserOp, user};
 use crate::ops::{LeaseOp, OpAnswer, WatchOp};
@@ -82,12 +80,7 @@ impl Default for Rights {
 
 impl Rights {
     fn committed(&mut self, entry: &Entry) {
-        if entry.index() <= self.committed {
-            return;
-        }
-        self.committed = entry.index();
-        let Some(data) = entry.data.as_ref().filter(|_| entry.r#type() == EntryType::EntryNormal) else { return };
-        let Ok(request) = InternalRaftRequest::decode(data.clone()) else { return };
+        let Some(request) = request_of(entry) else { return };
         let (_, users) = self.history.last().expect("it begins with nobody");
         let refusal = users.refusal(&request);
         for value in values(&request) {
@@ -239,7 +232,9 @@ impl Checker for Rights {
 
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            Seen::Committed { entries, .. } => entries.iter().for_each(|entry| self.committed(entry)),
+            Seen::Committed { entries, .. } => {
+                unseen(&mut self.committed, entries).iter().for_each(|entry| self.committed(entry))
+            }
             Seen::Booted { member, view, .. } => *self.applied.of(*member) = view.applied_index(),
             Seen::Published { member, view } => self.published(*member, view),
             Seen::Made { revision, events } => return self.made(*revision, events),

@@ -31,16 +31,15 @@
 //! etcd, a compaction keeps only the last change of a key in its own revision, so a watch from there lacks others.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_proto::mvccpb::event::EventType;
 use lockstep_proto::mvccpb::{Event, KeyValue};
 
 use super::{Checker, Objection, Seen, WatchEvent, object};
 use crate::ops::WatchSpec;
+use crate::words::text;
 
 #[derive(Debug, Default)]
 pub struct Watches {
@@ -111,7 +110,7 @@ impl Watches {
                 if is_known && (kv.create_revision, kv.version) != (created, version) {
                     let story = format!(
                         "{} at revision {revision} has version {} since {}, but is version {version} since {created}",
-                        name(&kv.key),
+                        text(&kv.key),
                         kv.version,
                         kv.create_revision
                     );
@@ -184,7 +183,7 @@ impl Watches {
                         "watcher {name} ({}) receives progress up to {revision} from member {member}, but has not \
                          received the event of {} at {}",
                         watcher.spec,
-                        self::name(&missing.kv.key),
+                        text(&missing.kv.key),
                         missing.kv.mod_revision
                     );
                     return object("progress ahead of events", story);
@@ -267,7 +266,7 @@ impl Watches {
                     "watcher {name} ({}) at member {} receives the event of {} at {at}; {why}",
                     watcher.spec,
                     watcher.member,
-                    self::name(&kv.key)
+                    text(&kv.key)
                 )
             };
             let right = expected.next_if(|change| change.kv.mod_revision == at && change.kv.key == kv.key);
@@ -292,7 +291,7 @@ impl Watches {
                 "watcher {name} ({}) at member {} receives revision {last} without {}",
                 watcher.spec,
                 watcher.member,
-                self::name(&rest.kv.key)
+                text(&rest.kv.key)
             );
             return object("revision torn apart", story);
         }
@@ -302,7 +301,7 @@ impl Watches {
                  not that of {} at {}",
                 watcher.spec,
                 watcher.member,
-                self::name(&missing.kv.key),
+                text(&missing.kv.key),
                 missing.kv.mod_revision
             );
             return object("progress ahead of events", story);
@@ -342,7 +341,7 @@ impl Watches {
             return ("events out of order", format!("it has already heard of {}", watcher.heard.max(last)));
         }
         let lost =
-            expected.map_or("?".to_owned(), |lost| format!("{} at {}", name(&lost.kv.key), lost.kv.mod_revision));
+            expected.map_or("?".to_owned(), |lost| format!("{} at {}", text(&lost.kv.key), lost.kv.mod_revision));
         ("event lost", format!("it is notified of later changes, but never of {lost}"))
     }
 
@@ -361,7 +360,7 @@ impl Watches {
                      before {}",
                     watcher.spec,
                     watcher.member,
-                    self::name(&missing.kv.key),
+                    text(&missing.kv.key),
                     missing.kv.mod_revision,
                     watcher.next
                 );
@@ -369,10 +368,6 @@ impl Watches {
             }
         }
         Ok(())
-    }
-
-    fn compacted(&mut self, member: u64, view: &View) {
-        self.compacted.insert(member, view.compact_rev());
     }
 }
 
@@ -383,32 +378,19 @@ impl Checker for Watches {
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            Seen::Made { revision, events } => self.made(*revision, events),
-            Seen::Booted { member, view, .. } => {
-                self.compacted(*member, view);
-                Ok(())
-            }
-            Seen::Published { member, view } => {
-                let view: &Arc<View> = view;
-                self.compacted(*member, view);
-                Ok(())
-            }
-            Seen::Watch { watcher, member, event } => self.received(now_us, *watcher, *member, event),
-            Seen::AtRest { view, .. } => {
-                self.at_rest = view.rev();
-                Ok(())
-            }
-            Seen::Over => self.over(now_us),
-            _ => Ok(()),
+            Seen::Made { revision, events } => self.made(*revision, events)?,
+            Seen::Booted { member, view, .. } => drop(self.compacted.insert(*member, view.compact_rev())),
+            Seen::Published { member, view } => drop(self.compacted.insert(*member, view.compact_rev())),
+            Seen::Watch { watcher, member, event } => self.received(now_us, *watcher, *member, event)?,
+            Seen::AtRest { view, .. } => self.at_rest = view.rev(),
+            Seen::Over => self.over(now_us)?,
+            _ => {}
         }
+        Ok(())
     }
 }
 
 fn wanted(spec: &WatchSpec, kv: &KeyValue) -> bool {
     let is_filtered = if kv.version == 0 { spec.no_delete } else { spec.no_put };
     !is_filtered && spec.covers(&kv.key)
-}
-
-fn name(key: &[u8]) -> String {
-    String::from_utf8_lossy(key).into_owned()
 }

@@ -18,13 +18,14 @@ mod svg;
 mod text;
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
+use lockstep_core::base64;
 use sha2::{Digest, Sha256};
 pub use svg::svg;
 pub use text::text;
 
 use crate::history::Operation;
+use crate::notation::push;
 use crate::report::{Report, Verdict};
 use crate::timeline::{Span, Timeline};
 use crate::words::print_time;
@@ -49,7 +50,7 @@ pub fn html(scenario_name: &str, report: &Report) -> String {
     let script = format!("(() => {{\n{}}})();\n", SCRIPT.concat());
     let style = STYLE.to_owned();
     let name = escape(scenario_name);
-    let (script_hash, style_hash) = (base64(&Sha256::digest(&script)), base64(&Sha256::digest(&style)));
+    let (script_hash, style_hash) = (base64::encode(&Sha256::digest(&script)), base64::encode(&Sha256::digest(&style)));
     let word = report.verdict.word();
     let verdict = match &report.verdict {
         Verdict::Ok => "ok".to_owned(),
@@ -288,21 +289,4 @@ fn escape(text: &str) -> String {
         }
     }
     out
-}
-
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::new();
-    for chunk in bytes.chunks(3) {
-        let bits = chunk.iter().enumerate().fold(0u32, |bits, (nth, byte)| bits | u32::from(*byte) << (16 - 8 * nth));
-        for digit in 0..4 {
-            let value = DIGITS[(bits >> (18 - 6 * digit)) as usize & 63];
-            out.push(if digit <= chunk.len() { char::from(value) } else { '=' });
-        }
-    }
-    out
-}
-
-fn push(out: &mut String, what: std::fmt::Arguments<'_>) {
-    out.write_fmt(what).expect("writing to a string cannot fail");
 }

@@ -41,16 +41,12 @@ struct Event {
 
 enum Change {
     None,
+    /// If only the commit index has changed, the event is quiet: it has no line, but later lines show the new index.
     State {
         symbol: char,
         term: u64,
         commit: u64,
-    },
-    /// Only the commit index has changed. The event has no line, but later lines show the new index.
-    Quiet {
-        symbol: char,
-        term: u64,
-        commit: u64,
+        is_quiet: bool,
     },
     Up,
     Down,
@@ -113,12 +109,12 @@ fn rows(report: &Report, timeline: &Timeline, members: &[u64]) -> Vec<(Vec<Strin
     let mut states: BTreeMap<u64, Member> = members.iter().map(|id| (*id, Member::default())).collect();
     let mut rows = Vec::new();
     for event in events {
-        let mut is_news = !matches!(event.change, Change::Quiet { .. });
+        let mut is_news = !matches!(event.change, Change::State { is_quiet: true, .. });
         for id in &event.members {
             let member = states.get_mut(id).expect("every member has a lane");
             match event.change {
                 Change::None => {}
-                Change::State { symbol, term, commit } | Change::Quiet { symbol, term, commit } => {
+                Change::State { symbol, term, commit, .. } => {
                     // A member always starts as a follower, so this first state needs no line after the line of the
                     // boot.
                     is_news &= member.symbol.is_some() || symbol != '.';
@@ -171,11 +167,8 @@ fn states(timeline: &Timeline) -> Vec<Event> {
             "StatePreCandidate" => ('~', "asks for pre-votes"),
             _ => ('.', "follows"),
         };
-        let is_same = last.insert(id, (state.role, term)) == Some((state.role, term));
-        let change = match is_same {
-            true => Change::Quiet { symbol, term, commit },
-            false => Change::State { symbol, term, commit },
-        };
+        let is_quiet = last.insert(id, (state.role, term)) == Some((state.role, term));
+        let change = Change::State { symbol, term, commit, is_quiet };
         let words = format!("{id} {word}, term {term}");
         events.push(event(state.at_us, state.line, vec![id], change, words));
     }

@@ -633,14 +633,10 @@ impl SimMember {
 
     fn die(&mut self, reason: String) {
         sometimes!("process ended by its own decision");
-        self.kill_keeping_events();
-        self.events.push(Event::Died(reason));
-    }
-
-    fn kill_keeping_events(&mut self) {
-        let events = std::mem::take(&mut self.events);
+        let events = self.take_events();
         self.kill();
         self.events = events;
+        self.events.push(Event::Died(reason));
     }
 }
 

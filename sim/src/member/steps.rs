@@ -120,6 +120,21 @@ impl SimMember {
         self.take_events()
     }
 
+    /// Runs the first of these that has work: the log, apply, an installation, the jobs. `None` if all are idle.
+    pub(crate) fn work_without_commit(&mut self) -> Option<Vec<Event>> {
+        let queues = self.queues();
+        if queues.log > 0 || queues.unsynced {
+            Some(self.append(usize::MAX).into_iter().chain(self.fsync()).collect())
+        } else if queues.apply > 0 {
+            Some(self.apply(usize::MAX))
+        } else if self.waits_to_install() {
+            Some(self.store_commit())
+        } else {
+            self.run_jobs();
+            (queues.jobs > 0).then(Vec::new)
+        }
+    }
+
     /// Whether a received snapshot waits for the backend, which may have other messages before it.
     pub fn waits_to_install(&self) -> bool {
         self.process

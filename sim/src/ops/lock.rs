@@ -34,7 +34,7 @@ use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest, TxnRequest, 
 
 use super::{OpAnswer, prefix_end};
 use crate::history::Outcome;
-use crate::words::Words;
+use crate::words::{Words, text};
 
 /// The create revisions of the contenders' keys, as the clients know them.
 pub type Entries = BTreeMap<String, i64>;
@@ -224,8 +224,4 @@ pub(super) fn word(words: &mut Words, what: &str) -> Result<String, String> {
         return Err(format!("{what} has at most {LONGEST} bytes here, this one has {}", word.len()));
     }
     Ok(word.to_owned())
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }

@@ -25,7 +25,7 @@ use lockstep_proto::etcdserverpb::V2Request;
 use super::OpAnswer;
 use super::lock::word;
 use crate::history::Outcome;
-use crate::words::Words;
+use crate::words::{Words, text};
 
 /// The longest TTL that a scenario may request.
 const MOST_TTL_S: u64 = 86_400;
@@ -264,8 +264,4 @@ pub fn listing(found: &Found) -> String {
     found.node.visit(&found.key, |path, node| nodes.push((text(path), image_text(&Image::of(node, 0)))));
     nodes.sort_unstable();
     nodes.iter().map(|(path, node)| format!("{path} {node}")).collect::<Vec<_>>().join(", ")
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }

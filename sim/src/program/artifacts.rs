@@ -23,10 +23,7 @@ impl Artifacts {
 
     /// Makes the folders. Call this before the run.
     pub fn prepare(&self) -> Result<(), String> {
-        self.pictures.iter().chain(&self.export).try_for_each(|folder| {
-            std::fs::create_dir_all(folder)
-                .map_err(|error| format!("cannot make the folder {}: {error}", folder.display()))
-        })
+        self.pictures.iter().chain(&self.export).try_for_each(|folder| super::save::prepare(folder))
     }
 
     /// The run needs a timeline.

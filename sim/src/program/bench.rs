@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::options::{Seeds, WorldArgs, jobs, parse_jobs, parse_seeds};
-use super::output::{Keep, Source, play};
+use super::output::Keep;
 use super::pool::{Update, each};
 use super::progress_bar::Progress;
 use super::swarm::play_seed;
@@ -101,10 +101,7 @@ fn profile(console: &mut Console, args: &Args) -> Result<(), CommandError> {
     thread::scope(|scope| {
         scope.spawn(|| {
             for seed in args.seeds.first..=args.seeds.last {
-                let world = &args.world;
-                let knobs = world.draw(seed);
-                let keep = Keep { watched: true, ..Keep::default() };
-                play(Source::seed(seed, knobs), world.options(), keep, world.bare);
+                play_seed(&args.world, seed, Keep { watched: true, ..Keep::default() });
             }
             is_over.store(true, Ordering::Relaxed);
         });

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
@@ -192,13 +192,9 @@ fn trace(args: &Args, seed: u64, runner: &Runner) -> Result<String, CommandError
     let started =
         command(args, runner, "run").args(["--json", "--seed", &seed.to_string(), "--trace"]).arg(&file).output();
     let text = started.and_then(|_| fs::read_to_string(&file));
-    remove(&file);
+    // The file may not exist.
+    let _ = fs::remove_file(&file);
     text.map_err(|error| {
         CommandError::Usage(format!("{} did not write the trace of seed {seed}: {error}", program.display()))
     })
-}
-
-fn remove(file: &Path) {
-    // The file may not exist.
-    let _ = fs::remove_file(file);
 }

@@ -287,19 +287,10 @@ pub(crate) fn first_difference<'a>(left: &'a str, right: &'a str) -> Option<Diff
     if left == right {
         return None;
     }
-    let (mut lefts, mut rights) = (left.lines(), right.lines());
-    let mut before = std::collections::VecDeque::new();
-    for line in 1.. {
-        let (left, right) = (lefts.next(), rights.next());
-        if left != right || left.is_none() {
-            return Some(Difference { line, before: before.into(), left, right });
-        }
-        if before.len() == BEFORE {
-            before.pop_front();
-        }
-        before.extend(left);
-    }
-    None
+    let equal: Vec<&str> = left.lines().zip(right.lines()).map_while(|(a, b)| (a == b).then_some(a)).collect();
+    let before = equal[equal.len().saturating_sub(BEFORE)..].to_vec();
+    let (left, right) = (left.lines().nth(equal.len()), right.lines().nth(equal.len()));
+    Some(Difference { line: equal.len() + 1, before, left, right })
 }
 
 impl Difference<'_> {

@@ -10,9 +10,8 @@ use crate::explain;
 use crate::world::Options;
 
 /// Creates the directory if it does not exist.
-pub(crate) fn prepare(folder: &Path) -> Result<(), CommandError> {
-    fs::create_dir_all(folder)
-        .map_err(|error| CommandError::Usage(format!("cannot make the folder {}: {error}", folder.display())))
+pub(crate) fn prepare(folder: &Path) -> Result<(), String> {
+    fs::create_dir_all(folder).map_err(|error| format!("cannot make the folder {}: {error}", folder.display()))
 }
 
 /// Repeats a run, now with trace, picture and record, and writes `name.scenario`, `.trace`, `.html` and `.txt`. The

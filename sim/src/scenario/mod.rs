@@ -39,7 +39,7 @@ use crate::director::Step;
 use crate::fault::{self, Fault};
 use crate::history::Operation;
 use crate::knobs::{Knobs, LEAST_PHASE_MS};
-use crate::words::{Words, parse_time_us};
+use crate::words::{Words, clip, parse_time_us};
 use crate::workload;
 
 /// The largest cluster that a scenario may have.
@@ -400,13 +400,13 @@ impl Reader {
     }
 
     fn exception(&mut self, number: usize, line: &str) -> Result<(), String> {
-        let exception = Exception::parse(line)?;
+        let mut exception = Exception::parse(line)?;
         if let Some(before) = self.points.insert(exception.point, number) {
             return Err(format!("this choice was made before, in line {before}"));
         }
         let scenario = self.close_head()?;
-        for member in members_of(exception.point) {
-            check_member(member, scenario.knobs.machines())?;
+        for member in members_of(&mut exception.point) {
+            check_member(*member, scenario.knobs.machines())?;
         }
         let is_count = matches!(
             exception.point,
@@ -466,14 +466,11 @@ fn expectation(words: &mut Words) -> Result<Expect, String> {
     match words.word("pass or fail")? {
         "pass" => Ok(Expect::Pass),
         "fail" => {
-            let mut signature = Vec::new();
-            while let Some(word) = words.try_word() {
-                signature.push(word);
-            }
+            let signature = words.rest();
             if signature.is_empty() {
                 return Err("say how it fails: `expect fail checker: place`".into());
             }
-            Ok(Expect::Fail(signature.join(" ")))
+            Ok(Expect::Fail(signature))
         }
         other => Err(format!(
             "expect pass or fail, not {:?}; or gap, p99, answered, elections, or `9s expect 2 leads`",
@@ -530,7 +527,7 @@ fn check_member(member: u64, members: u64) -> Result<(), String> {
     ))
 }
 
-pub(crate) fn members_of(point: Point) -> Vec<u64> {
+pub(crate) fn members_of(point: &mut Point) -> Vec<&mut u64> {
     match point {
         Point::Message { from, to, .. } | Point::Twice { from, to, .. } | Point::Lost { from, to, .. } => {
             vec![from, to]
@@ -580,9 +577,4 @@ fn shortened(mut error: String) -> String {
         error.push_str("...");
     }
     error
-}
-
-/// The beginning of a word, short enough for an error message.
-fn clip(word: &str) -> &str {
-    word.char_indices().nth(60).map_or(word, |(end, _)| &word[..end])
 }

@@ -47,11 +47,9 @@ impl ScriptedCluster {
 
     /// Delivers the member's messages, and lets each of its stages work once. Returns whether there was any work.
     fn work_around(&mut self, id: u64, stalls: &[(&str, u64)]) -> bool {
-        let links = self.links.iter_mut().filter(|(link, _)| link.1 == id && !self.held.contains(link));
-        let arriving: Vec<_> = links.flat_map(|(_, messages)| std::mem::take(messages)).collect();
         let mut moved = false;
         let mut busy_streams = Vec::new();
-        for mut message in arriving {
+        for mut message in self.take_arriving(id) {
             let (from, kind) = (message.from(), message.r#type());
             let stream = (from, kind == MessageType::MsgApp);
             let is_large = matches!(kind, MessageType::MsgApp | MessageType::MsgProp) && !message.entries.is_empty();

@@ -4,10 +4,10 @@
 //! certain which is which. So the shrinker guesses from the words around a number, renumbers the members, and
 //! parses the new line. It accepts the new fault only if this fault affects exactly the expected members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Hunt;
-use crate::choices::{Exception, Point};
+use crate::choices::Exception;
 use crate::scenario::{Event, Scenario, What, members_of, parse_fault};
 
 /// The new number of each member that is kept, by its old number.
@@ -53,13 +53,8 @@ fn restrict(scenario: &mut Scenario, stay: &[u64], keep_operations: bool) {
             What::Fault(fault) => {
                 let line = rename(&fault.to_string(), &places)?;
                 let moved = parse_fault(&line, size + spares).ok()?;
-                let mut hit = moved.members();
-                let mut wanted: Vec<u64> = fault.members().iter().filter_map(|m| places.get(m).copied()).collect();
-                hit.sort_unstable();
-                hit.dedup();
-                wanted.sort_unstable();
-                wanted.dedup();
-                if hit != wanted {
+                let wanted: BTreeSet<u64> = fault.members().iter().filter_map(|m| places.get(m).copied()).collect();
+                if BTreeSet::from_iter(moved.members()) != wanted {
                     return None;
                 }
                 What::Fault(moved)
@@ -69,10 +64,9 @@ fn restrict(scenario: &mut Scenario, stay: &[u64], keep_operations: bool) {
     };
     scenario.events = std::mem::take(&mut scenario.events).into_iter().filter_map(move_event).collect();
     let move_choice = |mut exception: Exception| {
-        if !members_of(exception.point).iter().all(|member| places.contains_key(member)) {
-            return None;
+        for member in members_of(&mut exception.point) {
+            *member = *places.get(member)?;
         }
-        exception.point = renumbered(exception.point, &places);
         Some(exception)
     };
     scenario.exceptions = std::mem::take(&mut scenario.exceptions).into_iter().filter_map(move_choice).collect();
@@ -110,24 +104,4 @@ fn kept_members(word: &str, places: &Places) -> Option<String> {
     };
     let stay: Vec<String> = members.iter().filter_map(|member| places.get(member)).map(u64::to_string).collect();
     (!stay.is_empty()).then(|| stay.join(","))
-}
-
-fn renumbered(point: Point, places: &Places) -> Point {
-    let at = |member: u64| places[&member];
-    match point {
-        Point::Message { from, to, number } => Point::Message { from: at(from), to: at(to), number },
-        Point::Twice { from, to, number } => Point::Twice { from: at(from), to: at(to), number },
-        Point::Lost { from, to, number } => Point::Lost { from: at(from), to: at(to), number },
-        Point::Fsync { member, number } => Point::Fsync { member: at(member), number },
-        Point::Stage { member, stage, number } => Point::Stage { member: at(member), stage, number },
-        Point::Install { member, number } => Point::Install { member: at(member), number },
-        Point::Leave { member, number } => Point::Leave { member: at(member), number },
-        Point::FirstTick { member, boot } => Point::FirstTick { member: at(member), boot },
-        Point::Election { member, number } => Point::Election { member: at(member), number },
-        Point::Kept { member, crash, nth } => Point::Kept { member: at(member), crash, nth },
-        Point::LeaveWatch { member, number } => Point::LeaveWatch { member: at(member), number },
-        Point::Look { .. } | Point::Hear { .. } | Point::Forward { .. } | Point::Call { .. } | Point::Bucket { .. } => {
-            point
-        }
-    }
 }

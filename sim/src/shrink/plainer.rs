@@ -229,24 +229,16 @@ impl Hunt<'_> {
             let What::Client { operation, .. } = &event.what else { continue };
             rename(&mut operation.clone(), &mut |key| keys.note(key), &mut |value| values.note(value));
         }
-        let change = |s: &mut Scenario, with_keys: bool, with_values: bool| {
+        let change = |s: &mut Scenario, keys: &Names, values: &Names| {
             for event in &mut s.events {
                 if let What::Client { operation, .. } = &mut event.what {
-                    let key = &mut |key: &mut String| {
-                        if with_keys {
-                            keys.apply(key)
-                        }
-                    };
-                    rename(operation, key, &mut |value| {
-                        if with_values {
-                            values.apply(value)
-                        }
-                    });
+                    rename(operation, &mut |key| keys.apply(key), &mut |value| values.apply(value));
                 }
             }
         };
-        if !self.edit(|s| change(s, true, true)) && !self.edit(|s| change(s, false, true)) {
-            self.edit(|s| change(s, true, false));
+        let same = Names::new(letters);
+        if !self.edit(|s| change(s, &keys, &values)) && !self.edit(|s| change(s, &same, &values)) {
+            self.edit(|s| change(s, &keys, &same));
         }
     }
 }

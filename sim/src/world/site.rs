@@ -13,7 +13,7 @@ use super::events::{Class, Happening, What};
 use super::health::Monitor;
 use super::stalls::Stalls;
 use super::wiped::Wiped;
-use crate::check::{Checker, Seen};
+use crate::check::{Checker, Objection, Seen};
 use crate::choices::{Choices, Point, Stage};
 use crate::director::Director;
 use crate::facts::Fact;
@@ -134,7 +134,15 @@ impl Site {
             return Ok(());
         }
         self.director.see(self.now_us, seen);
-        show(&mut self.checkers, &mut self.verdict, self.now_us, seen)
+        let _inside = profiler::inside(Part::Checkers);
+        for checker in &mut self.checkers {
+            let Err(Objection { place, story, undecided }) = checker.see(self.now_us, seen) else { continue };
+            if !undecided {
+                return Err(Failure { checker: checker.name(), place, story });
+            }
+            self.verdict.get_or_insert(Verdict::Unknown { checker: checker.name(), story });
+        }
+        Ok(())
     }
 
     /// Shows a fact to all checkers. An objection ends the run after the current event.
@@ -321,26 +329,4 @@ impl Site {
             self.wake(id);
         }
     }
-}
-
-fn show(
-    checkers: &mut [Box<dyn Checker>],
-    verdict: &mut Option<Verdict>,
-    now_us: u64,
-    seen: &Seen,
-) -> Result<(), Failure> {
-    let _inside = profiler::inside(Part::Checkers);
-    for checker in checkers {
-        match checker.see(now_us, seen) {
-            Ok(()) => {}
-            Err(objection) if objection.undecided => {
-                verdict.get_or_insert(Verdict::Unknown { checker: checker.name(), story: objection.story });
-            }
-            Err(objection) => {
-                let (checker, place) = (checker.name(), objection.place);
-                return Err(Failure { checker, place, story: objection.story });
-            }
-        }
-    }
-    Ok(())
 }

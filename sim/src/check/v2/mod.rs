@@ -18,11 +18,10 @@ use std::collections::BTreeMap;
 use lockstep_core::member::raft::{Persist, Role, Status};
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
-use lockstep_proto::raftpb::{Entry, EntryType};
-use prost::Message;
+use lockstep_proto::raftpb::Entry;
 
 use self::model::{Entries, Model, Watcher};
-use super::{Checker, Objection, PerMember, Seen, V2Heard, object, object_naming};
+use super::{Checker, Objection, PerMember, Seen, V2Heard, object, object_naming, request_of, unseen};
 use crate::clock::unix_ns;
 use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
@@ -143,11 +142,7 @@ impl V2 {
     }
 
     fn committed(&mut self, entry: &Entry) {
-        if entry.index() <= self.committed {
-            return;
-        }
-        self.committed = entry.index();
-        let Some(InternalRaftRequest { header, v2: Some(v2), .. }) = request(entry) else { return };
+        let Some(InternalRaftRequest { header, v2: Some(v2), .. }) = request_of(entry) else { return };
         let result = self.model.apply(&v2);
         self.results.insert(header.map_or(0, |header| header.id), result);
         self.has_ttls |= v2.expiration != 0;
@@ -269,7 +264,8 @@ impl V2 {
     fn appended(&mut self, member: u64, persist: &Persist) -> Result<(), Objection> {
         let Member { leads: Some((term, _)), clock, .. } = self.members.of(member) else { return Ok(()) };
         for entry in persist.entries.iter().filter(|entry| entry.term() == *term) {
-            let time = request(entry).and_then(|request| request.v2).filter(|v2| v2.method == "SYNC").map(|v2| v2.time);
+            let time =
+                request_of(entry).and_then(|request| request.v2).filter(|v2| v2.method == "SYNC").map(|v2| v2.time);
             if let Some(time) = time.filter(|time| *time > unix_ns(*clock)) {
                 let ahead_ms = (time - unix_ns(*clock)) / 1_000_000;
                 let story = format!(
@@ -310,7 +306,9 @@ impl Checker for V2 {
 
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            Seen::Committed { entries, .. } => entries.iter().for_each(|entry| self.committed(entry)),
+            Seen::Committed { entries, .. } => {
+                unseen(&mut self.committed, entries).iter().for_each(|entry| self.committed(entry))
+            }
             Seen::Asked { number, operation: Operation::V2(_), .. } => {
                 self.asked.insert(*number, Asked { request: None, newest: self.newest });
             }
@@ -340,9 +338,4 @@ impl Checker for V2 {
         }
         Ok(())
     }
-}
-
-fn request(entry: &Entry) -> Option<InternalRaftRequest> {
-    let data = entry.data.as_ref().filter(|_| entry.r#type() == EntryType::EntryNormal)?;
-    InternalRaftRequest::decode(data.clone()).ok()
 }
