@@ -66,7 +66,7 @@ struct Change {
 /// between serve other watchers. So some tenths of a second may pass between two events of a watcher (seed 4676).
 const CATCHING_UP_US: u64 = 1_000_000;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Watcher {
     spec: WatchSpec,
     member: u64,
@@ -86,6 +86,18 @@ struct Watcher {
     is_created: bool,
     /// For each unanswered progress request, the member's newest revision at the time of the request.
     wants: Vec<i64>,
+}
+
+impl Change {
+    fn describe(&self) -> String {
+        format!("{} at {}", text(&self.kv.key), self.kv.mod_revision)
+    }
+}
+
+impl Watcher {
+    fn describe(&self, name: u64) -> String {
+        format!("watcher {name} ({}) at member {}", self.spec, self.member)
+    }
 }
 
 impl Watches {
@@ -129,18 +141,8 @@ impl Watches {
 
     fn received(&mut self, now_us: u64, name: u64, member: u64, event: &WatchEvent) -> Result<(), Objection> {
         if let WatchEvent::Asked { spec, from } = event {
-            let watcher = self.watchers.entry(name).or_insert_with(|| Watcher {
-                spec: (*spec).clone(),
-                member,
-                next: *from,
-                from: *from,
-                promised: 0,
-                heard: 0,
-                heard_us: None,
-                is_live: true,
-                is_created: false,
-                wants: Vec::new(),
-            });
+            let new = || Watcher { spec: (*spec).clone(), next: *from, ..Watcher::default() };
+            let watcher = self.watchers.entry(name).or_insert_with(new);
             (watcher.member, watcher.from, watcher.is_live, watcher.is_created) = (member, *from, true, false);
             // The client resumes after the last event or progress revision that it has received. So the progress of
             // the former stream need not be remembered: events up to that revision are before `from`, and are not
@@ -181,10 +183,9 @@ impl Watches {
                 if let Some(missing) = self.next_of(watcher).filter(|missing| missing.kv.mod_revision <= *revision) {
                     let story = format!(
                         "watcher {name} ({}) receives progress up to {revision} from member {member}, but has not \
-                         received the event of {} at {}",
+                         received the event of {}",
                         watcher.spec,
-                        text(&missing.kv.key),
-                        missing.kv.mod_revision
+                        missing.describe()
                     );
                     return object("progress ahead of events", story);
                 }
@@ -242,6 +243,7 @@ impl Watches {
 
     fn events(&mut self, name: u64, revision: i64, events: &[Event]) -> Result<(), Objection> {
         let watcher = &self.watchers[&name];
+        let who = || watcher.describe(name);
         let compacted = self.compacted.get(&watcher.member).copied().unwrap_or(0);
         let mut last = 0;
         let first = events.first().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
@@ -261,14 +263,7 @@ impl Watches {
             if at < self.known_from {
                 continue;
             }
-            let story = |why: String| {
-                format!(
-                    "watcher {name} ({}) at member {} receives the event of {} at {at}; {why}",
-                    watcher.spec,
-                    watcher.member,
-                    text(&kv.key)
-                )
-            };
+            let story = |why| format!("{} receives the event of {} at {at}; {why}", who(), text(&kv.key));
             let right = expected.next_if(|change| change.kv.mod_revision == at && change.kv.key == kv.key);
             let Some(right) = right else {
                 let (place, why) = self.misfit(watcher, &kv, last, expected.peek().copied());
@@ -287,22 +282,13 @@ impl Watches {
             }
         }
         if let Some(rest) = expected.next_if(|change| change.kv.mod_revision == last) {
-            let story = format!(
-                "watcher {name} ({}) at member {} receives revision {last} without {}",
-                watcher.spec,
-                watcher.member,
-                text(&rest.kv.key)
-            );
+            let story = format!("{} receives revision {last} without {}", who(), text(&rest.kv.key));
             return object("revision torn apart", story);
         }
         if let Some(missing) = expected.next_if(|change| change.kv.mod_revision <= revision) {
+            let (who, missing) = (who(), missing.describe());
             let story = format!(
-                "watcher {name} ({}) at member {} receives events of {first} to {last} as of revision {revision}, but \
-                 not that of {} at {}",
-                watcher.spec,
-                watcher.member,
-                text(&missing.kv.key),
-                missing.kv.mod_revision
+                "{who} receives events of {first} to {last} as of revision {revision}, but not that of {missing}"
             );
             return object("progress ahead of events", story);
         }
@@ -340,8 +326,7 @@ impl Watches {
             }
             return ("events out of order", format!("it has already heard of {}", watcher.heard.max(last)));
         }
-        let lost =
-            expected.map_or("?".to_owned(), |lost| format!("{} at {}", text(&lost.kv.key), lost.kv.mod_revision));
+        let lost = expected.map_or("?".to_owned(), Change::describe);
         ("event lost", format!("it is notified of later changes, but never of {lost}"))
     }
 
@@ -351,19 +336,12 @@ impl Watches {
         let watchers = self.watchers.iter().filter(|(_, watcher)| watcher.is_live && !is_busy(watcher));
         for (name, watcher) in watchers {
             if !watcher.is_created {
-                let story = format!("watcher {name} ({}) at member {} was never created", watcher.spec, watcher.member);
-                return object("watch never answered", story);
+                return object("watch never answered", format!("{} was never created", watcher.describe(*name)));
             }
             if let Some(missing) = self.next_of(watcher).filter(|missing| missing.kv.mod_revision <= self.at_rest) {
-                let story = format!(
-                    "watcher {name} ({}) at member {} never received the event of {} at {}; it has received everything \
-                     before {}",
-                    watcher.spec,
-                    watcher.member,
-                    text(&missing.kv.key),
-                    missing.kv.mod_revision,
-                    watcher.next
-                );
+                let (who, missing, next) = (watcher.describe(*name), missing.describe(), watcher.next);
+                let story =
+                    format!("{who} never received the event of {missing}; it has received everything before {next}");
                 return object("event never came", story);
             }
         }

@@ -26,103 +26,64 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::{Value, json};
+
 use super::{focus, mark, push};
 use crate::history::Outcome;
 use crate::report::Report;
-use crate::timeline::{Arrow, Bar, ProcessRun, RoleChange, Span, Timeline};
+use crate::timeline::{Bar, Span, Timeline};
 
 /// If the trace is longer than this, lines that the picture does not refer to are omitted, the earliest first.
 const LINES_BYTES: usize = 4_500_000;
 
 pub(super) fn json(scenario_name: &str, report: &Report, timeline: &Timeline) -> String {
     let members = members(timeline);
-    let lane = |id: u64| members.binary_search(&id).expect("every member has a lane");
+    let lane = |id: u64| members.binary_search(&id).expect("every member has a lane") as i64;
     let kinds = names(timeline.messages.iter().map(|arrow| arrow.kind));
     let roles = names(timeline.roles.iter().map(|change| change.role));
-    let place = |names: &[&str], name: &str| names.iter().position(|n| *n == name).expect("every name is listed");
+    let place = |names: &[&str], name: &str| names.binary_search(&name).expect("every name is listed") as i64;
 
-    let mut out = String::with_capacity(LINES_BYTES);
-    out.push_str("{\"name\":");
-    string(&mut out, scenario_name);
-    push(&mut out, format_args!(",\"end\":{}", timeline.end_us));
-    push(&mut out, format_args!(",\"core\":{},\"rest\":{}", number(timeline.core_us), number(timeline.rest_us)));
-    let (from, to) = focus(report);
-    push(
-        &mut out,
-        format_args!(
-            ",\"focus\":[{from},{to}],\"delay\":{},\"verdict\":{{\"word\":\"{}\",\"named\":",
-            usual_delay_us(timeline),
-            report.verdict.word()
-        ),
-    );
-    let named = timeline.operations.iter().filter_map(|span| Some((span.number, mark(report, span)?)));
-    list(&mut out, named, |out, (number, mark)| push(out, format_args!("[{number},\"{mark}\"]")));
-    out.push_str("},\"members\":");
-    list(&mut out, &members, |out, id| push(out, format_args!("{id}")));
-    out.push_str(",\"kinds\":");
-    list(&mut out, &kinds, |out, name| string(out, name));
-    out.push_str(",\"roles\":");
-    list(&mut out, &roles, |out, name| string(out, name));
-
-    let arrows = sorted(&timeline.messages, |arrow: &Arrow| (arrow.sent_us, arrow.line));
-    out.push_str(",\"messages\":");
-    let mut before = (0, 0);
-    list(&mut out, &arrows, |out, arrow| {
+    let (mut messages, mut texts, mut before) = (Vec::new(), BTreeMap::new(), (0, 0));
+    for (nth, arrow) in sorted(&timeline.messages, |arrow| (arrow.sent_us, arrow.line)).into_iter().enumerate() {
         let took = arrow.arrived_us.map_or(-1, |at| difference(at, arrow.sent_us));
-        let kind = place(&kinds, arrow.kind);
         let (at, line) = (difference(arrow.sent_us, before.0), difference(arrow.line, before.1));
-        push(out, format_args!("{},{},{kind},{at},{took},{line}", lane(arrow.from), lane(arrow.to)));
+        messages.extend([lane(arrow.from), lane(arrow.to), place(&kinds, arrow.kind), at, took, line]);
+        if !told(timeline, arrow.line).contains(&arrow.text) {
+            texts.insert(nth, &arrow.text);
+        }
         before = (arrow.sent_us, arrow.line);
-    });
-    out.push_str(",\"texts\":{");
-    let is_untold = |arrow: &Arrow| !told(timeline, arrow.line).contains(&arrow.text);
-    let untold = arrows.iter().enumerate().filter(|(_, arrow)| is_untold(arrow));
-    separated(&mut out, untold, |out, (nth, arrow)| {
-        push(out, format_args!("\"{nth}\":"));
-        string(out, &arrow.text);
-    });
-    out.push_str("},\"states\":");
-    let mut before = (0, 0);
-    list(&mut out, sorted(&timeline.roles, |change: &RoleChange| (change.at_us, change.line)), |out, change| {
-        let RoleChange { member, role, term, commit, applied, .. } = change;
+    }
+    let (mut states, mut before) = (Vec::new(), (0, 0));
+    for change in sorted(&timeline.roles, |change| (change.at_us, change.line)) {
+        let [term, commit, applied] = [change.term, change.commit, change.applied].map(u64::cast_signed);
         let (at, line) = (difference(change.at_us, before.0), difference(change.line, before.1));
-        let (lane, role) = (lane(*member), place(&roles, role));
-        push(out, format_args!("{lane},{role},{term},{commit},{applied},{at},{line}"));
+        states.extend([lane(change.member), place(&roles, change.role), term, commit, applied, at, line]);
         before = (change.at_us, change.line);
+    }
+    let processes = sorted(&timeline.processes, |run| (run.from_us, run.line)).into_iter().map(|run| {
+        json!([lane(run.member), run.from_us, run.to_us, run.to_us.map_or("", |_| &run.ended_by), run.line])
     });
-    out.push_str(",\"processes\":");
-    list(&mut out, sorted(&timeline.processes, |run: &ProcessRun| (run.from_us, run.line)), |out, run| {
-        push(out, format_args!("[{},{},{},", lane(run.member), run.from_us, number(run.to_us)));
-        string(out, if run.to_us.is_some() { &run.ended_by } else { "" });
-        push(out, format_args!(",{}]", run.line));
+    let faults = faults(timeline).into_iter().map(|fault| {
+        let lanes: Value = fault.members.iter().map(|id| lane(*id)).collect();
+        json!([fault.from_us, fault.to_us, lanes, fault.kind, fault.text, fault.line])
     });
-    out.push_str(",\"faults\":");
-    list(&mut out, faults(timeline), |out, fault| {
-        push(out, format_args!("[{},{},", fault.from_us, fault.to_us));
-        list(out, &fault.members, |out, id| push(out, format_args!("{}", lane(*id))));
-        out.push(',');
-        string(out, fault.kind);
-        out.push(',');
-        string(out, &fault.text);
-        push(out, format_args!(",{}]", fault.line));
+    let (ends, left_out) = (ends(timeline), left_out(timeline));
+    let operations = sorted(&timeline.operations, |span| (span.from_us, span.number)).into_iter().map(|span| {
+        let Span { number, client, member, from_us, to_us, operation, outcome, line, .. } = span;
+        let (text, word) = (operation.to_string(), outcome_word(outcome.as_ref()));
+        let outcome = outcome.as_ref().map_or("open".into(), Outcome::to_string);
+        json!([number, client, lane(*member), from_us, ends[number], to_us.is_none(), text, word, outcome, line])
     });
-    out.push_str(",\"operations\":");
-    let ends = ends(timeline);
-    list(&mut out, sorted(&timeline.operations, |span: &Span| (span.from_us, span.number)), |out, span| {
-        let Span { number: nth, client, member, from_us, to_us, .. } = span;
-        push(out, format_args!("[{nth},{client},{},{from_us},{},{},", lane(*member), ends[nth], to_us.is_none()));
-        string(out, &span.operation.to_string());
-        push(out, format_args!(",\"{}\",", outcome_word(span.outcome.as_ref())));
-        string(out, &span.outcome.as_ref().map_or("open".into(), Outcome::to_string));
-        push(out, format_args!(",{}]", span.line));
-    });
-    out.push_str(",\"lines\":");
-    let left_out = left_out(timeline);
-    list(&mut out, (1..).zip(&timeline.lines), |out, (nth, line)| {
-        string(out, if left_out.contains(&nth) { "" } else { line.trim() });
-    });
-    out.push('}');
-    out
+    let named = timeline.operations.iter().filter_map(|span| Some((span.number, mark(report, span)?)));
+    let lines = (1..).zip(&timeline.lines).map(|(nth, line)| if left_out.contains(&nth) { "" } else { line.trim() });
+    print(&json!({
+        "name": scenario_name, "end": timeline.end_us, "core": timeline.core_us, "rest": timeline.rest_us,
+        "focus": focus(report), "delay": usual_delay_us(timeline),
+        "verdict": { "word": report.verdict.word(), "named": Vec::from_iter(named) },
+        "members": members, "kinds": kinds, "roles": roles, "messages": messages, "texts": texts, "states": states,
+        "processes": Vec::from_iter(processes), "faults": Vec::from_iter(faults),
+        "operations": Vec::from_iter(operations), "lines": Vec::from_iter(lines),
+    }))
 }
 
 /// All faults, in the order in which the page lists them. The page's table of faults and its script identify a
@@ -208,40 +169,30 @@ fn names(all: impl Iterator<Item = &'static str>) -> Vec<&'static str> {
     all.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-fn number(value: Option<u64>) -> String {
-    value.map_or("null".into(), |value| value.to_string())
-}
-
 fn difference(a: u64, b: u64) -> i64 {
     a.cast_signed().wrapping_sub(b.cast_signed())
 }
 
-fn list<T>(out: &mut String, items: impl IntoIterator<Item = T>, write: impl FnMut(&mut String, T)) {
-    out.push('[');
-    separated(out, items, write);
-    out.push(']');
-}
-
-fn separated<T>(out: &mut String, items: impl IntoIterator<Item = T>, mut write: impl FnMut(&mut String, T)) {
-    for (nth, item) in items.into_iter().enumerate() {
-        if nth > 0 {
-            out.push(',');
-        }
-        write(out, item);
+/// Prints JSON that is safe inside a `<script>` element: it cannot begin a tag, a comment or an entity.
+fn print(value: &Value) -> String {
+    let field = |(name, value): (&String, &Value)| format!("\"{name}\":{}", print(value));
+    match value {
+        Value::Array(items) => format!("[{}]", Vec::from_iter(items.iter().map(print)).join(",")),
+        Value::Object(fields) => format!("{{{}}}", Vec::from_iter(fields.iter().map(field)).join(",")),
+        Value::String(text) => string(text),
+        other => other.to_string(),
     }
 }
 
-/// Writes a JSON string that is safe inside a `<script>` element: it cannot begin a tag, a comment or an entity.
-fn string(out: &mut String, text: &str) {
-    out.push('"');
+fn string(text: &str) -> String {
+    let mut out = String::from('"');
     for c in text.chars() {
+        let is_unsafe = c.is_control() || matches!(c, '<' | '&' | '\u{2028}' | '\u{2029}');
         match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '<' | '&' | '\u{2028}' | '\u{2029}' => push(out, format_args!("\\u{:04x}", u32::from(c))),
-            c if c.is_control() => push(out, format_args!("\\u{:04x}", u32::from(c))),
+            '"' | '\\' => out.extend(['\\', c]),
+            c if is_unsafe => push(&mut out, format_args!("\\u{:04x}", u32::from(c))),
             c => out.push(c),
         }
     }
-    out.push('"');
+    out + "\""
 }

@@ -206,10 +206,8 @@ impl Drawing<'_> {
             }
             let (from, to) = (self.x(end_us), self.x(next_us));
             self.path("x", &format!("M{from:.1} {:.1}H{to:.1}", y + BAND - 1.0));
-            let (left, right, top, low) = (from - 4.0, from + 4.0, y + 3.5, y + 11.5);
-            let cross = format!("M{left:.1} {top:.1}L{right:.1} {low:.1}M{left:.1} {low:.1}L{right:.1} {top:.1}");
             if self.is_inside(end_us) {
-                self.path("lost", &cross);
+                self.path("lost", &cross(from, y + 7.5, 4.0, 1));
             }
             self.text("tx", from + 8.0, y + 11.0, to - from - 10.0, &format!("down: {}", run.ended_by));
         }
@@ -284,9 +282,7 @@ impl Drawing<'_> {
         let every = chosen.len().div_ceil(ARROWS).max(1);
         let usual_us = data::usual_delay_us(self.timeline);
         let mut paths: BTreeMap<&'static str, String> = BTreeMap::new();
-        let mut drawn = 0;
         for arrow in chosen.iter().step_by(every) {
-            drawn += 1;
             let (from, to) = (self.lane_of(arrow.from), self.lane_of(arrow.to));
             let half = if to > from { BAND / 2.0 } else { -BAND / 2.0 };
             let (from_y, to_y) = (self.lane_y(from) + BAND / 2.0 + half, self.lane_y(to) + BAND / 2.0 - half);
@@ -297,12 +293,7 @@ impl Drawing<'_> {
                 None => (self.x(arrow.sent_us + usual_us), from_y + (to_y - from_y) * 0.4),
             };
             if arrow.arrived_us.is_none() && arrow.sent_us + usual_us < self.timeline.end_us {
-                let cross = paths.entry("lost").or_default();
-                let (left, right, top, low) = (bx - 3.0, bx + 3.0, by - 3.0, by + 3.0);
-                push(
-                    cross,
-                    format_args!("M{left:.0} {top:.0}L{right:.0} {low:.0}M{left:.0} {low:.0}L{right:.0} {top:.0}"),
-                );
+                paths.entry("lost").or_default().push_str(&cross(bx, by, 3.0, 0));
             }
             let path = paths.entry(class(arrow.kind)).or_default();
             push(path, format_args!("M{ax:.1} {from_y:.0}L{bx:.1} {by:.0}"));
@@ -317,7 +308,7 @@ impl Drawing<'_> {
         for (class, path) in paths {
             self.path(if class == "lost" { class.to_owned() } else { format!("m {class}") }.as_str(), &path);
         }
-        inside.len() - drawn
+        inside.len() - chosen.len().div_ceil(every)
     }
 
     /// Draws the operations below the lanes, grouped by client. Returns the vertical position of their lower end.
@@ -391,6 +382,12 @@ impl Drawing<'_> {
         let x = if to + needed + 8.0 < WIDTH { to + 5.0 } else { (from - needed - 5.0).max(GUTTER) };
         self.text("tx", x, y + 10.5, needed + 12.0, &text);
     }
+}
+
+/// The path of a cross, with `d` decimal places.
+fn cross(x: f64, y: f64, radius: f64, d: usize) -> String {
+    let (left, right, top, low) = (x - radius, x + radius, y - radius, y + radius);
+    format!("M{left:.d$} {top:.d$}L{right:.d$} {low:.d$}M{left:.d$} {low:.d$}L{right:.d$} {top:.d$}")
 }
 
 fn class(kind: &str) -> &'static str {

@@ -278,9 +278,7 @@ fn push_line(out: &mut String, line: &str) {
 }
 
 fn pad(text: &str, columns: usize) -> String {
-    let cut: String = text.chars().take(columns.saturating_sub(1)).collect();
-    let missing = columns - width(&cut);
-    cut + &" ".repeat(missing)
+    format!("{text:columns$.most$}", most = columns.saturating_sub(1))
 }
 
 fn width(text: &str) -> usize {

@@ -137,13 +137,9 @@ impl Linearizability {
         }
         let record = self.records.len();
         self.numbers.insert(number, record);
-        for (key, value) in Footprint::unanswered(operation).iter().flat_map(|footprint| &footprint.wrote) {
+        for (key, value) in operation.writes() {
             let Some(value) = value else { continue };
-            let values = match self.values.contains_key(*key) {
-                true => self.values.get_mut(*key).expect("it is there"),
-                false => self.values.entry((*key).to_owned()).or_default(),
-            };
-            values.entry((*value).to_owned()).or_default().writers.push(record);
+            self.values.entry(key.to_owned()).or_default().entry(value.to_owned()).or_default().writers.push(record);
         }
         self.records.push(Record {
             number,
@@ -183,10 +179,9 @@ impl Linearizability {
     /// Called when the operation `at` is refused. Objects if a read has already returned a value that this
     /// operation should have written, unless another operation, which was not refused, writes the same value.
     fn refused(&self, at: usize) -> Result<(), Objection> {
-        let Some(footprint) = Footprint::unanswered(&self.records[at].operation) else { return Ok(()) };
-        for (key, value) in &footprint.wrote {
+        for (key, value) in self.records[at].operation.writes() {
             let Some(value) = value else { continue };
-            let known = &self.values[*key][*value];
+            let known = &self.values[key][value];
             if let Some(reader) = known.first_seen.filter(|_| self.all_refused(known)) {
                 let what = format!("was refused, though {key}={value} had been read by {}", self.names(&[reader]));
                 return Err(self.object("refused write took effect", at, &[reader], &what));
@@ -278,12 +273,8 @@ impl Linearizability {
         self.revisions_have_writers(&whole.cases)?;
         // These operations determine which keys are judged together. Refused writes are among them, so that the
         // objection can name a refused write that did take effect.
-        let judged = self.records.iter().filter(|record| match record.operation {
-            Operation::Get { .. } | Operation::Range { .. } => {
-                !is_serializable(&record.operation) && record.is_settled()
-            }
-            _ => true,
-        });
+        let judged = self.records.iter().filter(|record| !is_serializable(&record.operation));
+        let judged = judged.filter(|record| !is_read(&record.operation) || record.is_settled());
         let mut undecided = Vec::new();
         let mut failed = Vec::new();
         for mut keys in partition::groups(judged.map(|record| &record.operation)) {

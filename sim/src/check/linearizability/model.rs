@@ -47,50 +47,38 @@ impl<'a> Footprint<'a> {
     /// the operation was refused, or its outcome is unknown.
     pub(super) fn answered(operation: &'a Operation, outcome: &'a Outcome) -> Result<Option<Footprint<'a>>, String> {
         use Operation as O;
-        let mut footprint = Footprint { saw: Vec::new(), interval: None, wrote: Vec::new(), revision: 0 };
+        let revision = match outcome {
+            Outcome::Read { revision, .. } | Outcome::Done { revision, .. } => *revision,
+            _ => 0,
+        };
+        let mut footprint = Footprint { saw: Vec::new(), interval: None, wrote: Vec::new(), revision };
         match (operation, outcome) {
             (_, Outcome::Refused { .. } | Outcome::Unknown { .. }) => return Ok(None),
-            (O::Get { key, .. }, Outcome::Read { revision, found, versions }) => {
-                footprint.revision = *revision;
-                footprint.see(&[key], found, versions)?;
-            }
-            (O::Range { key, end, .. }, Outcome::Read { revision, found, versions }) => {
-                footprint.revision = *revision;
+            (O::Get { key, .. }, Outcome::Read { found, versions, .. }) => footprint.see(&[key], found, versions)?,
+            (O::Range { key, end, .. }, Outcome::Read { found, versions, .. }) => {
                 footprint.interval = Some((key, end));
-                let keys: Vec<&String> = found.iter().map(|(key, _)| key).collect();
+                let keys: Vec<&str> = found.iter().map(|(key, _)| key.as_str()).collect();
                 let ascending = keys.windows(2).all(|pair| pair[0] < pair[1]);
-                let within = keys.iter().all(|found| *key <= **found && **found < *end);
+                let within = keys.iter().all(|found| (key.as_str()..end.as_str()).contains(found));
                 if !ascending || !within || found.iter().any(|(_, value)| value.is_none()) {
                     return Err(format!("keys {keys:?} for the range from {key} to {end}"));
                 }
                 footprint.see(&keys, found, versions)?;
             }
-            (O::Put { key, value }, Outcome::Done { revision, .. }) => {
-                footprint.revision = *revision;
-                footprint.wrote.push((key, Some(value)));
-            }
-            (O::Delete { key }, Outcome::Done { revision, found, .. }) => {
-                footprint.revision = *revision;
+            (O::Put { key, value }, Outcome::Done { .. }) => footprint.wrote.push((key, Some(value))),
+            (O::Delete { key }, Outcome::Done { found, .. }) => {
                 footprint.see(&[key], found, &[])?;
                 if footprint.saw[0].what != What::Nothing {
                     footprint.wrote.push((key, None));
                 }
             }
-            (O::Cas { .. } | O::Transfer { .. }, Outcome::Done { revision, succeeded: true, .. }) => {
-                footprint = Footprint::unanswered(operation).ok_or("a read")?;
-                footprint.revision = *revision;
+            (O::Cas { .. } | O::Transfer { .. }, Outcome::Done { succeeded: true, .. }) => {
+                footprint = Footprint { revision, ..Footprint::unanswered(operation).ok_or("a read")? };
             }
-            (O::Cas { key, old, .. }, Outcome::Done { revision, found, .. }) => {
-                footprint.revision = *revision;
-                footprint.see(&[key], found, &[])?;
-                if footprint.saw[0].what == What::of(old) {
-                    return Err("failed, though it found what it compared with".into());
-                }
-            }
-            (O::Transfer { from, .. }, Outcome::Done { revision, found, .. }) => {
-                footprint.revision = *revision;
-                footprint.see(&from.iter().map(|(key, _)| key).collect::<Vec<_>>(), found, &[])?;
-                if footprint.saw.iter().zip(from).all(|(saw, (_, value))| saw.what == What::of(value)) {
+            (O::Cas { .. } | O::Transfer { .. }, Outcome::Done { found, .. }) => {
+                let compared = Footprint::unanswered(operation).ok_or("a read")?.saw;
+                footprint.see(&compared.iter().map(|saw| saw.key).collect::<Vec<_>>(), found, &[])?;
+                if footprint.saw.iter().zip(compared).all(|(saw, compared)| saw.what == compared.what) {
                     return Err("failed, though it found what it compared with".into());
                 }
             }
@@ -107,21 +95,16 @@ impl<'a> Footprint<'a> {
     /// takes effect. So `saw` contains the values with which the txn compares.
     pub(super) fn unanswered(operation: &'a Operation) -> Option<Footprint<'a>> {
         let saw = |key, what| Saw { key, what, version: None };
-        let (saw, wrote) = match operation {
-            Operation::Put { key, value } => (vec![], vec![(key.as_str(), Some(value.as_str()))]),
-            Operation::Delete { key } => (vec![saw(key.as_str(), What::Something)], vec![(key.as_str(), None)]),
-            Operation::Cas { key, old, new } => {
-                (vec![saw(key.as_str(), What::of(old))], vec![(key.as_str(), Some(new.as_str()))])
-            }
-            Operation::Transfer { from, to } => (
-                from.iter().map(|(key, value)| saw(key.as_str(), What::of(value))).collect(),
-                to.iter().map(|(key, value)| (key.as_str(), Some(value.as_str()))).collect(),
-            ),
+        let saw = match operation {
+            Operation::Put { .. } => Vec::new(),
+            Operation::Delete { key } => vec![saw(key, What::Something)],
+            Operation::Cas { key, old, .. } => vec![saw(key, What::of(old))],
+            Operation::Transfer { from, .. } => from.iter().map(|(key, value)| saw(key, What::of(value))).collect(),
             Operation::Get { .. } | Operation::Range { .. } | Operation::Compact { .. } => return None,
             Operation::Watch(_) | Operation::Lease(_) | Operation::Lock(_) => return None,
             Operation::User(_) | Operation::V2(_) | Operation::Api(_) => return None,
         };
-        Some(Footprint { saw, interval: None, wrote, revision: 0 })
+        Some(Footprint { saw, interval: None, wrote: operation.writes(), revision: 0 })
     }
 
     /// The keys in `saw` and in `wrote`.
@@ -134,12 +117,7 @@ impl<'a> Footprint<'a> {
         self.keys().any(has) || self.interval.is_some_and(|(key, end)| keys.iter().any(|k| key <= *k && *k < end))
     }
 
-    fn see(
-        &mut self,
-        keys: &[&'a String],
-        found: &'a [(String, Option<String>)],
-        versions: &[i64],
-    ) -> Result<(), String> {
+    fn see(&mut self, keys: &[&'a str], found: &'a [(String, Option<String>)], versions: &[i64]) -> Result<(), String> {
         // If a single key was requested and does not exist, the answer may be empty.
         if keys.len() == 1 && found.is_empty() {
             self.saw.push(Saw { key: keys[0], what: What::Nothing, version: None });
@@ -316,10 +294,7 @@ impl Problem {
         let strangers = unranked.iter().find(|nth| !mine.contains(nth)).map(|nth| floors[*nth]);
         let mut problem = Problem { keys: keys.len(), taken: taken.clone(), strangers, ..Problem::default() };
         let seen: BTreeSet<(&str, &str)> = mine.iter().flat_map(|nth| values_seen(&cases[*nth])).collect();
-        let mut numbers: BTreeMap<(&str, &str), u32> = BTreeMap::new();
-        for (number, pair) in seen.into_iter().enumerate() {
-            numbers.insert(pair, UNSEEN + 1 + number as u32);
-        }
+        let numbers: BTreeMap<(&str, &str), u32> = seen.into_iter().zip(UNSEEN + 1..).collect();
         let number = |key, what| match what {
             What::Nothing => NOTHING,
             What::Something => SOMETHING,
@@ -441,14 +416,8 @@ pub(super) const FIRST_REVISION: i64 = 1;
 fn taken(cases: &[Case<'_>], aside: &BTreeSet<i64>) -> Vec<(i64, i64)> {
     let writes = cases.iter().filter(|case| !case.footprint.wrote.is_empty());
     let told: BTreeSet<i64> = writes.map(|case| case.footprint.revision).chain(aside.iter().copied()).collect();
-    let mut runs: Vec<(i64, i64)> = Vec::new();
-    for revision in told.into_iter().filter(|revision| *revision != 0) {
-        match runs.last_mut() {
-            Some((_, last)) if *last + 1 == revision => *last = revision,
-            _ => runs.push((revision, revision)),
-        }
-    }
-    runs
+    let told: Vec<i64> = told.into_iter().filter(|revision| *revision != 0).collect();
+    told.chunk_by(|last, next| last + 1 == *next).map(|run| (run[0], run[run.len() - 1])).collect()
 }
 
 fn values_seen<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a str, &'a str)> {

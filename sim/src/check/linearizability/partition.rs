@@ -3,23 +3,17 @@
 //! order in real time needs no special treatment. Revisions do, because all keys share them: [`super::model`] adds
 //! bounds on the revisions of each group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::model::Footprint;
 use crate::history::Operation;
 
 /// Returns the groups of keys that are connected by operations. The keys of a group are sorted, and groups are
 /// ordered by their first key. A transfer connects its keys. A range request connects the keys of its interval that
 /// occur in the history; other keys never exist.
 pub(super) fn groups<'a>(operations: impl Iterator<Item = &'a Operation> + Clone) -> Vec<Vec<&'a str>> {
-    let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
-    for operation in operations.clone() {
-        for key in named(operation) {
-            numbers.insert(key, 0);
-        }
-    }
-    for (nth, number) in numbers.values_mut().enumerate() {
-        *number = nth;
-    }
+    let keys: BTreeSet<&str> = operations.clone().flat_map(named).collect();
+    let numbers: BTreeMap<&str, usize> = keys.into_iter().zip(0..).collect();
     let mut parents: Vec<usize> = (0..numbers.len()).collect();
     for operation in operations {
         let joined: Vec<usize> = match operation {
@@ -43,16 +37,8 @@ pub(super) fn groups<'a>(operations: impl Iterator<Item = &'a Operation> + Clone
 
 fn named(operation: &Operation) -> Vec<&str> {
     match operation {
-        Operation::Put { key, .. }
-        | Operation::Delete { key }
-        | Operation::Get { key, .. }
-        | Operation::Cas { key, .. } => vec![key],
-        Operation::Transfer { from, to } => {
-            from.iter().map(|(k, _)| k.as_str()).chain(to.iter().map(|(k, _)| k.as_str())).collect()
-        }
-        Operation::Range { .. } | Operation::Compact { .. } => vec![],
-        Operation::Watch(_) | Operation::Lease(_) | Operation::Lock(_) => vec![],
-        Operation::User(_) | Operation::V2(_) | Operation::Api(_) => vec![],
+        Operation::Get { key, .. } => vec![key],
+        _ => Footprint::unanswered(operation).iter().flat_map(Footprint::keys).collect(),
     }
 }
 

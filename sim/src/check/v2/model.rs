@@ -134,7 +134,7 @@ impl Model {
         let mut key = clean(std::str::from_utf8(&r.path).expect("a text"));
         let (now, compares) = (r.time, r.prev_index > 0 || !r.prev_value.is_empty());
         let refuse = |code, cause: &str| Err((code, cause.to_owned()));
-        let is_protected = |key: &str| ["/", "/0", "/1"].contains(&key);
+        let writable = |key: &str| if ["/", "/0", "/1"].contains(&key) { Err((107, "/".to_owned())) } else { Ok(()) };
         match (&*r.method, r.prev_exist) {
             ("SYNC", _) => {
                 let due = |model: &Model| {
@@ -154,9 +154,7 @@ impl Model {
                 if r.method == "POST" {
                     key = clean(&format!("{key}/{:020}", self.index + 1));
                 }
-                if is_protected(&key) {
-                    return refuse(107, "/");
-                }
+                writable(&key)?;
                 match find(&self.entries, &key) {
                     Ok(_) => refuse(105, &key),
                     Err((100, _)) => Ok(self.put("create", &key, r, text(&r.val), None)),
@@ -164,16 +162,12 @@ impl Model {
                 }
             }
             ("PUT", _) if compares => {
-                if is_protected(&key) {
-                    return refuse(107, "/");
-                }
+                writable(&key)?;
                 self.compare(&key, r)?;
                 Ok(self.write("compareAndSwap", &key, r))
             }
             ("PUT", Some(true)) => {
-                if is_protected(&key) {
-                    return refuse(107, "/");
-                }
+                writable(&key)?;
                 if find(&self.entries, &key)?.value.is_none() && !r.val.is_empty() {
                     return refuse(102, &key);
                 }
@@ -185,9 +179,7 @@ impl Model {
                     Err((100, _)) if r.refresh != Some(true) => None,
                     Err(refusal) => return Err(refusal),
                 };
-                if is_protected(&key) {
-                    return refuse(107, "/");
-                }
+                writable(&key)?;
                 let mut value = text(&r.val);
                 if let Some(former) = &former {
                     let Some(known) = &former.value else { return refuse(102, &key) };
@@ -202,9 +194,7 @@ impl Model {
                 Ok(self.remove("compareAndDelete", &key, now))
             }
             ("DELETE", _) => {
-                if is_protected(&key) {
-                    return refuse(107, "/");
-                }
+                writable(&key)?;
                 let is_directory = find(&self.entries, &key)?.value.is_none();
                 if is_directory && !r.dir && !r.recursive {
                     return refuse(102, &key);
