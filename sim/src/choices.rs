@@ -21,6 +21,9 @@ use crate::knobs::PLAIN_REPLAY_SEED;
 use crate::random::{Purpose, Random};
 use crate::words::{Words, parse_time_us, print_time};
 
+/// The first words of the exceptions in which no member follows.
+const WITHOUT_MEMBER: [&str; 5] = ["message", "look", "forward", "call", "request"];
+
 /// A point of a run at which a choice is made. Each comment says what the value of the choice means. Times are in
 /// microseconds, and all numbers are counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -249,22 +252,15 @@ impl Exception {
     pub fn is_head(word: &str) -> bool {
         let is_stage = Stage::ALL.iter().any(|stage| stage.name() == word);
         is_stage
-            || matches!(word, "call" | "request")
-            || matches!(
-                word,
-                "message" | "fsync" | "install" | "look" | "stream" | "forward" | "tick" | "kept" | "election"
-            )
+            || WITHOUT_MEMBER.contains(&word)
+            || matches!(word, "fsync" | "install" | "stream" | "tick" | "kept" | "election")
     }
 
     pub fn parse(line: &str) -> Result<Exception, String> {
         let mut words = Words::new(line);
         let head = words.word("a choice")?;
         let link = if head == "message" { words.link()? } else { (0, 0) };
-        let member = if matches!(head, "message" | "look" | "forward" | "call" | "request") {
-            0
-        } else {
-            words.member("a member")?
-        };
+        let member = if WITHOUT_MEMBER.contains(&head) { 0 } else { words.member("a member")? };
         let number = words.word("a number like #17")?;
         let counted = number.strip_prefix('#').and_then(|n| n.parse().ok());
         let number = counted.ok_or(format!("{number:?} is not like #17"))?;

@@ -126,18 +126,16 @@ quiet COMMAND                  without output";
     fn command(&mut self, words: &[&str]) -> Result<()> {
         let Some((name, args)) = words.split_first() else { return Ok(()) };
         match (*name, args) {
-            ("cluster", [count, options @ ..]) => self.cluster(number(count)?, options),
+            ("cluster", [count, options @ ..]) => self.cluster(number(count)?, options)?,
             ("tick", [id, rest @ ..]) => {
                 let count = rest.first().map_or(Ok(1), |n| number(n))?;
-                self.tick(self.id(id)?, count)
+                self.tick(self.id(id)?, count);
             }
-            ("campaign", [id]) => self.campaign(self.id(id)?),
+            ("campaign", [id]) => self.campaign(self.id(id)?)?,
             ("deliver", [link, rest @ ..]) => {
-                let link = self.link(link)?;
-                for message in self.take(link, rest.first().copied())? {
+                for message in self.take(self.link(link)?, rest.first().copied())? {
                     self.arrive(message);
                 }
-                Ok(())
             }
             ("deliver-together", [id]) => {
                 let id = self.id(id)?;
@@ -148,30 +146,24 @@ quiet COMMAND                  without output";
                     }
                 }
                 self.step(id);
-                Ok(())
             }
-            ("drop", [link, rest @ ..]) => {
-                let link = self.link(link)?;
-                self.take(link, rest.first().copied()).map(drop)
-            }
+            ("drop", [link, rest @ ..]) => drop(self.take(self.link(link)?, rest.first().copied())?),
             ("dup", [link, rest @ ..]) => {
                 let link = self.link(link)?;
                 let nth = rest.first().map_or(Ok(1), |n| number(n))? as usize;
                 let messages = self.links.entry(link).or_default();
                 let copy = messages.get(nth.wrapping_sub(1)).cloned().ok_or("there is no such message")?;
                 messages.push_back(copy);
-                Ok(())
             }
-            ("hold", [link]) => self.link(link).map(|link| _ = self.held.insert(link)),
-            ("release", [link]) => self.link(link).map(|link| _ = self.held.remove(&link)),
+            ("hold", [link]) => _ = self.held.insert(self.link(link)?),
+            ("release", [link]) => _ = self.held.remove(&self.link(link)?),
             ("inflight", []) => {
                 for message in self.links.values().flatten() {
                     line(&mut self.out, notation::message(message));
                 }
-                Ok(())
             }
-            ("append", [id]) => self.stage(id, |slot| slot.member.append(usize::MAX)),
-            ("fsync", [id]) => self.stage(id, |slot| slot.member.fsync()),
+            ("append", [id]) => self.stage(id, |slot| slot.member.append(usize::MAX))?,
+            ("fsync", [id]) => self.stage(id, |slot| slot.member.fsync())?,
             ("apply", [id, rest @ ..]) => {
                 let count = rest.first().map_or(Ok(u64::MAX), |n| number(n))?;
                 self.stage(id, |slot| {
@@ -181,20 +173,20 @@ quiet COMMAND                  without output";
                         events.extend(slot.member.apply(usize::MAX));
                     }
                     events
-                })
+                })?;
             }
             ("seal", [id]) => self.stage(id, |slot| {
                 slot.member.commit_due();
                 slot.member.apply(usize::MAX)
-            }),
+            })?,
             ("backend", [id]) => self.stage(id, |slot| {
                 let mut events = slot.member.store_commit();
                 events.extend(slot.member.apply(usize::MAX));
                 events
-            }),
+            })?,
             ("commit", [id]) => {
                 self.command(&["seal", id])?;
-                self.command(&["backend", id])
+                self.command(&["backend", id])?;
             }
             ("compact-step", [id]) => self.stage(id, |slot| {
                 slot.member.compaction_due();
@@ -205,9 +197,9 @@ quiet COMMAND                  without output";
                     events.extend(slot.member.apply(usize::MAX));
                 }
                 events
-            }),
-            ("run", [ticks, stalled @ ..]) => self.run_for(number(ticks)?, stalled),
-            ("flip", [id, text]) => self.flip(self.id(id)?, text.as_bytes()),
+            })?,
+            ("run", [ticks, stalled @ ..]) => self.run_for(number(ticks)?, stalled)?,
+            ("flip", [id, text]) => self.flip(self.id(id)?, text.as_bytes())?,
             ("priority", [id, priority]) => {
                 let id = self.id(id)?;
                 let slot = self.down(id)?;
@@ -215,38 +207,28 @@ quiet COMMAND                  without output";
                 let disk = slot.member.disk().clone();
                 slot.member = SimMember::new(id, setup);
                 slot.member.replace_disk(disk);
-                Ok(())
             }
-            ("stabilize", ids) => {
-                let ids = ids.iter().map(|id| self.id(id)).collect::<Result<Vec<u64>>>()?;
-                self.stabilize(&ids)
-            }
-            ("put", [id, key, value]) => self.propose(id, put(key, &repeated(value))),
+            ("stabilize", ids) => self.stabilize(ids)?,
+            ("put", [id, key, value]) => self.propose(id, put(key, &repeated(value)))?,
             ("delete", [id, key]) => {
                 let delete = DeleteRangeRequest { key: bytes(key), ..Default::default() };
-                self.propose(id, InternalRaftRequest { delete_range: Some(delete), ..Default::default() })
+                self.propose(id, InternalRaftRequest { delete_range: Some(delete), ..Default::default() })?;
             }
-            ("cas", [id, key, old, new]) => self.propose(id, compare_and_swap(key, old, new)),
+            ("cas", [id, key, old, new]) => self.propose(id, compare_and_swap(key, old, new))?,
             ("compact", [id, revision]) => {
                 let compaction = CompactionRequest { revision: number(revision)? as i64, physical: false };
-                self.propose(id, InternalRaftRequest { compaction: Some(compaction), ..Default::default() })
+                self.propose(id, InternalRaftRequest { compaction: Some(compaction), ..Default::default() })?;
             }
-            ("read", [id, key]) => self.read(self.id(id)?, key),
+            ("read", [id, key]) => self.read(self.id(id)?, key)?,
             ("get", [id, key]) => {
                 let id = self.id(id)?;
                 let view = self.members[&id].member.view().ok_or("the member is down")?;
                 line(&mut self.out, format!("{id:x} Get {}", look_up(&view, key)));
-                Ok(())
             }
             ("add" | "learner" | "promote" | "remove" | "update", [id, who]) => {
-                self.change(name, self.id(id)?, number(who)?)
+                self.change(name, self.id(id)?, number(who)?)?;
             }
-            ("join", [id]) => {
-                let id = number(id)?;
-                let setup = Setup { joins: true, ..self.setup.clone() };
-                self.members.insert(id, Slot { member: SimMember::new(id, setup), ticks: 0 });
-                self.restart(id)
-            }
+            ("join", [id]) => self.start(number(id)?, Setup { joins: true, ..self.setup.clone() })?,
             ("members", []) => {
                 for (id, slot) in &self.members {
                     let Some(membership) = slot.member.membership() else { continue };
@@ -254,29 +236,23 @@ quiet COMMAND                  without output";
                     let members: String = membership.members().map(member).collect();
                     line(&mut self.out, format!("{id:x}:{members}"));
                 }
-                Ok(())
             }
             ("transfer", [from, to]) => {
                 let to = if *to == "any" { 0 } else { self.id(to)? };
-                self.id(from).map(|id| self.input(id, Input::Transfer(to)))
+                self.input(self.id(from)?, Input::Transfer(to));
             }
             ("disconnect", [id, from]) => {
                 let from = self.id(from)?;
-                self.id(id).map(|id| self.input(id, Input::Disconnected(from)))
+                self.input(self.id(id)?, Input::Disconnected(from));
             }
-            ("crash", [id, how]) => self.crash(self.id(id)?, how),
-            ("restart", [id]) => self.restart(self.id(id)?),
-            ("wipe", [id]) => {
-                let id = self.id(id)?;
-                self.down(id)?.member.replace_disk(MemDisk::new());
-                Ok(())
-            }
+            ("crash", [id, how]) => self.crash(self.id(id)?, how)?,
+            ("restart", [id]) => self.restart(self.id(id)?)?,
+            ("wipe", [id]) => self.down(self.id(id)?)?.member.replace_disk(MemDisk::new()),
             ("save", [id, name]) => {
                 let disk = self.members[&self.id(id)?].member.disk().fork();
                 self.saved.insert((*name).to_owned(), disk);
-                Ok(())
             }
-            ("load", [id, name, path]) => self.load(self.id(id)?, name, path),
+            ("load", [id, name, path]) => self.load(self.id(id)?, name, path)?,
             ("partition", groups) => {
                 self.groups.clear();
                 for (group, ids) in groups.split(|word| *word == "|").enumerate() {
@@ -284,27 +260,14 @@ quiet COMMAND                  without output";
                         self.groups.insert(self.id(id)?, group);
                     }
                 }
-                let cut: Vec<(u64, u64)> = self.links.keys().copied().filter(|link| self.is_cut(*link)).collect();
-                for link in cut {
-                    self.links.remove(&link);
-                }
-                Ok(())
+                self.links.retain(|(from, to), _| self.groups.get(from) == self.groups.get(to));
             }
-            ("heal", []) => {
-                self.groups.clear();
-                Ok(())
-            }
+            ("heal", []) => self.groups.clear(),
             ("status", ids) => {
-                let ids = ids.iter().map(|id| self.id(id)).collect::<Result<Vec<u64>>>()?;
-                for (id, slot) in &self.members {
-                    if ids.is_empty() || ids.contains(id) {
-                        line(
-                            &mut self.out,
-                            slot.member.status().map_or(format!("{id:x}: down"), |s| notation::status(&s)),
-                        );
-                    }
+                for id in self.ids(ids)? {
+                    let status = self.members[&id].member.status();
+                    line(&mut self.out, status.map_or(format!("{id:x}: down"), |s| notation::status(&s)));
                 }
-                Ok(())
             }
             ("log", [id]) => {
                 let member = &self.members[&self.id(id)?].member;
@@ -313,11 +276,11 @@ quiet COMMAND                  without output";
                 for entry in member.log_entries().map_err(|e| e.to_string())? {
                     line(&mut self.out, notation::entry(&entry));
                 }
-                Ok(())
             }
-            ("hash", []) => self.hash(),
-            _ => Err(format!("unknown command {:?}; the commands are\n{}", words.join(" "), ScriptedCluster::HELP)),
+            ("hash", []) => self.hash()?,
+            _ => return Err(format!("unknown command {:?}; the commands are\n{}", words.join(" "), Self::HELP)),
         }
+        Ok(())
     }
 
     /// Replaces the cluster by a new one whose members have started. The options set fields of [`Setup`]:
@@ -354,12 +317,16 @@ quiet COMMAND                  without output";
         }
         *self = ScriptedCluster { setup: setup.clone(), ..ScriptedCluster::new() };
         for id in 1..=members {
-            self.members.insert(id, Slot { member: SimMember::new(id, setup.clone()), ticks: 0 });
-            self.restart(id)?;
+            self.start(id, setup.clone())?;
         }
         self.stabilize(&[])?;
         self.out.clear();
         Ok(())
+    }
+
+    fn start(&mut self, id: u64, setup: Setup) -> Result<()> {
+        self.members.insert(id, Slot { member: SimMember::new(id, setup), ticks: 0 });
+        self.restart(id)
     }
 
     fn flip(&mut self, id: u64, text: &[u8]) -> Result<()> {
@@ -375,18 +342,17 @@ quiet COMMAND                  without output";
         Ok(())
     }
 
-    fn tick(&mut self, id: u64, count: u64) -> Result<()> {
+    fn tick(&mut self, id: u64, count: u64) {
         for _ in 0..count {
             self.members.get_mut(&id).expect("checked").ticks += 1;
             self.input(id, Input::Tick);
         }
-        Ok(())
     }
 
     fn campaign(&mut self, id: u64) -> Result<()> {
         let before = self.members[&id].member.status().ok_or("the member is down")?;
         for _ in 0..1_000 {
-            self.tick(id, 1)?;
+            self.tick(id, 1);
             let Some(now) = self.members[&id].member.status() else { return Ok(()) };
             if now.role != Role::Follower && (now.role, now.term) != (before.role, before.term) {
                 return Ok(());
@@ -521,8 +487,8 @@ quiet COMMAND                  without output";
         }
     }
 
-    fn stabilize(&mut self, only: &[u64]) -> Result<()> {
-        let ids: Vec<u64> = self.members.keys().copied().filter(|id| only.is_empty() || only.contains(id)).collect();
+    fn stabilize(&mut self, only: &[&str]) -> Result<()> {
+        let ids = self.ids(only)?;
         for _ in 0..STABILIZE_ROUNDS {
             let mut moved = false;
             for id in &ids {
@@ -662,6 +628,14 @@ quiet COMMAND                  without output";
     fn id(&self, word: &str) -> Result<u64> {
         let id = number(word)?;
         if self.members.contains_key(&id) { Ok(id) } else { Err(format!("there is no member {id}")) }
+    }
+
+    /// The members that these words name; all members if there are no words.
+    fn ids(&self, words: &[&str]) -> Result<BTreeSet<u64>> {
+        if words.is_empty() {
+            return Ok(self.members.keys().copied().collect());
+        }
+        words.iter().map(|word| self.id(word)).collect()
     }
 
     fn link(&self, word: &str) -> Result<(u64, u64)> {

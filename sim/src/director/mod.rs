@@ -109,9 +109,7 @@ impl Director {
     pub fn orders(&mut self, now_us: u64, voters: &[u64]) -> Vec<Order> {
         let mut orders = Vec::new();
         for (_, cue, link) in std::mem::take(&mut self.cued) {
-            if let Some(what) = self.cast(now_us, &cue, voters, link) {
-                self.begin(now_us, what, voters, &mut orders);
-            }
+            self.cast(now_us, &cue, voters, link, &mut orders);
         }
         while let Some(line) = self.due.first_entry().filter(|line| line.key().0 <= now_us) {
             let what = line.remove();
@@ -165,22 +163,19 @@ impl Director {
                 }
             }
             Plan::Cue(cue) if cue.condition.is_met(leader, leader, None) => {
-                if let Some(what) = self.cast(now_us, cue, voters, None) {
-                    self.begin(now_us, what, voters, orders);
-                }
+                self.cast(now_us, cue, voters, None, orders)
             }
             Plan::Cue(cue) => self.waiting.push((cue.clone(), leader)),
         }
     }
 
-    /// Fills in the roles of a line. Returns it if it is due now.
-    fn cast(&mut self, now_us: u64, cue: &Cue, voters: &[u64], link: Option<Link>) -> Option<What> {
+    /// Fills in the roles of a line, and begins it now or after its wait.
+    fn cast(&mut self, now_us: u64, cue: &Cue, voters: &[u64], link: Option<Link>, orders: &mut Vec<Order>) {
         match cue.resolve(&Cast { leader: self.meter.leader(), voters, link }) {
-            Ok(what) if cue.wait_us == 0 => return Some(what),
+            Ok(what) if cue.wait_us == 0 => self.begin(now_us, what, voters, orders),
             Ok(what) if now_us + cue.wait_us <= self.last_us => self.plan(now_us + cue.wait_us, what),
             Ok(_) => self.note(now_us, &cue.line, "its wait ends after the time for faults"),
             Err(why) => self.note(now_us, &cue.line, &why),
         }
-        None
     }
 }

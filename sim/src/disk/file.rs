@@ -101,9 +101,7 @@ impl File {
                 Pending::SetLen(len) => set_len(&mut self.durable, len),
                 Pending::Write { offset, data } if !data.is_empty() => {
                     let end = offset + data.len();
-                    if self.durable.len() < end {
-                        set_len(&mut self.durable, end);
-                    }
+                    grow(&mut self.durable, end);
                     // The disk writes whole sectors. So this copies all live bytes of the sectors, not only the
                     // written ones.
                     let to = end.next_multiple_of(SECTOR_BYTES as usize).min(self.durable.len()).min(self.live.len());
@@ -131,9 +129,7 @@ impl Pending {
             Pending::SetLen(len) => set_len(bytes, *len),
             Pending::Write { offset, data } => {
                 let end = offset + data.len();
-                if bytes.len() < end {
-                    set_len(bytes, end);
-                }
+                grow(bytes, end);
                 bytes[*offset..end].copy_from_slice(data);
             }
         }
@@ -170,8 +166,7 @@ impl MemFile {
     }
 
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
-        let state = self.disk.state();
-        state.check_power()?;
+        let state = self.disk.powered()?;
         if state.incarnation != self.incarnation {
             return Err(io::Error::other(format!("stale handle of {}: opened before the crash", self.path)));
         }
@@ -243,10 +238,8 @@ impl DiskFile for MemFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
+        self.reserve(len)?;
         let mut state = self.state()?;
-        state.check_free_space(self.inode, len)?;
-        state.mutate()?;
-        state.counters.allocates += 1;
         let file = state.file_mut(self.inode)?;
         if len > file.len() {
             file.set_len(len);
@@ -281,6 +274,11 @@ impl DiskFile for MemFile {
         state.land(self.inode);
         Ok(())
     }
+}
+
+/// Extends `bytes` with zeros if they are shorter than `len`.
+pub(super) fn grow(bytes: &mut Vec<u8>, len: usize) {
+    set_len(bytes, len.max(bytes.len()));
 }
 
 /// Truncates `bytes` to `len`, or extends them with zeros. This function does not use `Vec::resize`, because that

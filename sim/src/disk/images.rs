@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use super::{Loss, MemDisk, Node, State, chance};
+use super::{Loss, MemDisk, State, chance};
 use crate::random::{Purpose, Random};
 
 /// The n-th sync of a sequence is taken with a probability of `1 / (FIRST_ODDS + n * ODDS_STEP)`.
@@ -57,14 +57,12 @@ impl State {
     /// Each file loses at most one run of sectors. After a larger loss, recovery mostly discards the whole commit.
     fn lose_little(&mut self, random: &mut Random) {
         const COARSE_TEAR: usize = 2;
-        for node in self.nodes.values_mut() {
-            if let Node::File(file) = node
-                && !file.pending.is_empty()
-            {
+        self.each_file(|file| {
+            if !file.pending.is_empty() {
                 let kept = (0..random.below(file.pending.len() as u64)).map(|_| usize::MAX);
                 let mut answers = [COARSE_TEAR].into_iter().chain(kept).chain([0]);
                 file.crash(Loss::Sectors, &mut |_| answers.next().unwrap_or(usize::MAX));
             }
-        }
+        });
     }
 }

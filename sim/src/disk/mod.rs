@@ -153,6 +153,12 @@ impl MemDisk {
         files
     }
 
+    /// The state, unless the power is off.
+    fn powered(&self) -> io::Result<MutexGuard<'_, State>> {
+        let state = self.state();
+        state.check_power().map(|()| state)
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         // A poisoned lock is used all the same: the panic already fails the test, and the state is never left
         // half-changed.
@@ -168,8 +174,7 @@ impl fmt::Debug for MemDisk {
 
 impl Disk for MemDisk {
     fn open(&self, path: &str, how: Open) -> io::Result<Arc<dyn DiskFile>> {
-        let mut state = self.state();
-        state.check_power()?;
+        let mut state = self.powered()?;
         let inode = match (state.find(path), how) {
             (Ok(_), Open::CreateNew) => return Err(error(io::ErrorKind::AlreadyExists, path)),
             (Ok(inode), _) => inode,
@@ -192,9 +197,7 @@ impl Disk for MemDisk {
     }
 
     fn exists(&self, path: &str) -> io::Result<bool> {
-        let state = self.state();
-        state.check_power()?;
-        match state.find(path) {
+        match self.powered()?.find(path) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
@@ -203,8 +206,7 @@ impl Disk for MemDisk {
 
     fn create_dir_all(&self, path: &str) -> io::Result<()> {
         check_path(path)?;
-        let mut state = self.state();
-        state.check_power()?;
+        let mut state = self.powered()?;
         if let Ok(inode) = state.find(path) {
             return state.dir_mut(inode).map(drop);
         }
@@ -214,16 +216,14 @@ impl Disk for MemDisk {
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<String>> {
-        let mut state = self.state();
-        state.check_power()?;
+        let mut state = self.powered()?;
         let inode = state.find(path)?;
         Ok(state.dir_mut(inode)?.live.keys().cloned().collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         check_path(to)?;
-        let mut state = self.state();
-        state.check_power()?;
+        let mut state = self.powered()?;
         let inode = state.find(from)?;
         let ((from_dir, from_name), (to_dir, to_name)) = (split(from), split(to));
         let (from_dir, to_dir) = (state.find(from_dir)?, state.find(to_dir)?);
@@ -247,8 +247,7 @@ impl Disk for MemDisk {
 
     fn remove(&self, path: &str) -> io::Result<()> {
         check_path(path)?;
-        let mut state = self.state();
-        state.check_power()?;
+        let mut state = self.powered()?;
         let inode = state.find(path)?;
         state.file_mut(inode)?;
         let (dir, name) = split(path);
@@ -260,8 +259,7 @@ impl Disk for MemDisk {
     }
 
     fn sync_dir(&self, path: &str) -> io::Result<()> {
-        let mut state = self.state();
-        state.check_power()?;
+        let mut state = self.powered()?;
         let inode = state.find(path)?;
         if state.dir_mut(inode)?.is_changed() && state.fuse == Some(Fuse::DirSync) {
             state.crashed = true;
@@ -323,16 +321,11 @@ impl State {
     /// power fails here.
     fn mutate(&mut self) -> io::Result<()> {
         match &mut self.fuse {
-            Some(Fuse::Operations(0)) => {
-                self.crashed = true;
-                self.check_power()
-            }
-            Some(Fuse::Operations(left)) => {
-                *left -= 1;
-                Ok(())
-            }
-            Some(Fuse::DirSync) | None => Ok(()),
+            Some(Fuse::Operations(0)) => self.crashed = true,
+            Some(Fuse::Operations(left)) => *left -= 1,
+            Some(Fuse::DirSync) | None => {}
         }
+        self.check_power()
     }
 
     fn check_free_space(&mut self, inode: u64, len: u64) -> io::Result<()> {

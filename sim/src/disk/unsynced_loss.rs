@@ -14,7 +14,7 @@ use rand_core::RngCore;
 
 use super::SECTOR_BYTES;
 use super::dir::Dir;
-use super::file::{File, Pending, set_len};
+use super::file::{File, Pending, grow, set_len};
 
 /// What a crash does to unsynced data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,9 +129,7 @@ impl File {
                 Pending::SetLen(len) => set_len(&mut self.durable, *len),
                 Pending::Write { offset, data } => {
                     let end = offset + data.len();
-                    if self.durable.len() < end {
-                        set_len(&mut self.durable, end);
-                    }
+                    grow(&mut self.durable, end);
                     for sector in pending.sectors() {
                         let left: &mut usize = survive.get_mut(&sector).expect("every sector was asked about");
                         if *left == 0 {
@@ -164,16 +162,9 @@ impl Run {
                 touched.entry(sector).or_default().push(number);
             }
         }
-        let mut runs: Vec<Run> = Vec::new();
-        let mut before: Option<(usize, Vec<usize>)> = None;
-        for (sector, writes) in touched {
-            match (runs.last_mut(), before) {
-                (Some(run), Some((last, same))) if last + 1 == sector && same == writes => run.sectors += 1,
-                _ => runs.push(Run { first: sector, sectors: 1, writes: writes.len() }),
-            }
-            before = Some((sector, writes));
-        }
-        runs
+        let touched = Vec::from_iter(touched);
+        let runs = touched.chunk_by(|(last, same), (sector, writes)| last + 1 == *sector && same == writes);
+        runs.map(|run| Run { first: run[0].0, sectors: run.len(), writes: run[0].1.len() }).collect()
     }
 
     /// Decides for each sector of the run how many of the writes that touched it survive.

@@ -374,9 +374,7 @@ impl SimMember {
     }
 
     pub(crate) fn tell_log(&mut self, message: ToLog) {
-        if let Some(process) = &mut self.process {
-            process.to_log.push_back(message);
-        }
+        self.run(|process, _| process.to_log.push_back(message));
     }
 
     pub fn is_up(&self) -> bool {
@@ -559,9 +557,7 @@ impl SimMember {
     /// Removes the quota, for the running process and for all later ones.
     pub fn lift_quota(&mut self) {
         self.setup.quota_bytes = None;
-        if let Some(process) = &mut self.process {
-            process.apply.applier_mut().set_quota(None);
-        }
+        self.run(|process, _| process.apply.applier_mut().set_quota(None));
     }
 
     /// The boot epoch, which counts the starts of this member.
@@ -659,6 +655,14 @@ impl Process {
 
     fn input(&mut self, input: Input) {
         self.to_consensus.push(input.into());
+    }
+
+    /// Proposes a request in the member's own name. Returns its id.
+    fn propose_own(&mut self, member: u64, request: InternalRaftRequest, expires: Instant, term: Option<u64>) -> u64 {
+        let id = self.next_id(member);
+        let request = InternalRaftRequest { header: Some(header(id, Identity::MEMBER)), ..request };
+        self.input(Input::Propose(Proposal { data: request.encode_to_vec().into(), expires, term }));
+        id
     }
 
     fn ask_apply(&mut self, input: apply::Input) {

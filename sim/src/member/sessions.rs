@@ -3,18 +3,16 @@
 use std::sync::Arc;
 
 use lockstep_core::member::apply;
-use lockstep_core::member::auth::Identity;
 use lockstep_core::member::lease::serve::{Renewals, Unable};
 use lockstep_core::member::lease::{self, Renewal, TimeToLive};
 use lockstep_core::member::membership::ids;
-use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
+use lockstep_core::member::raft::{Input, ReadRequest};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, LeaseTimeToLiveResponse, WatchRequest};
-use prost::Message;
 
-use super::{Event, SimMember, header};
+use super::{Event, SimMember};
 use crate::facts::Fact;
 use crate::watch_driver::Watching;
 
@@ -86,11 +84,8 @@ impl SimMember {
                         process.input(Input::Read(ReadRequest { id: read, expires }));
                     }
                     lease::Effect::Propose { term, requests } => {
-                        for mut request in requests {
-                            request.header = Some(header(process.next_id(id), Identity::MEMBER));
-                            let data = request.encode_to_vec().into();
-                            let proposal = Proposal { data, expires: Instant(u64::MAX), term: Some(term) };
-                            process.input(Input::Propose(proposal));
+                        for request in requests {
+                            process.propose_own(id, request, Instant(u64::MAX), Some(term));
                         }
                     }
                 }
@@ -111,12 +106,8 @@ impl SimMember {
     }
 
     /// Submits a request that needs no user, and whose result nobody waits for. Returns its id.
-    pub fn propose_and_forget(&mut self, mut request: InternalRaftRequest, expires: Instant) -> Option<u64> {
-        let process = self.process.as_mut()?;
-        let id = process.next_id(self.id);
-        request.header = Some(header(id, Identity::MEMBER));
-        process.input(Input::Propose(Proposal { data: request.encode_to_vec().into(), expires, term: None }));
-        Some(id)
+    pub fn propose_and_forget(&mut self, request: InternalRaftRequest, expires: Instant) -> Option<u64> {
+        Some(self.process.as_mut()?.propose_own(self.id, request, expires, None))
     }
 
     /// See [`Renewals::renew`].

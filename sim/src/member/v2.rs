@@ -3,15 +3,12 @@
 
 use lockstep_core::member::apply::v2::Question;
 use lockstep_core::member::apply::{self, Response};
-use lockstep_core::member::auth::Identity;
-use lockstep_core::member::raft::{Input, Proposal, Role};
+use lockstep_core::member::raft::Role;
 use lockstep_core::member::v2::{Answer, Found};
 use lockstep_core::mutation;
 use lockstep_core::ports::clock::Instant;
-use lockstep_proto::etcdserverpb::InternalRaftRequest;
-use prost::Message;
 
-use super::{SimMember, header};
+use super::SimMember;
 use crate::clock::unix_ns;
 
 /// A proposal to remove expired nodes is dropped if it has waited this long for a leader.
@@ -31,9 +28,7 @@ impl SimMember {
 
     /// The client of a watcher has left.
     pub fn v2_unwatch(&mut self, id: u64, key: Vec<u8>) {
-        if let Some(process) = &mut self.process {
-            process.ask_apply(apply::Input::V2Unwatch { id, key });
-        }
+        self.run(|process, _| process.ask_apply(apply::Input::V2Unwatch { id, key }));
     }
 
     /// If this member leads and a node has expired by its clock, proposes to remove the node. Must be called at regular
@@ -45,11 +40,8 @@ impl SimMember {
         let is_anybody = mutation!(V2ExpiryByFollowers);
         let leads = status.role == Role::Leader || is_anybody;
         let Some(request) = process.v2_expiry.check(now, unix_ns(now), leads) else { return };
-        let header = Some(header(process.next_id(member), Identity::MEMBER));
-        let request = InternalRaftRequest { header, ..request };
-        let (data, expires) = (request.encode_to_vec().into(), Instant(now.0 + PATIENCE_MS));
         let term = if is_anybody { None } else { Some(status.term) };
-        process.input(Input::Propose(Proposal { data, expires, term }));
+        process.propose_own(member, request, Instant(now.0 + PATIENCE_MS), term);
     }
 
     /// The whole tree as it is now, and the index that this member has applied.

@@ -56,27 +56,16 @@ impl LeaseOp {
 
     /// The request that is proposed for this operation; `None` if the operation does not go through the log.
     pub fn request(&self) -> Option<InternalRaftRequest> {
-        let request = InternalRaftRequest::default();
-        Some(match self {
-            LeaseOp::Grant { lease, ttl_s } => {
-                let lease_grant = Some(LeaseGrantRequest { id: *lease, ttl: *ttl_s });
-                InternalRaftRequest { lease_grant, ..request }
-            }
-            LeaseOp::Revoke { lease } => {
-                let lease_revoke = Some(LeaseRevokeRequest { id: *lease });
-                InternalRaftRequest { lease_revoke, ..request }
-            }
+        let mut request = InternalRaftRequest::default();
+        match self.clone() {
+            LeaseOp::Grant { lease, ttl_s } => request.lease_grant = Some(LeaseGrantRequest { id: lease, ttl: ttl_s }),
+            LeaseOp::Revoke { lease } => request.lease_revoke = Some(LeaseRevokeRequest { id: lease }),
             LeaseOp::Attach { key, value, lease } => {
-                let put = PutRequest {
-                    key: key.as_bytes().to_vec().into(),
-                    value: value.as_bytes().to_vec().into(),
-                    lease: *lease,
-                    ..Default::default()
-                };
-                InternalRaftRequest { put: Some(put), ..request }
+                request.put = Some(PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() });
             }
             LeaseOp::Keep { .. } | LeaseOp::Leave { .. } | LeaseOp::Left { .. } | LeaseOp::Keys { .. } => return None,
-        })
+        }
+        Some(request)
     }
 
     pub fn outcome(&self, response: &Response) -> Outcome {

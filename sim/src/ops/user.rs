@@ -28,7 +28,7 @@ use super::OpAnswer;
 use super::lock::word;
 use super::watch::{print_end, range_end};
 use crate::history::Outcome;
-use crate::words::Words;
+use crate::words::{Words, text};
 
 /// The client that is the user `root`.
 pub const ADMIN: u64 = 1;
@@ -108,48 +108,36 @@ impl UserOp {
     }
 
     pub fn request(&self) -> InternalRaftRequest {
-        let request = InternalRaftRequest::default();
+        let mut request = InternalRaftRequest::default();
         match self.clone() {
-            UserOp::Switch { on: true } => InternalRaftRequest { auth_enable: Some(AuthEnableRequest {}), ..request },
-            UserOp::Switch { on: false } => {
-                InternalRaftRequest { auth_disable: Some(AuthDisableRequest {}), ..request }
-            }
+            UserOp::Switch { on: true } => request.auth_enable = Some(AuthEnableRequest {}),
+            UserOp::Switch { on: false } => request.auth_disable = Some(AuthDisableRequest {}),
             UserOp::AddUser { user } => {
                 // The simulated members know their clients, so nobody needs a password.
                 let options = Some(UserAddOptions { no_password: true });
-                let add = AuthUserAddRequest { name: user, options, ..Default::default() };
-                InternalRaftRequest { auth_user_add: Some(add), ..request }
+                request.auth_user_add = Some(AuthUserAddRequest { name: user, options, ..Default::default() });
             }
-            UserOp::AddRole { role } => {
-                InternalRaftRequest { auth_role_add: Some(AuthRoleAddRequest { name: role }), ..request }
-            }
-            UserOp::Give { user, role } => {
-                let grant = AuthUserGrantRoleRequest { user, role };
-                InternalRaftRequest { auth_user_grant_role: Some(grant), ..request }
-            }
+            UserOp::AddRole { role } => request.auth_role_add = Some(AuthRoleAddRequest { name: role }),
+            UserOp::Give { user, role } => request.auth_user_grant_role = Some(AuthUserGrantRoleRequest { user, role }),
             UserOp::Take { user, role } => {
-                let revoke = AuthUserRevokeRoleRequest { name: user, role };
-                InternalRaftRequest { auth_user_revoke_role: Some(revoke), ..request }
+                request.auth_user_revoke_role = Some(AuthUserRevokeRoleRequest { name: user, role });
             }
             UserOp::Allow { role, access, keys } => {
                 let (key, range_end) = keys.bytes();
                 let perm = Some(Permission { perm_type: access.row().2.into(), key, range_end });
-                let grant = AuthRoleGrantPermissionRequest { name: role, perm };
-                InternalRaftRequest { auth_role_grant_permission: Some(grant), ..request }
+                request.auth_role_grant_permission = Some(AuthRoleGrantPermissionRequest { name: role, perm });
             }
             UserOp::Forbid { role, keys } => {
                 let (key, range_end) = keys.bytes();
-                let revoke = AuthRoleRevokePermissionRequest { role, key, range_end };
-                InternalRaftRequest { auth_role_revoke_permission: Some(revoke), ..request }
+                request.auth_role_revoke_permission = Some(AuthRoleRevokePermissionRequest { role, key, range_end });
             }
             UserOp::Swap { key, value, is_nested } => {
-                let (key, value) = (key.into_bytes().into(), value.into_bytes().into());
-                let put = PutRequest { key, value, prev_kv: true, ..Default::default() };
+                let put = PutRequest { key: key.into(), value: value.into(), prev_kv: true, ..Default::default() };
                 let txn = txn(request_op::Request::RequestPut(put));
-                let txn = if is_nested { self::txn(request_op::Request::RequestTxn(txn)) } else { txn };
-                InternalRaftRequest { txn: Some(txn), ..request }
+                request.txn = Some(if is_nested { self::txn(request_op::Request::RequestTxn(txn)) } else { txn });
             }
         }
+        request
     }
 
     pub fn outcome(&self, response: &Response) -> Outcome {
@@ -236,9 +224,7 @@ fn txn(request: request_op::Request) -> TxnRequest {
 /// The previous value in the answer to a [`UserOp::Swap`].
 fn previous(txn: &TxnResponse) -> Option<String> {
     match txn.responses.first().and_then(|op| op.response.as_ref()) {
-        Some(response_op::Response::ResponsePut(put)) => {
-            put.prev_kv.as_ref().map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
-        }
+        Some(response_op::Response::ResponsePut(put)) => put.prev_kv.as_ref().map(|kv| text(&kv.value)),
         Some(response_op::Response::ResponseTxn(inner)) => previous(inner),
         _ => panic!("unexpected answer to a txn with a put: {txn:?}"),
     }

@@ -175,11 +175,7 @@ impl V2Op {
             op.prev_index = Some(words.number("an index")?);
         }
         if words.take("prevExist") {
-            op.prev_exist = Some(match words.word("true or false")? {
-                "true" => true,
-                "false" => false,
-                _ => return Err("prevExist is true or false".into()),
-            });
+            op.prev_exist = Some(words.word("true or false")?.parse().map_err(|_| "prevExist is true or false")?);
         }
         if words.take("waitIndex") {
             op.wait_index = Some(words.number("an index")?);

@@ -59,8 +59,8 @@ impl WatchSpec {
     pub fn request(&self, watcher: u64, from: i64) -> WatchRequest {
         let filters = [(self.no_put, FilterType::Noput), (self.no_delete, FilterType::Nodelete)];
         let create = WatchCreateRequest {
-            key: bytes(&self.key),
-            range_end: self.end.as_deref().map(bytes).unwrap_or_default(),
+            key: self.key.clone().into_bytes(),
+            range_end: self.end.clone().unwrap_or_default().into_bytes(),
             start_revision: from,
             progress_notify: self.notify,
             filters: filters.iter().filter(|(on, _)| *on).map(|(_, filter)| *filter as i32).collect(),
@@ -182,8 +182,4 @@ pub(super) fn range_end(key: &str, words: &mut Words) -> Result<String, String> 
 
 pub(super) fn print_end(end: &str) -> &str {
     if end == ALL { ALL_WORD } else { end }
-}
-
-fn bytes(text: &str) -> Vec<u8> {
-    text.as_bytes().to_vec()
 }

@@ -1,6 +1,6 @@
 //! The command `run`: time passes at all members, and everything works except what is stalled.
 
-use lockstep_core::member::raft::{Input, Standing};
+use lockstep_core::member::raft::Standing;
 use lockstep_proto::raftpb::MessageType;
 
 use super::{Result, STABILIZE_ROUNDS, ScriptedCluster, line};
@@ -24,10 +24,8 @@ impl ScriptedCluster {
         for tick in 1..=ticks {
             let before: Vec<_> = ids.iter().map(|id| self.summary(*id)).collect();
             for id in &ids {
-                let slot = self.members.get_mut(id).expect("checked");
-                slot.ticks += 1;
-                slot.member.commit_due();
-                self.input(*id, Input::Tick);
+                self.members.get_mut(id).expect("checked").member.commit_due();
+                self.tick(*id, 1);
             }
             let is_quiet =
                 (0..STABILIZE_ROUNDS).any(|_| ids.iter().filter(|id| self.work_around(**id, &stalls)).count() == 0);

@@ -4,10 +4,8 @@
 //! Each pass tries a few values that are simpler than the current one, the simplest first.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
 use super::{Hunt, is_fault, plain_knobs, set_safety};
-use crate::fault::Fault;
 use crate::history::Operation;
 use crate::knobs::Knobs;
 use crate::scenario::{Scenario, What, parse_fault};
@@ -107,15 +105,10 @@ impl Hunt<'_> {
             return;
         };
         let machines = self.best.knobs.machines();
-        let offers: Vec<Rc<dyn Fault>> = smaller
-            .iter()
-            .filter_map(|new| {
-                let mut words = words.clone();
-                words[at] = new;
-                parse_fault(&words.join(" "), machines).ok()
-            })
-            .collect();
-        for fault in offers {
+        for new in &smaller {
+            let mut words = words.clone();
+            words[at] = new;
+            let Ok(fault) = parse_fault(&words.join(" "), machines) else { continue };
             if self.edit(|s| s.events[nth].what = What::Fault(fault)) {
                 return;
             }

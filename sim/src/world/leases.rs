@@ -119,20 +119,13 @@ impl LeaseCalls {
         if site.clients_rest() {
             return Ok(());
         }
-        let Some(kept) = self.kept.get(&lease).filter(|kept| kept.turn == turn) else { return Ok(()) };
-        let (before, every_us) = (kept.member, kept.every_us);
-        let ids = site.ids();
-        let from = ids.iter().position(|id| *id == before).unwrap_or(0);
-        let around = (0..ids.len()).map(|step| ids[(from + step) % ids.len()]);
-        let found =
-            around.filter(|id| site.machines[id].client_cuts == 0).find(|id| site.is_up(*id) && !site.is_out(*id));
-        let Some(member) = found else {
-            site.after(every_us, 0, 0, What::Renew { lease, turn });
+        let Some(kept) = self.kept.get_mut(&lease).filter(|kept| kept.turn == turn) else { return Ok(()) };
+        let serves = |id: &u64| site.machines[id].client_cuts == 0 && site.is_up(*id) && !site.is_out(*id);
+        let Some(member) = site.ids().into_iter().filter(serves).min_by_key(|id| (*id < kept.member, *id)) else {
+            site.after(kept.every_us, 0, 0, What::Renew { lease, turn });
             return Ok(());
         };
-        if let Some(kept) = self.kept.get_mut(&lease) {
-            kept.member = member;
-        }
+        kept.member = member;
         self.new_call(site, lease, member, None)
     }
 
@@ -390,9 +383,7 @@ impl LeaseCalls {
     /// and calls that had been forwarded to this member are tried again.
     pub(super) fn drop_lease_calls(&mut self, site: &mut Site, member: u64) {
         self.reads.retain(|(at, _), _| *at != member);
-        let asked = self.open.iter().filter(|(_, call)| call.member == member);
-        for number in asked.map(|(number, _)| *number).collect::<Vec<_>>() {
-            let Some(call) = self.open.remove(&number) else { continue };
+        for (_, call) in self.open.extract_if(.., |_, call| call.member == member).collect::<Vec<_>>() {
             if call.operation.is_none() {
                 self.next_turn(site, call.lease, site.now_us, Some(member));
             }

@@ -227,6 +227,11 @@ impl LockCalls {
         clients.entered(ask, create_revision);
         site.show(&Seen::Won { number, ask, revision, create_revision })
     }
+
+    fn find(&self, member: u64, id: u64) -> Option<(u64, &LockCall)> {
+        let found = self.open.iter().find(|(_, call)| call.member == member && call.id == Some(id));
+        found.map(|(request, call)| (*request, call))
+    }
 }
 
 /// A member sends a response on a watch stream that belongs to no client, but perhaps to a call.
@@ -246,11 +251,4 @@ fn respond(site: &mut Site, member: u64, request: u64, step: Step) {
 
 fn at_lock_call(site: &mut Site, member: u64, wait_us: u64, step: Step) {
     site.after(wait_us, member, site.boot_of(member), What::LockCall(step));
-}
-
-impl LockCalls {
-    fn find(&self, member: u64, id: u64) -> Option<(u64, &LockCall)> {
-        let found = self.open.iter().find(|(_, call)| call.member == member && call.id == Some(id));
-        found.map(|(request, call)| (*request, call))
-    }
 }

@@ -3,7 +3,7 @@
 use lockstep_core::member::repair::patient::Symptom;
 use lockstep_core::member::repair::{Cause, Part};
 
-use super::events::{Class, Happening, What};
+use super::events::What;
 use super::machines::BEAT_US;
 use super::site::{Failure, Site};
 use super::{World, drawing, guard, transport, v2};
@@ -52,11 +52,10 @@ impl World {
     }
 
     pub(super) fn start(&mut self, id: u64) -> Result<(), Failure> {
+        self.site.machine(id).starting = false;
         if self.site.must_stay_down(id) || !matches!(self.site.machines[&id].place, Place::Member | Place::Wiped) {
-            self.site.machine(id).starting = false;
             return Ok(());
         }
-        self.site.machine(id).starting = false;
         if self.site.machines[&id].has_process() || !self.prepare_boot(id) {
             return Ok(());
         }
@@ -225,12 +224,9 @@ pub(super) fn start_soon(site: &mut Site, id: u64) {
 /// Executes the events that a pause has deferred. If the process has been paused again, the events wait until
 /// the new pause is over.
 pub(super) fn resume(site: &mut Site, id: u64) {
-    let now_us = site.now_us;
-    let machine = &site.machines[&id];
-    if machine.paused_until_us > now_us && site.deferred.contains_key(&id) {
-        let until_us = machine.paused_until_us;
-        site.at(until_us, Class::World, Happening { member: id, boot: 0, what: What::Resume });
-        return;
+    let until_us = site.machines[&id].paused_until_us;
+    if until_us > site.now_us && site.deferred.contains_key(&id) {
+        return site.at_boot(until_us, id, 0, What::Resume);
     }
     for (boot, what) in site.deferred.remove(&id).unwrap_or_default() {
         site.after(0, id, boot, what);

@@ -47,9 +47,8 @@ impl V2Watches {
         if ask.method == Method::Wait {
             self.leave_v2_watch(site, client)?;
         }
-        let now_us = site.now_us;
+        let now = site.clock_of(member);
         let machine = site.machine(member);
-        let now = machine.clock.now(now_us);
         let expires = Instant(now.0 + timeout_ms);
         let (at, path) = (&mut machine.member, ask.path().into_bytes());
         let has_space = || !at.alarms().iter().any(|alarm| alarm.alarm == AlarmType::Nospace as i32);
@@ -114,11 +113,8 @@ impl V2Watches {
     }
 
     fn leave_v2_watch(&mut self, site: &mut Site, client: u64) -> Result<(), Failure> {
-        let Some(place) = self.open.iter().find(|(_, watch)| watch.client == client).map(|(place, _)| *place) else {
-            return Ok(());
-        };
-        let watch = self.open.remove(&place).expect("it was just found");
-        let (member, watcher) = place;
+        let own = self.open.extract_if(.., |_, watch| watch.client == client).next();
+        let Some(((member, watcher), watch)) = own else { return Ok(()) };
         site.machine(member).member.v2_unwatch(watcher, watch.path);
         site.wake(member);
         site.show(&Seen::V2Watch { number: watch.number, event: V2Heard::Left })

@@ -91,25 +91,12 @@ impl Watches {
         member: u64,
         ask: &WatchOp,
     ) -> Result<(), Failure> {
-        let outcome = match self.try_watch(site, clients, client, member, ask)? {
-            Ok(()) => Outcome::Answer { revision: 0, answer: OpAnswer::Sent },
-            Err(error) => Outcome::Refused { error: error.to_owned() },
-        };
-        clients.answered(site, client, outcome)
-    }
-
-    fn try_watch(
-        &mut self,
-        site: &mut Site,
-        clients: &mut Clients,
-        client: u64,
-        member: u64,
-        ask: &WatchOp,
-    ) -> Result<Result<(), &'static str>, Failure> {
+        let refused = |error: &str| Outcome::Refused { error: error.to_owned() };
+        let sent = Outcome::Answer { revision: 0, answer: OpAnswer::Sent };
         let name = ask.watcher();
         if let WatchOp::Create { watcher, spec, beside, slow_us } = ask {
             if self.watchers.contains_key(watcher) {
-                return Ok(Err("there is such a watcher"));
+                return clients.answered(site, client, refused("there is such a watcher"));
             }
             let (spec, next) = (spec.clone(), spec.from);
             let beside = beside.and_then(|beside| self.watchers.get(&beside)?.stream);
@@ -121,10 +108,10 @@ impl Watches {
             };
             self.create_on(site, clients, stream, *watcher)?;
             self.close_unused(site, stream);
-            return Ok(Ok(()));
+            return clients.answered(site, client, sent);
         }
         let Some(watcher) = self.watchers.get(&name).filter(|watcher| watcher.client == client) else {
-            return Ok(Err("there is no such watcher"));
+            return clients.answered(site, client, refused("there is no such watcher"));
         };
         let stream = watcher.stream;
         match (ask, stream) {
@@ -147,10 +134,10 @@ impl Watches {
                 }
                 self.request_on(site, stream, progress());
             }
-            (_, None) => return Ok(Err("it has no stream")),
+            (_, None) => return clients.answered(site, client, refused("it has no stream")),
             (WatchOp::Create { .. }, _) => unreachable!("done above"),
         }
-        Ok(Ok(()))
+        clients.answered(site, client, sent)
     }
 
     fn resume(
@@ -452,9 +439,8 @@ impl Watches {
         id: u64,
         what: impl FnOnce(&mut member::SimMember) -> Vec<member::Event>,
     ) {
-        let now_us = site.now_us;
+        let now = site.clock_of(id);
         let machine = site.machine(id);
-        let now = machine.clock.now(now_us);
         machine.member.set_clock(now);
         let events = what(&mut machine.member);
         for event in events {
