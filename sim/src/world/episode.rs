@@ -38,7 +38,7 @@ const COMMON_KNOBS: &[(&str, &[u64])] = &[
     ("fault_most_ms", &[4_000, 16_000, 60_000]),
     ("log_slack_entries", &[10, 1_000, 1_000]),
     ("log_catch_up_entries", &[0, 5_000]),
-    ("transfer_most_ms", &[50]),
+    ("store_commit_ms", &[0]),
 ];
 
 pub(crate) const SUBJECTS: &[Subject] = &[
@@ -103,6 +103,7 @@ pub(crate) const SUBJECTS: &[Subject] = &[
             ("spares", &[3]),
             ("padding_bytes", &[1_000, 3_000]),
             ("trap_permille", &[0, 100]),
+            ("store_commit_ms", &[0, 100, 100]),
         ],
     },
     Subject {
@@ -123,12 +124,14 @@ pub(crate) const SUBJECTS: &[Subject] = &[
             ("api", &[0, 50, 100]),
             ("think_most_ms", &[100]),
             ("users", &[0, 0, 1]),
+            ("sizes_seed", &[0, 21]),
             ("quota_bytes", &[0, 5_000, 15_000]),
             ("quota_auto_heal", &[0, 1]),
             ("gate_bytes", &[3_000]),
             ("flood_writes", &[0, 0, 30]),
             ("tenant_keys", &[0, 15]),
             ("auto_compaction_ms", &[0, 1_000]),
+            ("store_commit_ms", &[0, 100]),
         ],
     },
     Subject {
@@ -143,6 +146,7 @@ pub(crate) const SUBJECTS: &[Subject] = &[
             ("archive_retention_ms", &[0, 1, 3_000]),
             ("archive_log_bytes", &[0, 1 << 20]),
             ("archive_harm", &[0, 1]),
+            ("store_commit_ms", &[300]),
             ("segment_bytes", &[4_096]),
             ("log_slack_entries", &[0]),
         ],
