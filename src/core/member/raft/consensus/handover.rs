@@ -158,7 +158,7 @@ impl Consensus {
     }
 
     /// Handles a request for a pre-vote. Its sender is not busy with a vote, so the request of a candidate that waits
-    /// for slow disks may have been lost. A timer would not do: each copy restarts the election timeout of its receiver.
+    /// for slow disks may have been lost. A timer would not do: each copy restarts its receiver's election timeout.
     pub(super) fn repeat_vote_request(&mut self, to: u64) {
         let raft = &mut self.node.raft;
         let waits = raft.state == StateRole::Candidate && self.paces.log.may_last_elsewhere(self.limits);

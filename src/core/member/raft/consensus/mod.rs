@@ -725,8 +725,10 @@ impl Consensus {
             self.led = self.node.raft.term;
         }
         let leader = self.node.raft.leader_id;
-        if leader != INVALID_ID {
-            self.recent_leader = Some((leader, self.node.raft.term));
+        let known = (leader, self.node.raft.term);
+        // The same member may lead a later term, and has then forgotten the rounds of the earlier one.
+        if leader != INVALID_ID && self.recent_leader.replace(known) != Some(known) && leader == self.leader {
+            self.reads.restart();
         }
         if leader != self.leader {
             sometimes!(leader == self.config.id, "election won");
