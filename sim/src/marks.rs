@@ -314,6 +314,8 @@ pub(crate) const RULES: &[&str] = &[
     "judged: tick with faults",
     "judged: tick with faults, under a bound",
     "judged: tick with faults, under the bound of each request",
+    "judged: write is withdrawn",
+    "judged: relay is needed by the quorum",
     "judged: write answered",
     "judged: read answered",
     "judged: keep-alive answered",

@@ -18,7 +18,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Unless `bound_ms` is 0, as in [`super::all`], each client of the liveness phase must complete a write in that
+    /// Unless `bound_ms` is 0, as for a seed, each client of the liveness phase must complete a write in that
     /// time, or a linearizable read if it does not write.
     pub fn new(members: u64, bound_ms: u64) -> Progress {
         let (at_rest, waiting, writers) = Default::default();

@@ -13,6 +13,7 @@
 //! leader completeness                        leader_completeness.rs  Raft 5.4.3, figure 8
 //! state machine safety, durable majorities   state_machine_safety.rs Raft 5.4.3, thesis 10.2.1
 //! a proposal takes effect at most once       at_most_once.rs         thesis 6.3
+//! a write that was given up is not sent      withdrawals.rs          the manual
 //! a restored cluster repeats no id           fresh_ids.rs            etcd's pkg/idutil
 //! revisions never decrease                   revisions.rs            etcd #17780
 //! members have the same rows at each index   applied_hash.rs         etcd #13766
@@ -116,6 +117,7 @@ pub mod v2;
 pub mod voters;
 mod watch_streams;
 pub mod watches;
+mod withdrawals;
 pub mod writes;
 
 /// One event of a run.
@@ -325,6 +327,8 @@ impl Objection {
 /// consequences.
 pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
     let members = knobs.members;
+    // Seeds and their records have `go-clients`. Other scenarios keep the verdicts that they were written for.
+    let progress_ms = if knobs.go_clients().is_empty() && knobs.pre_vote > 0 { knobs.core_ms } else { 0 };
     vec![
         Box::new(election_safety::ElectionSafety::default()),
         Box::new(durability::Durability::new(members)),
@@ -333,6 +337,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(state_machine_safety::StateMachineSafety::default()),
         Box::new(membership::MembershipModel::default()),
         Box::new(at_most_once::AtMostOnce::new()),
+        Box::new(withdrawals::Withdrawals::new(knobs)),
         Box::new(fresh_ids::FreshIds::default()),
         Box::new(revisions::Revisions::new()),
         Box::new(applied_hash::AppliedHash::new(knobs.machines())),
@@ -361,7 +366,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(archive_health::ArchiveHealth::new(knobs)),
         Box::new(fairness::Fairness::new(knobs)),
         Box::new(model::Model::new(knobs)),
-        Box::new(liveness::Progress::new(members, 0)),
+        Box::new(liveness::Progress::new(members, progress_ms)),
         Box::new(availability::Availability::new(knobs)),
     ]
 }

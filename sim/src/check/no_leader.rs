@@ -3,7 +3,7 @@
 //! * **Not too early.** A member says `no leader` only after E without one, after it has stepped down, or before its
 //!   first leader. It may also end open watches when it lags by 2 E.
 //! * **Not too late.** Without a leader, it holds no request for more than E, and keeps no watch for more than 3 E.
-//!   A member that is cut off has no leader after 2 E.
+//!   A member that is cut off has no leader after 2 E. One that lags by 5 E keeps no watch.
 //!
 //! Members count ticks, so a time in which one is paused or has a wrong clock is not judged.
 
@@ -50,6 +50,8 @@ struct Member {
     /// When it was last faulty, and until when it may take itself for behind.
     faulty_us: u64,
     lags_until_us: u64,
+    /// When it last had no healthy leader to compare itself with.
+    untold_us: u64,
     /// The requests that have arrived since it had a leader, and the open watchers, each with the time of its arrival.
     held: BTreeMap<u64, u64>,
     watching: BTreeMap<u64, u64>,
@@ -80,6 +82,14 @@ impl NoLeader {
         // A stalled log lags, too. A member stays behind until it has kept up once, which may take 2 E.
         if lag_us + 2 * slack_us >= 2 * election_us || condition != Condition::Healthy {
             member.lags_until_us = now_us + 2 * (election_us + slack_us);
+        }
+        let is_told = self.health.links.is_empty() && self.health.of(status.leader) == Condition::Healthy;
+        if !is_told || condition == Condition::Faulty || [0, status.id].contains(&status.leader) {
+            member.untold_us = now_us;
+        }
+        let known_lag_us = lag_us.min(now_us - member.untold_us);
+        if known_lag_us > 5 * election_us && member.watching.values().any(|at_us| now_us > at_us + election_us) {
+            return object("watch stays at a member that lags", format!("it lags by {} ms", lag_us / 1_000));
         }
         if before.leader != 0 || status.leader != 0 {
             let has_stepped_down = before.role == Role::Leader && status.leader == 0;

@@ -19,7 +19,8 @@ const LONG_STEP_US: u64 = 200_000;
 
 #[derive(Default)]
 pub(super) struct Monitor {
-    shown: Health,
+    pub shown: Health,
+    changed_us: u64,
     due_us: u64,
     /// Member and condition -> the time until which the member is in this condition at least.
     until_us: BTreeMap<(u64, Condition), u64>,
@@ -84,8 +85,18 @@ pub(super) fn show_health(site: &mut Site) -> Result<(), Failure> {
     if health != site.monitor.shown {
         site.show(&Seen::Health(&health))?;
         site.monitor.shown = health;
+        site.monitor.changed_us = site.now_us;
     }
     Ok(())
+}
+
+/// The health, if no message is late, and nothing has changed for so many election timeouts.
+pub(super) fn settled(site: &Site, elections: u64) -> Option<&Health> {
+    let Monitor { shown, changed_us, .. } = &site.monitor;
+    let is_punctual = 4 * site.knobs.worst_hop_us() < site.knobs.heartbeat_ms * 1_000
+        && site.knobs.padding_bytes < 1_000
+        && shown.links.values().all(|state| *state == LinkState::Cut);
+    (is_punctual && site.now_us > changed_us + elections * site.knobs.election_ms * 1_000).then_some(shown)
 }
 
 fn condition(site: &Site, id: u64) -> Condition {

@@ -18,7 +18,7 @@ use prost::Message as _;
 use super::events::{Class, Happening, What};
 use super::process::{self, OPERATOR_US};
 use super::site::{Failure, Phase, Site};
-use super::{World, audit, drawing, transport, v2};
+use super::{World, audit, drawing, relays, transport, v2};
 use crate::check::Seen;
 use crate::choices::{Point, Stage};
 use crate::disk::Loss;
@@ -64,6 +64,7 @@ impl World {
                 let period_us = machine.clock.tick_us(self.site.knobs.heartbeat_ms * 1_000);
                 let effects = machine.member.tick_relay();
                 self.site.after(period_us, id, boot, What::Tick);
+                relays::audit(&mut self.site, id, !effects.is_empty())?;
                 effects.into_iter().for_each(|effect| drop(self.carry_out(id, effect)));
                 Vec::new()
             }

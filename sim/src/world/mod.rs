@@ -39,6 +39,7 @@ mod machines;
 mod operator;
 mod process;
 mod reconfigure;
+mod relays;
 mod repair;
 mod restored;
 mod schedule;

@@ -24,8 +24,11 @@ pub(super) struct Cluster {
     /// The members that belong to any healthy majority.
     pub majority: BTreeSet<u64>,
     pub changed_us: u64,
+    /// When a change last came while a detour was in use. It may have lost messages on the second link.
+    pub detour_changed_us: u64,
     /// Until when a message is on its way that has waited in a queue, or for a fault.
     pub late_until_us: u64,
+    election_us: u64,
     some_relay: bool,
     all_relay: bool,
 }
@@ -54,7 +57,13 @@ impl Cluster {
     pub(super) fn new(knobs: &Knobs) -> Cluster {
         let some_relay = knobs.relay > 0;
         let all_relay = some_relay && knobs.plain_member == 0;
-        Cluster { newest: Newest::initial(knobs.members), some_relay, all_relay, ..Cluster::default() }
+        Cluster {
+            newest: Newest::initial(knobs.members),
+            election_us: knobs.election_ms * 1_000,
+            some_relay,
+            all_relay,
+            ..Cluster::default()
+        }
     }
 
     pub(super) fn see(&mut self, now_us: u64, seen: &Seen) -> Option<Change> {
@@ -83,6 +92,14 @@ impl Cluster {
             _ => return None,
         };
         self.changed_us = now_us;
+        if self
+            .members
+            .values()
+            .flat_map(|member| member.relayed_us.values())
+            .any(|at_us| at_us + self.election_us > now_us)
+        {
+            self.detour_changed_us = now_us;
+        }
         self.majority = self.find_majorities();
         Some(change)
     }

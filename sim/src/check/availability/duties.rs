@@ -24,7 +24,7 @@ use crate::facts::Fact;
 const DETOUR_TICKS: u64 = 6;
 /// The simulated transport gives up a silent transfer after this time.
 const TRANSFER_US: u64 = 3_000_000;
-/// A leader rests at most so long between two bursts on a narrow detour.
+/// A leader rests at most so long between two bursts on a narrow or erratic detour.
 const LONGEST_REST_US: u64 = 3_000_000;
 /// So many split votes in a row are no longer bad luck.
 const MOST_ELECTIONS: u64 = 8;
@@ -196,7 +196,8 @@ impl Duties {
 
     /// Whether neither a fault nor an exemption stands between a leader and this member.
     fn is_served(&self, now_us: u64, leader: u64, id: u64, cluster: &Cluster, bounds: &Bounds) -> bool {
-        let is_throttled = cluster.late_until_us > now_us.saturating_sub(LONGEST_REST_US)
+        let is_erratic = bounds.knobs.worst_hop_us() > bounds.knobs.hop_us();
+        let is_throttled = (is_erratic || cluster.late_until_us > now_us.saturating_sub(LONGEST_REST_US))
             && cluster.has_relayed(leader, id, now_us.saturating_sub(bounds.election_us));
         cluster.is_healthy(id)
             && cluster.reaches(leader, id)

@@ -183,6 +183,18 @@ impl Leadership {
         let Status { id, term, transferee, .. } = *status;
         let transferred_us = self.transferred_us;
         self.transferred_us = if transferee != 0 { Some(now_us) } else { transferred_us };
+        // Even a new leader stays for its first check of the quorum, unless it hears of a later term.
+        if let Some(member) =
+            cluster.members.get(&id).filter(|it| it.status.role == Role::Leader && it.status.term == term)
+            && status.role != Role::Leader
+            && cluster.is_calm()
+            && cluster.members.values().all(|other| other.status.term <= term)
+            && now_us < duties.campaign_us + bounds.election_us / 2
+            && !member.may_be_damaged
+            && cluster.newest.voters.contains(&id)
+        {
+            return object("needless elections", format!("member {id} steps down as soon as it leads term {term}"));
+        }
         let Some((leader, _)) = self.firm.filter(|(_, until_us)| now_us <= *until_us) else { return Ok(()) };
         let yields = id == leader.id && (transferee != 0 || status.role != Role::Leader);
         if !(yields || status.role == Role::Candidate && term > leader.term) {

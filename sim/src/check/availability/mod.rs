@@ -91,6 +91,10 @@ impl Bounds {
         knob > 0 && self.knobs.plain_member == 0
     }
 
+    fn proposes_again(&self, member: u64) -> bool {
+        self.knobs.propose_again > 0 && self.knobs.plain_member != member
+    }
+
     /// Without pre-vote and check-quorum, or with a timeout that is too short for the links, no leader is stable.
     fn has_stable_leaders(&self) -> bool {
         let knobs = &self.knobs;

@@ -49,7 +49,7 @@ impl Requests {
     pub(super) fn see(&mut self, now_us: u64, seen: &Seen, duties: &Duties, bounds: &Bounds) -> Result<(), Objection> {
         let kind = |is_read| if is_read { Kind::Read } else { Kind::Write };
         let open = |member| {
-            let may_be_lost = duties.of(member).duty < Duty::Serve && !bounds.all_have(bounds.knobs.propose_again);
+            let may_be_lost = duties.of(member).duty < Duty::Serve && !bounds.proposes_again(member);
             Open { member, sent_us: now_us, is_repeated: false, may_be_lost }
         };
         match seen {
@@ -83,7 +83,7 @@ impl Requests {
         bounds: &Bounds,
     ) -> Result<(), Objection> {
         let lately_us = now_us.saturating_sub(bounds.election_us);
-        let answer_us = bounds.answer_us + if cluster.late_until_us > lately_us { 6 * HEALTHY_QUEUE_US } else { 0 };
+        let answer_us = bounds.answer_us + if cluster.late_until_us > lately_us { 4 * HEALTHY_QUEUE_US } else { 0 };
         // The end of a keep-alive without an answer is not shown.
         self.open.retain(|_, open| now_us <= open.sent_us + bounds.patience_us());
         let mut waiting = BTreeMap::new();
@@ -91,22 +91,27 @@ impl Requests {
             let Open { member, sent_us, .. } = *open;
             let owed = duties.of(member);
             if owed.serves_since_us == now_us {
-                let is_unsure = |peer: &u64| {
-                    cluster.health.link(member, *peer) == LinkState::Impaired
-                        || cluster.has_relayed(member, *peer, lately_us)
+                let is_detour_unsure = |peer| {
+                    cluster.detour_changed_us + bounds.recovery_us > now_us.max(bounds.recovery_us)
+                        || !cluster.reaches(member, peer)
                 };
+                let is_unsure = |&peer: &u64| {
+                    cluster.health.link(member, peer) == LinkState::Impaired
+                        || cluster.has_relayed(member, peer, lately_us) && is_detour_unsure(peer)
+                };
+                let has_plain_member = bounds.knobs.plain_member > 0;
                 open.is_repeated |= !cluster.health.links.is_empty() || owed.duty == Duty::None;
-                open.may_be_lost |= !cluster.is_healthy(member) || owed.snapshot_until_us > now_us;
+                open.may_be_lost |= !cluster.is_healthy(member);
                 open.may_be_lost |= match kind {
-                    Kind::Write => {
-                        !bounds.all_have(bounds.knobs.propose_again) || cluster.members.keys().any(is_unsure)
-                    }
+                    // A leader without the flag gets no write twice.
+                    Kind::Write if has_plain_member && open.is_repeated => true,
+                    Kind::Write => !bounds.proposes_again(member) || cluster.members.keys().any(is_unsure),
                     Kind::Read => false,
                     Kind::KeepAlive => open.is_repeated,
                 };
             }
             let bound_us = answer_us
-                + if open.is_repeated { bounds.election_us / 2 } else { 0 }
+                + if open.is_repeated || bounds.knobs.plain_member > 0 { bounds.election_us / 2 } else { 0 }
                 + if kind == Kind::Read { READER_US } else { 0 };
             if !open.may_be_lost && now_us > sent_us.max(owed.serves_since_us) + bound_us && owed.duty == Duty::Serve {
                 let [since_ms, sent_ms, bound_ms] = [owed.serves_since_us, sent_us, bound_us].map(|us| us / 1_000);
@@ -158,8 +163,9 @@ impl Requests {
     ) -> Result<(), Objection> {
         let Some(Open { member, sent_us, may_be_lost: false, .. }) = self.open.remove(&request) else { return Ok(()) };
         let owed = duties.of(member);
+        let may_doubt = bounds.knobs.plain_member > 0 || owed.snapshot_until_us > sent_us;
         let is_early =
-            error == EtcdError::Timeout.message() && now_us + bounds.tick_us < sent_us + bounds.patience_us() / 4;
+            error == EtcdError::Timeout.message() && !may_doubt && now_us < sent_us + bounds.patience_us() / 4;
         let is_settled = owed.serves_since_us + bounds.answer_us < sent_us && bounds.knobs.gate_bytes == 0;
         if owed.duty == Duty::Serve && (is_early || is_settled) && UNAVAILABLE.iter().any(|it| it.message() == error) {
             return request

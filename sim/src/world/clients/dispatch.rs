@@ -17,6 +17,8 @@ use crate::world::site::{Failure, Phase, Site};
 use crate::world::{World, drawing, v2};
 use crate::{member, notation, scenario};
 
+const SERVER_TIMEOUT_MS: u64 = 7_000;
+
 impl World {
     /// Draws the next operation of an idle client, or takes a failed one that is to be retried, and sends it.
     pub(in crate::world) fn ask(&mut self, client: u64) -> Result<(), Failure> {
@@ -145,7 +147,8 @@ impl World {
         let now_us = site.now_us;
         let machine = site.machine(member);
         let mut expires = machine.clock.now(now_us);
-        expires.0 += timeout_ms;
+        // A member does not know in advance when a client will cancel.
+        expires.0 += if clients.do_withdraw() { timeout_ms.max(SERVER_TIMEOUT_MS) } else { timeout_ms };
         let asked = match (request, &operation) {
             (Some(mut request), _) => {
                 if let Err(error) = machine.member.auth().may_propose(by, &request) {

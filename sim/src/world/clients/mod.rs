@@ -184,10 +184,15 @@ impl Clients {
         Err(Failure { checker: "process", place: "a read fails", story })
     }
 
+    /// In a scenario without `go-clients`, a write stays until its deadline.
+    fn do_withdraw(&self) -> bool {
+        !self.go.is_empty()
+    }
+
     pub(super) fn time_out(&mut self, site: &mut Site, client: u64, number: u64) -> Result<(), Failure> {
         if self.waits_for(client, number) {
             self.give_up_call(site, client);
-            if self.go.contains(&client) && !self.calls.contains_key(&client) {
+            if self.do_withdraw() && !self.calls.contains_key(&client) {
                 for ((member, id), _) in self.waiting.iter().filter(|(_, waiting)| **waiting == client) {
                     site.machine(*member).member.give_up(*id);
                 }

@@ -3,8 +3,10 @@
 //! After each burst the sender times a round trip. Bursts grow while they cause no delay. Otherwise they shrink, and
 //! the sender rests.
 
+use crate::tunable::Tunable;
+
 /// The smallest burst takes 26 ms at 20 Mbit/s.
-const SMALLEST_BURST_BYTES: u64 = 64 << 10;
+const SMALLEST_BURST_BYTES: Tunable = Tunable::new(64 << 10, 256);
 const LARGEST_BURST_BYTES: u64 = 4 << 20;
 /// Round trips vary by this much, and by a quarter of their length. A longer one has waited in a queue.
 const JITTER_MS: u64 = 20;
@@ -20,7 +22,7 @@ pub struct Throttle {
 
 impl Default for Throttle {
     fn default() -> Throttle {
-        Throttle { burst_bytes: SMALLEST_BURST_BYTES, quickest_ms: u64::MAX }
+        Throttle { burst_bytes: SMALLEST_BURST_BYTES.get_u64(), quickest_ms: u64::MAX }
     }
 }
 
@@ -42,7 +44,7 @@ impl Throttle {
             self.burst_bytes = LARGEST_BURST_BYTES.min(self.burst_bytes + self.burst_bytes / 4);
             return 0;
         }
-        self.burst_bytes = SMALLEST_BURST_BYTES.max(self.burst_bytes / 2);
+        self.burst_bytes = SMALLEST_BURST_BYTES.get_u64().max(self.burst_bytes / 2);
         LONGEST_REST_MS.min(REST_FACTOR * delay_ms)
     }
 }

@@ -1,0 +1,36 @@
+//! Audits what relays tell the rest of a server, and what they cost a healthy cluster.
+
+use lockstep_core::sometimes;
+
+use super::health;
+use super::site::{Failure, Site};
+use crate::health::{Condition, Health};
+
+/// The relay of this member has had a tick, and `has_probed` in it.
+pub(super) fn audit(site: &mut Site, id: u64, has_probed: bool) -> Result<(), Failure> {
+    let fail = |place, story| Err(Failure { checker: "availability", place, story });
+    let voters = site.voters();
+    let is_healthy = |health: &&Health| voters.iter().all(|id| health.of(*id) == Condition::Healthy);
+    let Some(health) =
+        health::settled(site, 2).filter(is_healthy).filter(|_| site.knobs.spares + site.knobs.plain_member == 0)
+    else {
+        return Ok(());
+    };
+    // A former leader is probed once, and priorities move the leadership without a fault.
+    if health.links.is_empty() && has_probed && site.knobs.priorities == 0 && health::settled(site, 5).is_some() {
+        return fail("needless probes", format!("member {id} probes, although all links have long been healthy"));
+    }
+    for &peer in &voters {
+        let Some(via) = site.via(id, peer).filter(|via| site.via(peer, id) == Some(*via)) else { continue };
+        sometimes!("judged: relay is needed by the quorum");
+        let mut stranded =
+            |at| site.machine(at).member.relay().map(|it| it.stranded_without(via, &voters)).unwrap_or_default();
+        if !stranded(id).contains(&peer) || !stranded(via).iter().any(|end| [id, peer].contains(end)) {
+            return fail(
+                "relay could be removed",
+                format!("member {via} alone connects {id} and {peer}, and a check of its removal would count both"),
+            );
+        }
+    }
+    Ok(())
+}
