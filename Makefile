@@ -120,7 +120,7 @@ soak: ## all that is long or random, for some hours: all cases, fresh seeds, all
 	$(MAKE) lint api sim-build
 	LOCKSTEP_SOAK=1 LOCKSTEP_INSTRUMENTED_SIM="$(SIM)" $(MAKE) test-all ARGS=--time-limit=3600
 	for features in '' server ctl; do $(CARGO) clippy --no-default-features --features "$$features" -- -D warnings || exit; done
-	first=$$(date +%s) && $(MAKE) chaos SEEDS=$$first..$$((first + 2999)) ARGS="--vary 500 --all-marks"
+	first=$$(date +%s) && $(MAKE) chaos SEEDS=$$first..$$((first + 19999)) ARGS="--vary 500 --all-marks"
 	$(MAKE) mutants lab
 	first=$$(date +%s) && $(LAB)/lockstep-sim real --seeds $$first..$$((first + 999)) --budget 60m \
 		--server $(LAB)/lockstepd --save target/real-failures

@@ -55,12 +55,13 @@ fn succeeds(line: &str) {
 
 #[test]
 fn a_seed_gives_one_trace_in_both_builds() {
-    succeeds("check --seeds 1..6 --until 30s --other ./plain");
+    succeeds("check --seeds 1..4 --until 30s --other ./plain");
+    succeeds("check --seeds 2..5 --other ./plain");
 }
 
 #[test]
 fn fixed_seeds_pass() {
-    succeeds(fixed_or("swarm --seeds 1..40", "swarm --seeds 1..60"));
+    succeeds(fixed_or("swarm --seeds 1..140", "swarm --seeds 1..600"));
 }
 
 /// `make mutants` looks for all of them.
@@ -69,6 +70,35 @@ fn mutants_are_found() {
     succeeds("mutants --id ack-before-fsync,torn-tail-refused,nonce-ignored --seeds 1..100");
     succeeds("mutants --id quota-without-reservation --seeds 1..100");
     succeeds("hunt --id txn-event-twice --starts 2");
+}
+
+#[test]
+fn episodes_find_what_real_clients_have_met() {
+    let Some(sim) = Sim::find() else { return };
+    for (options, checker) in [
+        ("--episode sessions --mutation no-leader-at-once --seeds 1..8", "no-leader"),
+        ("--episode relays --mutation relay-overloads-link --seeds 1..12", "availability"),
+    ] {
+        sim.prints(&format!("swarm {options}"), |line| line.contains(&format!("fails: {checker}")));
+    }
+}
+
+#[test]
+fn the_record_of_an_episode_has_its_trace() {
+    let Some(sim) = Sim::find() else { return };
+    for subject in ["failover", "relays", "repair", "rejoin", "limits", "archive"] {
+        let (_, run) = sim.run(&format!("run --seed 3 --episode {subject} --record file"));
+        let trace = run.lines().find(|line| line.starts_with("trace")).unwrap();
+        sim.prints("replay file", |line| line == trace);
+    }
+}
+
+#[test]
+fn coverage_names_the_rules_that_seldom_judge() {
+    let Some(sim) = Sim::find() else { return };
+    let (is_success, output) = sim.run("coverage --seeds 1..2 --episode failover --knob fault_every_ms=0");
+    let is_seldom = |rule: &str| output.contains(&format!("seldom      judged: {rule}"));
+    assert!(!is_success && is_seldom("write outlives its leader") && !is_seldom("write answered"), "{output}");
 }
 
 #[test]

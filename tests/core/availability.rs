@@ -6,6 +6,7 @@ use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use lockstep_proto::raftpb::Entry;
 use lockstep_sim::check::availability::Availability;
 use lockstep_sim::check::{Checker, Objection, Seen};
+use lockstep_sim::facts::Fact;
 use lockstep_sim::health::{Condition, Health, LinkState};
 use lockstep_sim::history::{Operation, Outcome};
 use lockstep_sim::knobs::Knobs;
@@ -16,33 +17,36 @@ const WRITES: Option<&str> = Some("writes are not answered");
 
 /// A script is a list of steps, each with its time in seconds, or with a range of seconds in which it is repeated.
 const CASES: &[(&str, Option<&str>)] = &[
-    ("1..12 put 2 lost", WRITES),
-    ("1..12 get 2 lost", Some("reads are not answered")),
-    ("1..14 renew 2 lost", Some("keep-alives are not answered")),
-    ("1..12 put 2 busy", WRITES),
+    // Under a working leader, each request counts.
+    ("2 put 2 lost", WRITES),
+    ("2 get 2 lost", Some("reads are not answered")),
+    ("2 renew 2 lost", Some("keep-alives are not answered")),
+    ("2 put 2 busy", WRITES),
     ("1..12 put 2 full", None),
-    ("1..9 put 2 lost", None),
-    ("1..16 put 2 lost; 8 put 2 done", None),
-    ("1..16 put 2 lost; 8 put 3 done; 8 get 2 done", WRITES),
-    ("1 put 2 lost; 20 put 2 lost", None),
+    ("1..12 put 2 done; 1..12 get 3 done", None),
+    // An exemption covers one member, and ends.
+    ("1 faulty 2; 3 healthy 2; 3 put 2 lost", None),
+    ("1 faulty 2; 3 healthy 2; 4 put 2 lost", WRITES),
+    ("1 faulty 2; 3 healthy 2; 3 put 3 lost", WRITES),
     // The member itself, or its majority, is not healthy.
     ("0 stalled 2; 1..20 put 2 lost", None),
     ("0 faulty 1; 0 stalled 3; 1..20 put 2 lost", None),
     ("0 cut 1 2; 0 cut 2 3; 1..20 put 2 lost", None),
     // A stalled leader is no excuse, even if it commits. Its fault starts the time anew; that of a follower does not.
     ("0 stalled 1; 1..12 put 2 lost; 1..12 commit", WRITES),
-    ("6 stalled 1; 1..14 put 2 lost", None),
-    ("6 stalled 3; 1..12 put 2 lost", WRITES),
-    // A member that is cut from the leader is excused only while this leader works.
+    ("6 stalled 1; 6..9 put 2 lost", None),
+    ("6 stalled 1; 6..11 put 2 lost", WRITES),
+    ("6 stalled 3; 6 put 2 lost", WRITES),
+    // A member that is cut from the leader is excused. The rest of its majority is not.
     ("0 cut 1 2; 1..20 put 2 lost; 1..20 commit", None),
-    ("0 cut 1 2; 1..20 put 2 lost; 1..20 append", WRITES),
+    ("0 cut 1 2; 1..20 put 3 lost; 1..20 append", WRITES),
     // A stalled leader that keeps its quorum cannot know that the member it does not reach is healthy.
     ("0 cut 1 2; 0 stalled 1; 1..20 put 3 lost; 1..20 append", None),
     // Leases, with a TTL of 5 s.
-    ("1 grant; 2 stalled 1; 2..8 renew 2 lost; 8 expire", Some("renewed lease is lost")),
+    ("1 grant; 2 stalled 1; 4..5 renew 2 lost; 6 expire", Some("renewed lease is lost")),
     ("1 grant; 2 stalled 1; 2..8 renew 1 lost; 8 expire", None),
     ("1 grant; 2 faulty 1; 2..8 renew 2 lost; 8 expire", None),
-    ("1 grant; 2 renew 2 lost; 8 expire", None),
+    ("1 grant; 2 stalled 1; 2 renew 2 lost; 8 expire", None),
     ("1 grant; 1..23 commit", Some("abandoned lease does not expire")),
     ("1 grant; 7 expire; 1..40 commit", None),
     ("1 grant; 1..40 renew 2 done", None),
@@ -53,8 +57,12 @@ const CASES: &[(&str, Option<&str>)] = &[
     ("1 queued 300", Some("queues grow")),
     ("1..8 persist; 9 queued 300", None),
     // Elections.
-    ("0 cut 1 2; 1..3 campaign 2", Some("needless elections")),
-    ("0 cut 1 2; 1..2 campaign 2", None),
+    ("0 cut 1 2; 3 campaign 2", Some("needless elections")),
+    ("3 exit; 6 wait", Some("election is late")),
+    ("3 exit; 3 gone 2", None),
+    ("3 exit; 3 gone 2; 3 gone 3", Some("election is late")),
+    ("1 stalled 1; 3 exit; 5 wait", None),
+    ("1 stalled 1; 3 exit; 7 wait", Some("election is late")),
     ("0 cut 1 2; 0 cut 1 3; 1..9 campaign 2", None),
 ];
 
@@ -74,12 +82,12 @@ fn run(script: &str) -> Result<(), Objection> {
         steps.extend((number(first)..=number(last)).map(|second| (second, words[1..].to_vec())));
     }
     steps.sort_by_key(|(second, _)| *second);
-    let mut cluster = Cluster::new()?;
+    let mut cluster = Cluster::new(if script.contains("persist") { 1_000 } else { 0 })?;
     for (second, words) in steps {
-        cluster.now_us = cluster.now_us.max(second * 1_000_000);
+        cluster.wait_until(second * 1_000_000)?;
         cluster.step(&words)?;
     }
-    Ok(())
+    cluster.wait_until(cluster.now_us + 1_000_000)
 }
 
 fn number(word: &str) -> u64 {
@@ -96,9 +104,9 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new() -> Result<Cluster, Objection> {
+    fn new(backlog_bytes: u64) -> Result<Cluster, Objection> {
         let leader = Status { id: 1, term: 2, role: Role::Leader, ..Status::default() };
-        let checker = Availability::new(&Knobs { backlog_bytes: 1_000, ..Knobs::plain(3, 60_000) });
+        let checker = Availability::new(&Knobs { backlog_bytes, early_election: 1, ..Knobs::plain(3, 60_000) });
         let mut cluster = Cluster { checker, now_us: 0, count: 2, health: Health::default(), leader };
         for status in [leader, Status { id: 2, ..Status::default() }, Status { id: 3, ..Status::default() }] {
             cluster.stepped(status)?;
@@ -134,8 +142,24 @@ impl Cluster {
             }
             ["store"] => self.show(&Seen::Stored { member: 2, index: count }),
             ["queued", messages] => self.show(&Seen::Queued { member: 2, messages: number(messages) as usize }),
-            ["commit"] => self.stepped(Status { commit: count, last_index: count, ..self.leader }),
-            ["append"] => self.stepped(Status { last_index: count, ..self.leader }),
+            ["commit"] => {
+                (self.leader.commit, self.leader.applied, self.leader.last_index) = (count, count, count);
+                (2..=3).try_for_each(|id| self.stepped(Status { id, role: Role::Follower, ..self.leader }))
+            }
+            ["append"] => {
+                self.leader.last_index = count;
+                Ok(())
+            }
+            ["exit"] => {
+                self.leader = Status { id: 2, ..Status::default() };
+                self.show(&Seen::Ended { member: 1 })
+            }
+            ["gone", id] => self.show(&Seen::Within { member: number(id), fact: &Fact::Gone(1) }),
+            ["wait"] => Ok(()),
+            ["healthy", id] => {
+                self.health.members.remove(&number(id));
+                self.show(&Seen::Health(&self.health.clone()))
+            }
             ["campaign", id] => {
                 self.stepped(Status { id: number(id), term: count, role: Role::Candidate, ..Status::default() })
             }
@@ -156,8 +180,19 @@ impl Cluster {
     fn ask(&mut self, at: &str, operation: &Operation, outcome: &Outcome) -> Result<(), Objection> {
         let (member, number, client) = (number(at), self.count, 1);
         self.show(&Seen::Asked { number, client, member, operation })?;
-        self.now_us += 200_000;
+        if *outcome == self::outcome("lost") {
+            self.wait_until(self.now_us + 900_000)?;
+        }
         self.show(&Seen::Answered { number, client, member, operation, outcome })
+    }
+
+    /// The leader makes a step at each tick.
+    fn wait_until(&mut self, until_us: u64) -> Result<(), Objection> {
+        while self.now_us < until_us {
+            self.now_us += 100_000;
+            self.stepped(self.leader)?;
+        }
+        Ok(())
     }
 
     fn stepped(&mut self, status: Status) -> Result<(), Objection> {

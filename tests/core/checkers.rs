@@ -434,72 +434,8 @@ const PROGRESS: &[Case] = &[
         Nothing,
     ),
     ("progress", "core 1,2 c1; ask #1 c1 1 get a; read #1 rev:2 a; healed", Nothing),
-    (
-        "progress",
-        "core 1,2 c1; ask #1 c1 1 get a serializable; read #1 rev:2 a; healed",
-        This("no progress", "asked for was answered"),
-    ),
-    (
-        "progress",
-        "boot 1 1/1 hard:1/0/1; boot 2 1/1 hard:1/0/1; persist 2 #1 7/2/1 7/2; persist 2 #2 7/2/1 7/3; sync 2 #2
-         step 2 leader term:7 vote:2 lead:2 commit:1 last:3; step 1 follower term:6 vote:3 lead:3 commit:1 last:1
-         core 1,2 c1,c2; ask #1 c1 1 put a 1; ask #2 c2 2 put a 2; at 10000; healed",
-        This(
-            "no progress",
-            "commit 1 behind last 3: needs 2 of 3 members, waits for acks of 1 (in term 6, log synced up to 1)",
-        ),
-    ),
-    (
-        "progress",
-        "boot 1 1/1 hard:1/0/1; core 1,3 c1; step 1 follower term:6 vote:3 lead:3 commit:2 last:2; ask #1 c1 1 put a 1
-         boot 3 1/1 hard:1/0/1; step 3 candidate term:9 vote:3; at 10001; step 3 candidate term:9 vote:3",
-        This(
-            "no progress",
-            "member 3: candidate of term 9, no majority of votes: 1 (in term 6, voted for 3, follows 3)",
-        ),
-    ),
-    (
-        "progress",
-        "boot 1 1/1 hard:1/0/1; core 1,3 c1; step 1 follower term:6 vote:2 lead:2 commit:2 last:2
-         ask #1 c1 1 put a 1; healed",
-        This("no progress", "member 1: follows 2 in term 6, which is not of the core"),
-    ),
-    (
-        "progress",
-        "boot 1 1/1 hard:1/0/1; at 500; end 1; core 1 c1; at 2500; healed",
-        This("no progress", "member 1: down for 2000 ms"),
-    ),
-    (
-        "progress",
-        "core 1,2 c1; ask #1 c1 1 put a 1; done #1 rev:2; at 5000; ask #2 c1 2 get a; at 6000; unknown #2
-         ask #3 c1 2 get a; at 7000; unknown #3; ask #4 c1 2 get a; at 8000; unknown #4; healed",
-        This("no reads", "member 2 is one of [1, 2], left to themselves, and none of 3 linearizable reads"),
-    ),
-    (
-        // Up to two timed-out reads of a member are tolerated, and only reads 3 and 4 count for member 2: read 2 is
-        // sent before the second half of the liveness phase, and read 5 is sent to member 1.
-        "progress",
-        "core 1,2 c1; ask #1 c1 1 put a 1; done #1 rev:2; at 4999; ask #2 c1 2 get a; at 6000; unknown #2
-         ask #3 c1 2 get a; at 7000; unknown #3; ask #4 c1 2 get a; at 8000; unknown #4
-         ask #5 c1 1 get a; at 9000; unknown #5; healed",
-        Nothing,
-    ),
-    (
-        // One answered read is enough to show that member 2 serves reads.
-        "progress",
-        "core 1,2 c1; ask #1 c1 1 put a 1; done #1 rev:2; at 5000; ask #2 c1 2 get a; at 6000; unknown #2
-         ask #3 c1 2 get a; at 7000; unknown #3; ask #4 c1 2 get a; read #4 rev:2 a=1
-         ask #5 c1 2 get a; at 8000; unknown #5; healed",
-        Nothing,
-    ),
-    (
-        // Only linearizable reads that time out count. Here these are the reads 4 and 6, and two are tolerated.
-        "progress",
-        "core 1,2 c1; ask #1 c1 1 put a 1; done #1 rev:2; at 5000; ask #2 c1 2 get a serializable; unknown #2
-         ask #3 c1 2 put a 2; unknown #3; ask #4 c1 2 get a; unknown #4; ask #5 c1 2 get a; refused #5
-         ask #6 c1 2 get a; unknown #6; healed",
-        Nothing,
-    ),
+    ("progress", "core 1,2 c1; ask #1 c1 1 get a serializable; read #1 rev:2 a; healed", This("no progress", "{1}")),
+    ("progress", "core 1,2 c1,c2; ask #1 c1 1 put a 1; done #1 rev:2; at 10001; end 1", This("no progress", "{2}")),
     ("progress", "rest 1 [a=1] commit:3; rest 2 [a=1] commit:3; over", This("member missing at the end", "member 3")),
     (
         "progress",

@@ -86,7 +86,7 @@ fn compare(out: &mut dyn Write, file: &Path, scenario: &Scenario, row: &Row) -> 
     match (&scenario.expect, found) {
         (Expect::Pass, None) => writeln!(out, "expected    to pass: it does")?,
         (Expect::Pass, Some(_)) => writeln!(out, "expected    to pass: it does not")?,
-        (Expect::Fail(wanted), Some(found)) if *wanted == found => {
+        (Expect::Fail(wanted), Some(found)) if *wanted == found || is_renamed(wanted, &found) => {
             writeln!(out, "expected    to fail with {wanted:?}: it does")?;
         }
         (Expect::Fail(wanted), found) => {
@@ -107,4 +107,9 @@ fn compare(out: &mut dyn Write, file: &Path, scenario: &Scenario, row: &Row) -> 
         }
         None => writeln!(out, "recorded    another trace, {hash}; comparing them needs {}", trace_file.display()),
     }
+}
+
+/// `availability` has the rules that were those of `failover` and `progress` up to 0.4.
+fn is_renamed(wanted: &str, found: &str) -> bool {
+    ["failover: ", "progress: no "].iter().any(|old| wanted.starts_with(old)) && found.starts_with("availability: ")
 }
