@@ -111,6 +111,10 @@ impl Files {
         reserve().and(self.remove(ROOM_PATH)).is_ok()
     }
 
+    pub(super) fn has_store_aside(&self) -> io::Result<bool> {
+        self.disk.exists(&aside(STORE_PATH))
+    }
+
     pub(super) fn put_store_aside(&self) -> io::Result<()> {
         if !self.disk.exists(STORE_PATH)? {
             return Ok(());

@@ -107,8 +107,9 @@ impl Fetcher {
         Question { least_index, from_main: from.main, from_sub: from.sub }
     }
 
-    /// Receives a store, and puts it in place. Returns the index of its entry. With `keeps_old`, the damaged store is
-    /// put aside. After a crash at any point, the next boot succeeds or finds the store damaged again.
+    /// Receives a store, and puts it in place. Returns the index of its entry. The damaged store is put aside, but
+    /// displaces an earlier one only with `keeps_old`. After a crash at any point, the next boot succeeds or finds the
+    /// store damaged again.
     pub fn receive(&mut self, body: &mut dyn Read, keeps_old: bool) -> io::Result<u64> {
         let head = read_head(body)?;
         let SnapshotMeta { index, term, .. } = SnapshotMeta::of(&head).ok_or_else(|| invalid("it has no position"))?;
@@ -126,7 +127,8 @@ impl Fetcher {
         }
         let turn = self.snapshots.take_turn().expect("one store is received at a time");
         drop(turn.transfer(Box::new(head), body)?);
-        if keeps_old {
+        // A store that seems empty may have lost its only commit.
+        if keeps_old || !self.files.has_store_aside()? {
             self.files.put_store_aside()?;
         }
         if peer_term > own.term() && !mutation!(FetchedStoreKeepsTerm) {
