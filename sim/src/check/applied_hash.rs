@@ -20,7 +20,7 @@ use lockstep_core::mvcc::read::{Error, Read, Revision};
 
 use super::digest::Digest;
 use super::{Checker, Objection, PerMember, Seen, object, slot};
-use crate::facts::Fact;
+use crate::facts::{Fact, RepairFact};
 
 /// The HashKV of the whole store is compared at indexes that are divisible by this number.
 const HASH_EVERY: u64 = 64;
@@ -161,7 +161,15 @@ impl Checker for AppliedHash {
                 self.state(*member, view, false)?;
                 self.rows(*member, view, 1)
             }
+            Seen::Within { member, fact: Fact::Repair(RepairFact::Sound) } => {
+                *self.looked.of(*member) = 0;
+                Ok(())
+            }
             Seen::Published { member, view } => {
+                if view.is_mended() {
+                    lockstep_core::sometimes!("judged: all rows of a mended store");
+                    *self.looked.of(*member) = 0;
+                }
                 self.state(*member, view, true)?;
                 self.rows(*member, view, ROWS_EVERY)
             }

@@ -2,15 +2,17 @@
 //!
 //! * Ten seconds after the last fault, a member that has needed a repair is sound again. A voter is a voter again.
 //! * While other faults last, it heals ten seconds after it reaches enough sound peers, plus the pause that it may be
-//!   in, and the time limits of its requests to peers that hang.
+//!   in, and the time limits of its requests to peers that hang. Fetching a store takes two seconds.
 //! * No repair happens without its flag. A new ID is that of a learner, and follows the removal of the old one.
 //! * Only damage starts a repair. Files are put aside only with a quorum, and not after the member's removal.
 //! * A member without its log neither starts a second cluster nor returns under its ID. The exception is that of the
 //!   fault model: it has never published its attributes.
 //! * Only a member that has lost its files is removed for an applicant.
-//! * A member with a fetched store has at least the term of the peer that gave it.
+//! * A member with a fetched store has at least the term of the peer that gave it, and no conflicting log.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use lockstep_core::sometimes;
 
 use super::{Checker, Objection, Seen, object};
 use crate::facts::{Fact, RepairFact};
@@ -19,6 +21,8 @@ use crate::knobs::{Knobs, LEAST_PHASE_MS};
 use crate::words::print_time;
 
 const HEALS_US: u64 = 10_000_000;
+/// A member that cannot boot needs only one transfer.
+const FETCHES_US: u64 = 2_000_000;
 /// What a peer that hangs adds: three requests for a store, or for a new ID.
 const STORE_LIMITS_US: u64 = 21_000_000;
 const REJOIN_LIMITS_US: u64 = 90_000_000;
@@ -89,7 +93,9 @@ impl Healing {
         let is_wanted = own.offers < BURST && (is_lost || !self.removed.contains(&id));
         let hanging = self.members.iter().filter(|(peer, it)| **peer != id && it.runs && !helps(peer)).count() as u64;
         let limits_us = hanging * if rejoins { REJOIN_LIMITS_US } else { STORE_LIMITS_US };
-        (is_wanted && (has_quorum || has_source)).then_some(HEALS_US + limits_us)
+        // Another damaged member may hang, too.
+        let is_quick = has_source && self.needy.len() == 1 && self.lost.is_subset(&self.removed);
+        (is_wanted && (has_quorum || has_source)).then_some(if is_quick { FETCHES_US } else { HEALS_US } + limits_us)
     }
 
     fn check_times(&mut self, now_us: u64) -> Result<(), Objection> {
@@ -104,7 +110,7 @@ impl Healing {
                     let story = format!("member {id} has reached sound peers since {}", print_time(hindered_us));
                     return object("a damaged member does not heal", story);
                 }
-                Some(_) => {}
+                Some(_) => sometimes!("judged: time of a repair"),
             }
         }
         Ok(())
@@ -178,7 +184,11 @@ impl Checker for Healing {
                 self.published.extend(membership.members().filter(|it| !it.client_urls.is_empty()).map(|it| it.id));
                 self.aspirants.retain(|id, _| membership.member(*id).is_none_or(|it| it.is_learner));
             }
-            Seen::Booted { member, hard_state, view, .. } => {
+            Seen::Booted { member, hard_state, view, log, .. } => {
+                if log.iter().any(|entry| entry.index() == view.applied_index() && entry.term() != view.term()) {
+                    return object("log contradicts the store", format!("member {member} boots with both"));
+                }
+                sometimes!(self.least_terms.contains_key(member), "judged: term and log under a fetched store");
                 let own = self.member(*member);
                 (own.runs, own.applies, own.applied) = (true, false, view.applied_index());
                 if let Some(least) = self.least_terms.remove(member).filter(|least| hard_state.term() < *least) {

@@ -39,6 +39,8 @@ const REPAIR_US: u64 = 100_000;
 const PAGE: usize = 4096;
 /// The size of the store's header in bytes. The header points to all other data.
 const STORE_HEADER: u64 = 320;
+/// The key of a row is `main_sub`, with two numbers of 64 bits.
+const ROW_KEY_LEN: usize = 17;
 /// The last records of a log are in its last two sectors.
 const END_BYTES: u64 = 1_024;
 
@@ -61,11 +63,18 @@ fn draw(kind: &'static str, random: &mut Random, sight: &DrawContext) -> Option<
     if used.is_empty() {
         return None;
     }
+    let is_repaired = is_store && sight.knobs.auto_repair > 0;
+    if is_repaired
+        && random.permille(700)
+        && let Some(bits) = bits_of_leaf(random, &contents)
+    {
+        return Some(fault(kind, member, path, bits, down_us(random, sight)));
+    }
     let count = if random.permille(700) { 1 } else { random.between(2, 4) };
-    let aims_at_values = is_store && sight.knobs.auto_repair > 0 && random.permille(500);
+    let aims_at_values = is_repaired && random.permille(700);
     let values = if aims_at_values { places_of_values(&contents) } else { Vec::new() };
     // Most places of a store are unused.
-    let count = if is_store && sight.knobs.auto_repair > 0 { count * random.between(1, 6) } else { count };
+    let count = if is_repaired { count * random.between(1, 6) } else { count };
     let bits = (0..count).map(|_| {
         let offset = if !values.is_empty() {
             *random.pick(&values)
@@ -93,6 +102,17 @@ fn used_pages(contents: &[u8]) -> Vec<usize> {
 fn places_of_values(contents: &[u8]) -> Vec<u64> {
     let may_be_value = |at: &usize| contents[*at] != 0 && !matches!(contents[*at / PAGE * PAGE], 1 | 2);
     (2 * PAGE..contents.len()).filter(may_be_value).map(|at| at as u64).collect()
+}
+
+/// A bit in each copy of the key of one row. Only one of these leaves is in use.
+fn bits_of_leaf(random: &mut Random, contents: &[u8]) -> Option<Vec<(u64, u8)>> {
+    let places = || contents.windows(ROW_KEY_LEN).enumerate().filter(|(at, _)| contents[at / PAGE * PAGE] == 1);
+    let keys = Vec::from_iter(places().map(|(_, bytes)| bytes).filter(|it| it[8] == b'_' && it[..4] == [0; 4]));
+    let (first, last) = (*keys.iter().min()?, *keys.iter().max()?);
+    // Copies of rows can replace each leaf but the last.
+    let choices = [first, *random.pick(&keys), last];
+    let key = *random.pick(&choices);
+    Some(places().filter(|(_, bytes)| *bytes == key).map(|(at, _)| (at as u64, 0)).collect())
 }
 
 fn place_in(random: &mut Random, used: &[usize], contents: &[u8]) -> u64 {

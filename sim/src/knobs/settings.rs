@@ -8,17 +8,14 @@ use lockstep_core::Mutant;
 
 use super::Knobs;
 
-const EPISODE: &str = "episode on";
-
 impl Knobs {
-    /// Makes the seed draw the faults of an episode.
-    pub(crate) fn set_episode(&mut self) {
-        self.work.insert(EPISODE.to_owned());
+    /// Makes the seed draw the faults of an episode, whose plot may be empty.
+    pub(crate) fn set_episode(&mut self, plot: Option<&str>) {
+        self.replace_setting("episode ", plot);
     }
 
-    /// A record lists its faults, and does not need this setting.
-    pub(crate) fn take_episode(&mut self) -> bool {
-        self.work.remove(EPISODE)
+    pub(crate) fn episode(&self) -> Option<&str> {
+        self.setting("episode ")
     }
 
     /// The lines of the settings, and the names of the workloads.
@@ -34,7 +31,7 @@ impl Knobs {
         self.replace_setting("mutation ", mutant.map(Mutant::name));
     }
 
-    /// The clients that require a leader, withdraw a write at its timeout, and move their watches by themselves.
+    /// The clients that require a leader, and move their watches by themselves.
     pub(crate) fn go_clients(&self) -> Vec<u64> {
         self.setting("go-clients ").unwrap_or_default().split(',').flat_map(str::parse).collect()
     }

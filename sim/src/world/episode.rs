@@ -4,6 +4,7 @@
 
 use std::rc::Rc;
 
+use super::plot;
 use crate::fault::Fault;
 use crate::knobs::{Knobs, LEAST_PHASE_MS};
 use crate::random::{Purpose, Random};
@@ -20,7 +21,7 @@ pub(crate) struct Subject {
     pub name: &'static str,
     /// Its share of the episodes.
     weight: usize,
-    /// A run draws its faults from one of these lists.
+    /// A run draws its faults from one of these lists of kinds, or [plots](plot).
     faults: &'static [&'static str],
     work: &'static str,
     /// The time after the last fault.
@@ -50,15 +51,29 @@ pub(crate) const SUBJECTS: &[Subject] = &[
             "kill crash pause isolate restart",
             "kill disconnect reset half-open move-leader",
             "kill pause isolate one-way clog loss repeat",
+            "3500 kill|pause A for 300ms|3s; 0..30|0..1300 kill|isolate|pause B|C for 50ms|2s; 0..2000 -|kill",
+            "3300 isolate B for 1s|3s; 0..3500 kill|pause|isolate A for 9s",
         ],
         work: "registers lease",
         quiet_ms: 4_000,
-        knobs: &[("think_most_ms", &[50, 200, 400]), ("plain_member", &[0, 0, 0, 0, 0, 0, 0, 1])],
+        knobs: &[
+            ("think_most_ms", &[50, 200, 400]),
+            ("request_timeout_ms", &[300, 7_000, 7_000]),
+            ("plain_member", &[0, 0, 0, 0, 1]),
+        ],
     },
     Subject {
         name: "stalls",
         weight: 4,
-        faults: &["stall", "stall drop-large move-leader", "slow-disk stall kill isolate"],
+        faults: &[
+            "stall",
+            "stall drop-large move-leader",
+            "slow-disk stall kill isolate",
+            "3500 stall A log|store|disk for 3s; 5000..7000 move-leader A",
+            "2500 move-leader 1; 2000 stall|isolate|drop-large 1",
+            "3300 kill|isolate B for 9s; 0..1500 stall|drop-large A",
+            "3500 slow-disk B by 700ms|3s for 2s; 0..100 kill A for 20s; 0..3000 -|isolate C for 2s",
+        ],
         work: "registers lease watch",
         quiet_ms: 9_000,
         knobs: &[("priorities", &[0, 0, 1, 120])],
@@ -66,44 +81,90 @@ pub(crate) const SUBJECTS: &[Subject] = &[
     Subject {
         name: "relays",
         weight: 8,
-        faults: &["bridge one-way", "bridge ring half-open disconnect", "bridge disconnect isolate kill pause"],
+        faults: &[
+            "bridge one-way",
+            "bridge ring half-open disconnect",
+            "bridge disconnect isolate kill pause",
+            "3300 one-way|half-open A->B|B->A for 2s|20s; 600..2000 kill|pause|isolate|disconnect A|C|C|4",
+            "2500 move-leader 1; 1500 one-way 1->2|2->1 for 20s; 0..2000 kill|pause|isolate 2|3|3 for 100ms|2s|20s",
+            "2500 move-leader 1; 1500 one-way 1->2 for 20s; 900..2000 half-open 3->2|3->2|2->3|1->3 for 300ms|300ms|20s",
+            "3300 one-way A->B for 20s; 0 isolate|kill B|C for 1500ms|3s",
+        ],
         work: "registers lease",
         quiet_ms: 7_000,
-        knobs: &[("fault_most_ms", &[16_000, 60_000]), ("priorities", &[0, 0, 0, 1])],
+        knobs: &[
+            ("fault_most_ms", &[16_000, 60_000]),
+            ("priorities", &[0, 1]),
+            ("sizes_seed", &[0, 0, 0, 3, 4]),
+            ("padding_bytes", &[0, 500]),
+        ],
     },
     Subject {
         name: "narrow-relays",
         weight: 1,
-        faults: &["bridge", "bridge disconnect isolate"],
+        faults: &["2200 move-leader 1; 300 one-way 1->2 for 20s; 0 kill 2 for 5s"],
         work: "registers",
-        quiet_ms: 4_000,
+        quiet_ms: 8_000,
         knobs: &[
             ("padding_bytes", &[65_000]),
+            ("request_timeout_ms", &[2_000]),
             ("segment_bytes", &[1 << 20]),
             ("log_slack_entries", &[1_000]),
-            ("think_most_ms", &[400]),
-            ("fault_most_ms", &[16_000]),
+            ("think_most_ms", &[200, 400]),
             ("priorities", &[0, 1]),
         ],
     },
     Subject {
         name: "repair",
-        weight: 8,
+        weight: 5,
         faults: &[
-            "rot-store",
-            "rot-store crash",
-            "rot-store rot-wal corrupt crash isolate",
-            "wipe",
-            "wipe rot-wal twin crash isolate pause learner",
+            "4500 rot-store A; 0..1500 rot-store|compact|defragment A; 0..900 -|crash|rot-store A|B",
+            "4000 rot-store A; 1500 -|rot-store A|B",
+            "4500 compact|defragment A; 0..300 rot-store A; 0..600 -|compact|crash-torn A",
+            "4500 kill|pause|isolate A|B|C for 2s|9s; 0..900 rot-store A; 0..900 -|-|crash|rot-store A|A|B",
+            "4000 rot-store|rot-store|corrupt A; 0 crash A for 1ms|300ms|2s; 0..400 kill|pause|isolate|remove|update A|B|C",
+            // The flood at 3 s leaves member 3 with a long uncommitted tail.
+            "2500 move-leader 3; 499 isolate 3 for 1700ms; 1699 rot-store 3; 0 crash 3 for 1ms",
+            "2500 isolate|kill B for 2s; 1900..1999 rot-store A; 0 crash A for 1ms; 0..50 -|kill C for 2s",
+            "2500 learner; 2000 -|kill|isolate B for 6s; 0..500 rot-store A|A|N",
         ],
-        work: "registers deletes ranges",
-        quiet_ms: 6_000,
+        work: "registers deletes watch",
+        quiet_ms: 3_000,
+        knobs: &[
+            ("auto_rejoin", &[0, 0, 1]),
+            ("spares", &[2]),
+            ("strict_reconfig", &[0]),
+            ("fault_most_ms", &[3_000]),
+            ("padding_bytes", &[450, 600, 2_000]),
+            ("store_cache_bytes", &[1]),
+            ("log_slack_entries", &[0, 10, 10, 1_000]),
+            ("flood_writes", &[0, 20, 20]),
+            // A commit that meets damage ends the process.
+            ("store_commit_ms", &[300, 1_900, 3_900, 3_900]),
+            ("segment_bytes", &[4_096]),
+            ("background_pause_us", &[0, 0, 50_000]),
+            ("flaky_every", &[0, 0, 0, 1, 2]),
+        ],
+    },
+    Subject {
+        name: "rejoin",
+        weight: 3,
+        faults: &[
+            "3500 wipe A; 0..3000 -|crash|isolate|pause|twin; 0..2000 -|wipe|rot-wal B|R",
+            "3500 wipe A for 1ms; 0..30|0..1500 kill|isolate|pause A|B|R for 300ms|3s; 0..900 -|crash|twin",
+            "3500 rot-wal A; 0 crash A for 1ms|500ms; 0..30 -|remove|kill|isolate|twin A|B; 0..900 -|crash",
+            "2500 learner; 0..1500 -|-|promote|kill; 1000 wipe|rot-wal N|N|A",
+            "500 kill|isolate B for 3s; 2900 kill|isolate C for 2s; 0..90 wipe A for 200ms",
+            "0..9|900..2000 crash|isolate A for 300ms|2s; 0..2000 crash|pause B; 0..2000 crash|wipe",
+        ],
+        work: "registers",
+        quiet_ms: 5_000,
         knobs: &[
             ("auto_rejoin", &[0, 1, 1]),
             ("spares", &[3]),
-            ("padding_bytes", &[1_000, 3_000]),
-            ("trap_permille", &[0, 100]),
-            ("store_commit_ms", &[0, 100, 100]),
+            ("strict_reconfig", &[0, 0, 1]),
+            ("store_commit_ms", &[300]),
+            ("segment_bytes", &[4_096]),
         ],
     },
     Subject {
@@ -117,38 +178,88 @@ pub(crate) const SUBJECTS: &[Subject] = &[
     Subject {
         name: "limits",
         weight: 4,
-        faults: &["kill crash isolate compact defragment"],
-        work: "registers deletes",
-        quiet_ms: 4_000,
+        faults: &["kill crash isolate restart", "kill pause slow-disk compact defragment"],
+        work: "registers",
+        quiet_ms: 3_000,
         knobs: &[
-            ("api", &[0, 50, 100]),
-            ("think_most_ms", &[100]),
+            ("api", &[200]),
+            ("think_most_ms", &[100, 150]),
+            ("delay_us", &[1_000, 5_000, 20_000]),
+            ("fault_most_ms", &[3_000]),
             ("users", &[0, 0, 1]),
-            ("sizes_seed", &[0, 21]),
-            ("quota_bytes", &[0, 5_000, 15_000]),
-            ("quota_auto_heal", &[0, 1]),
-            ("gate_bytes", &[3_000]),
-            ("flood_writes", &[0, 0, 30]),
-            ("tenant_keys", &[0, 15]),
-            ("auto_compaction_ms", &[0, 1_000]),
+            ("sizes_seed", &[0, 31, 36, 71]),
+            ("padding_bytes", &[0, 0, 2_000]),
+            ("quota_bytes", &[0, 0, 32_000, 60_000]),
+            ("gate_bytes", &[100, 3_000]),
+            ("flood_writes", &[0, 12]),
+            ("flood_gives_up", &[0, 4]),
+            ("tenant_keys", &[15, 50]),
+        ],
+    },
+    Subject {
+        name: "space",
+        weight: 2,
+        faults: &["kill isolate move-leader compact defragment"],
+        work: "registers deletes",
+        quiet_ms: 6_000,
+        knobs: &[
+            // An empty store takes 24 KiB.
+            ("quota_bytes", &[36_000, 45_000, 60_000]),
+            ("padding_bytes", &[500, 2_000]),
+            ("api", &[0, 100]),
+            ("tenant_keys", &[15]),
+            ("quota_auto_heal", &[0, 1, 1, 1]),
+            ("tight_member", &[0, 0, 1]),
+            ("auto_compaction_ms", &[0, 0, 0, 1_000, 3_000]),
+            ("auto_compaction_revisions", &[0, 0, 20]),
+            ("corrupt_check_ms", &[0, 1_500]),
             ("store_commit_ms", &[0, 100]),
         ],
     },
     Subject {
         name: "archive",
-        weight: 5,
-        faults: &["bucket", "bucket kill isolate move-leader"],
+        weight: 3,
+        faults: &[
+            "bucket",
+            "bucket kill isolate pause move-leader",
+            "3300 bucket A delays|lingers by 300ms|2s|6s for 3s; 0..3000 kill|isolate|pause A for 2s|6s",
+        ],
         work: "registers lease compaction",
-        quiet_ms: 6_000,
+        quiet_ms: 7_000,
         knobs: &[
             ("archive_ms", &[200, 500]),
             ("archive_snapshot_ms", &[2_000, 3_000, 30_000]),
-            ("archive_retention_ms", &[0, 1, 3_000]),
+            ("archive_retention_ms", &[0, 1, 3_000, 5_000]),
             ("archive_log_bytes", &[0, 1 << 20]),
-            ("archive_harm", &[0, 1]),
-            ("store_commit_ms", &[300]),
+            ("archive_harm", &[0, 0, 1]),
+            ("fault_most_ms", &[8_000]),
+            ("think_most_ms", &[400, 800]),
+            ("padding_bytes", &[0, 2_000]),
+            ("store_commit_ms", &[500]),
             ("segment_bytes", &[4_096]),
             ("log_slack_entries", &[0]),
+            ("log_catch_up_entries", &[0]),
+        ],
+    },
+    Subject {
+        name: "archive-loss",
+        weight: 2,
+        faults: &[
+            "bucket",
+            "4000..12000 bucket A forgets|corrupts log|part|snapshot 0|0|1|3 for 3s; 0..4000 -|-|kill A for 2s",
+            "4000..9000 bucket A dates ahead|behind 1|1|5 for 2s|6s; 0..6000 -|-|kill A for 2s",
+        ],
+        work: "registers lease",
+        quiet_ms: 25_000,
+        knobs: &[
+            ("archive_ms", &[500]),
+            ("archive_snapshot_ms", &[4_000, 60_000]),
+            ("archive_retention_ms", &[1, 6_000]),
+            ("archive_harm", &[1]),
+            ("fault_most_ms", &[3_000, 8_000]),
+            ("think_most_ms", &[2_000, 10_000]),
+            ("delay_us", &[100, 500]),
+            ("sizes_seed", &[0, 0, 8]),
         ],
     },
     Subject {
@@ -175,25 +286,31 @@ impl Subject {
     pub(crate) fn draw(&self, seed: u64, members: u64) -> Knobs {
         let mut random = Random::new(seed, Purpose::Knobs);
         let names = |list: &str| list.split(' ').map(str::to_owned).collect();
+        let faults = *random.pick(self.faults);
+        let (plot, kinds) =
+            if faults.contains(';') { (plot::draw(faults, &mut random), "crash") } else { (String::new(), faults) };
         let mut knobs = Knobs {
-            safety_ms: fault_times_us(seed).last().map_or(0, |at_us| at_us / 1_000) + self.quiet_ms,
+            safety_ms: fault_times_us(seed, &plot).last().map_or(0, |at_us| at_us / 1_000) + self.quiet_ms,
             core_ms: 0,
             rest_ms: LEAST_PHASE_MS,
             fault_every_ms: 1_000,
-            faults: names(random.pick::<&str>(self.faults)),
+            faults: names(kinds),
             work: names(self.work),
             ..Knobs::plain(members, 0).with_server_defaults()
         };
         for (name, values) in COMMON_KNOBS.iter().chain(self.knobs) {
             knobs.set(name, *random.pick(values)).expect("the table names knobs");
         }
-        knobs.set_episode();
+        knobs.set_episode(Some(&plot));
         knobs
     }
 }
 
 /// A further fault comes within the first round trips after the one before, during the recovery, or after it.
-pub(super) fn fault_times_us(seed: u64) -> Vec<u64> {
+pub(super) fn fault_times_us(seed: u64, plot: &str) -> Vec<u64> {
+    if !plot.is_empty() {
+        return plot::steps(plot).map(|(at_us, _)| at_us).collect();
+    }
     let mut random = Random::new(!seed, Purpose::Clock);
     let mut times_us = vec![SETTLED_US + random.below(500_000)];
     for _ in 1..*random.pick(&[1, 2, 2, MOST_FAULTS, MOST_FAULTS]) {

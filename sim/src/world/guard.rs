@@ -16,7 +16,7 @@ use lockstep_proto::etcdserverpb::Attributes;
 use lockstep_proto::raftpb::Message;
 
 use super::events::What;
-use super::site::Site;
+use super::site::{Failure, Site};
 use crate::facts::Fact;
 
 /// A publication that has not been applied after this time is proposed again.
@@ -35,8 +35,8 @@ struct Guarded {
     guard: Guard,
     /// The request ids of the publications that this process has proposed; `None` once it has applied one.
     publications: Option<BTreeSet<u64>>,
-    /// The peers that have taken this process of a wiped member for a new member.
-    misled: BTreeSet<u64>,
+    /// The peers that have taken this process for that of a new member.
+    vouching: BTreeSet<u64>,
 }
 
 /// Why the guard ends its process.
@@ -56,9 +56,7 @@ impl Guards {
     pub(super) fn new(is_on: bool) -> Guards {
         Guards { is_on, of: BTreeMap::new() }
     }
-}
 
-impl Guards {
     /// A process has booted. If it has no data, it asks its peers. Returns false if the process has ended, to try
     /// again later.
     pub(super) fn guard_boot(&mut self, site: &mut Site, id: u64) -> Result<bool, Stop> {
@@ -74,7 +72,7 @@ impl Guards {
                     return Err(Stop(format!("does not start: {reason}")));
                 }
             }
-            if joins && answers.iter().any(|(_, answer)| is_misled(site, id, answer)) {
+            if joins && site.was_wiped(id) && answers.iter().any(|(_, answer)| vouches(id, answer)) {
                 site.tell(id, Fact::WipedIsUnknown);
             }
             // A joining member learns its id from a peer that its flags name.
@@ -91,7 +89,7 @@ impl Guards {
         }
         let guard = Guard::new(local, &status, joins);
         site.machine(id).is_guarded = !guard.is_open();
-        self.of.insert(id, Guarded { guard, publications: Some(BTreeSet::new()), misled: BTreeSet::new() });
+        self.of.insert(id, Guarded { guard, publications: Some(BTreeSet::new()), vouching: BTreeSet::new() });
         site.after(0, id, site.boot_of(id) + 1, What::Guard(Step::Publish));
         Ok(true)
     }
@@ -110,8 +108,8 @@ impl Guards {
             Step::Publish => self.publish(site, id),
             Step::Answer(peer) => {
                 let answer = answer_of(site, peer.id, id);
-                if let Some(guarded) = self.of.get_mut(&id).filter(|_| is_misled(site, id, &answer)) {
-                    guarded.misled.insert(peer.id);
+                if let Some(guarded) = self.of.get_mut(&id).filter(|_| vouches(id, &answer)) {
+                    guarded.vouching.insert(peer.id);
                 }
                 self.guard_input(site, id, Input::Answer { peer, answer })?;
             }
@@ -157,10 +155,16 @@ impl Guards {
             let type_of = |effect: &Effect| if let Effect::Deliver(it) = effect { Some(it.r#type()) } else { None };
             site.tell(id, Fact::GuardOpens(&effects.iter().filter_map(type_of).collect::<Vec<_>>()));
         }
+        // The message that opens the guard also releases those of other peers.
+        let sender = effects.iter().find_map(|it| if let Effect::Deliver(it) = it { Some(it.from()) } else { None });
+        if let Some(peer) = sender.filter(|peer| !may_be_open && !guarded.vouching.contains(peer)) {
+            let story = format!("member {id} hears member {peer}, which has not answered that it is new");
+            site.note(Err(Failure { checker: "admission", place: "guard opens too early", story }));
+        }
         for effect in effects {
             match effect {
                 Effect::Deliver(message) => {
-                    if guarded.misled.contains(&message.from()) {
+                    if site.was_wiped(id) && guarded.vouching.contains(&message.from()) {
                         site.tell(id, Fact::WipedIsUnknown);
                     }
                     deliver(site, id, message);
@@ -189,13 +193,12 @@ fn deliver(site: &mut Site, id: u64, message: Box<Message>) {
     site.machine(id).member.input(RaftInput::Message(message));
 }
 
-fn is_misled(site: &Site, id: u64, answer: &Answer) -> bool {
-    let is_unknown = match answer {
+fn vouches(id: u64, answer: &Answer) -> bool {
+    match answer {
         Answer::Silent => false,
         Answer::NoMembers => true,
         Answer::Cluster { members, .. } => members.iter().all(|m| m.id != id || m.client_urls.is_empty()),
-    };
-    is_unknown && site.was_wiped(id)
+    }
 }
 
 pub(super) fn answer_of(site: &Site, peer: u64, by: u64) -> Answer {

@@ -37,6 +37,7 @@ mod leases;
 mod locks;
 mod machines;
 mod operator;
+mod plot;
 mod process;
 mod reconfigure;
 mod relays;

@@ -1,12 +1,12 @@
 //! The fault schedule and the three phases of a run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use super::events::What;
 use super::site::{Failure, Phase, Site};
 use super::traps::TRAP_KINDS;
-use super::{World, drawing, episode, health, operator, process, wiped};
+use super::{World, drawing, episode, health, operator, plot, process, wiped};
 use crate::check::Seen;
 use crate::fault::budget::{Budget, Standing};
 use crate::fault::left_out::LeftOut;
@@ -24,12 +24,16 @@ const AIMS: usize = 16;
 const READ_AT_START: &[&str] = &["rot-wal", "rot-store", "corrupt", "read-error"];
 const CRASHES: &[&str] = &["crash", "crash-prefix", "crash-torn"];
 
+#[derive(Default)]
 pub(super) struct FaultSchedule {
     random: Option<Random>,
     budget: Budget,
     struck: u64,
     /// In an episode: how many faults may still be drawn.
     left: Option<u64>,
+    /// The steps of the plot that are still to come, and its member `A`.
+    plot: VecDeque<String>,
+    victim: Option<u64>,
     lasting: BTreeMap<u64, Lasting>,
 }
 
@@ -41,13 +45,7 @@ struct Lasting {
 
 impl FaultSchedule {
     pub(super) fn new(seed: Option<u64>) -> FaultSchedule {
-        FaultSchedule {
-            random: seed.map(|seed| Random::new(seed, Purpose::Process)),
-            budget: Budget::default(),
-            struck: 0,
-            left: None,
-            lasting: BTreeMap::new(),
-        }
+        FaultSchedule { random: seed.map(|seed| Random::new(seed, Purpose::Process)), ..FaultSchedule::default() }
     }
 
     pub(super) fn is_drawn(&self) -> bool {
@@ -69,10 +67,13 @@ impl World {
     }
 
     pub(super) fn plan_faults(&mut self, seed: u64) {
-        if !self.site.knobs.take_episode() {
+        let Some(plot) = self.site.knobs.episode().map(str::to_owned) else {
             self.next_fault();
             return self.site.script(self.site.knobs.safety_ms * 1_000 + 1, What::DrawOut);
-        }
+        };
+        // A record lists its faults, and does not need this setting.
+        self.site.knobs.set_episode(None);
+        self.schedule.plot = plot::steps(&plot).map(|(_, fault)| fault).collect();
         self.schedule.left = Some(episode::MOST_FAULTS);
         if let Some(links) =
             episode::links(seed, &self.site.knobs).filter(|it| !self.options.without.contains(it.kind()))
@@ -80,7 +81,7 @@ impl World {
             self.site.script(0, What::Strike(links));
         }
         if self.site.knobs.fault_every_ms > 0 {
-            episode::fault_times_us(seed).into_iter().for_each(|at_us| self.site.script(at_us, What::DrawFault));
+            episode::fault_times_us(seed, &plot).into_iter().for_each(|at_us| self.site.script(at_us, What::DrawFault));
         }
     }
 
@@ -98,7 +99,18 @@ impl World {
         if self.site.phase == Phase::Safety && self.schedule.left.is_none() {
             self.next_fault();
         }
-        self.draw_among(|_| true, 0)
+        let Some(step) = self.schedule.plot.pop_front() else { return self.draw_among(|_| true, 0) };
+        let sight = sight(&self.site, &self.site.knobs);
+        let random = self.schedule.random.as_mut().expect("a plot has a seed");
+        let victim = *self.schedule.victim.get_or_insert_with(|| fault::links::anyone(random, &sight).unwrap_or(1));
+        let line = plot::cast(step, victim, sight.knobs);
+        let (kind, rest) = line.split_once(' ').unwrap_or((&line, "0"));
+        let kind = fault::kind(kind).filter(|kind| !self.options.without.contains(kind.name));
+        let fault = kind.and_then(|kind| match rest.parse() {
+            Ok(member) => aim(kind, member, random, &sight),
+            Err(_) => scenario::parse_fault(&line, sight.knobs.machines()).ok(),
+        });
+        fault.filter(|fault| self.admit(&**fault)).map_or(Ok(()), |fault| self.strike_now(fault, true))
     }
 
     /// Mostly, the fault hits the member that has hit the mark.
@@ -130,31 +142,25 @@ impl World {
         let knobs = self.site.knobs.clone();
         let sight = sight(&self.site, &knobs);
         let Some(random) = self.schedule.random.as_mut().filter(|_| !kinds.is_empty()) else { return Ok(()) };
-        let drawn = (0..ATTEMPTS).find_map(|_| {
-            let kind = random.pick(&kinds);
-            let mut faults = (0..AIMS).map_while(|_| (kind.draw)(random, &sight));
-            faults.find(|fault| member == 0 || fault.members().contains(&member))
-        });
-        let Some(fault) = drawn else { return Ok(()) };
-        let standing = self.site.standing();
-        if let Err(why) =
-            wiped::admit_wipe(&self.site, &*fault).and_then(|()| self.schedule.budget.admit(&*fault, standing))
-        {
-            // Refused faults are not written to the trace: the record of this run does not contain them, and a
-            // replay of the record must produce the same trace.
-            *self.site.counted.refused.entry(fault.kind()).or_default() += 1;
-            self.site
-                .counted
-                .notes
-                .push(format!("{}: the budget refuses {fault}: {why}", fault::print_time(self.site.now_us)));
-            return Ok(());
-        }
-        let crashes = READ_AT_START.contains(&fault.kind()) && random.permille(500);
+        let drawn = (0..ATTEMPTS).find_map(|_| aim(random.pick::<&fault::Kind>(&kinds), member, random, &sight));
+        let Some(fault) = drawn.filter(|fault| self.admit(&**fault)) else { return Ok(()) };
+        let crashes =
+            READ_AT_START.contains(&fault.kind()) && self.schedule.random.as_mut().is_some_and(|it| it.permille(500));
         let victim = fault.members().first().copied().filter(|_| crashes);
         // Damage and the crash that exposes it count as one fault.
         self.schedule.left = self.schedule.left.map(|left| left - u64::from(victim.is_none()));
-        self.strike_now(fault.into(), true)?;
+        self.strike_now(fault, true)?;
         victim.map_or(Ok(()), |victim| self.draw_among(|kind| CRASHES.contains(&kind), victim))
+    }
+
+    /// Refused faults are not written to the trace: the record lacks them, and its replay must have the same trace.
+    fn admit(&mut self, fault: &dyn Fault) -> bool {
+        let site = &mut self.site;
+        let verdict = wiped::admit_wipe(site, fault).and_then(|()| self.schedule.budget.admit(fault, site.standing()));
+        let Err(why) = verdict else { return site.phase == Phase::Safety };
+        *site.counted.refused.entry(fault.kind()).or_default() += 1;
+        site.counted.notes.push(format!("{}: the budget refuses {fault}: {why}", fault::print_time(site.now_us)));
+        false
     }
 
     /// Injects a scripted fault. The fault budget does not limit scripted faults.
@@ -299,9 +305,14 @@ impl World {
     }
 }
 
+fn aim(kind: &fault::Kind, member: u64, random: &mut Random, sight: &DrawContext) -> Option<Rc<dyn Fault>> {
+    let mut faults = (0..AIMS).map_while(|_| (kind.draw)(random, sight));
+    faults.find(|fault| member == 0 || fault.members().contains(&member)).map(Rc::from)
+}
+
 fn sight<'a>(site: &Site, knobs: &'a Knobs) -> DrawContext<'a> {
     let members: Vec<u64> = site.ids().into_iter().filter(|id| site.takes_part(*id)).collect();
-    let up = members.iter().copied().filter(|id| site.machines[id].has_process()).collect();
+    let up = site.ids().into_iter().filter(|id| site.is_up(*id) || site.machines[id].patient.is_some()).collect();
     let disks = site.machines.iter().map(|(id, machine)| (*id, machine.member.disk().clone())).collect();
     let Standing { voters, learners, lost, .. } = site.standing();
     let voters: Vec<u64> = voters.last().into_iter().flatten().copied().collect();

@@ -142,16 +142,13 @@ impl World {
 }
 
 /// The part of the fault budget that needs the members' stores: refuses a drawn `wipe` while a peer that the member
-/// would ask may not know that it has started.
+/// would ask may not know that it has started. With `--auto-rejoin`, one peer that knows is enough.
 pub(super) fn admit_wipe(site: &Site, fault: &dyn Fault) -> Result<(), String> {
     let Some(id) = fault.loses().filter(|_| fault.kind() == wipe::KIND.name) else { return Ok(()) };
     let published = site.wiped.published.get(&id).copied().unwrap_or(u64::MAX);
     let is_asked = |peer: &u64| *peer != id && site.takes_part(*peer) && site.is_in_flags(*peer, id);
-    if !site.ids().iter().any(is_asked) {
-        return Err(format!("the flags of member {id} name no peer that could stop it"));
-    }
-    match site.ids().into_iter().filter(is_asked).find(|peer| site.machines[peer].stored < published) {
-        Some(peer) => Err(format!("the store of member {peer} does not record that member {id} has started")),
-        None => Ok(()),
-    }
+    let (knowing, stale): (Vec<u64>, Vec<u64>) =
+        site.ids().into_iter().filter(is_asked).partition(|peer| site.machines[peer].stored >= published);
+    let is_known = !knowing.is_empty() && (stale.is_empty() || site.knobs.auto_rejoin > 0);
+    is_known.then_some(()).ok_or_else(|| format!("only the stores of {knowing:?} record that member {id} has started"))
 }

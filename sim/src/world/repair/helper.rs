@@ -8,8 +8,8 @@ use lockstep_core::member::repair::{rows, store};
 use lockstep_core::ports::clock::Instant;
 use prost::Message;
 
-use super::Step;
 use super::patient::News;
+use super::{Step, demand};
 use crate::facts::{Fact, RepairFact};
 use crate::fault::change::{self, Change};
 use crate::machine::Place;
@@ -62,10 +62,12 @@ impl World {
         let (member, to) = (&self.site.machines[&peer].member, self.recipient(helper, peer, id)?);
         let (view, status) = member.view().zip(member.status()).expect("it runs");
         let (index, term, mut body) = (view.applied_index(), view.term(), Vec::new());
+        let may_give = view.known_damage() == 0 && index <= status.commit;
         if helper.store(now, &to, question, view, &status)?.write(&mut body).is_ok() {
             helper.store_sent(now, &to);
         }
         self.corrupt_if_flaky(&mut body);
+        self.site.note(demand(may_give, peer, "a damaged or uncommitted store is given"));
         self.site.say(&format!("{peer:x} gives {id:x} the store of entry {index}"));
         self.site.tell(id, Fact::Repair(RepairFact::Offered { index, term, peer_term: status.term }));
         let most_us = self.site.knobs.transfer_most_ms * 1_000;
@@ -90,7 +92,7 @@ impl World {
         let Some(hearing) = self.repairs.hearings.remove(&(sponsor, request)) else { return };
         let verdict = match self.decide(sponsor, &hearing, is_ok) {
             Ok(Decision::Say(verdict)) => verdict,
-            Ok(Decision::Change(change)) => match self.sponsor_changes(sponsor, hearing.member, change.clone()) {
+            Ok(Decision::Change(change)) => match self.sponsor_changes(sponsor, &hearing, change.clone()) {
                 Some(next) => return self.await_request(sponsor, next, Hearing { change: Some(change), ..hearing }),
                 None => Verdict::Wait("it cannot change the members yet".to_owned()),
             },
@@ -105,8 +107,8 @@ impl World {
 
     /// The helper of a member that runs, and its time.
     fn helper(&self, id: u64, help: Help) -> Result<(&Helper, Instant), Declined> {
-        let keeper = self.repairs.keepers.get(&id).filter(|_| self.site.is_running(id));
-        let helper = &keeper.ok_or_else(|| later("it has no sound data"))?.helper;
+        let helper = self.repairs.helpers.get(&id).filter(|_| self.site.is_running(id));
+        let helper = helper.ok_or_else(|| later("it has no sound data"))?;
         let skipped_ms = if self.site.phase == Phase::Safety { 0 } else { HOUR_MS };
         helper.admit(help).map(|()| (helper, Instant(self.site.clock_of(id).0 + skipped_ms)))
     }
@@ -146,16 +148,17 @@ impl World {
     }
 
     /// Returns the id of the proposal.
-    fn sponsor_changes(&mut self, sponsor: u64, applicant: u64, mut request: reconfigure::Change) -> Option<u64> {
+    fn sponsor_changes(&mut self, sponsor: u64, hearing: &Hearing, mut request: reconfigure::Change) -> Option<u64> {
+        let applicant = hearing.member;
         let what = if let reconfigure::Change::Add { member, .. } = &mut request {
             let Some(spare) = self.spare_for(applicant) else {
                 self.site.say(&format!("no ID is left for {applicant:x}"));
                 self.retire(applicant, Place::Lost, "wiped");
                 return None;
             };
-            if is_to_be_promoted(self.site.local(sponsor).cluster_id, member) {
-                self.repairs.aspirants.insert(spare);
-            }
+            let aspires = is_to_be_promoted(self.site.local(sponsor).cluster_id, member);
+            self.site.note(demand(aspires != hearing.applicant.stays_learner, applicant, "rejoining changes a role"));
+            self.repairs.aspirants.extend(aspires.then_some(spare));
             member.id = spare;
             change::What::Learner
         } else {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use lockstep_core::member::boot::{STORE_PATH, WAL_DIR};
 use lockstep_core::member::repair::files::Files;
-use lockstep_core::member::repair::helper::{Declined, later};
+use lockstep_core::member::repair::helper::{Declined, Helper, later};
 use lockstep_core::member::repair::{Flags, Part};
 
 pub(super) use self::running::Chore;
@@ -51,6 +51,7 @@ pub(super) struct Repairs {
     aspirants: BTreeSet<u64>,
     /// Of each member's newest process.
     keepers: BTreeMap<u64, running::Keeper>,
+    helpers: BTreeMap<u64, Helper>,
 }
 
 pub(super) enum Step {
@@ -130,11 +131,15 @@ impl Site {
         if machine.needs.is_none() || matches!(machine.place, Place::Gone | Place::Lost) {
             return;
         }
-        let is_slow = machine.extra_fsync_us > 0 || self.stalls.affects(id) || !machine.clock.is_steady(self.now_us);
-        if !machine.has_process() || machine.paused_until_us > self.now_us || machine.damaged > 0 || is_slow {
+        if !machine.has_process() || machine.paused_until_us > self.now_us || machine.damaged > 0 || self.is_slow(id) {
             self.tell(id, Fact::Repair(RepairFact::Needed));
         }
         self.after(POLL_US, 0, 0, What::Repair(Step::Examine(id)));
+    }
+
+    fn is_slow(&self, id: u64) -> bool {
+        let machine = &self.machines[&id];
+        machine.extra_fsync_us > 0 || self.stalls.affects(id) || !machine.clock.is_steady(self.now_us)
     }
 
     fn files_of(&self, id: u64) -> Files {

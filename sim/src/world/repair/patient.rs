@@ -9,7 +9,7 @@ use lockstep_core::member::membership::guard::Answer;
 use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::helper::Help;
 use lockstep_core::member::repair::patient::{Action, Input, LISTEN_LIMIT_MS, Outcome, Patient, Setup, Symptom};
-use lockstep_core::member::repair::rejoin::{Applicant, Heard};
+use lockstep_core::member::repair::rejoin::{Applicant, Heard, Presence};
 use lockstep_core::sometimes;
 use lockstep_core::wal::Wal;
 
@@ -148,7 +148,10 @@ impl World {
             News::Input(input) => (input, 0),
         };
         let now = self.site.clock_of(id);
-        match self.site.machine(id).patient.as_mut().expect("just found").step(now, input) {
+        let heard = if let Input::Heard(heard) = &input { heard.clone() } else { Vec::new() };
+        let action = self.site.machine(id).patient.as_mut().expect("just found").step(now, input);
+        judge_survey(id, &heard, &action)?;
+        match action {
             _ if self.site.machines[&id].member.disk().crashed() => self.patient_ends(id, "the power fails"),
             Action::End(Ok(outcome)) => return self.finish_repair(id, outcome, term),
             Action::End(Err(why)) => self.patient_ends(id, &why),
@@ -244,6 +247,8 @@ impl World {
         self.site.tell(id, Fact::Repair(RepairFact::Enters { id: new, stays_learner }));
         let (old, disk, home) = (self.site.machines[&id].member.disk(), MemDisk::new(), self.site.machines[&id].home);
         for path in old.files().iter().filter(|path| path.starts_with("member/")) {
+            let is_old = [".seg", ".spare", "/db", "damage.json"].iter().any(|end| path.ends_with(end));
+            demand(!is_old, id, "a new member inherits files")?;
             old.contents(path).and_then(|contents| disk.plant(path, &contents)).expect("a file of this disk");
         }
         self.retire(id, Lost, "rejoined");
@@ -296,5 +301,20 @@ impl Site {
             }
         }
         Some(Heard::Silent)
+    }
+}
+
+/// What an empty member may conclude from the answers of its peers, without a sponsor.
+fn judge_survey(id: u64, heard: &[Heard], action: &Action) -> Result<(), Failure> {
+    let listed = heard.iter().flat_map(|it| if let Heard::Cluster { members, .. } = it { &members[..] } else { &[] });
+    let own = Vec::from_iter(listed.filter(|member| member.id == id && member.is_started()));
+    let may_know = |it: &Heard| matches!(it, Heard::Silent | Heard::Applicant(Presence { founds: None, .. }));
+    match action {
+        Action::End(Ok(_)) => demand(!heard.iter().any(may_know), id, "an empty member starts without all answers"),
+        Action::Apply { applicant, .. } if !own.is_empty() => {
+            sometimes!("judged: role after rejoining");
+            demand(own.iter().any(|it| it.is_learner == applicant.stays_learner), id, "rejoining changes a role")
+        }
+        _ => Ok(()),
     }
 }

@@ -9,6 +9,7 @@ use lockstep_core::member::repair::rounds::{Action, Cluster, Outcome, Rounds};
 use lockstep_core::member::repair::rows::Question;
 use lockstep_core::mvcc::read::Revision;
 use lockstep_core::mvcc::{Unmendable, View};
+use lockstep_core::sometimes;
 
 use super::{POLL_US, demand};
 use crate::facts::{Fact, RepairFact};
@@ -19,13 +20,19 @@ use crate::world::site::Site;
 
 /// Work that has begun on a damaged file may fail for so long after the repair.
 const AFTERMATH_US: u64 = 5_000_000;
+const UNASKED: &str = "a connected peer is not asked for rows";
 
+#[derive(Default)]
 pub(super) struct Keeper {
-    pub helper: Helper,
     rounds: Rounds,
     noted: Option<Peers>,
     /// The peers that have answered in this round with an intact store; `None` if rows would suffice.
     intact: Option<Vec<u64>>,
+    /// The peers that were connected at the last round, and those that it has not asked yet.
+    connected: Vec<u64>,
+    unasked: Vec<u64>,
+    /// How long the member has led with known damage; `None` if another fault may have hindered its handover.
+    led_ms: Option<u64>,
     healed_us: u64,
 }
 
@@ -39,8 +46,8 @@ pub(in crate::world) enum Chore {
 impl World {
     pub(in crate::world) fn start_chores(&mut self, id: u64) {
         let flags = self.site.repair_flags();
-        let (helper, rounds) = (Helper::new(id, flags), Rounds::new(true));
-        self.repairs.keepers.insert(id, Keeper { helper, rounds, noted: None, intact: None, healed_us: 0 });
+        self.repairs.helpers.insert(id, Helper::new(id, flags));
+        self.repairs.keepers.insert(id, Keeper { rounds: Rounds::new(true), ..Keeper::default() });
         if flags.auto_repair || flags.auto_rejoin {
             self.next_chore(id, 1, Chore::Upkeep);
         }
@@ -56,6 +63,7 @@ impl World {
                 self.note_peers(id);
                 self.seek_promotion(id);
                 self.inspect_store(id, &view);
+                self.judge_handover(id, &view);
                 self.next_chore(id, PROMOTION_PAUSE_MS * 1_000, Chore::Upkeep);
             }
             Chore::Round => {
@@ -63,6 +71,13 @@ impl World {
                 let action = keeper.rounds.begin(site.clock_of(id), cluster(site, id), &site.connected(id), &view);
                 let asks = matches!(action, Action::Ask { .. });
                 keeper.intact = (asks && matches!(view.lost_rows(), Err(Unmendable::NeedsStore))).then(Vec::new);
+                let before = std::mem::replace(&mut keeper.connected, site.connected(id));
+                let peers = cluster(site, id).membership.members().map(|peer| peer.id);
+                keeper.unasked = peers.filter(|peer| keeper.connected.contains(peer)).collect();
+                let is_idle = matches!(action, Action::End { outcome: Outcome::Waiting, .. })
+                    && view.lost_rows().is_ok_and(|lost| lost.wanted().next().is_some());
+                let is_late = is_idle && keeper.unasked.iter().any(|peer| !before.contains(peer));
+                self.site.note(demand(!is_late, id, UNASKED));
                 self.mend(id, action);
             }
             Chore::Ask(peer, question, sent_us) => {
@@ -78,6 +93,7 @@ impl World {
                 }
                 let answer = reached.and_then(|at| self.give_rows(at, id, &question)).map_err(|why| why.to_string());
                 let keeper = self.repairs.keepers.get_mut(&id).expect("the member has booted");
+                keeper.unasked.retain(|other| *other != peer.id);
                 let (rows, action) = keeper.rounds.answered(cluster(&self.site, id), answer);
                 self.site.say(&format!("{id:x} has fetched {rows} rows from {:x}", peer.id));
                 self.mend(id, action);
@@ -138,7 +154,9 @@ impl World {
                 self.site.say(&format!("{id:x} rewrites its store"));
                 self.site.machine(id).member.defragment();
             }
+            Outcome::NoRows(_) => self.site.note(demand(self.repairs.keepers[&id].unasked.is_empty(), id, UNASKED)),
             Outcome::Restart(damage) => {
+                sometimes!("judged: restart for a store");
                 let intact = self.keeper(id).intact.take();
                 self.site.note(demand(intact.is_some(), id, "a store is fetched where rows suffice"));
                 let Cluster { leader, membership, .. } = cluster(&self.site, id);
@@ -152,6 +170,20 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    fn judge_handover(&mut self, id: u64, view: &View) {
+        let (site, keeper) = (&self.site, self.repairs.keepers.get_mut(&id).expect("the member has booted"));
+        let (health, voters) = (&site.monitor.shown, site.machines[&id].member.voters());
+        let is_fit = |peer: &u64| *peer == id || !health.members.contains_key(peer);
+        let is_calm = health.links.is_empty() && voters.len() > 1 && voters.iter().all(is_fit) && !site.is_slow(id);
+        let is_calm = is_calm && site.knobs.worst_hop_us() < 500 * site.knobs.heartbeat_ms;
+        let is_due = view.known_damage() > 0 && cluster(site, id).leader == id;
+        sometimes!(is_due && is_calm, "judged: damaged leader hands over");
+        keeper.led_ms =
+            if is_due { keeper.led_ms.filter(|_| is_calm).map(|ms| ms + PROMOTION_PAUSE_MS) } else { Some(0) };
+        let is_in_time = keeper.led_ms <= Some(site.knobs.election_ms + PROMOTION_PAUSE_MS);
+        self.site.note(demand(is_in_time, id, "a damaged leader stays"));
     }
 
     /// Notices when the member begins to need a repair, and when it has healed.
