@@ -310,6 +310,7 @@ fn judge_survey(id: u64, heard: &[Heard], action: &Action) -> Result<(), Failure
     let own = Vec::from_iter(listed.filter(|member| member.id == id && member.is_started()));
     let may_know = |it: &Heard| matches!(it, Heard::Silent | Heard::Applicant(Presence { founds: None, .. }));
     match action {
+        Action::End(Ok(Outcome::Bootstrap)) => demand(!heard.iter().any(may_know), id, "second cluster"),
         Action::End(Ok(_)) => demand(!heard.iter().any(may_know), id, "an empty member starts without all answers"),
         Action::Apply { applicant, .. } if !own.is_empty() => {
             sometimes!("judged: role after rejoining");
