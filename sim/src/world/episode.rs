@@ -122,7 +122,8 @@ pub(crate) const SUBJECTS: &[Subject] = &[
             "4000 rot-store A; 1500 -|rot-store A|B",
             "4500 compact|defragment A; 0..300 rot-store A; 0..600 -|compact|crash-torn A",
             "4500 kill|pause|isolate A|B|C for 2s|9s; 0..900 rot-store A; 0..900 -|-|crash|rot-store A|A|B",
-            "4000 rot-store|rot-store|corrupt A; 0 crash A for 1ms|300ms|2s; 0..400 kill|pause|isolate|remove|update A|B|C",
+            "4000 rot-store|rot-store|corrupt A; 0 crash A for 1ms|300ms|2s; \
+             0..400 kill|pause|isolate|remove|update A|B|C",
             // The flood at 3 s leaves member 3 with a long uncommitted tail.
             "2500 move-leader 3; 499 isolate 3 for 1700ms; 1699 rot-store 3; 0 crash 3 for 1ms",
             "2500 isolate|kill B for 2s; 1900..1999 rot-store A; 0 crash A for 1ms; 0..50 -|kill C for 2s",
