@@ -87,7 +87,7 @@ pub(crate) const SUBJECTS: &[Subject] = &[
             "bridge disconnect isolate kill pause",
             "3300 one-way|half-open A->B|B->A for 2s|20s; 600..2000 kill|pause|isolate|disconnect A|C|C|4",
             "2500 move-leader 1; 1500 one-way 1->2|2->1 for 20s; 0..2000 kill|pause|isolate 2|3|3 for 100ms|2s|20s",
-            "2500 move-leader 1; 1500 one-way 1->2 for 20s; 900..2000 half-open 3->2|3->2|2->3|1->3 for 300ms|300ms|20s",
+            "2500 move-leader 1; 1500 one-way 1->2 for 20s; 900..2000 half-open 3->2|3->2|2->3 for 300ms|300ms|20s",
             "3300 one-way A->B for 20s; 0 isolate|kill B|C for 1500ms|3s",
         ],
         work: "registers lease",

@@ -20,6 +20,8 @@ const LONG_STEP_US: u64 = 200_000;
 #[derive(Default)]
 pub(super) struct Monitor {
     pub shown: Health,
+    leaders: Vec<u64>,
+    /// When either has changed.
     changed_us: u64,
     due_us: u64,
     /// Member and condition -> the time until which the member is in this condition at least.
@@ -87,10 +89,14 @@ pub(super) fn show_health(site: &mut Site) -> Result<(), Failure> {
         site.monitor.shown = health;
         site.monitor.changed_us = site.now_us;
     }
+    if site.leaders() != site.monitor.leaders {
+        site.monitor.leaders = site.leaders();
+        site.monitor.changed_us = site.now_us;
+    }
     Ok(())
 }
 
-/// The health, if no message is late, and nothing has changed for so many election timeouts.
+/// The health, if no message is late, and neither health nor leader has changed for so many election timeouts.
 pub(super) fn settled(site: &Site, elections: u64) -> Option<&Health> {
     let Monitor { shown, changed_us, .. } = &site.monitor;
     let is_punctual = 4 * site.knobs.worst_hop_us() < site.knobs.heartbeat_ms * 1_000

@@ -16,8 +16,7 @@ pub(super) fn audit(site: &mut Site, id: u64, has_probed: bool) -> Result<(), Fa
     else {
         return Ok(());
     };
-    // A former leader is probed once, and priorities move the leadership without a fault.
-    if health.links.is_empty() && has_probed && site.knobs.priorities == 0 && health::settled(site, 5).is_some() {
+    if health.links.is_empty() && has_probed && !site.leaders().is_empty() && health::settled(site, 5).is_some() {
         return fail("needless probes", format!("member {id} probes, although all links have long been healthy"));
     }
     for &peer in &voters {

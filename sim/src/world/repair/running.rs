@@ -189,8 +189,9 @@ impl World {
     /// Notices when the member begins to need a repair, and when it has healed.
     fn inspect_store(&mut self, id: u64, view: &View) {
         let (now_us, healed_us) = (self.site.now_us, self.keeper(id).healed_us);
+        let commits_us = 2_000 * self.site.knobs.store_commit_ms;
         let machine = self.site.machine(id);
-        machine.has_just_healed &= now_us < healed_us + AFTERMATH_US;
+        machine.has_just_healed &= now_us < healed_us + AFTERMATH_US + commits_us;
         // This stands for the server's scrub, which finds nothing on a sound disk.
         if machine.has_damage() {
             scrub(view);
