@@ -63,6 +63,7 @@ impl WorldArgs {
         };
         if !self.faults.is_empty() {
             knobs.faults = self.faults.iter().cloned().collect();
+            knobs.set_episode(knobs.episode().and(Some("")));
         }
         for (name, value) in &self.knobs {
             knobs.set(name, *value).expect("the parser has checked the name");
