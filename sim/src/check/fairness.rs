@@ -1,17 +1,14 @@
-//! Checks that no caller starves at the gates of a member, and that a member keeps the quota of a tenant.
+//! Checks that no caller starves at the gates of a member.
 //!
-//! * While a caller's next write waits, another caller passes at most as much, by cost and weight, and two writes more.
-//! * Writes do not wait while nothing moves.
-//! * A tenant's keys at a member, with those that the member has under way, stay within the quota.
+//! * While a caller's next write waits, another caller passes at most as much, by cost and weight, and one write more
+//!   if it was waiting already.
+//! * Writes do not wait at a gate that has room, nor while nothing moves.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use lockstep_core::member::fair::SMALL_BYTES;
-use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::prefix_end;
 use lockstep_core::ports::clock::Instant;
+use lockstep_core::sometimes;
 
 use super::{Checker, Objection, PerMember, Seen, object};
 use crate::history::Turn;
@@ -22,17 +19,16 @@ pub(crate) const FLOOD_PREFIX: &str = "~flood/";
 const STILL_MS: u64 = 1_000;
 
 pub(super) struct Fairness {
-    tenant_keys: u64,
+    gate_bytes: u64,
     of: PerMember<Gates>,
 }
 
 #[derive(Default)]
 struct Gates {
-    view: Option<Arc<View>>,
     /// In the order of their arrival.
     waiting: Vec<Waiting>,
-    /// The tenant's puts without an answer.
-    puts: BTreeMap<u64, Bytes>,
+    /// The costs of the writes that wait or are under way.
+    costs: BTreeMap<u64, u64>,
     /// The first tick at which writes have waited, since one has last passed or returned.
     still_since: Option<Instant>,
 }
@@ -43,43 +39,38 @@ struct Waiting {
     flow: (bool, u64),
     /// Its cost, divided by its weight.
     share: u64,
-    /// By caller, the sum and the largest of the shares that have passed since this is its caller's next write.
-    passed: BTreeMap<u64, (u64, u64)>,
+    /// By caller, the shares that have passed since this is its caller's next write; `None` before the one write more.
+    passed: BTreeMap<u64, Option<u64>>,
 }
 
 impl Fairness {
     pub(super) fn new(knobs: &Knobs) -> Fairness {
-        Fairness { tenant_keys: knobs.tenant_keys, of: PerMember::default() }
+        Fairness { gate_bytes: knobs.gate_bytes, of: PerMember::default() }
     }
 
     fn turn(&mut self, member: u64, turn: &Turn) -> Result<(), Objection> {
         let gates = self.of.of(member);
+        let callers = BTreeMap::from_iter(gates.waiting.iter().map(|write| (write.flow.1, None)));
+        gates.heads().filter(|write| write.passed.is_empty()).for_each(|write| write.passed = callers.clone());
         match turn {
-            Turn::Arrives { id, flow, cost, of_tenant } => {
+            Turn::Arrives { id, flow, cost, .. } => {
                 let (flow, share) = ((*cost > SMALL_BYTES, flow.id), cost / flow.weight);
                 gates.waiting.push(Waiting { id: *id, flow, share, passed: BTreeMap::new() });
-                let of_tenant = of_tenant.clone().filter(|key| key.starts_with(FLOOD_PREFIX.as_bytes()));
-                gates.puts.extend(of_tenant.clone().map(|key| (*id, key)));
-                if let Some(keys) =
-                    of_tenant.as_ref().and_then(|_| gates.keys()).filter(|keys| *keys > self.tenant_keys)
-                {
-                    return object(
-                        "quota exceeded",
-                        format!("member {member} lets a tenant have {keys} of {} keys", self.tenant_keys),
-                    );
-                }
+                gates.costs.insert(*id, *cost);
             }
             Turn::Weighed(_) => {}
             Turn::Passes { id } => return gates.pass(member, *id),
             Turn::Leaves { id, is_applied } => {
                 gates.waiting.retain(|write| write.id != *id);
-                gates.puts.remove(id);
+                gates.costs.remove(id);
                 gates.still_since.take_if(|_| *is_applied || gates.waiting.is_empty());
             }
             Turn::Tick(_) if gates.waiting.is_empty() => {}
             Turn::Tick(now) => {
                 let waited_ms = now.saturating_since(*gates.still_since.get_or_insert(*now));
-                if waited_ms > STILL_MS {
+                let lane = gates.costs.iter().filter(|(_, cost)| (**cost > SMALL_BYTES) == gates.waiting[0].flow.0);
+                let is_empty = lane.clone().all(|(id, _)| gates.waiting.iter().any(|write| write.id == *id));
+                if waited_ms > STILL_MS || is_empty || lane.map(|(_, cost)| cost).sum::<u64>() <= self.gate_bytes {
                     return object(
                         "gate stays closed",
                         format!("writes wait at member {member}, and none has moved for {waited_ms} ms"),
@@ -95,15 +86,11 @@ impl Gates {
     fn pass(&mut self, member: u64, id: u64) -> Result<(), Objection> {
         self.still_since = None;
         let Some(passes) = self.waiting.extract_if(.., |write| write.id == id).next() else { return Ok(()) };
-        let mut seen = vec![passes.flow];
-        for write in self.waiting.iter_mut().filter(|write| write.flow.0 == passes.flow.0) {
-            if seen.contains(&write.flow) {
-                continue;
-            }
-            seen.push(write.flow);
-            let (sum, largest) = write.passed.entry(passes.flow.1).or_default();
-            (*sum, *largest) = (*sum + passes.share, passes.share.max(*largest));
-            if *sum > write.share + 2 * *largest {
+        for write in self.heads().filter(|write| write.flow.0 == passes.flow.0 && write.flow != passes.flow) {
+            sometimes!("judged: share of a caller");
+            let passed = write.passed.entry(passes.flow.1).or_insert(Some(0));
+            let sum = *passed.insert(passed.map_or(0, |sum| sum + passes.share));
+            if sum > write.share {
                 let (caller, share) = (write.flow.1, write.share);
                 let story = format!(
                     "at member {member}, caller {caller:x} waits with {share} bytes, and another has passed {sum}"
@@ -114,12 +101,10 @@ impl Gates {
         Ok(())
     }
 
-    /// The tenant's keys, counted in the index and not by its meter.
-    fn keys(&self) -> Option<u64> {
-        let view = self.view.as_ref()?;
-        let count = |key: &[u8], end: &[u8]| view.locate(key, end, 0, 0).ok().map(|(_, count)| count);
-        let new = self.puts.values().filter(|key| count(key, b"") == Some(0)).count();
-        Some((count(FLOOD_PREFIX.as_bytes(), &prefix_end(FLOOD_PREFIX.as_bytes()))? + new) as u64)
+    /// The next write of each caller.
+    fn heads(&mut self) -> impl Iterator<Item = &mut Waiting> {
+        let mut seen = BTreeSet::new();
+        self.waiting.iter_mut().filter(move |write| seen.insert(write.flow))
     }
 }
 
@@ -131,9 +116,6 @@ impl Checker for Fairness {
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
             Seen::Ended { member } => *self.of.of(*member) = Gates::default(),
-            Seen::Published { member, view } if self.tenant_keys > 0 => {
-                self.of.of(*member).view = Some(Arc::clone(view))
-            }
             Seen::Turn { member, turn } => return self.turn(*member, turn),
             _ => {}
         }

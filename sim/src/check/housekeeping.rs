@@ -2,8 +2,8 @@
 //!
 //! * **Automatic compaction** is the leader's, keeps the period or the number of revisions, and is not left out.
 //! * **A write meets the quota**, and so raises the alarm, if and only if the store is that large.
-//! * **`--quota-auto-heal`** compacts half of the history from 80 % of the quota on, and all only under the alarm.
-//!   It then disarms below 90 %, and does not leave an alarm alone that it could heal.
+//! * **`--quota-auto-heal`** compacts half of the history from 80 % of the quota on, again when a quarter of the rest
+//!   is gone, and all only under the alarm. It then disarms below 90 %, and leaves no alarm alone that it could heal.
 //! * **A healthy member commits its store** within `--backend-batch-interval` of a change, by default within 5 s.
 //! * **A defragmentation fails** only on a faulty disk, and never because of an assertion.
 
@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::quota::{Effect, Usage};
 use lockstep_core::mvcc::read::Read;
+use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 use super::{Checker, Objection, PerMember, Seen, Served, object, object_naming};
@@ -33,6 +34,8 @@ pub(super) struct Housekeeping {
     health: Health,
     members: PerMember<Member>,
     largest_entry_bytes: u64,
+    /// The history of a tenant is a cause for earlier compactions.
+    has_tenants: bool,
 }
 
 #[derive(Default)]
@@ -52,7 +55,9 @@ struct Member {
     has_faulty_disk: bool,
     /// Whether the alarm was raised at the last run of the healer as a leader.
     knows_alarm: bool,
-    has_healed: bool,
+    is_high: bool,
+    /// The least size of the leader's store since it has compacted half of the history.
+    halved_bytes: Option<u64>,
     /// In so many runs in a row, the healer has left an alarm alone.
     idle_runs: u64,
 }
@@ -76,7 +81,7 @@ impl Member {
     fn heals(
         &mut self,
         usage: Usage,
-        leads: bool,
+        (leads, has_tenants): (bool, bool),
         alarms: &[AlarmMember],
         effects: &[Effect],
     ) -> Result<(), &'static str> {
@@ -84,11 +89,20 @@ impl Member {
         let reaches = |percent| usage.size_bytes >= quota_bytes / 100 * percent;
         let is_raised = alarms.iter().any(|raised| raised.alarm() == AlarmType::Nospace);
         let history = usage.revision - usage.compact_revision.max(1);
+        let was_high = std::mem::replace(&mut self.is_high, reaches(80));
+        if effects.contains(&Effect::Warn) != (self.is_high && !was_high) {
+            return Err("wrong warning");
+        }
+        self.halved_bytes = self.halved_bytes.map(|least| if leads { least.min(usage.size_bytes) } else { least });
+        let has_grown = self.halved_bytes.is_none_or(|it| usage.size_bytes >= it + quota_bytes.saturating_sub(it) / 4);
+        let may_halve = leads && !is_raised && reaches(80) && (has_grown || has_tenants);
         for effect in effects {
             match *effect {
                 Effect::Warn => {}
-                Effect::Compact { .. } if leads && is_raised => {}
-                Effect::Compact { revision } if leads && reaches(80) && usage.revision - revision >= history / 2 => {}
+                Effect::Compact { revision } if leads && is_raised && revision == usage.revision => {}
+                Effect::Compact { revision } if may_halve && usage.revision - revision == history / 2 => {
+                    self.halved_bytes = Some(u64::MAX)
+                }
                 Effect::Compact { .. } => return Err("compaction without a cause"),
                 Effect::Disarm { .. } if is_raised && !self.knows_alarm => {
                     return Err("alarm disarmed before a compaction");
@@ -99,13 +113,13 @@ impl Member {
         }
         let acts = effects.iter().any(|effect| *effect != Effect::Warn);
         let can_heal = leads && is_raised && (history > 0 || !reaches(90));
-        self.has_healed |= acts;
+        sometimes!(can_heal, "judged: space alarm is healed");
         if leads {
             self.knows_alarm = is_raised;
         }
         self.idle_runs = if can_heal && !acts { self.idle_runs + 1 } else { 0 };
-        let is_first_due = leads && reaches(80) && history > 0 && !self.has_healed;
-        if self.idle_runs > 1 || is_first_due { Err("quota is not healed") } else { Ok(()) }
+        let is_due = may_halve && has_grown && history > 0;
+        if self.idle_runs > 1 || is_due && !acts { Err("quota is not healed") } else { Ok(()) }
     }
 
     fn answered(&mut self, number: u64, bytes: u64, outcome: &Outcome, is_in_force: bool) -> Result<(), Objection> {
@@ -131,6 +145,7 @@ impl Housekeeping {
             health: Health::default(),
             members: PerMember::default(),
             largest_entry_bytes: 0,
+            has_tenants: knobs.tenant_keys > 0,
         }
     }
 
@@ -161,6 +176,7 @@ impl Housekeeping {
             }
             Fact::CompactorRuns { now, usage, leads, chosen } => {
                 let (is_due, least, most) = member.compacts(now_us, now.0, usage, &self.knobs);
+                sometimes!(leads && is_due, "judged: automatic compaction");
                 let place = match chosen {
                     Some(revision) if !leads || revision > most => "compaction without a cause",
                     _ if leads && is_due && chosen < Some(least) => "history is not compacted",
@@ -173,7 +189,9 @@ impl Housekeeping {
             }
             Fact::HealerRuns { usage, leads, alarms, effects } => {
                 let story = || format!("with {usage:?} and {alarms:?}, the healer does {effects:?}");
-                return member.heals(usage, leads, alarms, effects).or_else(|place| object(place, story()));
+                return member
+                    .heals(usage, (leads, self.has_tenants), alarms, effects)
+                    .or_else(|place| object(place, story()));
             }
             _ => {}
         }
@@ -214,6 +232,9 @@ impl Checker for Housekeeping {
                 // The quota ends with the safety phase.
                 let (bytes, is_in_force) = ((key.len() + value.len()) as u64, now_us < self.knobs.safety_ms * 1_000);
                 return self.members.of(*member).answered(*number, bytes, outcome, is_in_force);
+            }
+            Seen::Served { served: Served::Checked { request, .. }, .. } => {
+                self.has_tenants |= request.tenant_change.is_some()
             }
             Seen::Committed { entries, .. } => {
                 let sizes = entries.iter().map(|entry| entry.data().len() as u64);

@@ -15,7 +15,7 @@ use lockstep_core::member::driver::admission::{self, Demand};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::work;
 use lockstep_core::member::membership::Membership;
-use lockstep_core::member::tenants::{Tenant, Tenants};
+use lockstep_core::member::tenants::{Pace, Tenant, Tenants};
 use lockstep_core::member::{check, portable};
 use lockstep_core::mvcc::{Size, View};
 use lockstep_core::ports::clock::Instant;
@@ -46,6 +46,8 @@ pub struct Memory {
     pub(crate) is_swept: bool,
     /// The same for compactions.
     pub(crate) is_compacted: bool,
+    /// What the rates of its tenant make of the call that arrives.
+    pub(crate) pace: Pace,
 }
 
 /// An answer whose rows are still to be read.
@@ -69,14 +71,14 @@ impl SimMember {
             tenants: process.turns.tenants.clone(),
             is_swept: process.is_swept(),
             is_compacted: process.is_swept() && !process.apply.compacts(),
+            pace: Pace::default(),
         })
     }
 
-    /// Charges a request to the rates of its tenant. The wait for a rate is not simulated.
-    pub(crate) fn pace(&self, request: &InternalRaftRequest) -> Result<(), EtcdError> {
-        let Some(tenant) = self.process.as_ref().and_then(|process| process.tenant_of(request)) else { return Ok(()) };
-        let paces = Demand::of(Command::of(request)).accesses.iter().map(|access| tenant.pace(*access, self.now));
-        if paces.filter(|pace| pace.is_refused).count() > 0 { Err(EtcdError::TooManyRequests) } else { Ok(()) }
+    /// Charges a request to the rates of its tenant. The wait is checked, but takes no time.
+    pub(crate) fn pace(&self, request: &InternalRaftRequest) -> Option<Pace> {
+        let tenant = self.process.as_ref()?.tenant_of(request)?;
+        Demand::of(Command::of(request)).accesses.iter().map(|access| tenant.pace(*access, self.now)).max()
     }
 
     /// Checks a request, which has its header, and prepares a write for the log.

@@ -206,9 +206,12 @@ fn tenant(words: &mut Words) -> Result<TenantChange, String> {
     let (name, prefixes) = (word(words, "a tenant")?, list(words, "prefix", |words| word(words, "a prefix"))?);
     let mut fields = Vec::from_iter((!prefixes.is_empty()).then(|| "prefixes".to_owned()));
     let prefixes = prefixes.into_iter().map(String::into_bytes).collect();
-    let mut tenant = Tenant { name, prefixes, ..Tenant::default() };
-    let limits = [&mut tenant.max_keys, &mut tenant.max_bytes, &mut tenant.read_rate, &mut tenant.write_rate];
-    for (name, limit) in ["max-keys", "max-bytes", "read-rate", "write-rate"].into_iter().zip(limits) {
+    let mut tenant =
+        Tenant { name, prefixes, users: list(words, "user", |words| word(words, "a user"))?, ..Tenant::default() };
+    fields.extend((!tenant.users.is_empty()).then(|| "users".to_owned()));
+    let Tenant { max_keys, max_bytes, read_rate, write_rate, weight, .. } = &mut tenant;
+    let limits = [max_keys, max_bytes, read_rate, write_rate, weight];
+    for (name, limit) in ["max-keys", "max-bytes", "read-rate", "write-rate", "weight"].into_iter().zip(limits) {
         if words.take(name) {
             *limit = words.number(name)?;
             fields.push(name.replace('-', "_"));

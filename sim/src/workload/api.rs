@@ -12,13 +12,14 @@ use lockstep_proto::mvccpb::KeyValue;
 
 use super::{Kind, Work, call};
 use crate::history::{Operation, Outcome};
+use crate::knobs::Knobs;
 use crate::ops::api::{ApiOp, Proof};
 use crate::ops::{LeaseOp, OpAnswer};
 use crate::random::Random;
 
 /// The knob `api` is the weight of both.
-pub const KIND: Kind = Kind { name: "api", make: |_| Box::new(Api::new(false)), weight: 1 };
-pub const WITH_USERS: Kind = Kind { make: |_| Box::new(Api::new(true)), ..KIND };
+pub const KIND: Kind = Kind { name: "api", make: |_| Box::new(Api::new(false, false)), weight: 1 };
+pub const WITH_USERS: Kind = Kind { make: |_| Box::new(Api::new(true, false)), ..KIND };
 
 /// In order. They sort behind the keys of all other workloads, so that a deletion may have an open end.
 const KEYS: [&str; 8] = ["~k/a", "~k/a\\0", "~k/b", "~k/t/1", "~k/t/2", "~k/t/3", "~k/u", "~k/v"];
@@ -42,6 +43,7 @@ const KEPT_TOKENS: usize = 4;
 #[derive(Debug, Default)]
 struct Api {
     has_users: bool,
+    favours_tenants: bool,
     /// The calls that come next. The first one is repeated until it has an answer.
     chores: VecDeque<Operation>,
     extras: Option<Extras>,
@@ -71,9 +73,20 @@ struct Draw<'a> {
     fresh: &'a mut dyn FnMut() -> String,
 }
 
+/// Beside a neighbour that is a tenant, there are always further ones, which change more often.
+pub(crate) fn kind(knobs: &Knobs) -> Kind {
+    let make: fn(u64) -> Box<dyn Work> = match (knobs.users, knobs.tenant_keys) {
+        (0, 0) => KIND.make,
+        (0, _) => |_| Box::new(Api::new(false, true)),
+        (_, 0) => WITH_USERS.make,
+        _ => |_| Box::new(Api::new(true, true)),
+    };
+    Kind { make, weight: knobs.api, ..KIND }
+}
+
 impl Api {
-    fn new(has_users: bool) -> Api {
-        let mut api = Api { has_users, newest: 1, ..Api::default() };
+    fn new(has_users: bool, favours_tenants: bool) -> Api {
+        let mut api = Api { has_users, favours_tenants, newest: 1, ..Api::default() };
         if has_users {
             api.plan(&["add-role keys", "allow keys readwrite ~k/ to ~k/v", "add-role more"]);
             api.plan(&["allow more readwrite ~k/u to \\0", "add-role many"]);
@@ -113,17 +126,21 @@ impl Api {
     fn administer(&mut self, random: &mut Random) -> String {
         let (tenant, prefixes) = random.pick(&TENANTS);
         let prefixes = random.pick(prefixes);
-        let limit = random.pick(&["max-keys 1", "max-keys 2", "max-keys 3", "max-bytes 50", "max-bytes 2000"]);
-        let rate = random.pick(&["", "", " read-rate 1", " write-rate 2", " read-rate 5 write-rate 0"]);
+        let (keys, bytes) = (random.pick(&[0, 1, 2, 3, 9]), random.pick(&[0, 1, 1, 50, 500]) * random.between(10, 80));
+        let limits = [format!(" max-keys {keys}"), format!(" max-bytes {bytes}"), format!(" weight {keys}")];
+        let [keys, bytes, weight] = limits.map(|limit| if random.permille(600) { limit } else { String::new() });
+        let users = random.pick(&["", "", "", " user ann", " user bob and root", " user ann and bob"]);
+        let rate = random.pick(&["", "", " read-rate 1", " write-rate 2", " read-rate 3 write-rate 0"]);
+        let settings = format!("{users}{keys}{bytes}{rate}{weight}");
         let extras = *self.extras.get_or_insert_with(|| Extras {
-            tenants: random.permille(400),
+            tenants: random.permille(400) || self.favours_tenants,
             alarms: random.permille(400),
-            compactions: random.permille(800),
+            compactions: random.permille(if self.favours_tenants { 400 } else { 800 }),
         });
         match random.below(20) {
-            0..6 if extras.tenants => format!("tenant add {tenant} prefix {prefixes} {limit}{rate}"),
-            6..8 if extras.tenants => format!("tenant set {tenant} prefix {prefixes}"),
-            8..10 if extras.tenants => format!("tenant set {tenant} {limit}{rate}"),
+            0..4 if extras.tenants => format!("tenant add {tenant} prefix {prefixes}{settings}"),
+            4..6 if extras.tenants => format!("tenant set {tenant} prefix {prefixes}"),
+            6..10 if extras.tenants => format!("tenant set {tenant}{settings}"),
             10 if extras.tenants => format!("tenant delete {tenant}"),
             11 if extras.alarms && self.alarms < MOST_ALARMS => {
                 self.alarms += 1;
@@ -211,6 +228,7 @@ impl Work for Api {
         let (line, needs_root) = match random.below(100) {
             0..7 => return Operation::Lease(self.lease(random)),
             7..16 => (self.administer(random), true),
+            94.. if self.favours_tenants => (self.administer(random), true),
             16..32 if self.has_users => (self.change_users(random), true),
             // etcd's rights to a range that ends before it begins follow from the shape of a tree. The model has none.
             32 => return call(&format!("{} {} to ~k/a as root", random.pick(&["get", "delete"]), random.pick(&KEYS))),

@@ -113,6 +113,7 @@ impl Jobs {
         };
         let (now, leads, usage) = (site.clock_of(id), status.leader == id, Usage::of(&view));
         let facts = Facts { now, leads, usage, alarms: member.alarms().into(), tenants: memory.tenants };
+        let result = if let Outcome::Answered(result) = outcome { result } else { Ok(()) };
         let mut notes = Vec::new();
         let action = routine.step(&facts, outcome, &mut notes);
         for note in &notes {
@@ -122,7 +123,7 @@ impl Jobs {
             let fact = match *note {
                 Note::QuotaChecked(_, ref effects) => Fact::HealerRuns { usage, leads, alarms: &facts.alarms, effects },
                 Note::HistoryChecked(chosen) => Fact::CompactorRuns { now, usage, leads, chosen },
-                Note::Compacted(_, result) => Fact::CompactorHears { now, result },
+                Note::Compacted(..) => Fact::CompactorHears { now, result },
                 _ => continue,
             };
             site.tell(id, fact);

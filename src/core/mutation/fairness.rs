@@ -24,7 +24,7 @@ rows! {
     QuotaWithoutReservation "quota-without-reservation" {
         about: "concurrent writes exceed the quota of a tenant",
         source: "a check without a reservation",
-        checkers: &["fairness"],
+        checkers: &["model"],
         trigger: &[],
         knobs: [("flood_writes", 40), ("tenant_keys", 10), ("users", 0), ("quota_bytes", 0)],
     }
@@ -33,7 +33,7 @@ rows! {
     TimeoutFreesQuota "timeout-frees-quota" {
         about: "a client's timeout frees its room in the quota of a tenant",
         source: "an earlier version of Lockstep",
-        checkers: &["fairness", "model"],
+        checkers: &["model"],
         trigger: &[],
         knobs: [("flood_writes", 20), ("tenant_keys", 10), ("backlog_bytes", 0), ("flood_gives_up", 5)],
     }

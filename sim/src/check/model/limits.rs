@@ -1,11 +1,13 @@
 //! The limits that a member checks when a call arrives: the rates of tenants, and the work of a txn.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::touched::Touch;
 use lockstep_core::member::apply::txn::is_readonly;
 use lockstep_core::ports::clock::Instant;
+use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::compare::CompareTarget::{Lease, Value};
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 
@@ -28,13 +30,14 @@ pub(super) struct Rates {
 }
 
 impl Rates {
-    /// Counts a call, and returns whether it is to be refused. Between the two bounds, the member's decision holds.
+    /// Counts a call, and returns whether it is to be refused, or else its wait in ms. Between the two bounds, the
+    /// member's decision holds.
     pub(super) fn refuse(
         &mut self,
         (state, now): (&State, Instant),
         (by, request): (&RequestHeader, &InternalRaftRequest),
         is_refused: bool,
-    ) -> bool {
+    ) -> (bool, RangeInclusive<u64>) {
         let mut touches = Vec::new();
         Command::of(request).inspect(|command| command.touches(&mut |touch| touches.push(touch)));
         let tenant_of = |touch: &Touch| {
@@ -42,22 +45,25 @@ impl Rates {
             let may_use = || !state.users.is_on || state.users.require_range(by, access, key, b"").is_ok();
             state.tenants.of_key(key).filter(|_| may_use())
         };
-        let Some((added_at, tenant)) = touches.iter().find_map(tenant_of) else { return false };
-        let writes = touches.iter().any(|touch| touch.writes());
+        let tenant = state.tenants.of_user(&by.username).or_else(|| touches.iter().find_map(tenant_of));
+        let Some((added_at, tenant)) = tenant else { return (false, 0..=0) };
+        let writes = touches.is_empty() || touches.iter().any(|touch| touch.writes());
         let reads = !writes || touches.iter().any(|touch| !touch.writes() && !touch.keys().1.is_empty());
-        let (now_ns, mut must, mut may) = (now.0 * 1_000_000, false, false);
+        let (now_ns, mut least_ns, mut most_ns) = (now.0 * 1_000_000, 0, 0);
         for (is_write, applies, rate) in [(false, reads, tenant.read_rate), (true, writes, tenant.write_rate)] {
             let Some(cost_ns) = 1_000_000_000u64.checked_div(rate).filter(|_| applies) else { continue };
-            let exceeds = |until_ns: &mut u64, counts: bool| {
+            let ahead_ns = |until_ns: &mut u64, counts: bool| {
                 let next_ns = now_ns.max(*until_ns) + cost_ns;
                 *until_ns = if counts { next_ns.min(now_ns + AHEAD_NS) } else { *until_ns };
-                next_ns > now_ns + AHEAD_NS
+                next_ns - now_ns
             };
-            must |= exceeds(self.least_ns.entry((*added_at, is_write)).or_default(), !is_refused);
-            let most_ns = self.most_ns.entry((tenant.name.clone(), is_write)).or_default();
-            may |= exceeds(most_ns, !is_refused || reads && writes);
+            least_ns = ahead_ns(self.least_ns.entry((*added_at, is_write)).or_default(), !is_refused).max(least_ns);
+            let until_ns = self.most_ns.entry((tenant.name.clone(), is_write)).or_default();
+            most_ns = ahead_ns(until_ns, !is_refused || reads && writes).max(most_ns);
         }
-        must || may && is_refused
+        sometimes!(least_ns > AHEAD_NS, "judged: rate of a tenant");
+        let [least_ms, most_ms] = [least_ns, most_ns].map(|ns| (ns.min(AHEAD_NS) / 1_000_000).saturating_sub(1_000));
+        (least_ns > AHEAD_NS || most_ns > AHEAD_NS && is_refused, least_ms..=most_ms)
     }
 }
 

@@ -79,8 +79,8 @@ struct Process {
     witnessed: BTreeSet<u64>,
     rooms: Vec<tenants::Room>,
     rates: limits::Rates,
-    /// When the last call has arrived, and whether deleted keys had stopped counting then.
-    arrival: (Instant, bool),
+    /// When the last call has arrived, whether deleted keys had stopped counting then, and its wait in ms.
+    arrival: (Instant, bool, u64),
     /// The ids of its clients' writes that have no answer, and whether the member has their entries.
     unanswered: BTreeMap<u64, bool>,
 }
@@ -155,7 +155,7 @@ impl Model {
         let Some(applied) = self.of.of(member).applied else { return Ok(()) };
         match *served {
             Served::Arrived(memory) => {
-                self.of.of(member).arrival = (memory.now, memory.is_swept);
+                self.of.of(member).arrival = (memory.now, memory.is_swept, memory.pace.wait_ms);
                 let Some(state) = self.log.at(memory.index) else { return Ok(()) };
                 if !state.users.equals(&memory.auth) {
                     let (index, found, users) = (memory.index, &memory.auth, &state.users);
@@ -172,11 +172,16 @@ impl Model {
                 let keeps_deleted = request.txn.as_ref().is_some_and(shape::keeps_deleted);
                 // A member may leave this refusal to the entry.
                 let lacks_space = !state.alarms.is_empty() && shape::needs_space(request);
-                let Process { rates, arrival: (now, is_swept), .. } = self.of.of(member);
-                let is_too_fast = rates.refuse((state, *now), (by, request), result == Err(EtcdError::TooManyRequests));
+                let Process { rates, arrival: (now, is_swept, wait_ms), .. } = self.of.of(member);
+                let (is_too_fast, waits_ms) =
+                    rates.refuse((state, *now), (by, request), result == Err(EtcdError::TooManyRequests));
+                if is_too_fast == (result == Err(EtcdError::TooManyRequests)) && !waits_ms.contains(wait_ms) {
+                    return object("wrong wait", format!("member {member} waits {wait_ms} ms, not {waits_ms:?}"));
+                }
                 let (mistake, has_excess) = (shape::mistake(request), result == Err(EtcdError::TooManyOps));
                 let is_too_long = request.txn.as_ref().is_some_and(|txn| shape::length(txn) > TXN_OPS.get());
                 let is_too_heavy = limits::compares_too_much(request, &self.log.keys, state.moment.revision);
+                sometimes!(is_too_heavy, "judged: work of a txn");
                 let expected = is_too_fast
                     .then_some(EtcdError::TooManyRequests)
                     .or((is_too_long && (has_excess || mistake.is_none())).then_some(EtcdError::TooManyOps))

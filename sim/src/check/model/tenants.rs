@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use lockstep_core::member::tenants::history;
 use lockstep_core::mvcc::Size;
 use lockstep_core::mvcc::read::prefix_end;
+use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest};
 use lockstep_proto::locksteppb::tenant_change::Action;
@@ -31,13 +32,17 @@ pub(super) struct Room {
     added_at: u64,
     least: Size,
     most: Size,
-    /// What its puts may add to the history.
-    row_bytes: u64,
+    /// What its puts may add to the history: at least, and at most.
+    row_bytes: (u64, u64),
 }
 
 impl Tenants {
     pub(super) fn of_key(&self, key: &[u8]) -> Option<&(u64, Tenant)> {
         self.0.values().find(|(_, tenant)| tenant.prefixes.iter().any(|prefix| key.starts_with(prefix)))
+    }
+
+    pub(super) fn of_user(&self, user: &String) -> Option<&(u64, Tenant)> {
+        self.0.values().find(|(_, tenant)| tenant.users.contains(user))
     }
 
     /// `None` if the change is invalid.
@@ -52,6 +57,8 @@ impl Tenants {
         for field in &change.fields {
             match field.as_str() {
                 "prefixes" => tenant.prefixes.clone_from(&given.prefixes),
+                "users" => tenant.users.clone_from(&given.users),
+                "weight" => tenant.weight = given.weight,
                 "max_keys" => tenant.max_keys = given.max_keys,
                 "max_bytes" => tenant.max_bytes = given.max_bytes,
                 "read_rate" => tenant.read_rate = given.read_rate,
@@ -60,11 +67,14 @@ impl Tenants {
             }
         }
         let others = self.0.values().map(|(_, other)| other).filter(|other| other.name != tenant.name);
+        let shares_user = others.clone().flat_map(|other| &other.users).any(|user| tenant.users.contains(user));
+        let needs_prefix = tenant.users.is_empty() || tenant.max_keys > 0 || tenant.max_bytes > 0;
+        let is_invalid = shares_user || needs_prefix && tenant.prefixes.is_empty() || tenant.weight > 1_000;
         let mut prefixes = Vec::from_iter(others.chain([&tenant]).flat_map(|tenant| &tenant.prefixes));
         prefixes.sort();
         let is_name = tenant.name.len() <= 128
             && tenant.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-        if !is_name || tenant.prefixes.is_empty() || prefixes.windows(2).any(|pair| pair[1].starts_with(pair[0])) {
+        if !is_name || is_invalid || prefixes.windows(2).any(|pair| pair[1].starts_with(pair[0])) {
             return None;
         }
         self.0.insert(tenant.name.clone(), (added_at, tenant));
@@ -99,7 +109,9 @@ impl Tenants {
                 (least.keys > 0 && tenant.max_keys > 0 && sum.keys > tenant.max_keys)
                     || (least.bytes > 0 && tenant.max_bytes > 0 && sum.bytes > tenant.max_bytes)
             };
-            let under_way = rooms.iter().filter(|room| room.added_at == *added_at).map(|room| room.least).sum();
+            let own = rooms.iter().filter(|room| room.added_at == *added_at);
+            let under_way = own.clone().map(|room| room.least).sum();
+            sometimes!(exceeds(under_way), "judged: quota of a tenant");
             if fits && exceeds(under_way) {
                 let story = format!(
                     "at index {index}, member {member} takes a write of {least:?} for tenant {}, which uses {used:?} \
@@ -112,7 +124,13 @@ impl Tenants {
                 let free_bytes = space.quota_bytes.saturating_sub(space.size_bytes + more_bytes);
                 free_bytes < space.quota_bytes / 10 && history_bytes + more_bytes > free_bytes
             };
-            if fits && is_too_long(ROW_BYTES) {
+            let written = |put: &PutRequest| if put.ignore_value { Size::default() } else { whole(put) };
+            // While half of the store is free, a member need not count.
+            let new_bytes = ROW_BYTES * most.keys + growth(&write.request, &written).bytes;
+            let least_bytes = if 2 * space.size_bytes > space.quota_bytes { new_bytes } else { 0 };
+            let is_over = is_too_long(least_bytes + own.map(|room| room.row_bytes.0).sum::<u64>());
+            sometimes!(is_over, "judged: history of a tenant");
+            if fits && is_over {
                 let story = format!("member {member} adds to {history_bytes} bytes of {} in {space:?}", tenant.name);
                 return object("history beyond its limit", story);
             }
@@ -126,8 +144,8 @@ impl Tenants {
             let row_bytes: u64 = shape::parts(&write.request).into_iter().map(row).sum();
             let under_way = rooms.iter().filter(|room| room.tenant == tenant.name);
             has_cause |= !is_swept || exceeds(under_way.clone().map(|room| room.most).sum());
-            has_cause |= is_too_long(row_bytes + under_way.map(|room| room.row_bytes).sum::<u64>());
-            let (tenant, added_at) = (tenant.name.clone(), *added_at);
+            has_cause |= is_too_long(row_bytes + under_way.map(|room| room.row_bytes.1).sum::<u64>());
+            let (tenant, added_at, row_bytes) = (tenant.name.clone(), *added_at, (least_bytes, row_bytes));
             rooms.extend(fits.then_some(Room { id, tenant, added_at, least, most, row_bytes }));
         }
         if fits || has_cause {

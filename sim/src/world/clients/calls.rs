@@ -45,20 +45,22 @@ pub(super) struct Call {
 impl Clients {
     pub(super) fn call(&mut self, site: &mut Site, client: u64, ask: &ApiOp, timeout_ms: u64) -> Result<(), Failure> {
         let (number, member) = (self.pending[&client].number, self.pending[&client].member);
-        let memory = site.machine(member).member.memory().expect("it runs");
+        let at = &site.machines[&member].member;
+        let mut memory = at.memory().expect("it runs");
+        let mut entry = InternalRaftRequest { header: identify(&memory, client, ask), ..ask.request().clone() };
+        memory.pace = entry.header.as_ref().and_then(|_| at.pace(&entry)).unwrap_or_default();
         show(site, member, Served::Arrived(&memory))?;
-        let Some(by) = identify(&memory, client, ask) else {
+        let Some(by) = entry.header.clone() else {
             sometimes!("token refused");
             return self.answered(site, client, refused(EtcdError::InvalidAuthToken));
         };
-        let mut entry = InternalRaftRequest { header: Some(by.clone()), ..ask.request().clone() };
         // Passwords are not checked here. As with a salt, each hash differs from all others.
         let added = entry.auth_user_add.as_mut().map(|add| &mut add.hashed_password);
         if let Some(hash) = added.or(entry.auth_user_change_password.as_mut().map(|new| &mut new.hashed_password)) {
             *hash = base64::encode(&number.to_be_bytes());
         }
         let at = &site.machines[&member].member;
-        let result = at.pace(&entry).and_then(|()| at.admit(&mut entry));
+        let result = if memory.pace.is_refused { Err(EtcdError::TooManyRequests) } else { at.admit(&mut entry) };
         show(site, member, Served::Checked { index: memory.index, by: &by, request: ask.request(), result })?;
         if let Err(error) = result {
             return self.answered(site, client, refused(error));
