@@ -114,10 +114,18 @@ impl Archive {
         let revision =
             within.get((dice >> 8) as u16 as usize % within.len().max(1)).map(|point| Target::Revision(point.revision));
         let entry = Target::Index(from.index + (dice >> 16) % (to.index - from.index + 1));
-        for target in revision.into_iter().chain([if is_end || dice >> 40 & 1 == 0 { Target::Newest } else { entry }]) {
-            let plan = contents.plan(bucket, target).map_err(|error| unreadable(error.into()))?;
-            let plan = plan.ok_or_else(|| unreadable(format!("{target:?} is refused").into()))?;
-            let snapshot = plan.snapshots[(dice >> 48) as usize % plan.snapshots.len()];
+        // Plans change at snapshots, and at the ends of a stretch.
+        let edges = Vec::from_iter(stretch.snapshots.iter().map(|snapshot| snapshot.moment).chain([to]));
+        let (edge, off) = (edges[(dice >> 24) as usize % edges.len()], [-1, 0, 0, 1][(dice >> 44) as usize % 4]);
+        let near = [Target::Revision(edge.revision + off), Target::Index(edge.index.saturating_add_signed(off))];
+        let last = if is_end || dice >> 40 & 1 == 0 { Target::Newest } else { entry };
+        for target in revision.into_iter().chain([last]).chain(near) {
+            let plan = match contents.plan(bucket, target).map_err(|error| unreadable(error.into()))? {
+                None if off != 0 && near.contains(&target) => continue,
+                plan => plan.ok_or_else(|| unreadable(format!("{target:?} is refused").into()))?,
+            };
+            let nth = if near.contains(&target) { plan.snapshots.len() - 1 } else { (dice >> 48) as usize };
+            let snapshot = plan.snapshots[nth % plan.snapshots.len()];
             if bucket.is_overtaken(&snapshot.name(plan.timeline.number)) {
                 continue;
             }
@@ -125,7 +133,7 @@ impl Archive {
             let (view, _backend) =
                 restore(bucket, &plan, base).map_err(|error| unreadable(format!("{target:?}: {error}").into()))?;
             sometimes!(view.applied_index() > snapshot.moment.index, "archive restored from a snapshot and its log");
-            self.compare(target, &view)?;
+            self.compare(target, &view, plan.snapshots[0].moment.index)?;
         }
         Ok(())
     }
@@ -135,12 +143,13 @@ impl Archive {
         self.entries(&Segment::decode(first, body.clone()).unwrap_or_default().entries)
     }
 
-    fn compare(&self, target: Target, view: &View) -> Result<(), Objection> {
+    fn compare(&self, target: Target, view: &View, oldest: u64) -> Result<(), Objection> {
         let (index, revision) = (view.applied_index(), view.rev());
         let first = self.published.get(self.published.partition_point(|(published, ..)| *published < index));
         let point = self.points.iter().find(|point| point.index == index);
+        let is_late = index > oldest && self.published.iter().any(|it| it.0 < index && it.1 == revision);
         let is_right = match target {
-            Target::Revision(wanted) => revision == wanted,
+            Target::Revision(wanted) => revision == wanted && !is_late,
             Target::Index(wanted) => index == wanted,
             _ => index == self.restorable,
         };

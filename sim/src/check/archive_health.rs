@@ -4,7 +4,7 @@
 //! * **The time** is `--archive-verify-interval`, two surveys, and what it takes to read the chain twice. It counts
 //!   while one healthy member leads, and gets its answers from the bucket. Without any uploads the metric stands
 //!   still, which raises the alert.
-//! * **A broken chain is replaced** within twice that time, plus the longest pause between two replacements.
+//! * **A broken chain is replaced** and reported within twice that time, plus the pause between replacements.
 //! * **Retention** removes a snapshot only if a later one is old enough by a correct clock, and was then intact.
 //!
 //! What restores is decided by a plain model of the intact objects.
@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use lockstep_core::member::archive::format::{self, Header, Kind, Snapshot};
+use lockstep_core::sometimes;
 
 use super::{Checker, Objection, Seen, object};
 use crate::bucket::{SURVEY_MS, VERIFY_MS, unix_ms};
@@ -26,8 +27,12 @@ const READING_US: u64 = 2_000_000;
 const READING_DELAYS: u64 = 2_000;
 const JUDGE_EVERY_US: u64 = 500_000;
 
+#[derive(Default)]
 pub(super) struct ArchiveHealth {
-    knobs: Knobs,
+    archive_ms: u64,
+    archive_snapshot_ms: u64,
+    archive_retention_ms: u64,
+    delay_us: u64,
     health: Health,
     has_misdated: bool,
     intact: BTreeMap<String, Header>,
@@ -57,20 +62,8 @@ struct Stored {
 
 impl ArchiveHealth {
     pub(super) fn new(knobs: &Knobs) -> ArchiveHealth {
-        ArchiveHealth {
-            knobs: knobs.clone(),
-            health: Health::default(),
-            has_misdated: false,
-            intact: BTreeMap::new(),
-            snapshots: BTreeMap::new(),
-            applied_us: BTreeMap::new(),
-            lost_us: BTreeMap::new(),
-            vouched: BTreeMap::new(),
-            leader: (0, 0),
-            judged_us: 0,
-            right_us: 0,
-            awaited: (0, 0),
-        }
+        let Knobs { archive_ms, archive_snapshot_ms, archive_retention_ms, delay_us, .. } = *knobs;
+        ArchiveHealth { archive_ms, archive_snapshot_ms, archive_retention_ms, delay_us, ..ArchiveHealth::default() }
     }
 
     fn created(&mut self, name: &str, header: Header) {
@@ -88,7 +81,7 @@ impl ArchiveHealth {
     fn removed(&mut self, now_us: u64, name: &String) -> Result<(), Objection> {
         let Some(gone) = self.intact.remove(name).and(self.snapshots.get(name)) else { return Ok(()) };
         // Beside a wrong wall clock, ages come from a monotonic clock, which drifts.
-        let retention_us = self.knobs.archive_retention_ms * if self.has_misdated { 500 } else { 1_000 };
+        let retention_us = self.archive_retention_ms * if self.has_misdated { 500 } else { 1_000 };
         let takes_over = |later: &Stored| {
             let applied = self.applied_us.range(later.snapshot.moment.index..).next();
             let old_us = applied.map_or(0, |(_, at_us)| at_us / 1_000 * 1_000) + retention_us;
@@ -135,16 +128,20 @@ impl ArchiveHealth {
         if !self.vouched.values().all(is_fresh) || self.reaches(said) {
             self.right_us = self.right_us.max(now_us);
         }
-        if self.awaited.0 == 0 || self.reaches(self.awaited.0) {
+        if self.awaited.0 == 0 || self.reaches(self.awaited.0) && poll.vouched >= Some((self.awaited.0, 0)) {
             self.awaited = (poll.applied, self.awaited.1.max(now_us));
         }
-        let stated_us = (VERIFY_MS + 2 * SURVEY_MS) * 1_000 + READING_US + READING_DELAYS * self.knobs.delay_us;
+        let stated_us = (VERIFY_MS + 2 * SURVEY_MS) * 1_000 + READING_US + READING_DELAYS * self.delay_us;
         if self.right_us + stated_us < now_us {
             let story = format!("the metric says entry {said}, and has been wrong since {} ms", self.right_us / 1_000);
             return object("archive is green, but does not restore", story);
         }
         let (index, since_us) = self.awaited;
-        if since_us + 2 * stated_us + (self.knobs.archive_snapshot_ms + self.knobs.archive_ms) * 1_000 < now_us {
+        // The pause doubles with each replacement.
+        let pause_ms = self.archive_snapshot_ms.min(SURVEY_MS << self.snapshots.len().min(20));
+        let most_us = 2 * stated_us + (pause_ms + self.archive_ms) * 1_000;
+        sometimes!(self.lost_us.values().any(|at_us| at_us + most_us < now_us), "judged: broken chain is replaced");
+        if since_us + most_us < now_us {
             return object("broken chain stays", format!("entry {index} of {} ms does not restore", since_us / 1_000));
         }
         Ok(())
@@ -158,7 +155,7 @@ impl Checker for ArchiveHealth {
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            _ if self.knobs.archive_ms == 0 => {}
+            _ if self.archive_ms == 0 => {}
             Seen::Health(health) => {
                 if self.health.of(self.leader.1) != Condition::Healthy {
                     self.excuse(now_us);

@@ -19,7 +19,7 @@ use crate::facts::{ArchiverFact, Fact};
 use crate::knobs::Knobs;
 
 /// So many times are looked up in each timeline, whenever the bucket is shown.
-const SAMPLES: u64 = 8;
+const SAMPLES: u64 = 16;
 /// A deposed leader may date its last entries after those of its successor, which then get this date, too.
 const SKEW_MS: u64 = 1_000;
 

@@ -13,9 +13,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use lockstep_core::member::archive::format::{self, End, Header, Kind, Snapshot};
+use lockstep_core::sometimes;
 
 use super::{Checker, Objection, PerMember, Seen, object};
-use crate::bucket::unix_ms;
+use crate::bucket::{SURVEY_MS, unix_ms};
 use crate::facts::{ArchiverFact, ArchiverPoll, Fact};
 use crate::health::{Condition, Health};
 use crate::knobs::Knobs;
@@ -203,6 +204,8 @@ impl ArchiveUpkeep {
     }
 
     fn keeps_up(&mut self, now_us: u64, id: u64, applied: u64) -> Result<(), Objection> {
+        sometimes!(!self.lost.is_empty(), "judged: upkeep of the archive after a lost object");
+        sometimes!(self.misdated.is_some(), "judged: upkeep of the archive after a wrong clock");
         let (knobs, member) = (&self.knobs, self.members.of(id));
         let newest = self.timelines.values().max_by_key(|timeline| timeline.end.index);
         let archived = newest.map_or(0, |timeline| timeline.end.index);
@@ -239,7 +242,11 @@ impl ArchiveUpkeep {
         let is_recent =
             |it: Snapshot| is_dated(self.misdated, it) && it.moment.unix_ms > unix_ms(member.troubled_until_us);
         let oldest = timeline.snapshots.keys().find(|name| !self.lost.contains(*name));
-        if needed.filter(|name| is_recent(timeline.snapshots[*name].0)) > oldest {
+        // A step back that is too short for a jump counts, and so makes the earlier snapshots younger.
+        let most_ms = 2 * (knobs.archive_snapshot_ms + SURVEY_MS);
+        let ascend =
+            timeline.snapshots.values().map(|it| it.0.moment.unix_ms).is_sorted_by(|a, b| a <= b || a - b > most_ms);
+        if ascend && needed.filter(|name| is_recent(timeline.snapshots[*name].0)) > oldest {
             return object("expired snapshot stays", format!("{oldest:?} is still there"));
         }
         Ok(())

@@ -118,7 +118,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let leader = sight.leaders.last().copied().unwrap_or(member);
     if sight.knobs.archive_harm > 0 && random.permille(750) {
         let (kind, newer) = (*random.pick(OBJECTS), *random.pick(&[0, 0, 1, 2, 5]));
-        let harms = Trouble::Harms { kind, newer, is_removed: random.permille(600) };
+        let harms = Trouble::Harms { kind, newer, is_removed: random.permille(500) };
         let dates = Trouble::Dates { minutes: *random.pick(&[-43_200, -60, -5, 5, 60, 43_200]) };
         return Some(fault(leader, *random.pick(&[harms, harms, dates]), sight.knobs.fault_most_ms * 1_000));
     }
@@ -131,7 +131,7 @@ fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     }
     let by_us = links::duration_us(random, sight);
     let trouble = *random.pick(&[Trouble::Fails, Trouble::Loses, Trouble::Delays(by_us), Trouble::Lingers(by_us)]);
-    Some(fault(member, trouble, links::duration_us(random, sight)))
+    Some(fault(*random.pick(&[leader, leader, member]), trouble, links::duration_us(random, sight)))
 }
 
 fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {

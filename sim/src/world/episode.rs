@@ -207,7 +207,7 @@ pub(crate) const SUBJECTS: &[Subject] = &[
             // An empty store takes 24 KiB.
             ("quota_bytes", &[36_000, 45_000, 60_000]),
             ("padding_bytes", &[500, 2_000]),
-            ("api", &[0, 100]),
+            ("api", &[0, 100, 100]),
             ("tenant_keys", &[15]),
             ("quota_auto_heal", &[0, 1, 1, 1]),
             ("tight_member", &[0, 0, 1]),
@@ -248,14 +248,14 @@ pub(crate) const SUBJECTS: &[Subject] = &[
         faults: &[
             "bucket",
             "4000..12000 bucket A forgets|corrupts log|part|snapshot 0|0|1|3 for 3s; 0..4000 -|-|kill A for 2s",
-            "4000..9000 bucket A dates ahead|behind 1|1|5 for 2s|6s; 0..6000 -|-|kill A for 2s",
+            "4000..9000 bucket A dates ahead|behind|behind 1 for 2s|6s; 0..6000 -|-|kill A for 2s",
         ],
         work: "registers lease",
         quiet_ms: 25_000,
         knobs: &[
             ("archive_ms", &[500]),
             ("archive_snapshot_ms", &[4_000, 60_000]),
-            ("archive_retention_ms", &[1, 6_000]),
+            ("archive_retention_ms", &[0, 1, 6_000]),
             ("archive_harm", &[1]),
             ("fault_most_ms", &[3_000, 8_000]),
             ("think_most_ms", &[2_000, 10_000]),
