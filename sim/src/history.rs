@@ -341,4 +341,15 @@ pub struct Weighed {
     pub(crate) space: Space,
     /// The meter of each tenant, in the order of their names.
     pub(crate) history_bytes: Vec<u64>,
+    pub(crate) charge: Charge,
+}
+
+/// How a write counts at the gates, and for the memory budget.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Charge {
+    pub weight: u64,
+    /// Without the length of the request.
+    pub cost: u64,
+    pub answer: lockstep_core::mvcc::Size,
+    pub rewritten_bytes: u64,
 }

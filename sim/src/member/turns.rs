@@ -7,7 +7,7 @@ use bytes::Bytes;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::driver::admission;
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost};
+use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost, work};
 use lockstep_core::member::raft::{Proposal, withdrawal};
 use lockstep_core::member::tenants::history::{self, Space, Writing};
 use lockstep_core::member::tenants::{Reserved, Tenants};
@@ -19,7 +19,7 @@ use prost::Message;
 
 use super::calls::Tokens;
 use super::{Event, Process, SimMember};
-use crate::history::{Turn, Weighed};
+use crate::history::{Charge, Turn, Weighed};
 use crate::knobs::Knobs;
 
 /// Zero means: as in the server.
@@ -143,17 +143,21 @@ impl Process {
         admission::check(&self.status(), self.consensus.consensus().standing())?;
         let (command, data) = (Command::of(request).expect("a known request"), Bytes::from(request.encode_to_vec()));
         let space = Space { quota_bytes, size_bytes: self.view.size_bytes() };
-        let reserved = admission::reserve(&self.turns.tenants, command, space, &|key| self.view.estimate(key, b"", 1));
+        let flow = self.tenant_of(request).map_or(Flow::numbered(client), |tenant| tenant.flow);
+        let (cost, size_of) = (cost::of_write(command, || &self.view), |key: &[u8]| self.view.estimate(key, b"", 1));
+        let reserved = admission::reserve(&self.turns.tenants, command, space, &size_of);
         if !self.turns.tenants.is_empty() {
             let (index, fits, is_swept) = (self.view.applied_index(), reserved.is_ok(), self.is_swept());
             let history_bytes = self.turns.tenants.all().map(|tenant| history::bytes_of(tenant)).collect();
-            let write = Weighed { id, request: request.clone(), index, fits, is_swept, space, history_bytes };
+            let answer = work::of_answer(&self.view, command, work::Limits::DEFAULT).expect("the store is small");
+            let rewritten_bytes = work::rewritten_bytes(command, &size_of);
+            let charge = Charge { weight: flow.weight, cost, answer, rewritten_bytes };
+            let write = Weighed { id, request: request.clone(), index, fits, is_swept, space, history_bytes, charge };
             events.push(Event::Turn(Turn::Weighed(Box::new(write))));
         }
         let reserved = reserved.map_err(|_| EtcdError::NoSpace)?;
-        let flow = self.tenant_of(request).map_or(Flow::numbered(client), |tenant| tenant.flow);
         let key = request.put.as_ref().map(|put| &put.key).filter(|key| self.turns.tenants.of_key(key).is_some());
-        let cost = cost::of_write(command, || &self.view) + data.len() as u64;
+        let cost = cost + data.len() as u64;
         events.push(Event::Turn(Turn::Arrives { id, flow, cost, of_tenant: key.cloned() }));
         let place = self.turns.gates.enter(now, flow, cost, || (id, data.clone()));
         let waits_until = Instant(now.0 + admission::turn_wait_ms(expires.saturating_since(now)));

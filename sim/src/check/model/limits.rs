@@ -6,19 +6,25 @@ use std::ops::RangeInclusive;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::touched::Touch;
 use lockstep_core::member::apply::txn::is_readonly;
+use lockstep_core::member::fair::{SWEEP_KEYS, cost};
+use lockstep_core::mvcc::Size;
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::compare::CompareTarget::{Lease, Value};
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use lockstep_proto::locksteppb::Tenant;
 
 use super::keys::Keys;
 use super::log::State;
 use super::shape::{self, Part};
+use super::tenants::{growth, size};
 use crate::check::users::Access;
+use crate::history::Weighed;
 use crate::member::calls::{COMPARED_BYTES, COMPARED_KEYS};
 
 /// A burst of one second, and a wait of 250 ms.
 const AHEAD_NS: u64 = 1_250_000_000;
+const ROW_COST: u64 = 256;
 
 /// Until when the calls at one member have used up each rate: by tenant, and by whether it is that of writes.
 #[derive(Default)]
@@ -38,18 +44,11 @@ impl Rates {
         (by, request): (&RequestHeader, &InternalRaftRequest),
         is_refused: bool,
     ) -> (bool, RangeInclusive<u64>) {
-        let mut touches = Vec::new();
-        Command::of(request).inspect(|command| command.touches(&mut |touch| touches.push(touch)));
-        let tenant_of = |touch: &Touch| {
-            let (key, access) = (touch.keys().0, if touch.writes() { Access::Write } else { Access::Read });
-            let may_use = || !state.users.is_on || state.users.require_range(by, access, key, b"").is_ok();
-            state.tenants.of_key(key).filter(|_| may_use())
-        };
-        let tenant = state.tenants.of_user(&by.username).or_else(|| touches.iter().find_map(tenant_of));
-        let Some((added_at, tenant)) = tenant else { return (false, 0..=0) };
+        let Some((added_at, tenant)) = tenant_of(state, by, request) else { return (false, 0..=0) };
+        let (touches, mut least_ns, mut most_ns) = (touches(request), 0, 0);
         let writes = touches.is_empty() || touches.iter().any(|touch| touch.writes());
         let reads = !writes || touches.iter().any(|touch| !touch.writes() && !touch.keys().1.is_empty());
-        let (now_ns, mut least_ns, mut most_ns) = (now.0 * 1_000_000, 0, 0);
+        let now_ns = now.0 * 1_000_000;
         for (is_write, applies, rate) in [(false, reads, tenant.read_rate), (true, writes, tenant.write_rate)] {
             let Some(cost_ns) = 1_000_000_000u64.checked_div(rate).filter(|_| applies) else { continue };
             let ahead_ns = |until_ns: &mut u64, counts: bool| {
@@ -65,6 +64,36 @@ impl Rates {
         let [least_ms, most_ms] = [least_ns, most_ns].map(|ns| (ns.min(AHEAD_NS) / 1_000_000).saturating_sub(1_000));
         (least_ns > AHEAD_NS || most_ns > AHEAD_NS && is_refused, least_ms..=most_ms)
     }
+}
+
+/// Whether a write has the weight of its tenant, and is charged for the rows that it compares, keeps and returns.
+pub(super) fn is_charged(Weighed { request, charge, .. }: &Weighed, keys: &Keys, state: &State) -> bool {
+    let live = |key: &[u8], end: &[u8]| keys.live(key, end, state.moment.revision).iter().map(size).sum::<Size>();
+    let answer = shape::weigh(request, &|part| match part {
+        Part::Range(range) if !range.count_only => {
+            let sees_put = |earlier: Part, later: Part, _| {
+                matches!((earlier, later), (Part::Put(put), Part::Range(it))
+                    if std::ptr::eq(it, range) && shape::contains(&it.key, &it.range_end, &put.key))
+            };
+            let own = Size { keys: request.txn.iter().any(|txn| shape::has_pair(txn, &sees_put)).into(), bytes: 0 };
+            own + keys.range(range, state.moment).unwrap_or_default().kvs.iter().map(size).sum()
+        }
+        Part::Put(put) if put.prev_kv => live(&put.key, b""),
+        Part::Delete(delete) if delete.prev_kv => live(&delete.key, &delete.range_end),
+        _ => Size::default(),
+    });
+    let rows = shape::parts(request).into_iter().map(|part| match part {
+        Part::Compare(it) if it.target() == Value => live(&it.key, &it.range_end),
+        Part::Compare(it) => Size { bytes: 0, ..live(&it.key, &it.range_end) },
+        Part::Delete(it) => Size { keys: live(&it.key, &it.range_end).keys.min(SWEEP_KEYS as u64) / 2, bytes: 0 },
+        Part::Put(_) | Part::Range(_) => Size { keys: 1, bytes: 0 },
+    });
+    let kept = growth(request, &|put| if put.ignore_value { live(&put.key, b"") } else { Size::default() }).bytes;
+    let tenant = request.header.as_ref().and_then(|by| tenant_of(state, by, request));
+    charge.weight == tenant.map_or(1, |(_, tenant)| tenant.weight.max(1))
+        && charge.cost >= cost::REQUEST + kept + rows.map(|rows| ROW_COST * rows.keys + rows.bytes).sum::<u64>()
+        && charge.rewritten_bytes == kept
+        && answer - charge.answer == Size::default()
 }
 
 /// Whether a write compares or keeps more rows than it may.
@@ -85,4 +114,21 @@ pub(super) fn compares_too_much(request: &InternalRaftRequest, keys: &Keys, revi
     }
     !request.txn.as_ref().is_some_and(is_readonly)
         && (bytes_by_key.len() > COMPARED_KEYS.get() || bytes_by_key.values().sum::<usize>() > COMPARED_BYTES.get())
+}
+
+fn tenant_of<'a>(state: &'a State, by: &RequestHeader, request: &InternalRaftRequest) -> Option<&'a (u64, Tenant)> {
+    let of_key = |touch: Touch| {
+        let (key, access) = (touch.keys().0, if touch.writes() { Access::Write } else { Access::Read });
+        state
+            .tenants
+            .of_key(key)
+            .filter(|_| !state.users.is_on || state.users.require_range(by, access, key, b"").is_ok())
+    };
+    state.tenants.of_user(&by.username).or_else(|| touches(request).into_iter().find_map(of_key))
+}
+
+fn touches(request: &InternalRaftRequest) -> Vec<Touch<'_>> {
+    let mut touches = Vec::new();
+    Command::of(request).inspect(|command| command.touches(&mut |touch| touches.push(touch)));
+    touches
 }

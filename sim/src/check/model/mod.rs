@@ -138,6 +138,12 @@ impl Model {
             Turn::Weighed(write) => {
                 let Some(state) = self.log.at(write.index) else { return Ok(()) };
                 state.tenants.judge_write(member, write, (&self.log.keys, state.moment), &mut process.rooms)?;
+                if write.is_swept && !limits::is_charged(write, &self.log.keys, state) {
+                    return object(
+                        "wrong charge",
+                        format!("member {member} at index {}: {:?}", write.index, write.charge),
+                    );
+                }
             }
             Turn::Passes { id } => _ = process.unanswered.insert(*id, false),
             Turn::Leaves { id, is_applied } => {

@@ -1,6 +1,7 @@
 //! What follows from a request alone: its parts, and whether it is valid.
 
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::Size;
 use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest};
 
@@ -47,6 +48,19 @@ fn parts_of_operation(operation: &pb::RequestOp) -> Vec<Part<'_>> {
 
 fn nested(operation: &pb::RequestOp) -> Option<&pb::TxnRequest> {
     if let Some(Request::RequestTxn(txn)) = &operation.request { Some(txn) } else { None }
+}
+
+/// Adds up the operations of a request. A txn counts with the larger of its branches.
+pub(super) fn weigh(request: &InternalRaftRequest, of: &dyn Fn(Part) -> Size) -> Size {
+    fn of_txn(txn: &pb::TxnRequest, of: &dyn Fn(Part) -> Size) -> Size {
+        let of_operation = |operation| match nested(operation) {
+            Some(txn) => of_txn(txn, of),
+            None => parts_of_operation(operation).into_iter().map(of).sum(),
+        };
+        let [one, other]: [Size; 2] = [&txn.success, &txn.failure].map(|branch| branch.iter().map(of_operation).sum());
+        Size { keys: one.keys.max(other.keys), bytes: one.bytes.max(other.bytes) }
+    }
+    request.txn.as_ref().map_or_else(|| parts(request).into_iter().map(of).sum(), |txn| of_txn(txn, of))
 }
 
 /// The txn that the client has sent. An envelope around it has an empty operation, which no client can send.
@@ -109,7 +123,7 @@ pub(super) fn keeps_deleted(txn: &pb::TxnRequest) -> bool {
 }
 
 /// Whether two parts that can run after each other clash. The flag says that each is in a nested txn of its own.
-fn has_pair(txn: &pb::TxnRequest, clash: &dyn Fn(Part, Part, bool) -> bool) -> bool {
+pub(super) fn has_pair(txn: &pb::TxnRequest, clash: &dyn Fn(Part, Part, bool) -> bool) -> bool {
     let operations_clash = |earlier: &pb::RequestOp, later: &pb::RequestOp| {
         let (are_nested, others) = (nested(earlier).and(nested(later)).is_some(), parts_of_operation(later));
         parts_of_operation(earlier).into_iter().any(|one| others.iter().any(|other| clash(one, *other, are_nested)))

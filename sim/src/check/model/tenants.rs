@@ -6,8 +6,7 @@ use lockstep_core::member::tenants::history;
 use lockstep_core::mvcc::Size;
 use lockstep_core::mvcc::read::prefix_end;
 use lockstep_core::sometimes;
-use lockstep_proto::etcdserverpb::request_op::Request;
-use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest};
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use lockstep_proto::locksteppb::tenant_change::Action;
 use lockstep_proto::locksteppb::{Tenant, TenantChange};
 use lockstep_proto::mvccpb::KeyValue;
@@ -204,20 +203,10 @@ fn used(tenant: &Tenant, keys: &Keys, now: Moment) -> Size {
     used
 }
 
-fn size(row: &KeyValue) -> Size {
+pub(super) fn size(row: &KeyValue) -> Size {
     Size { keys: 1, bytes: (row.key.len() + row.value.len()) as u64 }
 }
 
-/// What a request may add. A txn counts with the larger of its branches.
-fn growth(request: &InternalRaftRequest, of_put: &dyn Fn(&PutRequest) -> Size) -> Size {
-    fn of_txn(txn: &TxnRequest, of_put: &dyn Fn(&PutRequest) -> Size) -> Size {
-        let of_operation = |operation: &RequestOp| match &operation.request {
-            Some(Request::RequestPut(put)) => of_put(put),
-            Some(Request::RequestTxn(nested)) => of_txn(nested, of_put),
-            _ => Size::default(),
-        };
-        let [one, other]: [Size; 2] = [&txn.success, &txn.failure].map(|branch| branch.iter().map(of_operation).sum());
-        Size { keys: one.keys.max(other.keys), bytes: one.bytes.max(other.bytes) }
-    }
-    request.put.iter().map(of_put).chain(request.txn.iter().map(|txn| of_txn(txn, of_put))).sum()
+pub(super) fn growth(request: &InternalRaftRequest, of_put: &dyn Fn(&PutRequest) -> Size) -> Size {
+    shape::weigh(request, &|part| if let Part::Put(put) = part { of_put(put) } else { Size::default() })
 }
