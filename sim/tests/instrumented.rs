@@ -77,7 +77,7 @@ fn episodes_find_what_real_clients_have_met() {
     let Some(sim) = Sim::find() else { return };
     for (options, checker) in [
         ("--episode sessions --mutation no-leader-at-once --seeds 1..8", "no-leader"),
-        ("--episode relays --mutation relay-overloads-link --seeds 1..12", "availability"),
+        ("--episode narrow-relays --mutation relay-overloads-link --seeds 1..4", "availability"),
     ] {
         sim.prints(&format!("swarm {options}"), |line| line.contains(&format!("fails: {checker}")));
     }
@@ -151,7 +151,7 @@ fn scenarios_fail_with_the_bugs_that_they_are_about() {
 #[test]
 fn an_explanation_shows_the_cause() {
     let Some(sim) = Sim::find() else { return };
-    sim.load("cloudflare-2020", Some("no-pre-vote"));
+    sim.load("appends-lost-heartbeats-pass", Some("idle-leader-stays"));
     sim.prints("explain file --text", |line| line.contains("at 3: put ") && line.contains("timed out"));
     sim.load("figure-8", Some("commit-of-old-term"));
     let (is_success, output) = sim.run("explain file --pictures pictures");

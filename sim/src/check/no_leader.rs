@@ -1,7 +1,7 @@
 //! What clients that require a leader are told (`docs/internals/failover.md`). E is the election timeout.
 //!
 //! * **Not too early.** A member says `no leader` only after E without one, after it has stepped down, or before its
-//!   first leader. It may also end open watches when it lags by 2 E.
+//!   first leader. It ends open watches only after 3 E, or when it lags by 2 E.
 //! * **Not too late.** Without a leader, it holds no request for more than E, and keeps no watch for more than 3 E.
 //!   A member that is cut off has no leader after 2 E. One that lags by 5 E keeps no watch.
 //!
@@ -50,6 +50,9 @@ struct Member {
     /// When it was last faulty, and until when it may take itself for behind.
     faulty_us: u64,
     lags_until_us: u64,
+    /// When it last had no leader, and when it last had one for long enough that its streams have noticed.
+    unled_us: u64,
+    steady_us: u64,
     /// When it last had no healthy leader to compare itself with.
     untold_us: u64,
     /// The requests that have arrived since it had a leader, and the open watchers, each with the time of its arrival.
@@ -82,6 +85,11 @@ impl NoLeader {
         // A stalled log lags, too. A member stays behind until it has kept up once, which may take 2 E.
         if lag_us + 2 * slack_us >= 2 * election_us || condition != Condition::Healthy {
             member.lags_until_us = now_us + 2 * (election_us + slack_us);
+        }
+        if status.leader == 0 {
+            member.unled_us = now_us;
+        } else if now_us > member.unled_us.max(member.faulty_us) + 2 * (BEAT_US + slack_us) {
+            member.steady_us = now_us;
         }
         let is_told = self.health.links.is_empty() && self.health.of(status.leader) == Condition::Healthy;
         if !is_told || condition == Condition::Faulty || [0, status.id].contains(&status.leader) {
@@ -174,10 +182,20 @@ impl Checker for NoLeader {
                 }
             }
             Seen::Watch { watcher, member, event } if self.watchers.contains(&watcher) => {
-                let Member { watching, lags_until_us, .. } = self.members.of(member);
+                let Member { watching, lags_until_us, steady_us, faulty_us, .. } = self.members.of(member);
                 match event {
                     WatchEvent::Asked { .. } => _ = watching.insert(watcher, now_us),
                     WatchEvent::Refused { .. } if watching.contains_key(&watcher) && now_us <= *lags_until_us => {}
+                    WatchEvent::Refused { .. }
+                        if watching.contains_key(&watcher)
+                            && faulty_us < steady_us
+                            && now_us + 2 * BEAT_US < *steady_us + 3 * self.election_us =>
+                    {
+                        return object(
+                            "watch ended too early",
+                            format!("member {member} had a leader at {} ms", *steady_us / 1_000),
+                        );
+                    }
                     WatchEvent::Refused { .. } => return self.told(now_us, member, "watch ended too early"),
                     WatchEvent::Broken | WatchEvent::Canceled | WatchEvent::Compacted { .. } => {
                         watching.remove(&watcher);

@@ -5,7 +5,7 @@
 //! ```text
 //! a member has become healthy       6 ticks, and then while it gains on what was committed by then
 //! a member is sent a snapshot       the transfer, and the pause before the next attempt
-//! a link has failed or returned     6 ticks; an election timeout more if a detour must be replaced
+//! a link has failed or returned     6 or 8 ticks; an election timeout more if a detour must be replaced
 //! a member campaigns                the bound of recovery begins anew, for a few elections
 //! a limit of Raft applies           until the leader's next step
 //! ```
@@ -19,6 +19,7 @@ use super::Bounds;
 use super::cluster::{Change, Cluster};
 use crate::check::Seen;
 use crate::facts::Fact;
+use crate::health::LinkState;
 
 /// A dead link costs up to so many ticks.
 const DETOUR_TICKS: u64 = 6;
@@ -114,7 +115,9 @@ impl Duties {
             let until_us = self.routes_us.entry(pair(from, to)).or_default();
             let was_usable =
                 *until_us < now_us && !cluster.has_relayed(from, to, now_us.saturating_sub(bounds.election_us));
-            *until_us = if was_usable { soon_us } else { soon_us + bounds.election_us };
+            // If only one direction is cut, its sender learns of that from the other member.
+            let hint_us = if cluster.health.link(to, from) == LinkState::Healthy { 2 * bounds.tick_us } else { 0 };
+            *until_us = if was_usable { soon_us + hint_us } else { soon_us + bounds.election_us };
         }
         self.elections = 0;
         if self.find_working(now_us, cluster, bounds).is_none() {
@@ -130,17 +133,18 @@ impl Duties {
         let is_bounded = bounds.has_stable_leaders() || leader.is_some() || cluster.health.links.is_empty();
         let has_majority = cluster.are_majority(|id| cluster.majority.contains(&id) && !self.of(id).is_exempt(now_us));
         for id in Vec::from_iter(self.members.keys().copied()) {
-            let is_served = cluster.leader().is_none_or(|it| self.is_served(now_us, it.status.id, id, cluster, bounds));
+            let is_served = cluster.leader().is_none_or(|it| self.is_served(now_us, it.status.id, id, cluster));
             let is_free =
                 is_bounded && has_majority && cluster.majority.contains(&id) && !self.of(id).is_exempt(now_us);
+            let may_lag = cluster.leader().is_some_and(|it| is_throttled(now_us, it.status.id, id, cluster, bounds));
             let duty = match leader {
                 Some(_) if !is_served => Duty::None,
-                Some(leader) if is_free && self.keeps_up(id, &leader, cluster) => Duty::Serve,
+                Some(leader) if is_free && !may_lag && self.keeps_up(id, &leader, cluster) => Duty::Serve,
                 _ if is_free => Duty::Recover,
                 _ => Duty::None,
             };
             let owed = self.members.entry(id).or_default();
-            if duty == Duty::None || !is_served {
+            if duty == Duty::None || !is_served || may_lag {
                 owed.target = committed;
             }
             if duty.min(owed.duty) == Duty::None {
@@ -190,20 +194,20 @@ impl Duties {
 
     fn find_working(&self, now_us: u64, cluster: &Cluster, bounds: &Bounds) -> Option<Status> {
         let leader = cluster.leader().filter(|it| cluster.is_newest(&it.voters) && it.status.transferee == 0)?.status;
-        let helps = |id| self.is_served(now_us, leader.id, id, cluster, bounds) && self.keeps_up(id, &leader, cluster);
+        let helps = |id| {
+            self.is_served(now_us, leader.id, id, cluster)
+                && self.keeps_up(id, &leader, cluster)
+                && !is_throttled(now_us, leader.id, id, cluster, bounds)
+        };
         (cluster.majority.contains(&leader.id) && helps(leader.id) && cluster.are_majority(helps)).then_some(leader)
     }
 
     /// Whether neither a fault nor an exemption stands between a leader and this member.
-    fn is_served(&self, now_us: u64, leader: u64, id: u64, cluster: &Cluster, bounds: &Bounds) -> bool {
-        let is_erratic = bounds.knobs.worst_hop_us() > bounds.knobs.hop_us();
-        let is_throttled = (is_erratic || cluster.late_until_us > now_us.saturating_sub(LONGEST_REST_US))
-            && cluster.has_relayed(leader, id, now_us.saturating_sub(bounds.election_us));
+    fn is_served(&self, now_us: u64, leader: u64, id: u64, cluster: &Cluster) -> bool {
         cluster.is_healthy(id)
             && cluster.reaches(leader, id)
             && !self.of(id).is_exempt(now_us)
             && self.routes_us.get(&pair(leader, id)).is_none_or(|until_us| *until_us < now_us)
-            && !is_throttled
     }
 
     fn keeps_up(&self, id: u64, leader: &Status, cluster: &Cluster) -> bool {
@@ -223,6 +227,12 @@ impl Owed {
             self.undisturbed_since_us = now_us;
         }
     }
+}
+
+fn is_throttled(now_us: u64, leader: u64, id: u64, cluster: &Cluster, bounds: &Bounds) -> bool {
+    let is_erratic = bounds.knobs.worst_hop_us() > bounds.knobs.hop_us();
+    (is_erratic || cluster.late_until_us > now_us.saturating_sub(LONGEST_REST_US))
+        && cluster.has_relayed(leader, id, now_us.saturating_sub(bounds.election_us))
 }
 
 fn pair(one: u64, other: u64) -> (u64, u64) {

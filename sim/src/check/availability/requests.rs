@@ -25,8 +25,8 @@ const READER_US: u64 = 200_000;
 pub(super) struct Requests {
     /// By kind and number.
     open: BTreeMap<(Kind, u64), Open>,
-    /// By member: for how long requests have waited since the last answer to one of their kind.
-    gaps_us: BTreeMap<(u64, Kind), u64>,
+    /// By member and kind: when a request first waited after the last answer, and for how long any have waited.
+    gaps_us: BTreeMap<(u64, Kind), (u64, u64)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,10 +127,12 @@ impl Requests {
         }
         self.gaps_us.retain(|(member, _), _| duties.of(*member).recovers_since_us + passed_us < now_us);
         for ((member, kind), waited_us) in waiting.into_iter().filter(|it| duties.of(it.0.0).duty > Duty::None) {
-            let gap_us = self.gaps_us.entry((member, kind)).or_default();
-            *gap_us += waited_us;
-            if *gap_us > bounds.recovery_us + answer_us && bounds.patience_us() > bounds.hops_us {
-                let [since_ms, gap_ms] = [duties.of(member).recovers_since_us, *gap_us].map(|us| us / 1_000);
+            let (first_us, sum_us) = self.gaps_us.entry((member, kind)).or_insert((now_us, 0));
+            *sum_us += waited_us;
+            // If messages are often late, a few requests in a row may time out in a cluster that works.
+            let is_proven = *sum_us > bounds.recovery_us.min(2 * bounds.patience_us()) + answer_us;
+            if is_proven && now_us > *first_us + bounds.recovery_us + answer_us {
+                let [since_ms, gap_ms] = [duties.of(member).recovers_since_us, now_us - *first_us].map(|us| us / 1_000);
                 return kind.object(format!(
                     "member {member} has been in a healthy majority since {since_ms} ms, but has let its clients wait \
                      for {gap_ms} ms without one answer"

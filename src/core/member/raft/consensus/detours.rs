@@ -18,11 +18,12 @@ use super::{Consensus, MAX_INFLIGHT_MESSAGES};
 use crate::member::relay::Throttle;
 use crate::ports::clock::Instant;
 use crate::ports::network::Links;
+use crate::tunable::Tunable;
 
 /// An append may take this much longer than a probe, because the follower writes it to disk.
 const FSYNC_MS: u64 = 50;
 /// A follower that lacks so much should get it from a leader with a direct link.
-const BACKLOG_BYTES: u64 = 1 << 20;
+const BACKLOG_BYTES: Tunable = Tunable::new(1 << 20, 1 << 10);
 
 #[derive(Debug, Default)]
 pub(super) struct Detours {
@@ -95,7 +96,7 @@ impl Consensus {
     }
 
     pub(super) fn has_relayed_backlog(&self) -> bool {
-        self.detours.links.relayed.keys().any(|id| self.bytes_missing_at(*id) >= BACKLOG_BYTES)
+        self.detours.links.relayed.keys().any(|id| self.bytes_missing_at(*id) >= BACKLOG_BYTES.get_u64())
     }
 
     /// Must be called at the end of each step, and while fetched entries are readable.
