@@ -11,7 +11,7 @@ rows! {
         checkers: FORGOTTEN,
         trigger: RESTARTS,
         knobs: [("fsync_us", 8_000), ("slow_fsync_permille", 100), ("slow_fsync_most_us", 50_000),
-            ("fault_every_ms", 500)],
+            ("fault_every_ms", 500), ("spares", 0), ("auto_rejoin", 0)],
     }
 
     /// A completed fsync also counts for entries that were appended after it had started (as in raft-rs's
