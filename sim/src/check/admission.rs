@@ -30,17 +30,14 @@ impl Checker for Admission {
 
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         let Seen::Within { member, fact } = seen else { return Ok(()) };
+        let replication = [MsgApp, MsgAppResp, MsgHeartbeat, MsgHeartbeatResp, MsgSnap];
         match fact {
             Fact::WipedIsUnknown => drop(self.taken_for_new.insert(*member)),
             Fact::WipedHears { from } if !self.taken_for_new.contains(member) => {
                 let story = format!("member {member} has lost its data, and accepts a message of member {from}");
                 return object("wiped member takes part", story);
             }
-            Fact::GuardOpens(types)
-                if !types
-                    .iter()
-                    .any(|it| matches!(it, MsgApp | MsgAppResp | MsgHeartbeat | MsgHeartbeatResp | MsgSnap)) =>
-            {
+            Fact::GuardOpens(types) if !types.iter().any(|it| replication.contains(it)) => {
                 return object("guard opens too early", format!("member {member} has only heard {types:?}"));
             }
             Fact::Change(ChangeCheck { change: change @ Change::Promote { .. }, .. }) if !promotes(change) => {
@@ -52,10 +49,8 @@ impl Checker for Admission {
                     "member {member} answers {change:?} with {verdict:?}; connected: {connected_ms:?}, progress: \
                      {progress:?}, {membership:?}"
                 );
-                return object(
-                    if verdict.is_ok() { "unsafe change is accepted" } else { "safe change is refused" },
-                    story,
-                );
+                let place = if verdict.is_ok() { "unsafe change is accepted" } else { "safe change is refused" };
+                return object(place, story);
             }
             _ => {}
         }

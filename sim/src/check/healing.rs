@@ -173,7 +173,7 @@ impl Checker for Healing {
                 self.health = (*health).clone();
                 self.members.values_mut().for_each(|member| member.hindered_us = now_us);
             }
-            Seen::Ended { member } => self.member(*member).runs = false,
+            Seen::Ended { member } => (self.member(*member).runs, self.member(*member).hindered_us) = (false, now_us),
             Seen::Published { member, view } => self.member(*member).applied = view.applied_index(),
             Seen::Members { index, membership, .. } => {
                 if *index >= self.voters.0 {

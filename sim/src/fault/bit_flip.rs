@@ -52,17 +52,11 @@ fn draw(kind: &'static str, random: &mut Random, sight: &DrawContext) -> Option<
         if is_store { path == "member/snap/db" } else { path.starts_with("member/wal/") && path.ends_with(".seg") }
     };
     let files: Vec<String> = disk.files().into_iter().filter(wanted).collect();
-    if files.is_empty() {
-        return None;
-    }
+    let last = files.last()?;
     // Only at the end of the log can corruption be mistaken for a torn write.
     let is_at_end = !is_store && random.permille(500);
-    let path = if is_at_end { files.last()? } else { random.pick(&files) }.clone();
-    let contents = disk.contents(&path).ok()?;
-    let used = used_pages(&contents);
-    if used.is_empty() {
-        return None;
-    }
+    let path = if is_at_end { last } else { random.pick(&files) }.clone();
+    let contents = disk.contents(&path).ok().filter(|contents| has_data(contents))?;
     let is_repaired = is_store && sight.knobs.auto_repair > 0;
     if is_repaired
         && random.permille(700)
@@ -84,18 +78,17 @@ fn draw(kind: &'static str, random: &mut Random, sight: &DrawContext) -> Option<
             let last = contents.iter().rposition(|byte| *byte != 0).unwrap_or(0);
             (last as u64).saturating_sub(random.below(END_BYTES))
         } else {
-            place_in(random, &used, &contents)
+            used_place(random, &contents)?
         };
-        (offset, random.below(8) as u8)
+        Some((offset, random.below(8) as u8))
     });
-    let bits = bits.collect();
+    let bits = bits.collect::<Option<_>>()?;
     Some(fault(kind, member, path, bits, down_us(random, sight)))
 }
 
-/// The numbers of the pages that contain data. In other pages, which are all zeros, corruption has no effect.
-fn used_pages(contents: &[u8]) -> Vec<usize> {
-    let pages = contents.chunks(PAGE).enumerate();
-    pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0)).map(|(number, _)| number).collect()
+/// Among zeros, corruption has no effect.
+fn has_data(bytes: &[u8]) -> bool {
+    bytes.iter().any(|byte| *byte != 0)
 }
 
 /// The offsets of a store that may belong to packed values. A page of redb's trees begins with 1 or 2.
@@ -115,15 +108,11 @@ fn bits_of_leaf(random: &mut Random, contents: &[u8]) -> Option<Vec<(u64, u8)>> 
     Some(places().filter(|(_, bytes)| *bytes == key).map(|(at, _)| (at as u64, 0)).collect())
 }
 
-fn place_in(random: &mut Random, used: &[usize], contents: &[u8]) -> u64 {
-    let page = *random.pick(used) * PAGE;
-    page as u64 + random.below(PAGE.min(contents.len() - page) as u64)
-}
-
 /// A random offset in a page that contains data.
 pub(super) fn used_place(random: &mut Random, contents: &[u8]) -> Option<u64> {
-    let used = used_pages(contents);
-    (!used.is_empty()).then(|| place_in(random, &used, contents))
+    let used = Vec::from_iter(contents.chunks(PAGE).enumerate().filter(|(_, page)| has_data(page)));
+    let (number, page) = random.try_pick(&used)?;
+    Some((number * PAGE) as u64 + random.below(page.len() as u64))
 }
 
 fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String> {

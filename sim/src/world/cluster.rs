@@ -20,6 +20,7 @@ use super::World;
 use super::events::What;
 use super::site::{Failure, Site};
 use crate::check::Seen;
+use crate::facts::{Fact, RepairFact};
 use crate::fault::budget::Standing;
 use crate::fault::change::{self, Change};
 use crate::machine::{Machine, Place};
@@ -244,7 +245,7 @@ impl World {
     pub(super) fn retire(&mut self, id: u64, place: Place, why: &str) {
         self.site.machine(id).patient = None;
         if place != Place::Wiped {
-            self.site.give_up_repair(id);
+            self.site.tell(id, Fact::Repair(RepairFact::GivenUp));
         }
         let machine = self.site.machine(id);
         machine.place = place;

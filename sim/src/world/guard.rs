@@ -11,11 +11,11 @@ use lockstep_core::member::membership::guard::{
     ASK_TIMEOUT_MS, Answer, Effect, ForeignCluster, Guard, Input, Local, judge, took_part,
 };
 use lockstep_core::member::raft::Input as RaftInput;
-use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::Attributes;
 use lockstep_proto::raftpb::Message;
 
 use super::events::What;
+use super::repair::demand;
 use super::site::{Failure, Site};
 use crate::facts::Fact;
 
@@ -37,6 +37,8 @@ struct Guarded {
     publications: Option<BTreeSet<u64>>,
     /// The peers that have taken this process for that of a new member.
     vouching: BTreeSet<u64>,
+    /// A peer's messages may be ignored until 100 ms after its answer. `None` after a refusal.
+    ignored_ms: Option<BTreeMap<u64, u64>>,
 }
 
 /// Why the guard ends its process.
@@ -47,9 +49,7 @@ pub(super) enum Step {
     Publish,
     /// The answer of this peer is due.
     Answer(Member),
-    /// The request to this peer has timed out.
-    Silence(Member),
-    Wake,
+    Input(Input),
 }
 
 impl Guards {
@@ -68,9 +68,8 @@ impl Guards {
             let answers: Vec<(u64, Answer)> = peers.map(|peer| (peer, answer_of(site, peer, id))).collect();
             let foreign = if joins { ForeignCluster::Refuse } else { ForeignCluster::Tolerate { token: "" } };
             for (peer, answer) in &answers {
-                if let Err(reason) = judge(local, &Member { id: *peer, ..Member::default() }, answer, foreign) {
-                    return Err(Stop(format!("does not start: {reason}")));
-                }
+                judge(local, &Member { id: *peer, ..Member::default() }, answer, foreign)
+                    .map_err(|reason| Stop(format!("does not start: {reason}")))?;
             }
             if joins && site.was_wiped(id) && answers.iter().any(|(_, answer)| vouches(id, answer)) {
                 site.tell(id, Fact::WipedIsUnknown);
@@ -89,7 +88,8 @@ impl Guards {
         }
         let guard = Guard::new(local, &status, joins);
         site.machine(id).is_guarded = !guard.is_open();
-        self.of.insert(id, Guarded { guard, publications: Some(BTreeSet::new()), vouching: BTreeSet::new() });
+        let (publications, ignored_ms) = (Some(BTreeSet::new()), Some(BTreeMap::new()));
+        self.of.insert(id, Guarded { guard, publications, vouching: BTreeSet::new(), ignored_ms });
         site.after(0, id, site.boot_of(id) + 1, What::Guard(Step::Publish));
         Ok(true)
     }
@@ -105,6 +105,7 @@ impl Guards {
 
     pub(super) fn guard_step(&mut self, site: &mut Site, id: u64, step: Step) -> Result<(), Stop> {
         match step {
+            Step::Publish if site.keepers_rest() => {}
             Step::Publish => self.publish(site, id),
             Step::Answer(peer) => {
                 let answer = answer_of(site, peer.id, id);
@@ -113,8 +114,7 @@ impl Guards {
                 }
                 self.guard_input(site, id, Input::Answer { peer, answer })?;
             }
-            Step::Silence(peer) => self.guard_input(site, id, Input::Answer { peer, answer: Answer::Silent })?,
-            Step::Wake => self.guard_input(site, id, Input::Wake)?,
+            Step::Input(input) => self.guard_input(site, id, input)?,
         }
         site.wake(id);
         Ok(())
@@ -131,14 +131,10 @@ impl Guards {
     }
 
     fn publish(&mut self, site: &mut Site, id: u64) {
-        if site.keepers_rest() {
-            return;
-        }
         let Some(publications) = self.of.get_mut(&id).and_then(|of| of.publications.as_mut()) else { return };
-        let machine = site.machines.get_mut(&id).expect("a member of this world");
         let attributes = Attributes { name: format!("m{id}"), client_urls: vec![format!("http://m{id}:2379")] };
-        let expires = Instant(machine.clock.now(site.now_us).0 + site.knobs.request_timeout_ms);
-        publications.extend(machine.member.propose(publication(id, attributes, false), expires));
+        let expires = site.expires_at(id);
+        publications.extend(site.machine(id).member.propose(publication(id, attributes, false), expires));
         site.after(PUBLISH_AGAIN_US, id, site.boot_of(id), What::Guard(Step::Publish));
     }
 
@@ -147,9 +143,16 @@ impl Guards {
         let (Some(guarded), Some(membership)) = (self.of.get_mut(&id), machine.member.membership()) else {
             return Ok(());
         };
-        let boot = machine.boot;
+        let (boot, now) = (machine.boot, site.clock_of(id));
+        let mut is_due = matches!(input, Input::Wake) && !guarded.guard.is_open();
+        match (&input, &mut guarded.ignored_ms) {
+            (Input::Answer { peer, .. }, Some(until)) => drop(until.insert(peer.id, now.0 + 100)),
+            (Input::Message(it), Some(until)) => is_due = until.get(&it.from()).is_some_and(|ms| *ms <= now.0),
+            _ => {}
+        }
         let may_be_open = guarded.guard.is_open() || matches!(input, Input::Published);
-        let effects = guarded.guard.step(machine.clock.now(site.now_us), membership, input);
+        let effects = guarded.guard.step(now, membership, input);
+        site.note(demand(!is_due || !effects.is_empty(), id, "a guard neither asks, delivers nor stops"));
         site.machine(id).is_guarded = !guarded.guard.is_open();
         if guarded.guard.is_open() && !may_be_open {
             let type_of = |effect: &Effect| if let Effect::Deliver(it) = effect { Some(it.r#type()) } else { None };
@@ -170,15 +173,19 @@ impl Guards {
                     deliver(site, id, message);
                 }
                 Effect::Ask(peer) => {
+                    guarded.ignored_ms.as_mut().and_then(|until| until.remove(&peer.id));
                     site.say(&format!("{id:x} asks {:x} for its members", peer.id));
                     // A machine without a process refuses the connection at once.
                     let (wait_us, step) = match site.can_ask(id, peer.id) || !site.is_running(peer.id) {
                         true => (2 * site.knobs.delay_us, Step::Answer(peer)),
-                        false => (ASK_TIMEOUT_MS * 1_000, Step::Silence(peer)),
+                        false => (ASK_TIMEOUT_MS * 1_000, Step::Input(Input::Answer { peer, answer: Answer::Silent })),
                     };
                     site.after(wait_us, id, boot, What::Guard(step));
                 }
-                Effect::WakeAfter { delay_ms } => site.after(delay_ms * 1_000, id, boot, What::Guard(Step::Wake)),
+                Effect::WakeAfter { delay_ms } => {
+                    guarded.ignored_ms = None;
+                    site.after(delay_ms * 1_000, id, boot, What::Guard(Step::Input(Input::Wake)));
+                }
                 Effect::Stop(reason) => return Err(Stop(format!("stops: {reason}"))),
             }
         }
@@ -205,10 +212,8 @@ pub(super) fn answer_of(site: &Site, peer: u64, by: u64) -> Answer {
     let membership = site.machines.get(&peer).and_then(|machine| machine.member.membership());
     let Some(membership) = membership.filter(|_| site.can_ask(by, peer)) else { return Answer::Silent };
     let members: Vec<Member> = membership.members().cloned().collect();
-    if members.is_empty() {
-        return Answer::NoMembers;
-    }
-    Answer::Cluster { cluster_id: site.local(peer).cluster_id, members }
+    let cluster_id = site.local(peer).cluster_id;
+    if members.is_empty() { Answer::NoMembers } else { Answer::Cluster { cluster_id, members } }
 }
 
 impl Site {

@@ -47,14 +47,11 @@ impl Wiped {
 
     /// Whether this is a report of a wiped member about itself.
     pub(super) fn hides(&self, seen: &Seen) -> bool {
-        let member = match seen {
-            Seen::Within { fact: Fact::WipedIsUnknown | Fact::WipedHears { .. } | Fact::Repair(_), .. } => {
-                return false;
-            }
+        let is_wiped = |member: u64| self.members.contains(&member);
+        match seen {
+            Seen::Within { fact: Fact::WipedIsUnknown | Fact::WipedHears { .. } | Fact::Repair(_), .. } => false,
             // The request of an earlier process may reach the bucket late.
-            Seen::Within { fact: Fact::Archiver(ArchiverFact::Removed(_) | ArchiverFact::Lost(_)), .. } => {
-                return false;
-            }
+            Seen::Within { fact: Fact::Archiver(ArchiverFact::Removed(_) | ArchiverFact::Lost(_)), .. } => false,
             Seen::Booted { member, .. }
             | Seen::Within { member, .. }
             | Seen::Ended { member }
@@ -68,12 +65,11 @@ impl Wiped {
             | Seen::Stored { member, .. }
             | Seen::Queued { member, .. }
             | Seen::Turn { member, .. }
-            | Seen::V2Tree { member, .. } => *member,
-            Seen::Stepped { status, .. } => status.id,
-            Seen::Sent { message, .. } => message.from(),
-            _ => return false,
-        };
-        self.members.contains(&member)
+            | Seen::V2Tree { member, .. } => is_wiped(*member),
+            Seen::Stepped { status, .. } => is_wiped(status.id),
+            Seen::Sent { message, .. } => is_wiped(message.from()),
+            _ => false,
+        }
     }
 }
 

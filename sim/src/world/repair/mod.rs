@@ -52,6 +52,7 @@ pub(super) struct Repairs {
     /// Of each member's newest process.
     keepers: BTreeMap<u64, running::Keeper>,
     helpers: BTreeMap<u64, Helper>,
+    waits: BTreeMap<u64, patient::Wait>,
 }
 
 pub(super) enum Step {
@@ -121,11 +122,6 @@ impl Site {
         }
     }
 
-    /// The member is not expected to heal any more.
-    pub(super) fn give_up_repair(&mut self, id: u64) {
-        self.tell(id, Fact::Repair(RepairFact::GivenUp));
-    }
-
     fn examine(&mut self, id: u64) {
         let machine = &self.machines[&id];
         if machine.needs.is_none() || matches!(machine.place, Place::Gone | Place::Lost) {
@@ -169,6 +165,6 @@ impl Site {
 }
 
 /// A promise about files or stores, which the checker `healing` cannot see.
-fn demand(holds: bool, member: u64, place: &'static str) -> Result<(), Failure> {
+pub(super) fn demand(holds: bool, member: u64, place: &'static str) -> Result<(), Failure> {
     if holds { Ok(()) } else { Err(Failure { checker: "healing", place, story: format!("member {member}: {place}") }) }
 }

@@ -8,13 +8,12 @@ use lockstep_core::member::boot::{STORE_PATH, WAL_DIR};
 use lockstep_core::member::membership::guard::Answer;
 use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::helper::Help;
-use lockstep_core::member::repair::patient::{Action, Input, LISTEN_LIMIT_MS, Outcome, Patient, Setup, Symptom};
-use lockstep_core::member::repair::rejoin::{Applicant, Heard, Presence};
+use lockstep_core::member::repair::patient::{Action, Delay, Input, LISTEN_LIMIT_MS, Outcome, Patient, Setup, Symptom};
+use lockstep_core::member::repair::rejoin::{Applicant, Heard, Presence, Verdict};
 use lockstep_core::sometimes;
 use lockstep_core::wal::Wal;
 
 use super::{POLL_US, Step, demand};
-use crate::check::Seen;
 use crate::disk::{Loss, MemDisk};
 use crate::facts::{Fact, RepairFact};
 use crate::fault::change::peer_url;
@@ -29,15 +28,20 @@ const CUT_EVERY: u64 = 3;
 const CUT_WITHIN: u64 = 48;
 
 pub(in crate::world) enum News {
+    /// A pause has ended, or an answer has arrived.
     Input(Input),
     /// A request that was sent at this time may have arrived.
     Request(Action, u64),
     /// The transfer of a store ends, which the peer has begun in this term.
-    Store {
-        peer: u64,
-        term: u64,
-        body: Vec<u8>,
-    },
+    Store { peer: u64, term: u64, body: Vec<u8> },
+}
+
+#[derive(Default)]
+pub(super) struct Wait {
+    /// A member that has restarted for a store exits after 30 s.
+    is_limited: bool,
+    began_ms: Option<u64>,
+    transfers: u32,
 }
 
 impl World {
@@ -74,7 +78,7 @@ impl World {
         }
         let founds = (id <= self.site.knobs.members).then(|| self.site.local(id).cluster_id);
         let patient = self.setup(id).empty(founds, None);
-        self.admit_patient(id, patient);
+        self.admit_patient(id, patient, false);
         false
     }
 
@@ -94,7 +98,7 @@ impl World {
                 let store_suffices = !harm.log && setup.flags.auto_repair && setup.files.peers().is_some();
                 self.site.note(demand(keeps_log || !store_suffices, id, "a sound log is given up"));
                 self.site.needs_repair(id, if keeps_log { Part::Store } else { Part::Log });
-                self.admit_patient(id, patient);
+                self.admit_patient(id, patient, keeps_log && symptom == Symptom::Noted);
             }
             Err(error) => self.patient_ends(id, &error.to_string()),
         }
@@ -112,7 +116,8 @@ impl World {
         Setup { flags: site.repair_flags(), files: site.files_of(id), applicant, others }
     }
 
-    fn admit_patient(&mut self, id: u64, patient: Patient) {
+    fn admit_patient(&mut self, id: u64, patient: Patient, is_limited: bool) {
+        self.repairs.waits.insert(id, Wait { is_limited, ..Wait::default() });
         self.tell_patient(id, patient.presence().nonce, 0, News::Input(Input::Due));
         let machine = self.site.machine(id);
         (machine.patient, machine.paused_until_us) = (Some(patient), 0);
@@ -149,16 +154,27 @@ impl World {
         };
         let now = self.site.clock_of(id);
         let heard = if let Input::Heard(heard) = &input { heard.clone() } else { Vec::new() };
+        let wait = self.repairs.waits.entry(id).or_default();
+        let is_overdue = wait.is_limited && now.0 > *wait.began_ms.get_or_insert(now.0) + 30_000;
+        let must_end = is_overdue || matches!(input, Input::Verdict(Verdict::Refused(_)));
+        let may_end = must_end || matches!(input, Input::Store(_)) || !self.site.cluster.belongs(id);
         let action = self.site.machine(id).patient.as_mut().expect("just found").step(now, input);
         judge_survey(id, &heard, &action)?;
         match action {
             _ if self.site.machines[&id].member.disk().crashed() => self.patient_ends(id, "the power fails"),
             Action::End(Ok(outcome)) => return self.finish_repair(id, outcome, term),
+            Action::End(Err(_)) if !may_end => return demand(false, id, "a member gives up on absent peers"),
             Action::End(Err(why)) => self.patient_ends(id, &why),
             Action::Pause { pause_ms, why } => {
+                let is_transfer = matches!(why, Delay::Transfer { .. });
+                let due_ms = if is_transfer { 300_000.min(250 << wait.transfers.min(11)) } else { 250 };
+                wait.transfers += u32::from(is_transfer);
+                demand(pause_ms == due_ms && (is_transfer || !must_end), id, "a member waits for the wrong time")?;
                 put_out_fuse(&mut self.site, id);
                 self.site.say(&format!("{id:x} waits for {pause_ms}ms: {why:?}"));
-                self.tell_patient(id, life, pause_ms * 1_000, News::Input(Input::Due));
+                // No run outlasts the longest pauses, so these end with the faults.
+                let most_us = (self.site.knobs.safety_ms * 1_000).saturating_sub(self.site.now_us).max(4_000_000);
+                self.tell_patient(id, life, most_us.min(pause_ms * 1_000), News::Input(Input::Due));
             }
             request => self.tell_patient(id, life, self.site.knobs.delay_us, News::Request(request, self.site.now_us)),
         }
@@ -195,6 +211,7 @@ impl World {
         let mut replaced = disk.files();
         let done = match outcome {
             Outcome::Bootstrap => return self.keep_id(id, true),
+            Outcome::Enter { place, .. } if place.member_id == id => return self.keep_id(id, false),
             Outcome::Enter { place, .. } => return self.enter(id, place.member_id),
             Outcome::Fetched { index, .. } => {
                 self.site.say(&format!("{id:x} has fetched the store of entry {index}"));
@@ -226,7 +243,7 @@ impl World {
         if !self.site.was_wiped(id) {
             return self.boot_member(id);
         }
-        self.site.show(&Seen::Within { member: id, fact: &Fact::Repair(RepairFact::Returns { founds }) })?;
+        self.site.tell(id, Fact::Repair(RepairFact::Returns { founds }));
         // It has never published its attributes: the limit that the fault model names.
         self.take_out(id);
         Ok(())
@@ -234,13 +251,9 @@ impl World {
 
     fn enter(&mut self, id: u64, new: u64) -> Result<(), Failure> {
         let stays_learner = !self.repairs.aspirants.contains(&new);
-        if new == id {
-            return self.keep_id(id, false);
-        }
         if self.site.machines[&new].place != Awaited {
-            return self
-                .site
-                .show(&Seen::Within { member: new, fact: &Fact::Repair(RepairFact::Returns { founds: false }) });
+            self.site.tell(new, Fact::Repair(RepairFact::Returns { founds: false }));
+            return Ok(());
         }
         sometimes!("member rejoined");
         self.site.say(&format!("{id:x} rejoins as {new:x}"));

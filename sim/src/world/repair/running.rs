@@ -20,7 +20,7 @@ use crate::world::site::Site;
 
 /// Work that has begun on a damaged file may fail for so long after the repair.
 const AFTERMATH_US: u64 = 5_000_000;
-const UNASKED: &str = "a connected peer is not asked for rows";
+const UNASKED: &str = "the rows of a connected peer are not fetched";
 
 #[derive(Default)]
 pub(super) struct Keeper {
@@ -28,9 +28,10 @@ pub(super) struct Keeper {
     noted: Option<Peers>,
     /// The peers that have answered in this round with an intact store; `None` if rows would suffice.
     intact: Option<Vec<u64>>,
-    /// The peers that were connected at the last round, and those that it has not asked yet.
+    /// The peers that were connected at the last round, and those that may still supply a `wanted` row.
     connected: Vec<u64>,
     unasked: Vec<u64>,
+    wanted: Vec<Revision>,
     /// How long the member has led with known damage; `None` if another fault may have hindered its handover.
     led_ms: Option<u64>,
     healed_us: u64,
@@ -69,31 +70,30 @@ impl World {
             Chore::Round => {
                 let (site, keeper) = (&self.site, self.repairs.keepers.get_mut(&id).expect("the member has booted"));
                 let action = keeper.rounds.begin(site.clock_of(id), cluster(site, id), &site.connected(id), &view);
-                let asks = matches!(action, Action::Ask { .. });
-                keeper.intact = (asks && matches!(view.lost_rows(), Err(Unmendable::NeedsStore))).then(Vec::new);
+                let waits = matches!(action, Action::End { outcome: Outcome::Waiting, .. });
+                let lost = (waits || matches!(action, Action::Ask { .. })).then(|| view.lost_rows());
+                keeper.intact = matches!(lost, Some(Err(Unmendable::NeedsStore))).then(Vec::new);
+                keeper.wanted = lost.iter().flatten().flat_map(|lost| lost.wanted()).collect();
                 let before = std::mem::replace(&mut keeper.connected, site.connected(id));
                 let peers = cluster(site, id).membership.members().map(|peer| peer.id);
                 keeper.unasked = peers.filter(|peer| keeper.connected.contains(peer)).collect();
-                let is_idle = matches!(action, Action::End { outcome: Outcome::Waiting, .. })
-                    && view.lost_rows().is_ok_and(|lost| lost.wanted().next().is_some());
-                let is_late = is_idle && keeper.unasked.iter().any(|peer| !before.contains(peer));
-                self.site.note(demand(!is_late, id, UNASKED));
+                let has_new_peer = keeper.unasked.iter().any(|peer| !before.contains(peer));
+                self.site.note(demand(!waits || keeper.wanted.is_empty() || !has_new_peer, id, UNASKED));
                 self.mend(id, action);
             }
             Chore::Ask(peer, question, sent_us) => {
                 let Some(reached) = self.site.reach(id, &peer.peer_urls[0], sent_us, Help::Rows.limit_ms()) else {
                     return self.next_chore(id, POLL_US, Chore::Ask(peer, question, sent_us));
                 };
-                let is_intact =
-                    |at: &u64| self.site.machines[at].member.view().is_some_and(|it| it.known_damage() == 0);
-                if reached.as_ref().is_ok_and(is_intact)
-                    && let Some(intact) = &mut self.keeper(id).intact
-                {
-                    intact.push(peer.id);
-                }
+                let theirs = reached.as_ref().ok().and_then(|at| self.site.machines[at].member.view());
+                let intact = theirs.as_ref().filter(|it| it.known_damage() == 0).map(|_| peer.id);
+                let is_reliable = self.site.knobs.flaky_every == 0 && self.site.machines[&peer.id].damaged == 0;
                 let answer = reached.and_then(|at| self.give_rows(at, id, &question)).map_err(|why| why.to_string());
                 let keeper = self.repairs.keepers.get_mut(&id).expect("the member has booted");
-                keeper.unasked.retain(|other| *other != peer.id);
+                keeper.intact.iter_mut().for_each(|ids| ids.extend(intact));
+                let theirs = theirs.filter(|_| is_reliable && answer.is_ok());
+                let has_row = theirs.is_some_and(|it| !it.rows_at(keeper.wanted.clone(), 1).is_empty());
+                keeper.unasked.retain(|other| *other != peer.id || has_row);
                 let (rows, action) = keeper.rounds.answered(cluster(&self.site, id), answer);
                 self.site.say(&format!("{id:x} has fetched {rows} rows from {:x}", peer.id));
                 self.mend(id, action);
@@ -194,7 +194,7 @@ impl World {
         machine.has_just_healed &= now_us < healed_us + AFTERMATH_US + commits_us;
         // This stands for the server's scrub, which finds nothing on a sound disk.
         if machine.has_damage() {
-            scrub(view);
+            std::iter::successors(Some(Revision::default()), |from| view.verify(*from, usize::MAX).next).for_each(drop);
         }
         if view.known_damage() > 0 || view.is_mended() {
             if self.site.repair_flags().auto_repair && self.keeper(id).noted.is_some() {
@@ -217,11 +217,4 @@ fn cluster(site: &Site, member_id: u64) -> Cluster<'_> {
     let member = &site.machines[&member_id].member;
     let (status, membership) = member.status().zip(member.membership()).expect("it runs");
     Cluster { member_id, leader: status.leader, membership }
-}
-
-fn scrub(view: &View) {
-    let mut from = Some(Revision::default());
-    while let Some(revision) = from {
-        from = view.verify(revision, usize::MAX).next;
-    }
 }
