@@ -3,6 +3,7 @@
 //! * While a caller's next write waits, another caller passes at most as much, by cost and weight, and one write more
 //!   if it was waiting already.
 //! * Writes do not wait at a gate that has room, nor while nothing moves.
+//! * Unless it stalls, the gate of small writes grows only by half of what returns while others wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +32,12 @@ struct Gates {
     costs: BTreeMap<u64, u64>,
     /// The first tick at which writes have waited, since one has last passed or returned.
     still_since: Option<Instant>,
+    /// The last tick without any write.
+    idle: Instant,
+    may_be_open: bool,
+    growth_bytes: u64,
+    /// Since the last tick: the most that small writes had under way together, less the growth.
+    width_bytes: u64,
 }
 
 struct Waiting {
@@ -62,19 +69,25 @@ impl Fairness {
             Turn::Passes { id } => return gates.pass(member, *id),
             Turn::Leaves { id, is_applied } => {
                 gates.waiting.retain(|write| write.id != *id);
-                gates.costs.remove(id);
+                if let Some(cost) = gates.costs.remove(id).filter(|cost| *is_applied && *cost <= SMALL_BYTES) {
+                    gates.growth_bytes += if gates.waiting.is_empty() { 0 } else { cost.min(self.gate_bytes) / 2 };
+                    gates.may_be_open &= !gates.costs.is_empty();
+                }
                 gates.still_since.take_if(|_| *is_applied || gates.waiting.is_empty());
             }
-            Turn::Tick(_) if gates.waiting.is_empty() => {}
             Turn::Tick(now) => {
+                gates.may_be_open |= now.saturating_since(gates.idle) >= STILL_MS / 2;
+                gates.idle = if gates.costs.is_empty() { *now } else { gates.idle };
+                if (1..std::mem::take(&mut gates.width_bytes)).contains(&self.gate_bytes) && !gates.may_be_open {
+                    return object("gate is too wide", format!("member {member} has too many writes under way"));
+                }
+                let Some(first) = gates.waiting.first() else { return Ok(()) };
                 let waited_ms = now.saturating_since(*gates.still_since.get_or_insert(*now));
-                let lane = gates.costs.iter().filter(|(_, cost)| (**cost > SMALL_BYTES) == gates.waiting[0].flow.0);
+                let lane = gates.costs.iter().filter(|(_, cost)| (**cost > SMALL_BYTES) == first.flow.0);
                 let is_empty = lane.clone().all(|(id, _)| gates.waiting.iter().any(|write| write.id == *id));
                 if waited_ms > STILL_MS || is_empty || lane.map(|(_, cost)| cost).sum::<u64>() <= self.gate_bytes {
-                    return object(
-                        "gate stays closed",
-                        format!("writes wait at member {member}, and none has moved for {waited_ms} ms"),
-                    );
+                    let story = format!("writes wait at member {member}, and none has moved for {waited_ms} ms");
+                    return object("gate stays closed", story);
                 }
             }
         }
@@ -86,6 +99,11 @@ impl Gates {
     fn pass(&mut self, member: u64, id: u64) -> Result<(), Objection> {
         self.still_since = None;
         let Some(passes) = self.waiting.extract_if(.., |write| write.id == id).next() else { return Ok(()) };
+        let under_way = self.costs.iter().filter(|it| self.waiting.iter().all(|write| write.id != *it.0));
+        let small = Vec::from_iter(under_way.map(|it| *it.1).filter(|cost| *cost <= SMALL_BYTES));
+        if small.len() > 1 && !self.may_be_open {
+            self.width_bytes = self.width_bytes.max(small.iter().sum::<u64>().saturating_sub(self.growth_bytes));
+        }
         for write in self.heads().filter(|write| write.flow.0 == passes.flow.0 && write.flow != passes.flow) {
             sometimes!("judged: share of a caller");
             let passed = write.passed.entry(passes.flow.1).or_insert(Some(0));
