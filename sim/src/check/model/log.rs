@@ -8,13 +8,13 @@ use lockstep_core::member::boot;
 use lockstep_core::member::error::EtcdError;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest};
-use lockstep_proto::raftpb::{Entry, EntryType};
-use prost::Message;
+use lockstep_proto::raftpb::Entry;
 
 use super::keys::{Keys, Moment, Writer};
 use super::logins::Logins;
 use super::shape;
 use super::tenants::Tenants;
+use crate::check::request_of;
 use crate::check::users::Users;
 use crate::knobs::Knobs;
 use crate::restored;
@@ -76,8 +76,7 @@ impl Log {
         if index == self.restored.0 {
             restored::puts(self.restored.1).for_each(|put| _ = self.apply(index, &mut state, &put));
         }
-        let data = entry.data.clone().filter(|_| entry.r#type() == EntryType::EntryNormal);
-        if let Some(request) = data.and_then(|data| InternalRaftRequest::decode(data).ok())
+        if let Some(request) = request_of(entry)
             && let Some(result) = self.apply(index, &mut state, &request).transpose()
         {
             state.id = request.header.as_ref().map_or(0, |header| header.id);

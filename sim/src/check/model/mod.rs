@@ -139,10 +139,8 @@ impl Model {
                 let Some(state) = self.log.at(write.index) else { return Ok(()) };
                 state.tenants.judge_write(member, write, (&self.log.keys, state.moment), &mut process.rooms)?;
                 if write.is_swept && !limits::is_charged(write, &self.log.keys, state) {
-                    return object(
-                        "wrong charge",
-                        format!("member {member} at index {}: {:?}", write.index, write.charge),
-                    );
+                    let story = format!("member {member} at index {}: {:?}", write.index, write.charge);
+                    return object("wrong charge", story);
                 }
             }
             Turn::Passes { id } => _ = process.unanswered.insert(*id, false),
@@ -165,10 +163,8 @@ impl Model {
                 let Some(state) = self.log.at(memory.index) else { return Ok(()) };
                 if !state.users.equals(&memory.auth) {
                     let (index, found, users) = (memory.index, &memory.auth, &state.users);
-                    return object(
-                        "wrong users",
-                        format!("at index {index}, member {member} has {found:?}, not {users:?}"),
-                    );
+                    let story = format!("at index {index}, member {member} has {found:?}, not {users:?}");
+                    return object("wrong users", story);
                 }
                 self.log.logins.judge(member, memory, &self.of.of(member).witnessed)?;
                 state.tenants.judge(member, memory, &self.log.keys, state.moment)

@@ -167,8 +167,9 @@ impl Tenants {
                 return wrong("wrong meter", format!("counts {found:?} for tenant {name} instead of {used:?}"));
             }
             let (mut least, mut most) = (0, 0);
-            each_history(&tenant.settings, keys, now, &mut |rows| {
-                let Some(newest) = rows.last() else { return };
+            let ranges = Vec::from_iter(tenant.settings.prefixes.iter().map(|prefix| (prefix, prefix_end(prefix))));
+            for rows in ranges.iter().flat_map(|(key, end)| keys.histories(key, end, now.revision)) {
+                let Some(newest) = rows.last() else { continue };
                 let bytes_from = |first: usize| -> u64 {
                     let former = rows[..rows.len() - usize::from(newest.version > 0)].iter().skip(first);
                     former.map(|row| size(row).bytes + ROW_BYTES).sum()
@@ -178,7 +179,7 @@ impl Tenants {
                 let kept = later - usize::from(later > 0 && rows[later - 1].version > 0);
                 least += bytes_from(kept);
                 most += bytes_from(kept.min(rows.partition_point(|row| row.mod_revision < now.compacted)));
-            });
+            }
             let found = history::bytes_of(tenant);
             if found < least || (memory.is_compacted && found > most) {
                 let what = format!("counts {found} bytes of history for tenant {name} instead of {least} to {most}");
@@ -189,18 +190,9 @@ impl Tenants {
     }
 }
 
-fn each_history(tenant: &Tenant, keys: &Keys, now: Moment, visit: &mut dyn FnMut(&[KeyValue])) {
-    for prefix in &tenant.prefixes {
-        keys.histories(prefix, &prefix_end(prefix), now.revision).for_each(&mut *visit);
-    }
-}
-
 fn used(tenant: &Tenant, keys: &Keys, now: Moment) -> Size {
-    let mut used = Size::default();
-    each_history(tenant, keys, now, &mut |rows| {
-        used += rows.last().filter(|row| row.version > 0).map(size).unwrap_or_default();
-    });
-    used
+    let rows = tenant.prefixes.iter().flat_map(|prefix| keys.live(prefix, &prefix_end(prefix), now.revision));
+    rows.map(|row| size(&row)).sum()
 }
 
 pub(super) fn size(row: &KeyValue) -> Size {
