@@ -3,15 +3,16 @@
 //! A job is a plain function, and the simulation has one thread. So the job is run again from its start after each
 //! answer: a [`Transcript`] repeats the earlier answers, and ends the run at the first new request.
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::Write;
 use std::ops::Bound;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_core::member::archive::format::Snapshot;
 use lockstep_core::member::archive::{Done, Job, Log, LogError};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::bucket::{Bucket, Error, Listed, Object};
@@ -42,29 +43,17 @@ pub(crate) enum Request {
     Delete(Vec<String>),
 }
 
-#[derive(Clone, Debug)]
-pub(crate) enum Answer {
-    Names(Vec<Listed>),
-    Object(Object),
-    Done,
-}
+/// What the method of [`Bucket`] returns for a request.
+pub(crate) type Answer = Result<Rc<dyn Any>, Error>;
 
 /// A job, and what it has been told so far.
 pub(crate) struct Transcript {
     job: Job,
     log: wal::Reader,
-    lines: RefCell<Vec<Line>>,
+    lines: RefCell<Vec<Box<dyn Any>>>,
     next: Cell<usize>,
     /// The request that waits for its answer.
     open: RefCell<Option<Request>>,
-}
-
-#[derive(Clone)]
-enum Line {
-    Bucket(Request, Result<Answer, Error>),
-    Index(u64),
-    Export(Result<Bytes, String>),
-    Entries(Result<Vec<Entry>, LogError>),
 }
 
 impl MemBucket {
@@ -90,13 +79,13 @@ impl MemBucket {
         self.corrupt.borrow_mut().remove(name);
     }
 
-    pub(crate) fn answer(&self, request: &Request) -> Result<Answer, Error> {
-        match request {
-            Request::List { folder, after, limit } => self.list(folder, after, *limit).map(Answer::Names),
-            Request::Get(name) => self.get(name).map(Answer::Object),
-            Request::Create { name, header, body } => self.create(name, header, body).map(|()| Answer::Done),
-            Request::Delete(names) => self.delete(names).map(|()| Answer::Done),
-        }
+    pub(crate) fn answer(&self, request: &Request) -> Answer {
+        Ok(match request {
+            Request::List { folder, after, limit } => Rc::new(self.list(folder, after, *limit)?),
+            Request::Get(name) => Rc::new(self.get(name)?),
+            Request::Create { name, header, body } => self.create(name, header, body).map(Rc::new)?,
+            Request::Delete(names) => self.delete(names).map(Rc::new)?,
+        })
     }
 }
 
@@ -127,11 +116,8 @@ impl Bucket for MemBucket {
         if self.objects.borrow().contains_key(name) {
             return Err(Error::Exists(name.to_owned()));
         }
-        let timeline = name.split('/').next().and_then(|number| number.parse().ok());
-        if let Some((folder, _)) =
-            name.rsplit_once('/').filter(|_| timeline.and_then(|t| Snapshot::parse(t, name)).is_some())
-            && !self.list(folder, name, 1)?.is_empty()
-        {
+        let (folder, _) = name.rsplit_once('/').unwrap_or_default();
+        if kind_of(name) == "snapshot" && !self.list(folder, name, 1)?.is_empty() {
             self.overtaken.borrow_mut().insert(name.to_owned());
         }
         let object = Object { header: Bytes::copy_from_slice(header), body: Some(Bytes::copy_from_slice(body)) };
@@ -150,6 +136,7 @@ impl Request {
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Request::List { .. } => "list",
+            Request::Get(name) if kind_of(name) == "part" => "get part",
             Request::Get(_) => "get",
             Request::Delete(_) => "delete",
             Request::Create { name, .. } => kind_of(name),
@@ -184,48 +171,43 @@ impl Transcript {
         self.open.borrow().clone().map_or(Ok(done), Err)
     }
 
-    pub(crate) fn answered(&self, answer: Result<Answer, Error>) {
-        self.lines.borrow_mut().extend(self.open.take().map(|request| Line::Bucket(request, answer)));
+    pub(crate) fn answered(&self, answer: Answer) {
+        self.lines.borrow_mut().push(Box::new((self.open.take().expect("a request is open"), answer)));
     }
 
-    /// The next line; `None` if the job has got further than before.
-    fn repeat<T>(&self, fits: impl FnOnce(&Line) -> Option<T>) -> Option<T> {
-        let at = self.next.replace(self.next.get() + 1);
-        self.lines.borrow().get(at).map(|line| fits(line).expect("a job does the same in each run"))
+    /// Whether the job has begun by reading an object.
+    pub(crate) fn reads_back(&self) -> bool {
+        matches!(
+            self.lines.borrow().first().and_then(|it| it.downcast_ref::<(_, Answer)>()),
+            Some((Request::Get(_), _))
+        )
     }
 
-    fn ask(&self, request: Request) -> Result<Answer, Error> {
-        let known = self.repeat(|line| match line {
-            Line::Bucket(asked, answer) if *asked == request => Some(answer.clone()),
-            _ => None,
-        });
-        known.unwrap_or_else(|| {
-            self.open.borrow_mut().get_or_insert(request);
-            Err(Error::Failed("not answered yet".to_owned()))
-        })
-    }
-
-    fn index(&self, read: fn(&wal::Reader) -> u64) -> u64 {
-        self.repeat(|line| if let Line::Index(index) = line { Some(*index) } else { None }).unwrap_or_else(|| {
-            let index = read(&self.log);
-            self.note(Line::Index(index));
-            index
-        })
-    }
-
-    fn note(&self, line: Line) {
-        if self.open.borrow().is_none() {
-            self.lines.borrow_mut().push(line);
+    /// Repeats the next line, or calls `read` if the job has got further than before.
+    fn once<T: Any + Clone>(&self, read: impl FnOnce() -> T) -> T {
+        if let Some(line) = self.lines.borrow().get(self.next.replace(self.next.get() + 1)) {
+            return line.downcast_ref::<T>().expect("a job does the same in each run").clone();
         }
+        let line = read();
+        if self.open.borrow().is_none() {
+            self.lines.borrow_mut().push(Box::new(line.clone()));
+        }
+        line
+    }
+
+    fn ask<T: Any + Clone>(&self, request: Request) -> Result<T, Error> {
+        let (asked, answer) = self.once(|| {
+            self.open.borrow_mut().get_or_insert(request.clone());
+            (request.clone(), Answer::Err(Error::Failed("not answered yet".to_owned())))
+        });
+        assert!(asked == request, "a job does the same in each run");
+        Ok(answer?.downcast_ref::<T>().expect("the answer fits the request").clone())
     }
 }
 
 impl Bucket for Transcript {
     fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, Error> {
-        match self.ask(Request::List { folder: folder.to_owned(), after: after.to_owned(), limit })? {
-            Answer::Names(names) => Ok(names),
-            other => unreachable!("a listing was answered with {other:?}"),
-        }
+        self.ask(Request::List { folder: folder.to_owned(), after: after.to_owned(), limit })
     }
 
     fn header(&self, name: &str) -> Result<Bytes, Error> {
@@ -233,50 +215,36 @@ impl Bucket for Transcript {
     }
 
     fn get(&self, name: &str) -> Result<Object, Error> {
-        match self.ask(Request::Get(name.to_owned()))? {
-            Answer::Object(object) => Ok(object),
-            other => unreachable!("a read was answered with {other:?}"),
-        }
+        self.ask(Request::Get(name.to_owned()))
     }
 
     fn create(&self, name: &str, header: &[u8], body: &[u8]) -> Result<(), Error> {
         let (header, body) = (Bytes::copy_from_slice(header), Bytes::copy_from_slice(body));
-        self.ask(Request::Create { name: name.to_owned(), header, body }).map(drop)
+        self.ask(Request::Create { name: name.to_owned(), header, body })
     }
 
     fn delete(&self, names: &[String]) -> Result<(), Error> {
-        self.ask(Request::Delete(names.to_vec())).map(drop)
+        self.ask(Request::Delete(names.to_vec()))
     }
 }
 
 impl Log for Transcript {
     fn export(&self, view: &Arc<View>, out: &mut dyn Write) -> Result<(), String> {
-        let known = self.repeat(|line| if let Line::Export(file) = line { Some(file.clone()) } else { None });
-        let file = known.unwrap_or_else(|| {
-            let mut file = Vec::new();
-            let file = self.log.export(view, &mut file).map(|()| file.into());
-            self.note(Line::Export(file.clone()));
-            file
-        });
+        let mut file = Vec::new();
+        let file = self.once(|| self.log.export(view, &mut file).map(|()| Bytes::from(file)));
         out.write_all(&file?).map_err(|error| error.to_string())
     }
 
     fn last_index(&self) -> u64 {
-        self.index(wal::Reader::last_index)
+        self.once(|| self.log.last_index())
     }
 
     fn first_index(&self) -> u64 {
-        self.index(wal::Reader::first_index)
+        self.once(|| self.log.first_index())
     }
 
     fn read(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
-        self.repeat(|line| if let Line::Entries(read) = line { Some(read.clone()) } else { None }).unwrap_or_else(
-            || {
-                let read = Log::read(&self.log, low, high, max_bytes);
-                self.note(Line::Entries(read.clone()));
-                read
-            },
-        )
+        self.once(|| Log::read(&self.log, low, high, max_bytes))
     }
 }
 

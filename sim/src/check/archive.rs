@@ -26,7 +26,6 @@ use super::{Checker, Objection, Seen, object};
 use crate::bucket::MemBucket;
 use crate::disk::MemDisk;
 use crate::facts::{ArchiverFact, Fact};
-use crate::knobs::Knobs;
 
 /// The members' hashes are recorded about once in this many revisions.
 const POINT_REVISIONS: i64 = 48;
@@ -38,7 +37,6 @@ type Trouble = Box<dyn std::error::Error>;
 
 #[derive(Debug, Default)]
 pub(super) struct Archive {
-    is_on: bool,
     /// The digest of each entry that was committed or archived.
     entries: BTreeMap<u64, u64>,
     /// Each index that a member has published before any other, with the revision and the time.
@@ -63,10 +61,6 @@ struct Restored(Applier);
 struct AsItWas;
 
 impl Archive {
-    pub(super) fn new(knobs: &Knobs) -> Archive {
-        Archive { is_on: knobs.archive_ms > 0, ..Archive::default() }
-    }
-
     fn entries(&mut self, entries: &[Entry]) -> Result<(), Objection> {
         for entry in entries {
             let digest = Digest::new().number(entry.term()).bytes(entry.data()).finish();
@@ -138,11 +132,6 @@ impl Archive {
         Ok(())
     }
 
-    fn archived(&mut self, header: Header, body: &Bytes) -> Result<(), Objection> {
-        let Kind::Log { first, .. } = header.kind else { return Ok(()) };
-        self.entries(&Segment::decode(first, body.clone()).unwrap_or_default().entries)
-    }
-
     fn compare(&self, target: Target, view: &View, oldest: u64) -> Result<(), Objection> {
         let (index, revision) = (view.applied_index(), view.rev());
         let first = self.published.get(self.published.partition_point(|(published, ..)| *published < index));
@@ -209,12 +198,12 @@ impl Checker for Archive {
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            _ if !self.is_on => {}
             Seen::Committed { entries, .. } => return self.entries(entries),
             Seen::Published { view, .. } => self.published(now_us, view),
             Seen::Within { fact: Fact::Archiver(ArchiverFact::Lost(_)), .. } => self.has_lost_objects = true,
             Seen::Archived { name, header, body } => {
-                return Header::decode(name, header).map_or(Ok(()), |header| self.archived(header, body));
+                let Ok(Kind::Log { first, .. }) = Header::decode(name, header).map(|it| it.kind) else { return Ok(()) };
+                return self.entries(&Segment::decode(first, Bytes::clone(body)).unwrap_or_default().entries);
             }
             Seen::Bucket { bucket, is_end } => match self.check(now_us, bucket, *is_end) {
                 Err(objection) if self.has_lost_objects && objection.place == UNREADABLE => {}

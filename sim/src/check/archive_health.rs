@@ -155,7 +155,6 @@ impl Checker for ArchiveHealth {
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            _ if self.archive_ms == 0 => {}
             Seen::Health(health) => {
                 if self.health.of(self.leader.1) != Condition::Healthy {
                     self.excuse(now_us);

@@ -16,7 +16,6 @@ use super::digest::Digest;
 use super::{Checker, Objection, PerMember, Seen, object};
 use crate::bucket::{EPOCH_MS, MemBucket, unix_ms};
 use crate::facts::{ArchiverFact, Fact};
-use crate::knobs::Knobs;
 
 /// So many times are looked up in each timeline, whenever the bucket is shown.
 const SAMPLES: u64 = 16;
@@ -25,7 +24,6 @@ const SKEW_MS: u64 = 1_000;
 
 #[derive(Default)]
 pub(super) struct ArchiveTimes {
-    is_on: bool,
     is_harmed: bool,
     /// By term.
     leaders: BTreeMap<u64, u64>,
@@ -47,10 +45,6 @@ struct Published {
 }
 
 impl ArchiveTimes {
-    pub(super) fn new(knobs: &Knobs) -> ArchiveTimes {
-        ArchiveTimes { is_on: knobs.archive_ms > 0, ..ArchiveTimes::default() }
-    }
-
     fn take(&mut self, unix_ms: u64, member: u64, view: &View) {
         let new = Published { term: view.term(), revision: view.rev(), unix_ms };
         let first_ms = self.published.range(view.applied_index()..).next().map_or(unix_ms, |(_, it)| it.unix_ms);
@@ -121,7 +115,6 @@ impl Checker for ArchiveTimes {
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            _ if !self.is_on => {}
             Seen::Stepped { status, .. } if status.role == Role::Leader => {
                 self.leaders.insert(status.term, status.id);
             }

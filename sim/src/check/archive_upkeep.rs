@@ -30,8 +30,12 @@ const SNAPSHOT_DELAYS: u64 = 1_000;
 /// and each part waits for the archiver's next poll.
 const PART_DELAYS: u64 = 100;
 
+#[derive(Default)]
 pub(super) struct ArchiveUpkeep {
-    knobs: Knobs,
+    archive_ms: u64,
+    archive_snapshot_ms: u64,
+    archive_retention_ms: u64,
+    delay_us: u64,
     published: u64,
     /// The last reading of a wrong wall clock: its time, and the newest index then.
     misdated: Option<(u64, u64)>,
@@ -75,17 +79,8 @@ struct Member {
 
 impl ArchiveUpkeep {
     pub(super) fn new(knobs: &Knobs) -> ArchiveUpkeep {
-        ArchiveUpkeep {
-            knobs: knobs.clone(),
-            published: 0,
-            misdated: None,
-            lost: BTreeSet::new(),
-            health: Health::default(),
-            objects: BTreeSet::new(),
-            timelines: BTreeMap::new(),
-            restorable: 0,
-            members: PerMember::default(),
-        }
+        let Knobs { archive_ms, archive_snapshot_ms, archive_retention_ms, delay_us, .. } = *knobs;
+        ArchiveUpkeep { archive_ms, archive_snapshot_ms, archive_retention_ms, delay_us, ..ArchiveUpkeep::default() }
     }
 
     fn newest_end(&self) -> Option<End> {
@@ -161,12 +156,12 @@ impl ArchiveUpkeep {
         if !self.objects.remove(name) {
             return Ok(());
         }
+        let retention_ms = self.archive_retention_ms;
         for (number, timeline) in &mut self.timelines {
-            let is_old = |at_ms: &u64| at_ms + self.knobs.archive_retention_ms <= unix_ms(now_us);
+            let is_old = |at_ms: &u64| at_ms + retention_ms <= unix_ms(now_us);
             timeline.late.remove(name);
-            let has_expired = timeline.oldest_needed(now_us, &self.knobs).is_some_and(|needed| name < needed)
-                || self.knobs.archive_retention_ms > 0
-                    && timeline.late.iter().any(|(late, at_ms)| name < late && is_old(at_ms));
+            let has_expired = timeline.oldest_needed(now_us, retention_ms).is_some_and(|needed| name < needed)
+                || retention_ms > 0 && timeline.late.iter().any(|(late, at_ms)| name < late && is_old(at_ms));
             if timeline.snapshots.remove(name).is_some_and(|(it, _)| is_dated(self.misdated, it)) && !has_expired {
                 return object("removed within the retention", format!("{name} is removed at {} ms", now_us / 1_000));
             }
@@ -193,11 +188,8 @@ impl ArchiveUpkeep {
         }
         let is_deposed = self.timelines.values().any(|timeline| Some(timeline.end.term) > poll.leads);
         let is_sound = self.health.of(id) == Condition::Healthy && !member.has_faulty_disk;
-        if std::mem::replace(&mut member.leads, poll.leads) != poll.leads
-            || poll.leads.is_none()
-            || is_deposed
-            || !is_sound
-        {
+        let is_new = std::mem::replace(&mut member.leads, poll.leads) != poll.leads;
+        if is_new || poll.leads.is_none() || is_deposed || !is_sound {
             member.troubled(now_us);
         }
         if now_us < member.troubled_until_us + RECOVERY_US { Ok(()) } else { self.keeps_up(now_us, id, poll.applied) }
@@ -206,44 +198,41 @@ impl ArchiveUpkeep {
     fn keeps_up(&mut self, now_us: u64, id: u64, applied: u64) -> Result<(), Objection> {
         sometimes!(!self.lost.is_empty(), "judged: upkeep of the archive after a lost object");
         sometimes!(self.misdated.is_some(), "judged: upkeep of the archive after a wrong clock");
-        let (knobs, member) = (&self.knobs, self.members.of(id));
+        let member = self.members.of(id);
         let newest = self.timelines.values().max_by_key(|timeline| timeline.end.index);
         let archived = newest.map_or(0, |timeline| timeline.end.index);
         member.applied.push_back((now_us, applied));
         member.applied.retain(|(_, index)| *index > archived);
-        let pause_us = 3_000 * knobs.archive_ms;
+        let pause_us = 3_000 * self.archive_ms;
+        let upload_us = pause_us + LOG_DELAYS * self.delay_us;
         if let Some((since_us, index)) = member.applied.front()
-            && since_us + pause_us + LOG_DELAYS * knobs.delay_us < now_us
+            && since_us + upload_us < now_us
         {
             let story =
                 format!("entry {index} was applied by {} ms, but the archive ends at {archived}", since_us / 1_000);
             return object("archive lags", story);
         }
-        if member.surveyed_us.max(member.troubled_until_us) + RECOVERY_US + pause_us + LOG_DELAYS * knobs.delay_us
-            < now_us
-        {
-            return object(
-                "archive is not looked at",
-                format!("the last survey began at {} ms", member.surveyed_us / 1_000),
-            );
+        if member.surveyed_us.max(member.troubled_until_us) + RECOVERY_US + upload_us < now_us {
+            let story = format!("the last survey began at {} ms", member.surveyed_us / 1_000);
+            return object("archive is not looked at", story);
         }
         let Some(timeline) = newest else { return Ok(()) };
         let is_old =
-            |base: Snapshot| base.moment.unix_ms.abs_diff(timeline.end.moment.unix_ms) > knobs.archive_snapshot_ms;
-        let patience_us = RECOVERY_US + pause_us + SNAPSHOT_DELAYS * knobs.delay_us;
+            |base: Snapshot| base.moment.unix_ms.abs_diff(timeline.end.moment.unix_ms) > self.archive_snapshot_ms;
+        let patience_us = RECOVERY_US + pause_us + SNAPSHOT_DELAYS * self.delay_us;
         member.due_since_us = timeline.base().is_none_or(is_old).then(|| member.due_since_us.unwrap_or(now_us));
         if member.due_since_us.is_some_and(|since_us| since_us + patience_us < now_us) {
             return object("snapshot is not taken", format!("{:?} has {:?}", timeline.end, timeline.base()));
         }
         let parts = timeline.snapshots.values().map(|(_, parts)| parts.len() as u64).max().unwrap_or(0);
-        let patience_us = patience_us + parts * (PART_DELAYS * knobs.delay_us + 1_000 * knobs.archive_ms);
+        let patience_us = patience_us + parts * (PART_DELAYS * self.delay_us + 1_000 * self.archive_ms);
         // A long pause between two snapshots does not count for their ages.
-        let needed = timeline.oldest_needed(now_us.saturating_sub(patience_us), knobs);
+        let needed = timeline.oldest_needed(now_us.saturating_sub(patience_us), self.archive_retention_ms);
         let is_recent =
             |it: Snapshot| is_dated(self.misdated, it) && it.moment.unix_ms > unix_ms(member.troubled_until_us);
         let oldest = timeline.snapshots.keys().find(|name| !self.lost.contains(*name));
         // A step back that is too short for a jump counts, and so makes the earlier snapshots younger.
-        let most_ms = 2 * (knobs.archive_snapshot_ms + SURVEY_MS);
+        let most_ms = 2 * (self.archive_snapshot_ms + SURVEY_MS);
         let ascend =
             timeline.snapshots.values().map(|it| it.0.moment.unix_ms).is_sorted_by(|a, b| a <= b || a - b > most_ms);
         if ascend && needed.filter(|name| is_recent(timeline.snapshots[*name].0)) > oldest {
@@ -260,9 +249,8 @@ impl Timeline {
     }
 
     /// The name of the newest snapshot from before the retention.
-    fn oldest_needed(&self, now_us: u64, knobs: &Knobs) -> Option<&String> {
-        let from_ms =
-            unix_ms(now_us).checked_sub(knobs.archive_retention_ms).filter(|_| knobs.archive_retention_ms > 0)?;
+    fn oldest_needed(&self, now_us: u64, retention_ms: u64) -> Option<&String> {
+        let from_ms = unix_ms(now_us).checked_sub(retention_ms).filter(|_| retention_ms > 0)?;
         self.snapshots.iter().rfind(|(_, (snapshot, _))| snapshot.moment.unix_ms <= from_ms).map(|(name, _)| name)
     }
 }
@@ -301,17 +289,15 @@ impl Checker for ArchiveUpkeep {
             }
             Seen::Within { member, fact: Fact::FaultyDisk } => self.members.of(*member).has_faulty_disk = true,
             Seen::Within { member, fact: Fact::Archiver(fact) } => {
-                let at = |objection: Objection| objection.at(*member);
+                let (id, at) = (*member, |objection: Objection| objection.at(*member));
                 match *fact {
-                    ArchiverFact::Polled(poll) => self.polled(now_us, *member, poll).map_err(at)?,
+                    ArchiverFact::Polled(poll) => self.polled(now_us, id, poll).map_err(at)?,
                     ArchiverFact::Surveys => {
-                        let (end, member) = (self.newest_end(), self.members.of(*member));
+                        let (end, member) = (self.newest_end(), self.members.of(id));
                         (member.surveyed, member.surveyed_us) = (end, now_us);
                     }
-                    ArchiverFact::Creates { header, log_first } => {
-                        self.creates(*member, header, log_first).map_err(at)?
-                    }
-                    ArchiverFact::Troubled { until_us } => self.members.of(*member).troubled(until_us),
+                    ArchiverFact::Creates { header, log_first } => self.creates(id, header, log_first).map_err(at)?,
+                    ArchiverFact::Troubled { until_us } => self.members.of(id).troubled(until_us),
                     ArchiverFact::Misdates => self.misdated = Some((now_us, self.published)),
                     ArchiverFact::Lost(name) => {
                         self.lost.insert(name.to_owned());

@@ -51,6 +51,8 @@ const ERRORS: &[S3Error] = &[
     S3Error { code: "EntityTooLarge", hits: &["part"], done: Done::Nothing, seems: Seems::Failed },
     // The object is in cold storage.
     S3Error { code: "InvalidObjectState", hits: &["get"], done: Done::Nothing, seems: Seems::Failed },
+    // Surveys and uploads go on, but no snapshot can be read.
+    S3Error { code: "KMS.DisabledException", hits: &["get part"], done: Done::Nothing, seems: Seems::Failed },
     // A deletion has a result for each of its objects.
     S3Error { code: "AccessDenied", hits: &["delete"], done: Done::Half, seems: Seems::Failed },
 ];
@@ -105,8 +107,8 @@ pub enum Trouble {
 impl Trouble {
     pub(crate) fn hits(self, request: &str) -> bool {
         match self {
-            Trouble::Once { kind, .. } => kind == ANY || kind == request,
-            Trouble::Answers(error) => error.hits.contains(&ANY) || error.hits.contains(&request),
+            Trouble::Once { kind, .. } => kind == ANY || request.starts_with(kind),
+            Trouble::Answers(error) => error.hits.iter().any(|kind| *kind == ANY || request.starts_with(kind)),
             Trouble::Dates { .. } => false,
             _ => true,
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use lockstep_core::member::archive::format::{Header, TIMELINES};
-use lockstep_core::member::archive::{Archiver, Checks, Facts, Lane, LogKeeper, Settings};
+use lockstep_core::member::archive::{Archiver, Checks, Facts, Lane, LogKeeper, News, Settings};
 use lockstep_core::member::auth::Identity;
 use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_core::mvcc::View;
@@ -27,7 +27,7 @@ const SLOWER: u64 = 3;
 #[derive(Default)]
 pub(super) struct Archives {
     bucket: MemBucket,
-    troubles: Vec<(u64, Trouble)>,
+    pub troubles: Vec<(u64, Trouble)>,
     requests: u64,
     /// Of each member's newest process.
     of: BTreeMap<u64, Archiving>,
@@ -39,12 +39,14 @@ struct Archiving {
     /// The running job of each lane.
     jobs: [Option<Transcript>; 2],
     keeper: LogKeeper,
+    /// The term that it leads, and whether its last background job has failed to read the newest chain.
+    term: Option<(u64, bool)>,
 }
 
 /// The events at a member.
 pub(super) enum Step {
     Poll,
-    Answered(Lane, Result<Answer, Error>),
+    Answered(Lane, Answer),
 }
 
 /// A request reaches the bucket. Without a `lane`, nobody gets its answer.
@@ -56,10 +58,6 @@ pub(super) struct Arrival {
 }
 
 impl Archives {
-    pub(super) fn bucket_troubles(&mut self) -> &mut Vec<(u64, Trouble)> {
-        &mut self.troubles
-    }
-
     /// Starts the archiver, when a member has booted.
     pub(super) fn start_archiver(&mut self, site: &mut Site, id: u64) {
         if site.knobs.archive_ms == 0 {
@@ -79,7 +77,7 @@ impl Archives {
         let archiver = Archiver::new(settings, id << 32 | site.boot_of(id)).with_checks(checks);
         let keeper = LogKeeper::new(site.knobs.archive_log_bytes);
         site.machine(id).member.tell_log(keeper.message());
-        self.of.insert(id, Archiving { archiver, moments: Moments::default(), jobs: [None, None], keeper });
+        self.of.insert(id, Archiving { archiver, moments: Moments::default(), jobs: [None, None], keeper, term: None });
         site.after(0, id, site.boot_of(id), What::Archive(Step::Poll));
     }
 
@@ -106,15 +104,22 @@ impl Archives {
         };
         let (archiving, leads) = (self.archiving(id), (status.leader == id).then_some(status.term));
         let jobs = archiving.archiver.poll(&Facts { now, unix_ms, leads, view: &view, moments: &archiving.moments });
+        let leads = leads.filter(|term| *term == view.term());
+        let state = archiving.archiver.state(unix_ms, &archiving.moments);
+        archiving.term = leads.map(|term| (term, archiving.term == Some((term, true))));
+        let reported = state.restorable.map_or(0, |moment| moment.index);
+        let lag_ms = archiving.moments.after(reported).first().map(|oldest| oldest.unix_ms.abs_diff(unix_ms));
+        // A follower reports the lag at its last survey.
+        assert!(state.lag_ms == lag_ms.or(Some(0)) || leads.is_none() && lag_ms.is_some(), "wrong lag of the archive");
         // The log counts whole segments, and a few may have no entry.
         let half_bytes = site.knobs.archive_log_bytes / 2;
         let poll = ArchiverPoll {
-            leads: leads.filter(|term| *term == view.term()),
+            leads,
             applied: view.applied_index().min(log.last_index()),
             log_first: log.first_index(),
             has_room: half_bytes >= 4 * member.setup().segment_bytes
                 && member.log_first_within(half_bytes) <= log.first_index(),
-            reported: archiving.archiver.state(unix_ms, &archiving.moments).restorable.map_or(0, |moment| moment.index),
+            reported,
             vouched: archiving.archiver.vouches_for().map(|moment| (moment.index, moment.unix_ms)),
         };
         site.tell(id, Fact::Archiver(ArchiverFact::Polled(poll)));
@@ -139,11 +144,8 @@ impl Archives {
         }
     }
 
-    pub(super) fn bucket_arrival(
-        &mut self,
-        site: &mut Site,
-        Arrival { member, boot, lane, request }: Arrival,
-    ) -> Result<(), Failure> {
+    pub(super) fn bucket_arrival(&mut self, site: &mut Site, arrival: Arrival) -> Result<(), Failure> {
+        let Arrival { member, boot, lane, request } = arrival;
         let answer = self.bucket.answer(&request);
         let result = answer.as_ref().map_or_else(ToString::to_string, |_| "ok".to_owned());
         site.say(&format!("{member:x} bucket: {request}: {result}"));
@@ -165,28 +167,31 @@ impl Archives {
             return Ok(());
         }
         site.after(CHECK_US, 0, 0, What::ShowBucket);
-        let bucket = std::mem::take(&mut self.bucket);
-        let shown = site.show(&Seen::Bucket { bucket: &bucket, is_end: site.now_us == site.end_us });
-        self.bucket = bucket;
-        shown
+        site.show(&Seen::Bucket { bucket: &self.bucket, is_end: site.now_us == site.end_us })
     }
 
     /// Returns whether the job has ended.
     fn run_archive_job(&mut self, site: &mut Site, id: u64, lane: Lane) -> bool {
-        let (now, archiving) = (site.clock_of(id), self.archiving(id));
-        match archiving.jobs[lane as usize].as_ref().expect("the lane has a job").run() {
-            Ok(done) => {
-                archiving.jobs[lane as usize] = None;
-                if let Some(news) = archiving.archiver.finished(now, done) {
-                    site.say(&format!("{id:x} archive: {news:?}"));
-                }
-                true
-            }
+        let Archiving { archiver, moments, jobs, term, .. } = self.archiving(id);
+        let done = match jobs[lane as usize].as_ref().expect("the lane has a job").run() {
+            Ok(done) => done,
             Err(request) => {
                 self.send_to_bucket(site, id, lane, request);
-                false
+                return false;
             }
+        };
+        // Retention reads older chains in the same way.
+        let reads_newest =
+            jobs[lane as usize].take().is_some_and(|job| job.reads_back()) && site.knobs.archive_retention_ms == 0;
+        let known = [archiver.state(0, moments).restorable, archiver.vouches_for()];
+        let news = archiver.finished(site.clock_of(id), done);
+        news.iter().for_each(|news| site.say(&format!("{id:x} archive: {news:?}")));
+        if let (Some((_, true)), Some(News::Appended { .. })) = (*term, &news) {
+            assert!(known.contains(&archiver.vouches_for()), "the metric advances while the archive cannot be read");
+        } else if let Some((_, is_unread)) = term.as_mut().filter(|_| lane != Lane::Log) {
+            *is_unread = reads_newest && matches!(news, Some(News::Failed { .. }));
         }
+        true
     }
 
     fn send_to_bucket(&mut self, site: &mut Site, member: u64, lane: Lane, mut request: Request) {

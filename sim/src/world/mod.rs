@@ -204,6 +204,7 @@ impl World {
         marks::take();
         Mutant::set(mutation);
         let mut checkers = check::all(&loosest);
+        checkers.retain(|checker| loosest.archive_ms > 0 || !checker.name().starts_with("archive"));
         if let Some(mutation) = mutation.filter(|_| knobs.named_checkers_only > 0) {
             checkers.retain(|checker| mutation.checkers().contains(&checker.name()));
         }

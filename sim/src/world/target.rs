@@ -184,7 +184,7 @@ impl Target for World {
     }
 
     fn bucket_troubles(&mut self) -> &mut Vec<(u64, Trouble)> {
-        self.archives.bucket_troubles()
+        &mut self.archives.troubles
     }
 
     fn change_membership(&mut self, by: u64, change: Change) {
