@@ -5,6 +5,7 @@
 //! * **An object is removed** only if no moment of the retention needs it, and no snapshot that is still there.
 //! * **A healthy leader with a working bucket** archives its entries, takes snapshots and removes expired ones in time.
 //!   It keeps looking at the archive, also while nobody writes.
+//! * **A snapshot before its time** needs a long log, or trouble since the last one.
 //! * No member reports more as restorable than the bucket has had.
 //!
 //! A lost object restarts the deadlines. If it is the end of a log, it is a cause for a gap or a timeline until that
@@ -29,6 +30,8 @@ const SNAPSHOT_DELAYS: u64 = 1_000;
 /// The time for reading one part back before a removal. That takes turns with snapshots and with the other reading,
 /// and each part waits for the archiver's next poll.
 const PART_DELAYS: u64 = 100;
+/// A log of fewer objects and bytes causes no snapshot, whatever the sizes of the run.
+const LONG_LOG: (usize, usize) = (19, 128 << 10);
 
 #[derive(Default)]
 pub(super) struct ArchiveUpkeep {
@@ -41,7 +44,8 @@ pub(super) struct ArchiveUpkeep {
     misdated: Option<(u64, u64)>,
     lost: BTreeSet<String>,
     health: Health,
-    objects: BTreeSet<String>,
+    /// With their sizes.
+    objects: BTreeMap<String, usize>,
     timelines: BTreeMap<u64, Timeline>,
     /// The highest index that was restorable at some time.
     restorable: u64,
@@ -75,6 +79,7 @@ struct Member {
     applied: VecDeque<(u64, u64)>,
     /// Since when a snapshot has been due.
     due_since_us: Option<u64>,
+    last_snapshot: Option<Snapshot>,
 }
 
 impl ArchiveUpkeep {
@@ -118,8 +123,8 @@ impl ArchiveUpkeep {
         object(place, format!("the log begins at {log_first}, and could continue {before:?}"))
     }
 
-    fn created(&mut self, name: &str, Header { kind, end }: Header) -> Result<(), Objection> {
-        self.objects.insert(name.to_owned());
+    fn created(&mut self, name: &str, bytes: usize, Header { kind, end }: Header) -> Result<(), Objection> {
+        self.objects.insert(name.to_owned(), bytes);
         self.lost.remove(name);
         let (number, timeline) = (end.timeline.number, self.timelines.entry(end.timeline.number).or_default());
         match (kind, Snapshot::parse(number, name)) {
@@ -135,8 +140,20 @@ impl ArchiveUpkeep {
                 if timeline.snapshots.keys().all(|it| **it <= *name) =>
             {
                 let part = |part| format::part_name(number, snapshot.log_from, attempt, part);
-                if let Some(missing) = (0..parts).map(part).find(|part| !self.objects.contains(part)) {
+                if let Some(missing) = (0..parts).map(part).find(|part| !self.objects.contains_key(part)) {
                     return object("snapshot lacks a part", format!("{name} is completed without {missing}"));
+                }
+                if let Some(leader) = self.members.0.iter_mut().find(|member| member.leads == Some(end.term))
+                    && let Some(last) = leader.last_snapshot.replace(snapshot).filter(|it| timeline.base() == Some(*it))
+                    && last.moment.unix_ms > unix_ms(leader.troubled_until_us + RECOVERY_US)
+                    && last.moment.unix_ms + self.archive_snapshot_ms > snapshot.moment.unix_ms
+                    && (self.lost.is_empty() && is_dated(self.misdated, last))
+                {
+                    let log =
+                        self.objects.iter().filter(|it| format::parse_log_name(number, it.0) >= Some(last.log_from));
+                    if log.clone().count() < LONG_LOG.0 && log.map(|it| it.1).sum::<usize>() < LONG_LOG.1 {
+                        return object("snapshot without a cause", format!("{snapshot:?} follows {last:?}"));
+                    }
                 }
                 timeline.snapshots.insert(name.to_owned(), (snapshot, (0..parts).map(part).collect()));
                 self.members.0.iter_mut().for_each(|member| member.due_since_us = None);
@@ -153,7 +170,7 @@ impl ArchiveUpkeep {
     }
 
     fn removed(&mut self, now_us: u64, name: &String) -> Result<(), Objection> {
-        if !self.objects.remove(name) {
+        if self.objects.remove(name).is_none() {
             return Ok(());
         }
         let retention_ms = self.archive_retention_ms;
@@ -284,8 +301,8 @@ impl Checker for ArchiveUpkeep {
                 let first = &mut self.members.of(*member).log_first;
                 *first = persist.snapshot.as_ref().map_or(0, |snapshot| snapshot.index + 1).max(*first);
             }
-            Seen::Archived { name, header, .. } => {
-                return Header::decode(name, header).map_or(Ok(()), |header| self.created(name, header));
+            Seen::Archived { name, header, body } => {
+                return Header::decode(name, header).map_or(Ok(()), |header| self.created(name, body.len(), header));
             }
             Seen::Within { member, fact: Fact::FaultyDisk } => self.members.of(*member).has_faulty_disk = true,
             Seen::Within { member, fact: Fact::Archiver(fact) } => {

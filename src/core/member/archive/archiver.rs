@@ -12,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
 use super::catalog::Tail;
-use super::format::{End, Timeline};
+use super::format::{End, Snapshot, Timeline};
 use super::interface::{Checks, Facts, News, Settings, State, heartbeat_request};
 use super::jobs::{Done, Job, Member, Outcome, Stop, Task, Work};
 use super::read_back::Reading;
@@ -35,6 +35,8 @@ pub struct Archiver {
     term: Option<u64>,
     /// The timeline with this member's history, as it was last seen.
     known: Option<Tail>,
+    /// A snapshot that was completed after the last survey began, which may therefore lack it.
+    unlisted: Option<(Timeline, Snapshot)>,
     /// The end of the newest chain, whether or not that chain is intact.
     chain_end: Option<Moment>,
     /// The same, when the chain could last be read.
@@ -75,6 +77,7 @@ impl Archiver {
             random: ChaCha8Rng::seed_from_u64(seed),
             term: None,
             known: None,
+            unlisted: None,
             chain_end: None,
             readable_end: None,
             seen_damage: None,
@@ -240,6 +243,7 @@ impl Archiver {
         let has_news = end.is_none_or(|end| facts.view.applied_index() > end.index);
         let mut survey = |known: &Option<Tail>| {
             self.asked_unix_ms = facts.unix_ms;
+            self.unlisted = None;
             Some(Work::Survey { cluster_id, known: known.clone() })
         };
         if self.term.is_none() {
@@ -316,10 +320,9 @@ impl Archiver {
             }
             Outcome::Snapshot { timeline, snapshot, bytes } => {
                 self.upkeep.snapshot_taken(now);
+                self.unlisted = Some((timeline, snapshot));
                 let known = self.known.as_mut().filter(|known| known.end.timeline == timeline)?;
-                if known.snapshots.last().is_none_or(|newest| newest.moment.index < snapshot.moment.index) {
-                    known.snapshots.push(snapshot);
-                }
+                add_snapshot(known, snapshot);
                 self.chain_end = chain_end(known, self.chain_end);
                 Some(News::Snapshot { revision: snapshot.moment.revision, bytes })
             }
@@ -333,6 +336,11 @@ impl Archiver {
     }
 
     fn take_survey(&mut self, now: Instant, mut survey: Survey) -> Option<News> {
+        if let Some((tail, (timeline, snapshot))) = survey.found.as_mut().zip(self.unlisted.take())
+            && tail.end.timeline == timeline
+        {
+            add_snapshot(tail, snapshot);
+        }
         self.has_seen_clear_text = survey.is_clear_text;
         let tail = if self.term.is_some() { survey.found.as_ref() } else { survey.tail() };
         (self.chain_end, self.compared_unix_ms) =
@@ -389,6 +397,12 @@ impl Archiver {
         (known.last_name, known.end) = (known.end.index + 1, end);
         self.chain_end = chain_end(known, self.chain_end);
         self.next = if is_sure { Next::Append } else { Next::Survey };
+    }
+}
+
+fn add_snapshot(tail: &mut Tail, snapshot: Snapshot) {
+    if tail.snapshots.last().is_none_or(|newest| newest.moment.index < snapshot.moment.index) {
+        tail.snapshots.push(snapshot);
     }
 }
 
