@@ -110,7 +110,9 @@ impl NoLeader {
             member.leaderless_us = now_us;
         }
         let hears = (1..=self.machines).any(|id| id != status.id && self.health.link(id, status.id) != LinkState::Cut);
-        if hears || condition != Condition::Healthy || voters.len() < 2 || !self.checks_quorum {
+        // As in etcd, a learner has no election timeout.
+        let times_out = voters.len() > 1 && voters.contains(&status.id);
+        if hears || condition != Condition::Healthy || !times_out || !self.checks_quorum {
             member.alone_us = member.alone_us.max(now_us + self.message_us);
         }
         if status.leader != 0 && now_us > member.alone_us.max(member.faulty_us) + 2 * (election_us + slack_us) {

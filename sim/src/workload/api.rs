@@ -12,7 +12,6 @@ use lockstep_proto::mvccpb::KeyValue;
 
 use super::{Kind, Work, call};
 use crate::history::{Operation, Outcome};
-use crate::knobs::Knobs;
 use crate::ops::api::{ApiOp, Proof};
 use crate::ops::{LeaseOp, OpAnswer};
 use crate::random::Random;
@@ -74,14 +73,14 @@ struct Draw<'a> {
 }
 
 /// Beside a neighbour that is a tenant, there are always further ones, which change more often.
-pub(crate) fn kind(knobs: &Knobs) -> Kind {
-    let make: fn(u64) -> Box<dyn Work> = match (knobs.users, knobs.tenant_keys) {
+pub(crate) fn kind(weight: u64, users: u64, tenant_keys: u64) -> Kind {
+    let make: fn(u64) -> Box<dyn Work> = match (users, tenant_keys) {
         (0, 0) => KIND.make,
         (0, _) => |_| Box::new(Api::new(false, true)),
         (_, 0) => WITH_USERS.make,
         _ => |_| Box::new(Api::new(true, true)),
     };
-    Kind { make, weight: knobs.api, ..KIND }
+    Kind { make, weight, ..KIND }
 }
 
 impl Api {

@@ -98,11 +98,12 @@ pub(super) fn show_health(site: &mut Site) -> Result<(), Failure> {
 
 /// The health, if no message is late, and neither health nor leader has changed for so many election timeouts.
 pub(super) fn settled(site: &Site, elections: u64) -> Option<&Health> {
-    let Monitor { shown, changed_us, .. } = &site.monitor;
+    let Monitor { shown, changed_us, leaders, .. } = &site.monitor;
     let is_punctual = 4 * site.knobs.worst_hop_us() < site.knobs.heartbeat_ms * 1_000
         && site.knobs.padding_bytes < 1_000
         && shown.links.values().all(|state| *state == LinkState::Cut);
-    (is_punctual && site.now_us > changed_us + elections * site.knobs.election_ms * 1_000).then_some(shown)
+    let is_old = site.now_us > changed_us + elections * site.knobs.election_ms * 1_000;
+    (is_punctual && is_old && *leaders == site.leaders()).then_some(shown)
 }
 
 fn condition(site: &Site, id: u64) -> Condition {

@@ -4,20 +4,18 @@ use lockstep_core::sometimes;
 
 use super::health;
 use super::site::{Failure, Site};
-use crate::health::{Condition, Health};
 
 /// The relay of this member has had a tick, and `has_probed` in it.
 pub(super) fn audit(site: &mut Site, id: u64, has_probed: bool) -> Result<(), Failure> {
     let fail = |place, story| Err(Failure { checker: "availability", place, story });
     let voters = site.voters();
-    let is_healthy = |health: &&Health| voters.iter().all(|id| health.of(*id) == Condition::Healthy);
-    let Some(health) =
-        health::settled(site, 2).filter(is_healthy).filter(|_| site.knobs.spares + site.knobs.plain_member == 0)
-    else {
-        return Ok(());
-    };
-    if health.links.is_empty() && has_probed && !site.leaders().is_empty() && health::settled(site, 5).is_some() {
-        return fail("needless probes", format!("member {id} probes, although all links have long been healthy"));
+    let is_plain = site.knobs.spares + site.knobs.plain_member == 0;
+    let Some(health) = health::settled(site, 2).filter(|it| is_plain && it.members.is_empty()) else { return Ok(()) };
+    if health.links.is_empty() && !site.leaders().is_empty() && health::settled(site, 5).is_some() {
+        let carries = site.machine(id).member.relay().is_some_and(|it| !it.stranded_without(id, &voters).is_empty());
+        if has_probed || carries {
+            return fail("needless probes", format!("member {id} probes or relays, but all links have long worked"));
+        }
     }
     for &peer in &voters {
         let Some(via) = site.via(id, peer).filter(|via| site.via(peer, id) == Some(*via)) else { continue };
@@ -25,10 +23,7 @@ pub(super) fn audit(site: &mut Site, id: u64, has_probed: bool) -> Result<(), Fa
         let mut stranded =
             |at| site.machine(at).member.relay().map(|it| it.stranded_without(via, &voters)).unwrap_or_default();
         if !stranded(id).contains(&peer) || !stranded(via).iter().any(|end| [id, peer].contains(end)) {
-            return fail(
-                "relay could be removed",
-                format!("member {via} alone connects {id} and {peer}, and a check of its removal would count both"),
-            );
+            return fail("relay could be removed", format!("it is unknown that {id} and {peer} depend on {via}"));
         }
     }
     Ok(())

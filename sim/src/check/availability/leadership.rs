@@ -206,8 +206,11 @@ impl Leadership {
         let lately_us = now_us.saturating_sub(2 * bounds.election_us);
         let is_unsure = cluster.changed_us.max(cluster.late_until_us) > lately_us || !has_plain_links(cluster, bounds);
         let has_detour = member.relayed_us.values().any(|at_us| *at_us > lately_us);
-        let is_better = bounds.knobs.priority(transferee.max(1)) > bounds.knobs.priority(id)
-            || has_detour && (is_unsure || direct_links(cluster, transferee) > direct_links(cluster, id));
+        let rank = bounds.knobs.priority(transferee.max(1)).cmp(&bounds.knobs.priority(id));
+        let may_follow =
+            rank.is_ge() || !cluster.are_majority(|it| cluster.is_healthy(it) && cluster.health.connects(id, it));
+        let has_more_links = direct_links(cluster, transferee) > direct_links(cluster, id);
+        let is_better = rank.is_gt() || has_detour && (is_unsure || may_follow && has_more_links);
         // A successor leads on trial, and the request to campaign may arrive late.
         let follows_transfer = transferred_us.is_some() && (is_unsure || !cluster.is_calm());
         let has_cause = member.may_be_damaged || self.reconfigured == leader.term || follows_transfer;

@@ -75,7 +75,7 @@ impl Clients {
         let users = (knobs.users > 0).then_some(&workload::users::KIND);
         let v2 = (knobs.v2 > 0).then_some(&workload::v2::KIND);
         let kinds = workload::KINDS.iter().filter(|kind| knobs.work.contains(kind.name)).chain(users).chain(v2);
-        let api = workload::api::kind(knobs);
+        let api = workload::api::kind(knobs.api, knobs.users, knobs.tenant_keys);
         let calls = [(&api, api.weight), (&workload::api_server::KIND, knobs.api_server)];
         let kinds = kinds.chain(own).map(|kind| (kind, kind.weight)).chain(calls);
         Clients {
