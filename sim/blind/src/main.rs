@@ -37,7 +37,7 @@ struct Args {
     #[arg(long, default_value = "100")]
     count: NonZeroUsize,
     /// Run the swarm's seeds from 1 to this one
-    #[arg(long, value_name = "LAST", default_value = "300")]
+    #[arg(long, value_name = "LAST", default_value = "1500")]
     seeds: u64,
     /// Seeds in which a mutant runs alone before it joins a group; as many as --seeds give the exact figure
     #[arg(long, value_name = "COUNT", default_value = "4")]

@@ -30,7 +30,7 @@ pub(super) struct Leadership {
     led_us: u64,
     /// The term of the last change of the membership. Its leader may have to go.
     reconfigured: u64,
-    /// When the last transfer began.
+    /// When a leader last transferred its leadership, or stepped down.
     transferred_us: Option<u64>,
 }
 
@@ -182,11 +182,11 @@ impl Leadership {
     ) -> Result<(), Objection> {
         let Status { id, term, transferee, .. } = *status;
         let transferred_us = self.transferred_us;
-        self.transferred_us = if transferee != 0 { Some(now_us) } else { transferred_us };
+        let has_led = cluster.members.get(&id).filter(|it| it.status.role == Role::Leader && it.status.term == term);
+        let steps_down = has_led.filter(|_| status.role != Role::Leader);
+        self.transferred_us = if transferee != 0 || steps_down.is_some() { Some(now_us) } else { transferred_us };
         // Even a new leader stays for its first check of the quorum, unless it hears of a later term.
-        if let Some(member) =
-            cluster.members.get(&id).filter(|it| it.status.role == Role::Leader && it.status.term == term)
-            && status.role != Role::Leader
+        if let Some(member) = steps_down
             && cluster.is_calm()
             && cluster.members.values().all(|other| other.status.term <= term)
             && now_us < duties.campaign_us + bounds.election_us / 2

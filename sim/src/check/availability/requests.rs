@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::sometimes;
 
-use super::Bounds;
 use super::cluster::Cluster;
 use super::duties::{Duties, Duty};
+use super::{Bounds, HOPS};
 use crate::check::{Objection, Seen, object};
 use crate::health::LinkState;
 use crate::history::Outcome;
@@ -131,7 +131,8 @@ impl Requests {
             *sum_us += waited_us;
             // If messages are often late, a few requests in a row may time out in a cluster that works.
             let is_proven = *sum_us > bounds.recovery_us.min(2 * bounds.patience_us()) + answer_us;
-            if is_proven && now_us > *first_us + bounds.recovery_us + answer_us {
+            let is_patient = bounds.patience_us() > HOPS * bounds.knobs.hop_us();
+            if is_proven && is_patient && now_us > *first_us + bounds.recovery_us + answer_us {
                 let [since_ms, gap_ms] = [duties.of(member).recovers_since_us, now_us - *first_us].map(|us| us / 1_000);
                 return kind.object(format!(
                     "member {member} has been in a healthy majority since {since_ms} ms, but has let its clients wait \

@@ -320,7 +320,7 @@ impl Site {
 /// What an empty member may conclude from the answers of its peers, without a sponsor.
 fn judge_survey(id: u64, heard: &[Heard], action: &Action) -> Result<(), Failure> {
     let listed = heard.iter().flat_map(|it| if let Heard::Cluster { members, .. } = it { &members[..] } else { &[] });
-    let own = Vec::from_iter(listed.filter(|member| member.id == id && member.is_started()));
+    let own = Vec::from_iter(listed.filter(|member| member.id == id && !member.client_urls.is_empty()));
     let may_know = |it: &Heard| matches!(it, Heard::Silent | Heard::Applicant(Presence { founds: None, .. }));
     match action {
         Action::End(Ok(Outcome::Bootstrap)) => demand(!heard.iter().any(may_know), id, "second cluster"),
