@@ -320,14 +320,16 @@ impl Site {
 /// What an empty member may conclude from the answers of its peers, without a sponsor.
 fn judge_survey(id: u64, heard: &[Heard], action: &Action) -> Result<(), Failure> {
     let listed = heard.iter().flat_map(|it| if let Heard::Cluster { members, .. } = it { &members[..] } else { &[] });
-    let own = Vec::from_iter(listed.filter(|member| member.id == id && !member.client_urls.is_empty()));
+    let started = Vec::from_iter(listed.filter(|member| !member.client_urls.is_empty()));
     let may_know = |it: &Heard| matches!(it, Heard::Silent | Heard::Applicant(Presence { founds: None, .. }));
     match action {
         Action::End(Ok(Outcome::Bootstrap)) => demand(!heard.iter().any(may_know), id, "second cluster"),
         Action::End(Ok(_)) => demand(!heard.iter().any(may_know), id, "an empty member starts without all answers"),
-        Action::Apply { applicant, .. } if !own.is_empty() => {
+        Action::Apply { applicant, .. } if started.iter().any(|member| member.id == id) => {
             sometimes!("judged: role after rejoining");
-            demand(own.iter().any(|it| it.is_learner == applicant.stays_learner), id, "rejoining changes a role")
+            // A peer that is behind lists the member under its former ID.
+            let mut own = started.iter().filter(|member| member.peer_urls == applicant.peer_urls || member.id == id);
+            demand(own.any(|it| it.is_learner == applicant.stays_learner), id, "rejoining changes a role")
         }
         _ => Ok(()),
     }
