@@ -140,7 +140,7 @@ impl Consensus {
         log.term(log.persisted).is_ok_and(|term| term > 1)
     }
 
-    fn is_vote_durable(&self) -> bool {
+    pub(super) fn is_vote_durable(&self) -> bool {
         self.latest_vote == (self.node.raft.term, self.node.raft.vote)
             && self.unpersisted.front().is_none_or(|oldest| oldest.number > self.latest_vote_persist)
     }

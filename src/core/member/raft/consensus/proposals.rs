@@ -72,6 +72,10 @@ impl Consensus {
                 sometimes!("proposal waited because the backlog was full");
                 break;
             }
+            // The message would wait for this member's first fsync, and could not be withdrawn meanwhile.
+            if self.node.raft.state == StateRole::Follower && !self.is_vote_durable() && !self.has_taken_part() {
+                break;
+            }
             let mut bytes = 0;
             let mut count = 0;
             let mut message = Message::default();
