@@ -6,9 +6,9 @@ use lockstep_core::member::raft::{Role, Status};
 use lockstep_core::sometimes;
 use lockstep_proto::raftpb::EntryType;
 
-use super::Bounds;
 use super::cluster::{Change, Cluster};
-use super::duties::{Duties, Duty};
+use super::duties::Duty;
+use super::{Bounds, Scene};
 use crate::check::{Objection, Seen, object};
 use crate::facts::Fact;
 use crate::health::{Condition, LinkState};
@@ -44,18 +44,12 @@ struct Vacancy {
 
 impl Leadership {
     /// The cluster has not seen this event yet.
-    pub(super) fn see(
-        &mut self,
-        now_us: u64,
-        seen: &Seen,
-        cluster: &Cluster,
-        duties: &Duties,
-        bounds: &Bounds,
-    ) -> Result<(), Objection> {
+    pub(super) fn see(&mut self, seen: &Seen, scene: Scene) -> Result<(), Objection> {
+        let Scene { now_us, cluster, bounds, .. } = scene;
         match seen {
             Seen::Stepped { status, voters } if cluster.is_newest(voters) || status.role == Role::Leader => {
                 self.follow_vacancy(now_us, status, cluster, bounds);
-                return self.demand_cause(now_us, status, cluster, duties, bounds);
+                return self.demand_cause(status, scene);
             }
             Seen::Persist { persist, .. } => {
                 let changes = persist.entries.iter().filter(|entry| entry.r#type() != EntryType::EntryNormal);
@@ -89,14 +83,8 @@ impl Leadership {
     }
 
     /// The duties are still those from before the change.
-    pub(super) fn changed(
-        &mut self,
-        now_us: u64,
-        change: &Change,
-        cluster: &Cluster,
-        duties: &Duties,
-        bounds: &Bounds,
-    ) {
+    pub(super) fn changed(&mut self, change: &Change, scene: Scene) {
+        let Scene { now_us, cluster, duties, bounds } = scene;
         self.vacancy = None;
         let Some((leader, _)) = self.firm else { return };
         let others = cluster.members.keys().copied().filter(|id| *id != leader.id);
@@ -123,13 +111,8 @@ impl Leadership {
         }
     }
 
-    pub(super) fn judge(
-        &mut self,
-        now_us: u64,
-        cluster: &Cluster,
-        duties: &Duties,
-        bounds: &Bounds,
-    ) -> Result<(), Objection> {
+    pub(super) fn judge(&mut self, scene: Scene) -> Result<(), Objection> {
+        let Scene { now_us, cluster, duties, bounds } = scene;
         self.firm.take_if(|(_, until_us)| *until_us < now_us);
         if let Some((leader, since_us)) = duties.working {
             let is_followed =
@@ -140,7 +123,7 @@ impl Leadership {
                 self.firm = Some((leader, (now_us + bounds.election_us).saturating_sub(margin_us)));
                 sometimes!("judged: working leader stays");
             }
-            return self.demand_handover(now_us, leader.id, since_us, cluster, bounds);
+            return self.demand_handover(leader.id, since_us, scene);
         }
         let general_us = duties.obliged_since_us().map(|since_us| since_us.max(self.led_us) + bounds.recovery_us);
         match self.vacancy.as_ref().map(|vacancy| vacancy.due_us).or(general_us) {
@@ -172,14 +155,8 @@ impl Leadership {
         }
     }
 
-    fn demand_cause(
-        &mut self,
-        now_us: u64,
-        status: &Status,
-        cluster: &Cluster,
-        duties: &Duties,
-        bounds: &Bounds,
-    ) -> Result<(), Objection> {
+    fn demand_cause(&mut self, status: &Status, scene: Scene) -> Result<(), Objection> {
+        let Scene { now_us, cluster, duties, bounds } = scene;
         let Status { id, term, transferee, .. } = *status;
         let transferred_us = self.transferred_us;
         let has_led = cluster.members.get(&id).filter(|it| it.status.role == Role::Leader && it.status.term == term);
@@ -223,14 +200,8 @@ impl Leadership {
         object("needless elections", story)
     }
 
-    fn demand_handover(
-        &self,
-        now_us: u64,
-        leader: u64,
-        since_us: u64,
-        cluster: &Cluster,
-        bounds: &Bounds,
-    ) -> Result<(), Objection> {
+    fn demand_handover(&self, leader: u64, since_us: u64, scene: Scene) -> Result<(), Objection> {
+        let Scene { now_us, cluster, bounds, .. } = scene;
         let penalty_us = self.transferred_us.map_or(0, |at_us| at_us + PENALTY_ELECTIONS * bounds.election_us);
         let since_us = since_us.max(cluster.changed_us).max(penalty_us);
         let knobs = &bounds.knobs;

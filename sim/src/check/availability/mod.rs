@@ -62,6 +62,15 @@ struct Bounds {
     recovery_us: u64,
 }
 
+/// What the parts of the rule judge by.
+#[derive(Clone, Copy)]
+struct Scene<'a> {
+    now_us: u64,
+    cluster: &'a Cluster,
+    duties: &'a Duties,
+    bounds: &'a Bounds,
+}
+
 impl Bounds {
     fn new(knobs: &Knobs) -> Bounds {
         let (tick_us, election_us) = (knobs.heartbeat_ms * 1_000, knobs.election_ms * 1_000);
@@ -120,18 +129,18 @@ impl Availability {
     fn check(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         let Availability { bounds, cluster, duties, requests, leadership, leases, .. } = self;
         self.queues.see(seen)?;
-        leadership.see(now_us, seen, cluster, duties, bounds)?;
+        leadership.see(seen, Scene { now_us, cluster, duties, bounds })?;
         duties.see(now_us, seen, cluster, bounds);
         let change = cluster.see(now_us, seen);
         if let Some(change) = &change {
-            leadership.changed(now_us, change, cluster, duties, bounds);
+            leadership.changed(change, Scene { now_us, cluster, duties, bounds });
             duties.changed(now_us, change, cluster, bounds);
         }
         if (change.is_some() || now_us >= self.judged_us + JUDGE_US) && now_us < self.rest_us {
             let passed_us = now_us - std::mem::replace(&mut self.judged_us, now_us);
             duties.update(now_us, cluster, bounds);
-            leadership.judge(now_us, cluster, duties, bounds)?;
-            requests.judge(now_us, passed_us, cluster, duties, bounds)?;
+            leadership.judge(Scene { now_us, cluster, duties, bounds })?;
+            requests.judge(passed_us, Scene { now_us, cluster, duties, bounds })?;
             leases.judge(now_us, duties, bounds)?;
             if now_us / bounds.tick_us != (now_us - passed_us) / bounds.tick_us && !cluster.is_calm() {
                 sometimes!("judged: tick with faults");

@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::sometimes;
 
-use super::cluster::Cluster;
 use super::duties::{Duties, Duty};
-use super::{Bounds, HOPS};
+use super::{Bounds, HOPS, Scene};
 use crate::check::{Objection, Seen, object};
 use crate::health::LinkState;
 use crate::history::Outcome;
@@ -74,14 +73,8 @@ impl Requests {
         Ok(())
     }
 
-    pub(super) fn judge(
-        &mut self,
-        now_us: u64,
-        passed_us: u64,
-        cluster: &Cluster,
-        duties: &Duties,
-        bounds: &Bounds,
-    ) -> Result<(), Objection> {
+    pub(super) fn judge(&mut self, passed_us: u64, scene: Scene) -> Result<(), Objection> {
+        let Scene { now_us, cluster, duties, bounds } = scene;
         let lately_us = now_us.saturating_sub(bounds.election_us);
         let answer_us = bounds.answer_us + if cluster.late_until_us > lately_us { 4 * HEALTHY_QUEUE_US } else { 0 };
         // The end of a keep-alive without an answer is not shown.
