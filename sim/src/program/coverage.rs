@@ -4,16 +4,16 @@
 //! the marks in [`crate::marks::REQUIRED`], or if a rule is seldom in force.
 
 use std::num::NonZeroUsize;
-use std::ops::ControlFlow;
 use std::time::Instant;
 
 use super::options::{Seeds, WorldArgs, jobs, parse_jobs, parse_seeds};
 use super::output::Keep;
-use super::pool::{Update, each};
+use super::pool::each_in_order;
 use super::progress_bar::Progress;
 use super::swarm::play_seed;
 use super::tally::{Hits, Tally};
 use super::{Console, Outcome};
+use crate::knobs::Profile;
 use crate::marks::RULES;
 
 /// Each required mark must be hit by at least this many seeds.
@@ -41,12 +41,26 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     let mut tally = Tally::default();
     let mut progress = Progress::new(console.terminal, args.seeds.count());
     let work = |seed| play_seed(&args.world, seed, Keep::default());
-    each(args.seeds, jobs(args.jobs), None, work, |update| {
-        if let Update::Done(seed, row) = update {
-            tally.add(seed, &row, &args.world.repro(seed));
-        }
+    each_in_order(args.seeds, jobs(args.jobs), None, work, |seed, row| {
+        tally.add(seed, &row, &args.world.repro(seed));
         progress.show(console.err, tally.runs, "");
-        Ok(ControlFlow::Continue(()))
+        Ok(true)
+    })?;
+    // In a range with fewer seeds than `LEAST_SEEDS`, every seed must hit each required mark.
+    let (runs, least) = (tally.runs, LEAST_SEEDS.min(tally.runs));
+    // Some marks need long runs. While one is missing, the seeds of the episodes are played as long runs, too.
+    let long = WorldArgs { profile: Some(Profile::Swarm), ..args.world.clone() };
+    let work = |seed| {
+        (long.subject(seed).is_none() && args.world.subject(seed).is_some())
+            .then(|| play_seed(&long, seed, Keep::default()))
+    };
+    each_in_order(args.seeds, jobs(args.jobs), None, work, |seed, row| {
+        if let Some(mut row) = row {
+            row.marks.retain(|mark, _| !RULES.contains(mark));
+            tally.add(seed, &row, &long.repro(seed));
+        }
+        progress.show(console.err, seed - args.seeds.first, ", as long runs");
+        Ok(!tally.missed_marks(least).is_empty())
     })?;
     progress.clear(console.err);
     writeln!(console.out, "{:>12} {:>7}  mark", "hits", "seeds")?;
@@ -57,15 +71,12 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     for (mark, Hits { hits, seeds }) in &marks {
         writeln!(console.out, "{hits:>12} {seeds:>7}  {mark}")?;
     }
-    // A range with fewer seeds than `LEAST_SEEDS` cannot reach that number. Then every seed must hit each required
-    // mark.
-    let least = LEAST_SEEDS.min(tally.runs);
     let missed = tally.missed_marks(least);
     writeln!(
         console.out,
         "{} marks hit in {} seeds and {:.0} s; {} of {} required marks hit in at least {least} seeds",
         marks.iter().filter(|(_, hits)| hits.seeds > 0).count(),
-        tally.runs,
+        runs,
         begun.elapsed().as_secs_f64(),
         crate::marks::REQUIRED.len() - missed.len(),
         crate::marks::REQUIRED.len(),
@@ -76,7 +87,7 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     let of = |rule: &str| tally.marks.get(rule).copied().unwrap_or_default();
     let percent = 100 * of("judged: tick with faults, under a bound").hits / of("judged: tick with faults").hits.max(1);
     writeln!(console.out, "in force    a bound of liveness, for {percent} % of the time with faults")?;
-    let seldom = RULES.iter().copied().filter(|rule| of(rule).seeds * SEEDS_A_JUDGEMENT < tally.runs);
+    let seldom = RULES.iter().copied().filter(|rule| of(rule).seeds * SEEDS_A_JUDGEMENT < runs);
     let seldom = Vec::from_iter(seldom.chain((percent < LEAST_PERCENT_IN_FORCE).then_some("the bounds of liveness")));
     seldom.iter().try_for_each(|rule| writeln!(console.out, "seldom      {rule}"))?;
     // Options may rule out what a rule is about.

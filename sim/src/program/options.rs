@@ -77,7 +77,7 @@ impl WorldArgs {
         self.members.unwrap_or_else(|| draw(seed))
     }
 
-    fn subject(&self, seed: u64) -> Option<&'static Subject> {
+    pub(super) fn subject(&self, seed: u64) -> Option<&'static Subject> {
         self.episode.or_else(|| Subject::of(seed).filter(|_| self.until.is_none() && self.profile.is_none()))
     }
 
