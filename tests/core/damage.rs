@@ -241,3 +241,30 @@ fn whatever_meets_damage_makes_it_known_until_it_ends() {
     assert!(open.store.view().with_row(Revision { main: 3, sub: 0 }, |_| ()).is_err());
     assert_eq!(open.store.view().known_damage(), 0, "a compacted row is no damage");
 }
+
+/// redb returned to the commit before the damaged one, which had the consistent index, but only some of the rows.
+#[test]
+fn damage_right_after_a_defragmentation_never_opens_a_part_of_the_copy() {
+    // With some of these sizes, the copy has several durable commits and is not compacted, like a large one.
+    for sizes in 1..=4 {
+        lockstep_core::tunable::draw(sizes);
+        let disk = MemDisk::new();
+        let open = |disk| Store::open(Arc::new(disk), "db", Options { copy_step_bytes: 4_096, ..Options::default() });
+        let (mut store, mut backend) = open(disk.clone()).expect("a store");
+        (0..100u8).for_each(|key| _ = store.write().put(vec![key].into(), vec![key; 300].into(), 0));
+        store.set_consistent_index(1, 1);
+        store.publish(0);
+        let batch = store.seal().expect("the index has moved");
+        store.committed(backend.commit(&batch).expect("a commit"));
+        backend.defragment_begin().expect("a copy");
+        while backend.defragment_step().expect("a step").is_none() {}
+        let file = disk.contents("db").expect("the file");
+        for at in (4_096..file.len()).step_by(4_096).filter(|at| file[*at] != 0) {
+            let damaged = disk.fork();
+            damaged.flip_bit("db", at as u64 + 20, 0).expect("the file");
+            let opened = open(damaged).ok().map(|(mut store, _backend)| store.publish(0).rev());
+            assert!(opened.is_none_or(|revision| revision == 101), "sizes {sizes}, offset {at}: {opened:?}");
+        }
+    }
+    lockstep_core::tunable::draw(0);
+}

@@ -439,6 +439,11 @@ impl Copy {
         };
         txn.set_durability(durability)?;
         self.values.commit(txn)?;
+        if is_done {
+            // redb returns to the commit before a damaged one. That must not be an incomplete copy, which has the
+            // consistent index already.
+            self.db.begin_write()?.commit()?;
+        }
         Ok(is_done)
     }
 
