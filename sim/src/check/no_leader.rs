@@ -185,9 +185,11 @@ impl Checker for NoLeader {
             }
             Seen::Watch { watcher, member, event } if self.watchers.contains(&watcher) => {
                 let Member { watching, lags_until_us, steady_us, faulty_us, .. } = self.members.of(member);
+                // A pause preserves a lag.
+                let may_lag_us = (*lags_until_us).max(*faulty_us + self.slack_us);
                 match event {
                     WatchEvent::Asked { .. } => _ = watching.insert(watcher, now_us),
-                    WatchEvent::Refused { .. } if watching.contains_key(&watcher) && now_us <= *lags_until_us => {}
+                    WatchEvent::Refused { .. } if watching.contains_key(&watcher) && now_us <= may_lag_us => {}
                     WatchEvent::Refused { .. }
                         if watching.contains_key(&watcher)
                             && faulty_us < steady_us

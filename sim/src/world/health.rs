@@ -100,6 +100,7 @@ pub(super) fn show_health(site: &mut Site) -> Result<(), Failure> {
 pub(super) fn settled(site: &Site, elections: u64) -> Option<&Health> {
     let Monitor { shown, changed_us, leaders, .. } = &site.monitor;
     let is_punctual = 4 * site.knobs.worst_hop_us() < site.knobs.heartbeat_ms * 1_000
+        && site.knobs.worst_hop_us() == site.knobs.hop_us()
         && site.knobs.padding_bytes < 1_000
         && shown.links.values().all(|state| *state == LinkState::Cut);
     let is_old = site.now_us > changed_us + elections * site.knobs.election_ms * 1_000;

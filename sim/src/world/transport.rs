@@ -21,6 +21,7 @@ const JITTER_US: u64 = 1_000;
 /// Delivers messages that the network no longer holds back.
 pub(super) fn release_held(site: &mut Site) {
     for Released { message, number, arrivals } in site.network.take_released() {
+        site.tell(message.to(), Fact::Straggler { until_us: site.now_us + arrivals[0].after_us });
         on_its_way(site, &message, number, &arrivals);
     }
 }

@@ -148,7 +148,7 @@ impl Availability {
                 sometimes!(duties.any(Duty::Serve), "judged: tick with faults, under the bound of each request");
             }
         }
-        requests.see(now_us, seen, duties, bounds)?;
+        requests.see(seen, Scene { now_us, cluster, duties, bounds })?;
         leases.see(now_us, seen, duties, bounds)
     }
 }

@@ -9,7 +9,7 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::sometimes;
 
 use super::duties::{Duties, Duty};
-use super::{Bounds, HOPS, Scene};
+use super::{HOPS, Scene};
 use crate::check::{Objection, Seen, object};
 use crate::health::LinkState;
 use crate::history::Outcome;
@@ -45,11 +45,15 @@ struct Open {
 }
 
 impl Requests {
-    pub(super) fn see(&mut self, now_us: u64, seen: &Seen, duties: &Duties, bounds: &Bounds) -> Result<(), Objection> {
+    pub(super) fn see(&mut self, seen: &Seen, scene: Scene) -> Result<(), Objection> {
+        let Scene { now_us, cluster, duties, bounds } = scene;
         let kind = |is_read| if is_read { Kind::Read } else { Kind::Write };
         let open = |member| {
-            let may_be_lost = duties.of(member).duty < Duty::Serve && !bounds.proposes_again(member);
-            Open { member, sent_us: now_us, is_repeated: false, may_be_lost }
+            // The fault may end before the next judgement.
+            let (is_unserved, links) = (duties.of(member).duty < Duty::Serve, &cluster.health.links);
+            let is_lossy = || links.values().any(|state| *state == LinkState::Impaired);
+            let may_be_lost = is_unserved && (!bounds.proposes_again(member) || is_lossy());
+            Open { member, sent_us: now_us, is_repeated: is_unserved && !links.is_empty(), may_be_lost }
         };
         match seen {
             Seen::Asked { number, member, operation, .. } if operation.shows_progress() => {
@@ -63,7 +67,7 @@ impl Requests {
                     Outcome::Unknown { why } | Outcome::Refused { error: why }
                         if why != EtcdError::NoSpace.message() =>
                     {
-                        return self.failed(now_us, request, why, duties, bounds);
+                        return self.failed(request, why, scene);
                     }
                     _ => self.answered(request, duties),
                 }
@@ -149,14 +153,8 @@ impl Requests {
     }
 
     /// Other errors than [`UNAVAILABLE`] prove nothing: a member may refuse a request without asking any other.
-    fn failed(
-        &mut self,
-        now_us: u64,
-        request: (Kind, u64),
-        error: &str,
-        duties: &Duties,
-        bounds: &Bounds,
-    ) -> Result<(), Objection> {
+    fn failed(&mut self, request: (Kind, u64), error: &str, scene: Scene) -> Result<(), Objection> {
+        let Scene { now_us, duties, bounds, .. } = scene;
         let Some(Open { member, sent_us, may_be_lost: false, .. }) = self.open.remove(&request) else { return Ok(()) };
         let owed = duties.of(member);
         let may_doubt = bounds.knobs.plain_member > 0 || owed.snapshot_until_us > sent_us;
