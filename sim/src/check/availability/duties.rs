@@ -131,6 +131,8 @@ impl Duties {
         self.working = leader.map(|leader| (leader, before.map_or(now_us, |(_, since_us)| since_us)));
         let committed = cluster.members.values().map(|member| member.status.commit).max().unwrap_or(0);
         let is_bounded = bounds.has_stable_leaders() || leader.is_some() || cluster.health.links.is_empty();
+        // Late heartbeats of a former leader keep their receiver from voting.
+        let is_bounded = is_bounded && (cluster.leader().is_some() || cluster.late_until_us <= now_us);
         let has_majority = cluster.are_majority(|id| cluster.majority.contains(&id) && !self.of(id).is_exempt(now_us));
         for id in Vec::from_iter(self.members.keys().copied()) {
             let is_served = cluster.leader().is_none_or(|it| self.is_served(now_us, it.status.id, id, cluster));
