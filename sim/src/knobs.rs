@@ -259,6 +259,13 @@ impl Profile {
 /// enough. After faults, even a correct cluster needs this time to reach the same state on all members.
 pub(crate) const LEAST_PHASE_MS: u64 = 10_000;
 
+/// A member looks at its streams and leases this often.
+pub(crate) const BEAT_US: u64 = 100_000;
+/// A reader may wait so long between receiving its view and reading from it.
+pub(crate) const DAWDLE_MOST_US: u64 = 200_000;
+/// The sender of a snapshot considers the transfer failed if no result has arrived after this time.
+pub(crate) const SNAPSHOT_PATIENCE_US: u64 = 3_000_000;
+
 /// With this seed, members 2 to 5 of a scenario time out in the order of their ids when the first leader fails.
 pub(crate) const PLAIN_REPLAY_SEED: u64 = 29_892;
 

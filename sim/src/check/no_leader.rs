@@ -16,10 +16,7 @@ use super::{Checker, Objection, PerMember, Seen, WatchEvent, object};
 use crate::facts::Fact;
 use crate::health::{Condition, Health, LinkState};
 use crate::history::{Operation, Outcome};
-use crate::knobs::Knobs;
-
-/// A member looks at its streams this often.
-const BEAT_US: u64 = 100_000;
+use crate::knobs::{BEAT_US, Knobs};
 
 #[derive(Default)]
 pub(super) struct NoLeader {

@@ -23,12 +23,11 @@ use crate::check::Seen;
 use crate::choices::{Point, Stage};
 use crate::disk::Loss;
 use crate::facts::Fact;
+use crate::knobs::BEAT_US;
 use crate::machine::Place;
 use crate::member::Event;
 use crate::notation;
 use crate::words::print_time;
-
-pub(super) const BEAT_US: u64 = 100_000;
 
 fn took(ok: bool) -> &'static str {
     if ok { "taken" } else { "refused" }

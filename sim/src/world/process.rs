@@ -4,12 +4,12 @@ use lockstep_core::member::repair::patient::Symptom;
 use lockstep_core::member::repair::{Cause, Part};
 
 use super::events::What;
-use super::machines::BEAT_US;
 use super::site::{Failure, Site};
 use super::{World, drawing, guard, transport, v2};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::disk::Loss;
+use crate::knobs::BEAT_US;
 use crate::machine::Place;
 use crate::words::print_time;
 

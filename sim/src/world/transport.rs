@@ -10,11 +10,10 @@ use super::site::{Phase, Site};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::facts::Fact;
+use crate::knobs::SNAPSHOT_PATIENCE_US;
 use crate::network::{Arrival, Fate, Released};
 use crate::notation;
 
-/// The sender of a snapshot considers the transfer failed if no result has arrived after this time.
-const SNAPSHOT_PATIENCE_US: u64 = 3_000_000;
 /// A small message may take this long on a narrow link, and is not late.
 const JITTER_US: u64 = 1_000;
 

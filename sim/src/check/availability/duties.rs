@@ -20,11 +20,10 @@ use super::cluster::{Change, Cluster};
 use crate::check::Seen;
 use crate::facts::Fact;
 use crate::health::LinkState;
+use crate::knobs::SNAPSHOT_PATIENCE_US;
 
 /// A dead link costs up to so many ticks.
 const DETOUR_TICKS: u64 = 6;
-/// The simulated transport gives up a silent transfer after this time.
-const TRANSFER_US: u64 = 3_000_000;
 /// A leader rests at most so long between two bursts on a narrow or erratic detour.
 const LONGEST_REST_US: u64 = 3_000_000;
 /// So many split votes in a row are no longer bad luck.
@@ -93,7 +92,8 @@ impl Duties {
             }
             Seen::Sent { message, .. } if message.r#type() == MessageType::MsgSnap => {
                 let owed = self.members.entry(message.to()).or_default();
-                let transfer_us = TRANSFER_US + (bounds.knobs.transfer_most_ms + bounds.knobs.install_most_ms) * 1_000;
+                let transfer_us =
+                    SNAPSHOT_PATIENCE_US + (bounds.knobs.transfer_most_ms + bounds.knobs.install_most_ms) * 1_000;
                 owed.snapshot_until_us = now_us + transfer_us + (bounds.election_us << owed.snapshots.min(6));
                 owed.snapshots += 1;
             }

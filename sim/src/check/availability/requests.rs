@@ -13,12 +13,11 @@ use super::{HOPS, Scene};
 use crate::check::{Objection, Seen, object};
 use crate::health::LinkState;
 use crate::history::Outcome;
+use crate::knobs::DAWDLE_MOST_US;
 use crate::network::HEALTHY_QUEUE_US;
 
 /// These errors are no answers.
 const UNAVAILABLE: [EtcdError; 3] = [EtcdError::Timeout, EtcdError::NoLeader, EtcdError::TooManyRequests];
-/// A simulated reader may wait so long before it looks at its view.
-const READER_US: u64 = 200_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
@@ -109,7 +108,7 @@ impl Requests {
             }
             let bound_us = answer_us
                 + if open.is_repeated || bounds.knobs.plain_member > 0 { bounds.election_us / 2 } else { 0 }
-                + if kind == Kind::Read { READER_US } else { 0 };
+                + if kind == Kind::Read { DAWDLE_MOST_US } else { 0 };
             if !open.may_be_lost && now_us > sent_us.max(owed.serves_since_us) + bound_us && owed.duty == Duty::Serve {
                 let [since_ms, sent_ms, bound_ms] = [owed.serves_since_us, sent_us, bound_us].map(|us| us / 1_000);
                 return kind.object(format!(

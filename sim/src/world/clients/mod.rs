@@ -19,15 +19,14 @@ use super::events::{Class, What};
 use super::site::{Failure, Site};
 use crate::check::Seen;
 use crate::history::{Operation, Outcome};
-use crate::knobs::Knobs;
+use crate::knobs::{DAWDLE_MOST_US, Knobs};
 use crate::ops::lock::Entries;
 use crate::ops::{LeaseOp, LockOp, OpAnswer, user};
 use crate::random::{Purpose, Random};
 use crate::workload::{self, Work};
 
-/// How often (permille) a reader waits between receiving its view and reading from it, and for how long at most.
+/// How often (permille) a reader waits between receiving its view and reading from it.
 const DAWDLE_PERMILLE: u64 = 50;
-const DAWDLE_MOST_US: u64 = 200_000;
 const NO_CONNECTION: &str = "connection refused";
 
 #[derive(Default)]
