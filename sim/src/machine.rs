@@ -5,17 +5,19 @@ use std::sync::Arc;
 use lockstep_core::member::boot::RaftConfig;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Role;
+use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::patient::Patient;
-use lockstep_core::member::repair::{Cause, Part};
 use lockstep_core::member::{lease, watch};
 use lockstep_proto::etcdserverpb::AlarmMember;
 
 use crate::choices::{ElectionDice, Stage};
 use crate::clock::Clock;
 use crate::disk::Loss;
-use crate::knobs::Knobs;
+use crate::knobs::{BEAT_US, Knobs};
 use crate::member::{Setup, SimMember};
 use crate::restored;
+
+const AFTERMATH_MS: u64 = 5_000;
 
 /// A machine: a member with its disk and clock.
 pub struct Machine {
@@ -42,15 +44,13 @@ pub struct Machine {
     pub(crate) stored: u64,
     /// The number of active disk faults that allow this member to stop, or to refuse to start.
     pub damaged: u64,
-    /// The number of a boot in which the process met a disk error. The fault that caused the error is over, but
-    /// until the next boot, the member may still stop because of the error. 0: there is no such boot.
-    pub(crate) excused: u64,
+    /// For so many more beats, the process may fail because of a disk error or damage that is over.
+    pub(crate) excused_beats: u64,
     /// What the member repairs itself, until it is sound again.
     pub(crate) needs: Option<Part>,
     /// Flipped bits whose fault has ended meanwhile: path, offset and mask.
     pub(crate) neglected: Vec<(String, u64, u8)>,
     pub(crate) harm: Harm,
-    pub(crate) has_just_healed: bool,
     /// The process, while it cannot boot and asks its peers.
     pub(crate) patient: Option<Patient>,
     /// The guard of the process is closed, so it serves no clients yet.
@@ -158,11 +158,10 @@ impl Machine {
             client_cuts: 0,
             stored: 0,
             damaged: 0,
-            excused: 0,
+            excused_beats: 0,
             needs: None,
             neglected: Vec::new(),
             harm: Harm::default(),
-            has_just_healed: false,
             patient: None,
             is_guarded: false,
             home: id,
@@ -181,23 +180,14 @@ impl Machine {
         }
     }
 
-    /// The process has met a disk error, and may stop because of this error at any time.
+    /// The process has met a disk error. Work that it has begun may fail because of this error for a limited time.
     pub fn excuse(&mut self) {
-        self.excused = self.boot;
+        self.excused_beats = (AFTERMATH_MS + 2 * self.member.longest_commit_wait_ms()) * 1_000 / BEAT_US;
     }
 
     /// Whether a disk fault allows this member to fail.
     pub(crate) fn may_fail(&self) -> bool {
-        self.has_damage() || self.has_just_healed || (self.excused == self.boot && self.boot > 0)
-    }
-
-    /// Whether a disk fault explains this end of the process.
-    pub(crate) fn may_end(&self, cause: Cause) -> bool {
-        match cause {
-            Cause::Bug => false,
-            Cause::OldCopy | Cause::FormerCluster => self.may_fail() && self.harm.log,
-            Cause::DamagedStore | Cause::Other => self.may_fail(),
-        }
+        self.has_damage() || self.excused_beats > 0
     }
 
     pub(crate) fn has_process(&self) -> bool {

@@ -13,8 +13,8 @@ use lockstep_core::member::apply::{self, Response};
 use lockstep_core::member::auth::{Auth, Identity};
 use lockstep_core::member::boot;
 use lockstep_core::member::driver::{
-    self, ApplyStage, BackendStage, ConsensusStage, Job, LogStage, Snapshots, Stages, ToApply, ToBackend, ToConsensus,
-    ToLog, WaitingReads,
+    self, ApplyStage, BackendStage, ConsensusStage, Failover, Job, LogStage, Snapshots, Stages, ToApply, ToBackend,
+    ToConsensus, ToLog, WaitingReads,
 };
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
@@ -23,6 +23,7 @@ use lockstep_core::member::membership::{Member, Membership, ids};
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::{Fetch, Input, Persist, Proposal, ReadRequest, Standing, Status, Yielded};
 use lockstep_core::member::relay::Relay;
+use lockstep_core::member::repair::Cause;
 use lockstep_core::member::v2::Notice;
 use lockstep_core::member::watch;
 use lockstep_core::member::{fair, lease};
@@ -227,6 +228,8 @@ pub struct SimMember {
     repairs_rows: bool,
     /// A compaction has met a damaged page, in this process or an earlier one.
     may_have_left_rows: bool,
+    /// That of the last [`Event::Died`].
+    pub(crate) cause: Option<Cause>,
     disk: MemDisk,
     process: Option<Process>,
     events: Vec<Event>,
@@ -319,6 +322,7 @@ impl SimMember {
             has_slow_transfers: false,
             repairs_rows: false,
             may_have_left_rows: false,
+            cause: None,
             process: None,
             events: Vec::new(),
             now: Instant(0),
@@ -629,6 +633,7 @@ impl SimMember {
 
     fn die(&mut self, reason: String) {
         sometimes!("process ended by its own decision");
+        self.cause = self.process.as_ref().and_then(|process| process.consensus.diagnosis().cause());
         let events = self.take_events();
         self.kill();
         self.events = events;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_core::member::apply::command::Command;
-use lockstep_core::member::driver::admission;
+use lockstep_core::member::driver::{SMALL_BATCH_WAIT_MS, admission};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost, work};
 use lockstep_core::member::raft::{Proposal, withdrawal};
@@ -67,6 +67,10 @@ impl SimMember {
         let sweep_keys = (knobs.sweep_keys * (self.id % 2)) as usize;
         self.limits = Limits { gate_bytes: knobs.gate_bytes, sweep_keys, commit_ms: knobs.store_commit_ms };
         self
+    }
+
+    pub(crate) fn longest_commit_wait_ms(&self) -> u64 {
+        if self.limits.commit_ms == 0 { SMALL_BATCH_WAIT_MS } else { self.limits.commit_ms }
     }
 
     pub(crate) fn has_tenant(&self, name: &str) -> bool {

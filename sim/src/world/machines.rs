@@ -22,7 +22,7 @@ use super::{World, audit, drawing, relays, transport, v2};
 use crate::check::Seen;
 use crate::choices::{Point, Stage};
 use crate::disk::Loss;
-use crate::facts::Fact;
+use crate::facts::{BUG, Fact};
 use crate::knobs::BEAT_US;
 use crate::machine::Place;
 use crate::member::Event;
@@ -117,6 +117,7 @@ impl World {
             }
             What::Beat => {
                 let period_us = machine.clock.tick_us(BEAT_US);
+                machine.excused_beats = machine.excused_beats.saturating_sub(1);
                 let now = machine.clock.now(now_us);
                 machine.member.set_clock(now);
                 let events = machine.member.beat();
@@ -231,7 +232,7 @@ impl World {
                 let events = machine.member.step(now);
                 // Consensus uses no disk, so only a log that has lost entries excuses its end.
                 if let Some(Event::Died(reason)) = events.last()
-                    && Cause::of(reason) == Cause::Other
+                    && !(machine.member.cause.is_some() && machine.harm.log)
                 {
                     let story = format!("member {id} stops: {reason}");
                     return Err(Failure { checker: "process", place: "a member stops", story });
@@ -396,13 +397,13 @@ impl World {
                 }
                 Event::Yielded(Yielded { to, reason }) => self.site.say(&format!("{id:x} yields to {to:x}: {reason}")),
                 Event::Died(reason) => {
-                    let cause = Cause::of(&reason);
-                    let part = cause.part().filter(|_| self.site.machines[&id].may_end(cause));
+                    let machine = self.site.machine(id);
+                    let part = machine.member.cause.and_then(Cause::part).filter(|_| machine.may_fail());
                     if part.is_some_and(|part| self.note_damage(id, &Damage { part, reason: reason.clone() })) {
                         self.site.start_after(id, OPERATOR_US);
                     }
                     let machine = self.site.machine(id);
-                    if !machine.member.disk().crashed() || cause == Cause::Bug {
+                    if !machine.member.disk().crashed() || reason.contains(BUG) {
                         return self.ends_itself(id, format!("stops: {reason}"), "a member stops");
                     }
                     let (loss, down_us) = machine.fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));

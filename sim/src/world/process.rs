@@ -1,7 +1,7 @@
 //! The life of a member's process: its starts, its ends, and the power cuts that are planned for it.
 
+use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::patient::Symptom;
-use lockstep_core::member::repair::{Cause, Part};
 
 use super::events::What;
 use super::site::{Failure, Site};
@@ -9,6 +9,7 @@ use super::{World, drawing, guard, transport, v2};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::disk::Loss;
+use crate::facts::BUG;
 use crate::knobs::BEAT_US;
 use crate::machine::Place;
 use crate::words::print_time;
@@ -85,7 +86,7 @@ impl World {
                     Err(stop) => return self.guard_stops(id, stop),
                 }
                 let machine = self.site.machine(id);
-                machine.boot += 1;
+                (machine.boot, machine.excused_beats) = (machine.boot + 1, 0);
                 machine.due = Default::default();
                 machine.installing = false;
                 machine.paused_until_us = 0;
@@ -123,7 +124,7 @@ impl World {
                 self.site.wake(id);
                 Ok(())
             }
-            Err(reason) if Cause::of(&reason) == Cause::Bug => self.ends_itself(id, reason, "a member does not start"),
+            Err(reason) if reason.contains(BUG) => self.ends_itself(id, reason, "a member does not start"),
             Err(_) if is_cut => {
                 self.site.trace.line(now_us, format_args!("{id:x} dies starting"));
                 let (loss, down_us) = self.site.machine(id).fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
@@ -147,11 +148,10 @@ impl World {
     pub(super) fn ends_itself(&mut self, id: u64, reason: String, place: &'static str) -> Result<(), Failure> {
         self.site.say(&format!("{id:x} {reason}"));
         let machine = &self.site.machines[&id];
-        let cause = Cause::of(&reason);
-        let (may_fail, is_mended) = (machine.may_end(cause), machine.damaged == 0);
+        let (may_fail, is_mended) = (machine.may_fail() && !reason.contains(BUG), machine.damaged == 0);
         self.ended(id, &reason);
         transport::hang_up(&mut self.site, id);
-        if self.site.was_wiped(id) && cause != Cause::Bug {
+        if self.site.was_wiped(id) && !reason.contains(BUG) {
             self.take_out(id);
             return Ok(());
         }

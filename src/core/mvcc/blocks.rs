@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use parking_lot::{Mutex, RwLock};
 
 use super::ahead::Ahead;
-use super::damage;
+use super::damage::{self, BadBytes};
 use crate::ports::disk::{Disk, DiskFile, Open, read_with_retry};
 use crate::tunable::Tunable;
 
@@ -56,9 +56,6 @@ const GROWTH_BYTES: u64 = 8 << 20;
 
 /// The error of a read that was not allowed to wait for the disk. It says nothing about damage.
 pub(super) const NOT_CACHED: &str = "the data is not cached";
-
-/// Stands in each error about bytes that are wrong or unreadable.
-pub(crate) const IS_DAMAGED: &str = "is damaged: the";
 
 /// A switch that makes every further access to the file fail. The simulator, for example, sets it when it simulates
 /// the crash of a process. Otherwise redb would still write to the file while its database is dropped, which a
@@ -294,8 +291,7 @@ impl Blocks {
         Err(io::Error::new(io::ErrorKind::InvalidData, self.damaged(out.len(), offset, "differ from what was written")))
     }
 
-    /// The text of an error about some bytes of the file.
-    pub(super) fn damaged(&self, bytes: usize, from: u64, why: &str) -> String {
+    pub(super) fn damaged(&self, bytes: usize, from: u64, why: &str) -> BadBytes {
         self.shared.damaged(bytes, from, why)
     }
 
@@ -375,13 +371,13 @@ impl Shared {
         Ok(())
     }
 
-    fn damaged(&self, bytes: usize, from: u64, why: &str) -> String {
-        format!(
-            "{} {IS_DAMAGED} {bytes} bytes at offset {from} {why}; the disk may be failing: keep the file for \
+    fn damaged(&self, bytes: usize, from: u64, why: &str) -> BadBytes {
+        BadBytes::met(format!(
+            "{} is damaged: the {bytes} bytes at offset {from} {why}; the disk may be failing: keep the file for \
              inspection, then restore the member from a snapshot, or remove it from the cluster and add it again \
              with another data directory; without other members, use `lockstepctl salvage`",
             self.path.read()
-        )
+        ))
     }
 
     fn read_unverified(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
@@ -400,9 +396,9 @@ impl Shared {
         // on the disk, the second read returns the same.
         self.read_unverified(offset, out)?;
         let Some(changed) = self.first_changed_block(offset, out) else { return Ok(()) };
-        let text =
+        let bad =
             self.damaged(BLOCK_BYTES as usize, changed * BLOCK_BYTES, "differ from what was last read or written");
-        Err(io::Error::new(io::ErrorKind::InvalidData, text))
+        Err(io::Error::new(io::ErrorKind::InvalidData, bad))
     }
 
     /// Returns the number of the first block in `bytes` that does not match its recorded checksum. `offset` is the

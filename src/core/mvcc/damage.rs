@@ -28,7 +28,18 @@ enum Scope {
 
 thread_local! {
     static SCOPE: Cell<Scope> = const { Cell::new(Scope::Outside) };
+    static BAD_READS: Cell<u64> = const { Cell::new(0) };
 }
+
+/// Bytes of the store's file are wrong or unreadable.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct BadBytes(String);
+
+/// How many [`BadBytes`] this thread has met. On its way through redb and the released errors, such an error becomes a
+/// text. So a caller that must know whether its work has met damage compares this count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BadReads(u64);
 
 /// The read error that unwinds through redb.
 #[derive(Debug)]
@@ -36,6 +47,19 @@ struct Unreadable(io::Error);
 
 /// The previous [`Scope`] of the thread. Dropping this value restores that scope, also during unwinding.
 struct Left(Scope);
+
+impl BadBytes {
+    pub(super) fn met(text: String) -> BadBytes {
+        BAD_READS.set(BAD_READS.get() + 1);
+        BadBytes(text)
+    }
+}
+
+impl BadReads {
+    pub(crate) fn so_far() -> BadReads {
+        BadReads(BAD_READS.get())
+    }
+}
 
 impl Drop for Left {
     fn drop(&mut self) {

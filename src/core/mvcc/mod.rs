@@ -59,10 +59,10 @@ mod view;
 #[doc(hidden)]
 pub use backend::BUG;
 pub use backend::{Backend, Batch, Committed, FORMAT, META_CONSISTENT_INDEX, META_TERM, OpenError};
-pub(crate) use blocks::IS_DAMAGED;
 pub use blocks::Poison;
 pub use bulk::Loader;
 pub use compact::{CompactProgress, Pass};
+pub(crate) use damage::{BadBytes, BadReads};
 pub use defrag::{Expendable, Reopened, link_refusal};
 pub(crate) use findings::DamageSignal;
 pub use hash::{HashKv, Survivors};

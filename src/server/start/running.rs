@@ -7,7 +7,7 @@ use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::apply::Input as ApplyInput;
 use lockstep_core::member::apply::Portions;
 use lockstep_core::member::boot::Booted;
-use lockstep_core::member::driver::Stages;
+use lockstep_core::member::driver::{Failover, Stages};
 use lockstep_core::member::fair;
 use lockstep_core::member::leaderless::STREAM_ELECTIONS;
 use lockstep_core::member::lease::min_ttl_s;
@@ -152,10 +152,12 @@ impl Running {
         watching::serve_watching(&workers, &node, watch_inboxes);
         let data_dir = disk_root(config);
         let restart = repair::restart(config, files.clone(), owner.clone());
+        let diagnosis = stages.consensus.diagnosis();
         let fatal = |message: &'static str| -> threads::Fatal {
             let (data_dir, owner, restart) = (data_dir.clone(), owner.clone(), restart.clone());
+            let diagnosis = diagnosis.clone();
             Arc::new(move |reason: String| {
-                if let Some(part) = Cause::of(&reason).part() {
+                if let Some(part) = diagnosis.cause().and_then(Cause::part) {
                     restart(Damage { part, reason: reason.clone() });
                 }
                 tracing::error!(target: FATAL, { "data-dir" = data_dir, reason }, "{message}");

@@ -18,8 +18,6 @@ use crate::world::World;
 use crate::world::events::What;
 use crate::world::site::Site;
 
-/// Work that has begun on a damaged file may fail for so long after the repair.
-const AFTERMATH_US: u64 = 5_000_000;
 const UNASKED: &str = "the rows of a connected peer are not fetched";
 
 #[derive(Default)]
@@ -34,7 +32,6 @@ pub(super) struct Keeper {
     wanted: Vec<Revision>,
     /// How long the member has led with known damage; `None` if another fault may have hindered its handover.
     led_ms: Option<u64>,
-    healed_us: u64,
 }
 
 pub(in crate::world) enum Chore {
@@ -188,10 +185,7 @@ impl World {
 
     /// Notices when the member begins to need a repair, and when it has healed.
     fn inspect_store(&mut self, id: u64, view: &View) {
-        let (now_us, healed_us) = (self.site.now_us, self.keeper(id).healed_us);
-        let commits_us = 2_000 * self.site.knobs.store_commit_ms;
         let machine = self.site.machine(id);
-        machine.has_just_healed &= now_us < healed_us + AFTERMATH_US + commits_us;
         // This stands for the server's scrub, which finds nothing on a sound disk.
         if machine.has_damage() {
             std::iter::successors(Some(Revision::default()), |from| view.verify(*from, usize::MAX).next).for_each(drop);
@@ -205,8 +199,9 @@ impl World {
             for (path, offset, mask) in machine.neglected.drain(..) {
                 machine.member.disk().repair_bits(&path, offset, mask);
             }
-            machine.has_just_healed = machine.harm.store || machine.harm.log;
-            self.keeper(id).healed_us = now_us;
+            if machine.harm.store || machine.harm.log {
+                machine.excuse();
+            }
             self.site.say(&format!("{id:x} is sound again"));
             self.site.tell(id, Fact::Repair(RepairFact::Sound));
         }

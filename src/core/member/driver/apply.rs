@@ -8,8 +8,9 @@ use crate::member::apply::{Applier, Effect, Input, Timing};
 use crate::member::jobs::corruption::is_comparable;
 use crate::member::jobs::hashes::CompactionHashes;
 use crate::member::raft::Input as Report;
+use crate::member::repair::Diagnosis;
 use crate::mvcc::read::Error as StoreError;
-use crate::mvcc::{HashKv, Pass, Store, View};
+use crate::mvcc::{BadReads, HashKv, Pass, Store, View};
 use crate::tunable::Tunable;
 
 /// Entries of this size are committed without waiting for the interval, which operators can make long. It is well below
@@ -23,6 +24,9 @@ const ENTRY_BYTES: usize = 128;
 pub struct ApplyStage {
     applier: Applier,
     snapshots: Arc<Snapshots>,
+    diagnosis: Diagnosis,
+    /// At the beginning of this step.
+    bad_reads: BadReads,
     /// The inputs that wait until a received snapshot is installed, and are then applied to the new store. `None` if
     /// no snapshot is being installed.
     parked: Option<Vec<Input>>,
@@ -57,11 +61,18 @@ impl HashJob {
 }
 
 impl ApplyStage {
-    pub(super) fn start(mut applier: Applier, snapshots: Arc<Snapshots>, out: &mut Vec<Output>) -> ApplyStage {
-        let effects = applier.start();
+    pub(super) fn start(
+        mut applier: Applier,
+        snapshots: Arc<Snapshots>,
+        diagnosis: Diagnosis,
+        out: &mut Vec<Output>,
+    ) -> ApplyStage {
+        let (bad_reads, effects) = (BadReads::so_far(), applier.start());
         let mut stage = ApplyStage {
             applier,
             snapshots,
+            diagnosis,
+            bad_reads,
             parked: None,
             compacts: false,
             hashing: None,
@@ -119,6 +130,7 @@ impl ApplyStage {
         timing: &mut impl Timing,
         out: &mut Vec<Output>,
     ) {
+        self.bad_reads = BadReads::so_far();
         let mut inputs = Vec::new();
         for message in messages {
             match message {
@@ -145,7 +157,8 @@ impl ApplyStage {
                     inputs = self.parked.take().unwrap_or_default();
                     if let Err(error) = self.replace(*store, out) {
                         self.is_stopped = true;
-                        return out.push(Output::Fatal(format!("installing a received snapshot: {error}")));
+                        let reason = format!("installing a received snapshot: {error}");
+                        return out.push(self.diagnosis.store_fatal(self.bad_reads, reason));
                     }
                 }
                 ToApply::Stop if self.is_stopping => return self.stop(inputs, timing, out),
@@ -266,7 +279,7 @@ impl ApplyStage {
                 Effect::Tenants(tenants) => Output::Clients(Notice::Tenants(tenants)),
                 Effect::NoSpace => Output::Clients(Notice::NoSpace),
                 Effect::V2(news) => Output::Clients(Notice::V2(news)),
-                Effect::Stop(reason) => Output::Fatal(reason),
+                Effect::Stop(reason) => self.diagnosis.store_fatal(self.bad_reads, reason),
             };
             out.push(output);
         }

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::{Output, Snapshots, ToApply, ToBackend};
 use crate::member::apply::Input;
+use crate::member::repair::Diagnosis;
 use crate::mvcc::read::Error;
-use crate::mvcc::{Backend, Batch, Committed, Expendable, Reopened};
+use crate::mvcc::{Backend, BadReads, Batch, Committed, Expendable, Reopened};
 use crate::ports::clock::Instant;
 
 /// After this time without a commit, a defragmentation takes large steps, without pauses.
@@ -14,6 +15,9 @@ const IDLE_MS: u64 = 1_000;
 pub struct BackendStage {
     backend: Backend,
     snapshots: Arc<Snapshots>,
+    diagnosis: Diagnosis,
+    /// At the beginning of this step.
+    bad_reads: BadReads,
     last_commit: Instant,
     /// The consistent index of the last commit.
     last_index: u64,
@@ -66,8 +70,17 @@ pub fn commit(backend: &mut Backend, batch: &Batch, space: &impl Space) -> Resul
 }
 
 impl BackendStage {
-    pub(super) fn new(backend: Backend, snapshots: Arc<Snapshots>) -> BackendStage {
-        BackendStage { backend, snapshots, last_commit: Instant(0), last_index: 0, is_stopped: false }
+    pub(super) fn new(backend: Backend, snapshots: Arc<Snapshots>, diagnosis: Diagnosis) -> BackendStage {
+        let bad_reads = BadReads::so_far();
+        BackendStage {
+            backend,
+            snapshots,
+            diagnosis,
+            bad_reads,
+            last_commit: Instant(0),
+            last_index: 0,
+            is_stopped: false,
+        }
     }
 
     pub fn backend(&self) -> &Backend {
@@ -75,6 +88,7 @@ impl BackendStage {
     }
 
     pub fn take(&mut self, now: Instant, message: ToBackend, space: &impl Space, out: &mut Vec<Output>) -> Done {
+        self.bad_reads = BadReads::so_far();
         match message {
             _ if self.is_stopped => Done::Stopped,
             ToBackend::Commit(batch) => {
@@ -107,10 +121,7 @@ impl BackendStage {
                     out.push(Output::Apply(ToApply::Installed(Box::new(store))));
                     Done::Installed
                 }
-                Err(error) => {
-                    out.push(Output::Fatal(format!("installing the received snapshot of entry {index}: {error}")));
-                    self.stop()
-                }
+                Err(error) => self.fatal(format!("installing the received snapshot of entry {index}: {error}"), out),
             },
             ToBackend::Stop => self.stop(),
         }
@@ -118,6 +129,7 @@ impl BackendStage {
 
     /// Does the next step of a defragmentation. Call this while [`Backend::is_defragmenting`] and no message waits.
     pub fn copy(&mut self, now: Instant, out: &mut Vec<Output>) -> Done {
+        self.bad_reads = BadReads::so_far();
         let is_idle = now.saturating_since(self.last_commit) > IDLE_MS;
         sometimes!(is_idle, "idle store defragmented in large steps");
         let stepped = if is_idle { self.backend.defragment_stride() } else { self.backend.defragment_step() };
@@ -141,10 +153,15 @@ impl BackendStage {
     }
 
     fn fail(&mut self, error: &Error, out: &mut Vec<Output>) -> Done {
-        out.push(Output::Fatal(format!(
+        let reason = format!(
             "committing the store: {error}; acknowledged data is in the log of a majority: free disk space or repair \
              the disk, then start the member again"
-        )));
+        );
+        self.fatal(reason, out)
+    }
+
+    fn fatal(&mut self, reason: String, out: &mut Vec<Output>) -> Done {
+        out.push(self.diagnosis.store_fatal(self.bad_reads, reason));
         self.stop()
     }
 

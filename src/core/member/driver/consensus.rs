@@ -6,7 +6,7 @@ use super::{Confirmed, Job, Notice, Output, Received, Snapshots, ToApply, ToCons
 use crate::member::apply::{self, Reply};
 use crate::member::error::EtcdError;
 use crate::member::raft::{Consensus, Effect, Input, Outcome};
-use crate::member::repair::AFTER_RESTORE;
+use crate::member::repair::{Cause, Diagnosis};
 use crate::mvcc::DamageSignal;
 use crate::ports::clock::Instant;
 use crate::ports::network::Links;
@@ -15,6 +15,7 @@ pub struct ConsensusStage {
     consensus: Consensus,
     snapshots: Arc<Snapshots>,
     damage: DamageSignal,
+    diagnosis: Diagnosis,
     /// The index of the snapshot that consensus has accepted, and its turn. The turn ends when consensus knows that the
     /// snapshot is installed, because consensus cannot take the next one before that.
     installing: Option<(u64, Turn)>,
@@ -31,6 +32,9 @@ pub trait Failover {
 
     /// Whether this member leads, and can commit without detours. Only then does a snapshot on a detour yield.
     fn commits_directly(&self) -> bool;
+
+    /// Tells why any stage of this member has stopped it.
+    fn diagnosis(&self) -> Diagnosis;
 }
 
 impl Failover for ConsensusStage {
@@ -45,11 +49,15 @@ impl Failover for ConsensusStage {
     fn commits_directly(&self) -> bool {
         self.consensus.commits_directly()
     }
+
+    fn diagnosis(&self) -> Diagnosis {
+        self.diagnosis.clone()
+    }
 }
 
 impl ConsensusStage {
     pub(super) fn new(consensus: Consensus, snapshots: Arc<Snapshots>, damage: DamageSignal) -> ConsensusStage {
-        ConsensusStage { consensus, snapshots, damage, installing: None }
+        ConsensusStage { consensus, snapshots, damage, diagnosis: Diagnosis::default(), installing: None }
     }
 
     pub fn consensus(&self) -> &Consensus {
@@ -121,9 +129,12 @@ impl ConsensusStage {
             Effect::SnapshotRefused { index } => Output::Job(Job::Remove(self.installing.take()?.1.refused(index))),
             // A log that ends in term 1 is that of a restore. Its member must not give it up for the former cluster.
             Effect::Stop(reason) if self.consensus.term_at(self.consensus.status().last_index) == Some(1) => {
-                Output::Fatal(format!("{reason}; {AFTER_RESTORE}"))
+                let reason = format!("{reason}; after a restore, stop all members of the former cluster instead");
+                self.diagnosis.fatal(Some(Cause::FormerCluster), reason)
             }
-            Effect::Stop(reason) => Output::Fatal(reason),
+            Effect::Stop(reason) => {
+                self.diagnosis.fatal(self.consensus.lacks_acknowledged.then_some(Cause::OldCopy), reason)
+            }
         })
     }
 }

@@ -51,11 +51,12 @@ impl Stages {
     pub fn start(booted: Booted, snapshots: Arc<Snapshots>) -> Stages {
         let Booted { consensus, applier, wal, backend, .. } = booted;
         let mut first = Vec::new();
-        let apply = ApplyStage::start(applier, snapshots.clone(), &mut first);
+        let consensus = ConsensusStage::new(consensus, snapshots.clone(), backend.damage_signal());
+        let apply = ApplyStage::start(applier, snapshots.clone(), consensus.diagnosis(), &mut first);
         Stages {
-            consensus: ConsensusStage::new(consensus, snapshots.clone(), backend.damage_signal()),
             log: LogStage::new(wal),
-            backend: BackendStage::new(backend, snapshots),
+            backend: BackendStage::new(backend, snapshots, consensus.diagnosis()),
+            consensus,
             apply,
             first,
         }

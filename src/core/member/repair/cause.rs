@@ -1,44 +1,54 @@
-//! Why a member has failed.
+//! Why a member has stopped itself.
 //!
-//! The released errors of the store and of the stages have only a text. So the source of such an error includes a
-//! constant phrase, and [`Cause::of`] turns it back into a type. Repairs and their hosts decide by that type.
+//! The released [`Output::Fatal`] has only a text, which is for people. A stage that stops leaves its [`Cause`] in the
+//! member's [`Diagnosis`], and repairs decide by that.
+
+use std::sync::{Arc, OnceLock};
 
 use super::Part;
-use crate::mvcc::{BUG, IS_DAMAGED};
-
-pub(crate) const OLD_COPY: &str = "was the data directory truncated, lost or restored from an old copy?";
-pub(crate) const AFTER_RESTORE: &str = "after a restore, stop all members of the former cluster instead";
+use crate::member::driver::Output;
+use crate::mvcc::BadReads;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// An assertion has failed.
-    Bug,
     /// A block of the store is corrupt or unreadable.
     DamagedStore,
     /// A restored member has met the cluster from before the restore.
     FormerCluster,
     /// The log lacks entries that the member has acknowledged.
     OldCopy,
-    Other,
 }
 
-impl Cause {
-    pub fn of(reason: &str) -> Cause {
-        let by_precedence = [
-            (BUG, Cause::Bug),
-            (IS_DAMAGED, Cause::DamagedStore),
-            (AFTER_RESTORE, Cause::FormerCluster),
-            (OLD_COPY, Cause::OldCopy),
-        ];
-        by_precedence.into_iter().find(|(phrase, _)| reason.contains(phrase)).map_or(Cause::Other, |(_, cause)| cause)
-    }
+/// The cause of the first stop that has one. All stages of a member share it.
+#[derive(Clone, Debug, Default)]
+pub struct Diagnosis(Arc<OnceLock<Cause>>);
 
+impl Cause {
     /// What a repair would replace.
     pub fn part(self) -> Option<Part> {
         match self {
             Cause::DamagedStore => Some(Part::Store),
             Cause::OldCopy => Some(Part::Log),
-            Cause::Bug | Cause::FormerCluster | Cause::Other => None,
+            Cause::FormerCluster => None,
         }
+    }
+}
+
+impl Diagnosis {
+    /// Read this after an [`Output::Fatal`].
+    pub fn cause(&self) -> Option<Cause> {
+        self.0.get().copied()
+    }
+
+    pub(crate) fn fatal(&self, cause: Option<Cause>, reason: String) -> Output {
+        if let Some(cause) = cause {
+            let _ = self.0.set(cause);
+        }
+        Output::Fatal(reason)
+    }
+
+    /// A step that uses the store has failed. It has read `before` at its beginning.
+    pub(crate) fn store_fatal(&self, before: BadReads, reason: String) -> Output {
+        self.fatal((BadReads::so_far() != before).then_some(Cause::DamagedStore), reason)
     }
 }

@@ -4,7 +4,7 @@
 //! patient  the state machine of a member that cannot boot
 //! rounds   the state machine of a damaged member that runs
 //! helper   what their peers answer
-//! cause    why a member has failed
+//! cause    why a member has stopped itself
 //! rows     unreadable rows are fetched while the member runs
 //! store    a member with a sound log keeps its ID, and fetches a store before it boots
 //! rejoin   a member without a sound log has itself replaced, under a new ID
@@ -25,13 +25,12 @@ use std::io::ErrorKind;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::cause::Cause;
-pub(super) use self::cause::{AFTER_RESTORE, OLD_COPY};
+pub use self::cause::{Cause, Diagnosis};
 use self::files::{Damage, Files};
 use self::rejoin::Applicant;
 use super::boot;
 use super::membership::Membership;
-use crate::mvcc::OpenError;
+use crate::mvcc::{BUG, BadBytes, OpenError};
 use crate::ports::clock::Instant;
 
 /// A member gives one peer so many stores, or new IDs, in a row, and then one in each pause.
@@ -68,9 +67,10 @@ impl Part {
             Wal(error) => return (error.is_damage() || mutation!(AnyErrorIsDamage)).then_some(Part::Log),
             LogMissing(_) | LogTooShort { .. } | OtherInitialMembers { .. } => return Some(Part::Log),
             LogTooLate { .. } | Store(OpenError::NotAStore { .. }) => true,
-            Store(OpenError::Damaged { detail, .. }) => Cause::of(detail) != Cause::Bug,
+            // A failed assertion has only its message.
+            Store(OpenError::Damaged { detail, .. }) => !detail.contains(BUG),
             Store(OpenError::Io { source, .. }) => {
-                source.kind() == ErrorKind::UnexpectedEof || Cause::of(&source.to_string()) == Cause::DamagedStore
+                source.kind() == ErrorKind::UnexpectedEof || source.get_ref().is_some_and(|it| it.is::<BadBytes>())
             }
             _ => mutation!(AnyErrorIsDamage),
         };

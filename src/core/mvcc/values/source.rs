@@ -60,7 +60,9 @@ impl Source {
         });
         match unpacked == Ok(stub.row_len as usize) {
             true => Ok(row),
-            false => Err(Error::Storage(self.file.damaged(packed.len(), stub.offset, "cannot be decompressed"))),
+            false => {
+                Err(Error::Storage(self.file.damaged(packed.len(), stub.offset, "cannot be decompressed").to_string()))
+            }
         }
     }
 }

@@ -58,7 +58,6 @@ use super::translate as tr;
 use super::wrong;
 use crate::member::fair::SMALL_BYTES;
 use crate::member::nonce::Nonce;
-use crate::member::repair::OLD_COPY;
 use crate::ports::clock::Instant;
 use crate::tunable::Tunable;
 use crate::wal::SnapshotMark;
@@ -125,6 +124,8 @@ pub struct Consensus {
     trial: Trial,
     is_damaged: bool,
     stopped: bool,
+    /// It has stopped because its log lacks entries that it has acknowledged.
+    pub(crate) lacks_acknowledged: bool,
 }
 
 /// A `Ready` of raft-rs that is complete once its persist and all earlier ones are durable. Only then may `messages`
@@ -231,6 +232,7 @@ impl Consensus {
             trial: Trial::None,
             is_damaged: false,
             stopped: false,
+            lacks_acknowledged: false,
             config,
         };
         consensus.draw_election_timeout();
@@ -566,10 +568,12 @@ impl Consensus {
             MessageType::MsgHeartbeat
                 if inbound.term >= self.node.raft.term && inbound.commit > self.node.raft.raft_log.last_index() =>
             {
+                self.lacks_acknowledged = true;
                 self.stop(
                     format!(
-                        "leader {:x} says that this member has acknowledged entry {}, but its log ends at {}: \
-                         {OLD_COPY} remove the member from the cluster and add it again",
+                        "leader {:x} says that this member has acknowledged entry {}, but its log ends at {}: was the \
+                         data directory truncated, lost or restored from an old copy? remove the member from the \
+                         cluster and add it again",
                         inbound.from,
                         inbound.commit,
                         self.node.raft.raft_log.last_index()
