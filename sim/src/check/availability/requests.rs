@@ -50,7 +50,8 @@ impl Requests {
         let open = |member| {
             // The fault may end before the next judgement.
             let (is_unserved, links) = (duties.of(member).duty < Duty::Serve, &cluster.health.links);
-            let is_lossy = || links.values().any(|state| *state == LinkState::Impaired);
+            let is_lossy =
+                || links.iter().any(|((from, to), it)| *it == LinkState::Impaired && [from, to].contains(&&member));
             let may_be_lost = is_unserved && (!bounds.proposes_again(member) || is_lossy());
             Open { member, sent_us: now_us, is_repeated: is_unserved && !links.is_empty(), may_be_lost }
         };
