@@ -518,6 +518,10 @@ impl SimMember {
         Some(id)
     }
 
+    pub(crate) fn propose_as_member(&mut self, request: InternalRaftRequest, expires: Instant) -> Option<u64> {
+        self.propose(InternalRaftRequest { header: Some(header(0, Identity::MEMBER)), ..request }, expires)
+    }
+
     /// Submits a membership change; the response is an [`Event::Reply`] with the returned id.
     pub fn propose_conf_change(&mut self, mut change: raftpb::ConfChange, expires: Instant) -> Option<u64> {
         let process = self.process.as_mut()?;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use lockstep_core::member::archive::format::{Header, TIMELINES};
-use lockstep_core::member::archive::{Archiver, Checks, Facts, Lane, LogKeeper, News, Settings};
-use lockstep_core::member::auth::Identity;
+use lockstep_core::member::archive::service::{Orders, Service, keep_all};
+use lockstep_core::member::archive::{Checks, Facts, Lane, News, Settings};
 use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
@@ -17,7 +17,6 @@ use crate::check::Seen;
 use crate::choices::Point;
 use crate::facts::{ArchiverFact, ArchiverPoll, Fact};
 use crate::fault::bucket::{ANY, Done, Seems, Trouble};
-use crate::member;
 
 /// How often the checker restores from the archive.
 const CHECK_US: u64 = 7_000_000;
@@ -34,11 +33,10 @@ pub(super) struct Archives {
 }
 
 struct Archiving {
-    archiver: Archiver,
+    service: Service,
     moments: Moments,
     /// The running job of each lane.
     jobs: [Option<Transcript>; 2],
-    keeper: LogKeeper,
     /// The term that it leads, and whether its last background job has failed to read the newest chain.
     term: Option<(u64, bool)>,
 }
@@ -74,10 +72,10 @@ impl Archives {
             doubt_ms: 3_000,
         };
         let checks = Checks { interval_ms: bucket::VERIFY_MS, keys_id: 0 };
-        let archiver = Archiver::new(settings, id << 32 | site.boot_of(id)).with_checks(checks);
-        let keeper = LogKeeper::new(site.knobs.archive_log_bytes);
-        site.machine(id).member.tell_log(keeper.message());
-        self.of.insert(id, Archiving { archiver, moments: Moments::default(), jobs: [None, None], keeper, term: None });
+        let service = Service::new(settings, checks, site.knobs.archive_log_bytes, id << 32 | site.boot_of(id));
+        let keep = keep_all(site.knobs.archive_log_bytes);
+        site.machine(id).member.tell_log(keep);
+        self.of.insert(id, Archiving { service, moments: Moments::default(), jobs: [None, None], term: None });
         site.after(0, id, site.boot_of(id), What::Archive(Step::Poll));
     }
 
@@ -89,13 +87,10 @@ impl Archives {
     }
 
     pub(super) fn archive_step(&mut self, site: &mut Site, id: u64, step: Step) {
-        match step {
-            Step::Poll => site.after(site.knobs.archive_ms * 500, id, site.boot_of(id), What::Archive(Step::Poll)),
-            Step::Answered(lane, answer) => {
-                self.archiving(id).jobs[lane as usize].iter().for_each(|job| job.answered(answer.clone()));
-                if !self.run_archive_job(site, id, lane) {
-                    return;
-                }
+        if let Step::Answered(lane, answer) = &step {
+            self.archiving(id).jobs[*lane as usize].iter().for_each(|job| job.answered(answer.clone()));
+            if !self.run_archive_job(site, id, *lane) {
+                return;
             }
         }
         let (now, unix_ms, member) = (site.clock_of(id), self.wall_clock(site, id), &site.machines[&id].member);
@@ -103,9 +98,11 @@ impl Archives {
             return;
         };
         let (archiving, leads) = (self.archiving(id), (status.leader == id).then_some(status.term));
-        let jobs = archiving.archiver.poll(&Facts { now, unix_ms, leads, view: &view, moments: &archiving.moments });
+        let facts = Facts { now, unix_ms, leads, view: &view, moments: &archiving.moments };
+        // The cluster becomes quiet before the end of the run.
+        let Orders { jobs, heartbeat, keep, state, vouched, pause_ms } =
+            archiving.service.step(&facts, status.leader != 0 && !site.clients_rest(), || u64::MAX);
         let leads = leads.filter(|term| *term == view.term());
-        let state = archiving.archiver.state(unix_ms, &archiving.moments);
         archiving.term = leads.map(|term| (term, archiving.term == Some((term, true))));
         let reported = state.restorable.map_or(0, |moment| moment.index);
         let lag_ms = archiving.moments.after(reported).first().map(|oldest| oldest.unix_ms.abs_diff(unix_ms));
@@ -120,22 +117,15 @@ impl Archives {
             has_room: half_bytes >= 4 * member.setup().segment_bytes
                 && member.log_first_within(half_bytes) <= log.first_index(),
             reported,
-            vouched: archiving.archiver.vouches_for().map(|moment| (moment.index, moment.unix_ms)),
+            vouched: vouched.map(|moment| (moment.index, moment.unix_ms)),
         };
         site.tell(id, Fact::Archiver(ArchiverFact::Polled(poll)));
-        // The cluster becomes quiet before the end of the run.
-        if status.leader != 0
-            && !site.clients_rest()
-            && let Some(mut request) = archiving.archiver.heartbeat(now)
-        {
-            request.header = Some(member::header(0, Identity::MEMBER));
-            let expires = site.expires_at(id);
-            site.machine(id).member.propose(request, expires);
-            site.wake(id);
-        }
-        if let Some(keep) = archiving.keeper.check(now, &archiving.archiver, || u64::MAX) {
-            site.machine(id).member.tell_log(keep);
-            site.wake(id);
+        let expires = site.expires_at(id);
+        heartbeat.into_iter().for_each(|request| _ = site.machine(id).member.propose_as_member(request, expires));
+        keep.into_iter().for_each(|keep| site.machine(id).member.tell_log(keep));
+        site.wake(id);
+        if let Step::Poll = step {
+            site.after(pause_ms * 1_000, id, site.boot_of(id), What::Archive(Step::Poll));
         }
         for job in jobs {
             let lane = job.lane();
@@ -172,7 +162,7 @@ impl Archives {
 
     /// Returns whether the job has ended.
     fn run_archive_job(&mut self, site: &mut Site, id: u64, lane: Lane) -> bool {
-        let Archiving { archiver, moments, jobs, term, .. } = self.archiving(id);
+        let Archiving { service: Service { archiver, .. }, moments, jobs, term } = self.archiving(id);
         let done = match jobs[lane as usize].as_ref().expect("the lane has a job").run() {
             Ok(done) => done,
             Err(request) => {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use lockstep_core::member::apply::v2::Question;
-use lockstep_core::member::auth::Identity;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::v2::Notice;
 use lockstep_core::ports::clock::Instant;
@@ -15,7 +14,6 @@ use super::site::{Failure, Site};
 use crate::check::{Seen, V2Heard};
 use crate::clock::unix_ns;
 use crate::history::Outcome;
-use crate::member;
 use crate::ops::OpAnswer;
 use crate::ops::v2::{Method, V2Op, WAITS, event_text, listing};
 
@@ -67,8 +65,7 @@ impl V2Watches {
             }
             Method::Put | Method::Post | Method::Delete => {
                 let v2 = Some(Box::new(ask.request(unix_ns(now))));
-                let header = Some(member::header(0, Identity::MEMBER));
-                let asked = at.propose(InternalRaftRequest { header, v2, ..Default::default() }, expires);
+                let asked = at.propose_as_member(InternalRaftRequest { v2, ..Default::default() }, expires);
                 site.show(&Seen::Proposed { number, request: asked.expect("it runs") })?;
                 asked
             }

@@ -1,4 +1,4 @@
-//! `--archive-url`: runs the [`Archiver`] on a thread, and its jobs on one more thread for each lane.
+//! `--archive-url`: runs the archive's [`Service`] on a thread, and its jobs on one more thread for each lane.
 //!
 //! Nothing that serves clients waits for these threads. They read the member's log from its files, and hold at most
 //! one object each.
@@ -11,9 +11,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use lockstep_core::member::archive::{
-    Archiver, Checks, Done, Facts, Job, Lane, LogKeeper, News, Settings, State, heartbeat_request,
-};
+use lockstep_core::member::archive::service::{self, Orders, Service};
+use lockstep_core::member::archive::{Checks, Done, Facts, Job, Lane, News, Settings, State, heartbeat_request};
 use lockstep_core::member::driver::ToLog;
 use lockstep_core::ports::bucket;
 use lockstep_core::wal;
@@ -100,7 +99,7 @@ impl Setup {
 
     /// What the log keeps until the archiver knows better.
     pub(crate) fn keep_all(&self) -> ToLog {
-        LogKeeper::new(self.log_bytes).message()
+        service::keep_all(self.log_bytes)
     }
 }
 
@@ -125,6 +124,7 @@ impl Archiving {
         info!("archive-url" = %setup.place, encrypted = !setup.recipients.is_empty(), "enabled the archive");
         let (messages, inbox) = channel();
         let checks = Checks { interval_ms: setup.verify_interval_ms, keys_id: bucket.keys_id() };
+        let service = Service::new(settings, checks, setup.log_bytes, seed);
         let source = Source { log: log.reader.clone(), store_path: log.store_path.clone() };
         let lanes = [
             start_lane("archive-log", bucket.clone(), source.clone(), messages.clone()),
@@ -133,7 +133,7 @@ impl Archiving {
         let this = Arc::new(Archiving { setup, health: Mutex::default(), messages, runtime: Handle::current() });
         let handle = this.clone();
         spawn("archiver", move || {
-            let run = || this.run(Archiver::new(settings, seed).with_checks(checks), &node, &log, &lanes, &inbox);
+            let run = || this.run(service, &node, &log, &lanes, &inbox);
             let _ = catch_unwind(AssertUnwindSafe(run));
             let text = "the archiver has panicked; restart this member";
             error!("{text}");
@@ -161,22 +161,23 @@ impl Archiving {
     /// Runs until the process ends, also while the member stops. Returns only if a job has panicked.
     fn run(
         &self,
-        mut archiver: Archiver,
+        mut service: Service,
         node: &Arc<Node>,
         log: &Log,
         lanes: &[Sender<Job>; 2],
         inbox: &Receiver<Message>,
     ) {
-        let pause = Duration::from_millis((self.setup.interval_ms / 10).clamp(5, 100));
-        let (mut flush, mut keeper) = (None, LogKeeper::new(self.setup.log_bytes));
-        let mut lacked_encryption = false;
+        let (mut flush, mut lacked_encryption) = (None, false);
         loop {
             let (status, view, unix_ms) = (node.status(), node.newest(Clearance::MEMBER), time::unix_ms());
             let leads = (status.leader == node.member_id).then_some(status.term);
             let moments = node.views.moments();
-            let jobs = archiver.poll(&Facts { now: node.now(), unix_ms, leads, view: &view, moments: &moments });
-            let mut state = archiver.state(unix_ms, &moments);
+            let facts = Facts { now: node.now(), unix_ms, leads, view: &view, moments: &moments };
+            let may_propose = status.leader != 0 && !node.is_stopping();
+            let Orders { jobs, heartbeat, keep, mut state, vouched, pause_ms } =
+                service.step(&facts, may_propose, || free_bytes(&log.path).unwrap_or(u64::MAX));
             drop((moments, view));
+            let archiver = &mut service.archiver;
             if archiver.lacks_encryption() {
                 state.error.get_or_insert_with(|| CLEAR_TEXT.to_owned());
                 if !lacked_encryption {
@@ -188,22 +189,19 @@ impl Archiving {
                 let _ = lanes[usize::from(job.lane() == Lane::Background)].send(job);
             }
             flush.take_if(|(index, _)| leads.is_none() || archiver.cannot_append() || archiver.has(*index));
-            let restorable_unix_ms = archiver.vouches_for().map(|moment| moment.unix_ms);
+            let restorable_unix_ms = vouched.map(|moment| moment.unix_ms);
             self.show(
                 &node.telemetry.metrics,
                 Health { state, restorable_unix_ms, is_broken: archiver.damage().is_some() },
             );
-            if status.leader != 0
-                && !node.is_stopping()
-                && let Some(request) = archiver.heartbeat(node.now())
-            {
+            if let Some(request) = heartbeat {
                 let node = node.clone();
                 self.runtime.spawn(async move { node.propose(&Caller::Member, request).await.is_ok() });
             }
-            if let Some(keep) = keeper.check(node.now(), &archiver, || free_bytes(&log.path).unwrap_or(u64::MAX)) {
+            if let Some(keep) = keep {
                 log.stage.send_later(keep);
             }
-            match inbox.recv_timeout(pause) {
+            match inbox.recv_timeout(Duration::from_millis(pause_ms)) {
                 Ok(Message::Done(done)) => archiver
                     .finished(node.now(), *done)
                     .into_iter()

@@ -4,7 +4,7 @@
 //! ```text
 //! archiver   decides what a member does for the log, and what it reports
 //! interface  its settings, inputs and reports
-//! log_keeper what the write-ahead log keeps for the archive
+//! service    the loop around it, which server and simulator run
 //! upkeep     decides when a leader takes a snapshot, reads a chain back, and prunes
 //! turns      when a task may run again
 //! jobs       the steps themselves; they block, and run beside the member's stages
@@ -23,10 +23,10 @@ pub mod catalog;
 pub mod format;
 mod interface;
 mod jobs;
-mod log_keeper;
 mod read_back;
 pub mod replay;
 pub mod retention;
+pub mod service;
 mod survey;
 pub mod times;
 mod turns;
@@ -36,4 +36,3 @@ mod upload;
 pub use self::archiver::Archiver;
 pub use self::interface::{Checks, Facts, News, Settings, State, heartbeat_request};
 pub use self::jobs::{Done, Job, Lane, Log, LogError};
-pub use self::log_keeper::LogKeeper;
