@@ -14,7 +14,7 @@ use crate::facts::{Fact, KeeperFact};
 
 /// A lease keeper with the state of the thread that drives it.
 pub struct Keeping {
-    keeper: Keeper,
+    pub(crate) keeper: Keeper,
     /// The read-index rounds that the keeper waits for. The key is the id of the read that began the round, and the
     /// value is the term in which the round must confirm this member as leader.
     rounds: BTreeMap<u64, u64>,

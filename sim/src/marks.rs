@@ -327,6 +327,7 @@ pub(crate) const RULES: &[&str] = &[
     "judged: share of a caller",
     "judged: space alarm is healed",
     "judged: automatic compaction",
+    "judged: turn of a defragmentation",
     "judged: upkeep of the archive after a lost object",
     "judged: upkeep of the archive after a wrong clock",
     "judged: broken chain is replaced",

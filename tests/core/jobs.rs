@@ -14,6 +14,13 @@ use lockstep_core::mvcc::HashKv;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 
+/// Those of a leader.
+fn facts() -> Facts {
+    let usage = Usage { size_bytes: 0, revision: 9, compact_revision: 0 };
+    let (alarms, tenants, membership, lags, is_disk_full, turn_ttl_s) = Default::default();
+    Facts { now: Instant(0), leads: true, usage, alarms, tenants, membership, lags, is_disk_full, turn_ttl_s }
+}
+
 #[test]
 fn the_leader_compacts_before_it_disarms() {
     use Effect::{Compact, Disarm, Warn};
@@ -201,9 +208,7 @@ fn a_lease_of_a_client_delays_a_defragmentation_no_longer_than_all_turns() {
 #[test]
 fn the_checks_raise_their_alarms_and_begin_anew_after_a_failure() {
     let run = |job: &mut dyn Routine, steps: &[(Outcome, Action)]| {
-        let (usage, (alarms, tenants)) =
-            (Usage { size_bytes: 0, revision: 9, compact_revision: 0 }, Default::default());
-        let facts = Facts { now: Instant(0), leads: true, usage, alarms, tenants };
+        let facts = facts();
         for (outcome, action) in steps.iter().chain(steps) {
             assert_eq!(job.step(&facts, outcome.clone(), &mut Vec::new()), *action, "after {outcome:?}");
         }

@@ -41,6 +41,15 @@ impl Knobs {
         self.replace_setting("go-clients ", (!list.is_empty()).then_some(&list));
     }
 
+    /// `--auto-defrag`
+    pub(crate) fn auto_defrag(&self) -> bool {
+        self.setting("auto-defrag ").is_some()
+    }
+
+    pub(crate) fn set_auto_defrag(&mut self, is_on: bool) {
+        self.replace_setting("auto-defrag ", is_on.then_some("on"));
+    }
+
     fn setting(&self, prefix: &str) -> Option<&str> {
         self.work.iter().find_map(|line| line.strip_prefix(prefix))
     }

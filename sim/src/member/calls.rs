@@ -14,6 +14,9 @@ use lockstep_core::member::driver::ToBackend;
 use lockstep_core::member::driver::admission::{self, Demand};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::work;
+use lockstep_core::member::jobs::defrag::TURN_LEASE;
+use lockstep_core::member::jobs::quota::Usage;
+use lockstep_core::member::jobs::routine::Facts;
 use lockstep_core::member::membership::Membership;
 use lockstep_core::member::tenants::{Pace, Tenant, Tenants};
 use lockstep_core::member::{check, portable};
@@ -72,6 +75,21 @@ impl SimMember {
             is_swept: process.is_swept(),
             is_compacted: process.is_swept() && !process.apply.compacts(),
             pace: Pace::default(),
+        })
+    }
+
+    pub(crate) fn job_facts(&self, now: Instant) -> Option<Facts> {
+        let process = self.process.as_ref()?;
+        Some(Facts {
+            now,
+            leads: process.status().leader == self.id,
+            usage: Usage::of(&process.view),
+            alarms: process.alarms[..].into(),
+            tenants: process.turns.tenants.clone(),
+            membership: process.apply.applier().membership().clone(),
+            lags: self.standing()?.lag.is_some(),
+            is_disk_full: false,
+            turn_ttl_s: process.keeping.keeper.granted_ttl_s(TURN_LEASE),
         })
     }
 

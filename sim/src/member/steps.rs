@@ -144,12 +144,17 @@ impl SimMember {
 
     /// Adds a request for a defragmentation to the queue of apply.
     pub fn defragment(&mut self) {
-        let member = self.id;
-        self.run(|process, _| {
-            let id = process.next_id(member);
-            process.open_defragmentations += 1;
-            process.ask_apply(apply::Input::Defragment { id });
-        });
+        self.ask_to_defragment().and_then(|id| self.process.as_mut()?.requests.take(&id));
+    }
+
+    /// The end is an [`Event::Reply`] with the returned id.
+    pub(crate) fn ask_to_defragment(&mut self) -> Option<u64> {
+        let process = self.process.as_mut()?;
+        let id = process.next_id(self.id);
+        process.open_defragmentations += 1;
+        process.requests.insert(id);
+        process.ask_apply(apply::Input::Defragment { id });
+        Some(id)
     }
 
     pub(super) fn run(&mut self, step: impl FnOnce(&mut Process, &mut Vec<Output>)) {

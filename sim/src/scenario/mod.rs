@@ -53,8 +53,19 @@ const MOST_PUTS: u64 = 10_000;
 const MOST_REQUESTS: u64 = 200_000;
 const MOST_COUNT: u64 = 1 << 32;
 const LONGEST_ERROR: usize = 1_000;
-const HEAD: &[&str] =
-    &["members", "until", "defaults", "go-clients", "mutation", "expect", "trace", "knob", "faults", "work"];
+const HEAD: &[&str] = &[
+    "members",
+    "until",
+    "defaults",
+    "go-clients",
+    "auto-defrag",
+    "mutation",
+    "expect",
+    "trace",
+    "knob",
+    "faults",
+    "work",
+];
 
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -362,6 +373,7 @@ impl Reader {
                 self.mutation = Some(mutation);
             }
             "defaults" => words.expect("server")?,
+            "auto-defrag" => words.expect("on")?,
             "go-clients" => self.go_clients = words.members("the clients")?,
             "expect" => self.expect = expectation(&mut words)?,
             "trace" => {
@@ -441,6 +453,7 @@ impl Reader {
             knobs.faults = self.faults.take().unwrap_or(knobs.faults);
             knobs.work = self.work.take().unwrap_or(knobs.work);
             knobs.set_go_clients(self.go_clients.drain(..));
+            knobs.set_auto_defrag(self.said.contains_key("auto-defrag"));
             let scenario = Scenario {
                 head: std::mem::take(&mut self.head),
                 expect: std::mem::take(&mut self.expect),

@@ -147,8 +147,8 @@ impl Hunt<'_> {
     }
 
     fn usual_knobs(&mut self) {
-        if !self.best.knobs.go_clients().is_empty() {
-            self.edit(|s| s.knobs.set_go_clients([]));
+        for setting in self.best.knobs.settings_and_work().0.iter().filter(|line| !line.starts_with("mutation")) {
+            self.edit(|s| _ = s.knobs.work.remove(setting));
         }
         let mut plain = self.best.clone();
         plain_knobs(&mut plain);

@@ -3,27 +3,28 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lockstep_core::member::auth::Identity;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::compactor::Compactor;
 use lockstep_core::member::jobs::corruption::{self, Answers, Hashed};
-use lockstep_core::member::jobs::quota::Usage;
+use lockstep_core::member::jobs::defrag::{DefragJob, File, Turn};
 use lockstep_core::member::jobs::routine::{
     Action, CompactionCheckJob, CompactorJob, Facts, Note, Outcome, PeriodicCheckJob, QuotaJob, Routine,
 };
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
+use lockstep_core::sometimes;
 
 use super::events::What;
-use super::site::Site;
+use super::site::{Failure, Site};
 use crate::facts::Fact;
-use crate::member;
 
 #[derive(Default)]
 pub(super) struct Jobs {
     /// By the number of the action that each waits for.
     waiting: BTreeMap<u64, Job>,
     actions: u64,
+    /// The member that has last got a turn for a defragmentation.
+    in_turn: u64,
 }
 
 struct Job {
@@ -62,6 +63,9 @@ impl Jobs {
             routines.push(Box::new(PeriodicCheckJob::new(id, knobs.corrupt_check_ms)));
             routines.push(Box::new(CompactionCheckJob::new(id, knobs.corrupt_check_ms, member.compaction_hashes())));
         }
+        if knobs.auto_defrag() {
+            routines.push(Box::new(DefragJob::new(id, false)));
+        }
         site.tell(id, Fact::Quota(member.setup().quota_bytes));
         self.waiting.retain(|_, job| job.member != id);
         routines.into_iter().for_each(|routine| self.carry_out(site, id, routine, Action::Rest));
@@ -96,7 +100,9 @@ impl Jobs {
     pub(super) fn job_answered(&mut self, site: &mut Site, id: u64, request: u64, result: Result<(), EtcdError>) {
         for (action, job) in self.waiting.iter_mut().filter(|(_, job)| (job.member, job.request) == (id, Some(request)))
         {
-            job.outcome = Outcome::Answered(result);
+            if !matches!(job.outcome, Outcome::Defragmented) {
+                job.outcome = Outcome::Answered(result);
+            }
             schedule(site, id, 1, Step::Ends(*action));
         }
     }
@@ -107,12 +113,10 @@ impl Jobs {
         if matches!(outcome, Outcome::Due) && site.clients_rest() {
             return;
         }
-        let member = &site.machines[&id].member;
-        let (Some(view), Some(status), Some(memory)) = (member.view(), member.status(), member.memory()) else {
+        let Some(facts @ Facts { now, leads, usage, .. }) = site.machines[&id].member.job_facts(site.clock_of(id))
+        else {
             return;
         };
-        let (now, leads, usage) = (site.clock_of(id), status.leader == id, Usage::of(&view));
-        let facts = Facts { now, leads, usage, alarms: member.alarms().into(), tenants: memory.tenants };
         let result = if let Outcome::Answered(result) = outcome { result } else { Ok(()) };
         let mut notes = Vec::new();
         let action = routine.step(&facts, outcome, &mut notes);
@@ -124,11 +128,30 @@ impl Jobs {
                 Note::QuotaChecked(_, ref effects) => Fact::HealerRuns { usage, leads, alarms: &facts.alarms, effects },
                 Note::HistoryChecked(chosen) => Fact::CompactorRuns { now, usage, leads, chosen },
                 Note::Compacted(..) => Fact::CompactorHears { now, result },
+                Note::Defragments(_, turn) => {
+                    self.judge_turn(site, id, turn, result);
+                    continue;
+                }
                 _ => continue,
             };
             site.tell(id, fact);
         }
         self.carry_out(site, id, routine, action);
+    }
+
+    /// No client has the lease of the turns, and no run is as long as a turn.
+    fn judge_turn(&mut self, site: &mut Site, id: u64, turn: Turn, answer: Result<(), EtcdError>) {
+        sometimes!("judged: turn of a defragmentation");
+        let is_running = |job: &Job| job.member == self.in_turn && matches!(job.outcome, Outcome::Defragmented);
+        let is_free = !site.is_up(self.in_turn) || !self.waiting.values().any(is_running);
+        match (turn, answer) {
+            (Turn::Granted, Ok(()) | Err(EtcdError::NoSpaceLeft)) if is_free => self.in_turn = id,
+            (Turn::Needless, Err(EtcdError::NoSpace)) => self.in_turn *= u64::from(self.in_turn != id),
+            _ => {
+                let story = format!("member {id} has heard {answer:?}, and member {} had the turn", self.in_turn);
+                site.note(Err(Failure { checker: "housekeeping", place: "defragmentation out of turn", story }));
+            }
+        }
     }
 
     fn carry_out(&mut self, site: &mut Site, id: u64, routine: Box<dyn Routine>, action: Action) {
@@ -138,9 +161,15 @@ impl Jobs {
         let mut job = Job { member: id, routine, request: None, open: 0, outcome };
         match action {
             Action::Rest => (wait_ms, job.outcome) = (job.routine.interval_ms(), Outcome::Due),
-            Action::Propose(mut request) => {
-                request.header = Some(member::header(0, Identity::MEMBER));
-                job.request = site.machine(id).member.propose(*request, expires);
+            Action::Propose(request) => job.request = site.machine(id).member.propose_as_member(*request, expires),
+            Action::Measure => {
+                // A simulated file is too small to be worth it, so each process defragments once.
+                let file = File { file_bytes: 1 << 30, data_bytes: 1 << 20 };
+                (wait_ms, job.outcome) = (0, Outcome::Measured(Some(file)));
+            }
+            Action::Defragment => {
+                job.request = site.machine(id).member.ask_to_defragment();
+                (wait_ms, job.outcome) = (site.end_us / 1_000, Outcome::Defragmented);
             }
             Action::CatchUp => job.request = site.machine(id).member.read(expires),
             Action::Hash => {

@@ -177,6 +177,7 @@ impl World {
             Script::Seed { seed, mut knobs } => {
                 // The other clients keep asking members that have no leader.
                 knobs.set_go_clients((1..=knobs.clients).step_by(2));
+                knobs.set_auto_defrag(knobs.quota_auto_heal > 0);
                 (Some(seed), knobs, None)
             }
             Script::Scenario(scenario) => (None, scenario.knobs.clone(), Some(scenario)),

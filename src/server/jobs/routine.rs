@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::member::jobs::corruption::{self, Hashed};
+use lockstep_core::member::jobs::defrag::TURN_LEASE;
 use lockstep_core::member::jobs::quota::Usage;
 use lockstep_core::member::jobs::routine::{Action, Facts, Note, Outcome, Routine};
 use lockstep_core::member::membership::Membership;
@@ -48,6 +49,12 @@ pub(super) async fn run(
                 let answers = asked.iter().map(|peer| (peer.id, peer.answer.as_ref().ok().copied().map(hashed)));
                 Outcome::Peers(answers.collect())
             }
+            Action::Measure => Outcome::Measured(node.measure_file().await),
+            Action::Defragment => {
+                // An error is in the log.
+                let _ = node.defragment().await;
+                Outcome::Defragmented
+            }
         };
         if node.is_stopping() {
             return;
@@ -58,6 +65,10 @@ pub(super) async fn run(
             alarms: node.raised_alarms(),
             usage: Usage::of(&node.newest(Clearance::MEMBER)),
             tenants: node.fairness.tenants(),
+            membership: node.membership(),
+            lags: node.lag().is_some(),
+            is_disk_full: node.space.disk().is_lacking(),
+            turn_ttl_s: node.leases.granted_ttl_s(TURN_LEASE),
         };
         action = job.step(&facts, outcome, &mut notes);
         notes.drain(..).for_each(|note| log(note, &asked));

@@ -26,6 +26,7 @@ use tracing::{info, warn};
 
 use super::{Clearance, Node};
 use crate::auth::caller::Caller;
+use crate::pool::blocking::run_blocking;
 
 /// The quota if `--quota-backend-bytes` is 0.
 const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
@@ -40,6 +41,8 @@ const SHRINK_PAUSE: Duration = Duration::from_millis(10);
 pub(crate) struct Space {
     /// The value of `--quota-backend-bytes`.
     quota: i64,
+    /// The path of the store's file.
+    store: PathBuf,
     alarms: RwLock<Arc<[AlarmMember]>>,
     disk: Arc<DiskSpace>,
     /// An applied entry has exceeded the quota.
@@ -88,9 +91,9 @@ pub(crate) fn log_quota(flag: i64) {
 }
 
 impl Space {
-    pub(crate) fn new(quota: i64) -> Space {
+    pub(crate) fn new(quota: i64, store: PathBuf) -> Space {
         let (alarms, disk, exceeded, exceeded_at) = Default::default();
-        Space { quota, alarms, disk, exceeded, exceeded_at }
+        Space { quota, store, alarms, disk, exceeded, exceeded_at }
     }
 
     pub(crate) fn disk(&self) -> &Arc<DiskSpace> {
@@ -216,12 +219,18 @@ impl Node {
         done
     }
 
-    /// `--bootstrap-defrag-threshold-megabytes`: defragments the store after the start, if that frees at least
-    /// `threshold_bytes`. `store` is the path of its file.
-    pub(crate) async fn defragment_at_start(&self, store: PathBuf, threshold_bytes: u64) {
+    /// `None` if the store's file cannot be looked at.
+    pub(crate) async fn measure_file(&self) -> Option<File> {
+        let path = self.space.store.clone();
         // The file can be longer than the space that it takes on the disk.
-        let used_bytes = std::fs::metadata(store).map_or(0, |metadata| metadata.blocks() * 512);
-        let needed_bytes = self.newest(Clearance::MEMBER).packed_size_bytes();
+        let file_bytes = run_blocking(move || path.metadata()).await.ok()?.ok()?.blocks() * 512;
+        Some(File { file_bytes, data_bytes: self.newest(Clearance::MEMBER).packed_size_bytes() })
+    }
+
+    /// `--bootstrap-defrag-threshold-megabytes`: defragments the store after the start, if that frees at least
+    /// `threshold_bytes`.
+    pub(crate) async fn defragment_at_start(&self, threshold_bytes: u64) {
+        let Some(File { file_bytes: used_bytes, data_bytes: needed_bytes }) = self.measure_file().await else { return };
         if used_bytes.saturating_sub(needed_bytes / 100 * DEFRAGMENTED_PERCENT) >= threshold_bytes {
             // An error is in the log.
             let _ = self.defragment().await;

@@ -136,7 +136,7 @@ impl Running {
             dialer: dialer.clone(),
             mailbox: mailbox.clone(),
             leases: Leases::new(config.election_ms, config.heartbeat_ms),
-            space: Space::new(config.quota_backend_bytes),
+            space: Space::new(config.quota_backend_bytes, config.db_path()),
             clock,
             registries: Registries::open(&workers, &mailbox, clock, nonce.first_request_id(member_id, epoch)),
             views: Views::new(applier.view(), watching),
@@ -262,7 +262,7 @@ impl Running {
         }
         tokio::spawn(quota::look_after(node.clone(), config.quota_auto_heal));
         if config.auto_defrag {
-            tokio::spawn(defrag::run(node.clone(), config.db_path(), config.stops_on_defrag));
+            tokio::spawn(defrag::run(node.clone(), config.stops_on_defrag));
         }
         if let Some(interval) = config.early_progress {
             node.views.watching().iter().for_each(|watching| _ = watching.early_progress.set(interval));
@@ -281,8 +281,8 @@ impl Running {
         let tick = Duration::from_millis(config.heartbeat_ms);
         tokio::spawn(first_election::advance(node.clone(), self.transport.clone(), tick, ticks.0, ticks.1));
         if config.bootstrap_defrag_bytes > 0 {
-            let (node, store, threshold) = (node.clone(), config.db_path(), config.bootstrap_defrag_bytes);
-            tokio::spawn(async move { node.defragment_at_start(store, threshold).await });
+            let (node, threshold) = (node.clone(), config.bootstrap_defrag_bytes);
+            tokio::spawn(async move { node.defragment_at_start(threshold).await });
         }
         if let Some(interval) = config.compact_hash_check {
             tokio::spawn(corruption::check_compactions(node.clone(), interval));

@@ -8,6 +8,8 @@
 
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest};
 
+use super::routine::{Action, Facts, Note, Outcome, Routine};
+use crate::member::error::EtcdError;
 use crate::ports::clock::Instant;
 
 /// The time between two checks.
@@ -31,6 +33,35 @@ pub struct AutoDefrag {
     turn_ends: Instant,
     turn_s: u64,
     waits_since: Option<Instant>,
+}
+
+/// Runs an [`AutoDefrag`].
+pub struct DefragJob {
+    member: u64,
+    /// `StopGRPCServiceOnDefrag`
+    stops_serving: bool,
+    defrag: AutoDefrag,
+    /// While the member asks for its turn: what it has measured.
+    asks: Option<File>,
+    has_lease: bool,
+}
+
+/// The answer to [`Action::Measure`].
+#[derive(Clone, Copy, Debug)]
+pub struct File {
+    /// The space that the store's file takes on its disk.
+    pub file_bytes: u64,
+    pub data_bytes: u64,
+}
+
+/// Why a member may defragment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Turn {
+    Granted,
+    /// The space alarm refuses leases, and the writes that turns protect.
+    Needless,
+    /// A client seems to hold the lease.
+    Occupied,
 }
 
 impl AutoDefrag {
@@ -63,5 +94,58 @@ impl AutoDefrag {
         self.paused_until = Instant(now.0 + PAUSE_MS);
         let lease_revoke = Some(LeaseRevokeRequest { id: TURN_LEASE });
         (now < self.turn_ends).then(|| InternalRaftRequest { lease_revoke, ..Default::default() })
+    }
+}
+
+impl DefragJob {
+    pub fn new(member: u64, stops_serving: bool) -> DefragJob {
+        DefragJob { member, stops_serving, defrag: AutoDefrag::default(), asks: None, has_lease: false }
+    }
+
+    /// What follows from the answer to the request for a turn.
+    fn turn(&mut self, facts: &Facts, result: Result<(), EtcdError>) -> Option<Turn> {
+        let ids = || facts.membership.members().map(|member| member.id);
+        match result {
+            // The second answer is that of a grant which has taken effect.
+            Ok(()) | Err(EtcdError::NoSpaceLeft) => Some(Turn::Granted),
+            // A full disk has no space for the copy.
+            Err(EtcdError::NoSpace) if !facts.is_disk_full => {
+                // Members that stop serving for it go in the order of their IDs.
+                let (place, turn_s) = (ids().filter(|id| *id <= self.member).count(), self.defrag.turn_s as i64);
+                (!self.stops_serving || self.defrag.refused(facts.now, turn_s, place)).then_some(Turn::Needless)
+            }
+            Err(EtcdError::LeaseExists) => {
+                self.defrag.refused(facts.now, facts.turn_ttl_s?, ids().count()).then_some(Turn::Occupied)
+            }
+            Err(_) => None,
+        }
+    }
+}
+
+impl Routine for DefragJob {
+    fn interval_ms(&self) -> u64 {
+        INTERVAL_MS
+    }
+
+    fn step(&mut self, facts: &Facts, outcome: Outcome, notes: &mut Vec<Note>) -> Action {
+        match (outcome, self.asks.take()) {
+            (Outcome::Due, _) => Action::Measure,
+            (Outcome::Measured(Some(file)), _) => {
+                let request = self.defrag.check(facts.now, file.file_bytes, file.data_bytes).filter(|_| !facts.lags);
+                self.asks = request.is_some().then_some(file);
+                Action::propose_or_rest(request)
+            }
+            (Outcome::Answered(result), Some(file)) => {
+                let Some(turn) = self.turn(facts, result) else { return Action::Rest };
+                self.has_lease = turn == Turn::Granted;
+                notes.push(Note::Defragments(file, turn));
+                Action::Defragment
+            }
+            // If the revocation fails, the lease expires.
+            (Outcome::Defragmented, _) => {
+                Action::propose_or_rest(self.defrag.finished(facts.now).filter(|_| self.has_lease))
+            }
+            _ => Action::Rest,
+        }
     }
 }

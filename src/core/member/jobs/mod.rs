@@ -2,7 +2,7 @@
 //! the requests and writes the log messages.
 //!
 //! ```text
-//! routine     the loops of quota, compactor and corruption, which server and simulator run
+//! routine     the loops of the periodic jobs, which server and simulator run
 //! quota       when to warn of the store's size, to compact before and after the alarm NOSPACE, and to disarm it
 //! compactor   which revision is compacted, and when
 //! defrag      when a member defragments its store, and whose turn it is

@@ -11,9 +11,11 @@ use super::compactor::Compactor;
 use super::corruption::{
     self, Answers, CompactionCheck, Findings, Hashed, Input, PeriodicCheck, Question, Step, Verdict,
 };
+use super::defrag::{File, Turn};
 use super::hashes::CompactionHashes;
 use super::quota::{self, Effect, Quota, Usage};
 use crate::member::error::EtcdError;
+use crate::member::membership::Membership;
 use crate::member::tenants::Tenants;
 use crate::member::tenants::history::{self, Space};
 use crate::mvcc::HashKv;
@@ -33,6 +35,12 @@ pub struct Facts {
     pub usage: Usage,
     pub alarms: Arc<[AlarmMember]>,
     pub tenants: Arc<Tenants>,
+    pub membership: Arc<Membership>,
+    /// The member does not keep up with its leader or its clients.
+    pub lags: bool,
+    pub is_disk_full: bool,
+    /// The TTL with which [`TURN_LEASE`](super::defrag::TURN_LEASE) was granted, if that lease exists.
+    pub turn_ttl_s: Option<i64>,
 }
 
 /// A request that has no answer within the request timeout has failed.
@@ -48,6 +56,10 @@ pub enum Action {
     Hash,
     /// After the pause, ask all peers for their hashes up to this revision, for [`Outcome::Peers`].
     AskPeers { revision: i64, pause_ms: u64 },
+    /// Look at the store's file, for [`Outcome::Measured`].
+    Measure,
+    /// Defragment the store, without a time limit, for [`Outcome::Defragmented`].
+    Defragment,
 }
 
 #[derive(Clone, Debug)]
@@ -57,6 +69,9 @@ pub enum Outcome {
     /// `None` if the member has no hash that it may compare.
     Hashed(Option<Hashed>),
     Peers(Answers),
+    Measured(Option<File>),
+    /// With or without success.
+    Defragmented,
 }
 
 /// What a step has decided, for the server's log and the simulator's checkers.
@@ -67,6 +82,7 @@ pub enum Note {
     /// The revision of the compaction that is due.
     HistoryChecked(Option<i64>),
     Compacted(i64, Result<(), EtcdError>),
+    Defragments(File, Turn),
     NotCaughtUp(EtcdError),
     HashesCompared(Findings),
     CompactionCheckBegun,
@@ -111,6 +127,12 @@ pub struct CompactionCheckJob {
     corrupt: VecDeque<u64>,
 }
 
+impl Action {
+    pub(super) fn propose_or_rest(request: Option<InternalRaftRequest>) -> Action {
+        request.map_or(Action::Rest, |request| Action::Propose(Box::new(request)))
+    }
+}
+
 impl QuotaJob {
     pub fn new(quota_bytes: u64, heals: bool) -> QuotaJob {
         QuotaJob { quota: Quota::new(quota_bytes, heals), quota_bytes, effects: VecDeque::new() }
@@ -137,7 +159,7 @@ impl Routine for QuotaJob {
             self.effects.extend(effects.iter().filter(|effect| **effect != Effect::Warn));
             notes.push(Note::QuotaChecked(facts.usage, effects));
         }
-        propose_or_rest(self.effects.front().and_then(|effect| effect.request()))
+        Action::propose_or_rest(self.effects.front().and_then(|effect| effect.request()))
     }
 }
 
@@ -159,7 +181,7 @@ impl Routine for CompactorJob {
         }
         self.proposed = self.compactor.check(facts.now, facts.usage.revision, facts.leads);
         notes.push(Note::HistoryChecked(self.proposed));
-        propose_or_rest(self.proposed.map(|revision| compaction_request(revision, false)))
+        Action::propose_or_rest(self.proposed.map(|revision| compaction_request(revision, false)))
     }
 }
 
@@ -181,7 +203,7 @@ impl Routine for PeriodicCheckJob {
                 self.check = check;
                 step
             }
-            Outcome::Due | Outcome::Hashed(None) => return Action::Rest,
+            Outcome::Due | Outcome::Hashed(None) | Outcome::Measured(_) | Outcome::Defragmented => return Action::Rest,
             Outcome::Hashed(Some(hashed)) => self.check.step(Input::Hashed(hashed)),
             Outcome::Peers(answers) => self.check.step(Input::Peers(answers)),
             Outcome::Answered(result) => match (result, self.corrupt.take()) {
@@ -200,7 +222,7 @@ impl Routine for PeriodicCheckJob {
             Step::Done(findings) => {
                 self.corrupt = findings.corrupt();
                 notes.push(Note::HashesCompared(findings));
-                propose_or_rest(self.corrupt.map(corruption::alarm))
+                Action::propose_or_rest(self.corrupt.map(corruption::alarm))
             }
         }
     }
@@ -224,7 +246,7 @@ impl Routine for CompactionCheckJob {
                 notes.push(Note::CompactionCheckBegun);
                 self.question = self.check.begin(self.hashes.comparable());
             }
-            Outcome::Due | Outcome::Hashed(_) => return Action::Rest,
+            Outcome::Due | Outcome::Hashed(_) | Outcome::Measured(_) | Outcome::Defragmented => return Action::Rest,
             Outcome::Peers(answers) => {
                 let (verdict, next) = self.check.answered(&answers);
                 if let Verdict::Corrupt(members) = &verdict {
@@ -244,10 +266,6 @@ impl Routine for CompactionCheckJob {
             return Action::AskPeers { revision: ours.hash_revision, pause_ms };
         }
         notes.extend(self.corrupt.is_empty().then_some(Note::CompactionCheckEnded));
-        propose_or_rest(self.corrupt.front().copied().map(corruption::alarm))
+        Action::propose_or_rest(self.corrupt.front().copied().map(corruption::alarm))
     }
-}
-
-fn propose_or_rest(request: Option<InternalRaftRequest>) -> Action {
-    request.map_or(Action::Rest, |request| Action::Propose(Box::new(request)))
 }
