@@ -272,6 +272,8 @@ struct Process {
     watching: Watching,
     keeping: Keeping,
     v2_expiry: Expiry,
+    /// Whether the member led at that job's last turn, and the time of its next. `None` after a change of keys.
+    v2_due: Option<(bool, Instant)>,
     compaction_hashes: CompactionHashes,
     open_defragmentations: u64,
     /// The revision and the lease of each key that was put with one, until [`Process::check_attached`].
@@ -453,6 +455,7 @@ impl SimMember {
             watching: Watching::new(self.setup.watch, self.id).with_repairs(self.repairs_rows),
             keeping: Keeping::new(self.setup.lease),
             v2_expiry: Expiry::default(),
+            v2_due: None,
             compaction_hashes: CompactionHashes::default(),
             open_defragmentations: 0,
             attached: BTreeMap::new(),

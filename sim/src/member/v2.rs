@@ -3,6 +3,7 @@
 
 use lockstep_core::member::apply::v2::Question;
 use lockstep_core::member::apply::{self, Response};
+use lockstep_core::member::jobs::v2_expiry;
 use lockstep_core::member::raft::Role;
 use lockstep_core::member::v2::{Answer, Found};
 use lockstep_core::mutation;
@@ -39,7 +40,13 @@ impl SimMember {
         let status = process.status();
         let is_anybody = mutation!(V2ExpiryByFollowers);
         let leads = status.role == Role::Leader || is_anybody;
-        let Some(request) = process.v2_expiry.check(now, unix_ns(now), leads) else { return };
+        if process.v2_due.is_some_and(|(led, due)| led == leads && now < due) {
+            return;
+        }
+        let membership = process.apply.applier().membership();
+        let (request, wait_ms) = v2_expiry::step(&mut process.v2_expiry, (now, unix_ns(now)), leads, membership);
+        process.v2_due = Some((leads, Instant(wait_ms.map_or(u64::MAX, |ms| now.0 + ms))));
+        let Some(request) = request else { return };
         let term = if is_anybody { None } else { Some(status.term) };
         process.propose_own(member, request, Instant(now.0 + PATIENCE_MS), term);
     }

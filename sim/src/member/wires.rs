@@ -110,6 +110,7 @@ impl Process {
             }
             Notice::V2(news) => {
                 self.v2_expiry.changed(news.next_expiry);
+                self.v2_due = None;
                 events.extend(news.notices.into_iter().map(Event::V2));
             }
             Notice::Membership(_) => {}

@@ -4,8 +4,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockstep_core::member::jobs::v2_expiry::Expiry;
-use lockstep_core::member::membership::generation::Generation;
+use lockstep_core::member::jobs::v2_expiry::{Expiry, step};
 
 use crate::node::Node;
 use crate::node::v2::now_ns;
@@ -17,13 +16,12 @@ pub(crate) async fn run(node: Arc<Node>) {
     loop {
         expiry.changed(*next.borrow_and_update());
         let leads = *leader.borrow_and_update() == node.member_id;
-        if let Some(request) = expiry.check(node.now(), now_ns(), leads)
-            && node.membership().running_without(Generation::V2Keys).next().is_none()
-        {
+        let (request, wait_ms) = step(&mut expiry, (node.now(), now_ns()), leads, &node.membership());
+        if let Some(request) = request {
             node.propose_in_term(node.status().term, vec![request]);
         }
         let due = async {
-            match expiry.wait_ms(node.now(), now_ns(), leads) {
+            match wait_ms {
                 Some(wait_ms) => tokio::time::sleep(Duration::from_millis(wait_ms)).await,
                 None => pending().await,
             }

@@ -5,6 +5,8 @@
 
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 
+use crate::member::membership::Membership;
+use crate::member::membership::generation::Generation;
 use crate::member::v2::expiry_request;
 use crate::ports::clock::Instant;
 
@@ -20,6 +22,18 @@ pub struct Expiry {
     next_ns: Option<i64>,
     /// The time of the last proposal, and `next_ns` at that time.
     proposed: Option<(Instant, Option<i64>)>,
+}
+
+/// One turn of the job's loop: the entry to propose in the term that this member leads, and the time until the next turn.
+/// The host also calls this when the keys or the leader change.
+pub fn step(
+    expiry: &mut Expiry,
+    (now, unix_ns): (Instant, i64),
+    leads: bool,
+    membership: &Membership,
+) -> (Option<InternalRaftRequest>, Option<u64>) {
+    let is_known = |_: &_| membership.running_without(Generation::V2Keys).next().is_none();
+    (expiry.check(now, unix_ns, leads).filter(is_known), expiry.wait_ms(now, unix_ns, leads))
 }
 
 impl Expiry {
