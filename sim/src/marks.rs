@@ -90,6 +90,7 @@ pub const REQUIRED: &[&str] = &[
     "store defragmented",
     "request exceeded the quota",
     "request refused for want of space",
+    "write refused before its proposal for want of space",
     "alarm disarmed",
     // Users.
     "request refused for lack of a right",

@@ -9,7 +9,7 @@
 //!
 //! The alarm is raised after a request has exceeded the quota. So this request comes before the alarm in the log,
 //! and is applied. Its client receives an error that leaves open whether the request was applied; this checker
-//! ignores such answers.
+//! ignores such answers. `housekeeping` and `model` judge the refusals that come before a proposal.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use lockstep_proto::raftpb::Entry;
 
 use super::alarms::Alarms;
 use super::{Checker, Objection, Seen, object_naming, request_of, unseen};
-use crate::history::{Operation, Outcome, Turn};
+use crate::history::{Operation, Outcome};
 use crate::ops::LeaseOp;
 
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub struct Space {
     alarms: Alarms,
     /// Values whose write was committed while no alarm was active.
     written: BTreeSet<Vec<u8>>,
-    /// Values whose write was committed while an alarm was active, or did not fit into a tenant's quota.
+    /// Values whose write was committed while an alarm was active.
     refused: BTreeSet<Vec<u8>>,
     /// Leases whose grant was committed while no alarm was active.
     granted: BTreeSet<i64>,
@@ -83,7 +83,7 @@ impl Space {
                 )
             }
             Outcome::Refused { error } if error == EtcdError::NoSpace.message() => {
-                let is_rightly = values.iter().any(|value| self.refused.contains(*value));
+                let is_rightly = values.iter().any(|it| self.refused.contains(*it) || !self.written.contains(*it));
                 if is_rightly || operation.is_session() {
                     return Ok(());
                 }
@@ -107,11 +107,6 @@ impl Checker for Space {
         match seen {
             Seen::Committed { entries, .. } => {
                 unseen(&mut self.looked, entries).iter().for_each(|entry| self.committed(entry))
-            }
-            // The checker `model` judges this decision.
-            Seen::Turn { turn: Turn::Weighed(write), .. } if !write.fits => {
-                self.refused.extend(write.request.put.iter().map(|put| put.value.to_vec()));
-                self.refused.extend(write.request.txn.iter().flat_map(values));
             }
             Seen::Answered { number, operation, outcome, .. } => return self.answered(*number, operation, outcome),
             _ => {}

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_core::member::apply::alarm::fits_quota;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::driver::{SMALL_BATCH_WAIT_MS, admission};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost, work};
-use lockstep_core::member::raft::{Proposal, withdrawal};
+use lockstep_core::member::jobs::quota::{self, Recheck};
+use lockstep_core::member::raft::{Input, Proposal, ReadRequest, withdrawal};
 use lockstep_core::member::tenants::history::{self, Space, Writing};
 use lockstep_core::member::tenants::{Reserved, Tenants};
 use lockstep_core::mutation;
@@ -38,6 +40,15 @@ pub(super) struct Turns {
     gates: Proposals<(u64, Bytes)>,
     /// The writes without an answer, by their ids.
     open: BTreeMap<u64, Write>,
+    /// The writes that have not fitted into the store's quota at first sight. Each has a read with its own id.
+    pub short: BTreeMap<u64, Short>,
+}
+
+pub(super) struct Short {
+    pub has_read: bool,
+    client: u64,
+    request: InternalRaftRequest,
+    times: (Instant, Instant),
 }
 
 struct Write {
@@ -51,13 +62,8 @@ struct Write {
 impl Turns {
     pub(super) fn new(limits: Limits) -> Turns {
         let gates = if limits.gate_bytes == 0 { Proposals::default() } else { Proposals::new(limits.gate_bytes) };
-        Turns {
-            tenants: Arc::default(),
-            tokens: Arc::default(),
-            deferred: BTreeMap::new(),
-            gates,
-            open: BTreeMap::new(),
-        }
+        let (tenants, tokens, deferred, open, short) = Default::default();
+        Turns { tenants, tokens, deferred, gates, open, short }
     }
 }
 
@@ -88,11 +94,39 @@ impl SimMember {
         let process = self.process.as_mut()?;
         let id = process.next_id(self.id);
         request.header.get_or_insert_default().id = id;
-        let quota_bytes = self.setup.quota_bytes.unwrap_or(u64::MAX);
-        if let Err(error) = process.enter((now, expires), (client, id), &request, quota_bytes, &mut self.events) {
-            self.events.push(Event::Reply { request: id, result: Err(error) });
+        let write = Short { has_read: false, client, request, times: (now, expires) };
+        if write.fits(self.setup.quota_bytes, process.view.size_bytes()) {
+            self.enter(now, id, &write);
+        } else {
+            process.requests.insert(id);
+            process.turns.short.insert(id, write);
+            process.input(Input::Read(ReadRequest { id, expires }));
         }
         Some(id)
+    }
+
+    fn enter(&mut self, now: Instant, id: u64, write: &Short) {
+        let (Some(process), quota_bytes) = (&mut self.process, self.setup.quota_bytes.unwrap_or(u64::MAX)) else {
+            return;
+        };
+        let entered =
+            process.enter((now, write.times.1), (write.client, id), &write.request, quota_bytes, &mut self.events);
+        self.events.extend(entered.err().map(|error| Event::Reply { request: id, result: Err(error) }));
+    }
+
+    fn recheck(&mut self, id: u64, write: Short) {
+        let (Some(process), (sent, expires)) = (&mut self.process, write.times) else { return };
+        // A server waits longer for a compaction, but the bounds of liveness know nothing of that.
+        let is_overdue = self.now.saturating_since(sent) >= self.setup.raft.election_ticks as u64 * 50;
+        let fits = |size_bytes| write.fits(self.setup.quota_bytes, size_bytes);
+        match write.has_read.then(|| quota::recheck(self.id, &process.view, fits, is_overdue)) {
+            Some(Recheck::Admit) => self.enter(self.now, id, &write),
+            Some(Recheck::Refuse { alarm }) => {
+                alarm.map(|alarm| process.propose_own(self.id, *alarm, expires, None));
+                self.events.push(Event::Reply { request: id, result: Err(EtcdError::NoSpace) });
+            }
+            _ => process.turns.short.extend((self.now < expires).then_some((id, write))),
+        }
     }
 
     /// The caller will read the rows of this request's answer itself.
@@ -112,6 +146,7 @@ impl SimMember {
         if process.proposed.remove(&id).is_some() {
             process.input(withdrawal(id));
         }
+        process.turns.short.remove(&id);
         let Some(write) = process.turns.open.get_mut(&id) else { return };
         if write.place.is_err() {
             process.leave(self.now, id, false, &mut self.events);
@@ -132,6 +167,13 @@ impl SimMember {
         process.turns.gates.tick(now);
         process.admit(now, &mut self.events);
         self.events.push(Event::Turn(Turn::Tick(now)));
+        std::mem::take(&mut process.turns.short).into_iter().for_each(|(id, write)| self.recheck(id, write));
+    }
+}
+
+impl Short {
+    fn fits(&self, quota_bytes: Option<u64>, size_bytes: u64) -> bool {
+        Command::of(&self.request).is_none_or(|command| fits_quota(quota_bytes, size_bytes, command))
     }
 }
 

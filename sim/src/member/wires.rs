@@ -167,13 +167,16 @@ impl Process {
     fn serve_reads(&mut self, id: u64, ready: impl IntoIterator<Item = Confirmed>, events: &mut Vec<Event>) {
         for Confirmed { reads, led, .. } in ready {
             for &ReadRequest { id: read, expires } in &reads {
+                self.turns.short.entry(read).and_modify(|write| write.has_read = true);
                 let exceeded_at = self.excesses.remove(&read);
                 if let Some(mut alarm) = exceeded_at.and_then(|at| quota::alarm_for_excess(id, at, &self.view)) {
                     alarm.header.get_or_insert_default().id = self.next_id(id);
                     self.input(Input::Propose(Proposal { data: alarm.encode_to_vec().into(), expires, term: None }));
                 }
             }
-            for read in reads.into_iter().filter(|read| !self.keeping.answered(read.id, led)) {
+            for read in
+                reads.into_iter().filter(|it| !self.requests.contains(&it.id) && !self.keeping.answered(it.id, led))
+            {
                 events.push(Event::ReadView { read: read.id, view: self.view.clone(), led });
             }
         }

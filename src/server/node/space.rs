@@ -12,13 +12,12 @@ use std::time::Duration;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::{Input as ApplyInput, Response, alarm};
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::jobs::alarm_request;
-use lockstep_core::member::jobs::quota::{alarm_for_excess, is_shrinking};
+use lockstep_core::member::jobs::defrag::File;
+use lockstep_core::member::jobs::quota::{Recheck, alarm_for_excess, recheck};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::Instant;
 use lockstep_host::golang::human_bytes;
 use lockstep_host::os::disk_space::DiskSpace;
-use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
 use parking_lot::RwLock;
 use tokio::sync::Notify;
@@ -34,8 +33,6 @@ const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 const MAX_QUOTA_BYTES: i64 = 8 << 30;
 /// A defragmented file takes up to this much of the size of its data, because its pages are not full.
 const DEFRAGMENTED_PERCENT: u64 = 160;
-/// How often a write that waits for a compaction looks again.
-const SHRINK_PAUSE: Duration = Duration::from_millis(10);
 
 /// What decides whether the store has room for a write.
 pub(crate) struct Space {
@@ -150,24 +147,22 @@ impl Node {
         }
     }
 
-    /// Decides about a request that does not fit at first sight. This member may be behind the one at which the
-    /// operator has freed space, and must not raise the alarm again. So it catches up, and finishes its compaction.
+    /// Carries out what [`recheck`] decides.
     async fn find_space(&self, fits: impl Fn(u64) -> bool) -> Result<(), EtcdError> {
         let deadline = tokio::time::Instant::now() + self.request_timeout / 2;
         self.confirm().await.map_err(|_| EtcdError::NoSpace)?;
         loop {
-            let (size_bytes, shrinks) = self.views.peek(|view| (view.size_bytes(), is_shrinking(view)));
-            if fits(size_bytes) {
-                return Ok(());
+            let is_overdue = tokio::time::Instant::now() >= deadline;
+            match self.views.peek(|view| recheck(self.member_id, view, &fits, is_overdue)) {
+                Recheck::Admit => return Ok(()),
+                Recheck::Wait { pause_ms } => tokio::time::sleep(Duration::from_millis(pause_ms)).await,
+                Recheck::Refuse { alarm } => {
+                    if let Some(alarm) = alarm {
+                        let _ = self.propose(&Caller::Member, *alarm).await;
+                    }
+                    return Err(EtcdError::NoSpace);
+                }
             }
-            if !shrinks {
-                // As in etcd, the request is refused whether or not the alarm could be raised.
-                let _ = self.propose(&Caller::Member, self.no_space()).await;
-            }
-            if !shrinks || tokio::time::Instant::now() >= deadline {
-                return Err(EtcdError::NoSpace);
-            }
-            tokio::time::sleep(SHRINK_PAUSE).await;
         }
     }
 
@@ -245,9 +240,5 @@ impl Node {
             "bootstrap-defrag-threshold" = %human_bytes(threshold_bytes),
             "Skipping defragmentation"
         );
-    }
-
-    fn no_space(&self) -> InternalRaftRequest {
-        alarm_request(AlarmAction::Activate, self.member_id, AlarmType::Nospace)
     }
 }

@@ -75,8 +75,9 @@ impl Bounds {
     fn new(knobs: &Knobs) -> Bounds {
         let (tick_us, election_us) = (knobs.heartbeat_ms * 1_000, knobs.election_ms * 1_000);
         let hops_us = HOPS * knobs.worst_hop_us();
-        // With tiny messages, gates or backlogs, a request waits for many others.
-        let is_tiny = knobs.sizes_seed + knobs.gate_bytes + knobs.backlog_bytes + knobs.sweep_keys > 0;
+        // With tiny messages, gates or backlogs, a request waits for many others; with a tiny quota, for compactions.
+        let is_tiny =
+            knobs.sizes_seed + knobs.gate_bytes + knobs.backlog_bytes + knobs.sweep_keys + knobs.quota_bytes > 0;
         let commits_us = if knobs.backlog_bytes > 0 { HOPS * knobs.store_commit_ms * 1_000 } else { 0 };
         let queue_us = if is_tiny { election_us + 2 * hops_us + commits_us } else { 0 };
         let answer_us = 2 * tick_us + hops_us + queue_us;

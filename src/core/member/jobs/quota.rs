@@ -15,6 +15,8 @@ pub const INTERVAL_MS: u64 = 1_000;
 pub const WARN_PERCENT: u64 = 80;
 /// The leader disarms the alarm once the store is below this percentage of its quota.
 const HEALED_PERCENT: u64 = 90;
+/// How often a write that waits for a compaction looks again.
+const SHRINK_PAUSE_MS: u64 = 10;
 
 #[derive(Debug)]
 pub struct Quota {
@@ -48,6 +50,34 @@ pub enum Effect {
     },
 }
 
+/// What becomes of a write that has not fitted into the quota at first sight.
+#[derive(Debug)]
+pub enum Recheck {
+    Admit,
+    /// A compaction is still freeing space. Ask again after this time.
+    Wait {
+        pause_ms: u64,
+    },
+    /// As in etcd, the write is refused whether or not this alarm can be raised.
+    Refuse {
+        alarm: Option<Box<InternalRaftRequest>>,
+    },
+}
+
+/// The member may be behind the one at which the operator has freed space, and must not raise the alarm again. So `view`
+/// must be from after a linearizable read. `fits` gets the size of a store. `is_overdue`: the write has waited for half
+/// of the request timeout.
+pub fn recheck(member: u64, view: &View, fits: impl Fn(u64) -> bool, is_overdue: bool) -> Recheck {
+    match (fits(view.size_bytes()), is_shrinking(view)) {
+        (true, _) => Recheck::Admit,
+        (false, true) if !is_overdue => Recheck::Wait { pause_ms: SHRINK_PAUSE_MS },
+        (false, shrinks) => {
+            sometimes!("write refused before its proposal for want of space");
+            Recheck::Refuse { alarm: (!shrinks).then(|| Box::new(space_alarm(member))) }
+        }
+    }
+}
+
 /// Whether a compaction is still freeing space. Until it is done, the size is no reason for an alarm.
 pub fn is_shrinking(view: &View) -> bool {
     view.is_shrinking()
@@ -56,7 +86,11 @@ pub fn is_shrinking(view: &View) -> bool {
 /// The alarm for an entry that has exceeded the quota while the store was compacted at `exceeded_at`. That entry may be
 /// old, and a compaction may follow it in the log. So `view` must be from after a linearizable read.
 pub fn alarm_for_excess(member: u64, exceeded_at: i64, view: &View) -> Option<InternalRaftRequest> {
-    (view.compact_rev() == exceeded_at).then(|| alarm_request(AlarmAction::Activate, member, AlarmType::Nospace))
+    (view.compact_rev() == exceeded_at).then(|| space_alarm(member))
+}
+
+fn space_alarm(member: u64) -> InternalRaftRequest {
+    alarm_request(AlarmAction::Activate, member, AlarmType::Nospace)
 }
 
 impl Usage {
