@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use lockstep_core::member::leaderless::Leadership;
 use lockstep_core::member::lease::route::{self, Input, Route};
 use lockstep_core::member::lease::serve::{Renewals, Unable};
 use lockstep_core::sometimes;
@@ -113,14 +114,16 @@ impl LeaseCalls {
         clients.answered(site, client, Outcome::Answer { revision: 0, answer: OpAnswer::Sent })
     }
 
-    /// Sends a keep-alive that is due, to [`Kept::member`]. If that member is down or left out of the liveness phase,
-    /// the next running member that is not left out takes its place.
-    pub(super) fn renew_due(&mut self, site: &mut Site, lease: i64, turn: u64) -> Result<(), Failure> {
+    /// Sends a keep-alive that is due, to [`Kept::member`]. If that member is down, is left out of the liveness phase,
+    /// or tells a Go client that it has no leader, the next one takes its place.
+    pub(super) fn renew_due(&mut self, site: &mut Site, go: &[u64], lease: i64, turn: u64) -> Result<(), Failure> {
         if site.clients_rest() {
             return Ok(());
         }
         let Some(kept) = self.kept.get_mut(&lease).filter(|kept| kept.turn == turn) else { return Ok(()) };
-        let serves = |id: &u64| site.machines[id].client_cuts == 0 && site.is_up(*id) && !site.is_out(*id);
+        let refuses = |id| go.contains(&kept.client) && site.machines[&id].member.leadership() == Leadership::Missing;
+        let serves =
+            |&id: &u64| site.machines[&id].client_cuts == 0 && site.is_up(id) && !site.is_out(id) && !refuses(id);
         let Some(member) = site.ids().into_iter().filter(serves).min_by_key(|id| (*id < kept.member, *id)) else {
             site.after(kept.every_us, 0, 0, What::Renew { lease, turn });
             return Ok(());

@@ -419,7 +419,7 @@ impl World {
             What::Hear { stream, response } => self.watches.hear(&mut self.site, &mut self.clients, stream, response),
             What::MoveWatchers(names) => self.watches.move_watchers(&mut self.site, &mut self.clients, names),
             What::V2Hear { member, notice } => self.v2_watches.v2_hear(&mut self.site, member, &notice),
-            What::Renew { lease, turn } => self.lease_calls.renew_due(&mut self.site, lease, turn),
+            What::Renew { lease, turn } => self.lease_calls.renew_due(&mut self.site, &self.clients.go, lease, turn),
             What::LeaseCall { call, step } => self.lease_calls.call_step(&mut self.site, &mut self.clients, call, step),
             What::FormerClient { turn, lease } => {
                 restored::former_client(&mut self.site, &mut self.lease_calls, turn, lease)

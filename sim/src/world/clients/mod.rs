@@ -254,7 +254,7 @@ impl Clients {
     }
 
     pub(super) fn answered(&mut self, site: &mut Site, client: u64, outcome: Outcome) -> Result<(), Failure> {
-        let Some(pending) = self.pending.remove(&client) else { return Ok(()) };
+        let Some(mut pending) = self.pending.remove(&client) else { return Ok(()) };
         let Pending { number, member, ref operation, work, retries, span, .. } = pending;
         self.calls.remove(&client);
         self.waiting.retain(|_, waiting| *waiting != client);
@@ -276,11 +276,15 @@ impl Clients {
             span.told_us = Some(site.now_us);
         }
         let shown = site.show(&Seen::Answered { number, client, member, operation, outcome: &outcome });
-        if retries > 0 && is_repeated(operation, &outcome) {
-            self.again.insert(client, pending);
-        } else if let Some(work) = work {
+        let is_repeated = retries > 0 && is_repeated(operation, &outcome);
+        let renews = matches!((operation, &outcome), (Operation::Put { .. }, Outcome::Unknown { .. }));
+        if let Some(work) = work.filter(|_| renews || !is_repeated) {
             self.works[work].2.learn(client, operation, &outcome);
         }
+        if let (true, Operation::Put { value, .. }) = (renews, &mut pending.operation) {
+            value.push('+');
+        }
+        self.again.extend(is_repeated.then_some((client, pending)));
         self.think(site, client);
         shown
     }
@@ -327,13 +331,17 @@ impl Clients {
 /// Whether a client sends this operation again, at once and to the next member.
 ///
 /// The Go client repeats a write only if it had no connection, and a read also after `Unavailable`. All other errors
-/// are final. After a timeout, programs repeat what is idempotent. Other writes get a new value from their workload.
+/// are final. After a timeout, programs repeat what is idempotent. A put then has a new value, so that a read
+/// tells its attempts apart.
 fn is_repeated(operation: &Operation, outcome: &Outcome) -> bool {
     let is_read = operation.is_read() || matches!(operation, Operation::Lock(ask) if ask.is_read());
     match (outcome, operation) {
         (Outcome::Refused { error }, _) => error == NO_CONNECTION || is_read && error == EtcdError::NoLeader.message(),
         (Outcome::Unknown { .. }, Operation::Lease(ask)) => matches!(ask, LeaseOp::Revoke { .. }),
-        (Outcome::Unknown { .. }, Operation::Lock(LockOp::Enter { .. } | LockOp::Exit { .. })) => true,
+        (
+            Outcome::Unknown { .. },
+            Operation::Put { .. } | Operation::Lock(LockOp::Enter { .. } | LockOp::Exit { .. }),
+        ) => true,
         (Outcome::Unknown { .. }, _) => is_read,
         _ => false,
     }
