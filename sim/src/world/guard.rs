@@ -176,7 +176,7 @@ impl Guards {
                     guarded.ignored_ms.as_mut().and_then(|until| until.remove(&peer.id));
                     site.say(&format!("{id:x} asks {:x} for its members", peer.id));
                     // A machine without a process refuses the connection at once.
-                    let (wait_us, step) = match site.can_ask(id, peer.id) || !site.is_running(peer.id) {
+                    let (wait_us, step) = match can_ask(site, id, peer.id) || !site.is_running(peer.id) {
                         true => (2 * site.knobs.delay_us, Step::Answer(peer)),
                         false => (ASK_TIMEOUT_MS * 1_000, Step::Input(Input::Answer { peer, answer: Answer::Silent })),
                     };
@@ -208,9 +208,14 @@ fn vouches(id: u64, answer: &Answer) -> bool {
     }
 }
 
+/// The question takes the detour of Raft's messages, if they have one.
+fn can_ask(site: &Site, by: u64, peer: u64) -> bool {
+    site.via(by, peer).map_or(site.can_ask(by, peer), |via| site.can_ask(by, via) && site.can_ask(via, peer))
+}
+
 pub(super) fn answer_of(site: &Site, peer: u64, by: u64) -> Answer {
     let membership = site.machines.get(&peer).and_then(|machine| machine.member.membership());
-    let Some(membership) = membership.filter(|_| site.can_ask(by, peer)) else { return Answer::Silent };
+    let Some(membership) = membership.filter(|_| can_ask(site, by, peer)) else { return Answer::Silent };
     let members: Vec<Member> = membership.members().cloned().collect();
     let cluster_id = site.local(peer).cluster_id;
     if members.is_empty() { Answer::NoMembers } else { Answer::Cluster { cluster_id, members } }

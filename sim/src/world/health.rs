@@ -111,9 +111,6 @@ fn condition(site: &Site, id: u64) -> Condition {
     let (machine, now_us) = (&site.machines[&id], site.now_us);
     let is_kept = |condition| site.monitor.until_us.get(&(id, condition)).is_some_and(|until| *until > now_us);
     let runs = machine.member.is_up() && machine.paused_until_us <= now_us && machine.client_cuts == 0;
-    // The questions of the guard are not relayed.
-    let is_cut = |peer: &u64| !site.network.is_open(id, *peer) || !site.network.is_open(*peer, id);
-    let runs = runs && !(machine.is_guarded && site.ids().iter().any(is_cut));
     if !runs || machine.has_damage() || !machine.clock.is_steady(now_us) || is_kept(Condition::Faulty) {
         Condition::Faulty
     } else if site.stalls.affects(id) || machine.extra_fsync_us > 0 || is_kept(Condition::Stalled) {

@@ -19,6 +19,8 @@ use crate::node::Node;
 use crate::node::threads::{Fatal, RealClock};
 use crate::peer::{self, ClusterError, RemoteMember};
 
+const ASK_TIMEOUT: Duration = Duration::from_millis(ASK_TIMEOUT_MS);
+
 pub(crate) struct GuardDriver {
     guard: Mutex<Guard>,
     /// A copy of [`Guard::is_open`], so that the messages to a confirmed member need no lock.
@@ -89,6 +91,10 @@ impl GuardDriver {
     }
 
     async fn ask(self: Arc<Self>, peer: Member) {
+        // Only a lockstepd takes a detour, so its release needs no check.
+        if let Some(answer) = self.ask_through_detour(&peer).await {
+            return self.release(self.step(Input::Answer { peer, answer }));
+        }
         let answer = members_of(&self.node.dialer, &peer).await;
         if matches!(answer, Answer::Cluster { cluster_id, .. } if cluster_id == self.node.cluster_id)
             && let Err(reason) = versions::check_releases(self.node.peers(), std::iter::once(peer.clone())).await
@@ -97,6 +103,20 @@ impl GuardDriver {
             return (self.fatal)(reason);
         }
         self.release(self.step(Input::Answer { peer, answer }));
+    }
+
+    /// `None` if there is no detour to this peer, or no answer through it: an earlier release does not pass this on.
+    async fn ask_through_detour(&self, peer: &Member) -> Option<Answer> {
+        let (node, membership) = (&self.node, self.node.membership());
+        let local @ Local { cluster_id, .. } = Local { member_id: node.member_id, cluster_id: node.cluster_id };
+        for url in &membership.member(node.cluster.via(peer.id)?)?.peer_urls {
+            match peer::members_through(&node.dialer, local, (url, peer.id), ASK_TIMEOUT).await {
+                Some(members) if members.is_empty() => return Some(Answer::NoMembers),
+                Some(members) => return Some(listing(cluster_id, members)),
+                None => {}
+            }
+        }
+        None
     }
 
     async fn wake_after(self: Arc<Self>, delay_ms: u64) {
@@ -132,6 +152,14 @@ pub(crate) async fn ask_peers(
 }
 
 async fn members_of(dialer: &Dialer, member: &Member) -> Answer {
+    match peer::get_cluster_from_peers(dialer, &member.peer_urls, ASK_TIMEOUT).await {
+        Ok(remote) => listing(remote.cluster_id, remote.members),
+        Err(ClusterError::NoMembers { .. }) => Answer::NoMembers,
+        Err(ClusterError::NoAnswer { .. }) => Answer::Silent,
+    }
+}
+
+fn listing(cluster_id: u64, members: Vec<RemoteMember>) -> Answer {
     let convert = |RemoteMember { id, peer_urls, name, client_urls, is_learner }| Member {
         id,
         peer_urls,
@@ -139,12 +167,5 @@ async fn members_of(dialer: &Dialer, member: &Member) -> Answer {
         name,
         client_urls,
     };
-    match peer::get_cluster_from_peers(dialer, &member.peer_urls, Duration::from_millis(ASK_TIMEOUT_MS)).await {
-        Ok(remote) => Answer::Cluster {
-            cluster_id: remote.cluster_id,
-            members: remote.members.into_iter().map(convert).collect(),
-        },
-        Err(ClusterError::NoMembers { .. }) => Answer::NoMembers,
-        Err(ClusterError::NoAnswer { .. }) => Answer::Silent,
-    }
+    Answer::Cluster { cluster_id, members: members.into_iter().map(convert).collect() }
 }

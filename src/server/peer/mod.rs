@@ -79,6 +79,7 @@ pub use self::lease::{LeaseAnswer, LeaseClient, LeaseError, LeaseFuture, LeaseQu
 pub(crate) use self::own::Peers;
 pub use self::promote::{PromoteAnswer, PromoteFuture, promote};
 pub(crate) use self::promote::{has_caught_up, promote_as};
+pub(crate) use self::relayed_requests::members_through;
 pub use self::remote::{Latency, PeerReport, PeerStats};
 use self::remote::{Remote, Sent};
 pub use self::snapshot::{Chunks, Taking, V2StoreFuture, Wanted};

@@ -1,4 +1,4 @@
-//! Passes a peer's requests about leases, and its snapshots, on to a member that the peer cannot reach.
+//! Passes a peer's requests about leases and members, and its snapshots, on to a member that the peer cannot reach.
 //!
 //! `/lockstep/relay/ID/PATH` is the request `PATH` for the member `ID`. It is served only while the sender's messages
 //! of Raft take the same detour, so a healthy cluster serves none. A snapshot passes through chunk by chunk.
@@ -7,18 +7,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
+use lockstep_core::member::membership::guard::Local;
+use lockstep_host::net::dialer::Dialer;
 use lockstep_host::net::http1::Connection;
 
-use super::client::{RequestError, get, read_body, within};
+use super::client::{RemoteMember, RequestError, get, get_with, read_body, within};
 use super::conn::{PeerUrl, connect, request};
 use super::http::{Answer, collect};
-use super::identity::{X_ETCD_CLUSTER_ID, X_SERVER_FROM, hex, parse_hex, text};
+use super::identity::{X_ETCD_CLUSTER_ID, X_SERVER_FROM, hex, hex_value, parse_hex, text};
+use super::own::check_cluster;
 use super::remote::Remote;
 use super::{READ_TIMEOUT, Shared, lease, snapshot};
 
 pub(super) const PREFIX: &str = "/lockstep/relay/";
+const MEMBERS_PATH: &str = "/members";
 /// How many snapshots may pass through a member at a time.
 pub(super) const TRANSFERS: usize = 4;
 /// How often a transfer looks whether both of its ends are still connected.
@@ -27,6 +31,19 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 /// The path with which a member asks another to pass a request on to `destination`.
 pub(super) fn path(destination: u64, path: &str) -> String {
     format!("{PREFIX}{}{path}", hex(destination))
+}
+
+/// Asks the member at `url` for the members that `destination` lists, which it has found to be of this cluster.
+pub(crate) async fn members_through(
+    dialer: &Dialer,
+    local: Local,
+    (url, destination): (&str, u64),
+    limit: Duration,
+) -> Option<Vec<RemoteMember>> {
+    let headers = [(X_SERVER_FROM, hex_value(local.member_id)), (X_ETCD_CLUSTER_ID, hex_value(local.cluster_id))];
+    let (url, path) = (url.parse().ok()?, path(destination, MEMBERS_PATH));
+    let (_, body) = get_with(dialer, &url, &path, HeaderMap::from_iter(headers), limit).await.ok()?;
+    serde_json::from_slice::<Option<_>>(&body).ok().map(Option::unwrap_or_default)
 }
 
 /// `rest` is the path after [`PREFIX`].
@@ -49,6 +66,12 @@ pub(super) async fn serve(shared: &Shared, request: Request<Incoming>, rest: &st
                 Ok(body) => shared.leases.post(&url.to_string(), path, Default::default(), body, READ_TIMEOUT).await,
                 Err(error) => return Answer::refuse(StatusCode::BAD_REQUEST, &error.to_string()),
             }
+        }
+        (Method::GET, MEMBERS_PATH) => {
+            let answer = get(&shared.dialer, &url, path, READ_TIMEOUT).await;
+            answer.and_then(|(headers, body)| {
+                check_cluster(&headers, shared.identity.cluster_id).map(|()| (StatusCode::OK, body))
+            })
         }
         (Method::GET, snapshot::WANTED_PATH) => {
             get(&shared.dialer, &url, path, READ_TIMEOUT).await.map(|(_, body)| (StatusCode::OK, body))
