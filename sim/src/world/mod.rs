@@ -411,52 +411,40 @@ impl World {
         if member != 0 {
             return self.happen_unless_stalled(member, boot, what);
         }
+        let World { site, clients, .. } = self;
         match what {
-            What::Ask { client } => self.ask(client),
-            What::Play { client, member, operation } => self.play(client, member, operation),
-            What::TimeOut { client, number } => self.clients.time_out(&mut self.site, client, number),
-            What::Look { client, number, view } => self.clients.look(&mut self.site, client, number, &view),
-            What::Hear { stream, response } => self.watches.hear(&mut self.site, &mut self.clients, stream, response),
-            What::MoveWatchers(names) => self.watches.move_watchers(&mut self.site, &mut self.clients, names),
-            What::V2Hear { member, notice } => self.v2_watches.v2_hear(&mut self.site, member, &notice),
-            What::Renew { lease, turn } => self.lease_calls.renew_due(&mut self.site, &self.clients.go, lease, turn),
-            What::LeaseCall { call, step } => self.lease_calls.call_step(&mut self.site, &mut self.clients, call, step),
-            What::FormerClient { turn, lease } => {
-                restored::former_client(&mut self.site, &mut self.lease_calls, turn, lease)
-            }
-            What::BucketArrival(arrival) => self.archives.bucket_arrival(&mut self.site, *arrival),
-            What::ShowBucket => self.archives.show_bucket(&mut self.site),
-            What::OperatorPoll => operator::operator_poll(&mut self.site),
-            What::Flood { round } => {
-                flood::flood(&mut self.site, round);
-                Ok(())
-            }
-            What::Replace(work) => {
-                self.replace(work);
-                Ok(())
-            }
-            What::Repair(step) => self.repair_step(step),
-            What::PollConnections => {
-                self.connections.poll_connections(&mut self.site);
-                Ok(())
-            }
-            What::Direct => self.direct(),
-            What::FirstElection => {
-                directed::hasten_first_election(&mut self.site);
-                Ok(())
-            }
-            What::DrawFault => self.draw_fault(),
-            What::Trap { member } => self.spring_trap(member),
-            What::Fork => self.fork(),
-            What::Strike(fault) => self.strike(fault),
-            What::FaultOver(number) => self.fault_over(number),
-            What::DiskReturns { member } => self.disk_returns(member),
-            What::CoreBegins => self.core_begins(),
-            What::DrawOut => self.draw_out(),
-            What::CoreStands => self.core_stands(),
-            What::RestBegins => self.rest_begins(),
+            What::Ask { client } => self.ask(client)?,
+            What::Play { client, member, operation } => self.play(client, member, operation)?,
+            What::TimeOut { client, number } => clients.time_out(site, client, number)?,
+            What::Look { client, number, view } => clients.look(site, client, number, &view)?,
+            What::Hear { stream, response } => self.watches.hear(site, clients, stream, response)?,
+            What::MoveWatchers(names) => self.watches.move_watchers(site, clients, names)?,
+            What::V2Hear { member, notice } => self.v2_watches.v2_hear(site, member, &notice)?,
+            What::Renew { lease, turn } => self.lease_calls.renew_due(site, &clients.go, lease, turn)?,
+            What::LeaseCall { call, step } => self.lease_calls.call_step(site, clients, call, step)?,
+            What::FormerClient { turn, lease } => restored::former_client(site, &mut self.lease_calls, turn, lease)?,
+            What::BucketArrival(arrival) => self.archives.bucket_arrival(site, *arrival)?,
+            What::ShowBucket => self.archives.show_bucket(site)?,
+            What::OperatorPoll => operator::operator_poll(site)?,
+            What::Flood { round } => flood::flood(site, round),
+            What::Replace(work) => self.replace(work),
+            What::Repair(step) => self.repair_step(step)?,
+            What::PollConnections => self.connections.poll_connections(site),
+            What::Direct => self.direct()?,
+            What::FirstElection => directed::hasten_first_election(site),
+            What::DrawFault => self.draw_fault()?,
+            What::Trap { member } => self.spring_trap(member)?,
+            What::Fork => self.fork()?,
+            What::Strike(fault) => self.strike(fault)?,
+            What::FaultOver(number) => self.fault_over(number)?,
+            What::DiskReturns { member } => self.disk_returns(member)?,
+            What::CoreBegins => self.core_begins()?,
+            What::DrawOut => self.draw_out()?,
+            What::CoreStands => self.core_stands()?,
+            What::RestBegins => self.rest_begins()?,
             _ => unreachable!("an event of a member without one"),
         }
+        Ok(())
     }
 
     fn guarded(&mut self, what: impl FnOnce(&mut World) -> Result<(), Failure>) {

@@ -7,49 +7,29 @@ use crate::knobs::{Knobs, LEAST_PHASE_MS, Profile};
 use crate::random::{Purpose, Random};
 use crate::scenario::MOST_MEMBERS;
 
-/// This many in a thousand runs have membership changes.
+// So many in a thousand runs have each of these.
 const CHANGES_PERMILLE: u64 = 600;
-
-/// This many in a thousand runs with membership changes check them strictly.
+/// Of the runs with membership changes.
 const STRICT_PERMILLE: u64 = 400;
-
-/// This many in a thousand runs have users.
 const USERS_PERMILLE: u64 = 300;
-
-/// This many in a thousand runs have clients of the v2 API.
 const V2_PERMILLE: u64 = 300;
-
-/// This many in a thousand runs start from the snapshot of another cluster.
+/// A start from the snapshot of another cluster.
 const RESTORED_PERMILLE: u64 = 250;
-
-/// This many in a thousand runs have stalls ([`fault::STALLS`]).
 const STALLS_PERMILLE: u64 = 400;
-
-/// This many in a thousand runs have members with different leader priorities.
 const PRIORITIES_PERMILLE: u64 = 250;
-
-/// This many in a thousand runs have the members' background jobs.
 const JOBS_PERMILLE: u64 = 300;
-
-/// This many in a thousand runs have an archive.
 const ARCHIVE_PERMILLE: u64 = 500;
-
-/// This many in a thousand runs have a neighbour that floods, unless their backlog is small.
+/// Unless the backlog is small.
 const FLOOD_PERMILLE: u64 = 300;
-/// This many in a thousand runs have small steps and buffers.
+/// Small steps and buffers.
 const SIZES_PERMILLE: u64 = 800;
-
-/// This many in a thousand runs have no pre-vote.
 const NO_PRE_VOTE_PERMILLE: u64 = 100;
-
-/// This many in a thousand runs have an early election; as many propose writes again, and as many have relays.
+/// Drawn for each of the three mechanisms.
 const FAILOVER_PERMILLE: u64 = 850;
-/// This many in a thousand runs have one member without all three.
+/// One member without all three.
 const PLAIN_MEMBER_PERMILLE: u64 = 200;
-
-/// This many in a thousand runs have members that repair themselves.
 const REPAIR_PERMILLE: u64 = 400;
-/// Such a run has some of these faults, and mostly few others.
+/// A run with repairs has some of these faults, and mostly few others.
 const REPAIRED_FAULTS: [&str; 4] = ["rot-store", "rot-wal", "corrupt", "wipe"];
 
 impl Knobs {
@@ -81,7 +61,7 @@ impl Knobs {
             relay: 1,
             ..Knobs::plain(members, until_ms)
         };
-        let drawn = Knobs {
+        let mut drawn = Knobs {
             clients: r.between(3, 8),
             delay_us: *r.pick(&[50, 200, 1_000, 5_000]),
             late_permille: *r.pick(&[0, 5, 50, 200]),
@@ -117,39 +97,24 @@ impl Knobs {
             install_most_ms: *r.pick(&[0, 1_000, 4_000]),
             ..plain.clone()
         };
-        let drawn = if r.permille(RESTORED_PERMILLE) {
-            // One initial member may start empty, but only if the others are a majority, because only they have the
-            // restored data.
-            let without = if members >= 3 && r.permille(500) { r.between(1, members) } else { 0 };
-            Knobs { restored_puts: r.between(1, 60), restored_without: without, ..drawn }
-        } else {
-            drawn
-        };
-        // All membership changes are enabled together, because most of them depend on others: a promotion, for
-        // example, needs a learner.
-        let drawn = if r.permille(CHANGES_PERMILLE) {
+        if r.permille(RESTORED_PERMILLE) {
+            // One initial member may start empty, but only if the others, which have the restored data, are a majority.
+            drawn.restored_without = if members >= 3 && r.permille(500) { r.between(1, members) } else { 0 };
+            drawn.restored_puts = r.between(1, 60);
+        }
+        // All membership changes are enabled together, because most depend on others: a promotion needs a learner.
+        if r.permille(CHANGES_PERMILLE) {
             let changes = fault::drawable_kinds().map(|kind| kind.name).filter(|name| fault::change::is_one(name));
-            let faults = drawn.faults.iter().cloned().chain(changes.map(str::to_owned)).collect();
-            Knobs { spares: r.between(2, 4), faults, ..drawn }
-        } else {
-            drawn
-        };
-        let drawn = Knobs { users: u64::from(r.permille(USERS_PERMILLE)), ..drawn };
-        let drawn = Knobs { v2: u64::from(r.permille(V2_PERMILLE)), ..drawn };
-        let drawn = Knobs { former_clients: if drawn.restored_puts > 0 { r.between(5, 40) } else { 0 }, ..drawn };
-        let drawn = if r.permille(JOBS_PERMILLE) {
-            Knobs {
-                quota_auto_heal: 1,
-                auto_compaction_ms: *r.pick(&[0, 1_000, 5_000]),
-                auto_compaction_revisions: *r.pick(&[0, 30]),
-                corrupt_check_ms: *r.pick(&[300, 2_000]),
-                ..drawn
-            }
-        } else {
-            drawn
-        };
-        let drawn = Knobs { strict_reconfig: u64::from(drawn.spares > 0 && r.permille(STRICT_PERMILLE)), ..drawn };
-        let mut drawn = drawn;
+            drawn.faults.extend(changes.map(str::to_owned));
+            drawn.spares = r.between(2, 4);
+        }
+        (drawn.users, drawn.v2) = (r.permille(USERS_PERMILLE).into(), r.permille(V2_PERMILLE).into());
+        drawn.former_clients = if drawn.restored_puts > 0 { r.between(5, 40) } else { 0 };
+        if r.permille(JOBS_PERMILLE) {
+            (drawn.quota_auto_heal, drawn.auto_compaction_ms) = (1, *r.pick(&[0, 1_000, 5_000]));
+            (drawn.auto_compaction_revisions, drawn.corrupt_check_ms) = (*r.pick(&[0, 30]), *r.pick(&[300, 2_000]));
+        }
+        drawn.strict_reconfig = u64::from(drawn.spares > 0 && r.permille(STRICT_PERMILLE));
         let faults_without_stalls = drawn.faults.clone();
         if r.permille(STALLS_PERMILLE) {
             drawn.faults.extend(some_of(r, fault::STALLS.iter().copied()));
