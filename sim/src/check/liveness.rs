@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::voters::Newest;
-use super::{Checker, Objection, Seen, object};
+use super::{Checker, Objection, Seen, is_majority, object};
 use crate::history::Outcome;
 
 #[derive(Debug)]
@@ -11,6 +11,7 @@ pub struct Progress {
     cluster: Newest,
     /// The commit index of each member at the end.
     at_rest: BTreeMap<u64, u64>,
+    committed: u64,
     bound_us: u64,
     /// When the bound ends, and the clients that have had no answer yet.
     waiting: (u64, BTreeSet<u64>),
@@ -21,8 +22,8 @@ impl Progress {
     /// Unless `bound_ms` is 0, as for a seed, each client of the liveness phase must complete a write in that
     /// time, or a linearizable read if it does not write.
     pub fn new(members: u64, bound_ms: u64) -> Progress {
-        let (at_rest, waiting, writers) = Default::default();
-        Progress { cluster: Newest::initial(members), at_rest, bound_us: bound_ms * 1_000, waiting, writers }
+        let (at_rest, committed, waiting, writers) = Default::default();
+        Progress { cluster: Newest::initial(members), at_rest, committed, bound_us: bound_ms * 1_000, waiting, writers }
     }
 }
 
@@ -51,13 +52,19 @@ impl Checker for Progress {
                 }
                 _ => {}
             },
+            Seen::Published { view, .. } => self.committed = self.committed.max(view.applied_index()),
             Seen::AtRest { status, view } => {
                 let (id, commit, applied) = (status.id, status.commit, view.applied_index());
-                if self.at_rest.values().chain([&applied, &status.applied]).any(|index| *index != commit) {
+                // Without a majority, nobody may be left who knows of the last commit.
+                let newest =
+                    is_majority(&Vec::from_iter(self.cluster.present()), &Vec::from_iter(self.cluster.voters.clone()))
+                        .then_some(&self.committed);
+                if self.at_rest.values().chain([&applied, &status.applied]).chain(newest).any(|index| *index != commit)
+                {
                     let story = format!(
-                        "all faults have ended, but member {id} ends with commit {commit} and view {applied}; the \
-                         members before it have {:?}",
-                        self.at_rest
+                        "all faults have ended, but member {id} ends with commit {commit} of {} and view {applied}; \
+                         the members before it have {:?}",
+                        self.committed, self.at_rest
                     );
                     return object("members end differently", story);
                 }
