@@ -119,7 +119,13 @@ pub(super) fn hang_up(site: &mut Site, id: u64) {
         if peer == id || !site.is_running(peer) {
             continue;
         }
-        let late_us = duration_us(site, site.knobs.hangup_most_us) + site.network.queued_us(id, peer);
+        let drawn_us = duration_us(site, site.knobs.hangup_most_us);
+        // The last messages to some peers have not left the process.
+        if drawn_us % 3 == 1 && !site.knobs.go_clients().is_empty() {
+            site.events
+                .retain(|_, it| it.member != peer || !matches!(&it.what, What::Arrive(sent, _) if sent.from() == id));
+        }
+        let late_us = drawn_us + site.network.queued_us(id, peer);
         if site.machines[&peer].member.failover().early_election {
             // The end of the connections, the new dial and its refusal each cross the network.
             site.after(late_us + 3 * site.knobs.delay_us, peer, site.boot_of(peer), What::Refused(id));
