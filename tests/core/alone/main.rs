@@ -7,9 +7,14 @@ mod search;
 mod archive;
 mod faults;
 mod fetch;
+mod gates;
 mod log;
+mod members;
 mod mending;
 #[path = "../mvcc_model.rs"]
 mod mvcc_model;
+mod rejoin;
+mod relays;
+mod rounds;
 mod store;
 mod store_checks;

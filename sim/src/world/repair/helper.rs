@@ -1,12 +1,11 @@
 //! A running member answers a damaged one: collects the facts for the core's [`Helper`].
 
-use lockstep_core::member::membership::{Member, Membership, reconfigure};
+use lockstep_core::member::membership::{Member, reconfigure};
 use lockstep_core::member::repair::helper::{Declined, Help, Helper, later};
 use lockstep_core::member::repair::patient::Input;
 use lockstep_core::member::repair::rejoin::{self, Applicant, Decision, Heard, Sponsor, Verdict};
 use lockstep_core::member::repair::{rows, store};
-use lockstep_core::mvcc::read::{Error, Revision};
-use lockstep_core::mvcc::{Bucket, BucketEntry, Buckets};
+use lockstep_core::mvcc::read::Revision;
 use lockstep_core::ports::clock::Instant;
 use prost::Message;
 
@@ -17,16 +16,13 @@ use crate::fault::change::{self, Change};
 use crate::machine::Place;
 use crate::scenario::MOST_MEMBERS;
 use crate::world::events::What;
-use crate::world::site::{Failure, Phase};
+use crate::world::site::Phase;
 use crate::world::{World, transport};
 
 /// After the safety phase, the limit on the rate of repairs sees this much more time. No run is long enough for it.
 const HOUR_MS: u64 = 3_600_000;
 
 type Reply<T> = Result<T, Declined>;
-
-/// A store that lists only these IDs, as removed.
-struct Removed(Vec<u64>);
 
 pub(super) struct Hearing {
     /// The machine at the applicant's peer URL.
@@ -136,7 +132,7 @@ impl World {
         self.site.wake(sponsor);
     }
 
-    fn decide(&mut self, id: u64, hearing: &Hearing, has_quorum: bool) -> Reply<Decision> {
+    fn decide(&self, id: u64, hearing: &Hearing, has_quorum: bool) -> Reply<Decision> {
         let (site, applicant, (helper, now)) = (&self.site, &hearing.applicant, self.helper(id, Help::Rejoin)?);
         if site.boot_of(id) != hearing.boot || !site.can_ask(id, id) || hearing.change.is_some() && !has_quorum {
             return Err(later("its request has failed"));
@@ -147,9 +143,7 @@ impl World {
         let (local, connected) = (site.local(id), &site.connected(id));
         let membership = site.machines[&id].member.membership().expect("it runs");
         let sponsor = Sponsor { local, has_quorum, token: "", membership, connected, max_learners: MOST_MEMBERS };
-        let decision = helper.sponsor(now, &sponsor, applicant, site.now_us / 1_000_000);
-        self.site.note(if has_quorum { judge_sponsor(sponsor, applicant) } else { Ok(()) });
-        Ok(decision)
+        Ok(helper.sponsor(now, &sponsor, applicant, site.now_us / 1_000_000))
     }
 
     /// Returns the id of the proposal.
@@ -182,37 +176,4 @@ impl World {
         proposed.insert(applicant, spare);
         Some(spare)
     }
-}
-
-impl Buckets for Removed {
-    fn entry(&self, _: Bucket, _: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        Ok(None)
-    }
-
-    fn entries(&self, bucket: Bucket) -> Result<Vec<BucketEntry>, Error> {
-        let ids = self.0.iter().filter(|_| bucket == Bucket::MembersRemoved);
-        Ok(ids.map(|id| (format!("{id:x}").into(), Default::default())).collect())
-    }
-}
-
-/// A run has one cluster, and takes its IDs from spares. So the sponsor also decides about strangers, and later losses.
-fn judge_sponsor(sponsor: Sponsor, applicant: &Applicant) -> Result<(), Failure> {
-    let (id, cluster_id) = (sponsor.local.member_id, sponsor.local.cluster_id);
-    let ask = |cluster_id| sponsor.decide(&Applicant { cluster_id, token: Some("x".into()), ..applicant.clone() }, 0);
-    demand(matches!(ask(!cluster_id), Decision::Say(Verdict::Refused(_))), id, "a stranger is let in")?;
-    demand(matches!(ask(0), Decision::Say(Verdict::Wait(_))), id, "a stranger is let in")?;
-    demand(ask(cluster_id) == sponsor.decide(applicant, 0), id, "a token keeps a member out")?;
-    let mut removed = Removed(Vec::new());
-    for _ in 0..3 {
-        let membership = &Membership::load(&removed).expect("it has no rows to parse");
-        let decision = Sponsor { membership, ..sponsor }.decide(applicant, 0);
-        let Decision::Change(reconfigure::Change::Add { member, .. }) = decision else { break };
-        let (votes, heard) = (!applicant.stays_learner, Heard::Cluster { cluster_id, members: vec![member.clone()] });
-        let is_old = |id| rejoin::is_superseded(cluster_id, &Member { id, ..member.clone() }, &heard);
-        demand(!removed.0.contains(&member.id), id, "a removed ID is proposed")?;
-        demand(rejoin::is_to_be_promoted(cluster_id, &member) == votes, id, "rejoining changes a role")?;
-        demand(is_old(applicant.lost_id) == votes && !is_old(member.id), id, "an old copy is misjudged")?;
-        removed.0.push(member.id);
-    }
-    Ok(())
 }
