@@ -111,25 +111,6 @@ const LEASES: &[Case] = &[
     ),
     ("clocks 1 0; grant 7 2; write 5 grant 7; commit 5; granted; renew 1 7; renewed 1 7 0", "lease is not there", "7"),
     (
-        "clocks 1 0; grant 7 2; write 5 grant 7; commit 5; granted; core; lead 1 term:2 commit:6
-         at 9000; clocks 1 9000; lead 1 term:2 commit:7",
-        "expired lease is still there",
-        "9000 ms have passed",
-    ),
-    // The grant is lost in a crash, and another entry takes its index and term.
-    (
-        "clocks 1 0; write 5 grant 7; write 5 revoke 7; commit 5; core; lead 1 term:2 commit:6
-         at 9000; clocks 1 9000; lead 1 term:2 commit:7",
-        "",
-        "",
-    ),
-    (
-        "clocks 1 0; grant 7 2; write 5 grant 7; commit 5; granted; core; lead 1 term:2 commit:6
-         at 6000; clocks 1 6000; lead 1 term:2 commit:7",
-        "",
-        "",
-    ),
-    (
         // Member 1 leads for 8 s. After that, the next leader wrongly reports that all 20 s of the lease are left.
         "clocks 1 0; grant 7 20; write 5 grant 7; commit 5; granted; lead 1 term:2 commit:6; steady 1 2 10 8000
          clocks 2 9000; lead 2 term:3 commit:99; left 7 20",
@@ -310,7 +291,6 @@ impl Script {
     /// write 5 grant 7, commit 5   member 1 writes entry 5, which grants lease 7, to its log; member 1 commits entry 5
     /// lead 1 term:2 commit:6      member 1 leads, and has this term and commit index
     /// steady 1 2 10 8000          member 1 leads term 2 for 8000 ms, and commits an entry every 100 ms after entry 10
-    /// core                        the liveness phase begins, with all members
     /// told 3 owns lock/a 7        a client is told at revision 3 that lease 7 holds the lock; or `waits` for the lock
     /// told 3 leads elect/a K V    a client is told at revision 3 that key K leads the election, with value V
     /// fence 7 x                   the client of lease 7 requests the fenced write of `x`
@@ -382,7 +362,6 @@ impl Script {
                 }
                 Ok(())
             }
-            "core" => self.see(&Seen::Core { members: &[1, 2, 3], clients: &[] }),
             "fence" => self.ask(&format!("fenced lock/a {} {}", words[1], words[2])),
             "told" => {
                 let (answer, ask) = match words[2] {

@@ -1,23 +1,21 @@
-//! Checks that a lease is not revoked before its TTL has passed, and that it does expire after that. etcd has
+//! Checks that a lease is not revoked before its TTL has passed, and that this time does not begin anew. etcd has
 //! violated both: a deposed leader revokes leases (#15247, #12528), and every new leader restarts the TTL (#9888).
 //!
 //! * **Never revoked while kept alive.** An answered keep-alive or grant protects the lease for its TTL, counted
 //!   from the time at which the request was sent. When a revocation enters the log, the TTL must have passed on the
 //!   clock of the leader that proposed the revocation, or on the clocks of successive leaders together. This must
 //!   hold even if clocks drift or jump. Leases that their clients have revoked are not checked.
-//! * **Gone after expiry.** A leader must revoke a lease if its TTL, one election timeout and a few seconds have
-//!   passed since the last renewal and since the leader's first commit. This is checked only from the start of
-//!   the liveness phase, in which a majority of the members has no faults. At the end of the run, no key may be
-//!   attached to a revoked lease.
+//! * **Keys go with their lease.** At the end of the run, no key may be attached to a revoked lease.
 //! * **Time counts across leader changes.** The time that has passed under former leaders is deducted from the TTL.
 //!   A client that asks for the remaining time must not be told more than the difference. For each former leader,
 //!   the checker counts only the time in which this leader kept committing, minus an election timeout, the
 //!   checkpoint interval and some seconds.
 //!
 //! The checker has the view of the clients, who cannot tell two leases with the same id apart. It leaves the times of
-//! an id that is granted again to `lease_times`, which sees the decisions of the keepers.
+//! an id that is granted again to `lease_times`, which sees the decisions of the keepers. `availability` demands
+//! that an abandoned lease expires.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lockstep_core::member::raft::{Role, Status};
@@ -35,8 +33,6 @@ use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 use crate::ops::{LeaseOp, OpAnswer};
 
-/// The time that a revocation may take.
-const REVOKE_MS: u64 = 4_000;
 /// The time that a checkpoint may take.
 const CHECKPOINT_MS: u64 = 2_000;
 /// If a leader commits nothing for longer than this, the pause does not count as time that has passed under this
@@ -46,7 +42,7 @@ const STEADY_MS: u64 = 500;
 /// The tolerance for the difference between two clock readings, which have a resolution of one millisecond.
 const ROUNDING_MS: u64 = 2;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Leases {
     /// The time by which a new leader extends every lease.
     extend_ms: u64,
@@ -65,9 +61,6 @@ pub struct Leases {
     /// Counts requests and revocations, to know their order.
     sequence: u64,
     leadership: Leadership,
-    /// The members that must revoke expired leases in time, and all clocks at the moment from which this is
-    /// required. `None` before the liveness phase.
-    core: Option<(BTreeSet<u64>, BTreeMap<u64, Instant>)>,
     /// For each unanswered request for a lease's remaining time, by operation number: the longest time in ms that
     /// the answer may contain.
     left: BTreeMap<u64, u64>,
@@ -90,8 +83,6 @@ struct Lease {
     /// The unanswered keep-alives and grants, by kind (`true` for a grant) and number.
     open: BTreeMap<(bool, u64), Sent>,
     revoked: Vec<Revoked>,
-    /// The clocks of all members when the lease was last renewed, or may have been renewed.
-    touched: BTreeMap<u64, Instant>,
     /// The term when the lease was last renewed, or may have been renewed, and how long that term's leader had been
     /// committing by then ([`Leadership::steady_ms`]).
     touched_in: (u64, u64),
@@ -130,8 +121,6 @@ enum Act {
 #[derive(Debug, Default)]
 struct Leadership {
     term: u64,
-    member: u64,
-    since: Instant,
     commit: u64,
     commit_at: Instant,
     /// The time in which this leader kept committing, without pauses longer than `STEADY_MS`.
@@ -144,18 +133,7 @@ impl Leases {
             extend_ms: knobs.election_ms,
             checkpoint_ms: knobs.lease_checkpoint_ms,
             patience_us: knobs.request_timeout_ms * 1_000,
-            clocks: BTreeMap::new(),
-            leases: BTreeMap::new(),
-            entries: BTreeMap::new(),
-            data: BTreeMap::new(),
-            committed: 0,
-            alarms: Alarms::default(),
-            sequence: 0,
-            leadership: Leadership::default(),
-            core: None,
-            left: BTreeMap::new(),
-            led_ms: 0,
-            led_at: Instant(0),
+            ..Leases::default()
         }
     }
 
@@ -166,7 +144,7 @@ impl Leases {
         let sent = Sent { sequence: self.sequence, at_us: now_us, clocks: self.clocks.clone(), led_ms: self.led_ms };
         let leadership = (self.leadership.term, self.leadership.steady_ms);
         let lease = self.leases.entry(lease).or_default();
-        lease.touch(&self.clocks, leadership);
+        lease.touch(leadership);
         lease.open.insert((is_grant, number), sent);
     }
 
@@ -182,7 +160,7 @@ impl Leases {
             }
             return Ok(());
         }
-        lease.touch(&self.clocks, leadership);
+        lease.touch(leadership);
         lease.ttl_ms = ttl_s as u64 * 1_000;
         if lease.promise.as_ref().is_none_or(|promise| promise.sequence < sent.sequence) {
             lease.promise = Some(sent);
@@ -198,7 +176,7 @@ impl Leases {
                 let patience_us = self.patience_us;
                 let leadership = (self.leadership.term, self.leadership.steady_ms);
                 let Some(known) = self.leases.get_mut(lease) else { return };
-                known.settle(now_us, patience_us, &self.clocks, leadership);
+                known.settle(now_us, patience_us, leadership);
                 if known.open.is_empty() && known.ttl_ms > 0 {
                     let most_ms = known.ttl_ms + self.extend_ms - (known.used_ms.max(0) as u64).min(known.ttl_ms);
                     self.left.insert(number, most_ms);
@@ -286,33 +264,23 @@ impl Leases {
 
     // The time that passes under each leader.
 
-    fn stepped(&mut self, now_us: u64, status: &Status) -> Result<(), Objection> {
+    fn stepped(&mut self, status: &Status) {
         if status.role != Role::Leader || status.term < self.leadership.term {
-            return Ok(());
+            return;
         }
         let clock = self.clocks.get(&status.id).copied().unwrap_or_default();
         if status.term > self.leadership.term {
             self.leadership_ended();
-            let (term, member, commit) = (status.term, status.id, status.commit);
-            self.leadership = Leadership { term, member, since: clock, commit, commit_at: clock, steady_ms: 0 };
+            self.leadership = Leadership { term: status.term, commit: status.commit, commit_at: clock, steady_ms: 0 };
             self.led_at = clock;
-            return Ok(());
         }
         self.led_ms += clock.saturating_since(self.led_at);
         self.led_at = clock;
         if status.commit > self.leadership.commit {
             let gap_ms = clock.saturating_since(self.leadership.commit_at);
             self.leadership.steady_ms += if gap_ms <= STEADY_MS { gap_ms } else { 0 };
-            // The time of leases stands still until the leader commits again after the faults.
-            if let Some(begun) = self.core.as_mut().and_then(|(_, begun)| begun.get_mut(&status.id))
-                && self.leadership.commit_at < *begun
-            {
-                *begun = clock;
-            }
             (self.leadership.commit, self.leadership.commit_at) = (status.commit, clock);
-            return self.late(now_us, clock);
         }
-        Ok(())
     }
 
     fn leadership_ended(&mut self) {
@@ -323,30 +291,6 @@ impl Leases {
             let passed_ms = steady_ms.saturating_sub(before_ms) as i64;
             lease.used_ms = (lease.used_ms + passed_ms - owed_ms).max(0);
         }
-    }
-
-    /// Objects to a lease that the current leader should have revoked by now.
-    fn late(&mut self, now_us: u64, clock: Instant) -> Result<(), Objection> {
-        let Some((members, begun)) = &self.core else { return Ok(()) };
-        let Leadership { member, since, term, steady_ms, .. } = self.leadership;
-        if !members.contains(&member) {
-            return Ok(());
-        }
-        let begun = begun.get(&member).copied().unwrap_or_default();
-        for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.exists && !lease.is_reused) {
-            lease.settle(now_us, self.patience_us, &self.clocks, (term, steady_ms));
-            let touched = lease.touched.get(&member).copied().unwrap_or_default();
-            let passed_ms = clock.saturating_since(touched.max(since).max(begun));
-            if lease.open.is_empty() && passed_ms > lease.ttl_ms + self.extend_ms + REVOKE_MS {
-                let story = format!(
-                    "lease {id} has a TTL of {} ms, but {passed_ms} ms have passed on the clock of member {member}, \
-                     which leads term {term}, since it was last renewed",
-                    lease.ttl_ms
-                );
-                return object("expired lease is still there", story);
-            }
-        }
-        Ok(())
     }
 
     fn at_rest(&self, member: u64, view: &View) -> Result<(), Objection> {
@@ -363,8 +307,7 @@ impl Leases {
 }
 
 impl Lease {
-    fn touch(&mut self, clocks: &BTreeMap<u64, Instant>, leadership: (u64, u64)) {
-        self.touched.clone_from(clocks);
+    fn touch(&mut self, leadership: (u64, u64)) {
         self.touched_in = leadership;
         self.used_ms = 0;
     }
@@ -372,11 +315,11 @@ impl Lease {
     /// Drops unanswered requests whose timeout has passed. Such a request may have renewed the lease at any time
     /// until now, so the lease is treated as renewed now. An unanswered grant is kept as long as the lease does not
     /// exist.
-    fn settle(&mut self, now_us: u64, patience_us: u64, clocks: &BTreeMap<u64, Instant>, leadership: (u64, u64)) {
+    fn settle(&mut self, now_us: u64, patience_us: u64, leadership: (u64, u64)) {
         let before = self.open.len();
         self.open.retain(|(is_grant, _), sent| *is_grant && !self.exists || sent.at_us + patience_us > now_us);
         if self.open.len() < before {
-            self.touch(clocks, leadership);
+            self.touch(leadership);
         }
     }
 
@@ -422,12 +365,7 @@ impl Checker for Leases {
             Seen::Renewed { number, lease, ttl_s } => return self.promised(*lease, false, *number, *ttl_s),
             Seen::Persist { member, persist } => self.persisted(*member, &persist.entries),
             Seen::Committed { entries, .. } => return self.committed(entries),
-            Seen::Stepped { status, .. } => return self.stepped(now_us, status),
-            Seen::Core { members, .. } => self.core = Some((members.iter().copied().collect(), self.clocks.clone())),
-            Seen::Healed => {
-                let members = self.clocks.keys().copied().collect();
-                self.core = Some((members, self.clocks.clone()));
-            }
+            Seen::Stepped { status, .. } => self.stepped(status),
             Seen::AtRest { status, view } => return self.at_rest(status.id, view),
             _ => {}
         }

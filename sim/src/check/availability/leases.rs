@@ -8,13 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_core::sometimes;
-use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::Entry;
-use prost::Message;
 
 use super::Bounds;
 use super::duties::{Duties, Duty};
-use crate::check::{Objection, Seen, object};
+use crate::check::{Objection, Seen, object, request_of, unseen};
 use crate::history::{Operation, Outcome};
 use crate::ops::{LeaseOp, OpAnswer};
 
@@ -109,14 +107,9 @@ impl Leases {
     }
 
     fn committed(&mut self, now_us: u64, entries: &[Entry], duties: &Duties, bounds: &Bounds) -> Result<(), Objection> {
-        let known = self.committed;
-        self.committed = known.max(entries.last().map_or(0, Entry::index));
-        if self.leases.is_empty() {
-            return Ok(());
-        }
-        for entry in entries.iter().filter(|entry| entry.index() > known) {
-            let request = InternalRaftRequest::decode(entry.data.clone().unwrap_or_default());
-            let Some(revoke) = request.ok().and_then(|request| request.lease_revoke) else { continue };
+        let is_needed = !self.leases.is_empty();
+        for entry in unseen(&mut self.committed, entries).iter().filter(|_| is_needed) {
+            let Some(revoke) = request_of(entry).and_then(|request| request.lease_revoke) else { continue };
             let Some(lease) = self.leases.remove(&revoke.id) else { continue };
             self.ended.insert(revoke.id);
             sometimes!(duties.any(Duty::Recover), "judged: lease expires only if abandoned");
