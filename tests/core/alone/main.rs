@@ -13,6 +13,8 @@ mod members;
 mod mending;
 #[path = "../mvcc_model.rs"]
 mod mvcc_model;
+mod patient;
+mod rates;
 mod rejoin;
 mod relays;
 mod rounds;

@@ -31,7 +31,7 @@ pub trait Component: Sized + 'static {
     const OPERATIONS: &[Operation<Self>];
     /// Marks of the core, and arguments of [`reached`].
     const DEEP_STATES: &[&str];
-    const MUTANTS: &[Mutation];
+    const MUTANTS: &[Mutation] = &[];
 
     fn new(random: &mut Random) -> Self;
     fn finish(&mut self, random: &mut Random);

@@ -52,7 +52,6 @@ pub(super) struct Repairs {
     /// Of each member's newest process.
     keepers: BTreeMap<u64, running::Keeper>,
     helpers: BTreeMap<u64, Helper>,
-    waits: BTreeMap<u64, patient::Wait>,
 }
 
 pub(super) enum Step {

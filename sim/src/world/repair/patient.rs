@@ -8,7 +8,7 @@ use lockstep_core::member::boot::{STORE_PATH, WAL_DIR};
 use lockstep_core::member::membership::guard::Answer;
 use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::helper::Help;
-use lockstep_core::member::repair::patient::{Action, Delay, Input, LISTEN_LIMIT_MS, Outcome, Patient, Setup, Symptom};
+use lockstep_core::member::repair::patient::{Action, Input, LISTEN_LIMIT_MS, Outcome, Patient, Setup, Symptom};
 use lockstep_core::member::repair::rejoin::{Applicant, Heard, Presence, Verdict};
 use lockstep_core::sometimes;
 use lockstep_core::wal::Wal;
@@ -34,14 +34,6 @@ pub(in crate::world) enum News {
     Request(Action, u64),
     /// The transfer of a store ends, which the peer has begun in this term.
     Store { peer: u64, term: u64, body: Vec<u8> },
-}
-
-#[derive(Default)]
-pub(super) struct Wait {
-    /// A member that has restarted for a store exits after 30 s.
-    is_limited: bool,
-    began_ms: Option<u64>,
-    transfers: u32,
 }
 
 impl World {
@@ -78,7 +70,7 @@ impl World {
         }
         let founds = (id <= self.site.knobs.members).then(|| self.site.local(id).cluster_id);
         let patient = self.setup(id).empty(founds, None);
-        self.admit_patient(id, patient, false);
+        self.admit_patient(id, patient);
         false
     }
 
@@ -98,7 +90,7 @@ impl World {
                 let store_suffices = !harm.log && setup.flags.auto_repair && setup.files.peers().is_some();
                 self.site.note(demand(keeps_log || !store_suffices, id, "a sound log is given up"));
                 self.site.needs_repair(id, if keeps_log { Part::Store } else { Part::Log });
-                self.admit_patient(id, patient, keeps_log && symptom == Symptom::Noted);
+                self.admit_patient(id, patient);
             }
             Err(error) => self.patient_ends(id, &error.to_string()),
         }
@@ -116,8 +108,7 @@ impl World {
         Setup { flags: site.repair_flags(), files: site.files_of(id), applicant, others }
     }
 
-    fn admit_patient(&mut self, id: u64, patient: Patient, is_limited: bool) {
-        self.repairs.waits.insert(id, Wait { is_limited, ..Wait::default() });
+    fn admit_patient(&mut self, id: u64, patient: Patient) {
         self.tell_patient(id, patient.presence().nonce, 0, News::Input(Input::Due));
         let machine = self.site.machine(id);
         (machine.patient, machine.paused_until_us) = (Some(patient), 0);
@@ -154,10 +145,10 @@ impl World {
         };
         let now = self.site.clock_of(id);
         let heard = if let Input::Heard(heard) = &input { heard.clone() } else { Vec::new() };
-        let wait = self.repairs.waits.entry(id).or_default();
-        let is_overdue = wait.is_limited && now.0 > *wait.began_ms.get_or_insert(now.0) + 30_000;
-        let must_end = is_overdue || matches!(input, Input::Verdict(Verdict::Refused(_)));
-        let may_end = must_end || matches!(input, Input::Store(_)) || !self.site.cluster.belongs(id);
+        // The component `patient` judges the pauses, and when a member that asks for a store gives up.
+        let keeps_log = self.site.machines[&id].patient.as_ref().is_some_and(|patient| patient.local().is_some());
+        let must_end = matches!(input, Input::Verdict(Verdict::Refused(_)));
+        let may_end = must_end || keeps_log || !self.site.cluster.belongs(id);
         let action = self.site.machine(id).patient.as_mut().expect("just found").step(now, input);
         judge_survey(id, &heard, &action)?;
         match action {
@@ -166,10 +157,7 @@ impl World {
             Action::End(Err(_)) if !may_end => return demand(false, id, "a member gives up on absent peers"),
             Action::End(Err(why)) => self.patient_ends(id, &why),
             Action::Pause { pause_ms, why } => {
-                let is_transfer = matches!(why, Delay::Transfer { .. });
-                let due_ms = if is_transfer { 300_000.min(250 << wait.transfers.min(11)) } else { 250 };
-                wait.transfers += u32::from(is_transfer);
-                demand(pause_ms == due_ms && (is_transfer || !must_end), id, "a member waits for the wrong time")?;
+                demand(!must_end, id, "a member waits although it was refused")?;
                 put_out_fuse(&mut self.site, id);
                 self.site.say(&format!("{id:x} waits for {pause_ms}ms: {why:?}"));
                 // No run outlasts the longest pauses, so these end with the faults.
