@@ -9,11 +9,12 @@ use std::thread::{scope, sleep, spawn};
 use std::time::{Duration, Instant};
 
 use lockstep::proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseTimeToLiveRequest, MemberRemoveRequest, MoveLeaderRequest, WatchCreateRequest,
+    LeaseGrantRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest,
+    WatchCreateRequest,
 };
 use parking_lot::Mutex;
 
-use crate::util::cluster::{Cluster, Kind, STEADY};
+use crate::util::cluster::{Cluster, Kind, Member, STEADY};
 use crate::util::http::{Connection, exchange, http_get};
 use crate::util::metrics::Page;
 use crate::util::port::Port;
@@ -30,10 +31,16 @@ struct Proxies {
     ids: OnceLock<Vec<u64>>,
     /// The paths of the requests that a member was asked to pass on, without the ID of their receiver.
     relayed: Mutex<BTreeSet<String>>,
+    /// A question for the members names no sender. An end of `cut` gets only one that a relay has just been asked for.
+    relays_question: AtomicBool,
 }
 
 impl Proxies {
     fn start(cluster: &mut Cluster) -> (Arc<Proxies>, Vec<Port>) {
+        Proxies::start_first(cluster, cluster.members.len())
+    }
+
+    fn start_first(cluster: &mut Cluster, count: usize) -> (Arc<Proxies>, Vec<Port>) {
         let (proxies, ports) =
             (Arc::<Proxies>::default(), Vec::from_iter(cluster.members.iter().map(|_| Port::reserve())));
         for (at, port) in ports.iter().enumerate() {
@@ -51,8 +58,11 @@ impl Proxies {
                 }
             });
         }
-        cluster.start_all();
-        proxies.ids.get_or_init(|| (0..ports.len()).map(|at| cluster.member_id(at)).collect());
+        cluster.members[..count].iter_mut().for_each(Member::spawn);
+        cluster.members[..count].iter_mut().for_each(Member::wait_ready);
+        let listed = cluster.client(0).member_list(MemberListRequest::default()).expect("the members").members;
+        let id = |port: &Port| listed.iter().find(|member| member.peer_ur_ls == [port.url()]).expect("a member").id;
+        proxies.ids.get_or_init(|| ports.iter().map(id).collect());
         (proxies, ports)
     }
 
@@ -68,6 +78,13 @@ impl Proxies {
                 }
                 let path = word_after("/lockstep/relay/").and_then(|rest| rest.split_once('/'));
                 self.relayed.lock().extend(path.map(|(_, path)| path.to_owned()));
+                self.relays_question.fetch_or(path.is_some_and(|(_, path)| path == "members"), Ordering::SeqCst);
+                if text.starts_with("GET /members")
+                    && self.ids.get().is_some_and(|ids| self.cut.lock().contains(&ids[to]))
+                    && !self.relays_question.swap(false, Ordering::SeqCst)
+                {
+                    break;
+                }
                 let ends = || Some(BTreeSet::from([*from.get()?, self.ids.get()?[to]]));
                 while ends().is_some_and(|ends| ends == *self.cut.lock()) {
                     sleep(Duration::from_millis(20));
@@ -216,6 +233,25 @@ fn the_member_that_bridges_a_dead_link_leads_and_cannot_be_removed() {
         let refused = cluster.client(at).member_remove(MemberRemoveRequest { id: cluster.member_id(via) });
         assert_eq!(refused.expect_err("the others cannot meet").message(), "etcdserver: unhealthy cluster");
     }
+}
+
+/// The leader stays because of its priority.
+#[test]
+fn a_new_member_without_a_link_to_the_leader_joins_through_the_third() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[STEADY]).expect("lockstepd is built");
+    let [leader, far] = [0, 2];
+    cluster.members[leader].add_flags(&["--leader-priority=1"]);
+    let (proxies, _ports) = Proxies::start_first(&mut cluster, 2);
+    let ids = proxies.ids.get().expect("two members run");
+    let target_id = ids[leader];
+    let transfer = |at| cluster.client(at).move_leader(MoveLeaderRequest { target_id });
+    eventually("a transfer", || transfer(0).or_else(|_| transfer(1)));
+    *proxies.cut.lock() = BTreeSet::from([ids[leader], ids[far]]);
+    cluster.members[far].spawn();
+    cluster.members[far].wait_ready();
+    cluster.set(far, "a", "1");
+    assert_eq!(cluster.leader_id(far), target_id);
+    assert!(proxies.relayed.lock().contains("members"));
 }
 
 /// The leader stays because of its priority.
