@@ -22,6 +22,8 @@ const PASSING: &[(u64, &str)] = &[
     (3, "load put every 10ms at 2,3; 2s pause 1 for 5s; expect gap above 1s; expect gap below 1.2s; served"),
     (3, "load put every 10ms at 2,3; 2s crash 1 for 5s; expect gap below 1.2s; served"),
     (3, "load put every 5ms; 2s move-leader 2; expect gap below 20ms; served"),
+    // A connection that has ended half a second before says nothing about this one.
+    (3, "load put every 5ms at 2,3; 1500ms disconnect 2->3 for 50ms; 2s kill 1 for 5s; expect gap below 20ms; served"),
     // Wrong signs.
     (3, "load put every 10ms; 2s disconnect 1->2 for 50ms; 4s disconnect 2->1 for 50ms; expect elections below 1; served"),
     (3, "load put every 10ms; 2s reset for 30ms; 4s reset for 170ms; 6s reset for 450ms; expect elections below 1; served"),
@@ -38,6 +40,8 @@ const PASSING: &[(u64, &str)] = &[
     (4, "knob segment_bytes 1048576; load put every 100ms at 1 bytes 65000; 1s bandwidth 1->* 1000000 bytes/s for 9s; 2s ring 1,2,3,4 for 8s; expect elections below 1; expect p99 below 300ms; served"),
     // On wide links the member behind the detour keeps up.
     (4, "knob segment_bytes 1048576; knob delay_us 15000; load put every 100ms at 1 bytes 40000; load get every 100ms at 3; 2s ring 1,2,3,4 for 8s; served"),
+    // A member that lacks much waits for a better leader only for a while.
+    (3, "knob segment_bytes 1048576; knob priorities 1; load put every 100ms at 1 bytes 65000; load get every 100ms at 2; 1s split 1|2 for 9s; 1s pause 2 for 2s; 9s expect 1 leads; expect gap below 4s at 2"),
     // A successor whose links are too narrow for a leader hands back.
     (3, "knob segment_bytes 1048576; knob request_timeout_ms 5000; load put every 100ms at 1 bytes 5000; 1s bandwidth 3->1 25000 bytes/s for 14s; 1s split 1|2 for 14s; 5s expect 3 leads; 13s expect 1 leads; served"),
     // The window of a detour recovers from lost appends.

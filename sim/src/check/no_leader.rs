@@ -3,7 +3,8 @@
 //! * **Not too early.** A member says `no leader` only after E without one, after it has stepped down, or before its
 //!   first leader. It ends open watches only after 3 E, or when it lags by 2 E.
 //! * **Not too late.** Without a leader, it holds no request for more than E, and keeps no watch for more than 3 E.
-//!   A member that is cut off has no leader after 2 E. One that lags by 5 E keeps no watch.
+//!   A member that is cut off has no leader after 2 E; if it has led, it then holds no request at all. One that lags
+//!   by 5 E keeps no watch.
 //!
 //! Members count ticks, so a time in which one is paused or has a wrong clock is not judged.
 
@@ -116,8 +117,10 @@ impl NoLeader {
             return object("cut-off member keeps its leader", format!("cut off since {} ms", member.alone_us / 1_000));
         }
         let from_us = if condition == Condition::Faulty { now_us } else { member.leaderless_us.max(member.faulty_us) };
+        let has_lost_quorum = member.led_us.is_none() && member.alone_us < member.leaderless_us;
+        let hold_us = if has_lost_quorum { 0 } else { election_us + 2 * slack_us };
         for (place, open, bound_us) in [
-            ("request waits for a leader too long", &member.held, election_us + 2 * slack_us),
+            ("request waits for a leader too long", &member.held, hold_us),
             ("watch stays without a leader", &member.watching, 3 * (election_us + BEAT_US)),
         ] {
             if let Some((number, _)) =

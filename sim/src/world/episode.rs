@@ -54,6 +54,7 @@ pub(crate) const SUBJECTS: &[Subject] = &[
             "3500 kill|pause A for 300ms|3s; 0..30|0..1300 kill|isolate|pause B|C for 50ms|2s; 0..2000 -|kill",
             "3300 isolate B for 1s|3s; 0..3500 kill|pause|isolate A for 9s",
             "3500 reset|disconnect|half-open; 1000..3000 -|reset|kill",
+            "3500 disconnect A->B|B->C for 50ms; 300..1200 -|kill A",
             "3500 hold B->A MsgProp for 2s; 400 move-leader B|C; 600 move-leader A",
         ],
         work: "registers lease",

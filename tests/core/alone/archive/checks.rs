@@ -3,7 +3,7 @@
 use lockstep_core::marks;
 use lockstep_core::member::archive::catalog::{self, Contents, Target};
 use lockstep_core::member::archive::{Settings, format};
-use lockstep_core::ports::bucket::Error;
+use lockstep_core::ports::bucket::{Bucket, Error};
 use lockstep_sim::random::Random;
 
 use super::surroundings::restore;
@@ -43,6 +43,9 @@ impl Archive {
         }
         let kept = all.first().expect("the newest snapshot stays");
         let old_for_ms = self.age_ms(kept).checked_sub(retention_ms).expect("the oldest snapshot is too young");
+        let needed = all.iter().map(|snapshot| format::log_name(number, snapshot.log_from)).min();
+        let oldest = self.bucket.list(&format::log_folder(number), "", 1).expect("a listing").pop();
+        assert!(oldest.as_ref().is_none_or(|oldest| Some(&oldest.name) >= needed.as_ref()), "{oldest:?} has expired");
         let Ok(Contents { timeline, .. }) = Contents::read(&self.bucket, number) else { return };
         let plan = catalog::Plan { timeline, snapshots: Vec::new(), last_index: 0, revision: None };
         if let Err(Error::Missing(name) | Error::Damaged { name, .. }) =
