@@ -100,8 +100,9 @@ impl Archives {
         let (archiving, leads) = (self.archiving(id), (status.leader == id).then_some(status.term));
         let facts = Facts { now, unix_ms, leads, view: &view, moments: &archiving.moments };
         // The cluster becomes quiet before the end of the run.
-        let Orders { jobs, heartbeat, keep, state, vouched, pause_ms } =
-            archiving.service.step(&facts, status.leader != 0 && !site.clients_rest(), || u64::MAX);
+        let Orders { jobs, heartbeat, state, vouched, pause_ms } =
+            archiving.service.step(&facts, status.leader != 0 && !site.clients_rest());
+        let keep = archiving.service.keep(now, || u64::MAX);
         let leads = leads.filter(|term| *term == view.term());
         archiving.term = leads.map(|term| (term, archiving.term == Some((term, true))));
         let reported = state.restorable.map_or(0, |moment| moment.index);

@@ -174,9 +174,11 @@ impl Archiving {
             let moments = node.views.moments();
             let facts = Facts { now: node.now(), unix_ms, leads, view: &view, moments: &moments };
             let may_propose = status.leader != 0 && !node.is_stopping();
-            let Orders { jobs, heartbeat, keep, mut state, vouched, pause_ms } =
-                service.step(&facts, may_propose, || free_bytes(&log.path).unwrap_or(u64::MAX));
+            let Orders { jobs, heartbeat, mut state, vouched, pause_ms } = service.step(&facts, may_propose);
             drop((moments, view));
+            if let Some(keep) = service.keep(node.now(), || free_bytes(&log.path).unwrap_or(u64::MAX)) {
+                log.stage.send_later(keep);
+            }
             let archiver = &mut service.archiver;
             if archiver.lacks_encryption() {
                 state.error.get_or_insert_with(|| CLEAR_TEXT.to_owned());
@@ -197,9 +199,6 @@ impl Archiving {
             if let Some(request) = heartbeat {
                 let node = node.clone();
                 self.runtime.spawn(async move { node.propose(&Caller::Member, request).await.is_ok() });
-            }
-            if let Some(keep) = keep {
-                log.stage.send_later(keep);
             }
             match inbox.recv_timeout(Duration::from_millis(pause_ms)) {
                 Ok(Message::Done(done)) => archiver

@@ -1,5 +1,5 @@
 //! The loop around the [`Archiver`]. A host calls [`Service::step`], carries out its [`Orders`], and calls it again
-//! after their pause, or as soon as a job has ended.
+//! after their pause, or as soon as a job has ended. [`Service::keep`] follows each step.
 
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 
@@ -25,7 +25,6 @@ pub struct Orders {
     pub jobs: Vec<Job>,
     /// Propose this as the member itself, and do not wait for it.
     pub heartbeat: Option<InternalRaftRequest>,
-    pub keep: Option<ToLog>,
     pub state: State,
     /// See [`Archiver::vouches_for`].
     pub vouched: Option<Moment>,
@@ -45,19 +44,19 @@ impl Service {
         Service { archiver, pause_ms, log_bytes, told: (0, log_bytes), keep_at: Instant(0) }
     }
 
-    /// `may_propose`: the member has a leader, and is not stopping. `free_bytes` reads the free space of the log's disk.
-    pub fn step(&mut self, facts: &Facts<'_>, may_propose: bool, free_bytes: impl FnOnce() -> u64) -> Orders {
+    /// `may_propose`: the member has a leader, and is not stopping.
+    pub fn step(&mut self, facts: &Facts<'_>, may_propose: bool) -> Orders {
         Orders {
             jobs: self.archiver.poll(facts),
             heartbeat: may_propose.then(|| self.archiver.heartbeat(facts.now)).flatten(),
-            keep: self.keep(facts.now, free_bytes),
             state: self.archiver.state(facts.unix_ms, facts.moments),
             vouched: self.archiver.vouches_for(),
             pause_ms: self.pause_ms,
         }
     }
 
-    fn keep(&mut self, now: Instant, free_bytes: impl FnOnce() -> u64) -> Option<ToLog> {
+    /// `free_bytes` reads the free space of the log's disk. That may hang, so the host must not hold a lock.
+    pub fn keep(&mut self, now: Instant, free_bytes: impl FnOnce() -> u64) -> Option<ToLog> {
         if now < self.keep_at {
             return None;
         }
