@@ -15,7 +15,7 @@ use lockstep_core::mvcc::read::Read;
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 
-use super::{Checker, Objection, PerMember, Seen, Served, object, object_naming, request_of};
+use super::{Checker, Objection, PerMember, Seen, Served, object, object_naming};
 use crate::facts::{BUG, Fact};
 use crate::health::{Condition, Health};
 use crate::history::{Operation, Outcome, Turn};
@@ -36,7 +36,6 @@ pub(super) struct Housekeeping {
     largest_entry_bytes: u64,
     /// The history of a tenant is a cause for earlier compactions.
     has_tenants: bool,
-    has_had_alarm: bool,
 }
 
 #[derive(Default)]
@@ -147,7 +146,6 @@ impl Housekeeping {
             members: PerMember::default(),
             largest_entry_bytes: 0,
             has_tenants: knobs.tenant_keys > 0,
-            has_had_alarm: false,
         }
     }
 
@@ -241,14 +239,9 @@ impl Checker for Housekeeping {
             Seen::Committed { entries, .. } => {
                 let sizes = entries.iter().map(|entry| entry.data().len() as u64);
                 self.largest_entry_bytes = sizes.fold(self.largest_entry_bytes, u64::max);
-                self.has_had_alarm =
-                    self.has_had_alarm || entries.iter().flat_map(request_of).any(|it| it.alarm.is_some());
             }
             // Any request, with a rougher bound than that of a put.
-            Seen::Served { member, served: Served::Replied { result: Err(error), .. } }
-                if *error == EtcdError::NoSpaceLeft
-                    || *error == EtcdError::NoSpace && !self.has_had_alarm && !self.has_tenants =>
-            {
+            Seen::Served { member, served: Served::Replied { result: Err(EtcdError::NoSpaceLeft), .. } } => {
                 let Member { quota_bytes, peak_bytes, .. } = *self.members.of(*member);
                 if quota_bytes.is_none_or(|quota| peak_bytes + 2 * (self.largest_entry_bytes + SLACK_BYTES) < quota) {
                     let story = format!("member {member} has had at most {peak_bytes} bytes of {quota_bytes:?}");

@@ -9,7 +9,7 @@
 //!
 //! The alarm is raised after a request has exceeded the quota. So this request comes before the alarm in the log,
 //! and is applied. Its client receives an error that leaves open whether the request was applied; this checker
-//! ignores such answers. `housekeeping` and `model` judge the refusals that come before a proposal.
+//! ignores such answers. `member::turns` and `model` judge the refusals that come before a proposal.
 
 use std::collections::BTreeSet;
 

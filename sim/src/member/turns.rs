@@ -122,6 +122,10 @@ impl SimMember {
         match write.has_read.then(|| quota::recheck(self.id, &process.view, fits, is_overdue)) {
             Some(Recheck::Admit) => self.enter(self.now, id, &write),
             Some(Recheck::Refuse { alarm }) => {
+                // A rough bound, which does not rely on the product's estimate.
+                let most_bytes = process.view.size_bytes() + 2 * write.request.encoded_len() as u64 + 8_192;
+                assert!(Some(most_bytes) >= self.setup.quota_bytes, "a write is refused although there is space");
+                assert!(alarm.is_none() || !quota::is_shrinking(&process.view), "an alarm during a compaction");
                 alarm.map(|alarm| process.propose_own(self.id, *alarm, expires, None));
                 self.events.push(Event::Reply { request: id, result: Err(EtcdError::NoSpace) });
             }

@@ -64,9 +64,9 @@ pub enum Recheck {
     },
 }
 
-/// The member may be behind the one at which the operator has freed space, and must not raise the alarm again. So `view`
-/// must be from after a linearizable read. `fits` gets the size of a store. `is_overdue`: the write has waited for half
-/// of the request timeout.
+/// Decides about a write that has not fitted at first sight. The member may be behind the one at which the operator has
+/// freed space, and must not raise the alarm again. So `view` must be from after a linearizable read. `fits` gets the
+/// size of a store. `is_overdue`: the write has waited for half of the request timeout.
 pub fn recheck(member: u64, view: &View, fits: impl Fn(u64) -> bool, is_overdue: bool) -> Recheck {
     match (fits(view.size_bytes()), is_shrinking(view)) {
         (true, _) => Recheck::Admit,
