@@ -120,6 +120,7 @@ impl Jobs {
         let result = if let Outcome::Answered(result) = outcome { result } else { Ok(()) };
         let mut notes = Vec::new();
         let action = routine.step(&facts, outcome, &mut notes);
+        let is_early = |site: &Site| site.ids().into_iter().all(|id| site.clock_of(id).0 < 120_000);
         for note in &notes {
             if let Action::Propose(_) = action {
                 site.say(&format!("{id:x} job: {note:?}"));
@@ -128,7 +129,7 @@ impl Jobs {
                 Note::QuotaChecked(_, ref effects) => Fact::HealerRuns { usage, leads, alarms: &facts.alarms, effects },
                 Note::HistoryChecked(chosen) => Fact::CompactorRuns { now, usage, leads, chosen },
                 Note::Compacted(..) => Fact::CompactorHears { now, result },
-                Note::Defragments(_, turn) => {
+                Note::Defragments(_, turn) if facts.membership.members().count() > 1 && is_early(site) => {
                     self.judge_turn(site, id, turn, result);
                     continue;
                 }
@@ -139,7 +140,7 @@ impl Jobs {
         self.carry_out(site, id, routine, action);
     }
 
-    /// No client has the lease of the turns, and no run is as long as a turn.
+    /// No client has the lease of the turns, and no clock has shown the two minutes after which a turn ends by itself.
     fn judge_turn(&mut self, site: &mut Site, id: u64, turn: Turn, answer: Result<(), EtcdError>) {
         sometimes!("judged: turn of a defragmentation");
         let is_running = |job: &Job| job.member == self.in_turn && matches!(job.outcome, Outcome::Defragmented);
