@@ -56,11 +56,9 @@ impl Checker for Progress {
             Seen::AtRest { status, view } => {
                 let (id, commit, applied) = (status.id, status.commit, view.applied_index());
                 // Without a majority, nobody may be left who knows of the last commit.
-                let newest =
-                    is_majority(&Vec::from_iter(self.cluster.present()), &Vec::from_iter(self.cluster.voters.clone()))
-                        .then_some(&self.committed);
-                if self.at_rest.values().chain([&applied, &status.applied]).chain(newest).any(|index| *index != commit)
-                {
+                let voters = Vec::from_iter(self.cluster.voters.clone());
+                let lags = commit < self.committed && is_majority(&Vec::from_iter(self.cluster.present()), &voters);
+                if lags || self.at_rest.values().chain([&applied, &status.applied]).any(|it| *it != commit) {
                     let story = format!(
                         "all faults have ended, but member {id} ends with commit {commit} of {} and view {applied}; \
                          the members before it have {:?}",
