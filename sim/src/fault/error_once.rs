@@ -13,8 +13,8 @@
 //! For an fsync that fails and loses all unsynced data of its file, see [`super::fsync_error`].
 //!
 //! The error may stop the member: at once, or later, when the member needs the data that it could not read. It
-//! may even stop up to 5 s and two commits after the fault. In each case, it is started again. It must not acknowledge a
-//! write that failed, and must not treat data that it could not read as absent.
+//! may even stop up to 5 s and two commits after the fault. In each case, it is started again. It must not acknowledge
+//! a write that failed, and must not treat data that it could not read as absent.
 //!
 //! ```text
 //! error-once 2 read store for 2s

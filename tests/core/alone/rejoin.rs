@@ -1,5 +1,6 @@
 //! A member loses its log again and again, among peers that are stale, silent or without the flag. Its processes and
-//! its sponsors stop at any step. It never returns under an ID that has run, keeps its role, and gets back in.
+//! its sponsors stop at any step. It gets back in. It never returns under an ID that has run, and keeps its role,
+//! unless no peer that answers knows of that ID or role: the manual names both limits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -183,7 +184,8 @@ impl Rejoin {
             }
             Action::Listen(lists) => {
                 let heard = Vec::from_iter(lists.iter().map(|urls| self.hear(&urls[0])));
-                let lists_it = |it: &Heard| matches!(it, Heard::Cluster { members, .. } if self.among(members).is_some_and(|own| own.is_started()));
+                let is_started = |members: &[Member]| self.among(members).is_some_and(|own| own.is_started());
+                let lists_it = |it: &Heard| matches!(it, Heard::Cluster { members, .. } if is_started(members));
                 process.has_heard_role |= heard.iter().any(lists_it);
                 process.input = Input::Heard(heard);
             }

@@ -24,8 +24,8 @@ pub struct Expiry {
     proposed: Option<(Instant, Option<i64>)>,
 }
 
-/// One turn of the job's loop: the entry to propose in the term that this member leads, and the time until the next turn.
-/// The host also calls this when the keys or the leader change.
+/// One turn of the job's loop: the entry to propose in the term that this member leads, and the time until the next
+/// turn. The host also calls this when the keys or the leader change.
 pub fn step(
     expiry: &mut Expiry,
     (now, unix_ns): (Instant, i64),
