@@ -7,14 +7,14 @@
 //! Times are those of the leaders' clocks. Where a clock goes back, the writer records a [`ClockStep`]. Between two
 //! steps lies a *run* of ascending times, which can be bisected.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::Entry;
 use prost::Message;
 
 use super::catalog::{self, Contents, Stretch};
-use super::format::{self, ClockStep, End, Header, Kind, Segment, Writer};
+use super::format::{self, ClockStep, End, Header, Kind, Segment, Snapshot, Writer};
 use super::interface::heartbeat_request;
 use super::replay;
 use crate::member::moments::Moment;
@@ -110,11 +110,30 @@ impl Run<'_> {
         self.step.map_or(self.stretch.from().unix_ms, |step| step.to_ms)
     }
 
+    /// The last snapshot up to this time. A leader whose clock has gone back may crash before its log records the step,
+    /// so a snapshot that is older than the log before it does not count.
+    fn base(
+        &self,
+        bucket: &dyn Bucket,
+        timeline: u64,
+        indexes: &RangeInclusive<u64>,
+        unix_ms: u64,
+    ) -> Result<Option<Snapshot>, Error> {
+        let snapshots = self.stretch.snapshots.iter().filter(|snapshot| indexes.contains(&snapshot.moment.index));
+        let first = self.stretch.snapshots[0].log_from.max(*indexes.start());
+        for snapshot in Vec::from_iter(snapshots.take_while(|it| it.moment.unix_ms <= unix_ms)).into_iter().rev() {
+            let before = catalog::last_where(bucket, timeline, (first, snapshot.log_from - 1), &|_| true)?;
+            if before.is_none_or(|end| end.moment.unix_ms <= snapshot.moment.unix_ms + SKEW_MS) {
+                return Ok(Some(*snapshot));
+            }
+        }
+        Ok(None)
+    }
+
     /// `None` if the run begins after this time. The writer of a step may have failed to store the log object.
     fn pause_at(&self, bucket: &dyn Bucket, timeline: u64, unix_ms: u64) -> Result<Option<Pause>, Error> {
         let indexes = self.step.map_or(0, |step| step.first)..=self.last_index;
-        let snapshots = self.stretch.snapshots.iter().filter(|snapshot| indexes.contains(&snapshot.moment.index));
-        let base = snapshots.take_while(|snapshot| snapshot.moment.unix_ms <= unix_ms).last();
+        let base = self.base(bucket, timeline, &indexes, unix_ms)?;
         let low = base.map_or(*indexes.start(), |base| base.log_from);
         let last_where =
             |holds: &dyn Fn(&End) -> bool| catalog::last_where(bucket, timeline, (low, self.last_index), holds);
