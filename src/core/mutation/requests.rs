@@ -109,7 +109,7 @@ rows! {
         source: "a MsgProp carries nothing that identifies it",
         checkers: &["at-most-once", "linearizability", "stale-reads", "invariant-sum", "revisions"],
         trigger: &["duplicate", "repeat"],
-        knobs: [],
+        knobs: [("propose_again", 0)],
     }
 
     /// Request ids are composed of 16 bits of the member id, 8 bits of the boot epoch, and a count. Two members that

@@ -181,7 +181,7 @@ rows! {
         trigger: &["defragment"],
         members: 3,
         knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_commit_ms", 100), ("think_most_ms", 200),
-            ("backlog_bytes", 1_024), ("fault_every_ms", 300), ("quota_bytes", 0)],
+            ("backlog_bytes", 1_024), ("fault_every_ms", 300), ("quota_bytes", 0), ("quota_auto_heal", 0)],
         faults: ["stall", "isolate", "defragment"],
     }
 
