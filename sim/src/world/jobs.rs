@@ -147,7 +147,8 @@ impl Jobs {
         let is_free = !site.is_up(self.in_turn) || !self.waiting.values().any(is_running);
         match (turn, answer) {
             (Turn::Granted, Ok(()) | Err(EtcdError::NoSpaceLeft)) if is_free => self.in_turn = id,
-            (Turn::Needless, Err(EtcdError::NoSpace)) => self.in_turn *= u64::from(self.in_turn != id),
+            (Turn::Needless, Err(EtcdError::NoSpace)) if self.in_turn == id => self.in_turn = 0,
+            (Turn::Needless, Err(EtcdError::NoSpace)) => {}
             _ => {
                 let story = format!("member {id} has heard {answer:?}, and member {} had the turn", self.in_turn);
                 site.note(Err(Failure { checker: "housekeeping", place: "defragmentation out of turn", story }));
