@@ -53,4 +53,7 @@ fn a_snapshot_that_is_older_than_the_log_before_it_vouches_for_no_time() {
             assert_eq!(locate(segments(), &[misdated], 1_000 * index + 400), Located::At(index), "from {log_from}");
         }
     }
+    // A step of less than a second is never recorded.
+    let misdated = Snapshot { moment: Moment { unix_ms: 6_300, ..moment(7) }, log_from: 8 };
+    assert_eq!(locate(segments(), &[misdated], 6_400), Located::At(6));
 }

@@ -111,7 +111,7 @@ impl Run<'_> {
     }
 
     /// The last snapshot up to this time. A leader whose clock has gone back may crash before its log records the step,
-    /// so a snapshot that is older than the log before it does not count.
+    /// so a snapshot does not count if it, or this time, is dated before the log that precedes the snapshot.
     fn base(
         &self,
         bucket: &dyn Bucket,
@@ -123,7 +123,7 @@ impl Run<'_> {
         let first = self.stretch.snapshots[0].log_from.max(*indexes.start());
         for snapshot in Vec::from_iter(snapshots.take_while(|it| it.moment.unix_ms <= unix_ms)).into_iter().rev() {
             let before = catalog::last_where(bucket, timeline, (first, snapshot.log_from - 1), &|_| true)?;
-            if before.is_none_or(|end| end.moment.unix_ms <= snapshot.moment.unix_ms + SKEW_MS) {
+            if before.is_none_or(|end| end.moment.unix_ms <= unix_ms.min(snapshot.moment.unix_ms + SKEW_MS)) {
                 return Ok(Some(*snapshot));
             }
         }
