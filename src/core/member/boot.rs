@@ -14,8 +14,11 @@ use lockstep_proto::raftpb;
 use prost::Message;
 
 use super::apply::Applier;
+use super::membership::history::{self, History};
 use super::membership::{ChangeContext, Member, Membership};
 use super::raft::{Consensus, Recovered};
+use super::repair::DOCTOR;
+use super::repair::files::Files;
 use super::snapshot;
 use crate::mvcc::{self, Backend, Store};
 use crate::ports::dice::Dice;
@@ -92,38 +95,31 @@ pub enum Error {
     Io(#[from] std::io::Error),
     #[error(
         "{STORE_PATH} exists, but there is no write-ahead log in {0}: the log was lost or --wal-dir points \
-         elsewhere; bring it back, restore the member from a backup, or use `lockstepctl salvage`"
+         elsewhere; {DOCTOR}"
     )]
     LogMissing(String),
     #[error(
         "the write-ahead log ends at entry {last}, but the store is at entry {applied}: the log was truncated or \
-         belongs to another member; restore the member from a backup, or remove it from the cluster and add it again; \
-         without other members, use `lockstepctl salvage`"
+         belongs to another member; {DOCTOR}"
     )]
     LogTooShort { last: u64, applied: u64 },
     #[error(
         "the write-ahead log begins after entry {before}, but the store {STORE_PATH} is only at entry {applied}: it \
-         was lost, is an old copy, or its last commits are damaged (nothing was changed); restore the member from a \
-         backup, or remove it from the cluster and add it again; without other members, use `lockstepctl salvage`"
+         was lost, is an old copy, or its last commits are damaged (nothing was changed); {DOCTOR}"
     )]
     LogTooLate { before: u64, applied: u64 },
     #[error(
         "member {0:x} has been removed from the cluster: it cannot start again, not even with --force-new-cluster. \
-         To return, add it as a new member with another --data-dir. If the cluster is lost, this directory may have \
-         the last copy of the data: `lockstepctl snapshot restore DIR --data-dir NEW` makes a new cluster of it"
+         If the cluster is lost, this directory may have the last copy of the data; {DOCTOR}"
     )]
     Removed(u64),
-    #[error(
-        "--force-new-cluster: according to its log, member {0:x} does not belong to the cluster; use the data \
-         directory of another member, or make a new cluster of this one with `lockstepctl snapshot restore DIR \
-         --data-dir NEW`"
-    )]
+    #[error("--force-new-cluster: according to its log, member {0:x} does not belong to the cluster; {DOCTOR}")]
     NotOfTheCluster(u64),
     #[error("the member cannot be bootstrapped: the initial members of its cluster are not configured")]
     NotBootstrapped,
     #[error(
         "the write-ahead log is empty and was created for member {member:x} of cluster {cluster:x}, which the flags \
-         do not describe: start with the flags of the first boot, or with another --data-dir"
+         do not describe: start with the flags of the first boot, or with another --data-dir; {DOCTOR}"
     )]
     OtherInitialMembers { member: u64, cluster: u64 },
     #[error(
@@ -149,17 +145,29 @@ pub fn boot(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config) -> Re
     disk.create_dir_all(SNAP_DIR)?;
     let is_new = !Wal::exists(&*wal_disk, &config.wal_dir)?;
     finish_install(&*disk, &wal_disk, config, is_new)?;
-    let (store, mut backend) = Store::open_lazily(disk, STORE_PATH, config.store)?;
-    let applied = store.durable_index();
+    let files = Files { disk: disk.clone(), wal_disk: wal_disk.clone(), wal_dir: config.wal_dir.clone() };
+    let (mut store, mut backend) = Store::open_lazily(disk, STORE_PATH, config.store)?;
+    let (applied, history) = (store.durable_index(), history::at_boot(&mut store)?);
     if is_new {
         if applied > 0 {
+            check_restored_log(&files, history)?;
             return Err(Error::LogMissing(config.wal_dir.clone()));
         }
+        files.forget_history()?;
         wal_disk.create_dir_all(&config.wal_dir)?;
         let metadata = wal::Metadata { member_id: config.member_id, cluster_id: config.cluster_id };
         drop(Wal::create(wal_disk.clone(), &config.wal_dir, metadata, config.wal)?);
     }
-    let (mut wal, mut log) = Wal::open(wal_disk, &config.wal_dir, config.wal, applied + 1)?;
+    if let Some(noted) = files.history().filter(|noted| noted.is_unrelated(history)) {
+        check_restored_log(&files, history)?;
+        let (log, store) = (noted.shown(), history.shown());
+        return Err(Error::Raft(format!("the log is of history {log}, but the store is of history {store}; {DOCTOR}")));
+    }
+    let opened = Wal::open(wal_disk, &config.wal_dir, config.wal, applied + 1);
+    if !opened.as_ref().is_ok_and(|(wal, _)| wal.last_index() == applied) {
+        check_restored_log(&files, history)?;
+    }
+    let (mut wal, mut log) = opened?;
     if wal.last_index() == 0 && applied == 0 {
         // The log is empty: this is the first boot, an earlier boot crashed before it had written the bootstrap
         // entries, or this member joins a cluster and has not received any entries yet.
@@ -202,7 +210,7 @@ pub fn boot(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config) -> Re
         return Err(Error::Removed(log.metadata.member_id));
     }
     if config.force_new_cluster {
-        force(&mut wal, &mut log, membership)?;
+        force(&mut wal, &mut log, membership, &*config.raft.dice)?;
     }
     let recovered = Recovered {
         hard_state: log.hard_state,
@@ -259,6 +267,18 @@ pub fn check_log_continues(first: u64, last: u64, mark: SnapshotMark, applied: u
     match oldest > applied {
         true => Err(Error::LogTooLate { before: first - 1, applied }),
         false => Ok(oldest),
+    }
+}
+
+/// Fails if a restore has put its log into the data directory, where a member with `--wal-dir` does not look. That is
+/// no damage: a repair would undo the restore, and so would the former log.
+fn check_restored_log(files: &Files, store: History) -> Result<(), Error> {
+    match store.is_pending() && files.has_unused_log() {
+        true => Err(Error::Raft(format!(
+            "the store has been restored without --wal-dir, so its log is in {WAL_DIR}, and --wal-dir has no log of \
+             this history; {DOCTOR}"
+        ))),
+        false => Ok(()),
     }
 }
 
@@ -320,11 +340,11 @@ pub fn removes(entries: &[raftpb::Entry], member: u64) -> bool {
 }
 
 /// Appends log entries that remove all other members and, if this member is a learner, promote it. Marks these
-/// entries as committed, although no majority has agreed.
+/// entries as committed, although no majority has agreed. They begin a new history.
 ///
 /// All earlier entries of the log become committed too, even if this member did not know them to be committed. A
 /// quorum may have committed them, and clients may have received the answers.
-fn force(wal: &mut Wal, log: &mut wal::Recovered, membership: &Membership) -> Result<(), Error> {
+fn force(wal: &mut Wal, log: &mut wal::Recovered, membership: &Membership, dice: &dyn Dice) -> Result<(), Error> {
     use raftpb::ConfChangeType as T;
     let own = log.metadata.member_id;
     // The ids that may be members after all entries of the log are applied, and whether each is a learner.
@@ -347,7 +367,8 @@ fn force(wal: &mut Wal, log: &mut wal::Recovered, membership: &Membership) -> Re
         let context = ChangeContext { member, is_promote: true, max_learners: None };
         changes.push((T::ConfChangeAddNode, own, Some(context.to_json())));
     }
-    changes.extend(members.keys().map(|id| (T::ConfChangeRemoveNode, *id, None)));
+    let recovery = || Some(history::recovery_context(1 + dice.roll(own, u32::MAX.into())));
+    changes.extend(members.keys().map(|id| (T::ConfChangeRemoveNode, *id, recovery())));
     if changes.is_empty() {
         return Ok(());
     }

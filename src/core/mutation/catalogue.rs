@@ -69,7 +69,10 @@ macro_rules! collect {
 }
 
 collect! {
-    [durability restarts consensus requests watches users v2 leases stalls archive upkeep fairness failover repair] []
+    [
+        durability restarts consensus requests watches users v2 leases stalls archive upkeep fairness failover repair
+        operators
+    ] []
 }
 
 impl Mutant {

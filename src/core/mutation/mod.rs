@@ -55,6 +55,7 @@ mod failover;
 mod fairness;
 mod groups;
 mod leases;
+mod operators;
 mod released;
 mod repair;
 mod requests;

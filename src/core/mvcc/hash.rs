@@ -69,6 +69,13 @@ impl View {
         self.hash_history(at, &kept, Packed::Read)
     }
 
+    /// [`View::hash_kv`] at this view's revision, without reading packed rows.
+    pub(crate) fn hash_by_stubs(&self) -> Result<u32, Error> {
+        let stamp = self.stamp();
+        let kept = self.kept(stamp.rev, stamp.compact_rev, |mark| !mark.is_tombstone());
+        Ok(self.hash_history(stamp.rev, &kept.map_err(|Pruned| Error::Overtaken)?, Packed::Trusted)?.hash)
+    }
+
     /// The hash that `pass` leaves behind: the hash up to its revision, before the pass has removed anything. Fails
     /// with [`Error::Overtaken`] if the pass has begun.
     pub fn hash_before(&self, pass: &Pass) -> Result<HashKv, Error> {

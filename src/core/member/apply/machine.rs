@@ -153,6 +153,7 @@ impl Applier {
         next.v2.succeed(*std::mem::take(&mut self.v2));
         let logged_out = Arc::make_mut(&mut next.auth).succeed(&self.auth);
         Arc::make_mut(&mut next.membership).succeed(&self.membership);
+        Arc::make_mut(&mut next.membership).keep_history(&mut next.store, &self.membership);
         Arc::make_mut(&mut next.tenants).succeed(&self.tenants);
         next.set_deferring(self.sweep_keys);
         let swept = std::mem::replace(self, next).sweeping.replies;
@@ -464,6 +465,9 @@ impl Applier {
         let fits = alarm::fits_quota(self.quota_bytes, self.store.size_bytes(), command);
         if Fence::is_needed(command, &self.membership) {
             self.set_fence(step);
+        }
+        if let Command::SetAttributes(set, _) = command {
+            Arc::make_mut(&mut self.membership).learn_history(&mut self.store, set.member_id, request.header.as_ref());
         }
         let refusal = self.alarms.refusal(command, || self.membership.rules(id));
         let refusal = refusal.or_else(|| self.permit(by.unwrap_or_default(), command).err());

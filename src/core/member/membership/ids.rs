@@ -92,7 +92,7 @@ pub fn lease_id(request_id: u64) -> i64 {
     (request_id & i64::MAX as u64) as i64
 }
 
-fn first_eight(hash: Sha1) -> u64 {
+pub(super) fn first_eight(hash: Sha1) -> u64 {
     let digest: [u8; 20] = hash.finalize().into();
     let mut first = [0; 8];
     first.copy_from_slice(&digest[..8]);

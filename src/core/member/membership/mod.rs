@@ -4,8 +4,10 @@
 //! `members_removed` records removed members, and `cluster` contains the cluster version, see [`version`]. Only applied
 //! log entries change the membership.
 
+pub mod border;
 pub mod generation;
 pub mod guard;
+pub mod history;
 pub mod ids;
 pub mod reconfigure;
 pub mod version;
@@ -19,6 +21,7 @@ use crate::member::error::EtcdError;
 use crate::mvcc::read::Error;
 use crate::mvcc::{Bucket, Buckets, Store};
 
+use self::history::History;
 use self::version::Downgrade;
 
 /// One member. The JSON is the same as in etcd.
@@ -93,6 +96,9 @@ pub struct Membership {
     /// The cluster version; `None` until a leader has set it.
     version: Option<String>,
     downgrade: Downgrade,
+    history: History,
+    /// While the history has no identity: the members that have published so, since this process started.
+    unnamed: BTreeSet<u64>,
     /// The newest generation of log entries that a member can apply, for each member that has announced one; see
     /// [`generation`].
     generations: BTreeMap<u64, u64>,
@@ -125,7 +131,7 @@ pub fn with_member(row: &[u8], member: &Member) -> serde_json::Result<Vec<u8>> {
 impl Membership {
     /// Reads the membership from a store, or from a view of one.
     pub fn load(store: &impl Buckets) -> Result<Membership, Error> {
-        let mut membership = Membership::default();
+        let mut membership = Membership { history: History::load(store)?, ..Membership::default() };
         for (key, value) in store.entries(Bucket::Members)? {
             let Row { member, generation } = serde_json::from_slice(&value)
                 .map_err(|e| Error::Storage(format!("member {} is not JSON: {e}", String::from_utf8_lossy(&key))))?;
@@ -250,6 +256,7 @@ impl Membership {
                 self.removed.insert(id);
                 store.bucket_delete(Bucket::Members, hex(id).as_bytes());
                 store.bucket_put(Bucket::MembersRemoved, hex(id).as_bytes(), b"removed");
+                self.follow_removal(store, change.context());
                 sometimes!("member removed");
             }
             T::ConfChangeUpdateNode => {

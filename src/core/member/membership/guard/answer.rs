@@ -64,8 +64,7 @@ pub fn judge(local: Local, peer: &Member, answer: &Answer, foreign: ForeignClust
     match foreign {
         ForeignCluster::Ignore if id != cluster_id => Ok(Finding::Foreign { cluster_id: id }),
         _ if has_started => Err(format!(
-            "member {member_id:x} has already been bootstrapped, but its data directory is empty: set --data-dir to \
-             the directory that it had, restore the directory, or remove the member from the cluster and add it again; \
+            "member {member_id:x} has already been bootstrapped, but its data directory is empty: check --data-dir; \
              if the member was an etcd, first run `lockstepctl import --from-etcd DIR` with this --data-dir"
         )),
         _ if id == cluster_id => Ok(Finding::Confirms),

@@ -1,0 +1,123 @@
+//! Keeps members of different [histories](super::history) apart, although they have the same cluster ID.
+//!
+//! Each request between members, and each response, carries a [`Claim`]. Both ends compare the same two claims. An etcd
+//! or an earlier release makes none, and is accepted by its cluster ID.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Membership;
+use super::guard::took_part;
+use super::history::History;
+use crate::member::raft::Status;
+
+/// What a member tells one peer about itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Claim {
+    pub history: History,
+    /// It has restored data, and has never voted or followed a leader with it.
+    pub is_unused: bool,
+    /// Its store has its own publication.
+    pub has_run: bool,
+    pub has_leader: bool,
+    pub peer: Known,
+}
+
+/// What a member's store says about the peer's ID.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Known {
+    #[default]
+    Unlisted,
+    Unstarted,
+    Started,
+    Removed,
+}
+
+/// What a running member remembers between two requests.
+#[derive(Debug, Default)]
+pub struct Border {
+    /// From the note beside the log. After a crash, the store may be behind it.
+    noted: History,
+    /// The peers that were strangers while this member was unused. They stay so until their history changes, because
+    /// this member's first vote comes before its seal.
+    former: BTreeMap<u64, History>,
+}
+
+impl Claim {
+    /// That of a damaged member, which knows only the note beside its log. Earlier releases have left none.
+    pub fn of_note(noted: Option<History>) -> Claim {
+        Claim { history: noted.unwrap_or_default(), has_run: noted.is_none(), ..Claim::default() }
+    }
+
+    /// Whether the two members belong to different histories. They then exchange nothing.
+    pub fn is_stranger_to(&self, other: &Claim) -> bool {
+        let are_named = self.history.is_named() && other.history.is_named();
+        let are_apart = !are_named && (self.is_later_than(other) || other.is_later_than(self));
+        (are_apart || self.history.differs(other.history)) && !mutation!(HistoriesMixed)
+    }
+
+    /// Whether this member stops if the peer calls it removed. The members that a recovery has left out must stop, or
+    /// they could form a quorum beside it.
+    pub fn obeys_removal(&self, by: Option<&Claim>) -> bool {
+        match by {
+            _ if mutation!(StrangerRemoves) => true,
+            Some(peer) => !self.is_stranger_to(peer) || peer.history.succeeds(self.history),
+            None => self.history.is_unknown() || self.peer != Known::Unstarted,
+        }
+    }
+
+    /// Whether this member has bootstrapped a cluster of its own, because its directory was empty and its flags name
+    /// nobody else, while its real cluster serves. It must then stop.
+    pub fn is_second_cluster(&self, membership: &Membership, caller: &Claim) -> bool {
+        let is_alone = self.history.began_empty() && membership.members().count() == 1 && self.peer == Known::Unlisted;
+        is_alone && self.is_stranger_to(caller) && caller.has_leader && caller.peer == Known::Started
+    }
+
+    /// Evidence other than two identities: one store has a start that the other history has not seen.
+    fn is_later_than(&self, other: &Claim) -> bool {
+        let is_restored_again = self.is_unused && matches!(other.peer, Known::Started | Known::Removed);
+        let began_here = self.history.is_named() && self.history.seal != History::INHERITED.seal;
+        let is_older_than_identities = other.has_run && other.history.is_unknown();
+        is_restored_again || began_here && self.peer == Known::Unstarted && is_older_than_identities
+    }
+}
+
+impl Border {
+    pub fn new(noted: Option<History>) -> Border {
+        Border { noted: noted.unwrap_or_default(), former: BTreeMap::new() }
+    }
+
+    pub fn claim(&self, status: &Status, membership: &Membership, peer: u64) -> Claim {
+        // A joining member applies the log from its beginning, which may be that of an earlier history.
+        let is_listed = membership.member(status.id).is_some() || membership.is_removed(status.id);
+        let history = if is_listed { membership.history().or_later(self.noted) } else { self.noted };
+        Claim {
+            history,
+            is_unused: history.is_pending() && !took_part(status) || self.former.contains_key(&peer),
+            has_run: membership.has_run(status.id),
+            has_leader: status.leader != 0,
+            peer: match membership.member(peer) {
+                Some(_) if membership.has_run(peer) => Known::Started,
+                Some(_) => Known::Unstarted,
+                None if membership.is_removed(peer) => Known::Removed,
+                None => Known::Unlisted,
+            },
+        }
+    }
+
+    /// The process at a peer's URL has answered. Returns this member's claim, for the comparison.
+    pub fn answered(&mut self, status: &Status, membership: &Membership, peer: u64, theirs: Option<&Claim>) -> Claim {
+        if self.former.get(&peer) != theirs.map(|claim| &claim.history) {
+            self.former.remove(&peer);
+        }
+        let own = self.claim(status, membership, peer);
+        match theirs.filter(|theirs| own.is_unused && own.is_stranger_to(theirs)) {
+            Some(theirs) => self.former.insert(peer, theirs.history),
+            None => self.former.remove(&peer),
+        };
+        own
+    }
+}

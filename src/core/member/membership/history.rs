@@ -1,0 +1,235 @@
+//! The identity of a history. Cluster IDs derive from flags, so a restored cluster usually has that of the former one.
+//!
+//! Members of one history must never arrive at different identities, whichever releases have applied their logs. So
+//! each part follows from replicated state, and a member that has missed the moment learns it from a publication.
+//!
+//! | part | is set | to |
+//! | --- | --- | --- |
+//! | origin | when a restored store boots for the first time | a hash of its content, whichever tool has restored it |
+//! | seal | by the first publication in the cluster | its request ID, which is random |
+//! | recovery | by the entries of `--force-new-cluster` | a higher number, by a random amount |
+//!
+//! If an etcd or an earlier release has published first, the cluster takes [`History::INHERITED`] once all its members
+//! have published that they have no identity.
+//!
+//! No kind of entry is added. A publication names the history in the place of its user, and a forced removal has the
+//! amount as its context. All other releases ignore both.
+
+use std::fmt;
+use std::str::FromStr;
+
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use serde::{Deserialize, Serialize};
+use sha1::{Digest, Sha1};
+
+use super::{Membership, ids};
+use crate::mvcc::read::{Error, Read};
+use crate::mvcc::{Bucket, Buckets, Store, View};
+
+/// In the bucket `cluster`, where etcd and earlier releases ignore it.
+pub const KEY: &[u8] = b"lockstepHistory";
+const USER_PREFIX: &str = "history:";
+const RECOVERY_PREFIX: &str = "recovery:";
+/// The origin of a history that began without data.
+const EMPTY: u64 = 1;
+
+/// Origin and seal are 0 while they are not known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct History {
+    pub origin: u64,
+    pub seal: u64,
+    pub recovery: u64,
+}
+
+impl History {
+    /// That of a cluster which is older than identities. It differs from each history that begins later.
+    pub const INHERITED: History = History { origin: 2, seal: 2, recovery: 0 };
+
+    pub fn load(store: &impl Buckets) -> Result<History, Error> {
+        let row = store.entry(Bucket::Cluster, KEY)?;
+        Ok(row.and_then(|row| std::str::from_utf8(&row).ok()?.parse().ok()).unwrap_or_default())
+    }
+
+    pub fn is_named(self) -> bool {
+        self.seal != 0
+    }
+
+    pub fn is_unknown(self) -> bool {
+        self == History::default()
+    }
+
+    /// Whether this is restored data on which no cluster has served yet.
+    pub fn is_pending(self) -> bool {
+        self.origin != 0 && !self.is_named()
+    }
+
+    pub fn began_empty(self) -> bool {
+        self.origin == EMPTY && self.recovery == 0
+    }
+
+    /// Whether the known parts prove that these are two histories.
+    pub fn differs(self, other: History) -> bool {
+        self.is_unrelated(other) || self.is_named() && other.is_named() && self.recovery != other.recovery
+    }
+
+    /// Whether the two do not even have a common past.
+    pub fn is_unrelated(self, other: History) -> bool {
+        let differ = |own: u64, theirs: u64| own != theirs && own != 0 && theirs != 0;
+        differ(self.origin, other.origin) && !mutation!(OriginIgnored)
+            || differ(self.seal, other.seal) && !mutation!(SealIgnored)
+    }
+
+    /// Whether a member of `former` was forced into this history.
+    pub fn succeeds(self, former: History) -> bool {
+        !self.is_unrelated(former) && self.recovery > former.recovery
+    }
+
+    /// Of two records of one member's history, the one that knows more.
+    pub fn or_later(self, other: History) -> History {
+        let rank = |it: History| (it.is_named(), it.seal == History::INHERITED.seal, it.recovery, it.origin != 0);
+        if rank(other) > rank(self) { other } else { self }
+    }
+
+    pub fn beginning(self) -> &'static str {
+        match self.origin {
+            _ if self.recovery > 0 => "recovered",
+            _ if self == History::INHERITED => "inherited",
+            0 => "unknown",
+            EMPTY => "empty",
+            _ => "restored",
+        }
+    }
+
+    /// For messages.
+    pub fn shown(self) -> String {
+        format!("{self} (beginning: {})", self.beginning())
+    }
+}
+
+impl fmt::Display for History {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{:x}-{:x}-{:x}", self.origin, self.seal, self.recovery)
+    }
+}
+
+impl FromStr for History {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<History, Self::Err> {
+        let mut parts = text.splitn(3, '-').map(|part| u64::from_str_radix(part, 16).ok());
+        let mut next = || parts.next().flatten().ok_or("a history is three hexadecimal numbers");
+        Ok(History { origin: next()?, seal: next()?, recovery: next()? })
+    }
+}
+
+impl Membership {
+    pub fn history(&self) -> History {
+        self.history
+    }
+
+    /// Adds this member's history to its publication.
+    pub fn sign(&self, publication: &mut InternalRaftRequest) {
+        publication.header.get_or_insert_default().username = format!("{USER_PREFIX}{}", self.history);
+    }
+
+    /// Whether a member must ask the others to publish again, in order to learn the history.
+    pub fn lacks_history(&self) -> bool {
+        !self.history.is_named() && self.has_served()
+    }
+
+    fn has_served(&self) -> bool {
+        self.members.keys().any(|id| self.has_run(*id))
+    }
+
+    /// Applies the header of a publication by the member `id`, before its attributes.
+    pub(crate) fn learn_history(&mut self, store: &mut Store, id: u64, header: Option<&RequestHeader>) {
+        let signed = header.and_then(|it| Some((it.id, it.username.strip_prefix(USER_PREFIX)?.parse().ok()?)));
+        self.unnamed.remove(&id);
+        let Some((request_id, published)) = signed.filter(|_| self.members.contains_key(&id)) else { return };
+        if History::is_named(published) {
+            self.set_history(store, published);
+        } else if !self.history.is_named() && !self.has_served() {
+            let origin = if self.history.origin == 0 && store.revision() <= 1 { EMPTY } else { self.history.origin };
+            self.set_history(store, History { origin, seal: request_id | 1, recovery: 0 });
+        } else if !self.history.is_named() {
+            self.unnamed.insert(id);
+            self.inherit_if_unnamed(store);
+        }
+    }
+
+    /// Applies the context of a removal.
+    pub(super) fn follow_removal(&mut self, store: &mut Store, context: &[u8]) {
+        let text = std::str::from_utf8(context).unwrap_or_default();
+        match text.strip_prefix(RECOVERY_PREFIX).and_then(|amount| amount.parse().ok()) {
+            Some(amount) if !mutation!(RecoveryKeepsHistory) => {
+                let former = if self.history.is_named() { self.history } else { History::INHERITED };
+                self.set_history(store, History { recovery: former.recovery.saturating_add(amount), ..former });
+            }
+            _ => self.inherit_if_unnamed(store),
+        }
+    }
+
+    /// After a snapshot. That of an etcd or an earlier release has no history, or a stale one.
+    pub(crate) fn keep_history(&mut self, store: &mut Store, former: &Membership) {
+        if !self.history.is_named() {
+            self.unnamed.clone_from(&former.unnamed);
+        }
+        if former.history.or_later(self.history) != self.history {
+            self.history = History::default();
+            self.set_history(store, former.history);
+        }
+    }
+
+    fn inherit_if_unnamed(&mut self, store: &mut Store) {
+        if self.members.keys().all(|id| self.unnamed.contains(id)) {
+            self.set_history(store, History::INHERITED);
+        }
+    }
+
+    fn set_history(&mut self, store: &mut Store, history: History) {
+        if self.history.or_later(history) != self.history {
+            self.history = history;
+            self.unnamed.clear();
+            save(store, history);
+        }
+    }
+}
+
+/// The origin of a history that begins with this content; 0 if there is none.
+pub fn origin_of(view: &View) -> Result<u64, Error> {
+    let (mut hash, mut is_empty) = (Sha1::new(), view.rev() <= 1);
+    hash.update(view.rev().to_be_bytes());
+    hash.update(view.hash_by_stubs()?.to_be_bytes());
+    for bucket in [Bucket::AuthRoles, Bucket::AuthUsers, Bucket::Lease, Bucket::V2] {
+        for (key, value) in view.bucket_scan(bucket)? {
+            is_empty = false;
+            hash.update(key);
+            // Not all tools keep a lease's remaining time.
+            hash.update(if bucket == Bucket::Lease { &[][..] } else { &value });
+        }
+    }
+    Ok(if is_empty { 0 } else { ids::first_eight(hash).max(History::INHERITED.origin + 1) })
+}
+
+/// The history of a store that is about to boot. A restored store gets its origin.
+pub(crate) fn at_boot(store: &mut Store) -> Result<History, Error> {
+    let (view, history) = (store.view(), History::load(store)?);
+    if view.term() != 1 || history.is_pending() || Membership::load(store)?.has_served() {
+        return Ok(history);
+    }
+    // A member with unreadable rows starts, to fetch them. It learns the origin from a publication.
+    let restored = History { origin: origin_of(&view).unwrap_or(0), ..History::default() };
+    if restored != history {
+        save(store, restored);
+    }
+    Ok(restored)
+}
+
+/// The context of a removal that begins a history.
+pub(crate) fn recovery_context(amount: u64) -> Vec<u8> {
+    format!("{RECOVERY_PREFIX}{amount}").into()
+}
+
+fn save(store: &mut Store, history: History) {
+    store.bucket_put(Bucket::Cluster, KEY, history.to_string().as_bytes());
+}
