@@ -8,8 +8,10 @@ use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::membership::reconfigure::Change;
 use lockstep_core::member::repair::helper::{self, Declined, Help, later, never};
+use lockstep_core::member::repair::precheck::Condition;
 use lockstep_core::member::repair::rejoin::{self, Applicant, Decision, Sponsor, Verdict};
 use lockstep_core::member::repair::{self, Flags, rows, store};
+use lockstep_proto::etcdserverpb::AlarmType;
 use prost::Message;
 use tokio::sync::Semaphore;
 use tracing::{debug, info};
@@ -157,6 +159,8 @@ impl Aid {
                 membership: &membership,
                 connected: &connected,
                 max_learners: self.reconfigure.max_learners,
+                unsound: &self.unsound(),
+                store_bytes: node.newest(Clearance::MEMBER).packed_size_bytes(),
             };
             let unix_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
             let change = match self.core.sponsor(node.now(), &sponsor, applicant, unix_s) {
@@ -176,6 +180,15 @@ impl Aid {
             changed.map_err(|error| format!("it cannot {what} yet: {error}"))?;
             self.core.changed(node.now(), applicant, &change);
         }
+    }
+
+    fn unsound(&self) -> Vec<(u64, Condition)> {
+        let (node, alarms) = (self.node(), self.node().raised_alarms());
+        let corrupt = alarms.iter().filter(|it| it.alarm() == AlarmType::Corrupt);
+        let has_lost_data =
+            node.newest(Clearance::MEMBER).known_damage() > 0 || node.upkeep.seen().files_lost.is_some();
+        let damaged = has_lost_data.then_some((node.member_id, Condition::Damaged));
+        corrupt.map(|it| (it.member_id, Condition::Corrupt)).chain(damaged).collect()
     }
 
     async fn find_at_its_urls(&self, plea: &Plea, applicant: &Applicant) -> Result<(), String> {

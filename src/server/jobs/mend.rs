@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::membership::{Member, Membership};
 use lockstep_core::member::repair::files::{Damage, Files, Peers};
@@ -68,14 +69,15 @@ pub(crate) async fn run(node: Arc<Node>, transport: Transport, files: Files, res
     }
 }
 
-/// Keeps the file from which a damaged member learns its peers. Runs until the member stops.
-pub(crate) async fn note_peers(node: Arc<Node>, files: Files) {
+/// Keeps the files from which a damaged member learns its history and its peers. Runs until the member stops.
+pub(crate) async fn keep_notes(node: Arc<Node>, files: Files) {
     let (mut memberships, mut stopping) = (node.watch_membership(), node.watch_stopping());
     loop {
         let membership = memberships.borrow_and_update().clone();
         if membership.member(node.member_id).is_some() {
             let (files, peers) = (files.clone(), Peers::of(node.member_id, node.cluster_id, &membership));
-            if let Ok(Err(error)) = run_blocking(move || files.set_peers(&peers)).await {
+            let note = move || files.set_history(membership.history()).and_then(|()| files.set_peers(&peers));
+            if let Ok(Err(error)) = run_blocking(note).await {
                 warn!(%error, "failed to note the peers for a repair; a damaged member would ask those of its flags");
             }
         }
@@ -92,9 +94,9 @@ pub(crate) async fn rejoin_if_superseded(node: &Node, restart: &Restart) {
     let Some(own) = membership.member(node.member_id) else { return };
     let others = membership.members().filter(|peer| *peer != own);
     let heard = join_all(others.map(|peer| listen_to(&node.dialer, &peer.peer_urls)));
-    if heard.await.iter().any(|heard| rejoin::is_superseded(node.cluster_id, own, heard)) {
+    if heard.await.iter().any(|heard| rejoin::is_superseded(node.cluster_id, membership.history(), own, heard)) {
         let reason = "this member has rejoined under another ID since it last ran on this data directory".to_owned();
-        restart(Damage { part: Part::Log, reason });
+        restart(Damage { part: Part::Log, reason, is_old_copy: true });
     }
 }
 
@@ -129,7 +131,8 @@ async fn has_space(node: &Node, files: Files) -> bool {
 
 async fn ask(node: &Node, peer: &Member, question: Question) -> Result<Answer, String> {
     let local = Some(Local { member_id: node.member_id, cluster_id: node.cluster_id });
-    let asker = Asker { dialer: &node.dialer, local, tickets: &node.mending.tickets };
+    let claim = Claim::of_note(Some(node.membership().history()).filter(|_| !node.membership().lacks_history()));
+    let asker = Asker { dialer: &node.dialer, local, claim, peer_urls: &[], tickets: &node.mending.tickets };
     let mut last = "it has no peer URL".to_owned();
     for url in &peer.peer_urls {
         match asker.whole(url, Help::Rows, question.encode_to_vec()).await {

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use lockstep_core::member::boot::{self, Booted};
 use lockstep_core::member::bump;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::{ForeignCluster, Local, took_part};
-use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::files::{Damage, Files};
 use lockstep_core::member::repair::patient::Symptom;
-use lockstep_core::member::repair::rejoin::Place;
+use lockstep_core::member::repair::rejoin::{self, Place};
+use lockstep_core::member::repair::{Part, with_doctor};
 use lockstep_core::ports::dice::SeededDice;
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::{ETCD_VERSION, VERSION, mvcc, wal};
@@ -24,6 +25,7 @@ use crate::cluster::guard::ask_peers;
 use crate::config::Config;
 use crate::discovery::{self, Error};
 use crate::jobs::{corruption, versions};
+use crate::peer::repair::listen_to;
 use crate::peer::{self, RemoteMember};
 
 /// The memory for recent log entries, from which followers that lag slightly are served. Others are served from the
@@ -44,20 +46,43 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
     }
     if let Some(damage) = files.damage() {
         disks.lock_log(config)?;
-        let is_tried = repair::flags(config).cover(damage.part) && !config.force_new_cluster;
-        let repaired = if is_tried { repairs.repair(damage, Symptom::Noted).await } else { Ok(()) };
-        repairs.blocking(|files| files.forget_damage(), "removing the note about damage").await?;
-        repaired?;
+        heed_note(repairs, damage).await?;
     }
     loop {
         let error = match boot_once(repairs, disks).await? {
+            Ok(started) if config.force_new_cluster => return forget_note(repairs).await.map(|()| started),
             Ok(started) => return Ok(started),
             Err(error) => error,
         };
         let (part, reason) = (Part::of(&error), error.to_string());
         disks.lock_log(config)?;
-        repairs.repair(Damage { part: part.ok_or_else(|| reason.clone())?, reason }, Symptom::of(&error)).await?;
+        let damage = Damage { part: part.ok_or_else(|| with_doctor(&reason))?, reason, is_old_copy: false };
+        repairs.repair(damage, Symptom::of(&error)).await?;
     }
+}
+
+/// Acts on the note that the last process has left about damage.
+async fn heed_note(repairs: &Repairs<'_>, damage: Damage) -> Result<(), Error> {
+    let (config, files, symptom) = (repairs.config, &repairs.files, Symptom::of_note(&damage));
+    if config.force_new_cluster {
+        return Ok(());
+    }
+    if damage.forbids_boot() && wal::Wal::exists(&*files.wal_disk, &files.wal_dir).unwrap_or(true) {
+        let reason = format!("this data directory is an old copy, and must not vote again ({})", damage.reason);
+        // A repair would take the restored store aside with the former log.
+        return match files.has_unused_log() {
+            true => Err(with_doctor(reason).into()),
+            false => Ok(repairs.repair(Damage { reason, ..damage }, symptom).await?),
+        };
+    }
+    let is_tried = repair::flags(config).cover(damage.part) && !damage.is_old_copy;
+    let repaired = if is_tried { repairs.repair(damage, symptom).await } else { Ok(()) };
+    forget_note(repairs).await?;
+    Ok(repaired?)
+}
+
+async fn forget_note(repairs: &Repairs<'_>) -> Result<(), Error> {
+    Ok(repairs.blocking(|files| files.forget_damage(), "removing the note about damage").await?)
 }
 
 async fn boot_once(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Result<Started, boot::Error>, Error> {
@@ -152,7 +177,10 @@ async fn identify_cluster(
     }
     if !config.joins {
         identify_initial_members(config, dialer, boot_config).await?;
-        return Ok(Vec::new());
+        let others = boot_config.initial_members.iter().filter(|member| member.id != boot_config.member_id);
+        let others = Vec::from_iter(others.cloned().map(remote));
+        boot_config.joins = is_restored(dialer, boot_config.cluster_id, &others).await;
+        return Ok(if boot_config.joins { others } else { Vec::new() });
     }
     let urls = config.peers_to_ask()?;
     let existing = peer::get_cluster_from_peers(dialer, &urls, JOIN_LIMIT).await.map_err(|error| {
@@ -175,8 +203,17 @@ async fn enter(
 ) -> Result<Vec<RemoteMember>, Error> {
     (boot_config.member_id, boot_config.cluster_id, boot_config.joins) = (member_id, cluster_id, true);
     let others: Vec<RemoteMember> = members.filter(|m| m.id != member_id).collect();
-    versions::check_versions(peer::Peers { dialer, cluster_id }, &others).await?;
-    Ok(others)
+    match versions::check_versions(peer::Peers::of(dialer, cluster_id), &others).await {
+        // A cluster has no version before its first quorum.
+        Err(why) if !is_restored(dialer, cluster_id, &others).await => Err(why.into()),
+        _ => Ok(others),
+    }
+}
+
+/// Whether one of these members has restored data, and waits for its first quorum.
+async fn is_restored(dialer: &Dialer, cluster_id: u64, members: &[RemoteMember]) -> bool {
+    let heard = join_all(members.iter().map(|member| listen_to(dialer, &member.peer_urls))).await;
+    heard.iter().any(|heard| rejoin::awaits_quorum(cluster_id, heard))
 }
 
 fn remote(Member { id, peer_urls, is_learner, name, client_urls }: Member) -> RemoteMember {

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use lockstep_core::member::repair::Flags;
+use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::repair::files::{Damage, Files};
 use lockstep_core::member::repair::helper::{Help, later};
-use lockstep_core::member::repair::patient::{Action, Delay, Input, Outcome, Patient, Setup, Symptom};
+use lockstep_core::member::repair::patient::{Action, Delay, Input, Outcome, Patient, Setup, Symptom, Waiting};
 use lockstep_core::member::repair::rejoin::{Applicant, Place, Presence};
+use lockstep_core::member::repair::{DOCTOR, Flags, with_doctor};
 use lockstep_core::ports::clock;
 use lockstep_host::net::acceptor::Acceptor;
 use lockstep_host::net::dialer::Dialer;
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tracing::{error, warn};
 
+use super::advice::Advice;
 use super::boot::random_seed;
 use super::owner::Owner;
 use super::recovery;
@@ -30,8 +32,6 @@ use crate::telemetry::Telemetry;
 use crate::telemetry::repairs::Repair;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-const ADVICE: &str = "start the other members; if a majority has lost its data for good, run `lockstepctl cluster \
-                      recover` on a sound member, or `lockstepctl salvage` on a damaged one";
 
 pub(super) struct Repairs<'a> {
     pub config: &'a Config,
@@ -41,14 +41,16 @@ pub(super) struct Repairs<'a> {
     pub systemd: &'a Systemd,
     pub telemetry: &'a Telemetry,
     pub tickets: Arc<Tickets>,
+    /// What the member's pages say before its boot.
+    pub waiting: Arc<Mutex<Option<Waiting>>>,
 }
 
 impl Repairs<'_> {
     /// After `Ok`, the boot is tried again.
-    pub(super) async fn repair(&self, Damage { part, reason }: Damage, symptom: Symptom) -> Result<(), String> {
+    pub(super) async fn repair(&self, Damage { part, reason, .. }: Damage, symptom: Symptom) -> Result<(), String> {
         let setup = self.setup(&self.config.initial_cluster);
         if self.config.force_new_cluster || !setup.asks_peers(part) {
-            return Err(reason);
+            return Err(with_doctor(reason));
         }
         error!(error = reason, "the data of this member is damaged; asking its peers for help");
         let porch = Porch::shared(Presence { nonce: setup.applicant.nonce, founds: None }, self.tickets.clone());
@@ -56,9 +58,9 @@ impl Repairs<'_> {
         let repaired = async {
             let patient = tokio::task::spawn_blocking(move || setup.damaged(part, symptom, options)).await;
             let patient = patient.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-            self.drive(patient, &porch).await.map(drop)
+            self.drive(patient, &porch, &reason).await.map(drop)
         };
-        self.present(&porch, repaired).await.map_err(|why| format!("{reason}; it is not repaired: {why}"))
+        self.present(&porch, repaired).await.map_err(|why| with_doctor(format!("{reason}; it is not repaired: {why}")))
     }
 
     /// `--auto-rejoin`, for a member without entries. `config` has the members that discovery has found, and `owner` is
@@ -71,16 +73,22 @@ impl Repairs<'_> {
         let initial = initial.await.map_err(|error| error.to_string())??.map(|it| (it.local_id, it.cluster_id));
         let patient = self.setup(&config.initial_cluster).empty(initial.map(|(_, cluster_id)| cluster_id), owner);
         let porch = Porch::shared(patient.presence(), self.tickets.clone());
-        let place = self.present(&porch, self.drive(patient, &porch)).await?;
+        let place = self.present(&porch, self.drive(patient, &porch, "the data directory is empty")).await?;
         Ok(place.filter(|place| Some((place.member_id, place.cluster_id)) != initial))
     }
 
     /// Returns the place that an empty member has got.
-    async fn drive(&self, mut patient: Patient, porch: &Mutex<Porch>) -> Result<Option<Place>, String> {
-        let asker = Asker { dialer: self.dialer, local: patient.local(), tickets: &self.tickets };
+    async fn drive(&self, mut patient: Patient, porch: &Mutex<Porch>, cause: &str) -> Result<Option<Place>, String> {
+        let (claim, peer_urls) =
+            (Claim::of_note(self.files.history()), &strings(&self.config.initial_advertise_peer_urls));
+        let asker = Asker { dialer: self.dialer, local: patient.local(), claim, peer_urls, tickets: &self.tickets };
+        let kind = patient.kind();
+        let tell =
+            |why: &str| *self.waiting.lock() = Some(Waiting { kind, reason: with_doctor(format!("{cause}; {why}")) });
+        tell("it asks its peers");
         let (began, mut logged, mut input) = (Instant::now(), None, Input::Due);
         loop {
-            porch.lock().callers.iter().for_each(|url| patient.called_by(url));
+            porch.lock().callers.iter().for_each(|(cluster_id, url)| patient.called_by(*cluster_id, url));
             let now = clock::Instant(began.elapsed().as_millis() as u64);
             let stepped = tokio::task::spawn_blocking(move || (patient.step(now, input), patient)).await;
             let action;
@@ -88,6 +96,9 @@ impl Repairs<'_> {
             porch.lock().presence = patient.presence();
             input = match action {
                 Action::Pause { pause_ms, why } => {
+                    if let Delay::Peers(reason) | Delay::Transfer { reason, .. } = &why {
+                        tell(reason);
+                    }
                     self.pause(Duration::from_millis(pause_ms), why, &mut logged).await;
                     Input::Due
                 }
@@ -98,27 +109,44 @@ impl Repairs<'_> {
                     match asker.chunks(&url, Help::Store, question.encode_to_vec()).await {
                         Ok(chunks) => {
                             self.systemd.status("fetching a store from a peer");
+                            tell("it is fetching a store");
                             Input::Store(Box::new(FromChunks::new(chunks)))
                         }
                         Err(declined) => Input::Declined(declined),
                     }
                 }
                 Action::Apply { url, applicant } => {
+                    let applicant = Applicant { free_bytes: self.free_bytes(), ..applicant };
                     let question = serde_json::to_vec(&applicant).expect("strings and numbers");
                     let answer = asker.whole(&url, Help::Rejoin, question).await;
                     let verdict = answer.and_then(|body| serde_json::from_slice(&body).map_err(later));
                     verdict.map_or_else(Input::Declined, Input::Verdict)
                 }
-                Action::End(outcome) => return self.finish(outcome?).await,
+                Action::End(outcome) => {
+                    *self.waiting.lock() = None;
+                    return self.finish(outcome?).await;
+                }
             };
         }
+    }
+
+    /// The free space of the data directory that the log will not take at once.
+    fn free_bytes(&self) -> Option<u64> {
+        let free_bytes = lockstep_host::os::disk::free_bytes(&self.config.member_dir()).ok()?;
+        let log_bytes =
+            if self.config.wal_dir.is_none() { lockstep_host::datadir::log_options(true).segment_bytes } else { 0 };
+        Some(free_bytes.saturating_sub(log_bytes))
     }
 
     /// `logged` is when the operator was last told that the member waits for its peers.
     async fn pause(&self, pause: Duration, why: Delay, logged: &mut Option<Instant>) {
         match why {
             Delay::Peers(reason) if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) => {
-                warn!(reason, advice = ADVICE, "this member has no sound data, and waits for its peers");
+                warn!(
+                    reason,
+                    advice = Advice::new(self.config).complete(DOCTOR),
+                    "this member has no sound data, and waits for its peers"
+                );
                 self.systemd.status("no sound data; waiting for the other members");
                 *logged = Some(Instant::now());
             }
@@ -134,6 +162,10 @@ impl Repairs<'_> {
                 self.telemetry.repaired(Repair::Store, &format!("fetched the store of entry {index} from {url}"));
             }
             Outcome::PutAside => self.blocking(|files| files.put_aside(), "putting the damaged files aside").await?,
+            Outcome::Discard => {
+                warn!("deleting the damaged files: the disk has no space beside them, and the cluster has their data");
+                self.blocking(|files| files.discard(), "deleting the damaged files").await?;
+            }
             Outcome::Bootstrap => {}
             Outcome::Enter { place, is_replaced } => {
                 if is_replaced {

@@ -127,9 +127,9 @@ impl ConsensusStage {
             }
             Effect::Install { index } => Output::Apply(ToApply::Install(index)),
             Effect::SnapshotRefused { index } => Output::Job(Job::Remove(self.installing.take()?.1.refused(index))),
-            // A log that ends in term 1 is that of a restore. Its member must not give it up for the former cluster.
+            // A log that ends in term 1 is that of a restore. An etcd or an earlier release does not tell its history.
             Effect::Stop(reason) if self.consensus.term_at(self.consensus.status().last_index) == Some(1) => {
-                let reason = format!("{reason}; after a restore, stop all members of the former cluster instead");
+                let reason = format!("{reason} (after a restore, stop all members of the former cluster)");
                 self.diagnosis.fatal(Some(Cause::FormerCluster), reason)
             }
             Effect::Stop(reason) => {

@@ -6,6 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use super::Part;
+use super::files::Damage;
 use crate::member::driver::Output;
 use crate::mvcc::BadReads;
 
@@ -24,13 +25,14 @@ pub enum Cause {
 pub struct Diagnosis(Arc<OnceLock<Cause>>);
 
 impl Cause {
-    /// What a repair would replace.
-    pub fn part(self) -> Option<Part> {
-        match self {
-            Cause::DamagedStore => Some(Part::Store),
-            Cause::OldCopy => Some(Part::Log),
-            Cause::FormerCluster => None,
-        }
+    /// The note for the next process.
+    pub fn damage(self, reason: &str) -> Option<Damage> {
+        let part = match self {
+            Cause::DamagedStore => Part::Store,
+            Cause::OldCopy => Part::Log,
+            Cause::FormerCluster => return None,
+        };
+        Some(Damage { part, reason: reason.to_owned(), is_old_copy: self == Cause::OldCopy })
     }
 }
 

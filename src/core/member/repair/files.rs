@@ -3,6 +3,7 @@
 //! ```text
 //! member/peers.json    who this member is and where its peers are, for when neither log nor store can tell
 //! member/damage.json   the last process has ended because of damage that a boot would not find
+//! member/history.json  the identity of the history; the log has a copy beside it
 //! member/aside         exists while log and store are being put aside
 //! damaged/member/      what the last repair has put aside; `lockstepctl salvage` can read it
 //! ```
@@ -16,14 +17,16 @@ use serde::{Deserialize, Serialize};
 use super::Part;
 use crate::member::boot::{SNAP_DIR, STORE_PATH, WAL_DIR};
 use crate::member::membership::Membership;
-use crate::ports::disk::{Disk, Open};
+use crate::member::membership::history::History;
+use crate::ports::disk::{Disk, Open, read_with_retry};
+use crate::wal::Wal;
 
 const ASIDE_DIR: &str = "damaged";
 const MEMBER_DIR: &str = "member";
 const PEERS_PATH: &str = "member/peers.json";
-const DAMAGE_PATH: &str = "member/damage.json";
+const DAMAGE_NAME: &str = "damage.json";
+const HISTORY_NAME: &str = "history.json";
 const MOVING_PATH: &str = "member/aside";
-const ROOM_PATH: &str = "member/room.tmp";
 const HEADROOM_BYTES: u64 = 128 << 20;
 const MOST_NOTE_BYTES: u64 = 1 << 20;
 
@@ -50,6 +53,16 @@ pub struct Peers {
 pub struct Damage {
     pub part: Part,
     pub reason: String,
+    /// The files are sound, but lack what the member has done since.
+    #[serde(default)]
+    pub is_old_copy: bool,
+}
+
+impl Damage {
+    /// Whether the note stays until the member has a new ID, or a cluster of its own.
+    pub fn forbids_boot(&self) -> bool {
+        self.is_old_copy && !mutation!(OldCopyForgotten)
+    }
 }
 
 impl Peers {
@@ -63,25 +76,52 @@ impl Peers {
 impl Files {
     /// `None` if the file is missing or unreadable.
     pub fn peers(&self) -> Option<Peers> {
-        self.read(PEERS_PATH)
+        read(&*self.disk, PEERS_PATH)
     }
 
     /// A member that has never had a peer needs no file. Without the file, no store is fetched.
     pub fn set_peers(&self, peers: &Peers) -> io::Result<()> {
         let is_needless = self.peers().map_or(peers.peer_urls.is_empty(), |known| known == *peers);
-        if is_needless { Ok(()) } else { self.write(PEERS_PATH, peers) }
+        if is_needless { Ok(()) } else { write(&*self.disk, PEERS_PATH, peers) }
+    }
+
+    /// `None` if only earlier releases have run on these files.
+    pub fn history(&self) -> Option<History> {
+        self.places(HISTORY_NAME).into_iter().find_map(|(disk, path)| read(disk, &path))
+    }
+
+    pub fn set_history(&self, history: History) -> io::Result<()> {
+        let history = history.or_later(self.history().unwrap_or_default());
+        let mut outdated =
+            self.places(HISTORY_NAME).into_iter().filter(|(disk, path)| read(*disk, path) != Some(history));
+        outdated.try_for_each(|(disk, path)| write(disk, &path, &history))
+    }
+
+    /// Before a new log is created.
+    pub(crate) fn forget_history(&self) -> io::Result<()> {
+        self.places(HISTORY_NAME).into_iter().try_for_each(|(disk, path)| remove(disk, &path))
+    }
+
+    /// Whether a member with `--wal-dir` has another log in its data directory, on which nobody has run.
+    pub fn has_unused_log(&self) -> bool {
+        self.wal_dir != WAL_DIR
+            && Wal::exists(&*self.disk, WAL_DIR).unwrap_or(false)
+            && !self.disk.exists(&format!("{WAL_DIR}/{HISTORY_NAME}")).unwrap_or(true)
     }
 
     pub fn damage(&self) -> Option<Damage> {
-        self.read(DAMAGE_PATH)
+        self.places(DAMAGE_NAME).into_iter().find_map(|(disk, path)| read(disk, &path))
     }
 
     pub fn set_damage(&self, damage: &Damage) -> io::Result<()> {
-        self.write(DAMAGE_PATH, damage)
+        let [(log_disk, beside_log), (disk, path)] = self.places(DAMAGE_NAME);
+        write(disk, &path, damage)?;
+        // A separate log could vote again after the data directory has been emptied.
+        if damage.is_old_copy && self.wal_dir != WAL_DIR { write(log_disk, &beside_log, damage) } else { Ok(()) }
     }
 
     pub fn forget_damage(&self) -> io::Result<()> {
-        self.remove(DAMAGE_PATH)
+        self.places(DAMAGE_NAME).into_iter().try_for_each(|(disk, path)| remove(disk, &path))
     }
 
     /// If so, [`Files::finish_putting_aside`] must come before a boot, since half of a member's files must not start.
@@ -93,7 +133,7 @@ impl Files {
     /// member.
     pub fn put_aside(&self) -> io::Result<()> {
         self.clear_aside()?;
-        self.write(MOVING_PATH, &())?;
+        write(&*self.disk, MOVING_PATH, &())?;
         self.finish_putting_aside()
     }
 
@@ -101,14 +141,35 @@ impl Files {
         // Files move one by one, because their directories may be mount points.
         move_files(&*self.disk, SNAP_DIR, &aside(SNAP_DIR))?;
         move_files(&*self.wal_disk, &self.wal_dir, &self.log_aside())?;
-        self.write(PEERS_PATH, &Peers { is_aside: true, ..self.peers().unwrap_or_default() })?;
-        [DAMAGE_PATH, MOVING_PATH].into_iter().try_for_each(|path| self.remove(path))
+        write(&*self.disk, PEERS_PATH, &Peers { is_aside: true, ..self.peers().unwrap_or_default() })?;
+        self.forget_damage().and_then(|()| remove(&*self.disk, MOVING_PATH))
+    }
+
+    /// Like [`Files::put_aside`], but deletes the files.
+    pub fn discard(&self) -> io::Result<()> {
+        self.put_aside().and_then(|()| self.clear_aside())
     }
 
     /// Whether the disk has space for a store of this size, beside the damaged one.
     pub fn has_room(&self, store_bytes: u64) -> bool {
-        let reserve = || self.disk.open(ROOM_PATH, Open::CreateOrExisting)?.reserve(store_bytes + HEADROOM_BYTES);
-        reserve().and(self.remove(ROOM_PATH)).is_ok()
+        try_reserve(&*self.disk, MEMBER_DIR, store_bytes).is_ok()
+    }
+
+    /// Whether log and store must go to make space for a new member with a store of this size.
+    pub(super) fn are_in_the_way(&self, store_bytes: u64) -> bool {
+        let store_bytes = store_bytes.saturating_sub(size(&*self.disk, &aside(SNAP_DIR)));
+        let log_bytes = size(&*self.wal_disk, &self.wal_dir).saturating_sub(size(&*self.wal_disk, &self.log_aside()));
+        let reserved = match self.wal_dir == WAL_DIR {
+            true => try_reserve(&*self.disk, MEMBER_DIR, store_bytes.saturating_add(log_bytes)),
+            false => try_reserve(&*self.disk, MEMBER_DIR, store_bytes)
+                .and_then(|()| try_reserve(&*self.wal_disk, &self.wal_dir, log_bytes)),
+        };
+        reserved.is_err_and(|error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+    }
+
+    /// What [`Files::discard`] would free in the data directory.
+    pub(super) fn size_bytes(&self) -> u64 {
+        [SNAP_DIR, WAL_DIR].iter().map(|dir| size(&*self.disk, dir) + size(&*self.disk, &aside(dir))).sum()
     }
 
     pub(super) fn has_store_aside(&self) -> io::Result<bool> {
@@ -139,28 +200,46 @@ impl Files {
         Ok(())
     }
 
-    fn read<T: DeserializeOwned>(&self, path: &str) -> Option<T> {
-        let file = self.disk.open(path, Open::Existing).ok()?;
-        let mut bytes = vec![0; file.len().ok()?.min(MOST_NOTE_BYTES) as usize];
-        file.read_at(0, &mut bytes).ok()?;
-        serde_json::from_slice(&bytes).ok()
+    /// The places of a note: beside the log, and in the data directory.
+    fn places(&self, name: &str) -> [(&dyn Disk, String); 2] {
+        [(&*self.wal_disk, format!("{}/{name}", self.wal_dir)), (&*self.disk, format!("{MEMBER_DIR}/{name}"))]
     }
+}
 
-    fn write(&self, path: &str, note: &impl Serialize) -> io::Result<()> {
-        let (temporary, bytes) = (format!("{path}.tmp"), serde_json::to_vec(note)?);
-        let file = self.disk.open(&temporary, Open::CreateOrExisting)?;
-        file.write_at(0, &bytes).and_then(|()| file.set_len(bytes.len() as u64)).and_then(|()| file.sync_data())?;
-        self.disk.rename(&temporary, path)?;
-        self.disk.sync_dir(MEMBER_DIR)
-    }
+fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &str) -> Option<T> {
+    let file = disk.open(path, Open::Existing).ok()?;
+    let mut bytes = vec![0; file.len().ok()?.min(MOST_NOTE_BYTES) as usize];
+    read_with_retry(&*file, 0, &mut bytes).ok()?;
+    serde_json::from_slice(&bytes).ok()
+}
 
-    fn remove(&self, path: &str) -> io::Result<()> {
-        if self.disk.exists(path)? {
-            self.disk.remove(path).and_then(|()| self.disk.sync_dir(MEMBER_DIR))
-        } else {
-            Ok(())
-        }
-    }
+fn write(disk: &dyn Disk, path: &str, note: &impl Serialize) -> io::Result<()> {
+    let (temporary, bytes) = (format!("{path}.tmp"), serde_json::to_vec(note)?);
+    let file = disk.open(&temporary, Open::CreateOrExisting)?;
+    file.write_at(0, &bytes).and_then(|()| file.set_len(bytes.len() as u64)).and_then(|()| file.sync_data())?;
+    disk.rename(&temporary, path)?;
+    disk.sync_dir(parent(path))
+}
+
+fn remove(disk: &dyn Disk, path: &str) -> io::Result<()> {
+    if disk.exists(path)? { disk.remove(path).and_then(|()| disk.sync_dir(parent(path))) } else { Ok(()) }
+}
+
+fn try_reserve(disk: &dyn Disk, dir: &str, bytes: u64) -> io::Result<()> {
+    let path = format!("{dir}/room.tmp");
+    let reserve = || disk.open(&path, Open::CreateOrExisting)?.reserve(bytes.saturating_add(HEADROOM_BYTES));
+    reserve().and(remove(disk, &path))
+}
+
+/// The size of the log or the store in a directory.
+fn size(disk: &dyn Disk, dir: &str) -> u64 {
+    let names = disk.list(dir).unwrap_or_default().into_iter();
+    let own = names.filter(|name| name == "db" || name.ends_with(".seg") || name.ends_with(".spare"));
+    own.filter_map(|name| disk.open(&format!("{dir}/{name}"), Open::Existing).ok()?.len().ok()).sum()
+}
+
+fn parent(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
 fn aside(path: &str) -> String {
@@ -172,7 +251,9 @@ fn move_files(disk: &dyn Disk, from: &str, to: &str) -> io::Result<()> {
     if !disk.exists(from)? {
         return Ok(());
     }
-    for name in disk.list(from)?.iter().filter(|name| name.ends_with(".seg") || *name == "db") {
+    for name in
+        disk.list(from)?.iter().filter(|name| name.ends_with(".seg") || ["db", HISTORY_NAME].contains(&&name[..]))
+    {
         move_file(disk, &format!("{from}/{name}"), &format!("{to}/{name}"))?;
     }
     // A new log has the sequence numbers of the old one, so it must not reuse a segment.

@@ -118,9 +118,10 @@ impl Helper {
     /// [`Sponsor::decide`], within the allowance. Call [`Helper::changed`] once a change is applied.
     pub fn sponsor(&self, now: Instant, sponsor: &Sponsor, applicant: &Applicant, unix_s: u64) -> Decision {
         match (sponsor.decide(applicant, unix_s), self.allowance.lock().check(now, &applicant.peer_urls)) {
-            (Decision::Say(Verdict::PutAside) | Decision::Change(Change::Remove { .. }), Err(why)) => {
-                Decision::Say(Verdict::Wait(why))
-            }
+            (
+                Decision::Say(Verdict::PutAside | Verdict::Redundant { .. }) | Decision::Change(Change::Remove { .. }),
+                Err(why),
+            ) => Decision::Say(Verdict::Wait(why)),
             (decision, _) => decision,
         }
     }

@@ -8,6 +8,7 @@
 //! rows     unreadable rows are fetched while the member runs
 //! store    a member with a sound log keeps its ID, and fetches a store before it boots
 //! rejoin   a member without a sound log has itself replaced, under a new ID
+//! precheck what must hold before a member is removed
 //! files    what a repair keeps in the data directory
 //! ```
 
@@ -15,6 +16,7 @@ mod cause;
 pub mod files;
 pub mod helper;
 pub mod patient;
+pub mod precheck;
 pub mod rejoin;
 pub mod rounds;
 pub mod rows;
@@ -32,6 +34,9 @@ use super::boot;
 use super::membership::Membership;
 use crate::mvcc::{BUG, BadBytes, OpenError};
 use crate::ports::clock::Instant;
+
+/// The end of each error about damage, identity or a lost quorum.
+pub const DOCTOR: &str = "for the next step, run `lockstepctl doctor`";
 
 /// A member gives one peer so many stores, or new IDs, in a row, and then one in each pause.
 const BURST: u64 = 6;
@@ -88,10 +93,13 @@ impl Flags {
         self.auto_rejoin && files.peers().is_some_and(|noted| !noted.is_aside)
     }
 
-    /// Leaves a note for the next process, if that can repair the damage. Returns whether the note is durable.
+    /// Leaves a note for the next process, if that can repair the damage, or must not vote. Returns whether the note is
+    /// durable, and the next process will try a repair.
     pub fn note(self, files: &Files, damage: &Damage) -> bool {
         let has_peers = || files.peers().is_some_and(|noted| !noted.peer_urls.is_empty());
-        self.cover(damage.part) && has_peers() && files.set_damage(damage).is_ok()
+        let is_repaired = self.cover(damage.part) && has_peers();
+        let is_noted = (is_repaired || damage.forbids_boot()) && files.set_damage(damage).is_ok();
+        is_noted && is_repaired
     }
 }
 
@@ -113,6 +121,12 @@ impl Allowance {
         self.clear_at.retain(|_, at| *at > now.0);
         *self.clear_at.entry(peer_urls.to_vec()).or_insert(now.0) += PAUSE_MS;
     }
+}
+
+/// Ends a text with [`DOCTOR`], which it then has once.
+pub fn with_doctor(text: impl std::fmt::Display) -> String {
+    let text = text.to_string().replace(&format!("; {DOCTOR}"), "");
+    format!("{}; {DOCTOR}", text.trim_end_matches('.'))
 }
 
 /// Whether a member helps those who reach its peer port. A repair hands out all data, or changes the members. With

@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 
-use super::files::Files;
+use super::files::{Damage, Files};
 use super::helper::Declined;
 use super::rejoin::{Applicant, Heard, Place, Plan, Presence, Search, Verdict};
 use super::store::{Fetcher, Question};
-use super::{Flags, Part};
+use super::{DOCTOR, Flags, Part};
 use crate::member::boot;
 use crate::member::membership::guard::Local;
+use crate::member::membership::history::History;
 use crate::ports::clock::Instant;
 use crate::wal;
 
@@ -42,6 +43,8 @@ pub struct Setup {
 pub enum Symptom {
     /// The last process has left a note. The files may still open.
     Noted,
+    /// Likewise, but the files are sound, and must not vote.
+    OldCopy,
     BootFails,
     /// The boot has put an empty store in the place of a missing one. That must not displace what is aside.
     NoStore,
@@ -54,6 +57,14 @@ pub struct Patient {
     round: Option<Round>,
     began: Option<Instant>,
     has_waited: bool,
+}
+
+/// What a member tells operators while it waits.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Waiting {
+    /// See [`Patient::kind`].
+    pub kind: &'static str,
+    pub reason: String,
 }
 
 pub enum Input {
@@ -95,6 +106,8 @@ pub enum Outcome {
     },
     /// Call [`Files::put_aside`], and start as an empty member.
     PutAside,
+    /// Likewise with [`Files::discard`], because the disk is too small for old and new files.
+    Discard,
     /// Start as an initial member of a new cluster.
     Bootstrap,
     Enter {
@@ -105,7 +118,7 @@ pub enum Outcome {
 
 enum Goal {
     Store { fetcher: Box<Fetcher>, symptom: Symptom, pause_ms: u64 },
-    PutAside,
+    PutAside { files: Files, is_sound: bool },
     Place { others: Vec<(String, Vec<String>)> },
 }
 
@@ -120,6 +133,10 @@ struct Round {
 }
 
 impl Symptom {
+    pub fn of_note(damage: &Damage) -> Symptom {
+        if damage.is_old_copy { Symptom::OldCopy } else { Symptom::Noted }
+    }
+
     pub fn of(error: &boot::Error) -> Symptom {
         match error {
             boot::Error::LogTooLate { applied: 0, .. } => Symptom::NoStore,
@@ -143,7 +160,7 @@ impl Setup {
         let goal = match fetches.then(|| Fetcher::open(self.files.clone(), options)) {
             Some(Ok(fetcher)) => Goal::Store { fetcher: Box::new(fetcher), symptom, pause_ms: PAUSE_MS },
             Some(Err(error)) if !self.flags.auto_rejoin || Part::of(&error) != Some(Part::Log) => return Err(error),
-            Some(Err(_)) | None => Goal::PutAside,
+            Some(Err(_)) | None => Goal::PutAside { files: self.files.clone(), is_sound: symptom == Symptom::OldCopy },
         };
         Ok(self.patient(goal, None, None))
     }
@@ -156,7 +173,11 @@ impl Setup {
     fn patient(&self, goal: Goal, founds: Option<u64>, owner: Option<u64>) -> Patient {
         let (noted, has_files) = (self.files.peers(), !matches!(goal, Goal::Place { .. }));
         let (lost_id, cluster_id) = noted.as_ref().map_or((0, 0), |noted| (noted.member_id, noted.cluster_id));
-        let applicant = Applicant { has_files, lost_id, cluster_id, ..self.applicant.clone() };
+        let mut applicant = Applicant { has_files, lost_id, cluster_id, ..self.applicant.clone() };
+        if let Goal::PutAside { files, is_sound } = &goal {
+            (applicant.history, applicant.is_sound) = (files.history(), *is_sound);
+            applicant.files_bytes = files.size_bytes();
+        }
         let search = Search::new(applicant, noted.as_ref(), founds, owner);
         Patient { goal, search, urls: self.urls(), round: None, began: None, has_waited: false }
     }
@@ -184,9 +205,23 @@ impl Patient {
         Some(Local { member_id, cluster_id })
     }
 
-    /// A member with this peer URL has dialled. Members that were added later are not in the flags.
-    pub fn called_by(&mut self, url: &str) {
+    /// What the member lacks.
+    pub fn kind(&self) -> &'static str {
+        match self.goal {
+            Goal::Store { .. } => "store",
+            Goal::PutAside { is_sound: true, .. } => "old-copy",
+            Goal::PutAside { .. } => "log",
+            Goal::Place { .. } => "empty",
+        }
+    }
+
+    /// A member with this peer URL has called. Members that were added later are not in the flags, and a restore may
+    /// have given their cluster another ID than the flags yield.
+    pub fn called_by(&mut self, cluster_id: u64, url: &str) {
+        let is_ignored = mutation!(ForeignCallerIgnored) && self.presence().founds != Some(cluster_id);
         if let Goal::Place { others } = &mut self.goal
+            && self.search.presence().founds.is_some()
+            && !is_ignored
             && !others.iter().flat_map(|(_, known)| known).any(|known| known == url)
         {
             others.push((url.to_owned(), vec![url.to_owned()]));
@@ -224,13 +259,13 @@ impl Patient {
             Goal::Place { others } => Some(Action::Listen(others.iter().map(|(_, urls)| urls.clone()).collect())),
             // A peer answers only at its listed URLs, which may have changed while this member was down.
             Goal::Store { .. } if self.has_waited => Some(Action::Listen(vec![Vec::from_iter(self.urls.clone())])),
-            Goal::Store { .. } | Goal::PutAside => None,
+            Goal::Store { .. } | Goal::PutAside { .. } => None,
         }
     }
 
     fn hear(&mut self, answers: Vec<Heard>) -> Option<Action> {
         let Goal::Place { others } = &self.goal else {
-            if let (Some(local), [Heard::Cluster { cluster_id, members }]) = (self.local(), &answers[..])
+            if let (Some(local), [Heard::Cluster { cluster_id, members, .. }]) = (self.local(), &answers[..])
                 && *cluster_id == local.cluster_id
             {
                 let peers = members.iter().filter(|peer| peer.id != local.member_id);
@@ -268,7 +303,9 @@ impl Patient {
             round.asked.clone_from(&url);
             return match &self.goal {
                 Goal::Store { fetcher, .. } => Action::Fetch { url, question: fetcher.question() },
-                Goal::PutAside | Goal::Place { .. } => Action::Apply { url, applicant: self.search.applicant.clone() },
+                Goal::PutAside { .. } | Goal::Place { .. } => {
+                    Action::Apply { url, applicant: self.search.applicant.clone() }
+                }
             };
         }
         let why = round.refusals.join("; ");
@@ -294,7 +331,15 @@ impl Patient {
                 sometimes!("applicant refused");
                 Some(self.give_up(why))
             }
-            (Verdict::PutAside, Goal::PutAside) => Some(Action::End(Ok(Outcome::PutAside))),
+            (Verdict::Redundant { store_bytes }, Goal::PutAside { files, .. }) => {
+                let lacks_space = files.are_in_the_way(store_bytes) && !mutation!(AsideFillsDisk);
+                Some(Action::End(Ok(if lacks_space { Outcome::Discard } else { Outcome::PutAside })))
+            }
+            // An earlier release gives this verdict without comparing histories.
+            (Verdict::PutAside, Goal::PutAside { .. }) if !self.search.applicant.may_yield_to(History::default()) => {
+                self.obey(Verdict::Wait("it cannot show that its cluster has the history of these files".to_owned()))
+            }
+            (Verdict::PutAside, Goal::PutAside { .. }) => Some(Action::End(Ok(Outcome::PutAside))),
             (Verdict::Enter(place), Goal::Place { .. }) => Some(self.enter(place)),
             (other, _) => Some(Action::End(Err(format!("a peer has answered {other:?}")))),
         }
@@ -333,10 +378,9 @@ impl Patient {
     fn give_up(&mut self, why: String) -> Action {
         match (self.round.take().and_then(|round| round.unsponsored), &self.goal) {
             (Some(place), _) => self.enter(place),
-            (None, Goal::Place { .. }) => Action::End(Err(format!(
-                "the data directory is empty, and this member cannot rejoin: {why}; use `lockstepctl member replace`, \
-                 and start it with --initial-cluster-state=existing"
-            ))),
+            (None, Goal::Place { .. }) => {
+                Action::End(Err(format!("the data directory is empty, and this member cannot rejoin: {why}; {DOCTOR}")))
+            }
             (None, _) => Action::End(Err(why)),
         }
     }

@@ -8,12 +8,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::files::Peers;
+use super::precheck::{self, Addition, Condition};
 use crate::member::membership::guard::Local;
+use crate::member::membership::history::History;
 use crate::member::membership::reconfigure::{Change, newcomer};
 use crate::member::membership::{Member, Membership, ids};
 
 /// The pause before a rejoined learner asks for its promotion again.
 pub const PROMOTION_PAUSE_MS: u64 = 200;
+const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -31,6 +34,13 @@ pub struct Applicant {
     pub cluster_id: u64,
     /// An operator has made this member a learner, and it stays one.
     pub stays_learner: bool,
+    /// That of the files. `None` if only earlier releases have run on them.
+    pub history: Option<History>,
+    /// The files are not damaged, but an old copy.
+    pub is_sound: bool,
+    /// The disk space that a store could take beside the files. The host measures it for each request.
+    pub free_bytes: Option<u64>,
+    pub files_bytes: u64,
 }
 
 /// What an applicant tells those who ask at its peer URLs.
@@ -46,7 +56,13 @@ pub struct Presence {
 pub enum Heard {
     Silent,
     Applicant(Presence),
-    Cluster { cluster_id: u64, members: Vec<Member> },
+    /// A new member that has not received anything yet.
+    Newcomer,
+    Cluster {
+        cluster_id: u64,
+        members: Vec<Member>,
+        history: History,
+    },
 }
 
 /// The identity with which a new member starts.
@@ -83,6 +99,10 @@ pub struct Search {
 pub enum Verdict {
     /// The cluster has a quorum and wants this member: put the files aside, and apply again.
     PutAside,
+    /// Likewise, and the cluster is of the same history. So the files may be deleted to make space for this store.
+    Redundant {
+        store_bytes: u64,
+    },
     Enter(Place),
     /// The member must not return, for this reason.
     Refused(String),
@@ -100,6 +120,9 @@ pub struct Sponsor<'a> {
     /// The peers with which it has a connection.
     pub connected: &'a [u64],
     pub max_learners: u64,
+    /// The members that it knows to be damaged or corrupt, itself included.
+    pub unsound: &'a [(u64, Condition)],
+    pub store_bytes: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,6 +141,15 @@ impl Applicant {
     /// Whether a process may have voted or acknowledged entries as this member.
     pub fn has_run(&self, member: &Member) -> bool {
         (!member.client_urls.is_empty() || member.id == self.lost_id) && !mutation!(WipedMemberKeepsId)
+    }
+
+    /// Whether the files may be given up for a cluster of this history. Damaged files may, unless they are known to be
+    /// of another one. Sound files need proof, or neither side may have begun since there are identities.
+    pub fn may_yield_to(&self, cluster: History) -> bool {
+        let own = self.history.unwrap_or_default();
+        let is_old = |history: History| history.is_unknown() || history == History::INHERITED;
+        !own.differs(cluster)
+            && (!self.is_sound || own.is_named() && cluster.is_named() || is_old(own) && is_old(cluster))
     }
 
     /// Only the process that has a member's URLs may have that member replaced. `heard` is the answer at these URLs.
@@ -145,7 +177,7 @@ impl Search {
     /// `heard` has all other members of the flags, by name.
     pub fn hear(&mut self, heard: &[(String, Heard)]) -> Plan {
         for (_, heard) in heard {
-            let Heard::Cluster { cluster_id, members } = heard else { continue };
+            let Heard::Cluster { cluster_id, members, .. } = heard else { continue };
             // The cluster's ID derives from its token, which members that were added later may lack.
             if self.founds == Some(*cluster_id) {
                 self.applicant.token = None;
@@ -174,7 +206,7 @@ impl Search {
     /// so if none of them will ever be a sponsor. The guard then protects the cluster.
     pub fn unsponsored_place(&self, heard: &[(String, Heard)]) -> Option<Place> {
         let mut places = heard.iter().filter_map(|(_, heard)| {
-            let Heard::Cluster { cluster_id, members } = heard else { return None };
+            let Heard::Cluster { cluster_id, members, .. } = heard else { return None };
             let own = self.applicant.among(members).filter(|own| !self.applicant.has_run(own));
             Some(own.map(|own| Place { member_id: own.id, cluster_id: *cluster_id, members: members.clone() }))
         });
@@ -189,7 +221,7 @@ impl Search {
 pub fn plan(applicant: &Applicant, founds: Option<u64>, heard: &[(String, Heard)]) -> Plan {
     let is_new = |heard: &Heard| matches!(heard, Heard::Applicant(other) if other.founds.is_some());
     let places = heard.iter().filter_map(|(_, heard)| match heard {
-        Heard::Cluster { cluster_id, members } => Some((*cluster_id, members, applicant.among(members))),
+        Heard::Cluster { cluster_id, members, .. } => Some((*cluster_id, members, applicant.among(members))),
         _ => None,
     });
     let places = Vec::from_iter(places);
@@ -212,15 +244,42 @@ pub fn plan(applicant: &Applicant, founds: Option<u64>, heard: &[(String, Heard)
         return Plan::Wait("the members of --initial-cluster belong to different clusters: list only one".to_owned());
     }
     // A member that is silent or damaged may be the only one that knows of an earlier start.
-    let have_all_answered = heard.iter().all(|(_, heard)| is_new(heard) || matches!(heard, Heard::Cluster { .. }));
+    let have_all_answered =
+        heard.iter().all(|(_, heard)| is_new(heard) || matches!(heard, Heard::Cluster { .. } | Heard::Newcomer));
     let unstarted =
         |listed: Option<&Member>| listed.filter(|member| !applicant.has_run(member)).map(|member| member.id);
     match unstarted(listed) {
         Some(member_id) if have_all_answered && places.iter().all(|place| unstarted(place.2) == Some(member_id)) => {
             Plan::Enter(Place { member_id, cluster_id, members: members.clone() })
         }
+        _ if listed.is_none() && founds.is_some() && is_meant_for_another(applicant, members, heard) => {
+            Plan::Wait(format!(
+                "--initial-cluster describes a new cluster, but names a member of cluster {cluster_id:x}: correct it, or \
+             use --initial-cluster-state=existing to join that cluster"
+            ))
+        }
         _ => Plan::Apply,
     }
+}
+
+/// Whether the flags share only a minority with this cluster, on both sides. The default token shows no intent to join.
+fn is_meant_for_another(applicant: &Applicant, members: &[Member], heard: &[(String, Heard)]) -> bool {
+    let is_member = |(name, heard): &&(String, Heard)| match heard {
+        Heard::Cluster { .. } | Heard::Newcomer => true,
+        Heard::Silent => members.iter().any(|member| member.name == *name),
+        Heard::Applicant(_) => false,
+    };
+    let shared = heard.iter().filter(is_member).count();
+    applicant.token.as_deref() == Some(DEFAULT_TOKEN)
+        && 2 * shared < members.len().min(heard.len() + 1)
+        && !mutation!(OutsiderJoins)
+}
+
+/// Whether a peer has restored data, and waits for its first quorum. An empty initial member then joins instead of
+/// bootstrapping: without a log it cannot campaign, so empty members cannot outvote the data.
+pub fn awaits_quorum(cluster_id: u64, heard: &Heard) -> bool {
+    matches!(heard, Heard::Cluster { cluster_id: theirs, history, .. } if *theirs == cluster_id && history.is_pending())
+        && !mutation!(EmptyOutvotesRestore)
 }
 
 impl Sponsor<'_> {
@@ -234,6 +293,11 @@ impl Sponsor<'_> {
         }
         if ![0, cluster_id].contains(&applicant.cluster_id) {
             return refuse(format!("the data directory is of cluster {:x}, not {cluster_id:x}", applicant.cluster_id));
+        }
+        let history = self.membership.history();
+        if applicant.has_files && !applicant.may_yield_to(history) && !mutation!(StrangerSponsors) {
+            let (own, theirs) = (applicant.history.unwrap_or_default().shown(), history.shown());
+            return wait(format!("the files are of history {own}, but that cluster is of history {theirs}"));
         }
         if applicant.cluster_id == 0 && applicant.token.as_ref().is_some_and(|token| token != self.token) {
             return wait(format!(
@@ -258,11 +322,15 @@ impl Sponsor<'_> {
             None if applicant.has_files => {
                 refuse("it has been removed from the cluster; to add it again, empty its data directory".to_owned())
             }
-            Some(_) if applicant.has_files => Decision::Say(Verdict::PutAside),
-            Some(member) if !applicant.has_run(member) => {
+            Some(member) if !applicant.has_files && !applicant.has_run(member) => {
                 let members = self.membership.members().cloned().collect();
                 Decision::Say(Verdict::Enter(Place { member_id: member.id, cluster_id, members }))
             }
+            _ if let Err(why) = self.precheck(applicant, listed) => wait(why),
+            Some(_) if self.has_all_of(applicant) => {
+                Decision::Say(Verdict::Redundant { store_bytes: self.store_bytes })
+            }
+            Some(_) if applicant.has_files => Decision::Say(Verdict::PutAside),
             Some(member) => Decision::Change(Change::Remove { id: member.id }),
             None => {
                 let peer_urls = applicant.peer_urls.clone();
@@ -275,12 +343,41 @@ impl Sponsor<'_> {
             }
         }
     }
+
+    /// Whether this cluster has each acknowledged write in the applicant's files.
+    fn has_all_of(&self, applicant: &Applicant) -> bool {
+        let history = self.membership.history();
+        let is_same = |own: History| own.is_named() && history.is_named() && !own.differs(history);
+        applicant.has_files && (applicant.history.is_some_and(is_same) || mutation!(StrangerSponsors))
+    }
+
+    fn precheck(&self, applicant: &Applicant, leaves: Option<&Member>) -> Result<(), String> {
+        let condition = |id: u64| match self.unsound.iter().find(|(unsound, _)| *unsound == id) {
+            _ if id != self.local.member_id && !self.connected.contains(&id) => Condition::Absent,
+            Some((_, condition)) => *condition,
+            None if id == self.local.member_id => Condition::Sound,
+            None => Condition::Runs,
+        };
+        let stays = |member: &&Member| Some(*member) != leaves;
+        let voters = Vec::from_iter(self.membership.voters().filter(stays).map(|it| (it.shown(), condition(it.id))));
+        let freed_bytes = if self.has_all_of(applicant) { applicant.files_bytes } else { 0 };
+        let addition = Addition {
+            learners: self.membership.learners().filter(stays).count() as u64,
+            max_learners: self.max_learners,
+            store_bytes: self.store_bytes,
+            free_bytes: applicant.free_bytes.map(|free_bytes| free_bytes.saturating_add(freed_bytes)),
+        };
+        precheck::check(&voters, Some(addition))
+    }
 }
 
 /// Whether a removed member has only been replaced by a later life of its own, as when its volume was missing at one
 /// start. Its directory is then an old copy. `own` is its entry, and `heard` the answer of a peer.
-pub fn is_superseded(cluster_id: u64, own: &Member, heard: &Heard) -> bool {
-    let Heard::Cluster { cluster_id: theirs, members } = heard else { return false };
+pub fn is_superseded(cluster_id: u64, own_history: History, own: &Member, heard: &Heard) -> bool {
+    let Heard::Cluster { cluster_id: theirs, members, history } = heard else { return false };
+    if history.differs(own_history) && !mutation!(StrangerSponsors) {
+        return false;
+    }
     let successor = members.iter().find(|member| member.id != own.id && member.peer_urls == own.peer_urls);
     *theirs == cluster_id && successor.is_some_and(|it| rejoined_ids(cluster_id, &it.peer_urls).any(|id| id == it.id))
 }

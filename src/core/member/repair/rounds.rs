@@ -145,7 +145,7 @@ impl Rounds {
             }
             None => {
                 let reason = "the store is damaged in a place that copies of rows cannot replace".to_owned();
-                Outcome::Restart(Damage { part: Part::Store, reason })
+                Outcome::Restart(Damage { part: Part::Store, reason, is_old_copy: false })
             }
         })
     }

@@ -349,7 +349,7 @@ impl Consensus {
                 self.release(effects);
             }
             Input::ObsoleteLog(index) => {
-                self.node.mut_store().obsolete = index;
+                self.node.mut_store().obsolete = index.max(self.node.store().obsolete);
                 // The store of an earlier snapshot has the former cluster version.
                 if self.node.mut_store().prepared.index().is_some_and(|kept| kept <= index) {
                     self.drop_snapshot(effects);
@@ -560,7 +560,7 @@ impl Consensus {
                 let reason = format!(
                     "leader {:x} has another entry {index} than the one that this member has committed: the other \
                      members have lost acknowledged writes, as after a start from an old copy of a data directory. \
-                     Keep this directory, which has these writes; `lockstepctl salvage` makes a cluster of it",
+                     Keep this directory, which has these writes",
                     inbound.from
                 );
                 return self.stop(reason, effects);
@@ -572,8 +572,7 @@ impl Consensus {
                 self.stop(
                     format!(
                         "leader {:x} says that this member has acknowledged entry {}, but its log ends at {}: was the \
-                         data directory truncated, lost or restored from an old copy? remove the member from the \
-                         cluster and add it again",
+                         data directory truncated, lost or restored from an old copy?",
                         inbound.from,
                         inbound.commit,
                         self.node.raft.raft_log.last_index()
