@@ -1,14 +1,18 @@
-//! Drives the core's [`Guard`] against a member that has lost its data directory: asks peers, and waits.
+//! Drives the core's [`Guard`] against a member that has lost its data directory, and its [`Border`] against members of
+//! other histories.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::border::{Border, Claim};
 use lockstep_core::member::membership::guard::{
     ASK_TIMEOUT_MS, Answer, Effect, Finding, ForeignCluster, Guard, Input, Local, judge,
 };
+use lockstep_core::member::membership::history::History;
 use lockstep_core::member::raft::Input as RaftInput;
+use lockstep_core::member::repair::with_doctor;
 use lockstep_core::ports::clock::Clock;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::raftpb::Message;
@@ -25,15 +29,29 @@ pub(crate) struct GuardDriver {
     guard: Mutex<Guard>,
     /// A copy of [`Guard::is_open`], so that the messages to a confirmed member need no lock.
     is_open: AtomicBool,
+    border: Mutex<Border>,
     node: Arc<Node>,
     clock: RealClock,
     fatal: Fatal,
 }
 
 impl GuardDriver {
-    pub(crate) fn new(guard: Guard, node: Arc<Node>, clock: RealClock, fatal: Fatal) -> Arc<GuardDriver> {
+    pub(crate) fn new(
+        guard: Guard,
+        noted: Option<History>,
+        node: Arc<Node>,
+        clock: RealClock,
+        fatal: Fatal,
+    ) -> Arc<GuardDriver> {
         let is_open = AtomicBool::new(guard.is_open());
-        Arc::new(GuardDriver { guard: Mutex::new(guard), is_open, node, clock, fatal })
+        Arc::new(GuardDriver {
+            guard: Mutex::new(guard),
+            is_open,
+            border: Mutex::new(Border::new(noted)),
+            node,
+            clock,
+            fatal,
+        })
     }
 
     /// Returns the messages that consensus may have now. Messages that the guard releases later go to the mailbox.
@@ -59,6 +77,23 @@ impl GuardDriver {
     /// This process has published its attributes through the log.
     pub(crate) fn published(self: &Arc<Self>) {
         self.release(self.step(Input::Published));
+    }
+
+    pub(crate) fn claim(&self, peer: u64) -> Claim {
+        self.border.lock().claim(&self.node.status(), &self.node.membership(), peer)
+    }
+
+    pub(crate) fn answered(&self, peer: u64, theirs: Option<&Claim>) -> Claim {
+        self.border.lock().answered(&self.node.status(), &self.node.membership(), peer, theirs)
+    }
+
+    pub(crate) fn stranger_called(&self, peer: u64, theirs: &Claim) {
+        if self.claim(peer).is_second_cluster(&self.node.membership(), theirs) {
+            (self.fatal)(format!(
+                "this member has bootstrapped a second cluster on an empty data directory: its former cluster still \
+                 serves, and member {peer:x} calls it"
+            ));
+        }
     }
 
     fn is_open(&self) -> bool {
@@ -95,7 +130,16 @@ impl GuardDriver {
         if let Some(answer) = self.ask_through_detour(&peer).await {
             return self.release(self.step(Input::Answer { peer, answer }));
         }
-        let answer = members_of(&self.node.dialer, &peer).await;
+        let (node, claim) = (&self.node, self.claim(peer.id));
+        let local = Local { member_id: node.member_id, cluster_id: node.cluster_id };
+        let mut answer = members_of(&node.dialer, &peer).await;
+        // A start that the former cluster remembers is no reason for a restored member to stop.
+        if matches!(answer, Answer::Cluster { .. })
+            && !claim.history.is_unknown()
+            && peer::is_stranger(&node.dialer, &peer.peer_urls, local, claim, ASK_TIMEOUT).await
+        {
+            answer = Answer::Silent;
+        }
         if matches!(answer, Answer::Cluster { cluster_id, .. } if cluster_id == self.node.cluster_id)
             && let Err(reason) = versions::check_releases(self.node.peers(), std::iter::once(peer.clone())).await
             && !self.is_open()
@@ -135,9 +179,9 @@ pub(crate) async fn ask_peers(
 ) -> Result<(), String> {
     let Local { member_id, cluster_id } = local;
     for member in peers.iter().filter(|m| m.id != member_id) {
-        match judge(local, member, &members_of(dialer, member).await, foreign)? {
+        match judge(local, member, &members_of(dialer, member).await, foreign).map_err(with_doctor)? {
             Finding::Confirms => {
-                versions::check_releases(peer::Peers { dialer, cluster_id }, std::iter::once(member.clone())).await?;
+                versions::check_releases(peer::Peers::of(dialer, cluster_id), std::iter::once(member.clone())).await?;
             }
             Finding::Foreign { cluster_id: remote } => tracing::warn!(
                 "remote-peer-urls" = %member.peer_urls.join(","), "remote-cluster-id" = %format_args!("{remote:x}"),

@@ -9,6 +9,7 @@ use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease::serve::Unable;
 use lockstep_core::member::membership::Membership;
+use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::raft::Input;
 use lockstep_core::mvcc::read::Revision;
 use lockstep_core::ports::network::{Links, Network};
@@ -249,6 +250,18 @@ impl peer::Handler for PeerHandler {
         })
     }
 
+    fn claim(&self, peer: u64) -> Option<Claim> {
+        Some(self.guard.claim(peer))
+    }
+
+    fn answered(&self, peer: u64, theirs: Option<&Claim>) -> Option<Claim> {
+        Some(self.guard.answered(peer, theirs))
+    }
+
+    fn stranger_called(&self, peer: u64, theirs: &Claim) {
+        self.guard.stranger_called(peer, theirs);
+    }
+
     fn removed_from_cluster(&self, peer: u64) {
         if let Some(node) = self.node.get() {
             tracing::error!("remote-peer-id" = %format_args!("{peer:x}"), "{REMOVED}");
@@ -312,6 +325,10 @@ pub(crate) async fn follow_membership(node: Arc<Node>, transport: peer::Transpor
                 tokio::time::sleep(REMOVE_DELAY).await;
                 transport.remove_peer(id);
             });
+        }
+        if now.history() != known.history() {
+            tracing::info!(history = now.history().shown(), "set the identity of this member's history");
+            transport.review_peers();
         }
         log_changes(&node, &known, &now);
         known = now;

@@ -29,7 +29,7 @@ const PUBLISH_PATIENCE: Duration = Duration::from_secs(1);
 /// is lost if it is sent to a leader that has just lost its leadership, which is common while members join. So the
 /// proposal is repeated after a short time; a duplicate is harmless.
 pub(crate) async fn publish(node: &Node, name: &str, client_urls: &[String]) {
-    let asks = node.membership().lacks_announcements(node.member_id);
+    let asks = node.membership().lacks_announcements(node.member_id) || node.membership().lacks_history();
     let generation = generation_to_announce(node).await.unwrap_or_else(|| announced(node));
     publish_as(node, name, client_urls, generation, asks).await;
 }

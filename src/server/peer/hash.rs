@@ -20,7 +20,7 @@ use super::client::{Link, RequestError, read_body, within};
 use super::conn::PeerUrl;
 use super::http::{Answer, collect};
 use super::identity::{Incompatible, X_ETCD_CLUSTER_ID, hex_value, text};
-use super::own::{Peers, check_cluster};
+use super::own::Peers;
 
 pub(super) const PATH: &str = "/members/hashkv";
 const MAX_REQUEST_BYTES: usize = 4 * 1024;
@@ -107,7 +107,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
 impl Peers<'_> {
     /// Asks a member for its hash. Tries its URLs one after the other, and returns the first hash that is its own.
     pub(crate) async fn hash_kv(self, member: &Member, revision: i64, limit: Duration) -> Result<PeerHash, HashError> {
-        first_hash(self.dialer, Some((self.cluster_id, member.id)), &member.peer_urls, revision, limit).await
+        first_hash(self.dialer, Some((self, member.id)), &member.peer_urls, revision, limit).await
     }
 }
 
@@ -125,7 +125,7 @@ pub async fn get_hash_kv(
 /// `ids` are those of the cluster and of the member that must answer.
 async fn first_hash(
     dialer: &Dialer,
-    ids: Option<(u64, u64)>,
+    ids: Option<(Peers<'_>, u64)>,
     urls: &[String],
     revision: i64,
     limit: Duration,
@@ -161,15 +161,20 @@ async fn first_hash(
     Err(last)
 }
 
-async fn ask(dialer: &Dialer, ids: Option<(u64, u64)>, url: &str, revision: i64) -> Result<HashResponse, RequestError> {
+async fn ask(
+    dialer: &Dialer,
+    ids: Option<(Peers<'_>, u64)>,
+    url: &str,
+    revision: i64,
+) -> Result<HashResponse, RequestError> {
     let mut link = Link::open(dialer, &url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?).await?;
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    headers.extend(ids.map(|(cluster_id, _)| (X_ETCD_CLUSTER_ID, hex_value(cluster_id))));
+    headers.extend(ids.map(|(peers, _)| (X_ETCD_CLUSTER_ID, hex_value(peers.cluster_id))));
     let question = Bytes::from(serde_json::to_vec(&Question { revision }).expect("a number"));
     let response = link.send(Method::GET, PATH, headers, question).await?;
     // Early releases of etcd 3.5 ignore the header of the request.
-    ids.map_or(Ok(()), |(cluster_id, _)| check_cluster(response.headers(), cluster_id))?;
+    ids.map_or(Ok(()), |(peers, _)| peers.check_answer(response.headers()))?;
     let status = response.status();
     let body = read_body(response).await?;
     if status != StatusCode::OK {

@@ -36,7 +36,8 @@ use super::outbox::StreamKind;
 use super::snapshot::{self, Chunks, Failure};
 use super::stream_body::StreamBody;
 use super::{
-    READ_TIMEOUT, Refusal, Shared, client, hash, lease, lease_messages, probe, promote, relay, relayed_requests, repair,
+    READ_TIMEOUT, Refusal, Shared, border, client, hash, lease, lease_messages, probe, promote, relay,
+    relayed_requests, repair,
 };
 use crate::wire::date;
 
@@ -101,7 +102,12 @@ async fn serve_connection(shared: Arc<Shared>, accepted: Accepted) {
         served_before.store(true, Ordering::Relaxed);
         let (shared, remote) = (shared.clone(), remote.clone());
         async move {
-            let mut answer = route(shared, request, &remote).await;
+            let (claim, refusal) = shared.meet_caller(request.headers());
+            let mut answer = match refusal {
+                Some(refusal) => with_cluster_id(&shared, refusal),
+                None => route(shared, request, &remote).await,
+            };
+            answer.headers_mut().extend(claim.map(border::header));
             date::add(answer.headers_mut());
             Ok::<_, Infallible>(answer)
         }

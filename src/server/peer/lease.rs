@@ -264,7 +264,7 @@ impl LeaseClient {
     async fn connect(&self, url: &str, limit: Duration) -> Result<Link, RequestError> {
         let dialer = &self.pool.dialer;
         if let Some(cluster_id) = self.pool.cluster_id {
-            Peers { dialer, cluster_id }.check(url, limit).await?;
+            Peers::of(dialer, cluster_id).check(url, limit).await?;
         }
         Link::open(dialer, &url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?).await
     }

@@ -11,7 +11,7 @@
 //! pipeline     POST /raft, four at a time                      probe     GET /raft/probing, every four seconds
 //! http         answers the requests of peers                   client    requests to a peer outside of raft
 //! identity     headers, versions, cluster id                   status    active or not, and since when
-//! conn         the connections to peers
+//! conn         the connections to peers                        border    refuses members of other histories
 //! stream_body  writes an outbox into its connection
 //! hash         the hash of a member's history, for its peers
 //! promote      a member asks the leader to promote a learner
@@ -28,6 +28,7 @@
 //! again. The transport does not trust peers: a message reaches the [`Handler`] only after its size, its receiver,
 //! its sender and the order of its entries have been checked.
 
+mod border;
 pub mod client;
 mod conn;
 mod hash;
@@ -58,6 +59,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::relay::{Envelope, Relay};
 use lockstep_core::mvcc::read::Revision;
@@ -69,6 +71,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tracing::{info, warn};
 
+pub(crate) use self::border::is_stranger;
 pub use self::client::{
     ClusterError, RemoteCluster, RemoteMember, Versions, get_cluster_from_peers, get_version, has_downgrades,
 };
@@ -213,6 +216,19 @@ pub trait Handler: Send + Sync + 'static {
     fn hash_kv(&self, _revision: i64) -> HashFuture<'_> {
         Box::pin(std::future::ready(Err("this member has not started yet".to_owned())))
     }
+    /// What this member tells the peer about its history. With `None`, all peers are accepted by their cluster ID.
+    #[doc(hidden)]
+    fn claim(&self, _peer: u64) -> Option<Claim> {
+        None
+    }
+    /// Like [`Handler::claim`], after the process at the peer's URL has answered.
+    #[doc(hidden)]
+    fn answered(&self, _peer: u64, _theirs: Option<&Claim>) -> Option<Claim> {
+        None
+    }
+    /// A request from another history has been refused.
+    #[doc(hidden)]
+    fn stranger_called(&self, _peer: u64, _theirs: &Claim) {}
     /// Whether `peer` was permanently removed from the cluster.
     fn is_removed(&self, peer: u64) -> bool;
     /// `peer` reports that *this* member was removed from the cluster. As in etcd, the member should then stop. This
@@ -249,6 +265,7 @@ struct Shared {
     leases: LeaseClient,
     relayed_transfers: Semaphore,
     helper: OnceLock<Weak<dyn repair::Helper>>,
+    seen: Mutex<border::Seen>,
     paused: AtomicBool,
     stopped: watch::Sender<bool>,
 }
@@ -267,7 +284,7 @@ impl Transport {
         let shared = Arc::new(Shared {
             identity: Identity::new(&config),
             relay: OnceLock::new(),
-            leases: LeaseClient::of(Peers { dialer: &config.dialer, cluster_id: config.cluster_id }),
+            leases: LeaseClient::of(Peers::of(&config.dialer, config.cluster_id)),
             relayed_transfers: Semaphore::new(relayed_requests::TRANSFERS),
             helper: OnceLock::new(),
             handler,
@@ -279,6 +296,7 @@ impl Transport {
             timeouts: config.timeouts,
             peers: RwLock::default(),
             bodies: Semaphore::new(http::ALL_BODIES_BYTES),
+            seen: Mutex::default(),
             paused: AtomicBool::new(false),
             stopped: watch::Sender::new(false),
         });

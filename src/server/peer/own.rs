@@ -8,9 +8,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::HeaderMap;
+use lockstep_core::member::membership::history::History;
+use lockstep_core::member::repair::DOCTOR;
 use lockstep_host::net::dialer::Dialer;
 use tracing::warn;
 
+use super::border;
 use super::client::{ClusterError, RequestError, Versions, get, get_version};
 use super::conn::PeerUrl;
 use super::identity::{X_ETCD_CLUSTER_ID, parse_hex, text};
@@ -20,9 +23,15 @@ use super::identity::{X_ETCD_CLUSTER_ID, parse_hex, text};
 pub(crate) struct Peers<'a> {
     pub dialer: &'a Dialer,
     pub cluster_id: u64,
+    pub history: History,
 }
 
-impl Peers<'_> {
+impl<'a> Peers<'a> {
+    /// For a member that does not know its history, or asks only its leader.
+    pub(crate) fn of(dialer: &'a Dialer, cluster_id: u64) -> Peers<'a> {
+        Peers { dialer, cluster_id, history: History::default() }
+    }
+
     /// Those of a member's URLs at which something answers that does not belong to another cluster. The log
     /// says for the others that this member has failed to get `what`.
     pub(crate) async fn urls(self, urls: &[String], what: &str, limit: Duration) -> Vec<String> {
@@ -52,21 +61,24 @@ impl Peers<'_> {
     pub(super) async fn check(self, url: &str, limit: Duration) -> Result<(), RequestError> {
         let url = url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?;
         match get(self.dialer, &url, "/members", limit).await {
-            Ok((headers, _)) => check_cluster(&headers, self.cluster_id),
+            Ok((headers, _)) => self.check_answer(&headers),
             // A proxy before the peer port may pass on only some paths.
             Err(RequestError::Refused { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
-}
 
-/// Fails if the headers of a response name another cluster.
-pub(super) fn check_cluster(headers: &HeaderMap, cluster_id: u64) -> Result<(), RequestError> {
-    match text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex) {
-        Some(other) if other != cluster_id => Err(RequestError::Incompatible(format!(
-            "cluster ID mismatch: the process at this URL belongs to cluster {other:x}, not {cluster_id:x}; if one \
-             cluster was restored to replace the other, stop the members of the old one"
-        ))),
-        _ => Ok(()),
+    /// Fails if the headers of a response name another cluster, or another history.
+    pub(super) fn check_answer(self, headers: &HeaderMap) -> Result<(), RequestError> {
+        let (cluster_id, history) = (self.cluster_id, border::history_in(headers));
+        match text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex) {
+            Some(other) if other != cluster_id => Err(RequestError::Incompatible(format!(
+                "cluster ID mismatch: the process at this URL belongs to cluster {other:x}, not {cluster_id:x}; {DOCTOR}"
+            ))),
+            _ if history.differs(self.history) => {
+                Err(RequestError::Incompatible(border::mismatch(self.history, history)))
+            }
+            _ => Ok(()),
+        }
     }
 }

@@ -85,9 +85,10 @@ async fn post(
             *link = Some(Link::open(&shared.dialer, &url).await?);
         }
         let open = link.as_mut().unwrap_or_else(|| unreachable!("opened above"));
-        let mut headers = shared.identity.headers();
+        let mut headers = shared.headers_for(peer.id());
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/protobuf"));
         let response = open.send(Method::POST, "/raft", headers, body).await?;
+        shared.meet_peer(peer, &response)?;
         let status = response.status();
         let text = read_body(response).await?;
         match status {

@@ -101,12 +101,13 @@ async fn dial(shared: &Shared, peer: &Remote, kind: StreamKind) -> Result<(Link,
     let url = peer.urls.pick().ok_or(RequestError::NoUrl)?;
     let opened = within(READ_TIMEOUT, "the answer to a dial", async {
         let mut link = Link::open(&shared.dialer, &url).await?;
-        let mut headers = shared.identity.headers();
+        let mut headers = shared.headers_for(peer.id());
         headers.insert(X_RAFT_TO, hex_value(peer.id()));
         headers.insert(X_LEASES, 1.into());
         shared.offer_relay(&mut headers);
         let path = format!("/raft/stream/{}/{}", kind.path(), shared.identity.member());
         let response = link.send(Method::GET, &path, headers, Default::default()).await?;
+        shared.meet_peer(peer, &response)?;
         let status = response.status();
         if status != StatusCode::OK {
             return Err(RequestError::refused(status, &read_body(response).await?));

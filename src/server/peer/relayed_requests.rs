@@ -17,7 +17,7 @@ use super::client::{RemoteMember, RequestError, get, get_with, read_body, within
 use super::conn::{PeerUrl, connect, request};
 use super::http::{Answer, collect};
 use super::identity::{X_ETCD_CLUSTER_ID, X_SERVER_FROM, hex, hex_value, parse_hex, text};
-use super::own::check_cluster;
+use super::own::Peers;
 use super::remote::Remote;
 use super::{READ_TIMEOUT, Shared, lease, snapshot};
 
@@ -70,7 +70,9 @@ pub(super) async fn serve(shared: &Shared, request: Request<Incoming>, rest: &st
         (Method::GET, MEMBERS_PATH) => {
             let answer = get(&shared.dialer, &url, path, READ_TIMEOUT).await;
             answer.and_then(|(headers, body)| {
-                check_cluster(&headers, shared.identity.cluster_id).map(|()| (StatusCode::OK, body))
+                Peers::of(&shared.dialer, shared.identity.cluster_id)
+                    .check_answer(&headers)
+                    .map(|()| (StatusCode::OK, body))
             })
         }
         (Method::GET, snapshot::WANTED_PATH) => {
@@ -81,7 +83,7 @@ pub(super) async fn serve(shared: &Shared, request: Request<Incoming>, rest: &st
                 return Answer::refuse(StatusCode::SERVICE_UNAVAILABLE, "too many snapshots are being relayed");
             };
             tokio::select! {
-                answered = transfer(shared, &url, request.into_body()) => answered,
+                answered = transfer(shared, shared.headers_for(destination.id()), &url, request.into_body()) => answered,
                 () = until_one_is_lost([origin, destination]) => Err(RequestError::TimedOut("an end of the transfer")),
             }
         }
@@ -100,9 +102,14 @@ pub(super) async fn serve(shared: &Shared, request: Request<Incoming>, rest: &st
 }
 
 /// Sender and receiver have the time limits of the transfer.
-async fn transfer(shared: &Shared, url: &PeerUrl, body: Incoming) -> Result<(StatusCode, Bytes), RequestError> {
+async fn transfer(
+    shared: &Shared,
+    headers: HeaderMap,
+    url: &PeerUrl,
+    body: Incoming,
+) -> Result<(StatusCode, Bytes), RequestError> {
     let mut connection = Connection::new(connect(&shared.dialer, url, snapshot::STALL_LIMIT).await?).await?;
-    let request = request(Method::POST, url.host(), snapshot::PATH, shared.identity.headers(), body);
+    let request = request(Method::POST, url.host(), snapshot::PATH, headers, body);
     let response = connection.send(request).await?;
     Ok((response.status(), within(READ_TIMEOUT, "the rest of the answer", read_body(response)).await?))
 }

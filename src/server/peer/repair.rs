@@ -20,6 +20,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::repair::helper::{Declined, Help};
 use lockstep_core::member::repair::patient::LISTEN_LIMIT_MS;
@@ -35,9 +36,9 @@ pub(crate) use self::ticket::{Tickets, Unproven};
 use super::client::{Link, RequestError, get, read_body, read_body_up_to, within};
 use super::conn::PeerUrl;
 use super::http::{Answer, collect, only};
-use super::identity::{X_ETCD_CLUSTER_ID, X_PEER_URLS, X_SERVER_FROM, hex_value, parse_hex, text};
+use super::identity::{X_ETCD_CLUSTER_ID, X_PEER_URLS, X_SERVER_FROM, parse_hex, text};
 use super::snapshot::{Chunks, STALL_LIMIT};
-use super::{DEFAULT_MAX_MESSAGE_BYTES, READ_TIMEOUT, Shared, Transport};
+use super::{DEFAULT_MAX_MESSAGE_BYTES, READ_TIMEOUT, Shared, Transport, border};
 
 pub(super) const PREFIX: &str = "/lockstep/repair/";
 const PRESENCE_PATH: &str = "/lockstep/repair/presence";
@@ -77,6 +78,9 @@ pub(crate) trait Helper: Send + Sync {
 pub(crate) struct Asker<'a> {
     pub dialer: &'a Dialer,
     pub local: Option<Local>,
+    pub claim: Claim,
+    /// By these, an empty peer learns that it must not bootstrap. A running member's streams tell it that.
+    pub peer_urls: &'a [String],
     /// Those that this member's peer ports confirm.
     pub tickets: &'a Tickets,
 }
@@ -125,8 +129,8 @@ impl Asker<'_> {
 
     async fn send(self, url: &str, help: Help, question: Vec<u8>) -> Result<(Link, Response<Incoming>), RequestError> {
         let mut link = Link::open(self.dialer, &url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?).await?;
-        let ids = self.local.map(|local| [(X_SERVER_FROM, local.member_id), (X_ETCD_CLUSTER_ID, local.cluster_id)]);
-        let mut headers = HeaderMap::from_iter(ids.into_iter().flatten().map(|(name, id)| (name, hex_value(id))));
+        let mut headers = self.local.map(|local| border::introduction(local, self.claim)).unwrap_or_default();
+        headers.extend(HeaderValue::try_from(self.peer_urls.join(",")).map(|urls| (X_PEER_URLS, urls)));
         let ticket = self.tickets.issue(url, help);
         headers.insert(ticket::HEADER, ticket.value.clone());
         let response = link.send(Method::POST, help.path(), headers, question.into()).await?;
@@ -142,9 +146,12 @@ pub(crate) async fn listen_to(dialer: &Dialer, urls: &[String]) -> Heard {
     for url in urls.iter().filter_map(|url| url.parse::<PeerUrl>().ok()) {
         let heard = match get(dialer, &url, "/members", LOOK_LIMIT).await {
             Ok((headers, body)) => {
-                let members = serde_json::from_slice::<Vec<Member>>(&body).ok().filter(|all| !all.is_empty());
+                let members = serde_json::from_slice::<Vec<Member>>(&body).ok();
                 let cluster_id = text(&headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex);
-                cluster_id.zip(members).map(|(cluster_id, members)| Heard::Cluster { cluster_id, members })
+                cluster_id.zip(members).map(|(cluster_id, members)| match members.is_empty() {
+                    true => Heard::Newcomer,
+                    false => Heard::Cluster { cluster_id, members, history: border::history_in(&headers) },
+                })
             }
             Err(RequestError::Refused { .. }) => {
                 let answer = get(dialer, &url, PRESENCE_PATH, LOOK_LIMIT).await.ok();
@@ -166,6 +173,7 @@ fn declined(error: RequestError) -> Declined {
         }
         RequestError::Refused { status: StatusCode::NOT_IMPLEMENTED, body } => Declined::Never(body),
         RequestError::Refused { status: StatusCode::SERVICE_UNAVAILABLE, body } => Declined::Later(body),
+        RequestError::Removed => Declined::Never(error.to_string()),
         other => Declined::Later(other.to_string()),
     }
 }
@@ -199,8 +207,8 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>, remo
 /// What a member that has not booted tells at its peer ports, and learns there.
 pub(crate) struct Porch {
     pub presence: Presence,
-    /// The peer URLs of members that have called in the name of the cluster that this one would found.
-    pub callers: BTreeSet<String>,
+    /// The cluster IDs and peer URLs of the members that have called.
+    pub callers: BTreeSet<(u64, String)>,
     tickets: Arc<Tickets>,
 }
 
@@ -210,11 +218,12 @@ impl Porch {
     }
 
     fn note_caller(&mut self, headers: &HeaderMap) {
-        let is_ours =
-            text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex).is_some_and(|id| self.presence.founds == Some(id));
-        let urls = text(headers, &X_PEER_URLS).filter(|_| is_ours).into_iter().flat_map(|urls| urls.split(','));
+        let cluster_id = text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex).unwrap_or(0);
+        let urls = text(headers, &X_PEER_URLS).into_iter().flat_map(|urls| urls.split(','));
         let room = MOST_CALLERS.saturating_sub(self.callers.len());
-        self.callers.extend(urls.filter(|url| url.parse::<PeerUrl>().is_ok()).take(room).map(str::to_owned));
+        self.callers.extend(
+            urls.filter(|url| url.parse::<PeerUrl>().is_ok()).take(room).map(|url| (cluster_id, url.to_owned())),
+        );
     }
 }
 

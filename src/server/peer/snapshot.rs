@@ -151,7 +151,7 @@ async fn send(shared: &Shared, peer: &Remote, mut message: Message) -> Result<u6
         head.extend_from_slice(&message);
         let (progress, mut moved) = watch::channel(0);
         let begin = [Some(head.freeze()), first].into_iter().flatten().collect();
-        let mut headers = shared.identity.headers();
+        let mut headers = shared.headers_for(peer.id());
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         let body = ChunksBody { begin, chunks, progress };
         let request = request(Method::POST, url.host(), &path(PATH), headers, body);

@@ -114,7 +114,7 @@ impl Adoption<'_> {
     }
 
     async fn check_peers(&self, Converted { imported, membership, auth, .. }: &Converted) -> Result<(), String> {
-        let peers = Peers { dialer: self.dialer, cluster_id: imported.cluster_id };
+        let peers = Peers::of(self.dialer, imported.cluster_id);
         let others = membership.members().filter(|member| member.id != imported.member_id);
         versions::check_releases(peers, others.cloned()).await?;
         releases::check_permissions(peers, imported.member_id, auth, membership).await

@@ -1,0 +1,145 @@
+//! Carries the [`Claim`] of each member in a header, and refuses the members of other histories.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use lockstep_core::member::membership::border::{Claim, Known};
+use lockstep_core::member::membership::guard::Local;
+use lockstep_core::member::membership::history::History;
+use lockstep_core::member::repair::DOCTOR;
+use lockstep_host::net::dialer::Dialer;
+use tracing::error;
+
+use super::client::{RequestError, get_with};
+use super::http::Answer;
+use super::identity::{X_ETCD_CLUSTER_ID, X_SERVER_FROM, hex, hex_value, parse_hex, text};
+use super::remote::Remote;
+use super::{MAX_REMOTES, Shared, Transport};
+
+const X_CLAIM: HeaderName = HeaderName::from_static("x-lockstep-history");
+/// Streams are dialled ten times a second, so a stranger that is silent for this long is gone.
+const MEMORY: Duration = Duration::from_secs(3);
+
+/// What the transport has seen of other members' histories.
+#[derive(Default)]
+pub(super) struct Seen {
+    /// From the last answer of each peer.
+    answers: BTreeMap<u64, History>,
+    strangers: BTreeMap<u64, (History, Instant)>,
+}
+
+impl Transport {
+    /// The members of other histories that call this member, or answer at the URLs of its peers.
+    pub(crate) fn strangers(&self) -> Vec<(u64, History)> {
+        let seen = self.shared.seen.lock();
+        let recent = seen.strangers.iter().filter(|(_, (_, at))| at.elapsed() < MEMORY);
+        recent.map(|(id, (history, _))| (*id, *history)).collect()
+    }
+
+    /// This member's history has changed. Peers that turn out to be strangers lose their streams, and close their own
+    /// after the next dial.
+    pub(crate) fn review_peers(&self) {
+        let answers = self.shared.seen.lock().answers.clone();
+        for (id, theirs) in answers {
+            if self.shared.handler.claim(id).is_some_and(|own| own.history.differs(theirs)) {
+                self.shared.peer(id).inspect(|peer| peer.close_streams());
+            }
+        }
+    }
+}
+
+impl Shared {
+    /// The headers of a request to this peer that carries a raft message or opens a stream.
+    pub(super) fn headers_for(&self, peer: u64) -> HeaderMap {
+        let mut headers = self.identity.headers();
+        headers.extend(self.handler.claim(peer).map(header));
+        headers
+    }
+
+    /// Returns this member's claim for the response, and the refusal if the request is a stranger's.
+    pub(super) fn meet_caller(&self, request: &HeaderMap) -> (Option<Claim>, Option<Response<Answer>>) {
+        let from = text(request, &X_SERVER_FROM).and_then(parse_hex).unwrap_or(0);
+        let own = self.handler.claim(from);
+        let claims = own.zip(claim_in(request).filter(|_| self.is_of_cluster(request)));
+        let refusal = claims.filter(|(own, theirs)| own.is_stranger_to(theirs)).map(|(own, theirs)| {
+            self.note_stranger(from, own.history, theirs.history);
+            self.handler.stranger_called(from, &theirs);
+            match own.peer == Known::Removed && theirs.obeys_removal(Some(&own)) {
+                true => Answer::refuse(StatusCode::GONE, "removed member"),
+                false => Answer::refuse(StatusCode::PRECONDITION_FAILED, &mismatch(theirs.history, own.history)),
+            }
+        });
+        (own, refusal)
+    }
+
+    /// Fails if a response from the peer's URL must be disregarded.
+    pub(super) fn meet_peer<B>(&self, peer: &Remote, response: &Response<B>) -> Result<(), RequestError> {
+        if !self.is_of_cluster(response.headers()) {
+            return Ok(());
+        }
+        let theirs = claim_in(response.headers());
+        let Some(own) = self.handler.answered(peer.id(), theirs.as_ref()) else { return Ok(()) };
+        let history = theirs.unwrap_or_default().history;
+        self.seen.lock().answers.insert(peer.id(), history);
+        let is_stranger = match response.status() {
+            StatusCode::GONE | StatusCode::FORBIDDEN => !own.obeys_removal(theirs.as_ref()),
+            _ => theirs.is_some_and(|theirs| own.is_stranger_to(&theirs)),
+        };
+        if !is_stranger {
+            self.seen.lock().strangers.remove(&peer.id());
+            return Ok(());
+        }
+        self.note_stranger(peer.id(), own.history, history);
+        peer.close_streams();
+        Err(RequestError::Incompatible(mismatch(own.history, history)))
+    }
+
+    fn is_of_cluster(&self, headers: &HeaderMap) -> bool {
+        text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex) == Some(self.identity.cluster_id)
+    }
+
+    fn note_stranger(&self, id: u64, own: History, theirs: History) {
+        let strangers = &mut self.seen.lock().strangers;
+        strangers.retain(|_, (_, at)| at.elapsed() < MEMORY);
+        if strangers.len() < MAX_REMOTES && strangers.insert(id, (theirs, Instant::now())).is_none() {
+            error!(
+                "remote-peer-id" = %hex(id), "local-history" = own.shown(), "remote-history" = theirs.shown(),
+                "a peer belongs to another history, as after a restore of only some members, so nothing is exchanged \
+                 with it; {DOCTOR}"
+            );
+        }
+    }
+}
+
+/// Whether the process at these URLs, which has just answered, fails to accept a member with this claim.
+pub(crate) async fn is_stranger(dialer: &Dialer, urls: &[String], local: Local, claim: Claim, limit: Duration) -> bool {
+    for url in urls.iter().filter_map(|url| url.parse().ok()) {
+        if get_with(dialer, &url, "/members", introduction(local, claim), limit).await.is_ok() {
+            return false;
+        }
+    }
+    true
+}
+
+/// The headers by which a peer decides whether it answers.
+pub(super) fn introduction(local: Local, claim: Claim) -> HeaderMap {
+    let (member, cluster) = (hex_value(local.member_id), hex_value(local.cluster_id));
+    HeaderMap::from_iter([(X_SERVER_FROM, member), (X_ETCD_CLUSTER_ID, cluster), header(claim)])
+}
+
+pub(super) fn header(claim: Claim) -> (HeaderName, HeaderValue) {
+    (X_CLAIM, serde_json::to_string(&claim).expect("numbers").try_into().expect("JSON without texts"))
+}
+
+pub(super) fn history_in(headers: &HeaderMap) -> History {
+    claim_in(headers).unwrap_or_default().history
+}
+
+pub(super) fn mismatch(caller: History, called: History) -> String {
+    format!("that member belongs to history {}, but this one to {}", called.shown(), caller.shown())
+}
+
+fn claim_in(headers: &HeaderMap) -> Option<Claim> {
+    serde_json::from_str(text(headers, &X_CLAIM)?).ok()
+}
