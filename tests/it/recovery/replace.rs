@@ -87,7 +87,7 @@ fn errors_name_their_cause() {
     let ctl = at(&cluster, 0);
     ctl.fails("member replace m1 --yes", "run `member add m1 --learner --peer-urls URLS`");
     ["user add root:secret", "user grant-role root root", "auth enable"].iter().for_each(|line| _ = ctl.ok(line));
-    assert!(!ctl.fails("member replace m0", "user name is empty").contains("cluster recover"));
+    assert!(!ctl.fails("member replace m0", "user name is empty").contains("doctor"));
 }
 
 #[test]

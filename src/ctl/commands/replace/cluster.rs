@@ -1,16 +1,22 @@
-//! What `member replace` verifies about the members before it removes or promotes one.
+//! What `member replace` and `member retain` verify about the members before they remove or promote one.
 
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
+use lockstep_core::member::membership::DEFAULT_MAX_LEARNERS;
+use lockstep_core::member::repair::precheck::{self, Addition, Condition};
+use lockstep_core::member::repair::with_doctor;
 use lockstep_host::golang::quote;
 use lockstep_proto::etcdserverpb::{Member, StatusResponse};
 
 use crate::client::{Client, Settings, block_on};
-use crate::commands::recover::probe::{self, Answer, Link, hex};
+use crate::commands::recover::probe::{self, Answer, Link, Page, hex};
 use crate::commands::snapshot::failed;
 use crate::progress::waiting;
 use crate::{Failure, say_error};
+
+/// A disk with less free space counts as full.
+const FULL_BYTES: u64 = 1 << 20;
 
 /// The members, as a quorum has confirmed them.
 pub(super) struct Cluster<'a> {
@@ -86,32 +92,62 @@ impl<'a> Cluster<'a> {
             }
             Liveness::Dead => {}
         }
-        for other in self.members.iter().filter(|other| other.id != old.id) {
-            let is_corrupt = |error: &String| error.contains("CORRUPT") && error.contains(&other.id.to_string());
-            let problem = if other.is_learner {
-                "is a learner: promote or remove it first".to_owned()
-            } else if other.name == name || other.peer_ur_ls.iter().any(|url| urls.contains(url)) {
-                "has the name or a peer URL of the new member".to_owned()
-            } else {
-                match self.status(other) {
-                    Err(why) if matches!(self.liveness(other), Liveness::Dead) => {
-                        format!(
-                            "does not answer either, so no member can be added: start it, or remove it first. {why}"
-                        )
-                    }
-                    Err(why) => format!("seems to run, but its state cannot be checked from here. {why}"),
-                    Ok(status) if status.errors.iter().any(is_corrupt) => {
-                        "is reported as corrupt, and could pass its data on".to_owned()
-                    }
-                    Ok(status) if status.leader == old.id => {
-                        format!("follows {}, which therefore still runs", shown(old))
-                    }
-                    Ok(_) => continue,
-                }
-            };
-            return refuse(other, &problem);
+        let others = Vec::from_iter(self.members.iter().filter(|other| other.id != old.id));
+        let mut store_bytes = 0;
+        for other in &others {
+            if other.name == name || other.peer_ur_ls.iter().any(|url| urls.contains(url)) {
+                return refuse(other, "has the name or a peer URL of the new member");
+            }
+            let status = self.status(other).unwrap_or_default();
+            if status.leader == old.id {
+                return refuse(other, &format!("follows {}, which therefore still runs", shown(old)));
+            }
+            store_bytes = store_bytes.max(status.db_size_in_use as u64);
         }
-        Ok(())
+        // The change may go to any endpoint, and a process that waits on an empty disk is the new member.
+        let limits = self.pages(&self.settings.endpoints).map(|page| page.max_learners.unwrap_or(DEFAULT_MAX_LEARNERS));
+        let is_new = |page: &Page| urls == old.peer_ur_ls && page.waiting.as_ref().is_some_and(|it| it.kind == "empty");
+        let addition = Addition {
+            learners: others.iter().filter(|other| other.is_learner).count() as u64,
+            max_learners: limits.min().unwrap_or(DEFAULT_MAX_LEARNERS),
+            store_bytes,
+            free_bytes: self.pages(&old.client_ur_ls).find(is_new).and_then(|page| page.disk_free_bytes),
+        };
+        self.precheck(&others, Some(addition)).map(drop)
+    }
+
+    /// The check before a removal after which these members stay. Returns a sound voter among them.
+    pub(super) fn precheck<'m>(&self, stay: &[&'m Member], addition: Option<Addition>) -> Result<&'m Member, Failure> {
+        let voters = Vec::from_iter(stay.iter().filter(|member| !member.is_learner));
+        let found = Vec::from_iter(voters.iter().map(|voter| match self.condition(voter) {
+            Ok(condition) => (shown(voter), condition),
+            Err(why) => (format!("{} ({why})", shown(voter)), Condition::Absent),
+        }));
+        precheck::check(&found, addition).map_err(|why| failed(with_doctor(why)))?;
+        Ok(voters[found.iter().position(|(_, condition)| *condition == Condition::Sound).unwrap_or(0)])
+    }
+
+    fn condition(&self, voter: &Member) -> Result<Condition, String> {
+        let (url, status) = self.reach(voter)?;
+        let page = self.pages(&[url]).next();
+        let is_corrupt = |error: &String| error.contains("CORRUPT") && error.contains(&voter.id.to_string());
+        Ok(match page {
+            // It may be of another history.
+            _ if self.member(status.leader).is_none() => return Err("it has no leader".to_owned()),
+            _ if status.errors.iter().any(is_corrupt) => Condition::Corrupt,
+            _ if status.errors.iter().any(|error| error.ends_with("store is damaged")) => Condition::Damaged,
+            Some(page) if page.is_corrupt => Condition::Damaged,
+            Some(page) if page.disk_free_bytes.is_some_and(|bytes| bytes < FULL_BYTES) => Condition::Full,
+            _ => Condition::Sound,
+        })
+    }
+
+    fn pages(&self, urls: &[String]) -> impl Iterator<Item = Page> + use<> {
+        let answers = block_on(join_all(urls.iter().map(|url| probe::ask(self.settings, url))));
+        answers.into_iter().filter_map(|answer| match answer {
+            Answer::Page(page) | Answer::Waiting(page) => Some(page),
+            _ => None,
+        })
     }
 
     /// Fails unless the learner runs, and has applied the entry `index` as far as this machine can tell. The leader
@@ -170,11 +206,7 @@ impl<'a> Cluster<'a> {
     }
 
     fn archives(&self, urls: &[String]) -> Vec<BTreeMap<String, String>> {
-        let of = |url: &String| match block_on(probe::ask(self.settings, url)) {
-            Answer::Page(page) if page.cluster_id == hex(self.id) => page.archive,
-            _ => None,
-        };
-        urls.iter().filter_map(of).collect()
+        self.pages(urls).filter(|page| page.cluster_id == hex(self.id)).filter_map(|page| page.archive).collect()
     }
 
     /// The URLs at which others can be asked about this member.

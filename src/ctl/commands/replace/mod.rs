@@ -12,6 +12,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::error::{EtcdError, LEADER_NEEDS_TOKEN};
+use lockstep_core::member::repair::DOCTOR;
 use lockstep_proto::etcdserverpb::{Member, MemberAddRequest};
 
 use self::cluster::{Cluster, Liveness, shown};
@@ -37,9 +38,9 @@ pub(crate) const COMMAND: Command = Command {
         YES,
     ],
     long: "Removes the member, adds a learner, prints the settings to start it with, and promotes it when it has
-caught up. Refuses if the member still answers, or if any other voter does not. If it is interrupted, run it again with
-the same name. A learner that runs is promoted. A dead learner is replaced by a learner: to go on with that after an
-interruption, add --keep-learner.
+caught up. Refuses if the member still answers, or if the whole change could not finish. If it is interrupted, run it
+again with the same name. A learner that runs is promoted. A dead learner is replaced by a learner: to go on with that
+after an interruption, add --keep-learner.
 ",
     ..leaf("replace", "<name or ID> [options]", "Replaces a dead member with a new one", Action::Run(run))
 };
@@ -175,7 +176,7 @@ fn begin(
     })?;
     drop(signals);
     let now = Cluster::read(client)?;
-    // The check has found no other learner, and the server may have spelled the URLs in another way.
+    // The server may have spelled the URLs in another way.
     let new = now.members.iter().filter(|member| member.is_learner || has_peer_urls(member, urls));
     let new = new.max_by_key(|member| has_peer_urls(member, urls));
     let new = new.ok_or_else(|| failed(format!("{name} has been removed from the cluster")))?;
@@ -313,7 +314,7 @@ fn add_by_hand(name: &str, urls: &str) -> String {
 fn no_quorum(mut failure: Failure) -> Failure {
     let is_late = |why: &str| ["deadline exceeded", "no leader", "timed out"].iter().any(|end| why.ends_with(end));
     if let Some(why) = failure.message.as_mut().filter(|why| is_late(why)) {
-        *why += ". If the quorum is lost, use `cluster recover`";
+        *why += &format!(". The quorum may be lost; {DOCTOR}");
     }
     failure
 }

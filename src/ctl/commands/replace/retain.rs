@@ -1,13 +1,15 @@
 //! `member retain`: shrinks a cluster to the members with the given peer URLs.
 //!
-//! A majority of the voters that stay must answer, and members that do not answer are removed first. So every cluster
-//! on the way has a quorum.
+//! A majority of the voters that stay must be sound, and members that do not answer are removed first. So every
+//! cluster on the way has a quorum.
+
+use std::time::Duration;
 
 use lockstep_proto::etcdserverpb::Member;
 
 use super::cluster::{Cluster, shown};
 use super::{change, no_quorum};
-use crate::client::Client;
+use crate::client::{Client, Settings};
 use crate::commands::confirm::{DRY_RUN, YES, confirm};
 use crate::commands::snapshot::failed;
 use crate::tree::Command;
@@ -16,10 +18,12 @@ use crate::{Action, Context, Failure, code, emit, leaf, say_error};
 pub(crate) const COMMAND: Command = Command {
     flags: &[DRY_RUN, YES],
     long: "Removes the other members one at a time, and the leader last. Refuses unless a majority of the voters that
-stay answer, and each URL is that of a member. If there is nothing to remove, it succeeds in any case.
+stay are sound, and each URL is that of a member. If there is nothing to remove, it succeeds in any case.
 ",
     ..leaf("retain", "<peer URL>... [options]", "Removes all members without one of these URLs", Action::Run(run))
 };
+
+const HASH_LIMIT: Duration = Duration::from_secs(120);
 
 fn run(context: &mut Context) -> Result<(), Failure> {
     let args = Vec::from_iter(context.flags.args.iter().map(|arg| String::from_utf8_lossy(arg).into_owned()));
@@ -43,22 +47,25 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     if voters.is_empty() {
         return Err(failed("no voter has one of these peer URLs: see `member list`"));
     }
-    let running = Vec::from_iter(voters.iter().filter_map(|voter| Some((voter.id, cluster.reach(voter).ok()?))));
-    let Some((successor, (url, status))) = running.first().filter(|_| running.len() > voters.len() / 2) else {
-        let (running, all) = (running.len(), voters.len());
-        return Err(failed(format!("only {running} of the {all} voters that stay answer: start the others first")));
-    };
+    // A member finds damage only in what it reads, and a hash reads all rows. Its status then tells.
+    let quiet =
+        Client::open_with(&Settings { report: |_| {}, command_timeout: HASH_LIMIT, ..client.settings.clone() })?;
+    for (url, _) in voters.iter().filter_map(|voter| cluster.reach(voter).ok()) {
+        let _ = quiet.hash_kv(&url, Default::default());
+    }
+    let (_, status) = cluster.reach(cluster.precheck(&voters, None)?).map_err(failed)?;
     surplus.sort_by_cached_key(|member| (cluster.reach(member).is_ok(), member.id == status.leader));
     let names = Vec::from_iter(surplus.iter().map(|member| shown(member)));
     emit(format!("Plan: remove {}.\n", names.join(", ")).as_bytes());
     if !confirm(&context.flags, "Carry it out?")? {
         return Ok(());
     }
-    // The given endpoints may be members that leave.
-    let client = client.at(url);
     for member in surplus {
+        let successor = cluster.precheck(&voters, None)?;
+        // The given endpoints may be members that leave.
+        let client = client.at(&cluster.reach(successor).map_err(failed)?.0);
         if let Some((url, _)) = cluster.reach(member).ok().filter(|(_, status)| status.leader == member.id)
-            && let Err(failure) = client.at(&url).move_leader(*successor)
+            && let Err(failure) = client.at(&url).move_leader(successor.id)
         {
             say_error(&format!("Warning: {} still leads: {}", shown(member), failure.message.unwrap_or_default()));
         }
