@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lockstep_core::ports::disk::{Disk, Open};
-use lockstep_core::wal::{Error, HEADER_BYTES, Metadata, Options, Recovered, SnapshotMark, Wal};
+use lockstep_core::wal::{Damaged, Error, HEADER_BYTES, Metadata, Options, Recovered, SnapshotMark, Verifier, Wal};
 use lockstep_proto::raftpb::{Entry, HardState};
 use lockstep_sim::disk::{FailedSync, Loss, MemDisk, chance};
 use rand_chacha::ChaCha8Rng;
@@ -309,7 +309,7 @@ fn a_flipped_bit_is_refused_or_harmless_wherever_it_is() {
 }
 
 #[test]
-fn damage_is_reported_with_its_place_and_the_remedy() {
+fn damage_is_reported_with_its_place() {
     let check = |damage: fn(&MemDisk), expected: &[&str]| {
         let (disk, _) = small_log();
         damage(&disk);
@@ -320,7 +320,7 @@ fn damage_is_reported_with_its_place_and_the_remedy() {
     };
     check(
         |disk| disk.flip_bit("member/wal/0000000000000002.seg", 300, 1).unwrap(),
-        &["0000000000000002.seg is damaged at offset", "snapshot"],
+        &["0000000000000002.seg is damaged at offset"],
     );
     check(
         |disk| disk.remove("member/wal/0000000000000002.seg").unwrap(),
@@ -335,7 +335,7 @@ fn damage_is_reported_with_its_place_and_the_remedy() {
     );
     check(
         |disk| disk.flip_bit("member/wal/0000000000000003.seg", 9, 0).unwrap(),
-        &["0000000000000003.seg is damaged at offset 0: the version in its header is wrong", "salvage"],
+        &["0000000000000003.seg is damaged at offset 0: the version in its header is wrong"],
     );
     // The header of another format has another checksum.
     check(
@@ -349,7 +349,7 @@ fn damage_is_reported_with_its_place_and_the_remedy() {
             (bytes[8], bytes[124]) = (1, !bytes[124]);
             disk.plant(path, &bytes).unwrap();
         },
-        &["0000000000000003.seg has format version 1", "snapshot"],
+        &["0000000000000003.seg has format version 1"],
     );
     check(
         |disk| disk.rename("member/wal/0000000000000003.seg", "member/wal/0000000000000004.seg").unwrap(),
@@ -872,4 +872,60 @@ fn the_format_is_the_documented_one() {
     let extreme =
         Handmade::new([1, 1, 1, u64::MAX, u64::MAX, u64::MAX, 1, 1, 1, 1, 1]).open("0000000000000001").unwrap();
     assert_eq!(extreme.last_index, u64::MAX - 1);
+}
+
+fn verify(wal: &Wal) -> Option<Damaged> {
+    let mut pass = Verifier::new(wal.reader());
+    while pass.step(300) {}
+    pass.damaged
+}
+
+fn append_synced(wal: &mut Wal, indexes: std::ops::Range<u64>) {
+    for index in indexes {
+        wal.append(Some(&hard_state(1, 1, index)), &[entry(index, 1, 200)]).and_then(|()| wal.sync()).unwrap();
+    }
+}
+
+#[test]
+fn a_pass_finds_each_flipped_bit_that_a_boot_would_refuse() {
+    let disk = MemDisk::new();
+    let mut wal = create(&disk, SMALL);
+    append_synced(&mut wal, 1..10);
+    for wal in [wal, open(&disk).unwrap().0] {
+        assert!(verify(&wal).is_none());
+        for (path, offset) in disk.files().iter().flat_map(|path| (0..2048).step_by(7).map(move |at| (path, at))) {
+            disk.flip_bit(path, offset, 0).unwrap();
+            assert_eq!(verify(&wal).is_some(), open(&disk.fork()).is_err(), "{path} at {offset}");
+            disk.repair(path, offset, 0);
+        }
+    }
+}
+
+#[test]
+fn a_pass_takes_no_recycled_segment_for_damage() {
+    let mut wal = create(&MemDisk::new(), SMALL);
+    append_synced(&mut wal, 1..20);
+    let mut pass = Verifier::new(wal.reader());
+    while pass.step(300) {
+        let last = wal.last_index();
+        wal.release_below(last).unwrap();
+        append_synced(&mut wal, last + 1..last + 10);
+    }
+    assert!(pass.damaged.is_none() && verify(&wal).is_none());
+}
+
+#[test]
+fn a_retired_segment_ends_at_once_and_is_not_recycled() {
+    let disk = MemDisk::new();
+    let mut wal = create(&disk, SMALL);
+    append_synced(&mut wal, 1..4);
+    disk.flip_bit(&disk.files()[0], 200, 0).unwrap();
+    let damaged = verify(&wal).expect("the damage");
+    assert_eq!(damaged.retire(), None);
+    append_synced(&mut wal, 4..5);
+    assert_eq!((damaged.retire(), damaged.is_released()), (Some(4), false));
+    wal.release_below(4).unwrap();
+    assert_eq!((damaged.is_released(), disk.files().len()), (true, 1));
+    let (_, recovered) = open(&disk).unwrap();
+    assert_eq!((recovered.entries, recovered.hard_state), (entries(4..5, 1, 200), hard_state(1, 1, 4)));
 }

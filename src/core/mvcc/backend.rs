@@ -71,7 +71,7 @@ pub(super) const fn table(bucket: Bucket) -> BucketTable {
     TableDefinition::new(bucket.name())
 }
 
-/// Why a store cannot be opened. Every text includes the next step for the operator.
+/// Why a store cannot be opened. The remedy for damage depends on the other members, so the caller adds that advice.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("{doing} the store {path}: {source}; check the disk and the permissions of the data directory")]
@@ -81,22 +81,14 @@ pub enum OpenError {
          in place with --adopt-etcd-data, or restore a snapshot of it"
     )]
     Bbolt { path: String },
-    #[error(
-        "{path} is not a lockstep store ({detail}); move the file away, then restore the member from a snapshot, or \
-         remove it from the cluster and add it again with another data directory; without other members, use \
-         `lockstepctl salvage`"
-    )]
+    #[error("{path} is not a lockstep store ({detail})")]
     NotAStore { path: String, detail: String },
     #[error(
         "the store {path} has format {found}, but this release supports only formats up to {known}; use the newer \
          release that wrote it"
     )]
     Newer { path: String, found: u32, known: u32 },
-    #[error(
-        "the store {path} is damaged ({detail}); keep the file for inspection, then restore the member from a \
-         snapshot, or remove it from the cluster and add it again with another data directory; without other \
-         members, use `lockstepctl salvage`"
-    )]
+    #[error("the store {path} is damaged ({detail})")]
     Damaged { path: String, detail: String },
 }
 

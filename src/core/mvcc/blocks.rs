@@ -373,9 +373,7 @@ impl Shared {
 
     fn damaged(&self, bytes: usize, from: u64, why: &str) -> BadBytes {
         BadBytes::met(format!(
-            "{} is damaged: the {bytes} bytes at offset {from} {why}; the disk may be failing: keep the file for \
-             inspection, then restore the member from a snapshot, or remove it from the cluster and add it again \
-             with another data directory; without other members, use `lockstepctl salvage`",
+            "{} is damaged: the {bytes} bytes at offset {from} {why}; the disk may be failing",
             self.path.read()
         ))
     }

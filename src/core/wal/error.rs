@@ -1,17 +1,12 @@
-//! Errors of the write-ahead log. Every message about a file or directory contains its path, and most messages tell
-//! the operator what to do next.
+//! Errors of the write-ahead log. Every message about a file or directory contains its path. The remedy for damage
+//! depends on the other members, so the caller adds that advice.
 
 use std::io;
 use std::path::Path;
 
 use super::sectors::file_offset;
 
-/// The advice in every error about damaged or missing data: get the data from the other members or from a backup.
-const REBUILD: &str = "do not edit or delete files; if the other members have a quorum, remove this member, move its \
-    data directory aside and add it again; a single member is restored from a snapshot or from a backup of the \
-    directory, or with `lockstepctl salvage`";
-pub(super) const WRONG_MAGIC: &str =
-    "its magic number is wrong (if its first sector is damaged, `lockstepctl salvage` may help)";
+pub(super) const WRONG_MAGIC: &str = "its magic number is wrong";
 /// `EIO`, for which the standard library has no kind.
 const INPUT_OUTPUT_ERROR: i32 = 5;
 
@@ -28,10 +23,10 @@ pub enum Error {
     )]
     Full { dir: String, doing: &'static str, path: String, source: io::Error },
 
-    #[error("wal: {file} is damaged at offset {offset}: {what}; the data was durable, so it is not cut off: {REBUILD}")]
+    #[error("wal: {file} is damaged at offset {offset}: {what}; the data was durable, so it is not cut off")]
     Corrupt { file: String, offset: u64, what: String },
 
-    #[error("wal: segment {file} is missing ({why}); {REBUILD}")]
+    #[error("wal: segment {file} is missing ({why})")]
     MissingSegment { file: String, why: String },
 
     #[error(
@@ -41,7 +36,7 @@ pub enum Error {
     NewerFormat { file: String, version: u32, known: u32 },
 
     #[error(
-        "wal: {file} has format version {version}, but this release supports only version {known}; {REBUILD}, with a \
+        "wal: {file} has format version {version}, but this release supports only version {known}; restore a \
          snapshot taken by the older release"
     )]
     OlderFormat { file: String, version: u32, known: u32 },

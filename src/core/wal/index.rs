@@ -35,6 +35,8 @@ struct Run {
 pub(super) struct Segment {
     pub file: Sectors,
     pub path: String,
+    /// The offset after its last record, not counting the one that names the next segment.
+    pub end: u64,
 }
 
 #[derive(Debug)]
@@ -42,13 +44,15 @@ pub(super) struct Index {
     pub first: u64,
     pub last: u64,
     pub segments: BTreeMap<u64, Segment>,
+    /// The segments up to this one get no more entries, and their files are not recycled.
+    pub retired: u64,
     runs: VecDeque<Run>,
 }
 
 impl Index {
     /// Creates the index of an empty log, whose first entry will be `first`.
     pub(super) fn new(first: u64) -> Index {
-        Index { first, last: first.saturating_sub(1), segments: BTreeMap::new(), runs: VecDeque::new() }
+        Index { first, last: first.saturating_sub(1), segments: BTreeMap::new(), retired: 0, runs: VecDeque::new() }
     }
 
     /// Adds the entry `index`, which is at `offset` in the segment `sequence`. If the log already has entries from
@@ -134,7 +138,7 @@ impl Index {
 /// Reads entries of the log. Any thread can use a reader, even while the log is being written.
 #[derive(Clone, Debug)]
 pub struct Reader {
-    index: Arc<RwLock<Index>>,
+    pub(super) index: Arc<RwLock<Index>>,
 }
 
 impl Reader {

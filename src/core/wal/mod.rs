@@ -64,6 +64,7 @@ mod recovery;
 pub mod salvage;
 mod sectors;
 mod segment;
+mod verify;
 mod writer;
 
 pub use error::Error;
@@ -71,4 +72,5 @@ pub use format::{HEADER_BYTES, MAX_DATA_BYTES, MAX_RECORD_BYTES, SnapshotMark, V
 pub use index::Reader;
 pub use recovery::Recovered;
 pub use segment::Spare;
+pub use verify::{Damaged, Verifier};
 pub use writer::{Metadata, Options, Wal};

@@ -71,12 +71,13 @@ impl Wal {
         };
 
         for (position, (segment, header)) in segments.iter().enumerate() {
-            replay.index.segments.insert(header.sequence, segment.clone());
             let Some((_, next)) = segments.get(position + 1) else { break };
+            replay.index.segments.insert(header.sequence, Segment { end: next.previous_end, ..segment.clone() });
             check_middle(&mut replay, segment, header, next)?;
         }
         let (last, header) = segments.last().expect("there is one");
         let tail = check_last(&mut replay, last, header, dir)?;
+        replay.index.segments.insert(header.sequence, Segment { end: tail.end.offset, ..last.clone() });
 
         let builder = Builder { disk: &*disk, dir, bytes: options.segment_bytes, sync: options.sync };
         let repaired = settle(&builder, last, &tail)?;
@@ -155,7 +156,7 @@ fn open_segments(disk: &dyn Disk, dir: &str, listing: &Listing) -> Result<Vec<(S
             );
             return Err(Error::NotOurs { file: path, what });
         }
-        segments.push((Segment { file, path }, header));
+        segments.push((Segment { file, path, end: HEADER_BYTES }, header));
     }
     Ok(segments)
 }

@@ -170,6 +170,15 @@ impl Sectors {
         Ok(end)
     }
 
+    /// Like [`Sectors::corrupt_sector`], for the sectors that a writer may be rewriting. Only a second look delays it.
+    pub(super) fn is_corrupt_at_rest(&self, from: u64, to: u64) -> io::Result<bool> {
+        if self.corrupt_sector(from, to)?.is_none() {
+            return Ok(false);
+        }
+        let _no_write = self.last.lock();
+        Ok(self.corrupt_sector(from, to)?.is_some())
+    }
+
     /// Returns the offset in the file of the first sector with a wrong checksum, if there is one. `from` and `to`
     /// are logical.
     pub(super) fn corrupt_sector(&self, from: u64, to: u64) -> io::Result<Option<u64>> {

@@ -100,7 +100,7 @@ impl Wal {
         let path = join(dir, &segment_name(1));
         let size = file.len().map_err(Error::io("get the length of", &path))?;
         let mut index = Index::new(1);
-        index.segments.insert(1, Segment { file: file.clone(), path: path.clone() });
+        index.segments.insert(1, Segment { file: file.clone(), path: path.clone(), end: HEADER_BYTES });
         Ok(Wal {
             dir: dir.to_owned(),
             options,
@@ -357,9 +357,9 @@ impl Wal {
         Ok(need)
     }
 
-    /// Begins a new segment if `need` bytes do not fit into the current one.
+    /// Begins a new segment if `need` bytes do not fit into the current one, or if that is retired.
     fn ensure_capacity(&mut self, need: u64) -> Result<(), Error> {
-        if self.at.offset + need + RESERVE_BYTES <= self.size {
+        if self.at.offset + need + RESERVE_BYTES <= self.size && !self.is_retired(self.at.sequence) {
             return Ok(());
         }
         let result = self.rotate(need);
@@ -390,7 +390,7 @@ impl Wal {
         let builder = Builder { bytes, ..self.builder() };
         let spare = match spare {
             // The log is written faster than the zeros, and all clients would wait for more of them.
-            None if self.preparation.is_running() => Some(builder.quick_spare()?),
+            None if self.preparation.is_running() || self.is_retired(self.at.sequence) => Some(builder.quick_spare()?),
             spare => spare,
         };
         let file = builder.build(&header, spare.as_deref())?;
@@ -410,7 +410,8 @@ impl Wal {
         self.at = first_position(&header);
         self.synced = HEADER_BYTES;
         self.clean = HEADER_BYTES;
-        self.index.write().segments.insert(header.sequence, Segment { file, path: self.path.clone() });
+        let segment = Segment { file, path: self.path.clone(), end: HEADER_BYTES };
+        self.index.write().segments.insert(header.sequence, segment);
         Ok(())
     }
 
@@ -421,7 +422,7 @@ impl Wal {
         let Some(segment) = self.index.write().release(sequence) else { return Ok(()) };
         assert!(self.first_index() <= needed, "a released segment has no entry from {needed} on");
         let reusable = segment.file.len().is_ok_and(|len| len <= 2 * self.options.segment_bytes);
-        if reusable && self.spares.len() < SPARES {
+        if reusable && self.spares.len() < SPARES && !self.is_retired(sequence) {
             sometimes!("released segment kept as a spare");
             let spare = spare_name(sequence);
             self.disk.rename(&segment.path, &join(&self.dir, &spare)).map_err(Error::io("recycle", &segment.path))?;
@@ -432,6 +433,10 @@ impl Wal {
         sometimes!("released segment removed");
         self.disk.remove(&segment.path).map_err(Error::io("remove", &segment.path))?;
         self.builder().sync_dir()
+    }
+
+    fn is_retired(&self, sequence: u64) -> bool {
+        sequence <= self.index.read().retired
     }
 
     fn builder(&self) -> Builder<'_> {
@@ -448,6 +453,7 @@ impl Wal {
         self.keep(result)?;
         self.written += self.buffer.len() as u64;
         self.at = end;
+        self.index.write().segments.entry(end.sequence).and_modify(|segment| segment.end = end.offset);
         if self.buffer.capacity() > BUFFER_KEPT_BYTES {
             self.buffer = Vec::new();
         }

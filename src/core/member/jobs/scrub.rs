@@ -1,4 +1,5 @@
-//! Decides when the rows of the store are verified: soon after a start, and then once a day.
+//! Decides when the rows of the store are verified: soon after a start, and then once a day. The log has a
+//! pace of its own.
 
 use crate::mvcc::View;
 use crate::mvcc::read::{Error, Read, Revision};
@@ -6,9 +7,11 @@ use crate::mvcc::read::{Error, Read, Revision};
 /// A member that has just started is busy with the lists of its clients.
 pub const FIRST_PAUSE_MS: u64 = 10_000;
 /// Together, these allow 20 MiB a second.
-const STEP_BYTES: usize = 1 << 20;
-const STEP_PAUSE_MS: u64 = 50;
+pub const STEP_BYTES: usize = 1 << 20;
+pub const STEP_PAUSE_MS: u64 = 50;
 const PASS_PAUSE_MS: u64 = 24 * 3_600_000;
+const LOG_PAUSE_MS: u64 = 30_000;
+const RELEASE_FREE_BYTES: u64 = 256 << 20;
 /// A compaction may soon remove the damaged rows, and their alert should then end.
 const DAMAGED_PAUSE_MS: u64 = 600_000;
 
@@ -44,4 +47,16 @@ impl Scrub {
         };
         Step { error: verified.error, damaged, ends_pass: next.is_none(), pause_ms }
     }
+}
+
+/// The pause after a pass that has read so much of the log: a small log is verified often, and none costs more than
+/// 32 kB a second.
+pub fn log_pause_ms(read_bytes: u64) -> u64 {
+    (read_bytes / 32).clamp(LOG_PAUSE_MS, PASS_PAUSE_MS)
+}
+
+/// Whether a damaged segment of the log may be released early. The log may be all that can mend a damaged store, and
+/// without space for the next segment the member would stop writing.
+pub fn may_release_damage(view: &View, free_bytes: Option<u64>) -> bool {
+    view.known_damage() == 0 && !view.is_mended() && free_bytes.is_some_and(|free| free >= RELEASE_FREE_BYTES)
 }
