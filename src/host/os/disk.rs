@@ -18,6 +18,7 @@ use rustix::fs::statvfs;
 
 use super::cached_reads;
 use super::disk_space::{retried, retried_at};
+use super::names::Names;
 
 const ZERO_BYTES: usize = 1 << 20;
 
@@ -31,6 +32,7 @@ pub struct RealDisk {
     /// would succeed.
     unsynced: Arc<Mutex<BTreeMap<PathBuf, String>>>,
     held: Option<Held>,
+    names: Arc<Names>,
 }
 
 type Held = Arc<dyn std::any::Any + Send + Sync>;
@@ -54,12 +56,18 @@ impl RealDisk {
                 above = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
             }
         }
-        Ok(RealDisk { root, unsynced: Arc::default(), held: None })
+        Ok(RealDisk { root, unsynced: Arc::default(), held: None, names: Arc::default() })
     }
 
     /// Keeps a value, such as a lock, until this disk is dropped and the last of its files is closed.
     pub fn holding(self, held: Held) -> RealDisk {
         RealDisk { held: Some(held), ..self }
+    }
+
+    /// Lists its open files in `names`.
+    #[doc(hidden)]
+    pub fn listing_in(self, names: Arc<Names>) -> RealDisk {
+        RealDisk { names, ..self }
     }
 
     pub fn root(&self) -> &Path {
@@ -87,7 +95,9 @@ impl Disk for RealDisk {
             Open::CreateOrExisting => _ = options.create(true).truncate(false),
         }
         let path = self.locate(path)?;
-        let file = retried(&path, || options.open(&path))?;
+        self.names.check()?;
+        let file = Arc::new(retried(&path, || options.open(&path))?);
+        self.names.opened(&path, Arc::downgrade(&file));
         Ok(Arc::new(RealFile { file, path, _held: self.held.clone() }))
     }
 
@@ -112,11 +122,12 @@ impl Disk for RealDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let (from, to) = (self.locate(from)?, self.locate(to)?);
-        retried(&to, || fs::rename(&from, &to))
+        self.names.change(&from, Some(&to), || retried(&to, || fs::rename(&from, &to)))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        fs::remove_file(self.locate(path)?)
+        let path = self.locate(path)?;
+        self.names.change(&path, None, || fs::remove_file(&path))
     }
 
     fn link_target(&self, path: &str) -> Option<String> {
@@ -139,7 +150,7 @@ impl Disk for RealDisk {
 
 #[derive(Debug)]
 struct RealFile {
-    file: File,
+    file: Arc<File>,
     /// The path as it was opened.
     path: PathBuf,
     _held: Option<Held>,

@@ -3,6 +3,7 @@
 //! ```text
 //! background    work beside a busy server: low priority, small writes
 //! disk          the real disk behind the `Disk` port, and the lock of a data directory
+//! names         notices that an open file has lost its name
 //! cached_reads  reads that do not wait for a disk
 //! disk_space    retries writes on a full disk
 //! backup_dir    lists a folder of scheduled backups
@@ -29,6 +30,7 @@ pub mod memory_lock {
         Err("--memory-mlock works on Linux only: omit the flag".to_owned())
     }
 }
+pub mod names;
 pub mod open_files;
 pub mod queue;
 pub mod replace;
