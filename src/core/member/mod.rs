@@ -41,10 +41,18 @@ pub mod portable;
 pub mod queue;
 pub mod raft;
 #[doc(hidden)]
+pub mod ready;
+#[doc(hidden)]
 pub mod relay;
 #[doc(hidden)]
+pub mod remains;
+#[doc(hidden)]
 pub mod repair;
+#[doc(hidden)]
+pub mod salvage;
 pub mod snapshot;
+#[doc(hidden)]
+pub mod summary;
 #[doc(hidden)]
 pub mod tenants;
 pub mod v2;
