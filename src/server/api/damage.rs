@@ -8,6 +8,7 @@ use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 
+use lockstep_core::member::repair::with_doctor;
 use tonic::Status;
 
 use crate::auth::caller::Caller;
@@ -41,7 +42,7 @@ pub(super) fn revealed(node: &Node, caller: &Caller, status: Status) -> Status {
 /// Like [`revealed`], in a call that admits only `root`.
 pub(super) fn for_root(status: Status) -> Status {
     match status.source().and_then(|source| source.downcast_ref()) {
-        Some(ForOperators(text)) => Status::data_loss(text),
+        Some(ForOperators(text)) => Status::data_loss(with_doctor(text)),
         None => status,
     }
 }

@@ -66,6 +66,10 @@ impl maintenance_server::Maintenance for Maintenance {
         let raised = self.node.raised_alarms();
         // The text that Go prints for an `AlarmMember`.
         errors.extend(raised.iter().map(|a| format!("memberID:{} alarm:{}", a.member_id, a.alarm().as_str_name())));
+        if self.node.upkeep.has_lost_files() {
+            // Released tools look for the end of this text.
+            errors.push("lockstep: files were deleted or replaced, so this member's store is damaged".to_owned());
+        }
         if view.known_damage() > 0 {
             errors.push("lockstep: a part of this member's store is damaged".to_owned());
         }

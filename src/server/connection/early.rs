@@ -4,9 +4,13 @@
 //! A gRPC client uses a connection only after the server's first HTTP/2 frame, and sends its requests to other
 //! members until then. So such a client gets no frame until the member serves clients. In etcd, nobody gets an
 //! answer before that. Here, health checks and metrics work on the client port from the start.
+//!
+//! The ports open before the boot, so that a member that waits for a repair can say so. Its connections stay open when
+//! it boots.
 
 use std::future::pending;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -15,7 +19,7 @@ use axum::response::Response;
 use lockstep_http2::PREFACE;
 use lockstep_http2::frame::{HEAD_BYTES, HEADERS};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::app::App;
@@ -34,6 +38,7 @@ pub struct Early {
     serving: watch::Receiver<bool>,
     /// What the clients can call before that.
     pub(super) app: App,
+    booted: Arc<SetOnce<Waiting>>,
 }
 
 impl Early {
@@ -41,7 +46,37 @@ impl Early {
     pub fn new(app: impl Into<App>, leader: watch::Receiver<u64>, serving: watch::Receiver<bool>) -> Early {
         let waiting = Waiting { app: app.into(), leader, serving: serving.clone() };
         let routes = Router::new().fallback(move |request: Request| waiting.clone().answer(request));
-        Early { serving, app: routes.into() }
+        Early { serving, app: routes.into(), booted: Arc::default() }
+    }
+
+    /// Requests wait for [`Early::boot`]. Once `waits` is true, `pages` answers all that are not for data.
+    pub(crate) fn before_boot(pages: App, waits: watch::Receiver<bool>, serving: watch::Receiver<bool>) -> Early {
+        let booted: Arc<SetOnce<Waiting>> = Arc::default();
+        let member = booted.clone();
+        let routes = Router::new().fallback(move |request: Request| {
+            let (member, pages, mut waits) = (member.clone(), pages.clone(), waits.clone());
+            async move {
+                let is_page = !is_for_data(&request);
+                tokio::select! {
+                    biased;
+                    member = member.wait() => member.clone().answer(request).await,
+                    true = async { is_page && waits.wait_for(|waits| *waits).await.is_ok() } => {
+                        pages.answer(request).await
+                    }
+                }
+            }
+        });
+        Early { serving, app: routes.into(), booted }
+    }
+
+    /// The arguments are those of [`Early::new`].
+    pub(crate) fn boot(&self, app: App, leader: watch::Receiver<u64>) {
+        self.booted.set(Waiting { app, leader, serving: self.serving.clone() }).expect("a member boots once");
+    }
+
+    /// The routes that have replaced those with which the port was opened.
+    pub(super) fn booted(&self) -> Option<&App> {
+        self.booted.get().map(|member| &member.app)
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -86,8 +121,12 @@ pub fn has_request(received: &[u8]) -> bool {
     false
 }
 
+fn is_for_data(request: &Request) -> bool {
+    ["/v2/", "/v3"].iter().any(|api| request.uri().path().starts_with(api)) || Kind::of(request) == Kind::Call
+}
+
 /// The requests of early connections.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 struct Waiting {
     app: App,
     leader: watch::Receiver<u64>,
@@ -101,7 +140,7 @@ impl Waiting {
     async fn answer(mut self, request: Request) -> Response {
         let path = request.uri().path();
         let is_health = path == "/health" || path.starts_with("/readyz");
-        if is_health || ["/v2/", "/v3"].iter().any(|api| path.starts_with(api)) || Kind::of(&request) == Kind::Call {
+        if is_health || is_for_data(&request) {
             let leaderless = async {
                 match is_health {
                     true => drop(timeout(HEALTH_LIMIT, self.leader.wait_for(|id| *id == 0)).await),

@@ -34,7 +34,11 @@ impl Requests {
     }
 
     fn app(&self) -> &App {
-        self.early.as_ref().filter(|early| !early.is_over()).map_or(&self.app, |early| &early.app)
+        match &self.early {
+            Some(early) if early.is_over() => early.booted().unwrap_or(&self.app),
+            Some(early) => &early.app,
+            None => &self.app,
+        }
     }
 
     pub(super) fn account(&self) -> &Account {

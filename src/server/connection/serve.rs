@@ -119,8 +119,9 @@ async fn accept_loop(
     alive: mpsc::Sender<()>,
 ) {
     let connection = |slot| Connection {
-        app: app.clone(),
+        // In this order: a member boots before it serves.
         early: listener.early.clone().filter(|early| !early.is_over()),
+        app: listener.early.as_ref().and_then(Early::booted).unwrap_or(&app).clone(),
         options,
         shutdown: shutdown.clone(),
         presence: Presence { _slot: slot, _alive: alive.clone() },

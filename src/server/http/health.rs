@@ -16,6 +16,7 @@ use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use lockstep_core::member::raft::Lag;
+use lockstep_core::member::repair::with_doctor;
 use serde::Serialize;
 
 use super::{AlarmType, Answer, Health, only, plain, query_values};
@@ -91,7 +92,7 @@ pub(crate) fn before_boot(state: impl Fn() -> (bool, String) + Clone + Send + Sy
         let serializable = query_values(uri.query(), "serializable").first().is_some_and(|v| v == "true");
         std::future::ready(match uri.path() {
             "/health" => health_page(if is_alive && serializable { Ok(()) } else { Err(doing) }),
-            "/livez" if is_alive => plain(StatusCode::OK, format!("{doing}\n")),
+            "/livez" | "/livez/serializable_read" if is_alive => plain(StatusCode::OK, format!("{doing}\n")),
             _ => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{doing}\n")),
         })
     })
@@ -206,7 +207,7 @@ impl Probed {
             self.run(StoreIntact).await.map_err(|why| format!("DATA DAMAGED: {why}"))?;
         }
         let read = async {
-            let leaderless = || (!serializable && !self.member.has_leader()).then(|| "RAFT NO LEADER".to_string());
+            let leaderless = || (!serializable && !self.member.has_leader()).then(|| self.no_leader());
             let read = if serializable { self.member.serializable_read() } else { self.member.linearizable_read() };
             unless(leaderless, self.limited(read)).await?.map_err(|e| format!("RANGE ERROR:{e}"))
         };
@@ -214,6 +215,13 @@ impl Probed {
             return read.await;
         }
         unless(|| self.member.lag(), read).await.unwrap_or_else(|lag| Err(format!("DOES NOT KEEP UP: {lag}")))
+    }
+
+    fn no_leader(&self) -> String {
+        match self.member.has_strangers() {
+            true => with_doctor("RAFT NO LEADER: other members have another history, as after a partial restore"),
+            false => "RAFT NO LEADER".to_owned(),
+        }
     }
 
     /// The outcomes of these checks. If `keeps_up` fails, the linearizable read is left out, because it could take
@@ -241,7 +249,10 @@ impl Probed {
                 Err("alarm activated: CORRUPT".to_string())
             }
             NonLearner if self.member.is_learner() => Err("not supported for learner".to_string()),
-            StoreIntact if self.member.is_damaged() => Err("a part of this member's store is damaged".to_string()),
+            StoreIntact if self.member.has_lost_files() => {
+                Err(with_doctor("this member's files were deleted or replaced"))
+            }
+            StoreIntact if self.member.is_damaged() => Err(with_doctor("a part of this member's store is damaged")),
             DataCorruption | NonLearner | StoreIntact => Ok(()),
             KeepsUp => self.member.lag().map_or(Ok(()), |lag| Err(lag.to_string())),
             SerializableRead => self.limited(self.member.serializable_read()).await,

@@ -7,6 +7,7 @@
 pub mod access;
 pub mod backups;
 pub mod debug;
+pub(crate) mod facts;
 pub mod gateway;
 pub mod health;
 pub mod log_level;
@@ -14,7 +15,7 @@ pub mod metrics;
 pub(crate) mod moments;
 mod probe;
 pub(crate) mod recovery;
-mod version;
+pub(crate) mod version;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -56,6 +57,14 @@ pub trait Health: Send + Sync + 'static {
     }
     /// Whether this member knows that a part of its store is unreadable.
     fn is_damaged(&self) -> bool {
+        false
+    }
+    /// Whether this member's store or log was deleted or replaced while it runs.
+    fn has_lost_files(&self) -> bool {
+        false
+    }
+    /// Whether a peer has this member's cluster ID, but another history.
+    fn has_strangers(&self) -> bool {
         false
     }
     /// Reads one key from this member's store, without consensus. The error is the text that a client would receive

@@ -32,8 +32,17 @@ impl Health for Node {
         self.newest(Clearance::MEMBER).known_damage() > 0
     }
 
+    fn has_lost_files(&self) -> bool {
+        self.upkeep.has_lost_files()
+    }
+
+    fn has_strangers(&self) -> bool {
+        self.upkeep.seen().strangers > 0
+    }
+
+    /// A member that joins does not count for the quorum before it has applied its own addition.
     fn is_learner(&self) -> bool {
-        Node::is_learner(self)
+        self.membership().member(self.member_id).is_none_or(|own| own.is_learner)
     }
 
     fn cluster_version(&self) -> Option<String> {

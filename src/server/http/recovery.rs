@@ -2,7 +2,7 @@
 //!
 //! GET says how far this member's log is. POST with `?cluster=ID&member=ID&bump=N` restarts the member as a cluster of
 //! its own, and with `?cluster=ID&member=ID&leave` ends it; `member` is optional. Both are refused while the member has
-//! a leader.
+//! a leader. GET with `?verify` first has the log verified, and waits briefly for the result.
 //!
 //! With users, a client that has not logged in learns only the two IDs, and that there is a leader. Without a leader
 //! nobody can log in, so every client gets what a recovery by hand needs.
@@ -19,7 +19,8 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use lockstep_core::member::boot;
 use lockstep_core::member::bump::MOST_AMOUNT;
-use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::{Member, Membership};
+use lockstep_core::member::repair::with_doctor;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::wal;
 use lockstep_host::text::time;
@@ -31,20 +32,26 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::access::root_only;
+use super::facts::Facts;
+use super::query_values;
 use crate::auth::caller::ClientAt;
+use crate::node::upkeep::Settings;
 use crate::node::{Clearance, Node};
 use crate::peer::Transport;
 use crate::pool::blocking::run_blocking;
 
-const PATH: &str = "/lockstep/recovery";
+pub(crate) const PATH: &str = "/lockstep/recovery";
 /// For a step that needs a quorum. `lockstepctl` waits 3 s for the page.
 const QUORUM_LIMIT: Duration = Duration::from_secs(1);
+const LOOK_LIMIT: Duration = Duration::from_millis(500);
+const VERIFY_LIMIT: Duration = Duration::from_millis(1_500);
 const SEARCH_BYTES: u64 = 1 << 20;
 
 pub(crate) struct Recovery {
     pub node: Arc<Node>,
     pub log: wal::Reader,
     pub transport: Transport,
+    pub settings: Arc<Settings>,
     /// The variables that give another member this member's archive.
     pub archive_settings: BTreeMap<String, String>,
     /// The end of the log that was last searched for this member's removal, and the result.
@@ -53,21 +60,37 @@ pub(crate) struct Recovery {
 
 /// Earlier releases of `lockstepctl` need all fields up to `members`, so what is withheld is zero or empty.
 #[derive(Default, Serialize)]
-struct Page<'a> {
-    cluster_id: String,
-    member_id: String,
-    has_leader: bool,
-    last_term: u64,
-    last_index: u64,
-    revision: i64,
-    idle_ms: u64,
-    members: Vec<Value>,
-    version: u64,
-    is_corrupt: bool,
+pub(crate) struct Page<'a> {
+    pub cluster_id: String,
+    pub member_id: String,
+    pub has_leader: bool,
+    pub last_term: u64,
+    pub last_index: u64,
+    pub revision: i64,
+    pub idle_ms: u64,
+    pub members: Vec<Value>,
+    pub version: u64,
+    pub is_corrupt: bool,
     /// The log removes this member, so it cannot become a cluster of its own.
-    is_leaving: bool,
+    pub is_leaving: bool,
     /// Only for `root`.
-    archive: Option<&'a BTreeMap<String, String>>,
+    pub archive: Option<&'a BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<Value>,
+    /// With a leader, only for `root`.
+    #[serde(flatten)]
+    pub facts: Option<Facts>,
+}
+
+impl Page<'_> {
+    pub(crate) fn of(cluster_id: u64, member_id: u64) -> Self {
+        Page {
+            cluster_id: format!("{cluster_id:x}"),
+            member_id: format!("{member_id:x}"),
+            version: 1,
+            ..Page::default()
+        }
+    }
 }
 
 impl Recovery {
@@ -115,10 +138,17 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
     let (node, log) = (&recovery.node, recovery.log.clone());
     let identifying = node.identify(&ClientAt(&request.headers, request.extensions.get(), PATH));
     let caller = timeout(QUORUM_LIMIT, identifying).await.ok().and_then(Result::ok);
-    let (cluster_id, member_id) = (format!("{:x}", node.cluster_id), format!("{:x}", node.member_id));
-    let public = Page { cluster_id, member_id, has_leader: recovery.has_leader().await, version: 1, ..Page::default() };
+    let public = Page { has_leader: recovery.has_leader().await, ..Page::of(node.cluster_id, node.member_id) };
     if public.has_leader && caller.as_ref().is_none_or(|caller| node.require_user(caller).is_err()) {
         return Json(public).into_response();
+    }
+    let is_root = caller.is_some_and(|caller| node.require_root(&caller).is_ok());
+    let shows_facts = is_root || !public.has_leader;
+    if shows_facts {
+        node.upkeep.looks.ask(LOOK_LIMIT).await;
+        if !query_values(request.uri.query(), "verify").is_empty() {
+            node.upkeep.log_passes.ask(VERIFY_LIMIT).await;
+        }
     }
     let last = run_blocking(move || {
         let index = log.last_index();
@@ -126,18 +156,21 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
     });
     let last = last.await;
     let (view, membership) = (node.newest(Clearance::MEMBER), node.membership());
+    let facts = Facts::of(node, &recovery.transport, &recovery.settings);
     let (last_term, last_index) = match last {
         Ok((Some(term), index)) => (term, index),
         // After a snapshot, the log is empty.
         Ok((None, index)) if index <= view.applied_index() => (view.term(), view.applied_index()),
-        _ => return refuse(StatusCode::INTERNAL_SERVER_ERROR, "this member cannot read the end of its log"),
+        Ok((None, index)) if facts.log_damage.is_some() => (view.term(), index),
+        _ => {
+            return refuse(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                &with_doctor("this member cannot read the end of its log"),
+            );
+        }
     };
     let is_leaving = !public.has_leader && recovery.is_leaving().await;
     let applied_ms = node.views.moments().after(0).last().map(|moment| moment.unix_ms);
-    let member = |member: &Member| {
-        let (id, name) = (format!("{:x}", member.id), member.shown());
-        json!({ "id": id, "name": name, "is_learner": member.is_learner, "client_urls": member.client_urls })
-    };
     let alarms = node.raised_alarms();
     let has_alarm = alarms.iter().any(|one| one.member_id == node.member_id && one.alarm() == AlarmType::Corrupt);
     Json(Page {
@@ -145,10 +178,11 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
         last_index,
         revision: view.rev(),
         idle_ms: applied_ms.map_or(0, |applied_ms| time::unix_ms().saturating_sub(applied_ms)),
-        members: membership.members().map(member).collect(),
-        is_corrupt: has_alarm || view.known_damage() > 0,
+        members: members(&membership),
+        is_corrupt: has_alarm || view.known_damage() > 0 || facts.log_damage.is_some() || facts.files_lost.is_some(),
         is_leaving,
-        archive: caller.is_some_and(|caller| node.require_root(&caller).is_ok()).then_some(&recovery.archive_settings),
+        facts: shows_facts.then_some(facts),
+        archive: is_root.then_some(&recovery.archive_settings),
         ..public
     })
     .into_response()
@@ -172,8 +206,10 @@ async fn order(State(recovery): State<Arc<Recovery>>, RawQuery(query): RawQuery)
         .filter(|amount| *amount <= MOST_AMOUNT)
     {
         Some(_) if recovery.is_leaving().await => {
-            let text = "its log ends its own membership. Stop it and use another survivor, or restore a backup";
-            return refuse(StatusCode::CONFLICT, text);
+            return refuse(StatusCode::CONFLICT, &with_doctor("its log ends its own membership"));
+        }
+        Some(_) if node.upkeep.has_lost_files() || node.upkeep.seen().log_damage.is_some() => {
+            return refuse(StatusCode::CONFLICT, &with_doctor("its files are lost or damaged, so it cannot restart"));
         }
         Some(amount) => {
             warn!("bump-amount" = amount, "restarting as a cluster of its own, as `cluster recover` has asked");
@@ -188,6 +224,19 @@ async fn order(State(recovery): State<Arc<Recovery>>, RawQuery(query): RawQuery)
     Json(json!({})).into_response()
 }
 
-fn refuse(status: StatusCode, text: &str) -> Response {
+pub(crate) fn members(membership: &Membership) -> Vec<Value> {
+    let member = |member: &Member| {
+        json!({
+            "id": format!("{:x}", member.id),
+            "name": member.shown(),
+            "is_learner": member.is_learner,
+            "client_urls": member.client_urls,
+            "peer_urls": member.peer_urls,
+        })
+    };
+    membership.members().map(member).collect()
+}
+
+pub(crate) fn refuse(status: StatusCode, text: &str) -> Response {
     (status, Json(json!({ "error": text }))).into_response()
 }

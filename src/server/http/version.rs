@@ -28,10 +28,18 @@ async fn version(State(member): State<Arc<dyn Health>>, method: Method) -> Respo
     if let Err(refused) = only(Method::GET, &method) {
         return *refused;
     }
+    page(member.cluster_version(), member.storage_version())
+}
+
+pub(crate) async fn before_boot() -> Response {
+    page(None, None)
+}
+
+fn page(cluster: Option<String>, storage: Option<String>) -> Response {
     let versions = Versions {
         etcdserver: ETCD_VERSION,
-        etcdcluster: member.cluster_version().unwrap_or_else(|| "not_decided".to_string()),
-        storage: member.storage_version().unwrap_or_else(|| "unknown".to_string()),
+        etcdcluster: cluster.unwrap_or_else(|| "not_decided".to_string()),
+        storage: storage.unwrap_or_else(|| "unknown".to_string()),
     };
     let body = serde_json::to_string(&versions).unwrap_or_default();
     (StatusCode::OK, [(header::CONTENT_TYPE, "application/json")], body).into_response()

@@ -12,6 +12,7 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::corruption::{self, Comparison, Mismatch, Rule, Verdict, compare};
 use lockstep_core::member::jobs::routine::{CompactionCheckJob, Note, PeriodicCheckJob};
 use lockstep_core::member::membership::Membership;
+use lockstep_core::member::repair::with_doctor;
 use lockstep_core::mvcc::read::{Error as StoreError, Read};
 use lockstep_core::mvcc::{HashKv, View, read_newest};
 use tokio::time::sleep;
@@ -90,12 +91,7 @@ pub(crate) async fn check_initially(
         }
     }
     if !differ.is_empty() {
-        return Err(format!(
-            "{local} found data inconsistency with peers ({}): compare the hashes of all members (`lockstepctl \
-             endpoint hashkv --cluster`); remove the member that differs from the others from the cluster, move its \
-             data directory aside, and add it again",
-            differ.join(", ")
-        ));
+        return Err(with_doctor(format!("{local} found data inconsistency with peers ({})", differ.join(", "))));
     }
     info!("local-member-id" = %local, "initial corruption checking passed; no corruption");
     Ok(())

@@ -11,6 +11,8 @@
 //! corruption    compares hashes between members
 //! routine       carries out the actions of quota, compactor and corruption
 //! scrub         verifies the store's rows
+//! log_scrub     verifies the log, and releases a damaged segment
+//! upkeep        notices deleted files and a lost quorum, and keeps the times of repairs
 //! mend          fetches unreadable rows from peers
 //! v2_expiry     removes keys of the v2 API whose TTL is over
 //! first_election  shortens the wait for the first leader
@@ -23,9 +25,11 @@ pub mod compactor;
 pub(crate) mod corruption;
 pub(crate) mod defrag;
 pub(crate) mod first_election;
+pub(crate) mod log_scrub;
 pub(crate) mod mend;
 pub(crate) mod quota;
 mod routine;
 pub(crate) mod scrub;
+pub(crate) mod upkeep;
 pub(crate) mod v2_expiry;
 pub(crate) mod versions;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::member::jobs::scrub::{FIRST_PAUSE_MS, Scrub};
+use lockstep_core::member::repair::DOCTOR;
 use tracing::{error, info};
 
 use crate::node::{Clearance, Node};
@@ -31,7 +32,9 @@ async fn review(node: &Node) {
         let Ok((error, count, lost)) = reviewed.await else { return };
         show_damage(node);
         match error {
-            Some(error) if count > reported => error!(%error, "damaged-rows" = count, lost, "the store is damaged"),
+            Some(error) if count > reported => {
+                error!(%error, "damaged-rows" = count, lost, advice = DOCTOR, "the store is damaged");
+            }
             None if count == 0 => info!("the store has no known damage any more"),
             _ => {}
         }
@@ -54,7 +57,7 @@ async fn verify(node: &Node) {
         (scrub, pause_ms) = (next, step.pause_ms);
         show_damage(node);
         if let Some(error) = step.error {
-            error!(%error, "found damage while verifying the store");
+            error!(%error, advice = DOCTOR, "found damage while verifying the store");
         }
         if step.ends_pass {
             info!("damaged-rows" = step.damaged, "finished verifying the store");

@@ -20,6 +20,7 @@
 //! attachments   notices when the keys of a lease may have changed
 //! snapshots     snapshots to and from other members
 //! mending       the reads that wait for rows from a peer
+//! upkeep        what is known about the files
 //! admission     the checks before a request, and the header of its answer
 //! clearance     the check of rights that each view needs
 //! fairness      whose turn it is, and the limits of tenants
@@ -48,6 +49,7 @@ pub(crate) mod snapshots;
 pub(crate) mod space;
 pub mod threads;
 mod under_way;
+pub(crate) mod upkeep;
 pub(crate) mod users;
 pub(crate) mod v2;
 pub(crate) mod views;
@@ -68,6 +70,7 @@ use lockstep_core::member::raft::{Input, Lag, Proposal, ReadRequest, Status};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_host::net::dialer::Dialer;
+use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
 use lockstep_proto::raftpb::ConfChange;
 use prometheus::IntGauge;
@@ -86,6 +89,7 @@ use self::releases::Programs;
 use self::space::Space;
 use self::threads::{Mailbox, RealClock};
 pub(crate) use self::under_way::Holds;
+use self::upkeep::Upkeep;
 use self::v2::V2;
 use self::views::Views;
 use crate::auth::caller::Caller;
@@ -118,6 +122,7 @@ pub struct Node {
     pub(crate) fairness: Fairness,
     pub(crate) v2: V2,
     pub(crate) mending: Mending,
+    pub(crate) upkeep: Upkeep,
     registries: Registries,
     programs: Programs,
 }
@@ -167,6 +172,7 @@ pub(crate) struct Parts {
     pub views: Views,
     pub space: Space,
     pub lifecycle: Lifecycle,
+    pub upkeep: Upkeep,
     pub leases: Leases,
     pub registries: Registries,
 }
@@ -188,6 +194,7 @@ impl Node {
             views: parts.views,
             space: parts.space,
             lifecycle: parts.lifecycle,
+            upkeep: parts.upkeep,
             leases: parts.leases,
             registries: parts.registries,
             fairness: Fairness::default(),
@@ -216,6 +223,9 @@ impl Node {
         let span = spans::proposal(&request);
         let id = self.registries.next_id();
         request.header = Some(caller.request_header(id));
+        if request.announcement.is_some() {
+            self.membership().sign(&mut request);
+        }
         let mut data = Bytes::from(request.encode_to_vec());
         if data.len() > self.max_request_bytes {
             return Err(EtcdError::RequestTooLarge);
@@ -223,7 +233,9 @@ impl Node {
         if portable::prepare(&mut request, self)? {
             data = request.encode_to_vec().into();
         }
-        self.check_writable()?;
+        // A snapshot of the last copy needs a login.
+        let lists_alarms = request.alarm.is_some_and(|alarm| alarm.action() == AlarmAction::Get);
+        self.check_writable(request.authenticate.is_none() && !lists_alarms)?;
         driver::admission::check(&self.status(), self.cluster.standing())?;
         let compaction = request.compaction.filter(|compaction| compaction.physical);
         Ok(Encoded { id, data, op, began, span, waits_for: compaction.map(|compaction| compaction.revision) })
@@ -299,7 +311,7 @@ impl Node {
 
     /// Proposes a membership change, and returns the new list of members once this member has applied the change.
     pub async fn propose_conf_change(&self, mut change: ConfChange) -> Result<Vec<Member>, EtcdError> {
-        self.check_writable()?;
+        self.check_writable(true)?;
         let registry = self.registries.current();
         let id = registry.next_id();
         change.id = Some(id);
@@ -378,7 +390,7 @@ impl Node {
     }
 
     pub(crate) fn peers(&self) -> Peers<'_> {
-        Peers { dialer: &self.dialer, cluster_id: self.cluster_id }
+        Peers { dialer: &self.dialer, cluster_id: self.cluster_id, history: self.membership().history() }
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -473,8 +485,11 @@ impl Node {
 
     /// Fails if this member is stopping, or cannot write to its log because the disk is full. Without this check,
     /// the request would wait until its timeout.
-    fn check_writable(&self) -> Result<(), EtcdError> {
+    fn check_writable(&self, must_last: bool) -> Result<(), EtcdError> {
         self.lifecycle.check_running()?;
+        if must_last && self.upkeep.has_lost_files() {
+            return Err(EtcdError::Unhealthy);
+        }
         if self.space.disk().is_lacking() { Err(EtcdError::NoSpace) } else { Ok(()) }
     }
 

@@ -14,6 +14,7 @@ use lockstep_core::member::apply::{Input as ApplyInput, Response, alarm};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::defrag::File;
 use lockstep_core::member::jobs::quota::{Recheck, alarm_for_excess, recheck};
+use lockstep_core::member::repair::DOCTOR;
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::Instant;
 use lockstep_host::golang::human_bytes;
@@ -117,6 +118,9 @@ impl Space {
             let first = |list: &[AlarmMember]| list.iter().find(|a| a.alarm == kind as i32).map(|a| a.member_id);
             let name = kind.as_str_name();
             match (first(&before), first(&now)) {
+                (None, Some(from)) if kind == AlarmType::Corrupt => {
+                    warn!(alarm = name, from = %format_args!("{from:x}"), advice = DOCTOR, "alarm raised");
+                }
                 (None, Some(from)) => warn!(alarm = name, from = %format_args!("{from:x}"), "alarm raised"),
                 (Some(from), None) => warn!(alarm = name, from = %format_args!("{from:x}"), "alarm disarmed"),
                 _ => {}

@@ -1,6 +1,5 @@
 //! The ports for clients: from the start of the member they answer health checks, and later everything.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -8,6 +7,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::context::Context;
+use super::waiting::Pages;
 use crate::config::Config;
 use crate::connection::app::{App, Pings};
 use crate::connection::direct::Direct;
@@ -21,8 +21,13 @@ use crate::pool::workers::Workers;
 /// Time limit for requests that are in flight at shutdown. The caller of [`Clients::stop`] has a shorter one.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
+/// The gRPC services, and the other pages.
+type Routes = ((Router, Option<Direct>), Router);
+
 pub(super) struct Clients {
     ports: Vec<Announcement>,
+    /// One for each of [`apps`].
+    early: Vec<Early>,
     serving: watch::Sender<bool>,
     stop: watch::Sender<bool>,
     done: JoinHandle<()>,
@@ -30,39 +35,42 @@ pub(super) struct Clients {
 
 impl Clients {
     /// Accepts connections, and answers only what [`Early`] allows. `listeners` are those of `--listen-client-urls` and
-    /// of `--listen-client-http-urls`. If there are any of the latter, the former serve only gRPC. `routes` are the
-    /// gRPC services, and the other pages.
-    pub(super) fn start(
+    /// of `--listen-client-http-urls`. If there are any of the latter, the former serve only gRPC.
+    pub(super) fn open(
         config: &Config,
         context: &Context,
-        node: &Arc<Node>,
-        ((services, direct), pages): ((Router, Option<Direct>), Router),
+        waiting: &Pages,
         listeners: [Vec<Listener>; 2],
         max_connections: usize,
         workers: Workers,
     ) -> Clients {
-        let is_split = !listeners[1].is_empty();
-        let unmatched = http::guarded(Router::new().fallback(http::fallback), access(config));
-        let pages = pages.fallback_service(unmatched);
-        let (apps, max_connections) = if is_split {
-            let grpc = App::of_services(direct, services, Router::new().fallback(http::only_grpc), Pings::Limited);
-            (vec![(grpc, "grpc"), (App::of_pages(pages), "http")], max_connections.div_ceil(2))
-        } else {
-            (vec![(App::of_services(direct, services, pages, Pings::LimitedWithoutTls), "grpc+http")], max_connections)
-        };
+        let apps = apps(config, ((Router::new(), None), http::guarded(waiting.for_clients(), access(config))));
+        let max_connections = max_connections.div_ceil(apps.len());
         let options = ServeOptions { drain: DRAIN_LIMIT, ..ServeOptions::new(config, max_connections) };
         let ((serving, is_serving), (stop, stopping)) = (watch::channel(false), watch::channel(false));
-        let mut ports = Vec::new();
+        let (mut ports, mut all_early) = (Vec::new(), Vec::new());
         let serving_ports = listeners.into_iter().zip(apps).map(|(listeners, (app, traffic))| {
             let app = context.attach(app);
-            let early = Early::new(app.clone(), node.watch_leader(), is_serving.clone());
+            let early = Early::before_boot(app.clone(), waiting.watch(), is_serving.clone());
             let listeners: Vec<Listener> = listeners.into_iter().map(|listener| listener.answering(&early)).collect();
             ports.extend(listeners.iter().map(|listener| listener.announcement(traffic)));
+            all_early.push(early);
             serve(listeners, app, options, workers.clone(), stopping.clone())
         });
         let serving_ports: Vec<_> = serving_ports.collect();
         let done = tokio::spawn(async move { drop(futures_util::future::join_all(serving_ports).await) });
-        Clients { ports, serving, stop, done }
+        Clients { ports, early: all_early, serving, stop, done }
+    }
+
+    /// Passes the ports and their connections to the booted member.
+    pub(super) fn boot(&self, config: &Config, context: &Context, node: &Node, routes: Routes) {
+        for (early, (app, _)) in self.early.iter().zip(apps(config, routes)) {
+            early.boot(context.attach(app), node.watch_leader());
+        }
+    }
+
+    pub(super) fn watch_serving(&self) -> watch::Receiver<bool> {
+        self.serving.subscribe()
     }
 
     /// Answers all requests from now on.
@@ -80,4 +88,14 @@ impl Clients {
 
 pub(super) fn access(config: &Config) -> Access {
     Access { origins: config.cors.clone(), hosts: config.host_whitelist.clone() }
+}
+
+/// The app of each kind of port, and its traffic.
+fn apps(config: &Config, ((services, direct), pages): Routes) -> Vec<(App, &'static str)> {
+    let pages = pages.fallback_service(http::guarded(Router::new().fallback(http::fallback), access(config)));
+    if config.listen_client_http_urls.is_empty() {
+        return vec![(App::of_services(direct, services, pages, Pings::LimitedWithoutTls), "grpc+http")];
+    }
+    let grpc = App::of_services(direct, services, Router::new().fallback(http::only_grpc), Pings::Limited);
+    vec![(grpc, "grpc"), (App::of_pages(pages), "http")]
 }

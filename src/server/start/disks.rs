@@ -9,6 +9,7 @@ use lockstep_core::member::boot;
 use lockstep_core::member::repair::files::Files;
 use lockstep_core::ports::disk::Disk;
 use lockstep_host::os::disk::{DirLock, LogLock, RealDisk};
+use lockstep_host::os::names::Names;
 use tracing::warn;
 
 use super::owner::Owner;
@@ -41,7 +42,7 @@ impl Disks {
     }
 }
 
-pub(super) fn open(config: &Config, owner: &Owner) -> Result<Disks, String> {
+pub(super) fn open(config: &Config, owner: &Owner, names: &Arc<Names>) -> Result<Disks, String> {
     let open =
         |path: &Path| RealDisk::new(path).map_err(|e| format!("cannot use the data directory {}: {e}", path.display()));
     let disk = open(&config.data_dir)?;
@@ -54,6 +55,7 @@ pub(super) fn open(config: &Config, owner: &Owner) -> Result<Disks, String> {
     }
     let lock = Arc::new(DirLock::acquire(&config.member_dir()).map_err(|e| e.to_string())?);
     let shared = |disk: RealDisk| -> Arc<dyn Disk> {
+        let disk = disk.listing_in(names.clone());
         match owner {
             Owner::Process => Arc::new(disk),
             // No exit ends the threads of this member, and the store writes to its file when it is closed.

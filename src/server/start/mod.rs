@@ -9,16 +9,20 @@
 //! disks          opens and locks the directories
 //! boot           boots the member, and finds its cluster
 //! repair         fetches a store before the boot, or has the member replaced
+//! waiting        the pages of a member that waits for that
+//! advice         the command that the last error names
 //! running        the member's threads, transport and jobs
 //! root           enables authentication before the first client
 //! routes         the services and pages of each port
 //! clients        the ports for clients
 //! certificates   the member's certificates, and their reloading
 //! signals        the signals that end the process
+//! ready          when the start is complete
 //! systemd        reports the state to systemd
 //! ```
 
 mod adopt;
+mod advice;
 mod boot;
 pub mod certificates;
 mod clients;
@@ -26,6 +30,7 @@ mod context;
 mod disks;
 pub mod embed;
 mod owner;
+mod ready;
 mod recovery;
 mod repair;
 mod root;
@@ -34,6 +39,7 @@ mod run;
 mod running;
 pub mod signals;
 pub mod systemd;
+mod waiting;
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -76,12 +82,13 @@ pub fn main_of(
     log::queue_panics();
     tracing::info!("args" = ?log::json(&config::flags::without_secrets(&args)), "Running: ");
     log_notes(&notes);
+    let advice = advice::Advice::new(&config);
     match run(config) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let file = notes.iter().find_map(|note| if let Note::ConfigFile(path) = note { Some(path) } else { None });
             let error = if let Some(path) = file { config::file::locate(path, error) } else { error };
-            tracing::error!(target: FATAL, error, "failed to start etcd");
+            tracing::error!(target: FATAL, error = advice.complete(&error), "failed to start etcd");
             ExitCode::FAILURE
         }
     }

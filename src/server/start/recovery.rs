@@ -7,8 +7,10 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use lockstep_core::member::bump::MOST_AMOUNT;
+use lockstep_core::member::summary::Summary;
 
 use crate::config::Config;
+use crate::node::Node;
 use crate::telemetry::log;
 
 const VARIABLE: &str = "LOCKSTEP_RECOVERY";
@@ -42,4 +44,16 @@ pub(super) fn continue_in(config: &mut Config) {
     if let Some(amount) = amount.filter(|amount| *amount <= MOST_AMOUNT) {
         (config.force_new_cluster, config.bump_amount) = (true, amount);
     }
+}
+
+/// Call this when the member of a forced cluster has applied its log.
+pub(super) fn log_summary(config: &Config, node: &Node) {
+    let summary = Summary {
+        cluster_id: node.cluster_id,
+        members: vec![(node.member_id, config.name.clone())],
+        revision: node.revision(),
+        is_raised: config.bump_amount > 0,
+        stops_old_members: true,
+    };
+    summary.to_string().lines().for_each(|line| tracing::warn!("{line}"));
 }

@@ -34,12 +34,13 @@ pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Opti
         log: member.log.clone(),
         transport: member.transport.clone(),
         archive_settings: config.archive_settings.iter().cloned().collect(),
+        settings: member.settings.clone(),
         searched: Default::default(),
     };
     pages = pages.merge(recovery.router());
     if config.enable_status_page {
-        let (name, backups, archive) = (config.name.clone(), member.backups.clone(), member.archive.clone());
-        let status = Arc::new(Status::new(node.clone(), member.transport.clone(), name, backups, archive));
+        let (settings, backups, archive) = (member.settings.clone(), member.backups.clone(), member.archive.clone());
+        let status = Arc::new(Status::new(node.clone(), member.transport.clone(), settings, backups, archive));
         tokio::spawn(status.clone().run());
         pages = pages.merge(status::router(status));
     }

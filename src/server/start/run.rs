@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::member::driver;
+use lockstep_core::member::repair::DOCTOR;
 use lockstep_core::mvcc;
 use lockstep_host::net::url::{Url, strings};
 use lockstep_host::os::{memory_lock, open_files};
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::adopt::Adoption;
+use super::advice::Advice;
 use super::boot::{boot_member, check_initially, check_peers};
 use super::certificates::Certificates;
 use super::clients::Clients;
@@ -19,14 +22,15 @@ use super::context::Context;
 use super::owner::Owner;
 use super::repair::Repairs;
 use super::routes::{client_routes, metrics_routes};
-use super::running::{Running, Shell};
+use super::running::{Running, Shell, settings};
 use super::signals::{Signals, end_by_signal};
-use super::systemd::{self, Systemd};
-use super::{disks, recovery, root};
+use super::systemd::Systemd;
+use super::{disks, ready, recovery, root, waiting};
 use crate::cluster::helper;
 use crate::cluster::peer_handler::REMOVED;
 use crate::config::Config;
 use crate::connection::app::App;
+use crate::connection::early::Early;
 use crate::connection::listen::{self, Listener, ServeOptions, SocketOptions};
 use crate::discovery::Error;
 use crate::jobs::{archive, mend, versions};
@@ -46,9 +50,6 @@ const ANSWERS_LIMIT: Duration = Duration::from_secs(2);
 const CLOSING_LIMIT: Duration = Duration::from_millis(200);
 /// Delay between the removal of this member and its exit, as in etcd.
 const LEAVE_DELAY: Duration = Duration::from_secs(1);
-/// A member that returns to its cluster reports to systemd that it is ready when it serves clients, or after this
-/// time.
-const RETURN_LIMIT: Duration = Duration::from_secs(30);
 
 /// Runs a server until a signal or its removal from the cluster ends it. The error says why it could not start or
 /// continue.
@@ -81,8 +82,8 @@ pub(super) fn run_for(owner: Owner, config: Config, context: &mut Context) -> Re
         .enable_all()
         .build()
         .map_err(|e| format!("starting the thread that serves peers: {e}"))?;
-    let stopped =
-        runtime.block_on(serve(config, context, Shell { workers, connections, mailbox, inbox, clock, bucket, owner }));
+    let shell = Shell { workers, connections, mailbox, inbox, clock, bucket, owner, names: Arc::default() };
+    let stopped = runtime.block_on(serve(config, context, shell));
     // This call does not wait for the remaining tasks, so connections that are still open do not delay the exit.
     runtime.shutdown_background();
     stopped
@@ -123,33 +124,70 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
     let http_listeners = Listener::bind_all(&config.listen_client_http_urls, sockets, certificates.clients.as_ref())?;
     let metrics_listeners = Listener::bind_all(&config.listen_metrics_urls, sockets, certificates.metrics.as_ref())?;
 
-    let mut disks = disks::open(&config, &owner)?;
-    let driver = Arc::new(driver::Snapshots::new(disks.data.clone(), mvcc::Options::default()));
-    let snapshots = Arc::new(Snapshots { driver, metrics: context.telemetry.metrics.clone() });
-    let (ports, telemetry) = (peer_listeners.iter().map(Listener::socket).collect(), &context.telemetry);
-    let (files, tickets) = (disks.files(&config)?, Default::default());
-    let repairs = Repairs { config: &config, dialer: &dialer, files, ports, systemd: &systemd, telemetry, tickets };
-    let (mut booted, remotes) = tokio::select! {
-        booted = boot_member(&repairs, &mut disks) => booted?,
-        has_failed = owner.ended() => return Ok(Stopped::Embedded { has_failed }),
-    };
-    let Repairs { files, .. } = repairs;
-    let peers = peer::Peers { dialer: &dialer, cluster_id: booted.cluster_id };
-    if !booted.is_new {
-        check_peers(peers, &booted).await?;
-        let (auth, membership) = (booted.applier.auth(), booted.applier.membership());
-        releases::check_permissions(peers, booted.member_id, auth, membership).await?;
-    }
-    releases::follow_etcds(peers, &mut booted, &remotes).await;
-    if config.initial_corrupt_check {
-        check_initially(&config, peers, &booted).await?;
-    }
-    let member = Running::start(&config, dialer, (booted, remotes), files, snapshots, shell, &context.telemetry);
+    let mut disks = disks::open(&config, &owner, &shell.names)?;
     let mut signals = is_process.then(Signals::listen).transpose()?;
     let mut asked_to_stop = async || match &mut signals {
         Some(signals) => Stopped::Signal(signals.next().await),
         None => Stopped::Embedded { has_failed: owner.ended().await },
     };
+    let (advice, pages) =
+        (Advice::new(&config), waiting::Pages::new(settings(&config), context.telemetry.metrics.clone()));
+    let ports = [client_listeners, http_listeners];
+    let clients = Clients::open(&config, context, &pages, ports, connections.clients, workers.clone());
+    let (has_booted, stop) = (watch::Sender::new(false), watch::Sender::new(false));
+    let app = context.attach(App::of_pages(pages.for_metrics().fallback(http::fallback)));
+    let metrics = Early::before_boot(app.clone(), pages.watch(), has_booted.subscribe());
+    let listeners = Vec::from_iter(metrics_listeners.into_iter().map(|listener| listener.answering(&metrics)));
+    listeners.iter().for_each(|listener| info!(address = %listener.address(), "serving metrics"));
+    let options = ServeOptions::new(&config, connections.metrics);
+    tokio::spawn(listen::serve(listeners, app, options, workers, stop.subscribe()));
+    tokio::spawn(certificates.keep_current(stop.subscribe(), systemd.clone()));
+
+    let driver = Arc::new(driver::Snapshots::new(disks.data.clone(), mvcc::Options::default()));
+    let snapshots = Arc::new(Snapshots { driver, metrics: context.telemetry.metrics.clone() });
+    let (ports, telemetry) = (peer_listeners.iter().map(Listener::socket).collect(), &context.telemetry);
+    let (files, tickets) = (disks.files(&config)?, Default::default());
+    let repairs = Repairs {
+        config: &config,
+        dialer: &dialer,
+        files,
+        ports,
+        systemd: &systemd,
+        telemetry,
+        tickets,
+        waiting: Default::default(),
+    };
+    let booting = async {
+        let (mut booted, remotes) = boot_member(&repairs, &mut disks).await?;
+        let peers = peer::Peers {
+            dialer: &dialer,
+            cluster_id: booted.cluster_id,
+            history: booted.applier.membership().history(),
+        };
+        if !booted.is_new {
+            check_peers(peers, &booted).await?;
+            let (auth, membership) = (booted.applier.auth(), booted.applier.membership());
+            releases::check_permissions(peers, booted.member_id, auth, membership).await?;
+        }
+        releases::follow_etcds(peers, &mut booted, &remotes).await;
+        if config.initial_corrupt_check {
+            check_initially(&config, peers, &booted).await?;
+        }
+        Ok::<_, Error>((booted, remotes))
+    };
+    let (booted, remotes) = tokio::select! {
+        booted = booting => booted?,
+        stopped = asked_to_stop() => {
+            log_stop(stopped, &advice);
+            return Ok(stopped);
+        }
+        never = pages.follow(&repairs.waiting, &repairs.files, &advice) => match never {},
+        never = ready::before_boot(&repairs) => match never {},
+    };
+    let Repairs { files, .. } = repairs;
+    let is_forced = config.force_new_cluster && !booted.is_new;
+    let joins = config.joins || !remotes.is_empty();
+    let member = Running::start(&config, dialer, (booted, remotes), files, snapshots, shell, &context.telemetry);
 
     let peer_stop = member.node.watch_stopping();
     for listener in peer_listeners {
@@ -162,23 +200,15 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         });
     }
     let node = &member.node;
-    // Metrics are served from here on, so that a member that still waits for its cluster can be monitored.
-    for listener in &metrics_listeners {
-        info!(address = %listener.address(), "serving metrics");
-    }
-    let metrics = context.attach(App::of_pages(metrics_routes(&config, &member).fallback(http::fallback)));
-    let options = ServeOptions::new(&config, connections.metrics);
-    let metrics = listen::serve(metrics_listeners, metrics, options, workers.clone(), peer_stop.clone());
-    tokio::spawn(metrics);
-    tokio::spawn(certificates.keep_current(peer_stop.clone(), systemd.clone()));
+    let app = context.attach(App::of_pages(metrics_routes(&config, &member).fallback(http::fallback)));
+    metrics.boot(app, node.watch_leader());
+    has_booted.send_replace(true);
     member.start_jobs(&config);
 
     // As in etcd, clients are served only after this member has published its attributes through raft, which takes
     // a quorum. Until then, the client port answers health checks and the like, see `Early`.
     let client_urls = strings(&config.advertise_client_urls);
-    let ports = [client_listeners, http_listeners];
-    let clients =
-        Clients::start(&config, context, node, client_routes(&config, &member), ports, connections.clients, workers);
+    clients.boot(&config, context, node, client_routes(&config, &member));
 
     let (leaver, transport) = (node.clone(), member.transport.clone());
     let restart = member.restart.clone().filter(|_| config.auto_rejoin);
@@ -200,33 +230,20 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         stopped
     };
     tokio::pin!(removed);
-    let membership = node.membership();
-    let asked_before = membership.asked(node.member_id);
-    // A new cluster gets its quorum only when the next member is started, so the start of this one is complete. A
-    // member that has published its URLs before returns to a cluster. `systemctl restart` then waits until it serves
-    // clients, so that a restart of one member after the other keeps the quorum.
-    let returns = membership.member(node.member_id).is_some_and(|member| !member.client_urls.is_empty());
-    let mut is_ready = false;
-    let ready_anyway = tokio::time::sleep(if returns { RETURN_LIMIT } else { Duration::ZERO });
-    tokio::pin!(ready_anyway);
+    let asked_before = node.membership().asked(node.member_id);
+    let place = (strings(&config.initial_advertise_peer_urls), joins);
+    let reporting = tokio::spawn(ready::after_boot(systemd.clone(), node.clone(), place, clients.watch_serving()));
     let mut published = Box::pin(async {
         versions::publish(node, &config.name, &client_urls).await;
         if let Some(password) = &root_password {
             root::require_login(node, password).await;
         }
     });
-    systemd.status(systemd::WAITING);
-    let first = loop {
-        tokio::select! {
-            biased;
-            stopped = &mut removed => break Some(stopped),
-            stopped = asked_to_stop() => break Some(stopped),
-            _ = &mut ready_anyway, if !is_ready => {
-                systemd.ready(systemd::WAITING);
-                is_ready = true;
-            }
-            _ = &mut published => break None,
-        }
+    let first = tokio::select! {
+        biased;
+        stopped = &mut removed => Some(stopped),
+        stopped = asked_to_stop() => Some(stopped),
+        _ = &mut published => None,
     };
     drop(published);
     if first.is_none()
@@ -242,6 +259,9 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         Some(stopped) => stopped,
         None => {
             member.peers.guard.published();
+            if is_forced {
+                recovery::log_summary(&config, node);
+            }
             let (name, urls) = (config.name.clone(), client_urls.clone());
             tokio::spawn(versions::publish_when_asked(node.clone(), name, urls, asked_before));
             tokio::spawn(helper::complete_rejoin(member.reconfigure.clone()));
@@ -252,24 +272,19 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
             if let Owner::Program(link) = &owner {
                 (link.ready)();
             }
-            if !is_ready {
-                systemd.ready("serving clients");
-            }
-            let role = tokio::spawn(systemd.clone().show_role(node.clone()));
-            let stopped = tokio::select! {
+            tokio::select! {
                 stopped = &mut removed => stopped,
                 stopped = asked_to_stop() => stopped,
-            };
-            role.abort();
-            stopped
+            }
         }
     };
+    reporting.abort();
     if matches!(stopped, Stopped::Embedded { has_failed: true }) {
         member.transport.stop();
         member.stop().await;
         return Ok(stopped);
     }
-    log_stop(stopped);
+    log_stop(stopped, &advice);
     if !matches!(stopped, Stopped::Recovery(_)) {
         systemd.stopping();
     }
@@ -290,6 +305,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         () = answered => false,
     };
     node.stop();
+    stop.send_replace(true);
     member.flush_archive().await;
     if !has_stopped {
         let _ = tokio::time::timeout(CLOSING_LIMIT, stopping).await;
@@ -321,13 +337,16 @@ fn local_address(config: &Config) -> Option<IpAddr> {
     found
 }
 
-fn log_stop(stopped: Stopped) {
+fn log_stop(stopped: Stopped, advice: &Advice) {
     let signal = match stopped {
         Stopped::Signal(signal) => signal,
         Stopped::Recovery(_) | Stopped::Embedded { .. } => return,
         Stopped::Removed => {
             warn!(error = REMOVED, "server error");
-            warn!("this member cannot start again; keep its data-dir until you know that the cluster has the data");
+            warn!(
+                advice = advice.complete(DOCTOR),
+                "this member cannot start again; keep its data-dir until you know that the cluster has the data"
+            );
             return;
         }
     };

@@ -15,16 +15,18 @@ use lockstep_core::member::membership::guard::{Guard, Local};
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Input;
-use lockstep_core::member::repair::Cause;
-use lockstep_core::member::repair::files::{Damage, Files};
+use lockstep_core::member::repair::files::Files;
+use lockstep_core::member::repair::with_doctor;
 use lockstep_core::member::watch::Options as WatchOptions;
 use lockstep_core::ports::network::Network;
 use lockstep_host::archive::Archive;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_host::net::url::{Url, strings};
+use lockstep_host::os::names::{Names, absolute};
 use lockstep_host::os::open_files::Connections;
 use tracing::{info, warn};
 
+use super::advice::Advice;
 use super::boot::{disk_root, hex, random_seed};
 use super::owner::Owner;
 use super::repair;
@@ -40,7 +42,8 @@ use crate::config::Config;
 use crate::jobs::archive::{self, Archiving};
 use crate::jobs::backups::Backups;
 use crate::jobs::{
-    cluster_version, compactor, corruption, defrag, first_election, mend, quota, scrub, v2_expiry, versions,
+    cluster_version, compactor, corruption, defrag, first_election, log_scrub, mend, quota, scrub, upkeep, v2_expiry,
+    versions,
 };
 use crate::node::cluster_state::ClusterState;
 use crate::node::leases::Leases;
@@ -49,6 +52,7 @@ use crate::node::registries::Registries;
 use crate::node::snapshots::Snapshots;
 use crate::node::space::Space;
 use crate::node::threads::{self, Inbox, Mailbox, MemberThreads, Pace, RealClock};
+use crate::node::upkeep::{Settings, Upkeep};
 use crate::node::views::Views;
 use crate::node::{self, Node, releases, space, watching};
 use crate::peer::repair::Helper;
@@ -75,6 +79,7 @@ pub(super) struct Shell {
     pub clock: RealClock,
     pub bucket: Option<Archive>,
     pub owner: Owner,
+    pub names: Arc<Names>,
 }
 
 /// The member's threads, and the handles that reach them.
@@ -86,6 +91,7 @@ pub(super) struct Running {
     pub backups: Option<Arc<Backups>>,
     pub archive: Option<Arc<Archiving>>,
     pub log: lockstep_core::wal::Reader,
+    pub settings: Arc<Settings>,
     threads: MemberThreads,
     files: Files,
     pub restart: Option<mend::Restart>,
@@ -102,7 +108,7 @@ impl Running {
         shell: Shell,
         telemetry: &Arc<Telemetry>,
     ) -> Running {
-        let Shell { workers, connections, mailbox, inbox, clock, bucket, owner } = shell;
+        let Shell { workers, connections, mailbox, inbox, clock, bucket, owner, names } = shell;
         let nonce = Nonce(random_seed());
         booted.consensus.set_nonce(nonce);
         booted.consensus.set_priority(config.leader_priority);
@@ -141,6 +147,7 @@ impl Running {
             registries: Registries::open(&workers, &mailbox, clock, nonce.first_request_id(member_id, epoch)),
             views: Views::new(applier.view(), watching),
             cluster: ClusterState::new(status, applier.membership().clone(), leaderless, &telemetry.metrics),
+            upkeep: Upkeep::new(names),
             lifecycle: Lifecycle::new(config.stops_on_defrag),
             users: Users::new(
                 applier.auth().clone(),
@@ -155,18 +162,25 @@ impl Running {
         let diagnosis = stages.consensus.diagnosis();
         let fatal = |message: &'static str| -> threads::Fatal {
             let (data_dir, owner, restart) = (data_dir.clone(), owner.clone(), restart.clone());
-            let diagnosis = diagnosis.clone();
+            let (diagnosis, advice) = (diagnosis.clone(), Advice::new(config));
             Arc::new(move |reason: String| {
-                if let Some(part) = diagnosis.cause().and_then(Cause::part) {
-                    restart(Damage { part, reason: reason.clone() });
+                if let Some(damage) = diagnosis.cause().and_then(|cause| cause.damage(&reason)) {
+                    restart(damage);
                 }
+                let reason = advice.complete(&with_doctor(reason));
                 tracing::error!(target: FATAL, { "data-dir" = data_dir, reason }, "{message}");
                 owner.fail(format!("{message}: {reason}"));
             })
         };
         let excluded = fatal("fatal: shutting down, this member must not take part in the cluster");
         let local = Local { member_id: node.member_id, cluster_id: node.cluster_id };
-        let guard = GuardDriver::new(Guard::new(local, &status, !remotes.is_empty()), node.clone(), clock, excluded);
+        let guard = GuardDriver::new(
+            Guard::new(local, &status, !remotes.is_empty()),
+            files.history(),
+            node.clone(),
+            clock,
+            excluded,
+        );
         let handler = Arc::new(PeerHandler::new(mailbox, snapshots, guard));
         handler.set_node(node.clone());
         let transport = peer::Transport::new(
@@ -214,6 +228,9 @@ impl Running {
             pace,
             fatal("fatal: shutting down to protect acknowledged data"),
         );
+        let settings = settings(config);
+        let lost = fatal("fatal: shutting down, the other members have all that this member had");
+        tokio::spawn(upkeep::run(node.clone(), settings.clone(), transport.clone(), log.clone(), lost));
         let backups = config.backups.clone().map(|schedule| Arc::new(Backups::new(node.clone(), schedule)));
         let archive = config.archive.clone().zip(bucket).map(|(setup, bucket)| {
             let log = archive::Log {
@@ -233,6 +250,7 @@ impl Running {
             backups,
             archive,
             log,
+            settings,
             threads,
             files,
             restart,
@@ -268,13 +286,12 @@ impl Running {
             node.views.watching().iter().for_each(|watching| _ = watching.early_progress.set(interval));
         }
         tokio::spawn(scrub::run(node.clone()));
+        tokio::spawn(log_scrub::run(node.clone(), self.log.clone(), config.auto_repair));
         node.telemetry.last_repair_unix_s();
         if config.auto_repair {
             tokio::spawn(mend::run(node.clone(), self.transport.clone(), self.files.clone(), self.restart.clone()));
         }
-        if config.auto_repair || config.auto_rejoin {
-            tokio::spawn(mend::note_peers(node.clone(), self.files.clone()));
-        }
+        tokio::spawn(mend::keep_notes(node.clone(), self.files.clone()));
         tokio::spawn(v2_expiry::run(node.clone()));
         tokio::spawn(releases::look_after(node.clone()));
         let ticks = (config.election_ms / config.heartbeat_ms, config.initial_election_tick_advance);
@@ -346,6 +363,21 @@ impl Running {
         }
         self.transport.stop();
     }
+}
+
+pub(super) fn settings(config: &Config) -> Arc<Settings> {
+    Arc::new(Settings {
+        name: config.name.clone(),
+        peer_urls: strings(&config.initial_advertise_peer_urls),
+        initial_cluster: config.initial_cluster.clone(),
+        data_dir: absolute(&config.data_dir).display().to_string(),
+        wal_dir: config.wal_dir.as_ref().map(|dir| absolute(dir).display().to_string()),
+        pid: std::process::id(),
+        max_learners: config.max_learners,
+        auto_repair: config.auto_repair,
+        auto_rejoin: config.auto_rejoin,
+        demands_certificates: rules(config).demands_certificates,
+    })
 }
 
 fn rules(config: &Config) -> Rules {

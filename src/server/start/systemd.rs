@@ -61,6 +61,15 @@ impl Systemd {
         }
     }
 
+    pub(super) fn is_ready(&self) -> bool {
+        self.is_ready.load(Ordering::Relaxed)
+    }
+
+    /// Like [`Systemd::progress`], but the status stays.
+    pub(super) fn extend(&self, time: Duration) {
+        self.report(&format!("EXTEND_TIMEOUT_USEC={}", time.as_micros()));
+    }
+
     pub fn status(&self, status: &str) {
         self.report(&format!("STATUS={status}"));
     }
@@ -83,7 +92,7 @@ impl Systemd {
 
     /// Ends [`Systemd::reloading`]. The message also means that the start is complete, so it is left out before that.
     pub fn reloaded(&self) {
-        if self.is_ready.load(Ordering::Relaxed) {
+        if self.is_ready() {
             self.report("READY=1");
         }
     }

@@ -38,13 +38,13 @@ use crate::http::only;
 use crate::jobs::archive::Archiving;
 use crate::jobs::backups::Backups;
 use crate::node::Node;
+use crate::node::upkeep::Settings;
 use crate::peer::Transport;
 
 pub(crate) struct Status {
     node: Arc<Node>,
     transport: Transport,
-    /// `--name`. The membership has it, too, but only once this member has joined.
-    name: String,
+    settings: Arc<Settings>,
     backups: Option<Arc<Backups>>,
     archive: Option<Arc<Archiving>>,
     latencies: Latencies,
@@ -57,7 +57,7 @@ impl Status {
     pub(crate) fn new(
         node: Arc<Node>,
         transport: Transport,
-        name: String,
+        settings: Arc<Settings>,
         backups: Option<Arc<Backups>>,
         archive: Option<Arc<Archiving>>,
     ) -> Status {
@@ -67,7 +67,7 @@ impl Status {
         Status {
             node,
             transport,
-            name,
+            settings,
             backups,
             archive,
             latencies,

@@ -143,9 +143,9 @@ fn latencies(html: &mut Html, report: &Report) {
 }
 
 fn storage(html: &mut Html, report: &Report) {
-    html.raw("<section><h2>Data</h2><p>").text(human_bytes(report.db_size_bytes));
+    html.raw("<section><h2>Data</h2><p>").text(human_bytes(report.facts.db_size_bytes));
     if let Some(quota_bytes) = report.quota_bytes {
-        let percent = report.db_size_bytes as f64 * 100.0 / quota_bytes.max(1) as f64;
+        let percent = report.facts.db_size_bytes as f64 * 100.0 / quota_bytes.max(1) as f64;
         html.raw(" of ").text(human_bytes(quota_bytes)).raw(" (").text(format!("{percent:.1} %")).raw(")</p>");
         html.raw("<svg class=\"bar\" viewBox=\"0 0 100 1\" preserveAspectRatio=\"none\" aria-hidden=\"true\">");
         html.raw("<rect class=\"all\" width=\"100\" height=\"1\"/><rect height=\"1\" width=\"");

@@ -24,6 +24,7 @@ pub(super) struct Problem {
     pub text: String,
 }
 
+const ADVICE: &str = "Run `lockstepctl doctor`.";
 /// The part of the quota from which on the page warns, as the log does.
 const HIGH_PERCENT: u64 = 80;
 /// A member that lags further behind may need a snapshot to catch up.
@@ -46,21 +47,33 @@ pub(super) fn problems(report: &Report, audit: &Audit, backup_interval: Option<D
             text +=
                 &format!(" This member reaches {reached} of {} voting members, and {needed} are needed.", voters.len());
         }
-        add(Severity::Critical, text);
+        add(Severity::Critical, format!("{text} {ADVICE}"));
+    }
+    for stranger in &report.facts.strangers {
+        let name =
+            report.members.iter().find(|member| member.id == stranger.member_id).map_or(&*stranger.member_id, shown);
+        let severity = if report.leader_id.is_some() { Severity::Warning } else { Severity::Critical };
+        add(severity, format!("{name} has another history, so nothing is replicated to or from it. {ADVICE}"));
+    }
+    if let Some(lost) = &report.facts.files_lost {
+        add(Severity::Critical, format!("{lost}. This member refuses writes, and may have the last copy. {ADVICE}"));
+    }
+    if report.facts.log_damage.is_some() {
+        add(Severity::Critical, format!("The log is damaged, and a restart of this member would fail. {ADVICE}"));
     }
     for alarm in &report.alarms {
         let advice = match alarm.alarm {
             "NOSPACE" => "the quota is used up, and writes fail until you delete or compact keys and disarm the alarm",
-            "CORRUPT" => "its data differs from that of other members, and requests fail until you replace it",
+            "CORRUPT" => "its data differs from that of other members, and requests fail. Run `lockstepctl doctor`",
             _ => "see the log",
         };
         add(Severity::Critical, format!("Alarm {} of {}: {advice}.", alarm.alarm, alarm.member_name));
     }
     if report.damaged_rows > 0 {
-        let advice = "The log names the keys, and says why no peer has helped. Replace this member while it runs.";
+        let advice = format!("The log names the keys, and says why no peer has helped. {ADVICE}");
         add(Severity::Critical, format!("The store is damaged, and requests that need the lost data fail. {advice}"));
     }
-    if let Some(age_ms) = report.repair_age_ms.filter(|age_ms| *age_ms < RECENT_REPAIR_MS) {
+    if let Some(age_ms) = report.facts.repair_age_ms.filter(|age_ms| *age_ms < RECENT_REPAIR_MS) {
         add(Severity::Warning, format!("This member has repaired itself {} ago. Check its disk.", span(age_ms)));
     }
     if let Some(place) = &report.full_disk {
@@ -93,8 +106,10 @@ pub(super) fn problems(report: &Report, audit: &Audit, backup_interval: Option<D
             add(Severity::Warning, format!("{} is {lag} log entries behind.", shown(member)));
         }
     }
-    if let Some(quota_bytes) = report.quota_bytes.filter(|quota| report.db_size_bytes >= quota / 100 * HIGH_PERCENT) {
-        let (size, quota) = (human_bytes(report.db_size_bytes), human_bytes(quota_bytes));
+    if let Some(quota_bytes) =
+        report.quota_bytes.filter(|quota| report.facts.db_size_bytes >= quota / 100 * HIGH_PERCENT)
+    {
+        let (size, quota) = (human_bytes(report.facts.db_size_bytes), human_bytes(quota_bytes));
         add(Severity::Warning, format!("The data has {size} of a quota of {quota}. At the quota, writes fail."));
     }
     if let (Some(backups), Some(interval)) = (&report.backups, backup_interval)

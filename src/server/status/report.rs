@@ -12,6 +12,7 @@ use super::Status;
 use super::callers::CallersReport;
 use super::latencies::{self, Point, Quantiles};
 use super::problems::{Problem, Severity, problems};
+use crate::http::facts::Facts;
 use crate::jobs::archive::{Archiving, Health};
 use crate::node::Clearance;
 use crate::telemetry::metrics::Metrics;
@@ -33,13 +34,12 @@ pub(super) struct Report {
     pub commit_index: u64,
     pub applied_index: u64,
     pub members: Vec<MemberReport>,
-    pub db_size_bytes: u64,
     pub db_in_use_bytes: u64,
     pub quota_bytes: Option<u64>,
     pub full_disk: Option<String>,
     pub damaged_rows: usize,
-    /// Since this process has last repaired the member.
-    pub repair_age_ms: Option<u64>,
+    #[serde(flatten)]
+    pub facts: Facts,
     #[serde(serialize_with = "name_of_lag")]
     pub lag_reason: Option<Lag>,
     pub alarms: Vec<AlarmReport>,
@@ -56,7 +56,9 @@ pub(super) struct MemberReport {
     pub name: String,
     pub role: &'static str,
     pub client_urls: Vec<String>,
+    pub peer_urls: Vec<String>,
     pub is_reachable: bool,
+    pub reachable_ms: Option<u64>,
     pub unreachable_ms: Option<u64>,
     /// The member that relays to this one, while the direct link is dead.
     pub relayed_by: Option<String>,
@@ -136,21 +138,18 @@ impl Report {
             version: lockstep_core::VERSION,
             cluster_id: hex(node.cluster_id),
             member_id: hex(node.member_id),
-            member_name: status.name.clone(),
+            member_name: status.settings.name.clone(),
             leader_id: (raft.leader != 0).then(|| hex(raft.leader)),
             leader_age_ms: status.leader_age(raft.leader),
             raft_term: raft.term,
             commit_index: raft.commit,
             applied_index: view.applied_index(),
             members: status.members(&membership),
-            db_size_bytes: view.size_bytes(),
             db_in_use_bytes: view.size_in_use_bytes(),
             quota_bytes: node.quota_bytes(),
             full_disk: node.space.disk().lacking().map(|(_, place)| place),
             damaged_rows: node.newest(Clearance::MEMBER).known_damage(),
-            repair_age_ms: Some(node.telemetry.last_repair_unix_s())
-                .filter(|unix_s| *unix_s > 0)
-                .map(|unix_s| lockstep_host::text::time::unix_ms().saturating_sub(unix_s * 1_000)),
+            facts: Facts::of(node, &status.transport, &status.settings),
             lag_reason: node.lag(),
             alarms: alarms.collect(),
             backups: status.backups.as_ref().map(|backups| BackupReport::of(metrics, now_s, backups.is_failing())),
@@ -198,14 +197,16 @@ impl Status {
             };
             MemberReport {
                 id: hex(member.id),
-                name: if is_local && !member.is_started() { self.name.clone() } else { member.name.clone() },
+                name: if is_local && !member.is_started() { self.settings.name.clone() } else { member.name.clone() },
                 role: match (member.id == raft.leader, member.is_learner) {
                     (true, _) => "leader",
                     (_, true) => "learner",
                     _ => "follower",
                 },
                 client_urls: member.client_urls.clone(),
+                peer_urls: member.peer_urls.clone(),
                 is_reachable,
+                reachable_ms: since.filter(|_| is_reachable).map(|since| ms(since.elapsed())),
                 unreachable_ms: since.filter(|_| !is_reachable).map(|since| ms(since.elapsed())),
                 relayed_by: via.map(|via| membership.member(via).map_or_else(|| hex(via), Member::shown)),
                 lag_entries,

@@ -57,6 +57,8 @@ pub(crate) struct Telemetry {
     pub load: LoadTables,
     pub slow: SlowLog,
     pub stages: Stages,
+    /// Wakes the job that notes repairs on the disk.
+    pub has_repaired: tokio::sync::Notify,
     /// `None` without `--enable-distributed-tracing`.
     pub tracer: Option<Arc<Tracer>>,
 }
@@ -87,6 +89,7 @@ impl Telemetry {
             load: LoadTables::default(),
             slow: SlowLog::new(slow::Limits::NONE),
             stages: Stages::new(),
+            has_repaired: Default::default(),
             tracer: None,
         }
     }

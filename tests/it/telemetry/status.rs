@@ -244,7 +244,8 @@ fn a_member_that_waits_for_a_quorum_has_a_page() {
     let expected = [("m0", true), ("m1", false), ("m2", false)];
     assert_eq!(members, expected.map(|(name, is)| format!("{:?}", (Value::from(name), Value::from(is)))).into());
     let text = status["problems"][0]["text"].as_str().expect("a problem");
-    assert!(text.starts_with("No leader for ") && text.ends_with("reaches 1 of 3 voting members, and 2 are needed."));
+    assert!(text.starts_with("No leader for ") && text.contains("reaches 1 of 3 voting members, and 2 are needed."));
+    assert!(text.ends_with("`lockstepctl doctor`."), "{text}");
     let (code, _, page) = open(member, "/status", "");
     assert!(code == 200 && page.contains("<h1>No leader</h1>"), "{page}");
 }

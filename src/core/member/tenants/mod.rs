@@ -30,7 +30,7 @@ use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{Bucket, Meter, Meters, Size, Store};
 
 /// The name of a tenant follows.
-const KEY: &str = "lockstepTenant/";
+pub(super) const KEY: &str = "lockstepTenant/";
 
 #[derive(Clone, Debug, Default)]
 pub struct Tenants {
@@ -69,7 +69,7 @@ impl Tenants {
     pub(crate) fn load(store: &mut Store) -> Result<Tenants, StoreError> {
         let mut tenants = Tenants::default();
         for (key, value) in store.bucket_scan(Bucket::Meta)?.iter().filter(|(key, _)| key.starts_with(KEY.as_bytes())) {
-            let damaged = |why| StoreError::Storage(format!("{}: {why}; restore the member", key.escape_ascii()));
+            let damaged = |why| StoreError::Storage(format!("{}: {why}", key.escape_ascii()));
             let settings = pb::Tenant::decode(&value[..]).map_err(|error| damaged(error.to_string()))?;
             tenants.check(&settings).map_err(damaged)?;
             tenants.start(store, settings, Arc::default());

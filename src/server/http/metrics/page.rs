@@ -8,7 +8,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, IntCounterVec, IntGaugeVec, Opts};
 
 use crate::node::{Clearance, Node};
-use crate::peer::{PeerReport, TransferReport};
+use crate::peer::{PeerReport, TransferReport, Transport};
 use crate::telemetry::metrics::process::{Families, counter, gauge};
 
 /// Metrics of the member's current state.
@@ -22,11 +22,6 @@ pub(super) fn member(node: &Node) -> Families {
     let cluster_version = membership.version().unwrap_or(CLUSTER_VERSION);
     let cluster_version = cluster_version.rsplit_once('.').map_or(cluster_version, |(minor, _)| minor);
     let plain = [
-        (
-            "etcd_server_has_leader",
-            "Whether or not a leader exists. 1 is existence, 0 is not.",
-            flag(node.shown_status().leader != 0),
-        ),
         (
             "etcd_server_is_leader",
             "Whether or not this member is a leader. 1 if is, 0 otherwise.",
@@ -168,12 +163,36 @@ pub(super) fn member(node: &Node) -> Families {
     }
     let by_member = known.collect().into_iter().chain(alarms.collect());
     plain
+        .chain(presence(false, node.shown_status().leader != 0))
         .chain(by_member)
         .chain(lagging(node.lag()))
         .chain(now)
         .chain(counted)
         .chain(labelled.iter().flat_map(|(name, help, label)| gauge(name, help, 1.0, Some(*label))))
         .collect()
+}
+
+/// What a member reports even before its boot.
+pub(super) fn presence(waits: bool, has_leader: bool) -> Families {
+    let all = [
+        ("etcd_server_has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.", has_leader),
+        ("lockstep_waiting", "1 while this member cannot boot, and waits for its peers.", waits),
+    ];
+    all.into_iter().flat_map(|(name, help, is_so)| gauge(name, help, is_so.into(), None)).collect()
+}
+
+pub(super) fn troubles(node: &Node, transport: &Transport) -> Families {
+    let seen = node.upkeep.seen();
+    let all = [
+        (
+            "lockstep_log_damaged",
+            "1 while the write-ahead log is known to be damaged.",
+            seen.log_damage.is_some().into(),
+        ),
+        ("lockstep_files_lost", "1 while the open store or log is not at its path.", seen.files_lost.is_some().into()),
+        ("lockstep_peers_of_other_history", "The number of peers with another history.", transport.strangers().len()),
+    ];
+    all.into_iter().flat_map(|(name, help, value)| gauge(name, help, value as f64, None)).collect()
 }
 
 /// Every reason has a series all the time, so that a query can tell a healthy member from an etcd.

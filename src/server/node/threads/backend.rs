@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant as StdInstant};
 
 use lockstep_core::member::driver::{BackendStage, Done, Output, Space, ToBackend};
+use lockstep_core::member::repair::DOCTOR;
 use lockstep_core::mvcc::Expendable;
 use lockstep_host::os::disk_space::{DiskSpace, Work};
 use lockstep_host::os::queue::Receiver;
@@ -95,7 +96,7 @@ impl BackendThread {
         match &done {
             Done::Committed { damage } => {
                 if let Some(damage) = damage {
-                    tracing::error!("compaction met a damaged page of the store: {damage}");
+                    tracing::error!(advice = DOCTOR, "compaction met a damaged page of the store: {damage}");
                 }
                 metrics.backend_committed(began.elapsed());
                 metrics.store_file_bytes.set(self.stage.backend().file_bytes() as i64);

@@ -201,12 +201,12 @@ metrics! {
     );
     pub(crate) repairs: counters(
         "lockstep_repairs_total",
-        "Total number of times that this member has repaired itself with the help of a peer.",
+        "Total number of times that this member has repaired itself.",
         &["kind"],
     );
     pub(crate) last_repair_s: gauges(
         "lockstep_last_repair_timestamp_seconds",
-        "The unix time of this process's last repair, 0 if there was none.",
+        "The unix time of this member's last repair, 0 if there was none.",
         &["kind"],
     );
     /// By port, file and name of the certificate.

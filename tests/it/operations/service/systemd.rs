@@ -14,14 +14,14 @@ use proptest::prelude::*;
 use serde_json::Value;
 
 use crate::util::client::Client;
-use crate::util::cluster::initial_member_flags;
+use crate::util::cluster::{Cluster, Kind, initial_member_flags};
 use crate::util::http::http_get;
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
 use crate::util::process::{Process, command, lockstepd, start};
 use crate::util::request::put;
 use crate::util::soak;
-use crate::util::wait::PATIENCE;
+use crate::util::wait::{PATIENCE, eventually};
 
 /// The beginning of every HTTP/2 connection, with the client's settings.
 const HTTP2_CLIENT: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -135,6 +135,28 @@ fn the_first_member_is_ready_before_there_is_a_quorum() {
 
     first.stop();
     assert_eq!(manager.wait("STOPPING=1"), "STOPPING=1\nSTATUS=stopping");
+}
+
+/// A playbook starts one member after the other, and later moves one to a new disk.
+#[test]
+fn with_auto_rejoin_initial_members_are_ready_alone_and_a_replaced_one_as_a_voter() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &["--auto-rejoin"]).expect("a cluster");
+    let start = |cluster: &mut Cluster, i: usize, socket: &str| {
+        let socket = cluster.dir().join(socket);
+        let manager = Manager::at(&SocketAddr::from_pathname(&socket).unwrap());
+        cluster.members[i].set_env("NOTIFY_SOCKET", socket.to_str().unwrap());
+        cluster.members[i].spawn();
+        manager.wait("READY=1")
+    };
+    (0..3).for_each(|i| drop(start(&mut cluster, i, &format!("notify{i}"))));
+    cluster.members.iter_mut().for_each(|member| member.wait_ready());
+    (0..3).for_each(|i| cluster.set(i, "key", ""));
+    cluster.members[2].terminate();
+    std::fs::remove_dir_all(&cluster.members[2].data_dir).unwrap();
+
+    assert_eq!(start(&mut cluster, 2, "replaced"), "READY=1\nSTATUS=serving clients");
+    cluster.members[1].kill();
+    eventually("a quorum with the replaced member", || cluster.client(0).put(put("key", "")));
 }
 
 /// Without a service manager and without certificates, there is nothing to reload.

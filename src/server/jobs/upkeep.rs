@@ -1,0 +1,85 @@
+//! Looks at the member's directories every few seconds, and tells the operator about a long time without a leader.
+//!
+//! A member whose files are lost refuses writes and acknowledges no entries. It exits only when the others have
+//! committed an entry that it lacks. Until then, its open files may be the last copy, and a snapshot can be taken.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lockstep_core::member::raft::Input;
+use lockstep_core::member::repair::DOCTOR;
+use lockstep_core::wal;
+use tracing::{error, info, warn};
+
+use crate::node::Node;
+use crate::node::threads::Fatal;
+use crate::node::upkeep::Settings;
+use crate::peer::Transport;
+use crate::pool::beat;
+use crate::pool::blocking::run_blocking;
+use crate::telemetry::repairs::Note;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Between two looks, however many are asked for.
+const LEAST_PAUSE: Duration = Duration::from_millis(20);
+const LEADERLESS_WARNING: Duration = Duration::from_secs(15);
+
+/// Runs until the member stops.
+pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Transport, log: wal::Reader, exit: Fatal) {
+    let mut note = Note::new(Path::new(&settings.data_dir));
+    let (mut was_lost, mut led, mut warning) = (false, Instant::now(), LEADERLESS_WARNING);
+    while !node.is_stopping() {
+        let (began, own, settings) = (Instant::now(), node.clone(), settings.clone());
+        let look = run_blocking(move || {
+            own.upkeep.look_for_files();
+            if !own.upkeep.has_lost_files() {
+                note.update(&own.telemetry);
+            }
+            (settings.free_bytes(), note)
+        });
+        let Ok((free_bytes, returned)) = look.await else { return };
+        note = returned;
+        let strangers = transport.strangers().len();
+        node.upkeep.note(|seen| (seen.free_bytes, seen.strangers) = (free_bytes, strangers));
+        node.upkeep.looks.end(began);
+
+        let lost = node.upkeep.seen().files_lost;
+        match (std::mem::replace(&mut was_lost, lost.is_some()), lost) {
+            (false, Some(error)) => error!(
+                error,
+                advice = DOCTOR,
+                "this member has lost its files, and refuses writes; do not stop it: it may have the last copy"
+            ),
+            // By now, peers that have lost their files at the same time have noticed it, too.
+            (true, Some(error)) => withdraw(&node, &log, || exit(error)),
+            (true, None) => info!("the files of this member are back"),
+            (false, None) => {}
+        }
+        if node.status().leader != 0 {
+            (led, warning) = (began, LEADERLESS_WARNING);
+        } else if led.elapsed() >= warning {
+            warn!(since = ?led.elapsed(), "other-histories" = strangers, advice = DOCTOR, "there is no leader");
+            warning *= 2;
+        }
+        tokio::select! {
+            () = beat::sleep_about(INTERVAL) => {}
+            () = node.upkeep.looks.asked() => tokio::time::sleep_until((began + LEAST_PAUSE).into()).await,
+            () = node.telemetry.has_repaired.notified() => {}
+        }
+    }
+}
+
+fn withdraw(node: &Node, log: &wal::Reader, exit: impl FnOnce()) {
+    let status = node.status();
+    if node.membership().voters().all(|voter| voter.id == node.member_id) || status.leader == 0 {
+        return;
+    }
+    if status.commit > log.last_index() {
+        return exit();
+    }
+    node.propose_nothing();
+    if status.leader == node.member_id {
+        node.mailbox.consensus(Input::Transfer(0));
+    }
+}

@@ -1,0 +1,118 @@
+//! What the jobs `upkeep` and `log_scrub` have last seen, and how a page has them look again.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lockstep_core::member::boot::{SNAP_DIR, STORE_PATH, WAL_DIR};
+use lockstep_host::os::disk::free_bytes;
+use lockstep_host::os::names::Names;
+use lockstep_proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+use super::Node;
+
+pub(crate) struct Upkeep {
+    names: Arc<Names>,
+    seen: Mutex<Seen>,
+    pub looks: Rounds,
+    pub log_passes: Rounds,
+}
+
+#[derive(Clone)]
+pub(crate) struct Seen {
+    pub files_lost: Option<String>,
+    /// On the disks of the store and of the log.
+    pub free_bytes: [Option<u64>; 2],
+    pub strangers: usize,
+    pub log_damage: Option<String>,
+    /// When the last complete pass began. The boot counts as one.
+    pub log_verified: Instant,
+}
+
+/// The rounds of a job. Requests share a round, so their number does not add to the work.
+#[derive(Default)]
+pub(crate) struct Rounds {
+    asked: Notify,
+    /// When the last complete round began.
+    began: watch::Sender<Option<Instant>>,
+}
+
+/// What does not change while the process runs. Paths are absolute.
+#[derive(Clone, Default, Serialize)]
+pub(crate) struct Settings {
+    pub name: String,
+    pub peer_urls: Vec<String>,
+    pub initial_cluster: String,
+    pub data_dir: String,
+    pub wal_dir: Option<String>,
+    pub pid: u32,
+    pub max_learners: u64,
+    pub auto_repair: bool,
+    pub auto_rejoin: bool,
+    #[serde(skip)]
+    pub demands_certificates: bool,
+}
+
+impl Settings {
+    /// On the disks of the store and of the log, whose directories may be mount points, or missing. Blocks.
+    pub(crate) fn free_bytes(&self) -> [Option<u64>; 2] {
+        let root = Path::new(&self.data_dir);
+        let dirs = [root.join(SNAP_DIR), self.wal_dir.as_ref().map_or_else(|| root.join(WAL_DIR), PathBuf::from)];
+        dirs.map(|dir| free_bytes(dir.ancestors().find(|dir| dir.exists())?).ok())
+    }
+}
+
+impl Upkeep {
+    pub(crate) fn new(names: Arc<Names>) -> Upkeep {
+        let log_verified = Instant::now();
+        let seen = Seen { files_lost: None, free_bytes: [None; 2], strangers: 0, log_damage: None, log_verified };
+        Upkeep { names, seen: Mutex::new(seen), looks: Rounds::default(), log_passes: Rounds::default() }
+    }
+
+    pub(crate) fn seen(&self) -> Seen {
+        self.seen.lock().clone()
+    }
+
+    pub(crate) fn note(&self, change: impl FnOnce(&mut Seen)) {
+        change(&mut self.seen.lock());
+    }
+
+    pub(crate) fn has_lost_files(&self) -> bool {
+        self.names.is_lost()
+    }
+
+    /// Checks that the store and the segments of the log are at their paths. Blocks.
+    pub(crate) fn look_for_files(&self) {
+        let matters = |path: &Path| path.ends_with(STORE_PATH) || path.extension().is_some_and(|end| end == "seg");
+        let lost = self.names.find_lost(matters);
+        self.seen.lock().files_lost = lost.map(|path| format!("{} was deleted, moved or replaced", path.display()));
+    }
+}
+
+impl Rounds {
+    /// Waits for a round that begins after this call.
+    pub(crate) async fn ask(&self, limit: Duration) {
+        let now = Some(Instant::now());
+        self.asked.notify_one();
+        let _ = timeout(limit, self.began.subscribe().wait_for(|began| *began >= now)).await;
+    }
+
+    pub(crate) async fn asked(&self) {
+        self.asked.notified().await;
+    }
+
+    pub(crate) fn end(&self, began: Instant) {
+        self.began.send_replace(Some(began));
+    }
+}
+
+impl Node {
+    /// Makes the log of a quiet cluster move on. The entry lists the alarms, which every release can apply.
+    pub(crate) fn propose_nothing(&self) {
+        self.propose_and_forget(InternalRaftRequest { alarm: Some(AlarmRequest::default()), ..Default::default() });
+    }
+}

@@ -1,0 +1,175 @@
+//! What a member notices about its own files, and what it tells while it waits for a repair.
+
+use std::fs;
+use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::{FileExt, symlink};
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::time::Duration;
+
+use lockstep::member::boot::{STORE_PATH, WAL_DIR};
+use lockstep::proto::etcdserverpb::DefragmentRequest;
+use serde_json::Value;
+
+use crate::auth::users::with_alice;
+use crate::util::cluster::{Cluster, Kind, Member};
+use crate::util::http::{Connection, connect, http_get};
+use crate::util::metrics::Page;
+use crate::util::noise;
+use crate::util::request::put;
+use crate::util::search::positions;
+use crate::util::wait::{PATIENCE, eventually};
+
+const SEGMENT: &str = "0000000000000001.seg";
+const DOCTOR: &str = "`lockstepctl doctor";
+
+fn get(member: &Member, path: &str) -> (u16, String) {
+    eventually(path, || http_get(&member.client_url(), path))
+}
+
+/// Has the member look at its files.
+fn examine(member: &Member) -> Value {
+    serde_json::from_str(&get(member, "/lockstep/recovery?verify").1).expect("JSON")
+}
+
+fn metric(member: &Member, name: &str) -> f64 {
+    Page::of(&member.client_url()).value(name)
+}
+
+/// Writes a value, and flips one of its bits in the log of each of these members.
+fn damage_logs(cluster: &Cluster, members: &[usize]) -> Vec<u8> {
+    let value = noise(2_000);
+    cluster.set(0, "key", &value);
+    for i in members {
+        let path = cluster.members[*i].data_dir.join(WAL_DIR).join(SEGMENT);
+        // The checksum of a sector may interrupt one of the two parts.
+        let find =
+            |file: Vec<u8>| [0, 16].into_iter().find_map(|at| Some((positions(&file, &value[at..at + 16]).pop()?, at)));
+        let (place, at) = eventually("the log has the value", || find(fs::read(&path).unwrap()));
+        fs::File::options().write(true).open(&path).unwrap().write_all_at(&[value[at] ^ 1], place as u64).unwrap();
+    }
+    value
+}
+
+#[test]
+fn a_single_member_refuses_writes_until_its_files_are_back() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("a member");
+    let [log, real, away] = ["log", "real", "away"].map(|name| cluster.dir().join(name));
+    let data = cluster.members[0].data_dir.clone();
+    fs::create_dir(&real).and_then(|()| symlink(&real, &data)).unwrap();
+    cluster.members[0].add_flags(&[&format!("--wal-dir={}", log.display())]);
+    cluster.start_all();
+    let (member, client) = (&cluster.members[0], cluster.client(0));
+    client.defragment(DefragmentRequest {}).expect("a new file");
+    assert!(examine(member)["files_lost"].is_null());
+
+    let check = |path: &Path, is_replaced: bool| {
+        fs::rename(path, &away).unwrap();
+        if is_replaced {
+            fs::copy(&away, path).unwrap();
+        }
+        eventually("the loss is noticed", || examine(member)["files_lost"].is_string());
+        assert_eq!(client.put(put("key", "")).unwrap_err().code(), tonic::Code::Unavailable, "{path:?}");
+        assert!(client.defragment(DefragmentRequest {}).is_err(), "{path:?}");
+        assert_eq!(["/health", "/readyz", "/livez"].map(|page| get(member, page).0), [503, 503, 200], "{path:?}");
+        fs::rename(&away, path).unwrap();
+        eventually("the files are back", || examine(member)["files_lost"].is_null());
+        client.set("key", "");
+    };
+    check(&data.join(STORE_PATH), true);
+    check(&log.join(SEGMENT), false);
+    check(&log, false);
+    check(&real, false);
+}
+
+#[test]
+fn root_can_save_the_last_copy() {
+    let cluster = Cluster::lockstep(1, &[]);
+    let (member, (mut root, _), value) = (&cluster.members[0], with_alice(&cluster), noise(100));
+    root.set("key", &value);
+    assert!(examine(member).get("data_dir").is_none(), "only root learns the settings");
+    eventually("the deletion", || fs::remove_dir_all(&member.data_dir));
+    eventually("the loss is noticed", || metric(member, "lockstep_files_lost") == 1.0);
+    root.log_in("root", "root").expect("a login");
+    let snapshot = Vec::from_iter(root.snapshot().expect("a snapshot").into_iter().flat_map(|part| part.blob));
+    assert!(!positions(&snapshot, &value).is_empty());
+}
+
+#[test]
+fn a_member_without_files_exits_only_if_the_others_do_without_it() {
+    let mut cluster = Cluster::lockstep(3, &[]);
+    (0..3).for_each(|i| cluster.set(i, "key", ""));
+    let leader = cluster.leader();
+    let second = (leader + 1) % 3;
+    let member = &mut cluster.members[leader];
+    fs::remove_file(member.data_dir.join(STORE_PATH)).unwrap();
+    examine(member);
+    assert_eq!(member.wait_end().code(), Some(1));
+    assert!(member.log().contains(&format!("{DOCTOR} --data-dir {}", member.data_dir.display())));
+    eventually("a write", || cluster.client(second).put(put("key", "")));
+
+    let member = &cluster.members[second];
+    fs::remove_file(member.data_dir.join(STORE_PATH)).unwrap();
+    eventually("the loss is noticed", || examine(member)["files_lost"].is_string());
+    // Each look makes it propose an entry.
+    let stored = [(); 4].map(|()| examine(member)["last_index"].clone());
+    assert_eq!(stored[0], stored[3]);
+    cluster.client(second).snapshot().expect("a snapshot");
+}
+
+#[test]
+fn a_damaged_log_is_reported_or_repaired_and_the_repair_is_remembered() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 2, &[]).expect("a cluster");
+    cluster.members[1].add_flags(&["--auto-repair=false"]);
+    cluster.start_all();
+    let value = damage_logs(&cluster, &[0, 1]);
+    let [repaired, damaged] = &mut cluster.members[..] else { unreachable!() };
+    eventually("the damage is found", || examine(damaged)["is_corrupt"] == true);
+    assert_eq!(metric(damaged, "lockstep_log_damaged"), 1.0);
+    assert!(get(damaged, "/status").1.contains("The log is damaged"));
+
+    let note = repaired.data_dir.join("member/repairs.json");
+    eventually("the repair", || examine(repaired)["log_damage"].is_null() && note.exists());
+    repaired.kill();
+    repaired.spawn();
+    repaired.wait_ready();
+    eventually("the repair shows", || get(repaired, "/status").1.contains("has repaired itself"));
+    fs::remove_file(note).unwrap();
+    eventually("the warning ends", || examine(repaired)["repair_age_ms"].is_null());
+    assert_eq!(cluster.value(0, "key").as_deref(), Some(&value[..]));
+}
+
+#[test]
+fn a_waiting_member_tells_its_position_and_keeps_its_connections() {
+    let mut cluster = Cluster::lockstep(3, &["--auto-rejoin", "--auto-repair=false"]);
+    (0..3).for_each(|i| cluster.set(i, "early", ""));
+    damage_logs(&cluster, &[2]);
+    cluster.set(2, "late", "");
+    let before = examine(&cluster.members[2]);
+    cluster.members[2].terminate();
+    cluster.members.iter_mut().for_each(Member::kill);
+    let member = &mut cluster.members[2];
+    member.spawn();
+
+    let pages = ["/health", "/readyz", "/lockstep/recovery", "/livez", "/version"].map(|path| get(member, path));
+    assert_eq!(pages.each_ref().map(|page| page.0), [503, 503, 503, 200, 200]);
+    assert!(pages[0].1.contains("WAITING") && pages[0].1.contains(DOCTOR), "{pages:?}");
+    assert_eq!(["lockstep_waiting", "etcd_server_has_leader"].map(|name| metric(member, name)), [1.0, 0.0]);
+    let page = eventually("the position", || Some(examine(member)).filter(|page| page["last_index"] != 0));
+    assert_eq!(page["waiting"]["kind"], "log");
+    ["cluster_id", "member_id", "history"].into_iter().for_each(|field| assert_eq!(page[field], before[field]));
+    assert!(["last_term", "last_index"].iter().all(|field| page[field].as_u64() >= before[field].as_u64()), "{page}");
+    assert_eq!(member.terminate().signal(), Some(libc::SIGTERM));
+
+    member.spawn();
+    get(member, "/livez");
+    let (mut http, mut grpc) = (Connection::open(&member.client_url()), connect(&member.client_url()));
+    assert_eq!(http.ask("GET", "/health", "", b"").status, 503);
+    grpc.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
+    grpc.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    assert_eq!(grpc.read(&mut [0]).expect_err("no frame while it waits").kind(), ErrorKind::WouldBlock);
+    cluster.members[..2].iter_mut().for_each(Member::spawn);
+    grpc.set_read_timeout(Some(PATIENCE)).unwrap();
+    grpc.read_exact(&mut [0; 9]).expect("the server's first frame");
+    eventually("the same connection is served", || http.ask("GET", "/readyz", "", b"").status == 200);
+}
