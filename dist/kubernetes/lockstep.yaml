@@ -116,7 +116,7 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          startupProbe: # no answer while the member waits for its peers, or opens a large store: up to 30 minutes
+          startupProbe: # no answer while the member opens a large store: up to 30 minutes
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 2
             failureThreshold: 900

@@ -346,14 +346,15 @@ groups:
           and on (job, instance) lockstep_version
           unless on (job) etcd_debugging_server_alarms{alarm_type="CORRUPT"} == 1
           or on (job, instance) max by (job, instance) (lockstep_store_damaged_rows) > 0
+          or on (job, instance) max by (job, instance) (lockstep_log_damaged + lockstep_files_lost) > 0
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: A member cannot read some of its data
           description: >-
-            {{ $labels.instance }} has found that a part of its store is damaged. Do not restart it: it
-            may not start again. Replace it while it runs.
+            {{ $labels.instance }} has found that its files are damaged or deleted. Do not restart it: it
+            may not start again. Run `lockstepctl doctor`.
           runbook: docs/operating/alerts.md#datadamaged
 
       - alert: MemberRepaired
@@ -364,7 +365,7 @@ groups:
         annotations:
           summary: A member has repaired itself
           description: >-
-            {{ $labels.instance }} has lost data, and has fetched it from other members. Its disk may be dying.
+            {{ $labels.instance }} has lost data, and has repaired that. Its disk may be dying.
           runbook: docs/operating/alerts.md#memberrepaired
 
   - name: lockstep-backups-and-certificates
