@@ -82,7 +82,7 @@ const OWN: &[(&str, &[&str], &[Code])] = &[
         "doctor",
         &["", "--data-dir default.etcd"],
         &[
-            (0, "no findings, or only those of severity info"),
+            (0, "no problems: no findings, or only those of severity info"),
             (1, "nothing could be examined: no member answers, the directory cannot be read, or another error"),
             FORMAT,
             (10, "the worst finding is a warning: something needs attention"),

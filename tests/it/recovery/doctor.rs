@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use lockstep::proto::etcdserverpb::CompactionRequest;
 use serde_json::Value;
 
 use crate::util::cluster::Cluster;
 use crate::util::ctl::Ctl;
-use crate::util::noise;
 use crate::util::request::put;
 use crate::util::search::positions;
 use crate::util::wait::eventually;
+use crate::util::{STEADY_WITHOUT_FSYNC, noise};
 
 /// A command line that knows only member `i`.
 fn ctl_at(cluster: &Cluster, i: usize) -> Ctl {
@@ -72,6 +73,22 @@ fn a_cluster_is_examined_from_one_endpoint_until_its_quorum_is_lost() {
     cluster.members[0].kill();
     let ended = ctl.run("doctor");
     assert!(ended.code == Some(1) && ended.stderr.contains("no member answers"), "{}", ended.stderr);
+}
+
+#[test]
+fn writes_and_compactions_cause_no_false_alarm() {
+    let cluster = Cluster::lockstep(3, &STEADY_WITHOUT_FSYNC);
+    let (ctl, client) = (ctl_at(&cluster, 0), cluster.client(0));
+    eventually("all are healthy", || ctl.attempt("doctor"));
+    let compare = || eventually("hashes are compared", || ctl.json("doctor")["hash_revision"].as_i64());
+    let compact = |revision| client.compact(CompactionRequest { revision, physical: true }).expect("a compaction");
+    std::thread::scope(|scope| {
+        let examinations = scope.spawn(|| [(); 3].map(|()| compare()));
+        while !examinations.is_finished() {
+            compact((0..20).map(|_| client.set("key", "value")).max().expect("a revision"));
+        }
+    });
+    assert_eq!(compare(), ctl.revision());
 }
 
 #[test]

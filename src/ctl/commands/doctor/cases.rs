@@ -2,10 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::finding::{Finding, Shell};
+use super::data::Data;
+use super::facts::{Cluster, Member};
+use super::finding::{Findings, Shell};
 use super::inspect::{Directory, Fault};
-use super::survey::{Cluster, Member};
-use super::{cluster, directory};
+use super::report::Report;
+use super::{directory, judge_cluster, judge_directory};
 use crate::flags::Flags;
 
 const NOW_S: u64 = 1_000_000;
@@ -17,19 +19,33 @@ type Case<T> = (fn(&mut T), &'static str, &'static str);
 struct Answers {
     pages: [Value; 3],
     metrics: [&'static str; 3],
+    data: Data,
 }
 
 impl Answers {
     fn healthy() -> Answers {
-        let listed = ["a", "b", "c"]
-            .map(|id| json!({ "id": id, "name": id, "client_urls": [format!("http://{id}")], "is_reachable": true }));
+        let listed = ["a", "b", "c"].map(|id| {
+            let (client, peer) = ([format!("http://{id}")], [format!("http://{id}:1")]);
+            json!({ "id": id, "name": id, "client_urls": client, "peer_urls": peer, "is_reachable": true })
+        });
         let page = |id: &str| {
             json!({
                 "version": "1", "cluster_id": "1", "member_id": id, "leader_id": "a", "members": listed,
-                "quota_bytes": 1_000, "backups": {},
+                "quota_bytes": 1_000, "backups": {}, "archive_settings": {}, "data_dir": format!("/{id}"),
+                "history": "1-1-0", "history_began": "empty", "last_term": 2, "last_index": 9, "revision": 7,
             })
         };
-        Answers { pages: ["a", "b", "c"].map(page), metrics: ["etcd_server_has_leader 1"; 3] }
+        Answers { pages: ["a", "b", "c"].map(page), metrics: ["etcd_server_has_leader 1"; 3], data: Data::default() }
+    }
+
+    /// Disconnects a member from its peers, and changes its fields.
+    fn isolate(&mut self, at: usize, fields: Value) {
+        let mut page = self.pages[at].clone();
+        self.kill(at);
+        (0..3).for_each(|peer| page["members"][peer]["is_reachable"] = json!(false));
+        page["leader_id"] = Value::Null;
+        fields.as_object().expect("fields").iter().for_each(|(name, value)| page[name] = value.clone());
+        self.pages[at] = page;
     }
 
     fn set_all(&mut self, field: &str, value: Value) {
@@ -47,8 +63,8 @@ impl Answers {
         self.pages[at]["problems"] = json!([{ "severity": "warning", "text": text }]);
     }
 
-    fn judge(self, shell: &Shell) -> Vec<Finding> {
-        let mut facts = Cluster::default();
+    fn facts(self) -> Cluster {
+        let mut facts = Cluster { data: self.data, ..Cluster::default() };
         for ((page, metrics), id) in self.pages.into_iter().zip(self.metrics).zip(["a", "b", "c"]) {
             let endpoint = format!("http://{id}");
             if page.is_null() {
@@ -56,48 +72,62 @@ impl Answers {
                 continue;
             }
             let status = serde_json::from_value(page).expect("a status");
-            facts.members.push(Member { endpoint, status, metrics: metrics.to_owned() });
+            facts.members.push(Member { endpoint, status, metrics: metrics.to_owned(), ..Member::default() });
         }
-        cluster::judge(&facts, shell, NOW_S)
+        facts
     }
 }
 
 #[rustfmt::skip]
 const CLUSTERS: &[Case<Answers>] = &[
     (|_| {}, "", ""),
-    (|c| c.kill(2), "warning quorum c", "lockstepctl --endpoints=http://a member replace c"),
+    (|c| c.kill(2), "warning quorum c", "lockstepctl --endpoints=http://a member replace --yes --wait=0 c"),
     (|c| c.pages[2] = Value::Null, "warning access c", "Its peers reach it"),
     (|c| { c.kill(1); c.kill(2); c.set_all("leader_id", Value::Null) }, "critical quorum, warning quorum b, warning quorum c", "cluster recover"),
     (|c| c.set_all("leader_id", Value::Null), "critical quorum", "running: 3 of 3"),
     (|c| c.pages[1]["leader_id"] = Value::Null, "critical quorum b", "member list"),
     (|c| c.pages[1]["members"][2]["relayed_by"] = json!("a"), "warning quorum b", "link to c is dead, and a relays"),
-    (|c| c.pages[2]["cluster_id"] = json!("2"), "critical quorum, warning access c", "belongs to cluster 2"),
+    (|c| c.pages[2] = json!({ "cluster_id": "2", "member_id": "x" }), "critical quorum, warning access c", "Correct the endpoints"),
+    (|c| c.isolate(2, json!({ "history": "7-0-0", "history_began": "restored", "revision": 99 })), "critical history", "UNDOES THE RESTORE OF c"),
+    (|c| c.isolate(2, json!({ "history": "1-3-0", "revision": 99 })), "critical history, critical quorum", "Make a new cluster of c"),
+    (|c| { c.kill(2); c.set_all("strangers", json!([{ "member_id": "c" }])) }, "critical history c", "--endpoints has its client URL"),
+    (|c| { c.kill(2); c.isolate(1, json!({ "waiting": { "kind": "log" }, "last_index": 10 })) }, "critical quorum, critical damage b, warning quorum c", "lost for good: Salvage a new cluster from b"),
+    (|c| { c.kill(2); c.isolate(1, json!({ "waiting": { "kind": "old-copy" } })) }, "critical quorum, critical damage b, warning quorum c", "after revision 7 that only b, c had"),
+    (|c| c.data.failed_reads = vec![("http://b".into(), "late".into())], "critical quorum b", "a read fails: late"),
+    (|c| c.data.different = vec![("http://b".into(), "x".into())], "critical damage b", "Lost: Whatever only b has"),
+    (|c| c.data.obstacle = Some("late".into()), "warning access", "not examined: hashes (late)"),
+    (|c| c.pages[0]["members"][2]["role"] = json!("learner"), "warning quorum c", "member replace --yes c"),
+    (|c| c.pages[1]["disk_free_bytes"] = json!(0), "critical space b", "0 B free"),
+    (|c| c.pages[1]["log_damage"] = json!("x"), "critical damage b", "mv /b/member /b/aside-19700112T134640Z"),
+    (|c| c.pages[1]["log_verified_age_ms"] = json!(9_000), "", "not examined: b: log"),
+    (|c| { c.set_all("auto_repair", json!(true)); c.pages[1]["damaged_rows"] = json!(1) }, "critical damage b", "next step: Let b fetch"),
+    (|c| { c.set_all("auto_repair", json!(true)); c.pages[1]["damaged_rows"] = json!(1); c.set_all("repairs_refused", json!("x")) }, "critical damage b, warning repairs", "next step: Replace b"),
     (|c| c.pages[0]["members"][1]["lag_entries"] = json!(5_000), "", ""),
     (|c| c.pages[0]["members"][1]["lag_entries"] = json!(5_001), "warning lag b", "5001 log entries"),
     (|c| c.pages[0]["lag_reason"] = json!("log"), "critical lag a", "move-leader b"),
     (|c| c.pages[1]["full_disk"] = json!("/d"), "critical disks b", "--endpoints=http://b endpoint health"),
     (|c| c.pages[1]["latencies"] = json!([{ "fsync_p99_ms": 900 }, { "fsync_p99_ms": 2 }]), "", ""),
     (|c| c.pages[1]["latencies"] = json!([{ "fsync_p99_ms": 900 }, {}]), "warning disks b", "900 ms"),
-    (|c| c.pages[0]["damaged_rows"] = json!(1), "critical damage a", "--endpoints=http://c member replace a"),
-    (|c| { c.pages[0]["damaged_rows"] = json!(1); c.kill(2) }, "critical damage a, warning quorum c", "--endpoints=http://b snapshot save"),
+    (|c| c.pages[0]["damaged_rows"] = json!(1), "critical damage a", "--endpoints=http://c member replace --yes --wait=0 a"),
+    (|c| { c.pages[0]["damaged_rows"] = json!(1); c.kill(2) }, "critical damage a, warning quorum c", "next step: Start c"),
     (|c| c.set_all("damaged_rows", json!(1)), "critical damage a, critical damage b, critical damage c", "lockstepctl salvage"),
     (|c| c.metrics[1] = "lockstep_last_repair_timestamp_seconds{kind=\"rows\"} 999000", "warning damage b", "(rows)"),
     (|c| c.metrics[1] = "lockstep_last_repair_timestamp_seconds{kind=\"rows\"} 9e5", "", ""),
     (|c| { c.pages[0]["db_size_bytes"] = json!(800); c.metrics[0] = "etcd_debugging_mvcc_current_revision 7" }, "warning space a", "compaction --physical 7"),
     (|c| c.metrics[1] = "lockstep_store_file_bytes 2e9\nlockstep_store_packed_bytes 1", "info space b", "http://b defrag"),
     (|c| c.set_all("alarms", json!([{ "alarm": "NOSPACE", "member_id": "b" }])), "critical alarms b", "alarm disarm"),
-    (|c| c.set_all("alarms", json!([{ "alarm": "CORRUPT", "member_id": "b" }])), "critical alarms b", "member replace b"),
-    (|c| { c.kill(2); c.set_all("alarms", json!([{ "alarm": "CORRUPT", "member_id": "b" }])) }, "critical alarms b, warning quorum c", "Do not stop"),
+    (|c| c.set_all("alarms", json!([{ "alarm": "CORRUPT", "member_id": "b" }])), "critical alarms b", "member replace --yes --wait=0 b"),
+    (|c| { c.kill(2); c.set_all("alarms", json!([{ "alarm": "CORRUPT", "member_id": "b" }])) }, "critical alarms b, warning quorum c", "next step: Start c"),
     (|c| c.set_all("members", json!([])), "warning access", "No answer lists the members"),
     (|c| { c.set_all("members", json!([])); c.set_all("leader_id", Value::Null) }, "critical quorum", "URL of a voter"),
-    (|c| c.report(1, "This member has repaired itself 1 h ago."), "warning damage b", "smartctl"),
-    (|c| { c.pages[1]["version"] = Value::Null; c.report(1, "memberID:11 alarm:NOSPACE ") }, "critical alarms b, info access b", "no status page"),
+    (|c| c.pages[1]["repair_age_ms"] = json!(1), "warning damage b", "smartctl"),
+    (|c| { c.pages[1]["version"] = Value::Null; c.report(1, "memberID:11 alarm:NOSPACE ") }, "critical alarms b", "status page is off"),
     (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a\"; b"} 1000001"#, "warning certificates a", "pki renew -- 'a\"; b'"),
     (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a\nb"} 1"#, "critical certificates a", r"renew -- $'a\nb'"),
     (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a"} 3e6"#, "", ""),
     (|c| c.metrics[0] = "lockstep_peer_port_admits_clients 1", "warning certificates a", "doctor"),
     (|c| c.pages[2]["version"] = json!("2"), "warning versions", "c runs Lockstep 2"),
-    (|c| { c.pages[2]["version"] = Value::Null; c.metrics[2] = "etcd_server_version{server_version=\"3.5.1\"} 1" }, "warning versions, info access c", "import --check"),
+    (|c| { c.pages[2]["version"] = Value::Null; c.metrics[2] = "etcd_server_version{server_version=\"3.5.1\"} 1" }, "warning versions", "import --check"),
     (|c| c.report(0, "The last scheduled backup has failed: see the log."), "warning backups a", "backups now"),
     (|c| c.report(0, "The newest chain in the archive is broken: see the log."), "warning backups a", "archive verify"),
     (|c| c.set_all("backups", Value::Null), "info backups", "snapshot save"),
@@ -108,25 +138,25 @@ const CLUSTERS: &[Case<Answers>] = &[
 const DIRECTORIES: &[Case<Directory>] = &[
     (|_| {}, "", ""),
     (|d| d.faults = vec![Fault::Running], "warning access a", "running server"),
-    (|d| (d.faults, d.member_id) = (vec![Fault::Empty], None), "warning damage", "member replace NAME"),
-    (|d| d.faults = vec![Fault::Unfinished("x".into())], "critical damage a", "snapshot restore"),
+    (|d| (d.faults, d.member_id) = (vec![Fault::Empty], None), "warning damage", "snapshot restore FILE"),
+    (|d| d.faults = vec![Fault::Unfinished("x".into())], "critical damage a", "Repeat the command"),
     (|d| d.faults = vec![Fault::Etcd], "critical versions a", "import --from-etcd /d --data-dir /d.lockstep"),
     (|d| d.faults = vec![Fault::Format("x".into())], "critical versions a", "Install the release"),
     (|d| d.faults = vec![Fault::NoStore], "warning damage a", "rebuilds"),
-    (|d| d.faults = vec![Fault::TornTail("x".into())], "info damage a", "cuts off"),
-    (|d| d.faults = vec![Fault::Removed], "critical quorum a", "member add"),
-    (|d| d.faults = vec![Fault::NoLog("x".into())], "critical damage a", "--wal-dir WAL_DIR"),
-    (|d| d.faults = vec![Fault::Store("x".into())], "critical damage a", "--auto-repair"),
-    (|d| d.faults = vec![Fault::Log("x".into())], "critical damage a", "member replace a"),
-    (|d| (d.faults, d.is_alone) = (vec![Fault::Log("x".into())], true), "critical damage a", "x\n  If no peer can help"),
-    (|d| (d.faults, d.wal_dir) = (vec![Fault::Log("x".into())], Some("/w".into())), "critical damage a", "salvage --data-dir /d --wal-dir /w --output /d.salvaged --output-wal-dir /w.salvaged"),
+    (|d| d.faults = vec![Fault::TornTail("x".into())], "info damage a", "cuts it off"),
+    (|d| d.faults = vec![Fault::Removed], "critical quorum a", "was removed"),
+    (|d| d.faults = vec![Fault::NoLog("x".into())], "critical damage a", "name it in --wal-dir"),
+    (|d| d.faults = vec![Fault::Mixed("x".into())], "critical history a", "belong together"),
+    (|d| d.faults = vec![Fault::Store("x".into())], "critical damage a", "next step: Salvage"),
+    (|d| (d.faults, d.peer_urls) = (vec![Fault::OldCopy("x".into())], vec!["http://b".into()]), "critical damage a", "next step: Start http://b"),
+    (|d| (d.faults, d.wal_dir) = (vec![Fault::Log("x".into())], Some("/w".into())), "critical damage a", "--wal-dir /w/aside-19700112T134640Z --output /d/new-"),
     (|d| d.alarms = vec!["NOSPACE"], "critical alarms a", "NOSPACE"),
     (|d| d.free_bytes = vec![("/d".into(), 1)], "critical space a", "1 B free"),
     (|d| (d.free_bytes, d.store_bytes) = (vec![("/d".into(), 1 << 30), ("/w".into(), 1 << 30)], 1 << 30), "warning space a", "disk of /d"),
     (|d| d.exposed = vec!["/it's".into()], "warning permissions a", r"chmod o= '/it'\''s'"),
     (|d| d.unwritable = Some(("/d/member".into(), 7)), "warning permissions a", "chown -R 7 /d"),
-    (|d| d.aside_age_s = Some(60), "warning damage a", "rm -r /d/damaged"),
-    (|d| (d.faults, d.aside_age_s) = (vec![Fault::Empty], Some(60)), "warning damage a, warning damage a", "salvage --data-dir /d/damaged --output /d.salvaged"),
+    (|d| d.aside_age_s = Some(60), "warning damage a", "aside in /d/damaged"),
+    (|d| (d.faults, d.aside) = (vec![Fault::Empty], Some("damaged".into())), "warning damage a", "salvage --data-dir /d/damaged --output"),
     (|d| d.aside_age_s = Some(100_000), "info damage a", "27 h ago"),
 ];
 
@@ -135,7 +165,7 @@ fn clusters_are_judged() {
     for (change, expected, part) in CLUSTERS {
         let mut answers = Answers::healthy();
         change(&mut answers);
-        check(&answers.judge(&Shell::default()), expected, part);
+        check(&judge_cluster(&answers.facts(), &Shell::default(), NOW_S), expected, part);
     }
 }
 
@@ -143,13 +173,24 @@ fn clusters_are_judged() {
 fn directories_are_judged() {
     for (change, expected, part) in DIRECTORIES {
         let mut facts = Directory { data_dir: "/d".into(), member_id: Some(10), ..Directory::default() };
+        facts.remains.member_id = 10;
         change(&mut facts);
-        check(&directory::judge(&facts, &Shell::default()), expected, part);
+        let (own, shell) = (directory::member(&facts, String::new(), Vec::new()), Shell::default());
+        check(&judge_directory(&facts, own, Cluster::default(), Findings::default(), &shell, NOW_S), expected, part);
     }
 }
 
-fn check(findings: &[Finding], expected: &str, part: &str) {
-    let output: String = findings.iter().map(Finding::paragraph).collect();
+#[test]
+fn the_copy_of_a_running_member_is_left_alone() {
+    let mut facts = Directory { data_dir: "/d".into(), faults: vec![Fault::Log("x".into())], ..Directory::default() };
+    (facts.remains.member_id, facts.remains.cluster_id) = (10, 1);
+    let (own, peers) = (directory::member(&facts, String::new(), Vec::new()), Answers::healthy().facts());
+    let report = judge_directory(&facts, own, peers, Findings::default(), &Shell::default(), NOW_S);
+    check(&report, "critical damage", "next step: Do not start this copy");
+}
+
+fn check(report: &Report, expected: &str, part: &str) {
+    let (findings, output) = (&report.findings, report.text());
     let heads: Vec<String> = findings.iter().map(|finding| finding.row()[..3].join(" ").trim().to_owned()).collect();
     assert_eq!(heads.join(", "), expected, "{output}");
     assert!(output.contains(part), "{part} is not in:\n{output}");

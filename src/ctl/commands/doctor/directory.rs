@@ -1,142 +1,205 @@
-//! Judges the facts of a data directory. A directory does not tell whether the member's peers run, so a cure names
-//! both ways: with peers, and without.
+//! Judges the facts of a data directory. What cures its damage depends on the member's peers, so the directory takes
+//! part in the [`plan`](super::plan) as a stopped member.
 
 use std::path::{Path, PathBuf};
 
 use lockstep_host::golang::human_bytes;
 
+use super::facts::{Listed, Member, Status, Waiting};
 use super::finding::Severity::{Critical, Info, Warning};
-use super::finding::{Finding, Findings, RECENT_REPAIR_S, Shell, quoted};
+use super::finding::{Findings, Kind, Next, RECENT_REPAIR_S, Shell, Step, quoted};
 use super::inspect::{Directory, Fault};
+use super::steps::Dirs;
+use super::view::View;
+use super::{plan, safety};
 use crate::offline::salvage::ASIDE_DIR;
 
 /// The size of a segment of the log. A member prepares the next one while it fills one.
 const SEGMENT_BYTES: u64 = 64 << 20;
+const REMOVED: &str = "The member was removed from its cluster, and does not start again.";
 
-pub(super) fn judge(facts: &Directory, shell: &Shell) -> Vec<Finding> {
-    let mut found = Findings::default();
+/// The directory as a member of its cluster. `name` and `peer_urls` are those of its flags, or empty.
+pub(super) fn member(facts: &Directory, name: String, peer_urls: Vec<String>) -> Member {
+    let remains = &facts.remains;
+    let hex = |id: u64| if id == 0 { String::new() } else { format!("{id:x}") };
+    let mut members = Vec::from_iter(remains.membership.members().cloned().map(|member| Listed {
+        id: hex(member.id),
+        name: member.name,
+        client_urls: member.client_urls,
+        peer_urls: member.peer_urls,
+        is_learner: member.is_learner,
+        ..Listed::default()
+    }));
+    if members.is_empty() && remains.member_id != 0 {
+        let peer = |url: &String| Listed { name: url.clone(), peer_urls: vec![url.clone()], ..Listed::default() };
+        members.push(Listed { id: hex(remains.member_id), ..Listed::default() });
+        members.extend(facts.peer_urls.iter().map(peer));
+    }
+    let kinds = facts.faults.iter().filter_map(|fault| match fault {
+        Fault::Empty => Some((0, "empty")),
+        Fault::Removed => Some((1, "removed")),
+        Fault::OldCopy(_) => Some((2, "old-copy")),
+        Fault::Log(_) | Fault::NoLog(_) | Fault::Mixed(_) => Some((3, "log")),
+        Fault::Store(_) => Some((4, "store")),
+        _ => None,
+    });
+    let status = Status {
+        cluster_id: hex(remains.cluster_id),
+        member_id: hex(remains.member_id),
+        last_term: remains.last_term,
+        last_index: remains.last_index,
+        revision: remains.revision,
+        history: Some(facts.history.to_string()),
+        history_began: facts.history.beginning().to_owned(),
+        waiting: kinds.min().map(|(_, kind)| Waiting { kind: kind.to_owned(), reason: String::new() }),
+        disk_free_bytes: facts.free_bytes.first().map(|(_, free)| *free),
+        // A store is fetched only from noted peers.
+        auto_repair: !facts.peer_urls.is_empty(),
+        data_dir: Some(facts.data_dir.clone()),
+        wal_dir: facts.wal_dir.clone(),
+        members,
+        name,
+        peer_urls,
+        ..Status::default()
+    };
+    let (has_no_files, aside) = (!facts.has_member_dir, facts.aside.clone());
+    Member { status, is_stopped: true, has_no_files, aside, ..Member::default() }
+}
+
+/// `own` is the [`member`] of the directory, and is in `view`. Returns the plan.
+pub(super) fn judge(
+    facts: &Directory,
+    (own, view): (&Member, &View),
+    shell: &Shell,
+    now_s: u64,
+    found: &mut Findings,
+) -> Option<Next> {
     let member = facts.member_id.map(|id| format!("{id:x}")).unwrap_or_default();
     for fault in &facts.faults {
-        judge_fault(&mut found, &member, fault, facts, shell);
+        judge_fault(found, &member, fault, facts, &Dirs::of(own, now_s));
     }
+    surroundings(found, &member, facts);
+    if facts.faults.contains(&Fault::Running) {
+        return None;
+    }
+    view.absent().for_each(|peer| found.skip(peer.name(), "everything", "it has not answered"));
+    let is_twin = |other: &&Member| {
+        let has_url = other.peer_urls().iter().any(|url| own.peer_urls().contains(url));
+        !other.is_stopped && (has_url || other.status.member_id == own.status.member_id)
+    };
+    if let Some(twin) = view.cluster.members.iter().find(is_twin) {
+        let examine =
+            Step { kind: Kind::Manual, ..Step::run("Examine its cluster", shell.at(&twin.endpoint, "doctor")) };
+        return Some(Next::new(
+            format!("Do not start this copy: {} runs with other files", twin.name()),
+            vec![examine],
+        ));
+    }
+    safety::histories(view, found);
+    if own.is_intact() && view.rival_of(own).is_none() && view.is_removed(own) {
+        found.plan(Critical, "quorum", &member, REMOVED);
+    }
+    if !view.serves() && facts.faults.iter().any(|fault| matches!(fault, Fault::Mixed(_))) {
+        let step = Step::new(Kind::Manual, "Mount the --data-dir and the --wal-dir that belong together");
+        return Some(Next::new("Find the log of this store".to_owned(), vec![step]));
+    }
+    plan::next(view, shell, now_s)
+}
+
+/// A defragmentation or a snapshot of the leader needs space for a second store.
+pub(super) fn wanted_bytes(store_bytes: u64) -> u64 {
+    store_bytes.saturating_add(2 * SEGMENT_BYTES)
+}
+
+pub(super) fn free_space(found: &mut Findings, member: &str, place: &str, free_bytes: u64, store_bytes: u64) {
+    if free_bytes < wanted_bytes(store_bytes) {
+        let severity = if free_bytes < SEGMENT_BYTES { Critical } else { Warning };
+        let (free, wanted) = (human_bytes(free_bytes), human_bytes(wanted_bytes(store_bytes)));
+        let text = format!("The disk of {place} has {free} free, and the member may need {wanted}.");
+        found.add(severity, "space", member, &text).advise("Free space on that disk, or enlarge it");
+    }
+}
+
+fn surroundings(found: &mut Findings, member: &str, facts: &Directory) {
     for alarm in &facts.alarms {
-        let text = format!("The alarm {alarm} was raised when the member stopped.");
-        found
-            .add(Critical, "alarms", &member, &text)
-            .cure("Start it, and examine its cluster", shell.at_peers("doctor"));
+        found.plan(Critical, "alarms", member, &format!("The alarm {alarm} was raised when the member stopped."));
     }
     for (dir, free) in &facts.free_bytes {
-        // A defragmentation or a snapshot of the leader needs space for a second store.
-        let wanted = 2 * SEGMENT_BYTES + if *dir == facts.data_dir { facts.store_bytes } else { 0 };
-        if *free < wanted {
-            let severity = if *free < SEGMENT_BYTES { Critical } else { Warning };
-            let (free, wanted) = (human_bytes(*free), human_bytes(wanted));
-            let text = format!("The disk of {} has {free} free, and the member may need {wanted}.", dir.display());
-            found.add(severity, "space", &member, &text).advise("Free space on that disk, or enlarge it");
-        }
+        let store_bytes = if *dir == facts.data_dir { facts.store_bytes } else { 0 };
+        free_space(found, member, &dir.to_string_lossy(), *free, store_bytes);
     }
     for dir in &facts.exposed {
         let text = format!("All users of this machine can enter {}.", dir.display());
-        found.add(Warning, "permissions", &member, &text).cure("Close it", format!("chmod o= {}", quoted(dir)));
+        found.add(Warning, "permissions", member, &text).run("Close it", format!("chmod o= {}", quoted(dir)));
     }
     if let Some((path, owner)) = &facts.unwritable {
         let text = format!("User {owner} owns the data directory, but cannot write {}.", path.display());
         let dirs = [&facts.data_dir].into_iter().chain(&facts.wal_dir).map(quoted).collect::<Vec<_>>().join(" ");
         let command = format!("chown -R {owner} {dirs} && chmod -R u+rwX {dirs}");
-        found.add(Warning, "permissions", &member, &text).cure("If the server runs as this user", command);
+        found.add(Warning, "permissions", member, &text).run("If the server runs as this user", command);
     }
     if let Some(age_s) = facts.aside_age_s {
         let (severity, dir) = (if age_s < RECENT_REPAIR_S { Warning } else { Info }, facts.data_dir.join(ASIDE_DIR));
         let text = format!("A repair has put files aside in {}, {} h ago.", dir.display(), age_s / 3_600);
-        let finding = found.add(severity, "damage", &member, &text);
+        let finding = found.plan(severity, "damage", member, &text);
         finding.advise("The disk may be failing: look for its errors with dmesg and smartctl");
-        if facts.faults.iter().all(|fault| matches!(fault, Fault::TornTail(_))) {
-            finding.cure("Remove the files once the member is healthy", format!("rm -r {}", quoted(&dir)));
-        } else {
-            finding.advise("Keep the files until the member is healthy: they may be the only copy of its data");
-            let log = facts.wal_dir.as_ref().map(|wal_dir| wal_dir.join(ASIDE_DIR));
-            salvage(finding, facts, &dir, log.as_deref());
-        }
+        finding.advise("Keep the files until the member is healthy: they may be the only copy of its data");
     }
-    found.sorted()
 }
 
-fn judge_fault(found: &mut Findings, member: &str, fault: &Fault, facts: &Directory, shell: &Shell) {
+fn judge_fault(found: &mut Findings, member: &str, fault: &Fault, facts: &Directory, own: &Dirs) {
     let dir = quoted(&facts.data_dir);
     let dirs = format!("--data-dir {dir}{}", wal_flag("wal-dir", facts.wal_dir.as_deref()));
-    let beside = |suffix: &str| quoted(with_suffix(&facts.data_dir, suffix));
-    let replace = shell.at_peers(&format!("member replace {}", if member.is_empty() { "NAME" } else { member }));
-    let finding = match fault {
-        Fault::Running => found
-            .add(Warning, "access", member, "A running server uses the directory. Not examined: its store and its log.")
-            .cure("Stop it and repeat this, or examine its cluster", shell.at_peers("doctor")),
-        Fault::Empty if facts.aside_age_s.is_some() => found
-            .add(Warning, "damage", member, "There is no store: a repair has put the files aside, and has not ended.")
-            .cure("If its peers have a quorum, start it with --auto-rejoin, or replace it", replace.clone()),
-        Fault::Empty => found
-            .add(Warning, "damage", member, "There is no store: no member has run here, or its data is lost.")
-            .advise("Check --data-dir and --wal-dir, and whether the disk is mounted")
-            .cure("If the data is lost, start the member with --auto-rejoin, or replace it", replace.clone()),
+    match fault {
+        Fault::Running => {
+            found.skip(member, "the files of its store and its log", "a running server uses them");
+            let finding = found.plan(Warning, "access", member, "A running server uses the directory.");
+            finding
+                .advise("Examine its cluster: repeat this with its client URL as --endpoints, and without --data-dir")
+        }
+        Fault::Empty if facts.aside.is_some() => {
+            found.plan(Warning, "damage", member, "There is no store: a repair has put it aside, and has not ended.")
+        }
+        Fault::Empty => {
+            found.plan(Warning, "damage", member, "There is no store: no member has run here, or its data is lost.")
+        }
         Fault::Unfinished(why) => found
             .add(Critical, "damage", member, why)
-            .cure("Complete an import", format!("lockstepctl import --from-etcd ETCD_DIR {dirs}"))
-            .cure("Or repeat a restore", format!("lockstepctl snapshot restore FILE --data-dir {}", beside(".new"))),
+            .advise("Repeat the command: an import as it was, and a restore after moving the directory aside"),
         Fault::Etcd => {
             let from = format!("--from-etcd {dir}{}", wal_flag("from-wal-dir", facts.wal_dir.as_deref()));
+            let to = quoted(with_suffix(&facts.data_dir, ".lockstep"));
             found
                 .add(Critical, "versions", member, "The directory is an etcd's, and lockstepd does not start on it.")
-                .cure("Import it", format!("lockstepctl import {from} --data-dir {}", beside(".lockstep")))
+                .run("Import it", format!("lockstepctl import {from} --data-dir {to}"))
+                .advise("Start the member with the new directory as --data-dir, and without --wal-dir")
         }
         Fault::Format(why) => found
             .add(Critical, "versions", member, why)
-            .cure("Install the release that wrote the files, and check", format!("lockstepctl verify {dirs}")),
-        Fault::NoStore => found
-            .add(Warning, "damage", member, "The store is missing, but the log is complete.")
-            .advise("Start the member, which rebuilds the store"),
-        Fault::TornTail(what) => {
-            found.add(Info, "damage", member, what).advise("Start the member, which cuts off the incomplete write")
+            .cure("Install the release that wrote the files, and check", format!("lockstepctl doctor {dirs}")),
+        Fault::NoStore => {
+            found.plan(Warning, "damage", member, "The store is missing, but a start rebuilds it from the log.")
         }
-        Fault::Removed => {
-            let restore = format!("lockstepctl snapshot restore {dir} --data-dir {}", beside(".new"));
-            let add = shell.at_peers("member add NAME --learner --peer-urls URL");
-            found
-                .add(Critical, "quorum", member, "The member was removed from its cluster, and does not start again.")
-                .cure("Add it again, with another data directory", add)
-                .cure("If the cluster is lost, make a new one of this directory", restore)
+        Fault::TornTail(what) => found.plan(Info, "damage", member, &format!("{what}: a start cuts it off.")),
+        Fault::Removed => found.plan(Critical, "quorum", member, REMOVED),
+        Fault::NoLog(why) => {
+            found.plan(Critical, "damage", member, &format!("{why}. If the log is elsewhere, name it in --wal-dir."))
         }
-        Fault::NoLog(why) => found
-            .add(Critical, "damage", member, why)
-            .cure("If the log is elsewhere", format!("lockstepctl doctor --data-dir {dir} --wal-dir WAL_DIR")),
-        Fault::Store(why) | Fault::Log(why) => found.add(Critical, "damage", member, why),
+        Fault::Store(why) | Fault::Log(why) => found.plan(Critical, "damage", member, why),
+        Fault::OldCopy(why) => {
+            found.plan(Critical, "damage", member, &format!("The files are an old copy, which must not vote: {why}"))
+        }
+        Fault::Mixed(why) => found.plan(Critical, "history", member, why),
+        Fault::UnusedLog => {
+            let text = "The store was restored without --wal-dir, which therefore has no log of this history.";
+            let finding = found.add(Critical, "history", member, text);
+            finding.cure = own.use_inner_log();
+            let revision = facts.remains.revision;
+            finding.loss.add(&format!("Writes that the restored revision {revision} lacks. The former log is kept."));
+            finding.loss.after_revision = Some(revision);
+            finding
+        }
     };
-    let is_of_log = |fault: &Fault| matches!(fault, Fault::Log(_) | Fault::NoLog(_));
-    if !is_of_log(fault) && !matches!(fault, Fault::Store(_)) {
-        return;
-    }
-    if !facts.is_alone {
-        match facts.faults.iter().any(is_of_log) {
-            true => finding.cure("If its peers have a quorum, start it with --auto-rejoin, or replace it", replace),
-            false => finding.advise("If its peers run, start it: with --auto-repair, it fetches a store from them"),
-        };
-    }
-    salvage(finding, facts, &facts.data_dir, facts.wal_dir.as_deref());
-}
-
-/// Adds the steps that salvage the files in `data_dir` and `wal_dir` to directories beside the member's own.
-fn salvage(finding: &mut Finding, facts: &Directory, data_dir: &Path, wal_dir: Option<&Path>) {
-    let new_log = facts.wal_dir.as_deref().map(|dir| with_suffix(dir, ".salvaged"));
-    let command = format!(
-        "lockstepctl salvage --data-dir {}{} --output {}{}",
-        quoted(data_dir),
-        wal_flag("wal-dir", wal_dir),
-        quoted(with_suffix(&facts.data_dir, ".salvaged")),
-        wal_flag("output-wal-dir", new_log.as_deref()),
-    );
-    finding.cure("If no peer can help, salvage it; --archive-url or --backup fill the gaps", command);
-    finding.advise(match new_log {
-        Some(_) => "Read what is lost, then start the member with the new directories as --data-dir and --wal-dir",
-        None => "Read what is lost, then start the member with the new directory as --data-dir",
-    });
 }
 
 fn with_suffix(dir: &Path, suffix: &str) -> PathBuf {

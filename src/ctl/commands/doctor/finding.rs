@@ -1,10 +1,10 @@
 //! Findings, and the commands in their cures. Names, paths and errors come from others, so control characters are
 //! escaped in texts, and each of them is quoted as one word in commands.
 
-use std::cmp::Reverse;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
+use lockstep_core::member::repair::DOCTOR;
 use serde::Serialize;
 
 use crate::commands::top::plain;
@@ -34,16 +34,85 @@ pub(super) struct Finding {
     pub member: Option<String>,
     pub text: String,
     pub cure: Vec<Step>,
+    #[serde(skip)]
+    pub loss: Loss,
+    /// The plan for the whole cluster, if there is one, takes precedence over the cure.
+    #[serde(skip)]
+    pub is_planned: bool,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Step {
+    pub advice: String,
+    pub command: Option<String>,
+    pub kind: Kind,
+    /// On whose machine the step is taken: a name, or the peer URL of a member without one. `None` is any machine.
+    pub member: Option<String>,
+    /// What a start needs beside the member's usual flags, or in their place.
+    pub flags: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Kind {
+    /// The command is complete, and is all that must be done.
+    Run,
+    Start,
+    Stop,
+    Wait,
+    /// Needs a person. A command only helps, and may have a placeholder.
+    Manual,
+}
+
+/// The one thing to do now.
+#[derive(Debug, Serialize)]
+pub(super) struct Next {
+    pub summary: String,
+    pub loss: Option<Loss>,
+    pub steps: Vec<Step>,
+    /// Depends on something that only the operator can find out.
+    pub otherwise: Option<Box<Otherwise>>,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Step {
-    pub advice: &'static str,
-    pub command: Option<String>,
+pub(super) struct Otherwise {
+    pub when: When,
+    pub condition: String,
+    #[serde(flatten)]
+    pub next: Next,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum When {
+    /// The machines of the members to start are gone.
+    Lost,
+    /// The step has not helped.
+    Lasts,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub(super) struct Loss {
+    pub text: String,
+    pub after_revision: Option<i64>,
+    /// The members whose data is given up, as far as no other member has it.
+    pub only_at: Vec<String>,
+    #[serde(rename = "unreadable")]
+    pub is_unreadable: bool,
+}
+
+#[derive(Serialize)]
+pub(super) struct Unexamined {
+    pub member: Option<String>,
+    pub what: String,
+    pub why: String,
 }
 
 #[derive(Default)]
-pub(super) struct Findings(Vec<Finding>);
+pub(super) struct Findings {
+    pub list: Vec<Finding>,
+    pub not_examined: Vec<Unexamined>,
+}
 
 /// Writes commands for the shell in which `doctor` was run.
 #[derive(Default)]
@@ -67,33 +136,34 @@ impl Severity {
 impl Finding {
     pub(super) const HEAD: [&'static str; 5] = ["severity", "area", "member", "finding", "cure"];
 
-    pub(super) fn cure(&mut self, advice: &'static str, command: String) -> &mut Finding {
-        self.cure.push(Step { advice, command: Some(command) });
+    /// Adds a step that a command carries out.
+    pub(super) fn run(&mut self, advice: &str, command: String) -> &mut Finding {
+        self.cure.push(Step::run(advice, command));
+        self
+    }
+
+    /// Adds a step with which a command helps.
+    pub(super) fn cure(&mut self, advice: &str, command: String) -> &mut Finding {
+        self.cure.push(Step { kind: Kind::Manual, ..Step::run(advice, command) });
         self
     }
 
     /// Adds a step for which there is no command.
-    pub(super) fn advise(&mut self, advice: &'static str) -> &mut Finding {
-        self.cure.push(Step { advice, command: None });
+    pub(super) fn advise(&mut self, advice: &str) -> &mut Finding {
+        self.cure.push(Step::new(Kind::Manual, advice));
         self
     }
 
-    pub(super) fn paragraph(&self) -> String {
-        let member = self.member.as_ref().map(|member| format!("{member}: ")).unwrap_or_default();
-        let mut text = format!("{}: {}: {member}{}\n", self.severity.name(), self.area, self.text);
-        for step in &self.cure {
-            text += &match &step.command {
-                Some(command) => format!("  {}:\n    {command}\n", step.advice),
-                None => format!("  {}.\n", step.advice),
-            };
-        }
-        text
+    pub(super) fn next(&self) -> Next {
+        let member = self.member.as_ref().map(|member| format!(" of {member}")).unwrap_or_default();
+        Next::new(format!("Cure the finding \"{}\"{member}", self.area), self.cure.clone()).losing(self.loss.clone())
     }
 
     pub(super) fn row(&self) -> Vec<String> {
-        let step = |step: &Step| match &step.command {
-            Some(command) => format!("{}: {command}", step.advice),
-            None => step.advice.to_owned(),
+        let step = |step: &Step| {
+            let flags = (!step.flags.is_empty()).then(|| plain(&step.flags.join(" ")));
+            let parts = [step.member.clone(), Some(step.advice.clone()), step.command.clone(), flags];
+            Vec::from_iter(parts.into_iter().flatten()).join(": ")
         };
         let cure = self.cure.iter().map(step).collect::<Vec<_>>().join("\n");
         let member = self.member.clone().unwrap_or_default();
@@ -101,18 +171,79 @@ impl Finding {
     }
 }
 
+impl Step {
+    pub(super) fn new(kind: Kind, advice: &str) -> Step {
+        Step { advice: plain(advice), command: None, kind, member: None, flags: Vec::new() }
+    }
+
+    pub(super) fn run(advice: &str, command: String) -> Step {
+        Step { command: Some(command), ..Step::new(Kind::Run, advice) }
+    }
+
+    pub(super) fn start(member: &str, flags: Vec<String>) -> Step {
+        let advice = if flags.is_empty() { "Start the member" } else { "Start the member, this time with these flags" };
+        Step { flags, ..Step::new(Kind::Start, advice).on(member) }
+    }
+
+    pub(super) fn on(self, member: &str) -> Step {
+        Step { member: named(member), ..self }
+    }
+
+    pub(super) fn noting(self, sentence: &str) -> Step {
+        Step { advice: format!("{}. {sentence}", self.advice), ..self }
+    }
+}
+
+impl Next {
+    pub(super) fn new(summary: String, steps: Vec<Step>) -> Next {
+        Next { summary: plain(&summary), loss: None, steps, otherwise: None }
+    }
+
+    pub(super) fn losing(self, loss: Loss) -> Next {
+        Next { loss: Some(loss).filter(|loss| !loss.text.is_empty()), ..self }
+    }
+
+    pub(super) fn or(self, when: When, condition: &str, next: Next) -> Next {
+        Next { otherwise: Some(Box::new(Otherwise { when, condition: plain(condition), next })), ..self }
+    }
+
+    /// The steps as the cure of a finding, with the loss and the condition as advice.
+    pub(super) fn all_steps(&self) -> Vec<Step> {
+        let loss = self.loss.iter().map(|loss| Step::new(Kind::Manual, &format!("Lost: {}", loss.text)));
+        let mut steps = Vec::from_iter(loss.chain(self.steps.clone()));
+        if let Some(otherwise) = &self.otherwise {
+            steps.push(Step::new(Kind::Manual, &format!("{}, go on", otherwise.condition)));
+            steps.extend(otherwise.next.all_steps());
+        }
+        steps
+    }
+}
+
+impl Loss {
+    pub(super) fn add(&mut self, sentence: &str) {
+        self.text = format!("{} {}", self.text, plain(sentence)).trim_start().to_owned();
+    }
+}
+
 impl Findings {
     /// `member` is empty if the finding is about no single member.
     pub(super) fn add(&mut self, severity: Severity, area: &'static str, member: &str, text: &str) -> &mut Finding {
-        let member = (!member.is_empty()).then(|| plain(member));
-        self.0.push(Finding { severity, area, member, text: plain(text), cure: Vec::new() });
-        self.0.last_mut().expect("it was just added")
+        // Errors end with the advice that has led here.
+        let text = text.replace(&format!("; {DOCTOR}"), "");
+        let (member, text, cure, loss) = (named(member), plain(&text), Vec::new(), Loss::default());
+        self.list.push(Finding { severity, area, member, text, cure, loss, is_planned: false });
+        self.list.last_mut().expect("it was just added")
     }
 
-    /// The worst findings come first.
-    pub(super) fn sorted(mut self) -> Vec<Finding> {
-        self.0.sort_by_key(|finding| Reverse(finding.severity));
-        self.0
+    /// Adds a finding that the plan for the whole cluster cures.
+    pub(super) fn plan(&mut self, severity: Severity, area: &'static str, member: &str, text: &str) -> &mut Finding {
+        let finding = self.add(severity, area, member, text);
+        finding.is_planned = true;
+        finding
+    }
+
+    pub(super) fn skip(&mut self, member: &str, what: &str, why: &str) {
+        self.not_examined.push(Unexamined { member: named(member), what: what.to_owned(), why: plain(why) });
     }
 }
 
@@ -132,14 +263,13 @@ impl Shell {
             false => format!("lockstepctl --endpoints={}{} {command}", quoted(endpoint), self.flags),
         }
     }
-
-    /// A command for a cluster whose endpoints the user has to name, unless the variable does.
-    pub(super) fn at_peers(&self, command: &str) -> String {
-        if self.has_variable { format!("lockstepctl{} {command}", self.flags) } else { self.at("PEER", command) }
-    }
 }
 
 /// A text or a path as one word for a shell.
 pub(super) fn quoted(text: impl AsRef<OsStr>) -> String {
     word(text.as_ref().as_bytes())
+}
+
+fn named(member: &str) -> Option<String> {
+    (!member.is_empty()).then(|| plain(member))
 }

@@ -6,8 +6,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use lockstep_core::member::membership::Membership;
+use lockstep_core::member::membership::history::{History, origin_of};
+use lockstep_core::member::remains::Remains;
 use lockstep_core::member::repair::Part;
-use lockstep_core::member::repair::files::Damage;
+use lockstep_core::member::repair::files::{Damage, Files, Peers};
 use lockstep_core::member::{boot, snapshot};
 use lockstep_core::mvcc::{Bucket, OpenError, Store};
 use lockstep_core::wal;
@@ -15,13 +17,13 @@ use lockstep_host::os::disk::free_bytes;
 use lockstep_proto::etcdserverpb::AlarmMember;
 use prost::Message;
 
+use super::steps::ASIDE;
 use crate::offline::directory::MEMBER;
 use crate::offline::file::reason;
 use crate::offline::inspect::{Error, Stopped, is_in_use, member_of};
 use crate::offline::salvage::ASIDE_DIR;
 
-/// A member writes this file when it stops because of damage that a boot would not find.
-const DAMAGE_PATH: &str = "member/damage.json";
+const PEERS_PATH: &str = "member/peers.json";
 
 #[derive(Default)]
 pub(super) struct Directory {
@@ -29,8 +31,14 @@ pub(super) struct Directory {
     pub wal_dir: Option<PathBuf>,
     pub member_id: Option<u64>,
     pub faults: Vec<Fault>,
-    /// From the store, if it can be read.
-    pub is_alone: bool,
+    /// What its files show, also damaged ones.
+    pub remains: Remains,
+    pub history: History,
+    /// Those of the other members, as it has noted them.
+    pub peer_urls: Vec<String>,
+    pub has_member_dir: bool,
+    /// If the directory is empty: the subdirectory with the store that was last put aside.
+    pub aside: Option<PathBuf>,
     pub alarms: Vec<&'static str>,
     pub store_bytes: u64,
     /// The free bytes of the data directory, and of a separate log's.
@@ -58,6 +66,11 @@ pub(super) enum Fault {
     NoLog(String),
     Store(String),
     Log(String),
+    OldCopy(String),
+    /// The store was restored without `--wal-dir`, which has a former log or none.
+    UnusedLog,
+    /// Log and store are of different histories.
+    Mixed(String),
     TornTail(String),
     Removed,
 }
@@ -74,13 +87,21 @@ pub(super) fn take(data_dir: PathBuf, wal_dir: Option<PathBuf>) -> Result<Direct
     facts.aside_age_s = age_s(&data_dir.join(ASIDE_DIR));
     facts.read_permissions();
     match Stopped::open(&data_dir, wal_dir.as_deref()) {
-        Ok(stopped) => facts.read(&stopped)?,
+        Ok(stopped) => {
+            facts.read(&stopped)?;
+            facts.read_notes(&files(&stopped));
+        }
         Err(Error::Boot(why)) => facts.faults.push(Fault::Unfinished(why.to_string())),
         Err(_) if is_in_use(&data_dir) => facts.faults.push(Fault::Running),
         Err(_) if matches!(data_dir.join(MEMBER).try_exists(), Ok(false)) => facts.faults.push(Fault::Empty),
         Err(why) => return Err(why.to_string()),
     }
-    facts.faults.extend(noted_damage(&data_dir));
+    let peers = fs::read(data_dir.join(PEERS_PATH)).ok().and_then(|json| serde_json::from_slice::<Peers>(&json).ok());
+    facts.peer_urls = peers.unwrap_or_default().peer_urls;
+    facts.has_member_dir = data_dir.join(MEMBER).exists();
+    if facts.faults.contains(&Fault::Empty) {
+        facts.read_aside();
+    }
     Ok(facts)
 }
 
@@ -101,6 +122,19 @@ impl Directory {
             self.faults.push(Fault::Empty);
             return Ok(());
         }
+        let applied = looked.as_ref().map(|looked| looked.store.consistent_index());
+        let is_continued = log.as_ref().is_ok_and(|(_, log)| Some(log.last_index) == applied);
+        let noted = files(stopped).history().filter(|noted| noted.is_unrelated(self.history));
+        if self.history.is_pending() && files(stopped).has_unused_log() && (noted.is_some() || !is_continued) {
+            self.faults = vec![Fault::UnusedLog];
+            return Ok(());
+        }
+        if let Some(noted) = noted {
+            let (log, store) = (noted.shown(), self.history.shown());
+            self.faults
+                .push(Fault::Mixed(format!("The log is of history {log}, but the store is of history {store}.")));
+            return Ok(());
+        }
         let Some((_, log)) = self.note(log)? else { return Ok(()) };
         self.faults.extend(log.repaired.clone().map(Fault::TornTail));
         // A boot installs a snapshot that was received before a crash.
@@ -118,7 +152,12 @@ impl Directory {
 
     fn read_store(&mut self, store: &Store) -> Result<(), Error> {
         let membership = Membership::load(store)?;
-        self.is_alone = membership.members().count() == 1;
+        self.history = membership.history();
+        // A restored store gets its origin at its first boot.
+        let is_restored = store.view().term() == 1 && membership.members().all(|member| member.client_urls.is_empty());
+        if is_restored && !self.history.is_pending() {
+            self.history = History { origin: origin_of(&store.view())?, ..History::default() };
+        }
         if self.member_id.is_some_and(|id| membership.is_removed(id)) {
             self.faults.push(Fault::Removed);
         }
@@ -130,6 +169,38 @@ impl Directory {
         // The hash reads every value.
         store.view().hash()?;
         Ok(())
+    }
+
+    fn read_notes(&mut self, files: &Files) {
+        self.remains = Remains::read(files, |_| true);
+        if self.faults.iter().any(|fault| matches!(fault, Fault::UnusedLog | Fault::Mixed(_))) {
+            return;
+        }
+        self.history = self.history.or_later(files.history().unwrap_or_default());
+        let Some(Damage { part, reason, is_old_copy }) = files.damage() else { return };
+        let text = format!("The member has stopped because of damage: {reason}");
+        self.faults.push(match part {
+            _ if is_old_copy => Fault::OldCopy(reason),
+            Part::Log => Fault::Log(text),
+            Part::Store => Fault::Store(text),
+        });
+    }
+
+    /// A repair or a cure that has not ended may have put the only copy aside.
+    fn read_aside(&mut self) {
+        let entries = fs::read_dir(&self.data_dir).into_iter().flatten().flatten();
+        let stores = entries.filter_map(|entry| {
+            let name =
+                entry.file_name().into_string().ok().filter(|name| name == ASIDE_DIR || name.starts_with(ASIDE))?;
+            Some((fs::metadata(entry.path().join(boot::STORE_PATH)).ok()?.modified().ok()?, name))
+        });
+        let Some((_, name)) = stores.max() else { return };
+        let wal_dir = self.wal_dir.as_ref().map(|dir| dir.join(&name));
+        if let Ok(stopped) = Stopped::open(&self.data_dir.join(&name), wal_dir.as_deref()) {
+            self.remains = Remains::read(&files(&stopped), |_| true);
+            self.history = files(&stopped).history().unwrap_or_default();
+            self.aside = Some(name.into());
+        }
     }
 
     /// Records an error as a fault. An error that says nothing about the data, such as a missing right, is returned.
@@ -182,10 +253,9 @@ impl Directory {
     }
 }
 
-fn noted_damage(data_dir: &Path) -> Option<Fault> {
-    let Damage { part, reason: why } = serde_json::from_slice(&fs::read(data_dir.join(DAMAGE_PATH)).ok()?).ok()?;
-    let text = format!("The member has stopped because of damage: {why}");
-    Some(if part == Part::Log { Fault::Log(text) } else { Fault::Store(text) })
+fn files(stopped: &Stopped) -> Files {
+    let wal_dir = if stopped.wal_dir.is_empty() { "." } else { &stopped.wal_dir };
+    Files { disk: stopped.disk.clone(), wal_disk: stopped.wal_disk.clone(), wal_dir: wal_dir.to_owned() }
 }
 
 fn is_damage(error: &io::Error) -> bool {

@@ -1,192 +1,104 @@
-//! Collects the facts of a running cluster: each member's status, as `top` asks for it, and its metrics. Neither needs
-//! a quorum. There are at most three rounds of requests, and each ends after `--command-timeout`.
+//! Collects what the members say about themselves: their status, their recovery page and their metrics. None of these
+//! needs a quorum, and each request ends after `--command-timeout`.
+
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde::Deserialize;
-use tokio::time::timeout;
+use serde_json::{Map, Value};
+use tokio::time::{Instant, timeout};
 
-use crate::client::{Settings, block_on};
-use crate::commands::top::ask::{Answer, Members};
+use super::facts::{Cluster, Listed, Member, Status};
+use crate::client::{Client, Log, Settings, connect};
+use crate::commands::top::ask;
 use crate::flags::Flags;
+use crate::security;
 
-#[derive(Default)]
-pub(super) struct Cluster {
-    /// Those that have answered. The members at the given endpoints come first.
-    pub members: Vec<Member>,
-    /// The endpoints that have not answered, each with its error.
-    pub silent: Vec<(String, String)>,
-}
+/// An outdated member names members that name further ones.
+const MOST_ROUNDS: usize = 3;
+const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 
-pub(super) struct Member {
-    pub endpoint: String,
-    pub status: Status,
-    /// The page `/metrics`; empty if it could not be read.
-    pub metrics: String,
-}
-
-/// The fields of `/status.json`. For a member without that page, those that the call `Status` has.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Status {
-    /// The release of Lockstep. Only the page has it.
-    pub version: Option<String>,
-    /// Without the page, these are the errors of the call.
-    pub problems: Vec<Problem>,
-    pub cluster_id: String,
-    pub member_id: String,
-    pub member_name: String,
-    pub leader_id: Option<String>,
-    pub raft_term: u64,
-    pub commit_index: u64,
-    pub applied_index: u64,
-    pub members: Vec<Listed>,
-    pub db_size_bytes: u64,
-    pub db_in_use_bytes: u64,
-    pub quota_bytes: Option<u64>,
-    pub full_disk: Option<String>,
-    pub damaged_rows: u64,
-    pub lag_reason: Option<String>,
-    pub alarms: Vec<Alarm>,
-    pub backups: Option<serde_json::Value>,
-    pub archive: Option<serde_json::Value>,
-    pub latencies: Vec<Latency>,
-}
-
-#[derive(Deserialize)]
-pub(super) struct Problem {
-    pub severity: String,
-    pub text: String,
-}
-
-/// A member as another one knows it.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Listed {
-    pub id: String,
-    pub name: String,
-    pub role: String,
-    pub client_urls: Vec<String>,
-    pub is_reachable: Option<bool>,
-    pub relayed_by: Option<String>,
-    pub lag_entries: Option<u64>,
-}
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub(super) struct Alarm {
-    pub alarm: String,
-    pub member_id: String,
-}
-
-#[derive(Deserialize)]
-pub(super) struct Latency {
-    pub fsync_p99_ms: Option<f64>,
-}
-
-/// Fails if no member answers.
-pub(super) fn take(settings: Settings, flags: &Flags) -> Result<Cluster, String> {
-    let limit = settings.command_timeout;
-    let (mut members, mut cluster) = (Members::new(settings, flags, true), Cluster::default());
-    for Answer { endpoint, status } in block_on(members.ask(limit)) {
-        match status.map(serde_json::from_value::<Status>) {
-            Ok(Ok(status)) if !status.member_id.is_empty() => {
-                cluster.members.push(Member { endpoint, status, metrics: String::new() });
+/// Asks the members at the endpoints of `settings`, and all that they know.
+pub(super) async fn take(settings: &mut Settings, flags: &Flags) -> Cluster {
+    let mut cluster = Cluster { given: settings.endpoints.clone(), ..Cluster::default() };
+    let (mut asked, mut unasked) = (Vec::new(), settings.endpoints.clone());
+    for _ in 0..MOST_ROUNDS {
+        asked.extend(unasked.clone());
+        // Found URLs may need certificates. An error of the files shows when they are dialed.
+        let _ = settings.dialing.secure(flags, security::OWN, &asked);
+        let answers = join_all(unasked.iter().map(|endpoint| member(settings, endpoint))).await;
+        for (endpoint, answer) in unasked.drain(..).zip(answers) {
+            match answer {
+                Ok(new) if cluster.members.iter().any(|known| known.is_same_process(&new)) => {}
+                Ok(new) => cluster.members.push(new),
+                Err(why) => cluster.silent.push((endpoint, why)),
             }
-            Ok(_) => cluster.silent.push((endpoint, "the answer is not the status of a member".to_owned())),
-            Err(why) => cluster.silent.push((endpoint, why)),
+        }
+        for listed in cluster.members.iter().flat_map(|member| &member.status.members) {
+            let has_answered = |listed: &Listed| cluster.members.iter().any(|it| it.status.member_id == listed.id);
+            if !has_answered(listed) && !asked.iter().chain(&unasked).any(|url| listed.is_at(url)) {
+                unasked.extend(listed.client_urls.first().map(|url| url.trim_end_matches('/').to_owned()));
+            }
+        }
+        if unasked.is_empty() {
+            break;
         }
     }
-    if cluster.members.is_empty() {
-        let errors: Vec<String> = cluster.silent.iter().map(|(endpoint, why)| format!("{endpoint}: {why}")).collect();
-        return Err(format!("no member answers ({}); examine a stopped member with --data-dir", errors.join("; ")));
-    }
-    let settings = members.settings();
-    block_on(join_all(cluster.members.iter_mut().map(|member| async move {
-        let page = timeout(limit, settings.page(&member.endpoint, "GET", "/metrics")).await;
-        if let Ok(Ok((200, page))) = page {
-            member.metrics = page;
-        }
-    })));
-    Ok(cluster)
+    cluster
 }
 
-impl Member {
-    pub(super) fn name(&self) -> &str {
-        if self.status.member_name.is_empty() { &self.status.member_id } else { &self.status.member_name }
-    }
-
-    pub(super) fn leads(&self) -> bool {
-        self.status.leader_id.as_ref() == Some(&self.status.member_id)
-    }
-
-    pub(super) fn has_page(&self) -> bool {
-        self.status.version.is_some()
-    }
-
-    /// The program and its version, such as `Lockstep 0.4.0`.
-    pub(super) fn program(&self) -> Option<String> {
-        let first = |metric: &str, name: &str| self.series(metric).first().map(|(labels, _)| label(labels, name));
-        match self.status.version.clone().or_else(|| first("lockstep_version", "version")) {
-            Some(version) => Some(format!("Lockstep {version}")),
-            None => first("etcd_server_version", "server_version").map(|version| format!("etcd {version}")),
-        }
-    }
-
-    pub(super) fn is_etcd(&self) -> bool {
-        self.program().is_some_and(|program| program.starts_with("etcd"))
-    }
-
-    pub(super) fn is_damaged(&self) -> bool {
-        self.status.damaged_rows > 0
-            || self.metric("lockstep_store_damaged_rows") > 0
-            || self.status.problems.iter().any(|problem| problem.text.ends_with("store is damaged"))
-    }
-
-    /// The call `Status` has alarms as errors, such as `memberID:10 alarm:NOSPACE`. `alarm list` would need a quorum.
-    pub(super) fn alarms(&self) -> Vec<Alarm> {
-        let parse = |problem: &Problem| {
-            let field = |name: &str| problem.text.split(' ').find_map(|part| part.strip_prefix(name));
-            // An ID of 0 is left out.
-            let id: u64 = field("memberID:").and_then(|id| id.parse().ok()).unwrap_or(0);
-            Some(Alarm { alarm: field("alarm:")?.to_owned(), member_id: format!("{id:x}") })
-        };
-        match self.has_page() {
-            true => self.status.alarms.clone(),
-            false => self.status.problems.iter().filter_map(parse).collect(),
-        }
-    }
-
-    /// The value of a metric without labels; 0 if it is missing.
-    pub(super) fn metric(&self, name: &str) -> u64 {
-        self.series(name).first().map_or(0, |(_, value)| *value)
-    }
-
-    /// The labels and the value of each series of a metric.
-    pub(super) fn series(&self, name: &str) -> Vec<(&str, u64)> {
-        let lines = self.metrics.lines().filter_map(|line| line.strip_prefix(name)?.rsplit_once(' '));
-        let own = lines.filter(|(labels, _)| labels.is_empty() || labels.starts_with('{'));
-        own.filter_map(|(labels, value)| Some((labels, value.parse::<f64>().ok()? as u64))).collect()
-    }
+/// The client URLs of the members that are known at these peer URLs. A peer port that demands a certificate of its own
+/// tells none.
+pub(super) async fn client_urls(settings: &Settings, peer_urls: &[String]) -> Vec<String> {
+    let ask = async |url: &String| {
+        let address = settings.dialing.address(url);
+        let request = settings.dialing.dialer.request_with(&address, "GET", "/members", "");
+        let (_, body) = timeout(settings.command_timeout, request).await.ok()?.ok()?;
+        serde_json::from_str::<Vec<lockstep_core::member::membership::Member>>(&body).ok()
+    };
+    let members = join_all(peer_urls.iter().map(ask)).await.into_iter().flatten().flatten();
+    members.filter_map(|member| member.client_urls.into_iter().next()).collect()
 }
 
-impl Listed {
-    pub(super) fn name(&self) -> &str {
-        if self.name.is_empty() { &self.id } else { &self.name }
+async fn member(settings: &Settings, endpoint: &str) -> Result<Member, String> {
+    let limit = settings.command_timeout;
+    let status = timeout(limit, ask::status(settings, endpoint, Instant::now() + limit)).await;
+    let status = status.map_err(|_| format!("no answer within {limit:?}"))?;
+    // A member with a leader shows its recovery page only after a login.
+    if status.as_ref().is_ok_and(|status| status["leader_id"].is_string()) {
+        let _ = timeout(limit, Client::new(settings, vec![endpoint.to_owned()], Log::Command)?.log_in()).await;
     }
-
-    pub(super) fn votes(&self) -> bool {
-        self.role != "learner"
+    let get = async |path| timeout(limit, settings.page(endpoint, "GET", path)).await.ok()?.ok();
+    let (page, metrics) = match &status {
+        Err(why) if why.starts_with("dial ") => return Err(why.clone()),
+        _ => tokio::join!(get("/lockstep/recovery?verify"), get("/metrics")),
+    };
+    let mut page = fields(page.and_then(|(_, body)| serde_json::from_str(&body).ok()).unwrap_or_default());
+    // The two pages mean different things by these names.
+    page.remove("version");
+    let archive = page.remove("archive");
+    page.extend(archive.map(|settings| ("archive_settings".to_owned(), settings)));
+    match status {
+        // The recovery page is newer, but tells less about the members, and may withhold the size.
+        Ok(status) => {
+            page.retain(|name, _| name != "members" && name != "db_size_bytes");
+            page = fields(status).into_iter().chain(page).collect();
+        }
+        Err(_) if page.get("has_leader") == Some(&Value::Bool(false)) => {}
+        Err(why) => return Err(why),
     }
+    let status = serde_json::from_value::<Status>(page.into()).ok();
+    let status = status.filter(|status| !status.member_id.is_empty() || status.waiting.is_some());
+    let status = status.ok_or("the answer is not the status of a member")?;
+    let metrics = metrics.filter(|(code, _)| *code == 200).map(|(_, page)| page).unwrap_or_default();
+    let is_leaderless = status.leader_id.is_none() && status.waiting.is_none();
+    let refuses_calls =
+        is_leaderless && !matches!(timeout(CONNECT_LIMIT, connect(settings, endpoint)).await, Ok(Ok(())));
+    Ok(Member { endpoint: endpoint.to_owned(), status, metrics, refuses_calls, ..Member::default() })
 }
 
-/// The value of a label in a text such as `{a="b",c="d"}`; empty if it is missing.
-pub(super) fn label(labels: &str, name: &str) -> String {
-    let start = ["{", ","].iter().find_map(|before| labels.split_once(&format!("{before}{name}=\"")));
-    let (mut value, mut rest) = (String::new(), start.map_or("", |(_, rest)| rest).chars());
-    while let Some(c) = rest.next().filter(|c| *c != '"') {
-        match c {
-            '\\' => value.extend(rest.next().map(|escaped| if escaped == 'n' { '\n' } else { escaped })),
-            c => value.push(c),
-        }
-    }
-    value
+/// The fields of an object that have a value.
+fn fields(json: Value) -> Map<String, Value> {
+    let Value::Object(mut fields) = json else { return Map::new() };
+    fields.retain(|_, value| !value.is_null());
+    fields
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lockstep_core::base64;
+use lockstep_core::member::repair::with_doctor;
 use lockstep_host::client::{Retry, cluster, maintenance};
 use lockstep_proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
 use serde_json::{Value, json};
@@ -51,11 +52,6 @@ pub(crate) struct Members<'a> {
 impl Members<'_> {
     pub(crate) fn new(settings: Settings, flags: &Flags, finds_all: bool) -> Members<'_> {
         Members { settings, flags, finds_all, found: Vec::new() }
-    }
-
-    /// The settings, with the certificates for the members that were found.
-    pub(crate) fn settings(&self) -> &Settings {
-        &self.settings
     }
 
     /// Asks all members. With `finds_all`, these are also those that the answers name. A list of members from the
@@ -142,7 +138,7 @@ pub(crate) fn without_scheme(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, rest)| rest)
 }
 
-async fn status(settings: &Settings, endpoint: &str, deadline: Instant) -> Result<Value, String> {
+pub(crate) async fn status(settings: &Settings, endpoint: &str, deadline: Instant) -> Result<Value, String> {
     let address = settings.dialing.address(endpoint);
     // A name and a password go with the request itself, because a login would need a quorum.
     let authorization = match settings.identity.credentials() {
@@ -156,6 +152,7 @@ async fn status(settings: &Settings, endpoint: &str, deadline: Instant) -> Resul
     let hint = match page {
         Ok((200, body)) if body.starts_with('{') => return serde_json::from_str(&body).map_err(|why| why.to_string()),
         Err(why) if why.starts_with("dial ") => return Err(why),
+        Ok((503, body)) if body.contains("\"waiting\"") => return Err(with_doctor("it waits for a repair")),
         Ok((401 | 403, _)) => NEEDS_ROOT,
         Ok(_) => "is this the member's client URL?",
         Err(_) => return status_call(settings, endpoint, deadline).await,
@@ -192,7 +189,8 @@ async fn status_call(settings: &Settings, endpoint: &str, deadline: Instant) -> 
                 _ => "follower",
             };
             let id = format!("{:x}", member.id);
-            json!({ "id": id, "name": member.name, "role": role, "client_urls": member.client_ur_ls })
+            let (clients, peers) = (&member.client_ur_ls, &member.peer_ur_ls);
+            json!({ "id": id, "name": member.name, "role": role, "client_urls": clients, "peer_urls": peers })
         })
         .collect();
     let problems: Vec<Value> = errors.iter().map(|text| json!({ "severity": "critical", "text": text })).collect();

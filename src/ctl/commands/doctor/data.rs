@@ -1,0 +1,135 @@
+//! Examines the data of a cluster with a quorum: reads at each member, and compares `HashKV` at one revision.
+//!
+//! Hashes are comparable only if they cover the same revisions, from the same compaction on. Both ends move while
+//! clients write, so a comparison may need several attempts, and a difference counts only when it is seen twice.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockstep_host::client::{Retry, maintenance};
+use lockstep_proto::etcdserverpb::{HashKvRequest, HashKvResponse, RangeRequest};
+use tokio::time::{Instant, sleep};
+
+use super::facts::Member;
+use super::view::View;
+use crate::client::{Client, Log, Settings, connect};
+
+const MOST_ATTEMPTS: u32 = 20;
+const PAUSE: Duration = Duration::from_millis(50);
+/// A hash reads the whole store, so the comparison may take so many times `--command-timeout`.
+const HASH_PATIENCE: u32 = 12;
+const NOT_THERE: [&str; 2] = ["required revision has been compacted", "required revision is a future revision"];
+
+/// Members are named by their endpoints.
+#[derive(Default)]
+pub(super) struct Data {
+    pub failed_reads: Vec<(String, String)>,
+    /// Those whose data is not the majority's, each with the evidence.
+    pub different: Vec<(String, String)>,
+    /// The revision at which the hashes were compared.
+    pub compared_at: Option<i64>,
+    /// The error that has prevented the comparison. `None` also if compactions have.
+    pub obstacle: Option<String>,
+}
+
+pub(super) async fn examine(settings: &Settings, view: &View<'_>) -> Data {
+    let mut data = Data::default();
+    let Some(client) = Client::new(settings, settings.endpoints.clone(), Log::Command).ok().filter(|_| view.serves())
+    else {
+        return data;
+    };
+    let members = Vec::from_iter(view.running().filter(|member| member.status.leader_id.is_some()));
+    let reads = join_all(members.iter().map(|member| read(&client, member, !view.votes(member)))).await;
+    let mut voters = Vec::new();
+    for (member, read) in members.into_iter().zip(reads) {
+        match read {
+            Err(why) => data.failed_reads.push((member.endpoint.clone(), why)),
+            Ok(_) if view.votes(member) && !member.is_damaged() => voters.push(member),
+            Ok(_) => {}
+        }
+    }
+    // The hash of a single member shows that it can read all its values.
+    if !voters.is_empty() {
+        data.obstacle = compare(&client, &voters, &mut data).await.err();
+    }
+    data
+}
+
+/// Returns the revision; `None` if the member has answered with a refusal that other findings explain. A learner serves
+/// only serializable reads.
+async fn read(client: &Client, member: &Member, serializable: bool) -> Result<Option<i64>, String> {
+    const REFUSALS: [&str; 3] = ["permission denied", "user name is empty", "corrupt cluster"];
+    let request = RangeRequest { key: "health".into(), count_only: true, serializable, ..RangeRequest::default() };
+    match client.at(&member.endpoint).range_until(client.deadline(), request).await {
+        Ok(response) => Ok(Some(response.header.unwrap_or_default().revision)),
+        Err(why) if REFUSALS.iter().any(|refusal| why.ends_with(refusal)) => Ok(None),
+        Err(why) => Err(why),
+    }
+}
+
+async fn compare(client: &Client, voters: &[&Member], data: &mut Data) -> Result<(), String> {
+    let deadline = Instant::now() + client.settings.command_timeout.saturating_mul(HASH_PATIENCE);
+    let revisions = async || {
+        let reads = join_all(voters.iter().map(|voter| read(client, voter, false))).await;
+        reads.into_iter().collect::<Result<Option<Vec<i64>>, String>>()
+    };
+    let mut has_differed = false;
+    for attempt in 0..MOST_ATTEMPTS {
+        // A linearizable read returns no older revision than a read that ended before it began.
+        let seen = revisions().await?.into_iter().flatten().max().unwrap_or(0);
+        if let Some(now) = revisions().await?.filter(|now| now.iter().any(|revision| *revision < seen)) {
+            let have_reached = Vec::from_iter(now.iter().map(|revision| *revision >= seen));
+            data.different = minority(voters, &have_reached, |own, other| {
+                format!("a linearizable read has revision {}, and {} at {}", now[own], now[other], voters[other].name())
+            });
+            return Ok(());
+        }
+        // At the revision of a compaction, some members answer with a hash from before it, and some refuse. With 0,
+        // each hashes its newest revision, which is the same while nobody writes.
+        let revision = if attempt % 2 == 0 { seen } else { 0 };
+        let answers = join_all(voters.iter().map(|voter| hash(client, voter, revision, deadline))).await;
+        let answers = match answers.into_iter().collect::<Result<Vec<HashKvResponse>, String>>() {
+            Err(why) if NOT_THERE.iter().any(|text| why.contains(text)) => continue,
+            answers => answers?,
+        };
+        let span = |answer: &HashKvResponse| {
+            let newest = answer.header.unwrap_or_default().revision;
+            (answer.compact_revision.max(0), if revision == 0 { newest } else { revision })
+        };
+        if answers.iter().all(|answer| span(answer) == span(&answers[0])) {
+            let (at, hashes) = (span(&answers[0]).1, Vec::from_iter(answers.iter().map(|answer| answer.hash)));
+            let different = minority(voters, &hashes, |own, other| {
+                let name = voters[other].name();
+                format!("its HashKV at revision {at} is {}, and that of {name} is {}", hashes[own], hashes[other])
+            });
+            if different.is_empty() || has_differed {
+                (data.different, data.compared_at) = (different, (voters.len() > 1).then_some(at));
+                return Ok(());
+            }
+            has_differed = true;
+        }
+        sleep(PAUSE).await;
+    }
+    if has_differed { Err("the hashes have differed once, and could not be compared again".to_owned()) } else { Ok(()) }
+}
+
+async fn hash(client: &Client, voter: &Member, revision: i64, deadline: Instant) -> Result<HashKvResponse, String> {
+    let named = |why| format!("{}: {why}", voter.name());
+    // The call may take long, but must not wait for a server that has ended since.
+    connect(&client.settings, &voter.endpoint).await.map_err(named)?;
+    let send = async |channel, request| maintenance(channel).hash_kv(request).await;
+    client.at(&voter.endpoint).call(deadline, Retry::No, HashKvRequest { revision }, send).await.map_err(named)
+}
+
+/// The voters whose value is not the most frequent one. In a tie, the leader's counts: new members get its data.
+/// `evidence` gets the index of such a voter, and that of one of the majority.
+fn minority<T: PartialEq>(
+    voters: &[&Member],
+    values: &[T],
+    evidence: impl Fn(usize, usize) -> String,
+) -> Vec<(String, String)> {
+    let weight = |at: &usize| (values.iter().filter(|value| **value == values[*at]).count(), voters[*at].leads());
+    let common = (0..values.len()).max_by_key(weight).unwrap_or(0);
+    let others = (0..values.len()).filter(|at| values[*at] != values[common]);
+    others.map(|at| (voters[at].endpoint.clone(), evidence(at, common))).collect()
+}

@@ -1,0 +1,289 @@
+//! Chooses the one next step for a cluster that lacks members, a quorum or a common history.
+//!
+//! The order is that of the loss. A silent member may have the newest writes, so it is started before anything is given
+//! up. While a sound quorum exists, other members are replaced one at a time. Without one, the newest copy becomes a
+//! new cluster, which later steps grow again.
+
+use lockstep_core::member::membership;
+use lockstep_core::member::repair::rejoin::is_to_be_promoted;
+
+use super::facts::{Listed, Member};
+use super::finding::{Kind, Loss, Next, Shell, Step, When};
+use super::steps::Steps;
+use super::view::View;
+
+const IF_IT_EXITS: &str = "If it exits, run the doctor command that ends its error";
+const WAIT: &str = "Wait, and do not restart it. Its log shows the progress";
+const COMPACTED: &str = "Earlier revisions of the keys, so watchers must read again.";
+/// The free space with which a member replaces a damaged segment.
+const LOG_REPAIR_BYTES: u64 = 256 << 20;
+
+struct Planner<'a> {
+    view: &'a View<'a>,
+    steps: Steps<'a>,
+}
+
+/// `None` if no member needs to be started, replaced or added. A stopped member comes first: it was asked about.
+pub(super) fn next(view: &View, shell: &Shell, now_s: u64) -> Option<Next> {
+    let planner = Planner { view, steps: Steps { view, shell, now_s } };
+    let unsound = view.all().filter(|member| !view.is_sound(member));
+    let patient = unsound.min_by_key(|member| (!member.is_stopped, member.status.leader_id.is_some(), member.leads()));
+    if let Some(stopped) = view.all().find(|member| member.is_stopped && member.is_intact())
+        && (view.is_sound(stopped) || !view.serves())
+    {
+        let summary = format!("Start {}: its files are intact", stopped.name());
+        return Some(Next::new(summary, vec![Step::start(stopped.name(), Vec::new())]));
+    }
+    let next = if view.serves() { planner.with_quorum(patient)? } else { planner.without_quorum() };
+    Some(match patient.and_then(|patient| planner.self_repair(patient)) {
+        Some(repair) => repair.or(When::Lasts, "If that does not help", next),
+        None => next,
+    })
+}
+
+impl Planner<'_> {
+    /// The repairs that a member makes itself. A replacement by hand would interrupt them.
+    fn self_repair(&self, patient: &Member) -> Option<Next> {
+        let (view, name, status) = (self.view, patient.name(), &patient.status);
+        let has_space = status.log_disk_free_bytes.is_some_and(|free| free >= LOG_REPAIR_BYTES);
+        let is_store_sound = !patient.is_damaged() && status.files_lost.is_none();
+        if status.log_damage.is_some()
+            && status.auto_repair
+            && status.leader_id.is_some()
+            && is_store_sound
+            && has_space
+        {
+            let wait = Step::new(Kind::Wait, "Wait for some seconds, and do not restart it");
+            return Some(Next::new(format!("Let {name} release the damaged part of its log"), vec![wait]));
+        }
+        let sponsors = |peer: &Member| peer.status.auto_rejoin && peer.status.repairs_refused.is_none();
+        let is_wanted = patient.is_empty() || view.rival_of(patient).is_none() && view.entry_of(patient).is_some();
+        if status.auto_rejoin && !patient.runs() && is_wanted && view.serves() && view.sound_voters().any(sponsors) {
+            return Some(Next::new(format!("Let {name} repair itself"), vec![Step::new(Kind::Wait, WAIT)]));
+        }
+        let helps = |peer: &Member| peer.status.auto_repair && peer.status.repairs_refused.is_none();
+        let is_of_store = status.waiting.as_ref().map_or(patient.is_damaged(), |waiting| waiting.kind == "store");
+        let belongs = view.rival_of(patient).is_none() && !view.is_removed(patient) && status.log_damage.is_none();
+        if !(is_of_store && belongs && status.auto_repair && view.sound_voters().any(helps)) {
+            return None;
+        }
+        let step = match patient.is_stopped {
+            true => Step::start(name, vec!["--auto-repair=true".to_owned()]),
+            false => Step::new(Kind::Wait, WAIT),
+        };
+        Some(Next::new(format!("Let {name} fetch its data from a peer"), vec![step]))
+    }
+
+    fn with_quorum(&self, patient: Option<&Member>) -> Option<Next> {
+        let view = self.view;
+        // A learner may hold the place that the next replacement needs.
+        let is_ready = |listed: &&Listed| view.member(&listed.id).is_some_and(|member| view.is_sound(member));
+        if let Some(learner) = view.due_learners().find(is_ready) {
+            return Some(self.promote(learner));
+        }
+        let silent = self.silent();
+        match (patient, silent.first()) {
+            (Some(patient), first) if first.is_none() || !patient.runs() => Some(self.replace(patient)),
+            (_, Some(first)) => Some(self.start(&silent).or(When::Lost, &if_lost(&silent[..1]), self.give_up(first))),
+            _ => self.grow(),
+        }
+    }
+
+    fn promote(&self, learner: &Listed) -> Next {
+        let (name, number) = (learner.name(), |hex: &str| u64::from_str_radix(hex, 16).unwrap_or(0));
+        let promote = Next::new(format!("Give {name} its vote"), vec![self.steps.promote(&learner.id)]);
+        let (id, peer_urls) = (number(&learner.id), learner.peer_urls.clone());
+        let entry = membership::Member { id, peer_urls, is_learner: true, ..Default::default() };
+        let rejoins = self.view.member(&learner.id).is_some_and(|member| member.status.auto_rejoin);
+        if !(rejoins && is_to_be_promoted(number(&self.view.best.status.cluster_id), &entry)) {
+            return promote;
+        }
+        let wait = Next::new(format!("Let {name} catch up, and ask for its vote"), vec![Step::new(Kind::Wait, WAIT)]);
+        wait.or(When::Lasts, "If that does not help", promote)
+    }
+
+    fn replace(&self, patient: &Member) -> Next {
+        let (view, name) = (self.view, patient.name());
+        if view.sound_voters().next().is_none() || !self.can_commit() {
+            return self.unexamined().unwrap_or_else(|| self.new_cluster());
+        }
+        if view.entry_of(patient).is_none() && patient.peer_urls().is_empty() {
+            let advice = "Repeat this with the member's --data-dir, --name and --initial-advertise-peer-urls";
+            return Next::new("Tell which member this is".to_owned(), vec![Step::new(Kind::Manual, advice)]);
+        }
+        let summary = match view.entry_of(patient) {
+            None => format!("Add {name} to the cluster again, unless it was removed on purpose"),
+            Some(_) if patient.is_empty() => format!("Replace {name}, unless its disk is only not mounted"),
+            Some(_) => format!("Replace {name} with a member that gets its data from the others"),
+        };
+        let mut loss = self.loss_of_rivals(|member| std::ptr::eq(member, patient));
+        if view.rival_of(patient).is_none() && view.differs(patient) {
+            loss.add(&format!("Whatever only {name} has. Its files are kept."));
+            loss.only_at.push(name.to_owned());
+        }
+        Next::new(summary, self.steps.replace(patient)).losing(loss)
+    }
+
+    /// For a member whose machine is lost.
+    fn give_up(&self, listed: &Listed) -> Next {
+        let name = listed.name();
+        if listed.name.is_empty() {
+            return Next::new(format!("Remove {name}"), vec![self.steps.remove(listed)]);
+        }
+        Next::new(format!("Replace {name} on a new machine with its URLs"), self.steps.replace(&Member::lost(listed)))
+    }
+
+    fn grow(&self) -> Option<Next> {
+        let view = self.view;
+        let (former, stray) = (view.former_members(), view.stray_endpoints().next());
+        if !view.is_too_small() && (former.is_empty() || stray.is_none()) {
+            return None;
+        }
+        let Some(first) = former.first() else {
+            let add = self.steps.ctl("member add NAME --learner --peer-urls URL");
+            let add = Step { kind: Kind::Manual, ..Step::run("Add it, and start it with the printed settings", add) };
+            return Some(Next::new("Add a third member".to_owned(), vec![add]));
+        };
+        // Only one is started, because several former members could form a quorum of their own.
+        let name = first.name();
+        let start = Step::start(name, Vec::new());
+        let start = start.noting(IF_IT_EXITS).noting("If it runs, make sure that --endpoints has its client URL");
+        let add = Next::new(format!("Add {name} on a new machine"), self.steps.replace(&Member::lost(first)));
+        let summary = format!("Examine the former member {name}, in order to add it again");
+        Some(Next::new(summary, vec![start]).or(When::Lost, &if_lost(&[first]), add))
+    }
+
+    fn without_quorum(&self) -> Next {
+        let (view, silent) = (self.view, self.silent());
+        if self.can_commit() {
+            let advice = "Check that the members reach each other's peer URLs, and accept their certificates";
+            let links = Next::new("Repair the links".to_owned(), vec![Step::new(Kind::Manual, advice)]);
+            let wait = Next::new("Let the voters elect a leader".to_owned(), vec![Step::new(Kind::Wait, "Wait")]);
+            return wait.or(When::Lasts, "If there is none after some seconds", links);
+        }
+        if let Some(examine) = self.unexamined() {
+            return examine;
+        }
+        if silent.is_empty() {
+            return self.new_cluster();
+        }
+        let mut next = self.start(&silent);
+        // A waiting member tells its position, so the copies can be compared if the others cannot start either. An
+        // empty member must not be started alone: it might bootstrap a cluster.
+        let can_wait = |member: &&Member| member.is_stopped && (!member.is_empty() || view.running().next().is_some());
+        if let Some(stopped) = view.all().filter(|member| !member.waits_as("removed")).find(can_wait) {
+            let start = Step::start(stopped.name(), vec!["--auto-rejoin=true".to_owned()]);
+            next.steps.insert(0, start.noting("It waits for a quorum, and tells how far its files go"));
+        }
+        next.or(When::Lost, &if_lost(&silent), self.new_cluster())
+    }
+
+    /// A member whose files are gone acknowledges nothing.
+    fn can_commit(&self) -> bool {
+        let view = self.view;
+        let mute = view.running().filter(|member| view.votes(member) && member.status.files_lost.is_some()).count();
+        view.running_voters() >= view.needed() + mute
+    }
+
+    /// A member that runs out of this machine's reach may have the newest data.
+    fn unexamined(&self) -> Option<Next> {
+        let name = self.view.absent().find(|listed| self.view.runs(listed))?.name();
+        let step = Step::new(Kind::Manual, "Repeat this with a client URL that reaches it in --endpoints");
+        Some(Next::new(format!("Examine {name}, which runs"), vec![step]))
+    }
+
+    fn new_cluster(&self) -> Next {
+        let view = self.view;
+        let copies = || view.kept.0.iter().copied().filter(|member| !member.is_empty());
+        let is_usable = |member: &&Member| member.runs() && view.is_sound(member) && !member.status.is_leaving;
+        let sound = copies().filter(is_usable).max_by_key(|member| (member.last(), view.votes(member)));
+        // A damaged log may not show its last term.
+        let is_ahead = |member: &&Member| {
+            let has_more = |sound: &Member| match member.status.last_term {
+                0 => member.status.last_index > sound.status.last_index,
+                _ => member.last() > sound.last(),
+            };
+            sound.is_none_or(|sound| has_more(sound) || member.revision() > sound.reach())
+        };
+        let damaged = copies().filter(|member| !is_usable(member)).filter(is_ahead);
+        let damaged = damaged.max_by_key(|member| (member.last(), member.revision()));
+        let Some(source) = damaged.or(sound) else {
+            return self.steps.restore(view.all().find(|member| member.is_stopped).unwrap_or(view.best));
+        };
+        let (name, mut loss) = (source.name(), self.loss_of_rivals(|_| true));
+        // An acknowledged write is at a majority, so it is at the source unless a majority cannot show its log.
+        let shows_log =
+            |member: &Member| member.status.last_index > 0 && !member.waits_as("old-copy") && member.aside.is_none();
+        let is_unknown = |listed: &&Listed| !copies().any(|it| it.is_in_place_of(listed) && shows_log(it));
+        let unknown = Vec::from_iter(view.voters().filter(is_unknown).map(Listed::name));
+        if unknown.len() >= view.needed() || view.listed().is_empty() {
+            let revision = source.revision();
+            let others = if unknown.is_empty() { "other members".to_owned() } else { unknown.join(", ") };
+            loss.add(&format!("Writes after revision {revision} that only {others} had, if there are any."));
+            loss.after_revision = Some(revision);
+        }
+        if source.status.files_lost.is_some() {
+            // Of its log, a snapshot has only what is applied.
+            let source = view.running().filter(|it| !it.is_damaged()).max_by_key(|it| it.revision()).unwrap_or(source);
+            let summary = format!("Save the data of {} while it runs, and make a new cluster of it", source.name());
+            loss.add(COMPACTED);
+            return Next::new(summary, self.steps.rescue(source)).losing(loss);
+        }
+        if damaged.is_some() {
+            loss.add(&format!("What is unreadable in the files of {name}, which salvage lists."));
+            loss.is_unreadable = true;
+            if let Some(sound) = sound {
+                loss.add(&format!("{} keeps an older, intact copy ({}).", sound.name(), sound.position()));
+            }
+        }
+        loss.add(COMPACTED);
+        let how = if damaged.is_some() { "Salvage a new cluster from" } else { "Make a new cluster of" };
+        let steps = if damaged.is_some() { self.steps.salvage(source, sound) } else { self.steps.recover(source) };
+        Next::new(format!("{how} {name}, which has the newest data ({})", source.position()), steps).losing(loss)
+    }
+
+    /// What is lost with the histories of those members that are given up.
+    fn loss_of_rivals(&self, is_given_up: impl Fn(&Member) -> bool) -> Loss {
+        let mut loss = Loss::default();
+        for side in self.view.rivals.iter().filter(|side| side.0.iter().any(|member| is_given_up(member))) {
+            let (theirs, ours, names) = (side.describe(), self.view.kept.describe(), side.names());
+            loss.add(&format!("Whatever only {theirs} has; the files are kept. The history of {ours} goes on."));
+            if let began @ ("restored" | "recovered") = side.began() {
+                let what = if began == "restored" { "RESTORE" } else { "RECOVERY" };
+                loss.add(&format!("THIS UNDOES THE {what} OF {names}."));
+            }
+            let source = if side.began() == "restored" { "the same file, or from a snapshot" } else { "a snapshot" };
+            loss.add(&format!("To keep that history instead, restore all members from {source} of {names}."));
+            loss.only_at.extend(side.0.iter().map(|member| member.name().to_owned()));
+        }
+        loss
+    }
+
+    fn silent(&self) -> Vec<&Listed> {
+        let mut silent = Vec::from_iter(self.view.absent().filter(|listed| !self.view.runs(listed)));
+        silent.sort_by_key(|listed| (!listed.name.is_empty(), listed.name()));
+        silent
+    }
+
+    fn start(&self, silent: &[&Listed]) -> Next {
+        let start = |listed: &&Listed| {
+            let step = match listed.peer_urls.first().filter(|_| listed.name.is_empty()) {
+                Some(url) => Step::start(url, Vec::new()).noting("It needs the settings that `member add` has printed"),
+                None => Step::start(listed.name(), Vec::new()),
+            };
+            match listed.client_urls.is_empty() || self.view.is_refused(listed) {
+                true => step.noting(IF_IT_EXITS).noting("If it runs, make sure that --endpoints has its client URL"),
+                false => step.noting(IF_IT_EXITS).noting("If it hangs, kill it first"),
+            }
+        };
+        Next::new(format!("Start {}", names(silent)), silent.iter().map(start).collect())
+    }
+}
+
+fn if_lost(members: &[&Listed]) -> String {
+    format!("Only if {} {} lost for good", names(members), if members.len() == 1 { "is" } else { "are" })
+}
+
+fn names(members: &[&Listed]) -> String {
+    Vec::from_iter(members.iter().map(|listed| listed.name())).join(", ")
+}

@@ -1,0 +1,158 @@
+//! Judges whether a cluster has one history, equal data, and the voters that its size promises. The cures of these
+//! findings depend on each other, so [`plan`](super::plan) chooses one for all of them.
+
+use super::facts::{Listed, Member};
+use super::finding::Severity::{Critical, Info, Warning};
+use super::finding::{Findings, Shell, quoted};
+use super::view::{Side, View};
+
+pub(super) fn judge(view: &View, shell: &Shell, found: &mut Findings) {
+    for Member { endpoint, status, .. } in &view.unrelated {
+        let text = format!("{endpoint} belongs to cluster {}, not to this one.", status.cluster_id);
+        let list = shell.at(endpoint, "member list");
+        found.add(Critical, "quorum", "", &text).cure("Correct the endpoints, or stop the other cluster", list);
+    }
+    histories(view, found);
+    quorum(view, shell, found);
+    view.all().for_each(|member| damage(view, member, found));
+    absent(view, shell, found);
+    voters(view, found);
+    comparison(view, found);
+    for (endpoint, why) in view.stray_endpoints() {
+        let finding = found.plan(Warning, "access", "", &format!("{endpoint} does not answer: {why}."));
+        let list = shell.at(&view.best.endpoint, "member list");
+        finding.cure("Compare the endpoints with the members' client URLs", list);
+    }
+}
+
+pub(super) fn histories(view: &View, found: &mut Findings) {
+    if !view.rivals.is_empty() {
+        let sides = Vec::from_iter([&view.kept].into_iter().chain(&view.rivals).map(Side::describe)).join("; ");
+        let text = format!("The members have different histories, between which nothing is replicated: {sides}.");
+        found.plan(Critical, "history", "", &text);
+    }
+}
+
+fn quorum(view: &View, shell: &Shell, found: &mut Findings) {
+    // A learner without a status page does not tell about the others.
+    if view.listed().is_empty() && view.best.runs() {
+        let (severity, area, leader) =
+            if view.serves() { (Warning, "access", "") } else { (Critical, "quorum", "There is no leader. ") };
+        let finding = found.add(severity, area, "", &format!("{leader}No answer lists the members."));
+        finding.advise("Repeat this with the client URL of a voter in --endpoints");
+        return found.skip("", "the quorum, and all other members", "no answer lists them");
+    }
+    if !view.serves() {
+        let (running, voters, needed) = (view.running_voters(), view.voters().count(), view.needed());
+        let mut text = "There is no leader, so writes and linearizable reads fail.".to_owned();
+        text.extend((voters > 0).then(|| format!(" Voters running: {running} of {voters}; needed: {needed}.")));
+        found.plan(Critical, "quorum", "", &text);
+        return found.skip("", "reads and hashes", "there is no leader");
+    }
+    for member in view.running() {
+        let failed_read = view.cluster.data.failed_reads.iter().find(|(endpoint, _)| *endpoint == member.endpoint);
+        let text = match failed_read {
+            _ if view.is_removed(member) => "It was removed from the cluster, and still runs.".to_owned(),
+            Some((_, why)) => format!("It has a leader, but a read fails: {why}."),
+            None if member.status.leader_id.is_none() => "It has no leader, although others have.".to_owned(),
+            None => continue,
+        };
+        let finding = found.plan(Critical, "quorum", member.name(), &text);
+        let list = shell.at(&view.best.endpoint, "member list");
+        finding.cure("If that lasts, check that it reaches the peer URLs of the others", list);
+        found.skip(member.name(), "its data", "it serves no read");
+    }
+}
+
+fn damage(view: &View, member: &Member, found: &mut Findings) {
+    let mut add = |text: &str| _ = found.plan(Critical, "damage", member.name(), text);
+    if let Some(waiting) = &member.status.waiting {
+        let what = match waiting.kind.as_str() {
+            "empty" => "has no data".to_owned(),
+            "old-copy" => "has an old copy of its files".to_owned(),
+            part => format!("has a damaged {part}"),
+        };
+        return add(&format!("It {what}, and waits ({}): {}.", member.position(), waiting.reason));
+    }
+    if member.is_damaged() {
+        add("Its store is damaged, and requests that need the lost data fail. Its log names the keys.");
+    }
+    if let Some(why) = &member.status.log_damage {
+        add(&format!("Its write-ahead log is damaged, so it would not start again: {why}."));
+    }
+    if let Some(why) = &member.status.files_lost {
+        add(&format!("It refuses writes, and a restart loses its data, unless its files are moved back: {why}."));
+    }
+    if let Some((_, evidence)) = view.cluster.data.different.iter().find(|(at, _)| *at == member.endpoint) {
+        add(&format!("Its data differs from that of the others: {evidence}."));
+    }
+}
+
+fn absent(view: &View, shell: &Shell, found: &mut Findings) {
+    for listed in view.absent() {
+        let name = listed.name();
+        found.skip(name, "everything", "it has not answered");
+        if view.is_refused(listed) {
+            found.plan(Critical, "history", name, "Its peers refuse it, because it has another history.");
+            continue;
+        }
+        let Some(url) = listed.client_urls.first() else {
+            found.plan(Warning, "quorum", name, "It is listed, and has never started in this cluster.");
+            continue;
+        };
+        let error = view.cluster.silent.iter().find(|(endpoint, _)| listed.is_at(endpoint));
+        let why = error.map_or("its client URL leads to another member", |(_, why)| why.as_str());
+        if view.runs(listed) {
+            let text = format!("Its peers reach it, but it could not be examined at {url}: {why}.");
+            let finding = found.add(Warning, "access", name, &text);
+            finding.cure("Check its --advertise-client-urls and the network", shell.at(url, "doctor"));
+            continue;
+        }
+        let is_last_spare = view.serves() && listed.votes() && view.running_voters() <= view.needed();
+        let risk = if is_last_spare { " If one more voter fails, writes stop." } else { "" };
+        let finding = found.plan(Warning, "quorum", name, &format!("It does not answer at {url}: {why}.{risk}"));
+        if view.serves() {
+            let replace = shell.at(&view.best.endpoint, &format!("member replace {}", quoted(&listed.id)));
+            finding.advise("Start it").cure("If it is lost for good", replace);
+        }
+    }
+}
+
+fn voters(view: &View, found: &mut Findings) {
+    let voters = view.voters().count();
+    let survives = match voters.saturating_sub(1) / 2 {
+        0 => "no failure".to_owned(),
+        failures => format!("the failure of {failures}"),
+    };
+    for learner in view.listed().iter().filter(|listed| !listed.votes() && view.member(&listed.id).is_some()) {
+        let text = format!("It is a learner, and has no vote. Voters: {voters}; the cluster survives {survives}.");
+        match view.due_learners().any(|due| due.id == learner.id) {
+            true => found.plan(Warning, "quorum", learner.name(), &text),
+            false => found.add(Info, "quorum", learner.name(), &text).advise("Keep it as a standby, or remove it"),
+        };
+        found.skip(learner.name(), "its hash, and a linearizable read", "a learner serves neither");
+    }
+    let former = view.former_members();
+    let mut text = format!("Voters: {voters}; the cluster survives {survives}.");
+    if !former.is_empty() {
+        text +=
+            &format!(" --initial-cluster also names {}.", Vec::from_iter(former.iter().map(Listed::name)).join(", "));
+    }
+    if view.is_too_small() {
+        found.plan(Warning, "quorum", "", &text);
+    } else if voters > 2 && voters.is_multiple_of(2) && voters == view.listed().len() {
+        found.add(Info, "quorum", "", &text).advise("With one more voter, it survives one more failure");
+    }
+}
+
+fn comparison(view: &View, found: &mut Findings) {
+    let data = &view.cluster.data;
+    if let Some(why) = &data.obstacle {
+        let finding = found.add(Warning, "access", "", &format!("The members' data could not be compared: {why}."));
+        finding
+            .advise("Repeat this as a user with the role root, and for a large store with a longer --command-timeout");
+        found.skip("", "hashes", why);
+    } else if view.serves() && view.voters().count() > 1 && data.compared_at.is_none() && data.different.is_empty() {
+        found.skip("", "hashes", "no two sound voters have answered for the same revisions, as during a compaction");
+    }
+}

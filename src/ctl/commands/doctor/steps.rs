@@ -1,0 +1,320 @@
+//! Spells out a replacement, a recovery, a salvage or a restore.
+//!
+//! No command deletes a file. Old files go to `aside-TIME`, and new ones are built in `new-TIME`. Both are inside the
+//! member's directories, which may be mount points. A command that is repeated fails, because `aside-TIME` exists.
+
+use std::path::{Path, PathBuf};
+
+use lockstep_core::member::archive::catalog::unseen_revision;
+use lockstep_core::member::boot::WAL_DIR;
+use lockstep_host::golang::human_bytes;
+
+use super::directory::wanted_bytes;
+use super::facts::{Listed, Member, utc};
+use super::finding::{Kind, Loss, Next, Shell, Step, quoted};
+use super::view::View;
+use crate::offline::directory::MEMBER;
+
+pub(super) const ASIDE: &str = "aside";
+/// A server refuses changes of the membership until it has been connected to its peers for so long.
+const HEALTHY_AFTER_MS: u64 = 5_000;
+/// Stands for the data directory of a member that does not tell it.
+const UNKNOWN_DIR: &str = "DIR";
+
+pub(super) struct Steps<'a> {
+    pub view: &'a View<'a>,
+    pub shell: &'a Shell,
+    pub now_s: u64,
+}
+
+/// The directories of a member.
+pub(super) struct Dirs<'a> {
+    member: &'a Member,
+    data: &'a Path,
+    wal: Option<&'a Path>,
+    now_s: u64,
+}
+
+impl Steps<'_> {
+    pub(super) fn ctl(&self, command: &str) -> String {
+        self.shell.at(&self.helper().endpoint, command)
+    }
+
+    /// Unlike `member promote`, this command waits until the learner has caught up.
+    pub(super) fn promote(&self, name: &str) -> Step {
+        Step::run("Promote it once it has caught up", self.ctl(&format!("member replace --yes {}", argument(name))))
+    }
+
+    pub(super) fn remove(&self, listed: &Listed) -> Step {
+        Step::run("Remove it from the cluster", self.ctl(&format!("member remove {}", argument(&listed.id))))
+    }
+
+    /// The cluster agrees before any file is moved.
+    pub(super) fn replace(&self, patient: &Member) -> Vec<Step> {
+        let (view, entry) = (self.view, self.view.entry_of(patient));
+        let name = entry.map(|entry| &*entry.name).filter(|name| !name.is_empty()).unwrap_or(patient.name());
+        let urls = entry.map_or(patient.peer_urls(), |entry| &entry.peer_urls);
+        let others = Vec::from_iter(view.listed().iter().filter(|it| entry.is_none_or(|entry| entry.id != it.id)));
+        let are_others_sound = view.sound_voters().count() == others.len() && others.len() >= view.needed();
+        let mut steps = Vec::new();
+        let wanted = wanted_bytes(self.helper().store_bytes());
+        if let Some(free) = patient.status.disk_free_bytes.filter(|free| *free < wanted) {
+            let advice = format!("Free {} on its disk, for new files beside the old ones", human_bytes(wanted - free));
+            steps.push(Step::new(Kind::Manual, &advice).on(name));
+        }
+        if let Some(other) = view.sound_voters().next().filter(|_| patient.leads() && view.rival_of(patient).is_none())
+        {
+            let command = format!("move-leader {}", argument(&other.status.member_id));
+            steps.push(Step::run("Transfer the leadership", self.shell.at(&patient.endpoint, &command)));
+        }
+        match entry {
+            // An interrupted replacement has added this learner.
+            Some(entry) if entry.name.is_empty() && entry.id != patient.status.member_id => steps.extend(stop(patient)),
+            Some(entry) if are_others_sound && !entry.name.is_empty() => {
+                steps.extend(stop(patient));
+                let command = self.ctl(&format!("member replace --yes --wait=0 {}", argument(&entry.id)));
+                steps.push(Step::run("Put a learner in its place", command));
+            }
+            // `member replace` would refuse. A running member is removed first, because the quorum may need it.
+            _ => {
+                steps.extend(self.settle());
+                steps.extend(entry.map(|entry| self.remove(entry)));
+                steps.extend(stop(patient));
+                let role = if self.has_place_for_learner(&others) { "--learner " } else { "" };
+                let list = if urls.is_empty() { "URL".to_owned() } else { quoted(urls.join(",")) };
+                let add = self.ctl(&format!("member add {role}--peer-urls={list} {}", argument(name)));
+                let kind = if urls.is_empty() { Kind::Manual } else { Kind::Run };
+                steps.push(Step { kind, ..Step::run("Add it as a new member", add) });
+            }
+        }
+        steps.extend(Dirs::of(patient, self.now_s).put_aside());
+        let members = others.iter().map(|other| pairs(other.name(), &other.peer_urls)).chain([pairs(name, urls)]);
+        let flags = [
+            "--initial-cluster-state=existing".to_owned(),
+            format!("--initial-cluster={}", Vec::from_iter(members).join(",")),
+        ];
+        steps.push(match urls.is_empty() {
+            true => Step::start(name, Vec::new()).noting("It needs the settings that were printed"),
+            false => Step::start(name, flags.into()),
+        });
+        // Another run of `doctor` decides about the vote of a former learner.
+        if entry.is_none_or(Listed::votes) && self.has_place_for_learner(&others) {
+            steps.push(self.promote(name));
+        }
+        steps
+    }
+
+    /// Makes a cluster of a sound member that runs.
+    pub(super) fn recover(&self, source: &Member) -> Vec<Step> {
+        let (name, mut steps) = (source.name(), self.stop_others(source));
+        // `cluster recover` needs root, who cannot log in with a password now, and a member without a leader.
+        if source.status.archive_settings.is_none() || source.status.leader_id.is_some() {
+            let mut flags = vec!["--force-new-cluster".to_owned()];
+            let amount = unseen_revision(0, source.status.idle_ms);
+            flags.extend((!source.is_etcd()).then(|| format!("--force-new-cluster-bump-amount={amount}")));
+            steps.extend(stop(source));
+            steps.push(Step::start(name, flags).noting("Do not leave them in its configuration"));
+            return steps;
+        }
+        let recover = self.shell.at(&source.endpoint, "cluster recover --yes");
+        let Some(url) = source.archive_url() else {
+            steps.push(Step::run("Recover the cluster", recover));
+            return steps;
+        };
+        let dirs = Dirs::of(source, self.now_s);
+        let command = format!("{recover} --archive-url={} {}", quoted(url), dirs.restore_flags());
+        steps.push(dirs.step("Recover, with the archive's credentials, and --identity if it is encrypted", command));
+        steps.extend(stop(source));
+        let swap = format!("{} && {}", dirs.aside_command(), dirs.install_command());
+        let command = format!("if [ -d {} ]; then {swap}; fi", quoted(dirs.new_data()));
+        steps.extend([dirs.step("If the archive was newer, use its data", command), Step::start(name, Vec::new())]);
+        steps
+    }
+
+    /// `sound` is a member with older data, which fills gaps.
+    pub(super) fn salvage(&self, source: &Member, sound: Option<&Member>) -> Vec<Step> {
+        let (dirs, mut steps) = (Dirs::of(source, self.now_s), Vec::new());
+        let mut backup = source.backup.as_ref().map(|(file, _)| file.clone());
+        if let Some(sound) = sound.filter(|sound| sound.status.archive_settings.is_some() && !sound.refuses_calls) {
+            steps.push(self.save(sound, &dirs));
+            backup = Some(dirs.snapshot());
+        }
+        steps.extend(self.stop_others(source).into_iter().chain(stop(source)).chain(dirs.put_aside()));
+        let old = |dir: &Path| source.aside.as_ref().map_or_else(|| dirs.stamped(dir, ASIDE), |name| dir.join(name));
+        let mut command = format!("lockstepctl salvage --data-dir {}", quoted(old(dirs.data)));
+        command.extend(dirs.wal.map(|wal| format!(" --wal-dir {}", quoted(old(wal)))));
+        command += &format!(" --output {}{}", quoted(dirs.new_data()), dirs.identity_flags());
+        command.extend(backup.map(|file| format!(" --backup {}", quoted(file))));
+        let archive = [source].into_iter().chain(sound).find_map(Member::archive_url);
+        command.extend(archive.map(|url| format!(" --archive-url={}", quoted(url))));
+        steps.push(dirs.step("Salvage them. If the exit code is 10, read what is lost, and go on", command));
+        steps.extend(dirs.install());
+        steps
+    }
+
+    /// For a member whose open files are the last copy.
+    pub(super) fn rescue(&self, source: &Member) -> Vec<Step> {
+        let dirs = Dirs::of(source, self.now_s);
+        let restore = format!("lockstepctl {} {}", restore_of(&quoted(dirs.snapshot())), dirs.restore_flags());
+        let mut steps = vec![self.save(source, &dirs), dirs.step("Restore it. Go on only if that succeeds", restore)];
+        steps.extend(self.view.all().filter_map(stop).chain(dirs.put_aside()).chain(dirs.install()));
+        steps
+    }
+
+    /// For a cluster of which no member has data.
+    pub(super) fn restore(&self, first: &Member) -> Next {
+        let (dirs, mut loss) = (Dirs::of(first, self.now_s), Loss::default());
+        let (command, is_known) = match (first.archive_url(), &first.backup) {
+            (Some(url), _) => {
+                loss.add("Writes after the archive's last upload.");
+                (format!("archive restore {}", argument(url)), true)
+            }
+            (None, Some((file, revision))) => {
+                loss.add(&format!("Writes after revision {revision}, which the newest backup has."));
+                loss.after_revision = Some(*revision);
+                (restore_of(&quoted(file)), true)
+            }
+            (None, None) => {
+                loss.add("Writes after your newest snapshot, which is FILE.");
+                (restore_of("FILE"), false)
+            }
+        };
+        let mut restore = dirs.step("Restore", format!("lockstepctl {command} {}", dirs.restore_flags()));
+        if !is_known {
+            restore.kind = Kind::Manual;
+        }
+        let stops = self.stop_others(first).into_iter().chain(stop(first));
+        let steps = stops.chain([restore]).chain(dirs.put_aside()).chain(dirs.install());
+        let summary = "Restore a backup, unless a disk is only not mounted, or a member with data was not asked";
+        Next::new(summary.to_owned(), steps.collect()).losing(loss)
+    }
+
+    fn save(&self, member: &Member, to: &Dirs) -> Step {
+        let save = self.shell.at(&member.endpoint, &format!("snapshot save {}", quoted(to.snapshot())));
+        to.step(&format!("Save the data of {}", member.name()), format!("mkdir -p {} && {save}", quoted(to.data)))
+    }
+
+    /// The member that changes the membership.
+    fn helper(&self) -> &Member {
+        self.view.sound_voters().max_by_key(|member| member.leads()).unwrap_or(self.view.best)
+    }
+
+    fn has_place_for_learner(&self, others: &[&Listed]) -> bool {
+        others.iter().filter(|other| !other.votes()).count() < self.helper().status.max_learners.unwrap_or(1)
+    }
+
+    fn settle(&self) -> Option<Step> {
+        let status = &self.helper().status;
+        let peers = status.members.iter().filter(|peer| peer.id != status.member_id && peer.votes());
+        let left_ms = HEALTHY_AFTER_MS.checked_sub(peers.filter_map(|peer| peer.reachable_ms).min()?)?;
+        Some(Step::run("Let the members' new connections settle", format!("sleep {}", left_ms.div_ceil(1_000))))
+    }
+
+    fn stop_others(&self, source: &Member) -> Vec<Step> {
+        self.view.all().filter(|member| !std::ptr::eq(*member, source)).filter_map(stop).collect()
+    }
+}
+
+impl<'a> Dirs<'a> {
+    pub(super) fn of(member: &'a Member, now_s: u64) -> Dirs<'a> {
+        let absolute = |dir: &'a Option<PathBuf>| dir.as_deref().filter(|dir| dir.is_absolute());
+        let data = absolute(&member.status.data_dir).unwrap_or(Path::new(UNKNOWN_DIR));
+        let wal = absolute(&member.status.wal_dir).filter(|wal| *wal != data.join(WAL_DIR));
+        Dirs { member, data, wal, now_s }
+    }
+
+    /// Replaces the files in `--wal-dir` with the log that a restore has left in the data directory.
+    pub(super) fn use_inner_log(&self) -> Vec<Step> {
+        let commands = self.log_aside_command().into_iter().chain(self.log_install_command());
+        let swap = self.step("Move the old log aside, and the restored one in", Vec::from_iter(commands).join(" && "));
+        vec![swap, Step::start(self.member.name(), Vec::new())]
+    }
+
+    fn step(&self, advice: &str, command: String) -> Step {
+        let step = Step::run(advice, command).on(self.member.name());
+        match self.data.is_absolute() {
+            true => step,
+            false => Step { kind: Kind::Manual, ..step }.noting("DIR is its --data-dir; move a --wal-dir's files, too"),
+        }
+    }
+
+    fn put_aside(&self) -> Option<Step> {
+        (!self.member.has_no_files).then(|| self.step("Move its files aside", self.aside_command()))
+    }
+
+    fn install(&self) -> [Step; 2] {
+        [self.step("Move the new files in", self.install_command()), Step::start(self.member.name(), Vec::new())]
+    }
+
+    fn aside_command(&self) -> String {
+        let (aside, member) = (quoted(self.stamped(self.data, ASIDE)), quoted(self.data.join(MEMBER)));
+        let command = format!("mkdir -m 700 {aside} && mv {member} {aside}");
+        let is_there = self.member.status.files_lost.is_none();
+        let command = if is_there { command } else { format!("if [ -e {member} ]; then {command}; fi") };
+        Vec::from_iter([command].into_iter().chain(self.log_aside_command())).join(" && ")
+    }
+
+    fn install_command(&self) -> String {
+        let new = self.new_data();
+        let command = format!("mv {} {} && rmdir {}", quoted(new.join(MEMBER)), quoted(self.data), quoted(&new));
+        Vec::from_iter([command].into_iter().chain(self.log_install_command())).join(" && ")
+    }
+
+    fn log_aside_command(&self) -> Option<String> {
+        self.wal.map(|wal| move_files(wal, &self.stamped(wal, ASIDE)))
+    }
+
+    fn log_install_command(&self) -> Option<String> {
+        self.wal.map(|wal| move_files(&self.data.join(WAL_DIR), wal))
+    }
+
+    /// Empty if the member's URLs are not known.
+    fn identity_flags(&self) -> String {
+        let (name, urls) = (self.member.name(), self.member.peer_urls());
+        let flags = format!(" --name={} --initial-advertise-peer-urls={}", quoted(name), quoted(urls.join(",")));
+        if urls.is_empty() { String::new() } else { flags }
+    }
+
+    fn restore_flags(&self) -> String {
+        let mut flags = format!("--data-dir {}{}", quoted(self.new_data()), self.identity_flags());
+        let alone = pairs(self.member.name(), self.member.peer_urls());
+        flags.extend((!alone.is_empty()).then(|| format!(" --initial-cluster={}", quoted(alone))));
+        flags
+    }
+
+    fn snapshot(&self) -> PathBuf {
+        self.stamped(self.data, "copy").with_extension("db")
+    }
+
+    fn new_data(&self) -> PathBuf {
+        self.stamped(self.data, "new")
+    }
+
+    fn stamped(&self, dir: &Path, prefix: &str) -> PathBuf {
+        dir.join(format!("{prefix}-{}", utc(self.now_s).replace(['-', ':'], "")))
+    }
+}
+
+fn restore_of(file: &str) -> String {
+    format!("snapshot restore {file} --bump-revision={} --mark-compacted", unseen_revision(0, 0))
+}
+
+fn stop(member: &Member) -> Option<Step> {
+    (!member.is_stopped).then(|| Step::new(Kind::Stop, "Stop the member").on(member.name()))
+}
+
+/// Leaves subdirectories where they are, such as `lost+found` and earlier files that were put aside.
+fn move_files(from: &Path, to: &Path) -> String {
+    let (from, to) = (quoted(from), quoted(to));
+    format!("(umask 077 && mkdir -p {to}) && find {from}/ -maxdepth 1 -type f -exec mv {{}} {to} ';'")
+}
+
+/// A member's part of `--initial-cluster`.
+fn pairs(name: &str, urls: &[String]) -> String {
+    Vec::from_iter(urls.iter().map(|url| format!("{name}={url}"))).join(",")
+}
+
+/// A word that is not taken for a flag.
+fn argument(text: &str) -> String {
+    format!("{}{}", if text.starts_with('-') { "-- " } else { "" }, quoted(text))
+}
