@@ -1,5 +1,7 @@
 //! Real members repair themselves: with rows, with a store, and with `--auto-rejoin` under a new ID.
 
+mod checks;
+mod histories;
 mod rights;
 
 use std::os::unix::fs::FileExt;
@@ -45,6 +47,10 @@ fn segment(member: &Process) -> PathBuf {
 fn wipe(member: &mut Process) {
     member.kill();
     std::fs::remove_dir_all(&member.data_dir).expect("the data directory");
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp").success());
 }
 
 fn repairs(member: &Process, kind: &str) -> f64 {
@@ -199,7 +205,7 @@ fn a_member_returns_under_a_new_id_after_each_loss_of_its_log() {
             }
             _ => {
                 cluster.members[2].terminate();
-                assert!(Command::new("cp").arg("-a").arg(&member).arg(&copy).status().expect("cp").success());
+                copy_dir(&member, &copy);
                 cluster.members[2].restart();
                 cluster.set(2, "forgotten", "");
                 wipe(&mut cluster.members[2]);
@@ -237,7 +243,7 @@ fn the_first_start_waits_for_all_and_two_empty_members_found_no_second_cluster()
     cluster.members[0].spawn();
     for member in &cluster.members[1..] {
         member.wait_for_log("has no quorum");
-        assert!(member.log().contains("lockstepctl cluster recover") && !segment(member).exists());
+        assert!(member.log().contains("lockstepctl doctor") && !segment(member).exists());
     }
 }
 
@@ -302,7 +308,7 @@ fn a_member_stops_and_keeps_its_files_if_the_others_have_lost_its_committed_entr
     let (dir, copy) = (cluster.members[0].data_dir.clone(), cluster.dir().join("copy"));
     cluster.members[2].terminate();
     cluster.members[0].terminate();
-    assert!(Command::new("cp").arg("-a").arg(&dir).arg(&copy).status().expect("cp").success());
+    copy_dir(&dir, &copy);
     cluster.members[0].restart();
     (0..20).for_each(|n| cluster.set(1, "forgotten", n.to_string()));
     let term = cluster.status(1).raft_term;

@@ -1,0 +1,91 @@
+//! What is checked before a member is removed, and what a member remembers.
+
+use super::*;
+use crate::recovery::one_command::at;
+use crate::recovery::replace::add_learner;
+use crate::util::volume::Volume;
+
+const LAX: &str = "--strict-reconfig-check=false";
+
+#[test]
+fn a_voter_is_not_removed_if_its_successor_cannot_be_added() {
+    let (mut cluster, _) = filled(&[REJOIN, LAX]);
+    add_learner(&mut cluster, &[]);
+    let (id, volume) = (cluster.member_id(2), cluster.dir().join("volume"));
+    cluster.members[2].terminate();
+    std::fs::rename(&cluster.members[2].data_dir, &volume).expect("the directory");
+    cluster.members[2].spawn();
+    let (url, full) = (cluster.members[2].client_url(), "--max-learners (1) is reached");
+    eventually(full, || http_get(&url, "/lockstep/recovery").is_some_and(|(_, page)| page.contains(full)));
+    wipe(&mut cluster.members[2]);
+    eventually(full, || at(&cluster, 0).run("member replace m2 --yes --wait 0").stderr.contains(full));
+    std::fs::rename(&volume, &cluster.members[2].data_dir).expect("the directory");
+    cluster.members[2].restart();
+    assert_eq!(cluster.member_id(2), id);
+}
+
+#[test]
+fn a_member_with_damage_that_nobody_has_noticed_is_not_the_only_one_to_stay() {
+    let (cluster, _) = filled(&["--auto-repair=false", LAX]);
+    let value = noise(2_000);
+    cluster.set(0, "large", &value);
+    await_stored(&cluster.members[2], &value);
+    flip(&cluster.members[2].data_dir.join(STORE_PATH), &value);
+    let retain = format!("member retain {}", cluster.members[2].peer_url());
+    eventually("a refusal", || at(&cluster, 0).run(&format!("{retain} --dry-run")).stderr.contains("m2 is damaged"));
+    at(&cluster, 0).fails(&format!("{retain} --yes"), "lockstepctl doctor");
+    assert_eq!(members(&cluster).len(), 3);
+}
+
+#[test]
+fn an_old_copy_stays_out_although_nobody_tells_it_again() {
+    let mut cluster = Cluster::lockstep(3, &[crate::util::cluster::STEADY]);
+    let (i, copy) = ((cluster.leader() + 1) % 3, cluster.dir().join("copy"));
+    cluster.members[i].terminate();
+    copy_dir(&cluster.members[i].data_dir, &copy);
+    cluster.members[i].restart();
+    (0..5).for_each(|_| cluster.set(i, "forgotten", ""));
+    wipe(&mut cluster.members[i]);
+    std::fs::rename(&copy, &cluster.members[i].data_dir).expect("the copy");
+    cluster.members[i].spawn();
+    cluster.members[i].wait_end();
+    [1, 2].into_iter().for_each(|n| cluster.members[(i + n) % 3].kill());
+    let member = &mut cluster.members[i];
+    for _ in 0..2 {
+        member.spawn();
+        assert_eq!(member.wait_end().code(), Some(1));
+        assert!(member.log().lines().last().is_some_and(|line| line.contains("must not vote again")));
+    }
+    // It may be the last copy, and a forced cluster is another history.
+    member.add_flags(&["--force-new-cluster", "--election-timeout=500"]);
+    member.restart();
+    assert!(!member.data_dir.join("member/damage.json").exists());
+}
+
+#[test]
+fn a_new_cluster_whose_flags_name_one_member_of_another_does_not_join_that() {
+    let (mut cluster, _) = filled(&[REJOIN, "--initial-cluster-token=etcd-cluster"]);
+    let other = cluster.newcomer(&[], &[]);
+    let new = cluster.newcomer(&[0, other], &[REJOIN, "--initial-cluster-state=new"]);
+    cluster.members[new].spawn();
+    cluster.members[new].wait_for_log("describes a new cluster");
+    assert_eq!(members(&cluster).len(), 3);
+}
+
+#[test]
+fn damaged_files_make_way_on_a_disk_that_is_too_small_for_two_members() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[REJOIN, LAX]).expect("lockstepd");
+    let Some(volume) = Volume::tmpfs(&cluster.members[2].data_dir, 64) else { return };
+    volume.share_with(&mut cluster.members[2]);
+    cluster.start_all();
+    (0..4).for_each(|n| cluster.set(2, n.to_string(), noise(1 << 20)));
+    cluster.members[2].terminate();
+    let log = std::fs::File::options().write(true).open(volume.path("member/wal/0000000000000001.seg"));
+    log.expect("the log").write_all_at(b"wrong", 200).expect("some bytes");
+    volume.fill(3 << 20);
+    cluster.members[2].spawn();
+    await_whole(&mut cluster);
+    cluster.set(2, "later", "");
+    assert!(!volume.path("damaged").join(STORE_PATH).exists());
+    cluster.members[2].kill();
+}
