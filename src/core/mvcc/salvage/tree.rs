@@ -11,6 +11,7 @@
 //! branch   2 | unused | u16 keys | 4 unused | checksums of children | their pages | ends of keys | keys
 //! ```
 
+use std::cell::{Cell, OnceCell};
 use std::cmp::Reverse;
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,10 +19,11 @@ use std::sync::Arc;
 use twox_hash::XxHash3_128;
 
 use super::Hole;
+use super::search::Search;
 use crate::bit_flip::Corrector;
 use crate::mvcc::backend::OpenError;
 use crate::mvcc::blocks::{BLOCK_BYTES, SECTOR_BYTES};
-use crate::mvcc::layout::{BBOLT_MAGIC, BBOLT_MAGIC_AT, Layout, MAGIC};
+use crate::mvcc::layout::{BBOLT_MAGIC, BBOLT_MAGIC_AT, Layout, MAGIC, is_store};
 use crate::ports::disk::{DiskFile, read_with_retry};
 
 const REDB_FORMAT: u8 = 3;
@@ -34,6 +36,7 @@ const NUMBER_MASK: u64 = (1 << 20) - 1;
 const REGION_BYTES: u64 = 4 << 30;
 const MOST_DEPTH: usize = 64;
 const LEAF: u8 = 1;
+const BRANCH: u8 = 2;
 
 /// The keys that a page may have.
 type Bounds = Hole<Vec<u8>>;
@@ -41,10 +44,14 @@ type Bounds = Hole<Vec<u8>>;
 /// The file of a store.
 pub(super) struct Pages {
     file: Arc<dyn DiskFile>,
-    len: u64,
+    pub len: u64,
     /// The parts that make up redb's file.
     extents: Vec<Range<u64>>,
     pub corrector: Corrector,
+    /// Once the file has been searched, pages are also found by their checksum.
+    search: OnceCell<Search>,
+    /// Off while roots are compared: the reused pages of earlier commits would use up the corrector's budget.
+    pub corrects: Cell<bool>,
 }
 
 /// The default is an empty tree.
@@ -68,7 +75,7 @@ struct Pointer {
 }
 
 /// A page with arbitrary contents.
-struct Node<'a> {
+pub(super) struct Node<'a> {
     bytes: &'a [u8],
     is_leaf: bool,
     keys: usize,
@@ -78,10 +85,10 @@ struct Node<'a> {
 impl Pages {
     pub(super) fn open(file: Arc<dyn DiskFile>, path: &str, corrector: Corrector) -> Result<Pages, OpenError> {
         let len = file.len().map_err(|source| OpenError::Io { path: path.to_owned(), doing: "reading", source })?;
-        // Without a layout, this finds the pages of the first extent.
-        let mut pages = Pages { file, len, extents: Vec::from_iter(Some(0..len)), corrector };
-        let first = pages.read(0, SECTOR_BYTES as u64).and_then(|bytes| <[u8; SECTOR_BYTES]>::try_from(bytes).ok());
-        let Some(mut first) = first else { return Ok(pages) };
+        let (extents, search) = (Vec::from_iter(Some(0..len)), OnceCell::new());
+        let mut pages = Pages { file, len, extents, corrector, search, corrects: Cell::new(true) };
+        let first = pages.read(0, SECTOR_BYTES as u64).and_then(|bytes| bytes.try_into().ok());
+        let mut first = first.unwrap_or([0; SECTOR_BYTES]);
         if !first.starts_with(MAGIC) && first[BBOLT_MAGIC_AT..].starts_with(&BBOLT_MAGIC) {
             return Err(OpenError::Bbolt { path: path.to_owned() });
         }
@@ -91,8 +98,32 @@ impl Pages {
         };
         if pages.corrector.verify(0, &mut first, is_layout) {
             pages.extents = Layout::decode(&first, path)?.extents;
+        } else if first.starts_with(MAGIC) || !is_store(&first) {
+            // Without the layout, a page's number locates it only in the first extent.
+            pages.search();
         }
         Ok(pages)
+    }
+
+    pub(super) fn search(&self) -> &Search {
+        self.search.get_or_init(|| Search::of(self))
+    }
+
+    /// The last readable key of a tree, and its depth.
+    pub(super) fn last_key(&self, tree: Tree) -> Option<(Vec<u8>, usize)> {
+        let mut page = self.page(tree.root?, tree.key_width)?;
+        for depth in 1..=MOST_DEPTH {
+            let node = Node::of(&page, tree.key_width)?;
+            if node.is_leaf {
+                return Some((node.key(node.keys - 1)?.to_vec(), depth));
+            }
+            page = node
+                .children(&Bounds::default())?
+                .iter()
+                .rev()
+                .find_map(|(child, _)| self.page(*child, tree.key_width))?;
+        }
+        None
     }
 
     /// The trees of tables in the valid commit slots, the newest first. The header is in the first or second sector.
@@ -119,14 +150,14 @@ impl Pages {
 
     /// Calls `f` with the entries of a tree and its holes, in order.
     pub(super) fn walk<E>(&self, tree: Tree, f: &mut impl FnMut(Item<'_>) -> Result<(), E>) -> Result<(), E> {
-        let mut stack = Vec::from_iter(tree.root.map(|root| (root, Bounds::default(), 0)));
-        while let Some((pointer, bounds, depth)) = stack.pop() {
-            let page = self.page(pointer, tree.key_width).filter(|_| depth < MOST_DEPTH).unwrap_or_default();
+        let mut stack = Vec::from_iter(tree.root.map(|root| (root, Bounds { depth: 1, ..Bounds::default() })));
+        while let Some((pointer, bounds)) = stack.pop() {
+            let page = self.page(pointer, tree.key_width).filter(|_| bounds.depth <= MOST_DEPTH).unwrap_or_default();
             let node = Node::of(&page, tree.key_width);
             if let Some(pairs) = node.as_ref().and_then(Node::pairs) {
                 pairs.into_iter().try_for_each(|(key, value)| f(Item::Pair(key, value)))?;
             } else if let Some(children) = node.and_then(|node| node.children(&bounds)) {
-                stack.extend(children.into_iter().rev().map(|(child, bounds)| (child, bounds, depth + 1)));
+                stack.extend(children.into_iter().rev());
             } else {
                 f(Item::Hole(bounds))?;
             }
@@ -145,6 +176,10 @@ impl Pages {
 
     /// A verified page.
     fn page(&self, Pointer { page: number, checksum }: Pointer, key_width: Option<usize>) -> Option<Vec<u8>> {
+        let is_valid = |page: &[u8]| Node::of(page, key_width).and_then(|node| node.checksum()) == Some(checksum);
+        if let Some(place) = self.search.get().and_then(|search| search.places.get(&checksum)) {
+            return self.read(place.start, place.end - place.start).filter(|page| is_valid(page));
+        }
         let order = number >> 59;
         let (region, index, len) =
             ((number >> 20) & NUMBER_MASK, number & (NUMBER_MASK >> order), BLOCK_BYTES << order);
@@ -158,12 +193,18 @@ impl Pages {
             }
             first = next;
         }
-        let is_valid = |page: &[u8]| Node::of(page, key_width).and_then(|node| node.checksum()) == Some(checksum);
-        self.corrector.verify(checksum, &mut page, is_valid).then_some(page)
+        let is_sound =
+            if self.corrects.get() { self.corrector.verify(checksum, &mut page, is_valid) } else { is_valid(&page) };
+        is_sound.then_some(page)
     }
 }
 
 impl Tree {
+    /// The tree below a page of a [`Search`]. Its length is unknown.
+    pub(super) fn found(checksum: u128, key_width: Option<usize>) -> Tree {
+        Tree { root: Some(Pointer { page: 0, checksum }), key_width, len: 0 }
+    }
+
     /// The tree that a value in the tree of tables describes.
     pub(super) fn of_table(value: &[u8]) -> Option<Tree> {
         let key_width = (*value.get(42)? != 0).then_some(u32::from_le_bytes(array(value, 43)?) as usize);
@@ -185,19 +226,28 @@ impl Pointer {
 }
 
 impl<'a> Node<'a> {
-    fn of(bytes: &'a [u8], key_width: Option<usize>) -> Option<Node<'a>> {
+    pub(super) fn of(bytes: &'a [u8], key_width: Option<usize>) -> Option<Node<'a>> {
         let keys = usize::from(u16::from_le_bytes(array(bytes, 2)?));
         (keys > 0).then_some(Node { bytes, is_leaf: bytes[0] == LEAF, keys, key_width })
     }
 
+    /// The length of the used part, if the page's type and offsets are possible. Its first block is enough to tell.
+    pub(super) fn plausible_len(&self) -> Option<usize> {
+        let start = [LEAF, BRANCH].contains(&self.bytes[0]).then(|| self.keys_at())?;
+        self.bytes.get(..start)?;
+        let values = (0..self.keys).filter(|_| self.is_leaf).map(|nth| self.value_end(nth));
+        let mut ends = (0..self.keys).map(|nth| self.key_end(nth)).chain(values);
+        ends.try_fold(start, |before, end| end.filter(|end| *end >= before))
+    }
+
     /// It covers the used part of the page.
-    fn checksum(&self) -> Option<u128> {
+    pub(super) fn checksum(&self) -> Option<u128> {
         let end = if self.is_leaf { self.value_end(self.keys - 1) } else { self.key_end(self.keys - 1) };
         self.bytes.get(..end?).map(XxHash3_128::oneshot)
     }
 
     /// `None` for a branch.
-    fn pairs(&self) -> Option<Vec<(&'a [u8], &'a [u8])>> {
+    pub(super) fn pairs(&self) -> Option<Vec<(&'a [u8], &'a [u8])>> {
         let pair = |nth: usize| {
             let start = if nth == 0 { self.key_end(self.keys - 1) } else { self.value_end(nth - 1) };
             Some((self.key(nth)?, self.bytes.get(start?..self.value_end(nth)?)?))
@@ -210,12 +260,15 @@ impl<'a> Node<'a> {
         let child = |nth: usize| {
             let after = if nth == 0 { bounds.after.clone() } else { Some(self.key(nth - 1)?.to_vec()) };
             let up_to = if nth == self.keys { bounds.up_to.clone() } else { Some(self.key(nth)?.to_vec()) };
-            Some((Pointer::at(self.bytes, 8 + 16 * (self.keys + 1) + 8 * nth, 8 + 16 * nth)?, Hole { after, up_to }))
+            Some((
+                Pointer::at(self.bytes, 8 + 16 * (self.keys + 1) + 8 * nth, 8 + 16 * nth)?,
+                Hole { after, up_to, depth: bounds.depth + 1 },
+            ))
         };
         if self.is_leaf { None } else { (0..=self.keys).map(child).collect() }
     }
 
-    fn key(&self, nth: usize) -> Option<&'a [u8]> {
+    pub(super) fn key(&self, nth: usize) -> Option<&'a [u8]> {
         let start = if nth == 0 { self.keys_at() } else { self.key_end(nth - 1)? };
         self.bytes.get(start..self.key_end(nth)?)
     }
