@@ -30,6 +30,7 @@ use lockstep_core::interop::wal::request::{EtcdEntry, add_v2_steps, is_about_key
 use lockstep_core::interop::wal::{self, Log, Mark, Metadata};
 use lockstep_core::member::apply::v2;
 use lockstep_core::member::lease::min_ttl_s;
+use lockstep_core::member::membership::history;
 use lockstep_core::mvcc::Bucket;
 use lockstep_core::ports::disk::Disk;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
@@ -346,6 +347,8 @@ impl Keep for Kept {
             // A Lockstep member has sent them to the etcd, which does not update them.
             _ if self.takes_v2_keys && v2::is_of_the_tree(bucket, key) => false,
             Bucket::Members | Bucket::MembersRemoved => self.v2.is_none(),
+            // etcd's restore keeps this row, although it begins another history.
+            Bucket::Cluster if key == history::KEY => false,
             Bucket::Cluster => self.v2.is_none() || key != CLUSTER_VERSION.as_bytes(),
             // The position in the log is not left out here, because `extra_entries` replaces it.
             Bucket::Meta => key != STORAGE_VERSION,

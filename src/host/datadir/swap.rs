@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use lockstep_core::interop::etcd::Etcd;
 use lockstep_core::member::boot;
+use lockstep_core::member::repair::DOCTOR;
 use lockstep_core::{mvcc, wal};
 
 use super::directory::{Error, MEMBER, real_disk};
@@ -189,7 +190,7 @@ impl Place {
             Some(program) if program == to => self.complete(to),
             Some(_) => self.undo(to),
             None => Err(Error::Refused(format!(
-                "{} is damaged, so it does not tell how far the interrupted conversion has come: replace the member",
+                "{} is damaged, so it does not tell how far the interrupted conversion has come; {DOCTOR}",
                 self.snap().join(DATABASE).display()
             ))),
         }

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 use lockstep::proto::etcdserverpb::{CompactionRequest, MemberListRequest, PutRequest, StatusResponse};
+use lockstep_core::member::membership::history;
 
 use crate::migration::mixed::start::{clients, lead};
 use crate::recovery::snapshot::{State, fill};
@@ -18,6 +19,7 @@ use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::ctl::Ctl;
 use crate::util::oracle::Etcd;
 use crate::util::process;
+use crate::util::search::positions;
 use crate::util::soak;
 use crate::util::volume::Volume;
 use crate::util::wait::eventually;
@@ -102,6 +104,19 @@ fn a_member_can_go_to_lockstep_twice() {
     convert(&mut cluster, 1, Kind::Lockstepd, IMPORT);
     (0..50).for_each(|n| cluster.set(1, format!("second {n}"), "v"));
     agreed(&cluster, "twice");
+}
+
+/// etcd may have restored its database in between, which keeps the row.
+#[test]
+fn an_import_drops_the_history_that_an_export_has_left() {
+    let mut cluster = Cluster::lockstep(1, &[]);
+    cluster.set(0, "a", "1");
+    cluster.members[0].terminate();
+    let ctl = Ctl::of(&cluster);
+    ctl.ok("export --data-dir m0.etcd --to-etcd exported");
+    ctl.ok("import --from-etcd exported --data-dir imported");
+    let stores = ["exported", "imported"].map(|dir| fs::read(cluster.dir().join(dir).join("member/snap/db")));
+    assert_eq!(stores.map(|store| positions(&store.expect("a store"), history::KEY).is_empty()), [false, true]);
 }
 
 /// A cluster of Lockstep members is exported as a whole, with entries that the stores do not have yet.
